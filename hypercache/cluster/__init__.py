@@ -1,1 +1,1 @@
-"""Members of a cluster: how they find and hear each other, agree, and see the ring."""
+"""Cluster membership: discovery, failure detection, the control plane and the cluster topology."""

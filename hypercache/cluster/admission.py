@@ -1,4 +1,4 @@
-"""Who may be a member: a node that asks to be one waits until all agree, and so does one that leaves."""
+"""Admission control. Join and leave requests are answered after the change is committed to the Raft log."""
 
 from __future__ import annotations
 
@@ -25,30 +25,30 @@ _log = Logger()
 
 
 class Agreeing(Protocol):
-    """What admission needs of `hypercache.cluster.control_plane.ControlPlane`."""
+    """The part of `hypercache.cluster.control_plane.ControlPlane` that admission control uses."""
 
     @property
     def state(self) -> ControlState:
-        """What is agreed on here."""
+        """The cluster state that this node has applied."""
 
     @property
     def identity(self) -> Identity:
-        """Who this node is."""
+        """This node's identity."""
 
     def propose(self, data: bytes) -> Deferred[bytes]:
         """Propose an entry."""
 
     def end_membership(self) -> None:
-        """Take note that this node is no member any more."""
+        """Record that this node was removed from the cluster."""
 
 
 class Admission:
-    """Lets nodes in and out: `hypercache.cluster.membership.Agreement`."""
+    """Adds and removes members. Implements `hypercache.cluster.members.Agreement`."""
 
     def __init__(self, plane: Agreeing, max_nodes: int) -> None:
         self._plane = plane
         self._max_nodes = max_nodes
-        # Who waits for a node to be gone.
+        # Pending leave requests, by node id.
         self._leaving: dict[int, list[Deferred[NodeLeaveResponse]]] = {}
 
     @property
@@ -57,43 +57,43 @@ class Admission:
         return self._plane.state
 
     def knows(self, link: PeerLink, node_id: int) -> bool:
-        """Whether the node behind a link, which asks to be a member, is one and holds what it held."""
+        """Return True if the joining node is already a member and has not lost its data."""
         member = self._plane.state.members.get(node_id)
         if member is None or member.state is MemberState.REJOINING:
             return False
         greeting = link.greeting
         if greeting is None:
             return not member.extended
-        # One of an earlier boot, or of no cluster, holds nothing of what it acknowledged (rule 14).
+        # A node with an earlier boot number, or with no cluster id, has lost the entries that it acknowledged (rule 14).
         return bool(greeting.cluster_id) and greeting.boot >= member.boot
 
     def has_left(self, node_id: int) -> bool:
-        """Whether a node was a member, and is none any more."""
+        """Return True if the node was removed from the cluster."""
         state = self._plane.state
         return node_id in state.removed and node_id not in state.members
 
     def expelled(self) -> None:
-        """Take note that this node is no member any more, as a member says: the log does not reach it to say so."""
+        """Handle a member's report that this node was removed. A removed node no longer receives the log."""
         self._plane.end_membership()
 
     def admit(self, link: PeerLink, request: NodeJoinRequest, address: str) -> Deferred[NodeJoinResponse]:
-        """Have a node become a member; fires with what it is answered, and never fails."""
+        """Propose a node as a member. The Deferred fires with the join response and never fails."""
         if not self._plane.state.cluster_id:
-            # The founder itself is no member yet: it comes first.
+            # The founder must become a member first.
             return succeed(NodeJoinResponse(Status.RETRY_LATER, 0, 0))
         command = self._command(link, request.node_id, address, request.node_type, request.capabilities)
-        answer = self._plane.propose(proposal(command))
-        return answer.addCallbacks(self._joined, _try_later, (shown_node(command.node_id, command.name),))
+        response = self._plane.propose(proposal(command))
+        return response.addCallbacks(self._joined, _try_later, (shown_node(command.node_id, command.name),))
 
     def leave(self, node_id: int) -> Deferred[NodeLeaveResponse]:
-        """Have a member leave for good; fires when it is none any more, or with why it stays."""
+        """Remove a member permanently. The Deferred fires once the member is removed, or with the refusal."""
         if self.has_left(node_id):
             return succeed(NodeLeaveResponse(Status.SUCCESS, 0))
         command = SetMemberState(node_id, MemberState.LEAVING, "it was asked to leave")
         done: Deferred[NodeLeaveResponse] = Deferred()
 
-        def answered(answer: bytes) -> None:
-            outcome = decode_outcome(answer)
+        def answered(response: bytes) -> None:
+            outcome = decode_outcome(response)
             if outcome.code is not Code.OK:
                 _log.warn("node {node} does not leave: {reason}", node=self._plane.state.shown(node_id), reason=outcome.text)
                 done.callback(NodeLeaveResponse(Status.ERROR, ErrorCode.NOT_AUTHORIZED))
@@ -110,22 +110,22 @@ class Admission:
         return done
 
     def settle(self, state: ControlState) -> None:
-        """Answer those who wait for nodes that are gone by now."""
-        for node_id in [each for each in self._leaving if each not in state.members]:
+        """Answer the pending leave requests for nodes that have been removed."""
+        for node_id in [leaver for leaver in self._leaving if leaver not in state.members]:
             self.confirm_leave(node_id)
 
     def confirm_leave(self, node_id: int) -> None:
-        """Answer those who wait for a node to leave."""
+        """Answer the pending leave requests for a node with success."""
         for done in self._leaving.pop(node_id, ()):
             done.callback(NodeLeaveResponse(Status.SUCCESS, 0))
 
     def accounts(self, links: Iterable[PeerLink]) -> list[AddMember]:
-        """Return what members say of themselves over their links; it is proven."""
+        """Return an AddMember command for each linked member, built from its authenticated Hello."""
         members = self._plane.state.members
         found = []
         for link in links:
             known, greeting = members.get(link.node_id), link.greeting
-            # One whose Hello names no cluster holds nothing any more: it is let in anew, and is no member before.
+            # A node whose Hello has no cluster id has lost its data, and must be admitted again first.
             if known is not None and greeting is not None and greeting.cluster_id:
                 found.append(self._account(greeting, known.address))
         return found
@@ -139,7 +139,7 @@ class Admission:
     def _account(self, greeting: Hello | HelloReply, address: str) -> AddMember:
         return AddMember(
             greeting.node_id,
-            # What a node says of itself in a Hello that is proven outranks the rest.
+            # The address in an authenticated Hello takes precedence.
             greeting.cluster_address or address,
             int(greeting.node_type),
             int(greeting.capabilities),
@@ -148,15 +148,15 @@ class Admission:
             greeting.boot,
             fresh=not greeting.cluster_id,
             max_nodes=self._max_nodes,
-            # No greeting tells it: the node says it itself.
+            # Hello carries no weight; the node proposes its own later.
             vnodes=0,
         )
 
-    def _joined(self, answer: bytes, node: str) -> NodeJoinResponse:
+    def _joined(self, response: bytes, node: str) -> NodeJoinResponse:
         try:
-            outcome: Outcome = decode_outcome(answer)
-        except MalformedMessageError as fault:
-            _log.error("the answer to the wish of node {node} is none: {fault}", node=node, fault=fault)
+            outcome: Outcome = decode_outcome(response)
+        except MalformedMessageError as error:
+            _log.error("the answer to the wish of node {node} is none: {fault}", node=node, fault=error)
             return NodeJoinResponse(Status.RETRY_LATER, 0, 0)
         if outcome.code is Code.OK:
             return NodeJoinResponse(Status.SUCCESS, 0, self._plane.identity.cluster_id)

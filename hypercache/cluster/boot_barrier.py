@@ -1,7 +1,7 @@
-"""The wait until the log knows of the starts of this node and of the members that it is linked with.
+"""Barrier that waits until the Raft log has the current boot of this node and of its linked members.
 
-A start that the log does not know yet cannot tell a new store of level `quorum` from one that an earlier start has written to
-(docs/internals/quorum.md). A store that was made just before would never be served without ``ACCEPT-LOSS``.
+A node whose boot is not committed yet cannot distinguish a new `quorum` store from one that its previous boot wrote to
+(docs/internals/quorum.md). A store created in that window would never be served without ``ACCEPT-LOSS``.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 
 class Starts:
-    """Those who wait for that."""
+    """Holds callers until the current boots are committed."""
 
     def __init__(
         self, identity: Identity, state: Callable[[], ControlState], links: Callable[[], Iterable[PeerLink]], clock: Any
@@ -31,22 +31,22 @@ class Starts:
         self._state = state
         self._links = links
         self._clock = clock
-        self._waiting: dict[Deferred[None], Any] = {}  # each with the call that ends its wait
+        self._waiting: dict[Deferred[None], Any] = {}  # with each one's timeout call
 
     def known(self) -> Deferred[None]:
-        """Fire once all are known, or after a while if this node's own is. Fails with a NotLeaderError if that is not."""
+        """Fire once all boots are committed. On timeout, fire if this node's boot is committed, else raise NotLeaderError."""
         done: Deferred[None] = Deferred()
         self._waiting[done] = self._clock.callLater(0 if self.all_known() else STARTS_KNOWN_SECONDS, self._end, done)
         return done
 
     def changed(self) -> None:
-        """Take note that the members are others."""
+        """Check the barrier again after a membership change."""
         if self._waiting and self.all_known():
             for call in self._waiting.values():
                 call.reset(0)
 
     def stop(self) -> None:
-        """Have nobody wait any more."""
+        """Fail all waiters with NotLeaderError."""
         waiting, self._waiting = self._waiting, {}
         for done, call in waiting.items():
             call.cancel()
@@ -64,7 +64,7 @@ class Starts:
         return own is not None and own.boot == self._identity.boot
 
     def all_known(self) -> bool:
-        """Return whether the log has the current start of this node and of every linked member."""
+        """Return whether the log has the current boot of this node and of every linked member."""
         members = self._state().members
         return self._own_known() and all(
             members[link.node_id].boot >= link.boot for link in self._links() if link.node_id in members

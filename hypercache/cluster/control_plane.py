@@ -1,6 +1,6 @@
-"""A node's part in what all members agree on: the Raft group, its disk, the state machine, and who keeps the members in order.
+"""A node's control plane: the Raft group, its storage, the state machine and the reconciler.
 
-A node founds a cluster, or finds one on its disk, or is let into one; before that it has no part in anything.
+The control plane is inactive until the node founds a cluster, recovers one from disk, or joins one.
 """
 
 from __future__ import annotations
@@ -61,11 +61,11 @@ _log = Logger()
 
 
 class ControlPlane:
-    """A node's part in what all members agree on.
+    """Runs this node's member of the Raft group, which replicates the cluster state.
 
-    A cluster that the node founds is saved in its ``identity``. ``manifest`` names the files of the log that must exist; None
-    checks nothing. ``failed`` is called when the node must end. Raises ConfigurationError if the disk lacks the log of the node's
-    cluster, and no member is named that could send it.
+    If the node founds a cluster, the id is saved in ``identity``. ``manifest`` lists the log files that must exist; None disables
+    the check. ``failed`` is called on a fatal error. Raises ConfigurationError if the cluster's log is missing from disk and no
+    seed address is configured to fetch it from.
     """
 
     def __init__(
@@ -81,22 +81,22 @@ class ControlPlane:
         journals: tuple[Journal, Journal],
         failed: Callable[[BaseException], None],
     ) -> None:
-        self.consensus: Consensus | None = None  # the node's part in the group; None while it belongs to none
-        self.left: Callable[[], None] = lambda: None  # called when this node is no member any more
-        # Returns how far this node is with what a plan gives it, by the plan's index: slots that are done, slots that are gained,
-        # records that were sent for them, their bytes; None where it does not know yet.
+        self.consensus: Consensus | None = None  # the Raft driver; None until the node belongs to a cluster
+        self.left: Callable[[], None] = lambda: None  # called when this node is removed from the cluster
+        # Takes a rebalancing plan's index and returns this node's progress: slots done, slots gained, records and bytes received.
+        # Returns None if the progress is not known yet.
         self.plan_figures: Callable[[int], PlanFigures | None] = nothing_gained
-        # Returns whether this start of the node holds all that the active ring gives it.
+        # Returns whether this boot of the node has all the data that the active ring assigns to it.
         self.is_in_sync: Callable[[], bool] = holds_nothing
-        self.is_fit: Callable[[], bool] = holds_nothing  # returns whether the node may serve what others could serve
+        self.is_fit: Callable[[], bool] = holds_nothing  # returns whether the node is eligible to be a primary
         self.hand_over: HandOver = at_once  # see `Reconciler.hand_over`
-        # Closes this node's clients after their last replies; called when it leaves the cluster and has given up its slots.
+        # Closes this node's clients after their last replies. Called when the node is leaving and owns no more slots.
         self.drain_clients: Callable[[], Deferred[None]] = lambda: defer.succeed(None)
         self._draining = self._drained = False
         self._stepping_back: Deferred[bool] | None = None
         self.stepped_back_in: ControlState | None = None  # the state that the entry of `step_back` produced
-        self.slots_held: Callable[[], Mapping[int, int]] = dict  # returns how many slots each node holds by the active ring
-        # Called with the members that this node suspects while it is cut off from the majority; with none at other times.
+        self.slots_held: Callable[[], Mapping[int, int]] = dict  # returns the slot count per node in the active ring
+        # Called with the suspected members while this node is cut off from the majority, and with an empty set otherwise.
         self.suspects_changed: Callable[[frozenset[int]], None] = suspects_nobody
         self._settings = settings
         self._options = raft_options(settings)
@@ -114,12 +114,12 @@ class ControlPlane:
         self._ended = False
         self._leader_log = LeaderLog()
         self._resigning: Deferred[None] | None = None
-        self._journals = journals  # what waits for the log, and what waits for snapshots
+        self._journals = journals  # write queues for the log and for snapshots
         self._links = Links(self._link_to, self._step, RAFT_ANSWER_SECONDS)
         self.admission = Admission(self, settings.cluster.max_nodes)
         self._telling = StateTelling(lambda: self.state, self._member_links, clock)
         self.starts = Starts(identity, lambda: self.state, self._member_links, clock)
-        # Fires when this node no longer waits to see whether it must found its cluster (`founding_wait`).
+        # Fires when this node has decided whether to found its cluster (`founding_wait`).
         self.founding_decided: Deferred[None] = Deferred()
         self._founding: Any = None
         if not founding_wait(settings, identity):
@@ -127,7 +127,7 @@ class ControlPlane:
             self.founding_decided.callback(None)
 
     def _found_or_find(self) -> None:
-        """Belong to the cluster on the disk; found one where there is none and nobody is to be joined (consistency.md, rule 13)."""
+        """Recover the cluster from disk, or found one if there is none and no seed is set (consistency.md, rule 13)."""
         identity, join = self._identity, self._settings.cluster.join
         if not identity.cluster_id:
             if join:
@@ -137,7 +137,7 @@ class ControlPlane:
             identity.adopt_cluster(identity.expected_cluster or self._rng.randrange(1, 1 << 64))
             _log.info("founded cluster {id}", id=identity.cluster_id)
         if self._manifest is not None and identity.clustered and not self._disk.names():
-            # All of it is gone: what becomes of that is said below.
+            # The whole log is missing. That case is handled below.
             self._manifest.forget()
         storage = self._open()
         if not identity.clustered:
@@ -145,14 +145,14 @@ class ControlPlane:
         elif not storage.is_empty:
             return
         elif join:
-            # It holds nothing of what it may have acknowledged (rule 14): it says so, and is let in anew.
+            # The node lost entries that it may have acknowledged (rule 14), so it must be admitted again.
             _log.warn("{path} is empty: the log of this node is lost, and it joins its cluster anew", path=self._disk.path)
             identity.leave_cluster()
         else:
             raise _joins_anew(f"belongs to cluster {identity.cluster_id}, and its log is gone")
 
     def _found(self, storage: RaftStorage) -> None:
-        """Found the cluster that nobody else was ever in, unless that is done: its first configuration is this node alone."""
+        """Bootstrap a cluster that never had a second member, if not done yet. This node is the only initial voter."""
         first = SnapshotMeta(0, 0, Configuration((self._identity.node_id,)))
         if storage.is_empty:
             self._recovered = Recovered(HardState(), storage.found(first.configuration), [])
@@ -165,7 +165,7 @@ class ControlPlane:
             self._recovered = Recovered(recovered.hard_state, first, recovered.entries)
 
     def last_users(self) -> Mapping[str, bytes] | None:
-        """Return the users as the log has them before this start applies it; None where there is no log."""
+        """Return the ACL users in the recovered log, before it is replayed; None if there is no log."""
         if self._storage is None or self._recovered is None:
             return None
         return last_users(self._storage, self._recovered)
@@ -178,10 +178,10 @@ class ControlPlane:
             )
         return self._storage
 
-    # Life
+    # Lifecycle
 
     def attach(self, membership: Membership) -> None:
-        """Take part over the links of a membership, now or as soon as this node has joined."""
+        """Start the Raft group over the membership's links, now or as soon as this node has joined."""
         self._membership = membership
         if self._identity.cluster_id:
             self._take_part()
@@ -209,7 +209,7 @@ class ControlPlane:
             self.founding_decided.callback(None)
 
     def stop(self) -> None:
-        """Take part no more."""
+        """Stop the Raft group and close its storage."""
         self._end_founding_wait()
         self._telling.stop()
         self.starts.stop()
@@ -224,12 +224,12 @@ class ControlPlane:
             self._storage.close()
 
     def handlers(self) -> list[Any]:
-        """Return the handlers of the messages that this takes from members."""
+        """Return the handlers for control plane messages."""
         return [
             *(RaftHandler(request, self._links) for request in SENDERS),
             OneWayHandler(Suspicion, self._suspected),
             plan_handler(self._reported),
-            # The log says it.
+            # Ignored: this node gets the state from the log.
             OneWayHandler(ClusterState),
             leave_handler(self.admission),
         ]
@@ -252,7 +252,7 @@ class ControlPlane:
             interval=settings.cluster.heartbeat,
         )
         reconciler.plans.figures = lambda plan: self.plan_figures(plan)
-        # Until the log has a member's restart, that member looks in sync, and this node may have compared with an empty copy.
+        # Until a member's restart is committed it looks in sync, and this node may have compared with an empty copy.
         reconciler.is_in_sync = lambda: self.starts.all_known() and self.is_in_sync()
         reconciler.is_fit = lambda: self._stepping_back is None and self.is_fit()
         reconciler.suspects_changed = self._suspects_changed
@@ -262,12 +262,12 @@ class ControlPlane:
         membership.agreement = self.admission
         consensus.start()
         if consensus.raft.configuration.members() == (self._identity.node_id,):
-            # Nobody else could lead.
+            # This node is the only possible leader.
             consensus.campaign()
         reconciler.start()
 
     def _open_group(self) -> Consensus:
-        """Return this node's part in the Raft group, which it begins with what its log holds."""
+        """Create the Raft driver from the recovered log."""
         settings, identity, storage = self._settings, self._identity, self._open()
         recovered, self._recovered = self._recovered, None
         assert recovered is not None
@@ -295,54 +295,54 @@ class ControlPlane:
             failed=self._failed,
         )
 
-    # What others ask
+    # Public interface
 
     @property
     def state(self) -> ControlState:
-        """What is agreed on, as far as this node has applied it."""
+        """The cluster state that this node has applied."""
         return self._machine.control.state
 
     @property
     def identity(self) -> Identity:
-        """Who this node is."""
+        """This node's identity."""
         return self._identity
 
     @property
     def log_fault(self) -> str:
-        """What is wrong with the log, which goes on all the same; empty where nothing is."""
+        """A non-fatal error of the log storage; empty if there is none."""
         return "" if self._storage is None else self._storage.denied
 
     @property
     def leads(self) -> bool:
-        """Whether this node leads, as far as it knows."""
+        """Whether this node considers itself the leader."""
         return self.consensus is not None and self.consensus.leads
 
     @property
     def leader(self) -> int:
-        """Who leads, as far as this node knows; 0 for nobody."""
+        """The id of the leader known to this node; 0 for none."""
         return 0 if self.consensus is None else self.consensus.raft.leader
 
     @property
     def term(self) -> int:
-        """The current term, as far as this node knows."""
+        """This node's current term."""
         return 0 if self.consensus is None else self.consensus.raft.term
 
     @property
     def applied(self) -> int:
-        """The last entry that this node has applied."""
+        """The index of the last applied entry."""
         return 0 if self.consensus is None else self.consensus.applying.applied
 
     @property
     def last_control_index(self) -> int:
-        """The last entry of the control plane in this node's log, committed or not."""
+        """The index of the last control plane entry in this node's log, committed or not."""
         if self.consensus is None:
             return 0
         return last_control_index(self.consensus.raft.log, self.applied, self._machine.control_index)
 
     def transfer(self, target: int) -> None:
-        """Hand the leadership to another voter (`Consensus.transfer`).
+        """Transfer leadership to another voter (`Consensus.transfer`).
 
-        Raises RaftError where this node does not lead, or the target does not vote, BusyError where a transfer is under way.
+        Raises RaftError if this node is not the leader or the target is not a voter, and BusyError if a transfer is in progress.
         """
         if self.consensus is None:
             raise NotLeaderError(0)
@@ -350,15 +350,15 @@ class ControlPlane:
 
     @property
     def vouches(self) -> bool:
-        """Whether the cluster knows of this start of the node that it is in sync, so that it may be a primary."""
+        """Whether the cluster state marks this boot of the node as in sync, which a primary requires."""
         known = self.state.members.get(self._identity.node_id)
         return known is not None and known.boot == self._identity.boot and known.is_in_sync
 
     def step_back(self) -> Deferred[bool]:
-        """Have others take over what this node serves, before it stops.
+        """Hand this node's primary roles to other nodes before shutdown.
 
-        The Deferred fires with True once that is committed and known here, and with False if there is nobody else or it takes too
-        long.
+        The Deferred fires with True once the change is committed and applied here, and with False if no other node can take over or
+        on timeout.
         """
         own = self._identity.node_id
         done: Deferred[bool] = Deferred()
@@ -378,19 +378,19 @@ class ControlPlane:
             done.callback(True)
 
     def resign(self) -> Deferred[None]:
-        """Hand the leadership to the most up-to-date voter, if this node leads; fires when it has, or after a while."""
+        """If this node leads, transfer leadership to the most up-to-date voter. Fires when done or on timeout."""
         done: Deferred[None] = Deferred()
         consensus = self.consensus
-        heir = 0
+        successor = 0
         if consensus is not None and consensus.leads:
-            heard = {node for node in self.state.voters if self._link_to(node) is not None}
+            linked = {node for node in self.state.voters if self._link_to(node) is not None}
             progress = consensus.raft.progress
-            heir = max((node for node in heard if node in progress), key=lambda node: progress[node].match, default=0)
-        if not heir or consensus is None:
+            successor = max((node for node in linked if node in progress), key=lambda node: progress[node].match, default=0)
+        if not successor or consensus is None:
             done.callback(None)
             return done
         try:
-            consensus.transfer(heir)
+            consensus.transfer(successor)
         except HyperCacheError as error:
             _log.info("the leadership is not handed over: {reason}", reason=error)
             done.callback(None)
@@ -400,11 +400,11 @@ class ControlPlane:
         return done
 
     def propose(self, data: bytes) -> Deferred[bytes]:
-        """Propose an entry (`Consensus.propose`); without a part in a group nobody leads it."""
+        """Propose an entry (`Consensus.propose`). Fails with NotLeaderError if the node is in no Raft group."""
         return fail(NotLeaderError(0)) if self.consensus is None else self.consensus.propose(data)
 
     def read(self) -> Deferred[None]:
-        """Wait until what was applied may be read (`Consensus.read`)."""
+        """Wait until the applied state is safe for a linearizable read (`Consensus.read`)."""
         return fail(NotLeaderError(0)) if self.consensus is None else self.consensus.read()
 
     def _accounts(self) -> list[AddMember]:
@@ -414,14 +414,14 @@ class ControlPlane:
         return [] if self._membership is None else self._membership.links()
 
     def agreed(self, before: ControlState, state: ControlState) -> None:
-        """Take what an entry made of the control plane (`ClusterMachine.on_control`)."""
+        """Handle a change of the cluster state (`ClusterMachine.on_control`)."""
         membership = self._membership
         if membership is None:
             return
         self._telling.changed()
         if self.consensus is not None and (before.ring_version != state.ring_version or before.users is not state.users):
-            # While some go by the old ring and some by the new one, commands wait on slots that change hands. And who was just made
-            # a user may connect anywhere.
+            # Announce the commit at once: commands on moving slots wait while nodes use different rings, and a new ACL user may
+            # connect to any node.
             self.consensus.send_commits()
         if (before.members, before.removed, before.ring_version) == (state.members, state.removed, state.ring_version):
             return
@@ -440,10 +440,10 @@ class ControlPlane:
             self._drain()
 
     def _drain(self) -> None:
-        """Close the clients while this node still has its links: commands that it has accepted need them."""
+        """Close the clients while this node still has its links, which commands in progress need."""
 
         def begin() -> None:
-            # A client of this node that asked for the removal cannot wait for its end.
+            # The removal may have been requested by a client of this node, so reply before closing the clients.
             self.admission.confirm_leave(self._identity.node_id)
             self.drain_clients().addCallback(drained)
 
@@ -453,38 +453,38 @@ class ControlPlane:
 
         if not self._draining:
             self._draining = True
-            # Not inside the entry that is being applied.
+            # Deferred, because an entry is being applied.
             self._clock.callLater(0, begin)
 
     def end_membership(self) -> None:
-        """Take note that this node is no member any more."""
+        """Record that this node was removed from the cluster."""
         if not self._ended:
             self._ended = True
             _log.critical("this node is no member of the cluster any more; with an empty data directory it can join anew")
             self.left()
 
     def turn(self) -> None:
-        """Do what is to be done, now (`Consensus.turn`)."""
+        """Process pending Raft work now (`Consensus.turn`)."""
         if self.consensus is not None:
             self.consensus.turn()
 
     def link_up(self, link: PeerLink) -> None:
-        """Take note of a link to a member."""
+        """Handle a new link to a member."""
         if self.consensus is not None:
             self.consensus.lost(link.node_id)
             self._telling.greet(link)
 
     def link_down(self, link: PeerLink) -> None:
-        """Take note that a link to a member is gone."""
+        """Handle the loss of a link to a member."""
         if self.consensus is not None:
             self.consensus.hung_up(link.node_id)
             self._log_leadership()
 
     def status(self) -> dict[str, Any]:
-        """Return what `hypercache status` shows."""
+        """Return the report for `hypercache status`."""
         return status_report(self.state, self._group_status(self.slots_held()))
 
-    # Inside
+    # Internals
 
     def _group_status(self, slots: Mapping[int, int]) -> GroupStatus:
         name = self._membership.facts.name if self._membership is not None else ""
@@ -583,7 +583,7 @@ def _joins_anew(reason: str) -> ConfigurationError:
 
 
 def _too_slow(failure: Failure) -> None:
-    """Go without: the others see to it by themselves."""
+    """Ignore a timeout: the remaining voters elect a leader themselves."""
     failure.trap(defer.TimeoutError)
 
 

@@ -1,4 +1,4 @@
-"""Opens links: connects, shakes hands, falls back to a base peer where that is allowed, and keeps an address linked."""
+"""Outbound links: connection, handshake, fallback to the base protocol, and reconnection with backoff."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ _REASONS_COUNT: Final = 8
 
 
 class _OneLink(Factory):
-    """Makes a connection that is dialled the one of a link."""
+    """Factory that returns an existing link as the protocol of an outbound connection."""
 
     noisy = False
 
@@ -44,8 +44,8 @@ class _OneLink(Factory):
 class Dialer:
     """Opens links to addresses.
 
-    After a failure it waits ``first_seconds``, then doubles that up to ``max_seconds``. ``secure`` wraps a protocol factory in TLS
-    as a client, given the host; None is for plain links.
+    The retry delay starts at ``first_seconds`` and doubles up to ``max_seconds``. ``secure`` takes a protocol factory and a host,
+    and wraps the factory in client TLS; None disables TLS.
     """
 
     def __init__(
@@ -70,20 +70,20 @@ class Dialer:
 
     @property
     def base_peers_allowed(self) -> bool:
-        """Whether a peer that knows no Hello may be linked."""
+        """Whether links to base peers, which do not support Hello, are allowed."""
         terms = self._factory.terms
         return self._secure is None and terms is not None and not terms.provider.required
 
     def wait_seconds(self, failures: int) -> float:
-        """Return how long to wait after so many failures in a row."""
+        """Return the retry delay after this many consecutive failures."""
         return self._backoff.jittered(failures, self._rng)
 
     async def open(self, address: str, meant_id: int, *, base_peer: bool, endpoint: Any = None) -> PeerLink:
-        """Open a link; return it once it is connected.
+        """Open a link and return it after the handshake.
 
-        ``meant_id`` is the expected node, 0 for any. A ``base_peer`` knows no Hello, and is sent none. Raises UnspokenError if the
-        peer knows no Hello, and another HyperCacheError, with the reason, if there can be no link. An ``endpoint`` is used
-        instead of a TCP connection to the address.
+        ``meant_id`` is the expected node id, or 0 for any. With ``base_peer``, no Hello is sent. ``endpoint`` replaces the TCP
+        connection to the address. Raises HelloUnsupportedError if the peer does not support Hello, and another HyperCacheError for
+        other failures.
         """
         host, port = parse_address(address)
         link = PeerLink(self._factory, dialled=True)
@@ -115,7 +115,7 @@ class Dialer:
 
 
 class Reach:
-    """Keeps one address linked, until it is stopped."""
+    """Maintains a link to one address, reconnecting until stopped."""
 
     def __init__(
         self,
@@ -125,14 +125,14 @@ class Reach:
         introduce: Callable[[PeerLink, str], Coroutine[Deferred[Any], Any, None]],
     ) -> None:
         self.address = address
-        self.link: PeerLink | None = None  # the link that it keeps; None while there is none
-        self.spoke_hello = False  # the node there has said Hello before: it is no base peer, and is never taken for one
-        self._meant_id = meant_id  # the node that is meant; 0 for whichever is there
+        self.link: PeerLink | None = None  # None while disconnected
+        self.spoke_hello = False  # the peer has sent Hello before, so never fall back to the base protocol
+        self._meant_id = meant_id  # the expected node id; 0 for any
         self._dialer = dialer
-        # Makes a connected link one of the cluster's; called with the link and the address, it fails where that cannot be.
+        # Takes a connected link and its address, and joins the link to the cluster. Fails if that is refused.
         self._introduce = introduce
         self._base_peer = False
-        # Since when there is no link, and why: attempts may fail in two ways by turns.
+        # When the link was lost, and the errors logged since. Attempts may alternate between several errors.
         self._missing_since = 0.0
         self._reported: deque[str] = deque(maxlen=_REASONS_COUNT)
         self._keeping: Deferred[None] = Deferred()
@@ -141,12 +141,12 @@ class Reach:
         self._stopped = False
 
     def start(self) -> None:
-        """Link, and link again whenever the link is lost."""
+        """Connect, and reconnect whenever the link is lost."""
         self._keeping = ensureDeferred(self._keep())
         self._keeping.addErrback(lambda failure: failure.trap(CancelledError))
 
     def stop(self) -> None:
-        """Link no more; a link that there is ends in good order."""
+        """Stop reconnecting, and close the current link gracefully."""
         self._stopped = True
         if self.link is not None:
             self.link.retire("it is needed no more")
@@ -154,7 +154,7 @@ class Reach:
             self._keeping.cancel()
 
     def renew(self) -> None:
-        """Open another link beside the present one, which it replaces: its credentials end soon."""
+        """Open a second link to replace the current one, whose credentials expire soon."""
         if not self._renewing:
             self._renewing = True
             renewal: Deferred[None] = ensureDeferred(self._renew())
@@ -168,9 +168,9 @@ class Reach:
         while True:
             try:
                 link = await self._open()
-            except Exception:  # noqa: BLE001 - whatever it is, it may be over the next time
+            except Exception:  # noqa: BLE001 - any error may be transient
                 failures += 1
-                # A node that is only just starting is linked a moment later.
+                # Do not log the first failure: the peer may still be starting.
                 if failures > 1:
                     self._report(Failure())
             else:
@@ -188,7 +188,8 @@ class Reach:
         try:
             link = await self._dialer.open(self.address, self._meant_id, base_peer=self._base_peer)
         except HelloUnsupportedError:
-            # A node that has said Hello before is slow, or on its way down: without stamps writes would lose their order.
+            # A peer that has sent Hello before is slow or shutting down. A fallback would drop stamps, and with them the order of
+            # writes.
             self._base_peer = not self.spoke_hello and self._dialer.base_peers_allowed
             raise
         try:
@@ -220,9 +221,9 @@ class Reach:
             self._gone.callback(None)
 
     def _report(self, failure: Failure) -> None:
-        """Tell the operator why there is no link, where that is news, and lasts: while nodes join one another much passes."""
+        """Log each distinct connection error once. Transient errors, common while nodes join, are logged only if they persist."""
         reason = failure.getErrorMessage() or repr(failure.value)
-        passing = failure.check(PassingError) and self._dialer.reactor.seconds() < self._missing_since + JOIN_TIMEOUT_SECONDS
-        if reason not in self._reported and not passing and not self._stopped:
+        transient = failure.check(PassingError) and self._dialer.reactor.seconds() < self._missing_since + JOIN_TIMEOUT_SECONDS
+        if reason not in self._reported and not transient and not self._stopped:
             self._reported.append(reason)
             _log.error("cannot link to {address}: {reason}", address=self.address, reason=reason)

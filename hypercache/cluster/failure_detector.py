@@ -1,8 +1,8 @@
-"""How likely it is that a silent node is dead: the phi-accrual failure detector (Hayashibara et al., SRDS 2004).
+"""Phi-accrual failure detector (Hayashibara et al., SRDS 2004).
 
-The time between two signs of life is taken to be normal, with the mean and the deviation of the last ones. Phi is minus the decimal
-logarithm of how likely a node that lives would be silent for as long: at 8 one such judgement in a hundred million is wrong, if the
-past is a guide. It knows no clock: times are arguments.
+Heartbeat intervals are modelled as a normal distribution with the mean and standard deviation of recent samples. Phi is -log10 of
+the probability that a live node stays silent this long: at phi = 8, one suspicion in 10^8 is false if the model holds. Callers pass
+in the time.
 """
 
 from __future__ import annotations
@@ -22,12 +22,12 @@ from hypercache.limits import (
 
 _ROOT_2: Final = math.sqrt(2.0)
 _LN_10: Final = math.log(10.0)
-# Beyond, erfc comes close to the smallest float there is; its asymptotic series is as good.
+# Above this, erfc approaches float underflow, and its asymptotic series is just as accurate.
 _ERFC_MAX: Final = 20.0
 
 
 def phi_of(silence: float, mean: float, deviation: float) -> float:
-    """Return phi for a silence, by the mean time between two signs of life and its deviation, above 0; all in seconds."""
+    """Return phi for a silence, given the mean interval and its standard deviation (> 0). All are in seconds."""
     x = (silence - mean) / (deviation * _ROOT_2)
     if x > _ERFC_MAX:
         return (x * x + math.log(2.0 * x * math.sqrt(math.pi))) / _LN_10
@@ -35,7 +35,7 @@ def phi_of(silence: float, mean: float, deviation: float) -> float:
 
 
 class _Arrivals:
-    """The signs of life of one node: the last one, and the last intervals between two."""
+    """One node's last arrival time and a sliding window of intervals between arrivals."""
 
     __slots__ = ("intervals", "last", "sampled", "squares", "total")
 
@@ -57,7 +57,7 @@ class _Arrivals:
 
 
 class Detector:
-    """Judges the silence of nodes."""
+    """Phi-accrual failure detector for a set of nodes."""
 
     def __init__(
         self,
@@ -68,48 +68,48 @@ class Detector:
         deviation_min: float = SUSPICION_DEVIATION_MIN_SECONDS,
         window: int = SUSPICION_WINDOW_COUNT,
     ) -> None:
-        self._interval = interval  # seconds between two heartbeats: no silence shorter than that means anything
-        self._threshold = threshold  # phi from which on a node is suspected
-        # Seconds of silence beyond the mean that a node is always allowed: a collection of garbage, a slow disk.
+        self._interval = interval  # seconds between heartbeats; the minimum sampled interval
+        self._threshold = threshold  # a node is suspected at this phi or above
+        # Seconds of silence beyond the mean that are always tolerated, for garbage collection or a slow disk.
         self._pause = pause
-        self._deviation_min = deviation_min  # seconds; a node that was punctual until now is not suspected for one late sign
-        self._window = window  # how many intervals are remembered of each node
+        self._deviation_min = deviation_min  # seconds; keeps one late heartbeat of a very regular node from raising suspicion
+        self._window = window  # intervals kept per node
         self._nodes: dict[int, _Arrivals] = {}
 
     def watch(self, nodes: Iterable[int], now: float) -> None:
-        """Judge these nodes and no others; one that is new has from now on as long as a first heartbeat may take."""
-        # A mean of two intervals with a deviation of half of one: little is known yet.
+        """Set the nodes to monitor. A new node gets a grace period for its first heartbeat."""
+        # A conservative initial estimate: a mean of 2 intervals with a deviation of 0.5.
         first = (1.5 * self._interval, 2.5 * self._interval)
         known = self._nodes
         self._nodes = {node: known.get(node) or _Arrivals(now, first, self._window) for node in nodes}
 
     def heard(self, node: int, now: float) -> None:
-        """Take note of a sign of life of a node that is watched; one that is not later than the last is none."""
+        """Record traffic from a monitored node. Ignored unless it is later than the last arrival."""
         arrivals = self._nodes.get(node)
         if arrivals is None or now <= arrivals.last:
             return
         interval = now - arrivals.sampled
-        # Dense traffic says nothing of how long a node that has nothing to say may be silent.
+        # Do not sample dense traffic: it does not predict how long an idle node stays silent.
         if interval >= self._interval / 2:
-            # Neither does a time in which it was dead.
+            # Do not sample an outage either.
             if self._phi(arrivals, now) < self._threshold:
                 arrivals.add(max(interval, self._interval))
             arrivals.sampled = now
         arrivals.last = now
 
     def forgive(self, seconds: float) -> None:
-        """Count no silence for a time in which this node itself did not listen."""
+        """Discount a period during which this node itself was stalled."""
         for arrivals in self._nodes.values():
             arrivals.last += seconds
             arrivals.sampled += seconds
 
     def phi(self, node: int, now: float) -> float:
-        """Return how suspicious a node's silence is; 0 for one that is not watched."""
+        """Return a node's phi; 0 if it is not monitored."""
         arrivals = self._nodes.get(node)
         return 0.0 if arrivals is None else self._phi(arrivals, now)
 
     def suspects(self, now: float) -> frozenset[int]:
-        """Return the nodes that are suspected."""
+        """Return the suspected nodes."""
         return frozenset(node for node in self._nodes if self.phi(node, now) >= self._threshold)
 
     def _phi(self, arrivals: _Arrivals, now: float) -> float:

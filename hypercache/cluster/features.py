@@ -29,7 +29,7 @@ _log = Logger()
 
 
 class Feature(msgspec.Struct, frozen=True):
-    """Something that older members do not support."""
+    """A feature that older members do not support."""
 
     description: str  # a plural noun, for error replies and the log
     capability: Capability

@@ -1,4 +1,4 @@
-"""What others ask a node about members, and tell it; whoever says who it is must be that."""
+"""Handlers for membership messages. Each checks that the sender's node id matches its link."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 @implementer(IMessageHandler)
 class NamedHandler:
-    """Has a function answer one type of message, which names its sender (``node_id``)."""
+    """Calls a function for one message type whose ``node_id`` field names the sender."""
 
     requires_auth = True
 
@@ -31,12 +31,12 @@ class NamedHandler:
         self._answer = answer
 
     def handle(self, context: PeerContext, message: Any) -> Any:
-        """Answer it, unless it is another's name."""
+        """Handle the message, unless its ``node_id`` does not match the link."""
         return check_sender(context.link, message.node_id) or self._answer(context, message)
 
 
 def membership_handlers(membership: Membership) -> list[object]:
-    """Return what answers those who want to be members, and who asks for or tells the ring."""
+    """Return the handlers for join requests, ring queries and ring updates."""
     return [
         NamedHandler(NodeJoinRequest, lambda context, message: membership.join_requested(context.link, message)),
         NamedHandler(HashRingQuery, lambda *_: membership.ring()),
@@ -45,12 +45,12 @@ def membership_handlers(membership: Membership) -> list[object]:
 
 
 def plan_handler(reported: Callable[[int, PlanReport], None]) -> NamedHandler:
-    """Return what takes how far members are with a plan."""
+    """Return the handler for members' rebalancing progress reports."""
     return NamedHandler(PlanReport, lambda context, message: reported(context.node_id, message) if context.member else None)
 
 
 def leave_handler(admission: Admission) -> NamedHandler:
-    """Return what has nodes leave the cluster for good, as members ask."""
+    """Return the handler for leave requests, which only members may send."""
 
     def leave(context: PeerContext, message: NodeLeaveRequest) -> Any:
         return admission.leave(message.leaving) if context.member else NodeLeaveResponse(Status.ERROR, ErrorCode.NOT_AUTHORIZED)

@@ -1,4 +1,4 @@
-"""Every half second each member hears that this node lives, and how busy it is; a link that is silent is cut."""
+"""Heartbeats, sent to each member every 0.5 s by default with this node's CPU load. Silent links are aborted."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ LOAD_MAX: Final = 10_000
 
 
 def cpu_load() -> int:
-    """Return the machine's CPU use since the last call, in hundredths of a per cent; 0 where no file may be opened to read it."""
+    """Return the machine's CPU use since the last call, in units of 0.01 %; 0 if it cannot be read."""
     try:
         percent: float = psutil.cpu_percent(None)
     except OSError:
@@ -36,10 +36,10 @@ def cpu_load() -> int:
 class Heartbeats:
     """Sends heartbeats over every member's link.
 
-    A link is cut after ``silence`` seconds without traffic, unless this node itself was blocked for as long: then data may be
-    waiting to be read. ``load`` returns hundredths of a per cent.
+    A link is aborted after ``silence`` seconds without traffic, unless this node itself was blocked that long, in which case data
+    may be waiting to be read. ``load`` returns the CPU use in units of 0.01 %.
 
-    A node that rests leaves out most heartbeats to a member that has just sent something else than the answer to one.
+    An idle node skips most heartbeats to a member that recently sent anything other than a heartbeat response.
     """
 
     def __init__(
@@ -58,38 +58,38 @@ class Heartbeats:
         self._load = load
         self._interval = interval
         self._silence = silence
-        # At how many beats in a row each link was silent.
+        # Per link, the number of consecutive heartbeat intervals without traffic.
         self._silent: dict[PeerLink, int] = {}
-        # When the last heartbeat over each was answered.
+        # Per link, when the last heartbeat response arrived.
         self._answered: WeakKeyDictionary[PeerLink, float] = WeakKeyDictionary()
         self._rest = idle_detector_of(clock)
         self._beats = self._last_load = 0
         self._beat = PeriodicTask(self._send, clock)
 
     def start(self) -> None:
-        """Begin."""
+        """Start sending heartbeats."""
         self._beat.start(self._interval)
 
     def stop(self) -> None:
-        """End."""
+        """Stop sending heartbeats."""
         self._beat.stop()
 
     def _send(self) -> None:
         self._beats += 1
-        is_to_all = not self._rest.is_on or not self._beats % REST_HEARTBEATS_COUNT
-        if is_to_all:
+        send_to_all = not self._rest.is_on or not self._beats % REST_HEARTBEATS_COUNT
+        if send_to_all:
             self._last_load = self._load()
         message = Heartbeat(self._membership.identity.node_id, int(self._wall() * 1e9), self._last_load)
         now = self._clock.seconds()
         known, self._silent = self._silent, {}
         for link in self._membership.links():
-            # Any traffic counts as life.
+            # Any traffic proves that the peer is alive.
             silence = link.silence(now)
             if silence >= self._interval:
                 self._silent[link] = known.get(link, 0) + 1
             if silence > self._silence and 2 * self._silent.get(link, 0) * self._interval > self._silence:
                 link.cut(f"nothing was heard for {self._silence:g} seconds")
-            elif is_to_all or silence >= self._interval or link.last_heard == self._answered.get(link):
+            elif send_to_all or silence >= self._interval or link.last_heard == self._answered.get(link):
                 link.request(message).addCallbacks(self._note_answer, _unanswered, callbackArgs=(link,))
 
     def _note_answer(self, _: object, link: PeerLink) -> None:
@@ -97,5 +97,5 @@ class Heartbeats:
 
 
 def _unanswered(failure: Failure) -> None:
-    """Leave it to the link, whose exchanges have a deadline, and to the silence."""
+    """Ignore a failed heartbeat. The link's request timeout and the silence check handle it."""
     failure.trap(RequestError)

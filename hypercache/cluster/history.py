@@ -24,7 +24,7 @@ _PREFIX: Final = struct.Struct(f">{len(_MARK)}s?Q")
 
 
 class History(NamedTuple):
-    """What a node knows of its cluster's origin."""
+    """A node's record of its cluster's origin."""
 
     clustered: bool  # whether the cluster has ever had a second member
     founding: int  # identifies the founding; 0 if unknown

@@ -1,4 +1,4 @@
-"""The members as clients see them, and how clients weigh them and let one go (`hypercache.resp.contracts.ClusterMembers`)."""
+"""Client commands that list, remove and weight members (`hypercache.resp.contracts.ClusterMembers`)."""
 
 from __future__ import annotations
 
@@ -22,14 +22,14 @@ if TYPE_CHECKING:
 
 
 class NamedMembers:
-    """The members of a node's cluster."""
+    """Runs the membership commands of clients against the control plane."""
 
     def __init__(self, plane: ControlPlane, clock: Any) -> None:
         self._plane = plane
         self._clock = clock
 
     def all(self) -> list[MemberFacts]:
-        """Return who is a member, by id."""
+        """Return the members, sorted by id."""
         plane = self._plane
         own_id, slots = plane.identity.node_id, plane.slots_held()
         return [
@@ -38,15 +38,15 @@ class NamedMembers:
         ]
 
     def remove(self, node_id: int, done: Callable[[bytes], None]) -> None:
-        """Have a member leave for good, 0 for this node; ``done`` is called later, with the reply."""
+        """Remove a member permanently (0 for this node). ``done`` is called later with the reply."""
         leaving = node_id or self._plane.identity.node_id
         self._clock.callLater(0, self._remove, leaving, done)
 
     def _remove(self, node_id: int, done: Callable[[bytes], None]) -> None:
-        def answered(answer: NodeLeaveResponse) -> None:
-            if answer.status == Status.SUCCESS:
+        def answered(response: NodeLeaveResponse) -> None:
+            if response.status == Status.SUCCESS:
                 done(OK)
-            elif answer.status == Status.RETRY_LATER:
+            elif response.status == Status.RETRY_LATER:
                 done(error(NO_LEADER))
             else:
                 done(error(f"ERR node {node_id} is no member, or the last one that can vote; the node's log says which"))
@@ -54,24 +54,24 @@ class NamedMembers:
         self._plane.admission.leave(node_id).addCallback(answered)
 
     def transfer(self, node_id: int, done: Callable[[bytes], None]) -> None:
-        """Hand the leadership to another voter; ``done`` is called later, with the reply."""
+        """Transfer leadership to another voter. ``done`` is called later with the reply."""
         self._clock.callLater(0, self._transfer, node_id, done)
 
     def _transfer(self, node_id: int, done: Callable[[bytes], None]) -> None:
         try:
             self._plane.transfer(node_id)
-        except HyperCacheError as fault:
-            done(error(f"ERR {fault}"))
+        except HyperCacheError as exc:
+            done(error(f"ERR {exc}"))
         else:
             done(OK)
 
     def weigh(self, node_id: int, vnodes: int, done: Callable[[bytes], None]) -> None:
-        """Give a member a weight, in virtual nodes, 0 to drain it; ``done`` is called later, with the reply."""
+        """Set a member's weight in virtual nodes; 0 drains it. ``done`` is called later with the reply."""
         self._clock.callLater(0, self._weigh, SetWeight(node_id, vnodes), done)
 
     def _weigh(self, command: SetWeight, done: Callable[[bytes], None]) -> None:
-        def answered(answer: bytes) -> None:
-            outcome = decode_outcome(answer)
+        def answered(response: bytes) -> None:
+            outcome = decode_outcome(response)
             done(OK if outcome.ok else error(f"ERR {outcome.text}"))
 
         def failed(failure: Failure) -> None:
@@ -81,7 +81,7 @@ class NamedMembers:
 
 
 def member_facts(state: ControlState, member: Member, slots: int, *, own_id: int, leader: int = 0) -> MemberFacts:
-    """Return what clients are shown of a member. ``leader`` is the one known to ``own_id``, 0 for none."""
+    """Describe a member for clients. ``leader`` is the leader known to ``own_id``, or 0 for none."""
     if not member.extended:
         role = "base peer"
     elif member.node_type != NodeKind.CACHE:

@@ -1,4 +1,4 @@
-"""What is known of a member, what a node tells of itself, and who decides who is one."""
+"""Member records, this node's advertised facts, and the interface that decides membership."""
 
 from __future__ import annotations
 
@@ -30,26 +30,26 @@ CAPABILITIES: Final = (
     | Capability.SEALS
     | Capability.DRAINING
 )
-"""What every node of this release can do; compression and TLS are settings."""
+"""The capabilities of every node of this release. Compression and TLS depend on settings."""
 
 
 class Member(msgspec.Struct):
     """One node of the cluster."""
 
-    node_id: int  # its id; the address may change, the id never does
-    address: str  # where its cluster port is reached; empty where it cannot be dialled
+    node_id: int  # stable, unlike the address
+    address: str  # address of its cluster port; empty if it cannot be dialled
     node_type: int
     link: PeerLink | None = None
-    extended: bool = False  # it has said Hello: it is no base peer, and is never taken for one
+    extended: bool = False  # it has sent Hello, so it is never treated as a base peer
 
     @property
     def has_direct_link(self) -> bool:
-        """Whether it is linked without a relay."""
+        """Whether the member is linked without a relay."""
         return self.link is not None and not self.link.relay
 
 
 class NodeFacts(msgspec.Struct, frozen=True):
-    """What a node tells others about itself."""
+    """The facts that a node advertises to its peers."""
 
     name: str
     client_address: str
@@ -62,25 +62,25 @@ class NodeFacts(msgspec.Struct, frozen=True):
 
 
 def node_hash(node_id: int) -> int:
-    """Return a node's place in the ring: xxh64 of its id as u64, seed 0 (wire-protocol.md, section 4)."""
+    """Return a node's ring position: xxh64 of its id as u64, seed 0 (wire-protocol.md, section 4)."""
     return xxhash.xxh64_intdigest(node_id.to_bytes(8, "big"))
 
 
 class Agreement(Protocol):
-    """What all members agree on; `hypercache.cluster.control_plane.ControlPlane` has it."""
+    """The authority on membership, backed by the committed cluster state (see `hypercache.cluster.admission`)."""
 
     @property
     def state(self) -> ControlState:
-        """The committed state, as far as this node knows it."""
+        """The latest committed state known to this node."""
 
     def knows(self, link: PeerLink, node_id: int) -> bool:
-        """Whether the node behind a link, which asks to be a member, is one and holds what it held."""
+        """Return True if the joining node is already a member and has not lost its data."""
 
     def admit(self, link: PeerLink, request: NodeJoinRequest, address: str) -> Deferred[NodeJoinResponse]:
-        """Have a node become a member; fires with what it is answered, and never fails."""
+        """Propose a node as a member. The Deferred fires with the join response and never fails."""
 
     def has_left(self, node_id: int) -> bool:
-        """Whether a node was a member, and is none any more."""
+        """Return True if the node was removed from the cluster."""
 
     def expelled(self) -> None:
-        """Take note that this node is no member any more, as a member says."""
+        """Handle a member's report that this node was removed."""

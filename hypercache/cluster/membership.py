@@ -1,8 +1,8 @@
-"""Who is a member, over which link, and who must be dialled.
+"""The member table and the link to each member.
 
-Every member keeps one link to every other. A node dials the addresses it was told to join and the members it has no link to. Two
-links between the same nodes settle to one: the higher boot number stays, then the one that the node with the smaller id dialled.
-A direct link replaces a relayed one (`hypercache.cluster.relay`).
+Members form a full mesh with one link per pair. A node dials its seed addresses and the members it has no link to. Of two links
+between the same nodes, the one with the higher boot number wins, then the one dialled by the node with the smaller id. A direct
+link replaces a relayed one (`hypercache.cluster.relay`).
 """
 
 from __future__ import annotations
@@ -48,9 +48,9 @@ _log = Logger()
 class Membership:
     """The members of this node's cluster.
 
-    Where there is an agreement, it decides who is a member, and a node that wants to join waits for it. Base peers agree on
-    nothing: a node that joined one learns of the others by HashRingUpdate. ``join`` lists the addresses to join; ``wall`` returns
-    Unix seconds. Raises ConfigurationError for a bad address, or if a node without data would found a cluster.
+    If ``agreement`` is set, it decides membership, and join requests wait for it. Base peers have no consensus: a node that joined
+    one learns of other members through HashRingUpdate. ``join`` lists the seed addresses, and ``wall`` returns Unix seconds. Raises
+    ConfigurationError for an invalid address, or if a node other than a cache node would found a cluster.
     """
 
     def __init__(
@@ -70,45 +70,45 @@ class Membership:
     ) -> None:
         self.identity = identity
         self.facts = facts
-        self.provider = provider  # the `IAuthProvider` of the node
+        self.provider = provider  # the node's `IAuthProvider`
         self.failure_delay = failure_delay  # seconds before a failed authentication is answered
         self.wall = wall
-        self.version = 1  # grows with each change of the members; all have the same where they agree on it
-        # `link_up`, `link_down`: called with the link of a member.
+        self.version = 1  # increases with each membership change; equal on all nodes under consensus
+        # `link_up`, `link_down`: called with a member's link.
         self.link_up: Callable[[PeerLink], None] = lambda _: None
         self.link_down: Callable[[PeerLink], None] = lambda _: None
-        self.link_moved: Callable[[PeerLink, PeerLink], None] = lambda *_: None  # called with a link, and what takes its place
-        # Called at the start where members may hold what this node does not know of.
+        self.link_moved: Callable[[PeerLink, PeerLink], None] = lambda *_: None  # called with the old link and its replacement
+        # Called at startup if other members may have data that this node lacks.
         self.expects_members: Callable[[], None] = lambda: None
-        self.adopted: Callable[[], None] = lambda: None  # called when this node has joined a cluster that agrees
-        self.found_member: Callable[[], None] = lambda: None  # called when this node finds the cluster it was about to found
-        self.agreement: Agreement | None = None  # what the members agree on; None while this node has no part in that
+        self.adopted: Callable[[], None] = lambda: None  # called when this node has joined a cluster that uses consensus
+        self.found_member: Callable[[], None] = lambda: None  # called if the cluster that this node would found exists already
+        self.agreement: Agreement | None = None  # decides membership; None without consensus
         self.has_met_peer = False  # whether another node has completed a handshake since the start
         self._members: dict[int, Member] = {}
-        # Of the active ring, where there is an agreement.
+        # Weights in the active ring; None without consensus.
         self._weights: dict[int, int] | None = None
         self._stopped = False
         self._joining = Joining(self, join, dialer=dialer, clock=clock)
         self._clock = clock
         self._rng = rng
-        self._max_nodes = max_nodes  # how many members there may be, this one included
+        self._max_nodes = max_nodes  # member limit, including this node
         if not identity.cluster_id and not self._joining.seeds and facts.node_type != NodeType.CACHE:
             raise ConfigurationError("only a cache node founds a cluster; give --join HOST:PORT of a member")
         if founds and not identity.cluster_id and not self._joining.seeds:
-            # Only a node that was told to join nobody founds a cluster (consistency.md, rule 13).
+            # Only a node without seed addresses founds a cluster (consistency.md, rule 13).
             identity.adopt_cluster(identity.expected_cluster or rng.randrange(1, 1 << 64))
             _log.info("founded cluster {id}", id=identity.cluster_id)
 
-    # Towards the roles
+    # Interface for the node roles
 
     def start(self) -> None:
-        """Begin to dial."""
+        """Start dialling."""
         if self.identity.clustered or self._joining.seeds:
             self.expects_members()
         self._joining.start()
 
     def stop(self) -> Deferred[Any]:
-        """Stop dialling and say goodbye to the members. The Deferred fires when the last link is closed or given up."""
+        """Stop dialling and close the links gracefully. The Deferred fires when the last link is closed or aborted."""
         self._stopped = True
         links = self.links()
         self._joining.stop()
@@ -122,11 +122,11 @@ class Membership:
         return list(self._members.values())
 
     def member(self, node_id: int) -> Member | None:
-        """Return a member by its id, None where there is none."""
+        """Return the member with this id, or None."""
         return self._members.get(node_id)
 
     def link_to(self, node_id: int) -> PeerLink | None:
-        """Return the link to a member, None where there is none now."""
+        """Return the current link to a member, or None."""
         member = self._members.get(node_id)
         return member.link if member is not None else None
 
@@ -138,10 +138,10 @@ class Membership:
         """Link a member over a tunnel. Raises HyperCacheError if that fails."""
         await self._joining.link_through(endpoint, member)
 
-    # What this node says
+    # Outgoing messages
 
     def hello(self, cls: type[Hello | HelloReply], key_id: str) -> Hello | HelloReply:
-        """Return a greeting of this node."""
+        """Build this node's Hello or HelloReply."""
         return cls(
             lowest_version=BASE_VERSION,
             highest_version=HIGHEST_VERSION,
@@ -161,12 +161,12 @@ class Membership:
         )
 
     def join_request(self) -> NodeJoinRequest:
-        """Return this node's wish to be a member."""
+        """Build this node's join request."""
         facts = self.facts
         return request_to_join(self.identity.node_id, facts.cluster_address, int(facts.capabilities), facts.node_type)
 
     def stand_in_id(self, address: str) -> int:
-        """Return an id for a base peer, which cannot say its own: the same at every node that dials the address."""
+        """Derive an id for a base peer, which sends none. All nodes that dial the address derive the same id."""
         return xxhash.xxh64_intdigest(address.encode()) or 1
 
     def ring(self) -> HashRingUpdate:
@@ -180,10 +180,13 @@ class Membership:
         ]
         return HashRingUpdate(self.version, tuple(nodes))
 
-    # What others say
+    # Incoming messages
 
     def judge(self, link: PeerLink, greeting: Hello | HelloReply) -> str | None:
-        """Take what a peer says of itself; return why the link cannot be, or None. It is unproven: nothing is learned from it."""
+        """Validate a peer's Hello; return the reason to reject it, or None.
+
+        It is not authenticated yet, so members are not updated.
+        """
         if self._stopped:
             return "this node shuts down"
         own = self.identity.cluster_id or self.identity.expected_cluster
@@ -198,26 +201,26 @@ class Membership:
         return None
 
     def settle(self, link: PeerLink) -> str | None:
-        """Decide whether the link of a peer that is who it says stays; return why it goes, or None."""
-        meant = link.meant
-        if meant is not None:
-            self._joining.identified(meant.address, link.node_id)
+        """Decide whether to keep an authenticated link; return the reason to drop it, or None."""
+        expected = link.meant
+        if expected is not None:
+            self._joining.identified(expected.address, link.node_id)
         if link.node_id == self.identity.node_id:
             return meet_itself(self.identity, self.facts.cluster_address, link)
         self.has_met_peer = True
-        if meant is not None and meant.node_id not in (0, link.node_id):
-            return f"node {link.node_id} is there, not {meant.node_id}"
+        if expected is not None and expected.node_id not in (0, link.node_id):
+            return f"node {link.node_id} is there, not {expected.node_id}"
         refusal = self._compare_history(link)
         if refusal is not None:
             return refusal
         incumbent = self._members.get(link.node_id)
         if incumbent is None or incumbent.link is None or incumbent.link is link or self._replaces(link, incumbent.link):
             return None
-        # Another process is told so when it asks to be a member, and not before it can be answered.
+        # Keep a duplicate process's inbound link, so that the response to its join request can notify it.
         return None if are_two(link, incumbent.link) and not link.dialled else _DUPLICATE
 
     def join_requested(self, link: PeerLink, request: NodeJoinRequest) -> NodeJoinResponse | Deferred[NodeJoinResponse]:
-        """Take a node's wish to be a member; the members hear of it where that is granted."""
+        """Handle a join request. If it is granted, the other members are notified."""
         node_id = request.node_id
         known = self._members.get(node_id)
         if node_id in (0, self.identity.node_id) or (link.node_id and node_id != link.node_id):
@@ -229,7 +232,8 @@ class Membership:
             return answer_second(incumbent, Heartbeat(self.identity.node_id, int(self.wall() * 1e9), 0))
         if not link.extended:
             if request.capabilities & Capability.STAMPS:
-                # One of our own that took a slow answer for none: without stamps it would lose the order of writes.
+                # A HyperCache node that fell back to the base protocol after a slow response. Without stamps it would lose the
+                # order of writes.
                 return NodeJoinResponse(Status.RETRY_LATER, 0, 0)
             if known is not None and known.extended:
                 return NodeJoinResponse(Status.ERROR, ErrorCode.NOT_AUTHORIZED, 0)
@@ -242,21 +246,21 @@ class Membership:
             return self._welcome(success, link, request, address)
         return self.agreement.admit(link, request, address).addCallback(self._welcome, link, request, address)
 
-    def _welcome(self, answer: NodeJoinResponse, link: PeerLink, request: NodeJoinRequest, address: str) -> NodeJoinResponse:
-        """Take the peer of a link for a member once it has its answer, so that it knows that before it hears more."""
-        if answer.status == Status.SUCCESS:
+    def _welcome(self, response: NodeJoinResponse, link: PeerLink, request: NodeJoinRequest, address: str) -> NodeJoinResponse:
+        """Admit the peer after the response is sent, so that the response precedes all other messages."""
+        if response.status == Status.SUCCESS:
             link.node_id = request.node_id
             self._clock.callLater(0, self.admit, link, address, request.node_type)
-        return answer
+        return response
 
     def adopt_cluster(self, cluster_id: int, *, extended: bool) -> None:
-        """Join a cluster for good, ``extended`` if its members agree on a state. Raises ConfigurationError if this is not saved."""
+        """Join a cluster permanently; ``extended`` if it uses consensus. Raises ConfigurationError if saving fails."""
         self.identity.adopt_cluster(cluster_id, joined=True)
         if extended:
             self.adopted()
 
     def agreed(self, state: ControlState, removed: Iterable[int]) -> None:
-        """Take what the members agree on; those ``removed`` were members and are none any more."""
+        """Apply a committed cluster state. ``removed`` lists the members that it no longer has."""
         members, version = state.members, state.ring_version
         self._weights = {each.node_id: each.vnodes for each in state.ring}
         for node_id in removed:
@@ -272,7 +276,7 @@ class Membership:
             known.extended = known.extended or each.extended
             known.node_type = each.node_type
             if known.link is None and address:
-                # Of a node that is linked its Hello knows better.
+                # For a linked node, the address from its Hello takes precedence.
                 known.address = address
         if version > self.version:
             self.version = version
@@ -292,9 +296,9 @@ class Membership:
             link.retire("this node is no member of the cluster any more")
 
     def ring_updated(self, link: PeerLink, update: HashRingUpdate) -> None:
-        """Learn members from a member; of a node that is linked, this one knows better."""
+        """Learn members from a peer's ring update. Addresses of linked nodes are not overwritten."""
         if self.agreement is not None and update.version <= self.version:
-            # It is what is agreed on here already, or was.
+            # This node has already applied that version.
             return
         for node in update.nodes:
             known = self._members.get(node.node_id)
@@ -308,7 +312,7 @@ class Membership:
                 self._changed()
 
     def admit(self, link: PeerLink, address: str, node_type: int) -> None:
-        """Make the peer of a link a member. The link knows its `node_id`. What the peer says in Hello outranks address and role."""
+        """Make a link's peer a member. ``link.node_id`` must be set. The peer's Hello overrides the address and the role."""
         if not link.connected_now:
             return
         if self.agreement is not None and self.agreement.has_left(link.node_id):
@@ -350,11 +354,11 @@ class Membership:
             self._replace(replaced, link)
 
     def renew(self, link: PeerLink) -> None:
-        """Take note that a link's credentials end soon: who dialled it dials again, where there are others by now."""
+        """Handle a link whose credentials expire soon: the dialling side reconnects if it has newer ones."""
         if link.dialled and self.provider.key_id() != link.key_id:
             self._joining.renew(link)
 
-    # Inside
+    # Internals
 
     def _history(self) -> History:
         return History(self.identity.clustered, self.agreement.state.history if self.agreement is not None else 0)
@@ -401,7 +405,7 @@ class Membership:
             self.link_down(link)
 
     def _replace(self, old: PeerLink, new: PeerLink) -> None:
-        """Let go of a link that another one replaces; what was asked over it is answered over it still, where it lives."""
+        """Close a replaced link. If it is still alive, its pending requests complete first."""
         old.factory.metrics.links_replaced += 1
         same_boot = old.boot == new.boot and old.extended and new.extended
         if same_boot and not self._is_silent(old) and (old.relay or not new.relay):
@@ -413,22 +417,22 @@ class Membership:
         self.link_up(new)
 
     def _replaces(self, link: PeerLink, incumbent: PeerLink) -> bool:
-        """Say which of two links to the same node stays; both nodes come to the same answer."""
+        """Return True if ``link`` wins over another link to the same node. Both nodes reach the same result."""
         if are_two(link, incumbent):
             return self._is_silent(incumbent)
         if link.boot != incumbent.boot:
             return link.boot > incumbent.boot
         if bool(link.relay) != bool(incumbent.relay):
-            # The node that opens a tunnel decides: the direct link may be dead only towards it.
+            # The node that opens a tunnel decides: the direct link may be dead only in its direction.
             return not link.relay or not link.dialled or self._is_silent(incumbent)
         if self._is_silent(incumbent) or link.dialled == incumbent.dialled:
-            # The incumbent is dead, or the same side dialled twice: it has lost the first.
+            # The incumbent is dead, or the same side dialled twice because it lost the first link.
             return True
         smaller_is_own = self.identity.node_id < link.node_id
         return link.dialled == smaller_is_own
 
     def _is_silent(self, link: PeerLink) -> bool:
-        """Say whether a link has answered no heartbeat for so long that it loses against another."""
+        """Return True if a link has been silent long enough to lose against another link."""
         silent: bool = link.silence(self._clock.seconds()) > INCUMBENT_SILENCE_SECONDS
         return silent
 

@@ -1,7 +1,7 @@
-"""A node outside the Raft group, a proxy or a storage node: it follows what the members agree on by ClusterState alone.
+"""Cluster state for nodes outside the Raft group (proxies and storage nodes), received through ClusterState messages.
 
-It lets nobody in: whoever asks it to be a member is to ask a cache node. But after a start it knows no members, and those who
-know it may be the only ones that are left of the addresses that it was told to join.
+Such a node admits no new members; only cache nodes do. After a restart, however, it knows no members and its seed addresses may all
+be gone, so it accepts links from nodes that have its cluster id.
 """
 
 from __future__ import annotations
@@ -28,28 +28,28 @@ _log = Logger()
 
 
 class Follower:
-    """What a node outside the group knows of the cluster: `hypercache.cluster.membership.Agreement`."""
+    """Tracks the cluster state from outside the Raft group. Implements `hypercache.cluster.members.Agreement`."""
 
     def __init__(self, identity: Identity) -> None:
-        self.state = ControlState()  # the control plane as the members told it last; empty before they did
-        # Called with the state before and the one behind each change.
+        self.state = ControlState()  # the latest state received; empty at first
+        # Called with the old and the new state after each change.
         self.applied: Callable[[ControlState, ControlState], None] = lambda *_: None
-        self.left: Callable[[], None] = lambda: None  # called when this node is no member any more
+        self.left: Callable[[], None] = lambda: None  # called when this node is removed from the cluster
         self._identity = identity
         self._membership: Membership | None = None
         self._ended = False
 
     def attach(self, membership: Membership) -> None:
-        """Follow over the links of a membership, which this tells who is a member."""
+        """Attach to a membership, and keep its member table up to date."""
         self._membership = membership
         membership.agreement = self
 
     def handlers(self) -> list[Any]:
-        """Return the handlers of the messages that this takes from members."""
+        """Return the handler for ClusterState messages."""
         return [OneWayHandler(ClusterState, lambda link, message: self.told(link.node_id, message))]
 
     def told(self, sender: int, message: ClusterState) -> None:
-        """Take what a member holds of the cluster, where that is newer than what is known."""
+        """Apply a member's ClusterState message if it is newer than the known state."""
         if message.version <= self.state.version:
             return
         try:
@@ -72,24 +72,24 @@ class Follower:
         if proxy_leaves or self.has_left(self._identity.node_id):
             self.expelled()
 
-    # What the port for peers asks
+    # Interface for the cluster port
 
     def turn(self) -> None:
-        """There is no log that answers could wait for."""
+        """Do nothing: this node has no Raft log."""
 
     def link_up(self, link: PeerLink) -> None:
-        """The member tells of itself."""
+        """Do nothing: the member sends its state unprompted."""
 
     def link_down(self, link: PeerLink) -> None:
-        """What is known stays known."""
+        """Do nothing: the last known state remains valid."""
 
-    # What the membership asks
+    # Interface for the membership
 
     def knows(self, link: PeerLink, node_id: int) -> bool:
-        """Whether the node behind a link, which asks to be a member, is one and holds what it held."""
+        """Return True if the joining node is already a member and has not lost its data."""
         greeting = link.greeting
         if not self.state.version and greeting is not None:
-            # Nobody has told it yet since its start: who greets for its cluster does so next.
+            # No state was received since startup. Accept a peer with this node's cluster id, which sends the state next.
             return 0 != greeting.cluster_id == self._identity.cluster_id
         member = self.state.members.get(node_id)
         if member is None or member.state is MemberState.REJOINING:
@@ -99,15 +99,15 @@ class Follower:
         return bool(greeting.cluster_id) and greeting.boot >= member.boot
 
     def admit(self, link: PeerLink, request: NodeJoinRequest, address: str) -> Deferred[NodeJoinResponse]:
-        """Refuse to let a node in for now: it asks its other members too."""
+        """Respond with RETRY_LATER. The joining node also tries other members."""
         return succeed(NodeJoinResponse(Status.RETRY_LATER, 0, 0))
 
     def has_left(self, node_id: int) -> bool:
-        """Whether a node was a member, and is none any more."""
+        """Return True if the node was removed from the cluster."""
         return node_id in self.state.removed and node_id not in self.state.members
 
     def expelled(self) -> None:
-        """Take note that this node is no member any more."""
+        """Record that this node was removed from the cluster."""
         if not self._ended:
             self._ended = True
             _log.critical("this node is no member of the cluster any more; with an empty data directory it can join anew")

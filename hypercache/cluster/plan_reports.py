@@ -1,4 +1,4 @@
-"""How far nodes are with the plan that is under way: told to the leader at every heartbeat, kept by it for a few seconds."""
+"""Rebalancing progress reports. Nodes send one to the leader at every heartbeat, and it keeps them for a few seconds."""
 
 from __future__ import annotations
 
@@ -16,11 +16,11 @@ if TYPE_CHECKING:
     from hypercache.wire.schema import Message
 
     PlanFigures = tuple[int, int, int, int]
-    """Slots that are done, slots that are gained, records that were sent for them, their bytes."""
+    """Slots done, slots gained, records received for them, and the bytes of those records."""
 
 
 class PlanReports:
-    """The reports of one node, its own and those that it is told."""
+    """This node's rebalancing progress, and the reports received from other nodes."""
 
     def __init__(
         self,
@@ -29,20 +29,20 @@ class PlanReports:
         *,
         clock: Any,
         tell: Callable[[int, Message], None],
-        interval: float,  # seconds between two reports; a heartbeat's
+        interval: float,  # seconds between reports; the heartbeat interval
     ) -> None:
-        # Returns how far this node is with a plan, by its index; None where it does not know yet.
+        # Takes a plan's index and returns this node's progress, or None if it is not known yet.
         self.figures: Callable[[int], PlanFigures | None] = nothing_gained
         self._node_id = node_id
         self._state = state
         self._clock = clock
-        self._tell = tell  # sends a message to a member, or loses it
-        # A report lives through the loss of one or two.
+        self._tell = tell  # sends a message to a member, best effort
+        # A report outlasts one or two lost successors.
         self._life = max(PLAN_REPORT_SECONDS, 3 * interval)
         self._reports: dict[int, tuple[float, PlanProgress]] = {}
 
     def send(self, leader: int) -> None:
-        """Tell the leader how far this node is, where a plan gives it slots."""
+        """Send this node's progress to the leader if the current plan involves this node."""
         progress = self._own()
         if leader and progress is not None:
             self._tell(
@@ -59,7 +59,7 @@ class PlanReports:
             )
 
     def take(self, sender: int, report: PlanReport) -> None:
-        """Take how far a member is, in the start of it that is known."""
+        """Record a member's report under its committed boot number."""
         member = self._state().members.get(sender)
         if member is not None:
             done, total = report.slots_done, report.slots_total
@@ -67,14 +67,14 @@ class PlanReports:
             self._reports[sender] = (self._clock.seconds(), progress)
 
     def progress(self) -> dict[int, PlanProgress]:
-        """Return how far each node is with the plan that is under way, as far as this one was told of late."""
+        """Return each node's progress on the current plan, from the unexpired reports."""
         state = self._state()
         now = self._clock.seconds()
         plan = 0 if state.plan is None else state.plan.index
         self._reports = {
-            sender: (at, progress)
-            for sender, (at, progress) in self._reports.items()
-            if now - at <= self._life and progress.plan == plan and sender in state.members
+            sender: (received_at, progress)
+            for sender, (received_at, progress) in self._reports.items()
+            if now - received_at <= self._life and progress.plan == plan and sender in state.members
         }
         found = {sender: progress for sender, (_, progress) in self._reports.items()}
         own = self._own()
@@ -86,15 +86,15 @@ class PlanReports:
         member = state.members.get(self._node_id)
         if state.plan is None or target is None or member is None:
             return None
-        # Who gives slots up has a word in it too: it is the primary of some until then.
-        asked = (*target, *state.ring) if state.has_quorum else target
-        if all(each.node_id != self._node_id for each in asked):
+        # With quorum stores, nodes that lose slots report too: they are primaries until the plan ends.
+        reporters = (*target, *state.ring) if state.has_quorum else target
+        if all(each.node_id != self._node_id for each in reporters):
             return None
-        figures = self.figures(state.plan.index)
+        stats = self.figures(state.plan.index)
         view = state.ring_version if state.has_quorum else 0
-        return None if figures is None else PlanProgress(state.plan.index, member.boot, *figures, view)
+        return None if stats is None else PlanProgress(state.plan.index, member.boot, *stats, view)
 
 
 def nothing_gained(plan: int) -> PlanFigures | None:
-    """Return the figures of a node that holds no data: whatever a plan gives it, there is nothing to wait for."""
+    """Return the progress of a node that stores no data, and so has nothing to wait for."""
     return 0, 0, 0, 0

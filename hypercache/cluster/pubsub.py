@@ -1,7 +1,8 @@
-"""Messages for those who listen at other nodes, and what these listen to.
+"""Cluster-wide pub/sub.
 
-Each node says to all others how many of its clients listen to what: so no message is sent in vain, and whoever publishes hears how
-many get it. A message is never passed on: who has it from a node tells its own clients alone.
+Each node sends its subscriber counts per channel and pattern to all other nodes. Messages therefore go only to nodes with
+subscribers, and PUBLISH can return the number of receivers. A node delivers a received message to its own clients and never
+forwards it.
 """
 
 from __future__ import annotations
@@ -21,21 +22,22 @@ if TYPE_CHECKING:
 
 
 class Publishing:
-    """This node's part."""
+    """Exchanges subscriptions and published messages with other nodes."""
 
     def __init__(self, channels: Channels, clock: Any) -> None:
         self._channels = channels
         self._clock = clock
-        # By link: how many listen there to each name; of patterns also by themselves, since each is held against each channel.
+        # Remote subscriber counts by link and name. Patterns are also kept separately, because each is matched against every
+        # channel.
         self._interests: dict[PeerLink, dict[Name, int]] = {}
         self._patterns: dict[PeerLink, dict[bytes, int]] = {}
         self._globs: dict[bytes, Glob] = {}
-        # What is to be told of this node.
+        # Local subscriber counts that have changed and are not sent yet.
         self._changed: dict[Name, int] = {}
         self._turn: Any = None
-        # Hears how many clients of a node want to know when keys change that begin so.
+        # Called with a link, a key prefix and the number of that node's clients that track the prefix.
         self.interested: Callable[[PeerLink, bytes, int], None] = lambda *_: None
-        self.heard: Callable[[bytes], None] = lambda _: None  # takes the names of such keys
+        self.heard: Callable[[bytes], None] = lambda _: None  # called with the changed keys that match a tracked prefix
         channels.changed = self._note
         channels.elsewhere = self._publish
         channels.has_remote_subscribers = lambda kind, channel: any(self._count(link, kind, channel) for link in self._interests)
@@ -44,25 +46,25 @@ class Publishing:
         channels.notify_node = _tell_node
 
     def handlers(self) -> list[object]:
-        """Return what takes the messages of other nodes."""
+        """Return the handlers for Publish and Interests messages."""
         return [OneWayHandler(Publish, self._take_message), OneWayHandler(Interests, self._take_interests)]
 
     # Links
 
     def link_up(self, link: PeerLink) -> None:
-        """Tell a node what is listened to here."""
+        """Send all local subscriber counts to a newly linked node."""
         if link.capabilities & Capability.TYPES:
             self._interests.setdefault(link, {})
             self._tell([link], self._channels.counts().items())
 
     def link_down(self, link: PeerLink) -> None:
-        """Forget what was listened to there."""
+        """Discard the node's subscriptions."""
         self._interests.pop(link, None)
         self._patterns.pop(link, None)
         self._channels.forget()
 
     def link_moved(self, old: PeerLink, new: PeerLink) -> None:
-        """Go on over another link to the same node."""
+        """Switch to another link to the same node."""
         self.link_down(old)
         self.link_up(new)
 
@@ -95,7 +97,7 @@ class Publishing:
             elif each.kind == PATTERN:
                 patterns.pop(each.name, None)
 
-    # Here
+    # Local subscriptions and messages
 
     def _note(self, name: Name, count: int) -> None:
         self._changed[name] = count
@@ -108,10 +110,10 @@ class Publishing:
         self._tell(list(self._interests), changed.items())
 
     def _tell(self, links: Iterable[PeerLink], counts: Iterable[tuple[Name, int]]) -> None:
-        told = tuple([Interest(kind, count, name) for (kind, name), count in counts])
-        if told:
+        interests = tuple([Interest(kind, count, name) for (kind, name), count in counts])
+        if interests:
             for link in links:
-                link.send(Interests(told))
+                link.send(Interests(interests))
 
     def _names(self) -> Iterator[Name]:
         for names in self._interests.values():

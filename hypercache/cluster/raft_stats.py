@@ -1,4 +1,4 @@
-"""What a node tells of its part in the Raft group: for `hypercache status`, and as figures."""
+"""Raft status and metrics of this node, for `hypercache status` and the metrics endpoint."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def group_status(
     slots: Mapping[int, int],
     unreachable: Collection[int],
 ) -> GroupStatus:
-    """Return a node's part in the group, as of now."""
+    """Return a node's current Raft status."""
     if consensus is None or reconciler is None:
         return GroupStatus(node_id, name)
     raft = consensus.raft
@@ -63,7 +63,7 @@ def group_status(
 
 
 def group_figures(consensus: Consensus | None) -> dict[str, int]:
-    """Return the figures of a node's part in the group; zeros where it has none."""
+    """Return a node's Raft metrics; all zero if it is in no Raft group."""
     if consensus is None:
         return dict.fromkeys(_FIGURES, 0)
     raft, log = consensus.raft, consensus.raft.log

@@ -1,9 +1,8 @@
-"""What a node does for the cluster beside its part in Raft: it tells the leader what it sees, and as leader it sees to the others.
+"""Reconciler: the periodic task that drives the cluster state towards the desired state.
 
-It tells whom it does not hear, and how far it is with what it should hold; a leader looks after members, group and ring. All this
-is on a clock. Everything that a leader decides is decided by pure functions (`hypercache.cluster_state.leader_actions`), and
-becomes true by an
-entry of the log alone.
+Every node reports its suspects and its rebalancing progress to the leader. The leader maintains the member states, the Raft
+configuration and the ring. Its decisions come from pure functions (`hypercache.cluster_state.leader_actions`) and take effect only
+through log entries.
 """
 
 from __future__ import annotations
@@ -50,25 +49,25 @@ if TYPE_CHECKING:
 
 _log = Logger()
 _SETTLING_LOOKS: Final = 10
-"""How often a leader looks, in one interval, whether it has applied what was agreed on before it led."""
+"""How many times per interval a new leader checks whether it has applied the entries of earlier terms."""
 
 
 class Group(Protocol):
-    """What the reconciler needs of `hypercache.raft_driver.driver.Consensus`."""
+    """The part of `hypercache.raft_driver.driver.Consensus` that the reconciler uses."""
 
     @property
     def raft(self) -> Raft:
-        """The core."""
+        """The Raft core."""
 
     def propose(self, data: bytes) -> Deferred[bytes]:
-        """Propose an entry; fires with its answer."""
+        """Propose an entry. The Deferred fires with its result."""
 
     def change_members(self, voters: Iterable[int], learners: Iterable[int]) -> None:
-        """Begin to change who takes part. Raises RaftError or BusyError if that is not possible now."""
+        """Start a configuration change. Raises RaftError or BusyError if that is not possible now."""
 
 
 class Reconciler:
-    """Looks after the members."""
+    """Detects failed members, reports to the leader, and runs the leader's actions."""
 
     def __init__(
         self,
@@ -85,31 +84,31 @@ class Reconciler:
         interval: float = HEARTBEAT_INTERVAL_SECONDS,
     ) -> None:
         self.suspects: frozenset[int] = frozenset()
-        # How far nodes are with the plan that is under way.
+        # The nodes' progress on the current rebalancing plan.
         self.plans = PlanReports(group.raft.node_id, state, clock=clock, tell=tell, interval=interval)
-        # Returns whether this start of the node holds all that the active ring gives it (consistency.md, rule 6).
+        # Returns whether this boot of the node has all the data that the active ring assigns to it (consistency.md, rule 6).
         self.is_in_sync: Callable[[], bool] = holds_nothing
-        # Returns whether the node may serve what others could serve: not where it is about to stop, or is cut off from them.
+        # Returns whether the node is eligible to be a primary: False if it is about to stop or is cut off from other nodes.
         self.is_fit: Callable[[], bool] = holds_nothing
-        # Returns whether this node, which leaves the cluster, has closed its clients.
+        # Returns whether this node, while leaving the cluster, has closed its clients.
         self.is_drained: Callable[[], bool] = holds_nothing
         # Calls a function that proposes a planned change of primaries, at a suitable moment, and returns its result.
         self.hand_over: HandOver = at_once
-        # Called with the suspects where they are not as they were.
+        # Called with the set of suspects whenever it changes.
         self.suspects_changed: Callable[[frozenset[int]], None] = suspects_nobody
         self._group = group
         self._state = state
-        self._own = own  # returns how this node joins, or founds, the cluster it belongs to: id, address, boot
-        self._accounts = accounts  # returns what the members that are linked say of themselves
+        self._own = own  # describes this node and its cluster: id, address, boot
+        self._accounts = accounts  # describes the linked members, from their Hello
         self._clock = clock
-        self._heard_at = heard_at  # returns when a member was last heard, by the clock, in seconds; None where it is not linked
-        self._tell = tell  # sends a message to a member, or loses it
+        self._heard_at = heard_at  # returns the clock time of a member's last traffic; None if it is not linked
+        self._tell = tell  # sends a message to a member, best effort
         self._policy = policy or Policy()
         self._detector = detector or Detector(interval=interval)
-        self._interval = interval  # seconds between two looks; a heartbeat's
+        self._interval = interval  # seconds between checks; the heartbeat interval
         self._looked = 0.0
         self._told: tuple[int, frozenset[int]] = (0, frozenset())
-        # As leader: what others suspect, with when they said so; and since when each member has been down.
+        # Leader state: each member's suspects with the time of the report, and since when each member has been down.
         self._term = 0
         self._reports: dict[int, tuple[float, frozenset[int]]] = {}
         self._down_since: dict[int, float] = {}
@@ -120,18 +119,18 @@ class Reconciler:
         self._looking = PeriodicTask(self._look, clock)
 
     def start(self) -> None:
-        """Begin."""
+        """Start the periodic check."""
         self._looked = self._clock.seconds()
         self._looking.start(self._interval)
 
     def stop(self) -> None:
-        """End; what was proposed may happen still."""
+        """Stop the periodic check. Pending proposals may still commit."""
         self._looking.stop()
         if self._poked is not None and self._poked.active():
             self._poked.cancel()
 
     def poke(self) -> None:
-        """See to the members soon: the control plane has changed, or who leads."""
+        """Schedule a check, because the cluster state or the leader has changed."""
         if not self._looking.running:
             return
         if not self._leads:
@@ -142,13 +141,13 @@ class Reconciler:
             self._poked = self._clock.callLater(0, self._tend_now)
 
     def speak(self) -> None:
-        """Say at once what this node has to say of itself."""
-        word = self._own_word(self._state())
-        if word is not None and self._group.raft.leader and not self._busy:
-            self._propose(word)
+        """Propose this node's pending update about itself now, if there is one."""
+        update = self._own_word(self._state())
+        if update is not None and self._group.raft.leader and not self._busy:
+            self._propose(update)
 
     def suspected(self, sender: int, message: Suspicion) -> None:
-        """Take what a member suspects; it counts while this node leads, and for as long as the sender repeats it."""
+        """Record a member's suspects. The report counts while this node leads and the sender keeps repeating it."""
         members = self._state().members
         if sender in members:
             suspects = frozenset(node.node_id for node in message.nodes if node.node_id in members)
@@ -157,24 +156,24 @@ class Reconciler:
                 self.poke()
 
     def phi(self, node_id: int) -> float:
-        """Return how suspicious a member's silence is."""
+        """Return a member's phi from the failure detector."""
         return self._detector.phi(node_id, self._clock.seconds())
 
     def doubts(self) -> dict[int, frozenset[int]]:
-        """Return who is suspected, and by whom, as far as this node was told."""
+        """Return each suspected node with the nodes that suspect it, from the unexpired reports."""
         now = self._clock.seconds()
         members = self._state().members
-        doubters: dict[int, set[int]] = {}
-        # A report lives through the loss of one or two.
-        life = max(SUSPICION_REPORT_SECONDS, 3 * self._interval)
-        reports = {sender: nodes for sender, (at, nodes) in self._reports.items() if now - at <= life}
+        reporters: dict[int, set[int]] = {}
+        # A report outlasts one or two lost successors.
+        max_age = max(SUSPICION_REPORT_SECONDS, 3 * self._interval)
+        reports = {sender: nodes for sender, (received_at, nodes) in self._reports.items() if now - received_at <= max_age}
         for sender, nodes in {**reports, self._group.raft.node_id: self.suspects}.items():
             for node in nodes & members.keys():
-                doubters.setdefault(node, set()).add(sender)
-        return {node: frozenset(senders) for node, senders in doubters.items()}
+                reporters.setdefault(node, set()).add(sender)
+        return {node: frozenset(senders) for node, senders in reporters.items()}
 
     def view(self) -> GroupView:
-        """Return what this node sees of its group; of what only a leader sees it has nothing where it does not lead."""
+        """Return this node's view of the Raft group. Leader-only fields are empty on a follower."""
         state = self._state()
         now = self._clock.seconds()
         raft = self._group.raft
@@ -197,7 +196,7 @@ class Reconciler:
             draining={node for node, since in self._draining_since.items() if now - since < LEAVE_DRAIN_SECONDS},
         )
 
-    # What every node does
+    # Tasks of every node
 
     @property
     def _leads(self) -> bool:
@@ -208,15 +207,15 @@ class Reconciler:
         late = now - self._looked - self._interval
         self._looked = now
         if late > self._interval:
-            # This node itself was stopped, and heard nobody: that says nothing of the others.
+            # This node itself was stalled, so the silence is no evidence against other nodes.
             self._detector.forgive(late)
         own = self._group.raft.node_id
         watched = [node_id for node_id in self._state().members if node_id != own]
         self._detector.watch(watched, now)
         for node_id in watched:
-            heard = self._heard_at(node_id)
-            if heard is not None:
-                self._detector.heard(node_id, heard)
+            last_received = self._heard_at(node_id)
+            if last_received is not None:
+                self._detector.heard(node_id, last_received)
         before, self.suspects = self.suspects, self._detector.suspects(now)
         if self.suspects != before:
             self.suspects_changed(self.suspects)
@@ -236,10 +235,10 @@ class Reconciler:
         self._told = (leader, suspects)
 
     def _own_word(self, state: ControlState) -> UpdateMember | SetWeight | MemberLevel | SetMemberState | None:
-        """Return what this node alone can say of itself, where that is news: no greeting tells it.
+        """Return the next update about this node that the cluster state lacks and that Hello does not carry.
 
-        That is where clients of Redis Cluster reach it, before it has slots; the weight in its settings; that it is in sync; and,
-        if it leaves, that it has closed its clients.
+        In order: its address for Redis Cluster clients, which must precede its slots; its configured weight; that it has closed its
+        clients, if it is leaving; and whether it is in sync.
         """
         own = self._own().founder
         known = state.members.get(own.node_id)
@@ -258,7 +257,7 @@ class Reconciler:
             return MemberLevel(own.node_id, own.boot, level=False) if known.is_in_sync and others else None
         return MemberLevel(own.node_id, own.boot) if not known.is_in_sync and self.is_in_sync() else None
 
-    # What the leader does
+    # Tasks of the leader
 
     def _tend_now(self) -> None:
         self._poked = None
@@ -271,12 +270,12 @@ class Reconciler:
         state = self._state()
         now = self._clock.seconds()
         if state.cluster_id and raft.log.term_of(raft.log.applied) != term:
-            # What this node has applied is older than its leadership: others may have agreed on more. Founding counts once anyhow.
+            # No entry of this term is applied yet, so the state may be stale. Founding need not wait, because it is idempotent.
             if self._poked is None:
                 self._poked = self._clock.callLater(self._interval / _SETTLING_LOOKS, self._tend_now)
             return
         if term != self._term:
-            # What another leader saw is not known here: a member is out only after this one has seen it down for as long.
+            # The previous leader's timers are unknown, so each member's down time restarts from zero.
             self._term = term
             self._down_since.clear()
         down = {node_id for node_id, member in state.members.items() if not member.lives}
@@ -286,18 +285,18 @@ class Reconciler:
         self._reports = {sender: report for sender, report in self._reports.items() if sender in state.members}
         if self._busy:
             return
-        word = self._account(state) or self._own_word(state)
-        if word is not None:
-            self._propose(word)
+        update = self._account(state) or self._own_word(state)
+        if update is not None:
+            self._propose(update)
             return
-        duty = next_duty(state, self.view(), self._policy)
-        if isinstance(duty, ChangeGroup):
-            self._change(duty)
-        elif duty is not None:
-            self._propose(duty)
+        action = next_duty(state, self.view(), self._policy)
+        if isinstance(action, ChangeGroup):
+            self._change(action)
+        elif action is not None:
+            self._propose(action)
 
     def _account(self, state: ControlState) -> FoundCluster | AddMember | None:
-        """Return what a member says of itself and the cluster does not know: its leader first, whom nobody else could tell of."""
+        """Return a command for the first member whose record is outdated. The leader comes first: no other node updates it."""
         own = self._own()
         if not state.cluster_id:
             return own
@@ -306,26 +305,26 @@ class Reconciler:
     def _is_linked(self, node_id: int) -> bool:
         return node_id == self._group.raft.node_id or self._heard_at(node_id) is not None
 
-    def _change(self, duty: ChangeGroup) -> None:
+    def _change(self, action: ChangeGroup) -> None:
         try:
-            self._group.change_members(duty.voters, duty.learners)
+            self._group.change_members(action.voters, action.learners)
         except HyperCacheError as error:
-            self._complain(f"cannot change the group to {duty}: {error}")
+            self._complain(f"cannot change the group to {action}: {error}")
         else:
             shown = self._state().shown
-            voters, learners = shown(*duty.voters), shown(*duty.learners) or "none"
+            voters, learners = shown(*action.voters), shown(*action.learners) or "none"
             _log.info("the group becomes voters {voters}; learners {learners}", voters=voters, learners=learners)
 
     def _propose(self, command: Command) -> None:
         self._busy = True
         propose = partial(self._group.propose, proposal(command))
-        answer = self.hand_over(propose) if _may_move_primaries(command) else propose()
-        answer.addCallback(self._answered, command)
-        answer.addErrback(self._failed, command)
+        result = self.hand_over(propose) if _may_move_primaries(command) else propose()
+        result.addCallback(self._answered, command)
+        result.addErrback(self._failed, command)
 
-    def _answered(self, answer: bytes, command: Command) -> None:
+    def _answered(self, result: bytes, command: Command) -> None:
         self._busy = False
-        outcome = decode_outcome(answer)
+        outcome = decode_outcome(result)
         if outcome.ok:
             self._complaint = ""
             _log.info("agreed: {what}", what=_in_words(command, self._state()))
@@ -333,34 +332,34 @@ class Reconciler:
             self._complain(f"not agreed that {_in_words(command, self._state())}: {outcome.text}")
 
     def _failed(self, failure: Failure, command: Command) -> None:
-        """Leave it to the next look, which sees whether it happened."""
+        """Log a failed proposal. The next check sees whether it was committed."""
         self._busy = False
         failure.trap(HyperCacheError)
         self._complain(f"not agreed that {_in_words(command, self._state())}: {failure.getErrorMessage()}")
 
     def _complain(self, complaint: str) -> None:
-        """Tell the operator, where that is news."""
+        """Log a warning unless it repeats the previous one."""
         if complaint != self._complaint:
             self._complaint = complaint
             _log.warn("{complaint}", complaint=complaint)
 
 
-def _is_news(known: Member | None, account: AddMember) -> bool:
-    """Whether a member says of itself what the cluster does not know; of who is no member nothing is taken."""
-    if known is None or account.boot < known.boot:
+def _is_news(known: Member | None, reported: AddMember) -> bool:
+    """Return True if a member's own description differs from its record. Non-members and older boots are ignored."""
+    if known is None or reported.boot < known.boot:
         return False
-    said = (account.address, account.client_address, account.name, account.capabilities, account.boot)
-    return said != (known.address, known.client_address, known.name, known.capabilities, known.boot)
+    fields = (reported.address, reported.client_address, reported.name, reported.capabilities, reported.boot)
+    return fields != (known.address, known.client_address, known.name, known.capabilities, known.boot)
 
 
 def _is_draining(state: ControlState, member: Member) -> bool:
-    """Whether a member that leaves has given up its slots, and may still have clients."""
+    """Return True if a leaving member owns no more slots but may still have clients."""
     has_clients = member.node_type != NodeKind.STORAGE and bool(member.capabilities & Capability.DRAINING)
     return member.state is MemberState.LEAVING and has_clients and not member.gone and not state.in_ring(member.node_id)
 
 
 def _may_move_primaries(command: Command) -> bool:
-    """Whether a command can take slots from a primary that is working."""
+    """Return True if a command can take slots from a working primary."""
     if isinstance(command, SetMemberState):
         return command.was is MemberState.DOWN and command.state is MemberState.UP
     return isinstance(command, MemberLevel) or (isinstance(command, EndPlan) and command.done)
@@ -372,16 +371,16 @@ def at_once(propose: Callable[[], Deferred[bytes]]) -> Deferred[bytes]:
 
 
 def suspects_nobody(suspects: frozenset[int]) -> None:
-    """Nobody wants to know whom a node suspects."""
+    """Default for ``suspects_changed``: do nothing."""
 
 
 def holds_nothing() -> bool:
-    """Say that a node is in sync: it holds no data, and so lacks none."""
+    """Return True: a node that stores no data is always in sync."""
     return True
 
 
 def _in_words(command: Command, state: ControlState) -> str:
-    """Return what a command makes true, for people."""
+    """Describe a command's effect for the log."""
     if isinstance(command, FoundCluster):
         return f"node {shown_node(command.founder.node_id, command.founder.name)} founds cluster {command.cluster_id}"
     if isinstance(command, AddMember):

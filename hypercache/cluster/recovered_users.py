@@ -1,7 +1,7 @@
-"""The users as a node's log has them before any of it is applied anew.
+"""Reads the ACL users from a node's Raft log before the log is replayed.
 
-A restart applies the log bit by bit, as far as the group confirms it, and its clients are there at once: who has lost a right must
-not have it again until then.
+After a restart, entries are applied only as the group confirms them, but clients connect at once. A revoked permission must not
+come back during that time.
 """
 
 from __future__ import annotations
@@ -24,13 +24,13 @@ if TYPE_CHECKING:
 
 
 def last_users(storage: RaftStorage, recovered: Recovered) -> Mapping[str, bytes]:
-    """Return the users by the newest snapshot and all later entries, committed or not. Raises MalformedMessageError."""
+    """Return the users after the latest snapshot and all later entries, committed or not. Raises MalformedMessageError."""
     state = ControlState()
     if recovered.snapshot.index:
         _, rest = opened(storage.load_snapshot())
         state = ControlMachine.load(next(frames(rest), b""))
     for entry in recovered.entries:
-        # Each of their entries has that in its name; nearly all others are left alone so.
+        # All user commands have "User" in their tag, so this skips decoding nearly all other entries.
         if entry.type == EntryType.DATA and b"User" in entry.data:
             _, _, kind, rest_of_entry = split_entry(proposal_of(entry.data).data)
             if kind == EntryKind.CONTROL:

@@ -1,8 +1,8 @@
 """Routing around a dead link: two cache nodes that cannot reach each other link through a third one that reaches both.
 
-1. A node that has not heard a member for `RELAY_AFTER_SECONDS` sends PROBE through other members.
-2. If the member answers, only the path is dead. The node opens a `Tunnel` through the relay that brought the answer,
-   and makes an ordinary link over it. Raft, leases, replication and forwarded commands use that link like any other.
+1. A node that has received nothing from a member for `RELAY_AFTER_SECONDS` sends PROBE through other members.
+2. If the member responds, only the path is dead. The node opens a `Tunnel` through the relay that carried the response,
+   and opens an ordinary link over it. Raft, leases, replication and forwarded commands use that link like any other.
 3. The member's address is still dialled. A direct link replaces the relayed one (`Membership`).
 
 A relay keeps no state for a tunnel, and forwards only between its direct links.
@@ -37,11 +37,11 @@ if TYPE_CHECKING:
 
 _log = Logger()
 _HEAD_BYTES: Final = 64
-"""Room in a frame for the fields of Relay other than its data."""
+"""Bytes reserved in a frame for the fields of Relay other than its data."""
 
 
 class Relays:
-    """This node's tunnels, and its part as a relay for others. ``listener`` is the protocol factory of the cluster port."""
+    """Manages this node's tunnels and relays for other nodes. ``listener`` is the cluster port's protocol factory."""
 
     def __init__(self, membership: Membership, listener: Any, *, clock: Any, rng: random.Random, heartbeat: float) -> None:
         self._membership = membership
@@ -51,7 +51,7 @@ class Relays:
         self._own_id = membership.identity.node_id
         self._heartbeat = heartbeat
         self._after = max(RELAY_AFTER_SECONDS, RELAY_AFTER_HEARTBEATS_COUNT * heartbeat)
-        # By member: its link or None, and since when that has been so.
+        # By member: its link or None, and the time of the last change.
         self._links: dict[int, tuple[PeerLink | None, float]] = {}
         # By member and whether this node dialled: the tunnel's number, and the tunnel.
         self._tunnels: dict[tuple[int, bool], tuple[int, Tunnel]] = {}
@@ -61,11 +61,11 @@ class Relays:
         self._checking = PeriodicTask(self._check, clock)
 
     def start(self) -> None:
-        """Begin to look for members that cannot be reached."""
+        """Start checking for unreachable members."""
         self._checking.start(self._heartbeat)
 
     def stop(self) -> None:
-        """Open no more tunnels; those that are open end with their links."""
+        """Stop opening tunnels. Open tunnels close with their links."""
         self._checking.stop()
 
     def dead_links(self) -> list[tuple[int, int, int]]:
@@ -82,7 +82,7 @@ class Relays:
                 tunnel.abortConnection()
 
     def received(self, link: PeerLink, message: Relay) -> None:
-        """Handle a Relay message of a member."""
+        """Handle a Relay message from a member."""
         if not _can_carry(link):
             return
         if message.target != self._own_id:
@@ -107,7 +107,7 @@ class Relays:
         for member in members:
             seen = known.get(member.node_id)
             self._links[member.node_id] = seen if seen is not None and seen[0] is member.link else (member.link, now)
-        self._relayed_at = {ends: at for ends, at in self._relayed_at.items() if now - at < self._after}
+        self._relayed_at = {ends: relayed_at for ends, relayed_at in self._relayed_at.items() if now - relayed_at < self._after}
         missing = [member.node_id for member in members if self._needs_tunnel(member)]
         if not missing:
             return
@@ -130,7 +130,7 @@ class Relays:
             return self._is_steady(member.node_id)
         return member.link.silence(self._clock.seconds()) > self._after
 
-    # The ends of a tunnel
+    # Tunnel endpoints
 
     def _dial(self, carrier: PeerLink, target: int) -> None:
         member = self._membership.member(target)
@@ -158,7 +158,7 @@ class Relays:
             self._send(carrier.node_id, message.source, message.tunnel, RelayKind.CLOSE)
 
     def _open(self, carrier: PeerLink, peer: int, number: int, factory: Any, *, dialled: bool) -> Any:
-        """Connect a protocol of a factory to a new tunnel, which replaces an earlier one; return it, or None if there is none."""
+        """Open a tunnel, replacing any earlier one, and connect a new protocol to it. Return the protocol, or None if refused."""
         key = peer, dialled
         if key in self._tunnels:
             self._tunnels[key][1].abortConnection()
@@ -194,7 +194,7 @@ class Relays:
         if link is not None and _can_carry(link):
             _send_in_pieces(link, Relay(kind, self._own_id, target, number, offset, data))
 
-    # The relay
+    # Relaying for other nodes
 
     def _forward(self, link: PeerLink, message: Relay) -> None:
         source, target = message.source, message.target

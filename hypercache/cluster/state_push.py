@@ -1,4 +1,4 @@
-"""What is agreed on, told to those who have no part in the log (consistency.md, rule 19)."""
+"""Pushes the cluster state to members that do not receive the Raft log (consistency.md, rule 19)."""
 
 from __future__ import annotations
 
@@ -14,29 +14,29 @@ if TYPE_CHECKING:
 
 
 class StateTelling:
-    """Sends ClusterState: over each link as it comes up, and behind each change to whoever is not sent the log."""
+    """Sends ClusterState over each new link, and after each change to the members outside the Raft group."""
 
     def __init__(self, state: Callable[[], ControlState], links: Callable[[], Iterable[PeerLink]], clock: Any) -> None:
         self._state = state
         self._links = links
         self._clock = clock
-        # What was sent last, and of which state: it is the same for everybody.
+        # The last encoded state and its message, shared by all links.
         self._told = ControlState()
         self._message = ClusterState(0, b"")
         self._soon: Any = None
 
     def greet(self, link: PeerLink) -> None:
-        """Tell a member that was linked just now."""
+        """Send the state to a newly linked member."""
         if link.extended and self._state().cluster_id:
             link.send(self._current())
 
     def changed(self) -> None:
-        """Tell the others soon: what changes in one turn is told once."""
+        """Schedule a push. Changes within one reactor iteration are coalesced."""
         if self._soon is None:
             self._soon = self._clock.callLater(0, self._tell)
 
     def stop(self) -> None:
-        """Tell nobody any more."""
+        """Cancel the scheduled push."""
         if self._soon is not None and self._soon.active():
             self._soon.cancel()
 

@@ -1,4 +1,4 @@
-"""The cluster as cluster clients see it (`hypercache.resp.topology.Topology`): the agreed state, the ring, the links."""
+"""Topology for Redis Cluster clients (`hypercache.resp.topology.Topology`), from the cluster state, the ring and the links."""
 
 from __future__ import annotations
 
@@ -22,10 +22,10 @@ _NOWHERE: Final = ("", "")
 
 
 class ClusterTopology:
-    """The cluster of a node.
+    """One node's view of the cluster topology.
 
-    A node's own word on its addresses outranks the agreed state, which may be older or still empty. ``reached_at`` returns this
-    node's address for clients, and the one for clients of Redis Cluster; None uses the state.
+    The addresses that a node advertises override the cluster state, which may be stale or still empty. ``reached_at`` returns this
+    node's client address and its address for Redis Cluster clients; if it is None, the state is used.
     """
 
     def __init__(
@@ -50,58 +50,58 @@ class ClusterTopology:
 
     @property
     def primaries(self) -> Sequence[int]:
-        """Of each slot, its primary; 0 where there is none."""
+        """The primary of each slot; 0 for none."""
         return self._ring.view.primaries
 
     @property
     def shown(self) -> MutableMapping[tuple[str, int], bytes]:
-        """Replies that are encoded already; of the present view, state and addresses alone."""
+        """Cache of encoded replies, cleared when the view, the state or an address changes."""
         view, state, moved = self._ring.view, self._state(), self._moved()
         if self._shown_of[0] is not view or self._shown_of[1] is not state or self._shown_of[2] != moved:
             self._shown, self._shown_of = {}, (view, state, moved)
         return self._shown
 
     def nodes(self) -> list[TopologyNode]:
-        """Return the cache nodes and this node, by id."""
+        """Return the cache nodes and this node, sorted by id."""
         members = self._state().members
         linked = {link.node_id for link in self._links()}
         moved = self._moved()
-        shown = [
+        result = [
             self._node(member, linked, moved)
             for member in members.values()
             if member.node_id == self.own_id or (member.extended and member.node_type == NodeKind.CACHE)
         ]
         if self.own_id not in members:
-            shown.append(
+            result.append(
                 TopologyNode(
                     self.own_id, *_address(moved.get(self.own_id, _NOWHERE), ""), is_self=True, plain_port=self._plain_port()
                 )
             )
-        return sorted(shown, key=lambda node: node.node_id)
+        return sorted(result, key=lambda node: node.node_id)
 
     def links(self) -> list[TopologyLink]:
         """Return the links to other nodes."""
         return [TopologyLink(link.node_id, link.dialled, link.outgoing.waiting_bytes) for link in self._links()]
 
     def client_address(self, node_id: int) -> tuple[str, int] | None:
-        """Return where clients reach a node (``-MOVED``); None where that is not known."""
+        """Return a node's client address for ``-MOVED``, or None if it is unknown."""
         member = self._state().members.get(node_id)
         host, port = _UNKNOWN if member is None else _address_of(member, self._moved())
         return (host, port) if host and port else None
 
     def _moved(self) -> dict[int, Reached]:
-        """Return where nodes say themselves that they are reached: this one, and those that the state has elsewhere."""
+        """Return the advertised addresses that override the state: this node's, and those of peers that have moved."""
         members = self._state().members
         moved = {} if self._reached_at is None else {self.own_id: self._reached_at()}
         for link in self._links():
             member, greeting = members.get(link.node_id), link.greeting
             if member is not None and greeting is not None and greeting.client_address != member.client_address:
-                # No greeting says where clients of Redis Cluster do: until the members have agreed on that, they take the same.
+                # Hello has no address for Redis Cluster clients. They use the client address until the new one is committed.
                 moved[link.node_id] = greeting.client_address, ""
         return moved
 
     def _plain_port(self) -> int:
-        """Return this node's port for all clients, where those of Redis Cluster are told another."""
+        """Return this node's ordinary client port if Redis Cluster clients use a different one, else 0."""
         client_address, cluster_client_address = _NOWHERE if self._reached_at is None else self._reached_at()
         return _parsed(client_address)[1] if cluster_client_address else 0
 
@@ -126,7 +126,7 @@ def _address_of(member: Member, moved: Mapping[int, Reached]) -> tuple[str, int]
 
 
 def _address(reached: Reached, address: str) -> tuple[str, int]:
-    """Return the host and port to tell; of a node that listens everywhere the host at which other nodes reach it."""
+    """Return the host and port to advertise. A wildcard host is replaced with the host of the cluster address."""
     client_address, cluster_client_address = reached
     host, port = _parsed(cluster_client_address or client_address)
     return (_parsed(address)[0] if host in ANYWHERE else host), port
