@@ -1,4 +1,4 @@
-"""What tests share: real servers, real nodes."""
+"""Shared fixtures and helpers: real Redis servers and node processes."""
 
 from __future__ import annotations
 
@@ -28,24 +28,24 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
 READY = re.compile(r"ready: resp (\S+), cluster (\S+), admin (\S+?)(?:;|$)", re.MULTILINE)
-# The same examples each time; and a busy machine takes the processor away in the midst of anything: that is no fault of one.
+# Use the same examples in every run. No deadline: a busy machine can preempt a test at any point.
 settings.register_profile("steady", deadline=None, derandomize=True, max_examples=50)
 settings.load_profile("steady")
 
 TESTS = Path(__file__).parent
 CLUSTERS = {"cluster", "proxy", "raft_driver", "raft_stores", "replication", "routing", "storage_tier", "testing"}
-"""Where tests are that start whole clusters in their process: most of what these do is done for every slot."""
+"""Test folders that start in-process clusters. Most of their work is proportional to the number of slots."""
 
 PATIENCE_SECONDS = 180.0
-"""What is awaited comes within moments; a machine that is busy with much else may take this long."""
+"""Timeout for waits. They normally end quickly, but can take this long on a loaded machine."""
 
 BUILD_SECONDS = 1800.0
-"""The same for what compiles or installs."""
+"""Timeout for builds and installs."""
 
 
 def pytest_configure() -> None:
-    """Refuse to test a compiled core that is not of the sources beside it."""
-    # Nodes and tools would say that it is no setting.
+    """Refuse to test a compiled core that is older than its sources."""
+    # Nodes and tools would reject this variable as an unknown setting.
     if os.environ.pop("HYPERCACHE_REQUIRE_SERVERS", ""):
         os.environ["REQUIRE_SERVERS"] = "1"
     module = sys.modules.get("hypercache.core._compiled")
@@ -67,13 +67,13 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 
 def pytest_ignore_collect(collection_path: Path) -> bool | None:
-    """With few slots, collect just what starts clusters."""
+    """With FEW_SLOTS, collect only the tests that start clusters."""
     return True if FEW_SLOTS and collection_path.parent == TESTS and collection_path.name not in CLUSTERS else None
 
 
-@pytest.hookimpl(tryfirst=True)  # -m is to find what is marked here
+@pytest.hookimpl(tryfirst=True)  # -m must see the marks added here
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Mark what takes long as a trial, and leave it out unless it is asked for."""
+    """Mark long tests as trials, and deselect them unless --long is given."""
     late = [item for item in items if "long" in item.keywords]
     for item in late:
         item.add_marker(pytest.mark.trial)
@@ -83,17 +83,17 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     for item in items:
         if item.nodeid.split("/")[1] in CLUSTERS and "process" not in item.keywords and "all_slots" not in item.keywords:
             item.add_marker(pytest.mark.few_slots)
-    # Real nodes and simulations take long, and come first: the others keep every processor busy until the end.
+    # Run the slow process tests and simulations first, so that the short tests keep all workers busy until the end.
     items.sort(key=lambda item: "process" not in item.keywords and item.path.parent.name not in ("chaos", "testing"))
 
 
 def seeds(count: int, tried: int) -> list[Any]:
-    """Return seeds: a few that are always run, and as many more as trials take."""
+    """Return `tried` seeds: the first `count` always run, the rest are trials."""
     return [*range(count), *(pytest.param(seed, marks=pytest.mark.trial) for seed in range(count, tried))]
 
 
 def program(name: str, package: str) -> str:
-    """Return a program's path; where it is missing, skip the test, in CI fail it."""
+    """Return a program's path. If it is missing, skip the test, or fail it in CI."""
     path = shutil.which(name)
     if path is None:
         reason = f"{name} is not installed (Debian package {package})"
@@ -117,10 +117,10 @@ _given_ports: deque[int] = deque(maxlen=300)
 
 
 def free_port() -> int:
-    """Return a port that nobody uses, of those that the system gives to no connection: it stays free until it is listened on.
+    """Return an unused port below the ephemeral range, so it stays free until a test listens on it.
 
-    So does the one that is 10,000 higher, which a server of a Redis cluster takes as well: none of those is given.
-    Each worker has ports of its own, and gives none twice in a row: what was given may not be listened on yet.
+    The port 10,000 higher, which Redis Cluster uses for its bus, is never returned either.
+    Each worker has its own ports and does not repeat recent ones, because they may not be bound yet.
     """
     worker = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0")[2:]) % WORKERS_COUNT
     while True:
@@ -134,11 +134,11 @@ def free_port() -> int:
 
 
 class NodeProcess:
-    """A real node.
+    """A node in its own process.
 
     Attributes:
-        role: of `twistd hypercache`.
-        twistd: what starts it.
+        role: the subcommand of `twistd hypercache`.
+        twistd: the command that starts the node.
     """
 
     role = "node"
@@ -172,7 +172,7 @@ class NodeProcess:
 
     @property
     def cluster_clients_port(self) -> int:
-        """Where clients of Redis Cluster connect."""
+        """The port for Redis Cluster clients."""
         found = re.search(r"for clients of Redis Cluster \S+:(\d+)", self.log.read_text())
         assert found is not None
         return int(found[1])
@@ -192,7 +192,7 @@ class NodeProcess:
 
 @pytest.fixture
 def start_node(tmp_path: Path) -> Iterator[Callable[..., NodeProcess]]:
-    """Return a function that starts nodes; they end with the test."""
+    """Return a function that starts nodes. They are killed when the test ends."""
     nodes: list[NodeProcess] = []
 
     def start(*options: str, name: str | None = None, resp: str = "0", listen: str = "0") -> NodeProcess:
@@ -209,7 +209,7 @@ def start_node(tmp_path: Path) -> Iterator[Callable[..., NodeProcess]]:
 
 @pytest.fixture
 def net(tmp_path: Path) -> Iterator[Network]:
-    """Return a network in memory for nodes in this process."""
+    """Return an in-memory network for in-process nodes."""
     network = Network(tmp_path)
     yield network
     network.close()
@@ -217,7 +217,7 @@ def net(tmp_path: Path) -> Iterator[Network]:
 
 @pytest.fixture
 def log_lines() -> Iterator[list[str]]:
-    """Return the lines that are logged."""
+    """Return a list that collects log lines."""
     lines: list[str] = []
 
     def observe(event: dict[str, Any]) -> None:
@@ -230,7 +230,7 @@ def log_lines() -> Iterator[list[str]]:
 
 @pytest.fixture
 def seed(request: pytest.FixtureRequest) -> int:
-    """Return what a test that chooses by chance begins from."""
+    """Return the seed for randomized tests."""
     given: int | None = request.config.getoption("--seed")
     return 1 if given is None else given
 
@@ -247,7 +247,7 @@ def redis_server(server: str, directory: Path) -> Iterator[int]:
     """Run a Redis or Valkey server in an empty directory; yield its port."""
     port = free_port()
     options = ["--port", str(port), "--bind", "127.0.0.1", "--save", "", "--appendonly", "no"]
-    # It loads what lies in its directory.
+    # The server loads any data files in its working directory.
     process = subprocess.Popen([server, *options], stdout=subprocess.DEVNULL, cwd=directory)
 
     def answers() -> bool:

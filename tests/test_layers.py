@@ -1,4 +1,4 @@
-"""Who may import whom, as docs/architecture.md lists the packages."""
+"""Import layering, as listed in docs/architecture.md."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ MODULES = sorted((ROOT / "hypercache").rglob("*.py"))
 
 
 def listed() -> list[str]:
-    """Return the packages and modules in the order of the page: each may import those before it."""
+    """Return the packages and modules in documented order. Each may import the earlier ones."""
     page = (ROOT / "docs" / "architecture.md").read_text()
     (block,) = re.findall(r"## Package layers\n.*?```text\n(.*?)```", page, re.DOTALL)
     return [name for line in block.splitlines() for name in line.split("  ")[0].split(", ")]
@@ -37,7 +37,7 @@ def package_of(path: Path) -> str:
 
 @cache
 def imports_in(path: Path) -> list[tuple[ast.AST, bool]]:
-    """Return the statements of a file that import; of each, whether only the type checker runs it."""
+    """Return a file's import statements, each with whether it is under TYPE_CHECKING."""
     nodes = list(ast.walk(ast.parse(path.read_text())))
     guards = [
         node for node in nodes if isinstance(node, ast.If) and isinstance(node.test, ast.Name) and node.test.id == "TYPE_CHECKING"
@@ -47,7 +47,7 @@ def imports_in(path: Path) -> list[tuple[ast.AST, bool]]:
 
 
 def imports(path: Path, *, types: bool) -> Iterator[str]:
-    """Yield the packages that a file imports from; those that only the type checker imports if ``types``."""
+    """Yield the modules that a file imports, including type-only imports if ``types`` is set."""
     for node, is_for_types in imports_in(path):
         if is_for_types and not types:
             continue
@@ -59,11 +59,11 @@ def imports(path: Path, *, types: bool) -> Iterator[str]:
             yield node.module or ""
 
 
-def test_the_page_lists_every_package() -> None:
+def test_architecture_page_lists_every_package() -> None:
     assert sorted(listed()) == sorted({package_of(path) for path in MODULES} - {"__init__"})
 
 
-def test_imports_go_down_the_list_only_and_those_for_types_do_too() -> None:
+def test_packages_import_only_lower_layers_even_for_types() -> None:
     places = {name: place for place, name in enumerate(listed())}
     faults = [
         f"{path}: {package_of(path)} imports {module}, which is no lower"

@@ -1,4 +1,4 @@
-"""Nodes in one process, on a network of memory and a clock that is advanced."""
+"""In-process nodes on an in-memory network with a fake clock."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ MAX_FRAME = 1 << 20
 
 
 class Transport:
-    """One end of a connection of memory."""
+    """One end of an in-memory connection."""
 
     def __init__(self, net: Network, host: str, peer: str) -> None:
         self.net = net
@@ -73,7 +73,7 @@ class Transport:
             return
         self.written += len(data)
         if self.stuck:
-            # The peer does not read: what is written stays in the buffer, which is full.
+            # The peer is not reading: the data stays in the full send buffer.
             self._waiting.append(data)
             self.producer.pauseProducing()
             return
@@ -95,7 +95,7 @@ class Transport:
                 self.protocol.dataReceived(each)
 
     def loseConnection(self) -> None:
-        # As TCP does: what is in the buffer goes first, so a connection that does not get rid of it stays.
+        # As in TCP, buffered data is sent first, so a connection that cannot drain stays open.
         if not self._waiting and not self.net.is_cut(self.host, self.peer):
             self.net.clock.callLater(LATENCY_SECONDS, self.end, ConnectionDone())
             self.net.clock.callLater(LATENCY_SECONDS, self.other.end, ConnectionDone())
@@ -128,7 +128,7 @@ class Transport:
 
 
 class Endpoint:
-    """What a node dials with."""
+    """Client endpoint of the in-memory network."""
 
     def __init__(self, net: Network, own: str, address: str) -> None:
         self._net = net
@@ -153,7 +153,7 @@ class Endpoint:
 
         def establish() -> None:
             if connected.called:
-                # The attempt was given up.
+                # The attempt was cancelled.
                 near.open = far.open = False
                 return
             far.protocol.makeConnection(far)
@@ -165,10 +165,10 @@ class Endpoint:
 
 
 class Network:
-    """All nodes and what lies between them.
+    """The nodes and the connections between them.
 
     Attributes:
-        change: what becomes of bytes on their way, given the end that they reach: the pieces that are read there.
+        change: hook for data in transit. Gets the receiving transport and the bytes, and returns the chunks to deliver.
     """
 
     def __init__(self, directory: Path) -> None:
@@ -193,18 +193,18 @@ class Network:
         return frozenset((one, other)) in self._cuts
 
     def cut(self, one: Node, other: Node) -> None:
-        """Have nothing arrive any more between two nodes; neither is told."""
+        """Silently drop all traffic between two nodes."""
         self._cuts.add(frozenset((one.address, other.address)))
 
     def heal(self) -> None:
-        # A connection that was cut stays dead: its packets were given up.
+        # A connection that was cut stays dead, because its packets are lost.
         for transport in self.transports:
             if self.is_cut(transport.host, transport.peer):
                 transport.deliver = lambda data: None  # type: ignore[method-assign]
         self._cuts.clear()
 
     def reset(self, one: Node, other: Node) -> None:
-        """Break the connections between two nodes; both are told."""
+        """Reset the connections between two nodes. Both ends are notified."""
         for transport in list(self.transports):
             if {transport.host, transport.peer} == {one.address, other.address}:
                 transport.end(ConnectionLost())
@@ -226,7 +226,7 @@ class Network:
 
 
 class NodeClock:
-    """A node's reactor: nothing happens on it after the node is killed."""
+    """A node's reactor. Scheduled calls do not run after the node is killed."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
@@ -244,7 +244,7 @@ class NodeClock:
 
 
 class GivenRing:
-    """The ring of all nodes of a test, which says what it is."""
+    """A ring that the test sets for all its nodes."""
 
     def __init__(self, replicas: int) -> None:
         self.replicas = replicas
@@ -252,7 +252,7 @@ class GivenRing:
         self._version = 0
 
     def of(self, node_id: int) -> OwnRing:
-        """Return the ring as a node sees it; a start of it that is a new one begins with what there is."""
+        """Return a node's ring. A restarted node starts with its previous view."""
         known = self._rings.get(node_id)
         ring = self._rings[node_id] = OwnRing(node_id)
         if known is not None:
@@ -269,9 +269,9 @@ class GivenRing:
         only: Iterable[Node] | None = None,
         again: bool = False,
     ) -> None:
-        """Have all nodes, or only some, see a new ring: its members, who of them lives, and the members of the ring to come.
+        """Install a new ring on all nodes, or on ``only``: its members, the live ones, and the members of the pending ring.
 
-        With ``again`` it is the one that others have seen already.
+        With ``again``, reuse the version that other nodes have already seen.
         """
         self._version += not again
         table = self._table(members)
@@ -288,7 +288,7 @@ class GivenRing:
 
 
 class OwnRing:
-    """The ring as one node sees it."""
+    """One node's view of the ring."""
 
     def __init__(self, own_id: int) -> None:
         self.view = View(SlotTable.of((), 1), own_id, ())
@@ -447,7 +447,7 @@ class Node:
         return bool(self.clock.alive and self.control.leads)
 
     def propose(self, command: Any) -> Any:
-        """Propose an entry of the control plane; return its outcome."""
+        """Propose a control plane entry and return its outcome."""
         outcomes: list[Any] = []
         self.control.propose(proposal(command)).addCallback(decode_outcome).addBoth(outcomes.append)
         self.net.until(lambda: outcomes)
@@ -460,7 +460,7 @@ class Node:
         return int(self.wall() * 1000)
 
     def store(self, name: str = "default") -> Store:
-        """Return a store, its time brought up to now, and have what is written to it sent."""
+        """Return a store with its clock updated, and schedule replication of the writes to it."""
         self.keyspace.advance(self.now_ms())
         store = self.keyspace.by_name(name, create=True)
         assert store is not None
@@ -480,7 +480,7 @@ class Node:
         )
 
     def kill(self) -> None:
-        """End as by kill -9: the kernel tells the peers, the node tells nobody."""
+        """Simulate kill -9: the peers see a lost connection, and the node sends nothing."""
         if self.clock.alive:
             self.clock.alive = False
             self.net.listeners.pop(self.address, None)
@@ -494,7 +494,7 @@ class Node:
 
 
 class RawPeer:
-    """A peer that speaks version 0x01 alone; what it gets is kept, what it says is said by the test."""
+    """A peer that speaks only version 0x01. It records received messages and sends those that the test gives it."""
 
     def __init__(self, transport: Any = None, on_message: Callable[[RawPeer, Any], None] | None = None) -> None:
         self.transport: Any = transport

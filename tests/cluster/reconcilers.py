@@ -1,4 +1,4 @@
-"""Nodes with the real driver, control plane and reconciler, on a clock that is advanced; their disks are plain fields."""
+"""Nodes with the real Raft driver, control plane and reconciler, on a fake clock with in-memory disks."""
 
 from __future__ import annotations
 
@@ -79,7 +79,7 @@ class Node:
         self.failures: list[BaseException] = []
         self.vnodes = VNODES_COUNT
         self.cluster_client_address: str | None = None
-        # What its data plane would say.
+        # Stubs for the data plane.
         self.figures: Callable[[int], tuple[int, int, int, int] | None] = nothing_gained
         self.is_in_sync: Callable[[], bool] = holds_nothing
         self.told: list[tuple[int, Suspicion]] = []
@@ -151,7 +151,7 @@ class Node:
         self.net.carry(self.node_id, outbound.to, lambda node: node.driver.step(self.node_id, outbound.message, outbound.exchange))
 
     def flush(self) -> None:
-        """Nothing waits to be sent."""
+        """Do nothing: messages are not buffered."""
 
     def tell(self, node_id: int, message: Message) -> None:
         if isinstance(message, PlanReport):
@@ -162,7 +162,7 @@ class Node:
         self.net.carry(self.node_id, node_id, lambda node: node.reconciler.suspected(self.node_id, message))
 
     def propose(self, command: Command) -> Outcome:
-        """Propose a command here; return what became of it."""
+        """Propose a command on this node and return its outcome."""
         answers: list[bytes] = []
         self.driver.propose(proposal(command)).addCallback(answers.append)
         self.net.until(lambda: answers)
@@ -170,11 +170,11 @@ class Node:
 
 
 class Net:
-    """Nodes whose messages take a step of the clock.
+    """A network in which each message takes one clock step.
 
     Attributes:
         cut: nodes without links.
-        mute: nodes with links over which nothing comes: stopped processes.
+        mute: nodes whose links are up but silent, like stopped processes.
     """
 
     def __init__(self, **policy: Any) -> None:
@@ -194,7 +194,7 @@ class Net:
         return node
 
     def join(self, node_id: int, **said: Any) -> Node:
-        """Have a node join; it takes part once it is let in."""
+        """Add a node, and start it once it is admitted."""
         node = self.nodes.get(node_id) or Node(self, node_id, ())
         command = AddMember(node_id, f"{node.host}:7379", boot=node.boot + 1, **{"fresh": True, **said})
         self.until(lambda: self.leader.propose(command).ok)
@@ -238,10 +238,10 @@ class Net:
 
     @property
     def leader(self) -> Node:
-        """The node that leads; where nobody does, the clock runs until somebody does."""
+        """The leader. If there is none, the clock runs until one is elected."""
 
         def leaders() -> list[Node]:
-            # What never started is a base peer.
+            # A node that never started is a base peer.
             nodes = [node for node in self.nodes.values() if node.alive and node.boot and node.node_id not in self.cut]
             return [node for node in nodes if node.driver.leads]
 
@@ -256,7 +256,7 @@ class Net:
         return self.leader.driver.raft.configuration.learners
 
     def ring(self) -> tuple[int, ...]:
-        """Who holds slots by the active ring."""
+        """Return the ids of the nodes in the active ring."""
         return tuple(each.node_id for each in self.leader.state.ring)
 
     def states(self) -> dict[int, MemberState]:

@@ -1,4 +1,4 @@
-"""Peers that speak version 0x01 alone: dialling a node, dialled by one, and merely asking."""
+"""Base peers (version 0x01 only): inbound and outbound links, and requests from non-members."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ BASE_ID = 77
 
 
 def serve(peer: RawPeer, message: Any) -> None:
-    """Answer as a base peer that is a cluster of its own would."""
+    """Respond like a base peer that forms its own cluster."""
     if isinstance(message, ReplicateData):
         peer.send(ReplicateResponse(Status.SUCCESS, 0))
     elif isinstance(message, Heartbeat):
@@ -48,7 +48,7 @@ def told(peer: RawPeer) -> list[tuple[int, bytes, bytes]]:
     return [(message.operation, message.key, message.value) for message in peer.of(ReplicateData)]
 
 
-def test_a_base_peer_that_joins_gets_what_is_there_and_every_write_as_base_frames(net: Network) -> None:
+def test_joining_base_peer_gets_existing_data_and_new_writes_as_base_frames(net: Network) -> None:
     node = net.node(1)
     node.store().put(b"before", b"v")
     peer = join(net, node)
@@ -67,7 +67,7 @@ def test_a_base_peer_that_joins_gets_what_is_there_and_every_write_as_base_frame
     assert not peer.of(GenericError)
 
 
-def test_a_flush_is_told_to_a_base_peer_as_one_deletion_a_key(net: Network) -> None:
+def test_flush_is_sent_to_a_base_peer_as_one_delete_per_key(net: Network) -> None:
     node = net.node(1)
     for number in range(20):
         node.store().put(b"%d" % number, b"v")
@@ -81,7 +81,7 @@ def test_a_flush_is_told_to_a_base_peer_as_one_deletion_a_key(net: Network) -> N
     assert told(peer)[-1][0] == Operation.DELETE or (Operation.SET, b"3", b"again") in told(peer)
 
 
-def test_a_flush_of_more_keys_than_an_outbox_holds_leaves_some_at_a_base_peer_and_counts_it(net: Network) -> None:
+def test_flush_larger_than_the_outbox_is_incomplete_at_a_base_peer_and_counted(net: Network) -> None:
     node = net.node(1, outbox=100)
     for number in range(150):
         node.store().put(b"%d" % number, b"v")
@@ -93,7 +93,7 @@ def test_a_flush_of_more_keys_than_an_outbox_holds_leaves_some_at_a_base_peer_an
     assert [feed.incomplete_flushes for feed in node.replicator.feeds.values()] == [1]
 
 
-def test_what_a_base_member_writes_is_not_told_to_others_by_this_node(net: Network) -> None:
+def test_writes_of_a_base_member_are_not_relayed(net: Network) -> None:
     one = net.node(1)
     two = net.node(2, join=(one,))
     net.until(lambda: one.linked() and two.linked())
@@ -104,7 +104,7 @@ def test_what_a_base_member_writes_is_not_told_to_others_by_this_node(net: Netwo
     assert two.contents() == {}
 
 
-def test_a_stranger_is_served_but_fed_nothing_and_its_writes_reach_every_member(net: Network) -> None:
+def test_non_member_gets_no_replication_but_its_writes_reach_every_member(net: Network) -> None:
     one = net.node(1)
     two = net.node(2, join=(one,))
     net.until(lambda: one.linked() and two.linked())
@@ -140,7 +140,7 @@ def test_an_unknown_operation_is_refused_with_the_low_byte_of_malformed(net: Net
     assert peer.received == [ReplicateResponse(Status.ERROR, low_byte), ReplicateResponse(Status.SUCCESS, 0)]
 
 
-def test_a_base_peer_that_comes_back_replaces_its_old_link_and_gets_everything_again(net: Network) -> None:
+def test_rejoining_base_peer_replaces_its_link_and_gets_a_full_copy(net: Network) -> None:
     node = net.node(1)
     node.store().put(b"k", b"v")
     first = join(net, node)
@@ -150,7 +150,7 @@ def test_a_base_peer_that_comes_back_replaces_its_old_link_and_gets_everything_a
     assert len(node.membership.members) == 1
 
 
-def test_a_base_peer_cannot_take_the_name_of_a_node_that_says_hello(net: Network) -> None:
+def test_base_peer_cannot_take_the_id_of_an_extended_node(net: Network) -> None:
     one = net.node(1)
     two = net.node(2, join=(one,))
     net.until(lambda: one.linked() and two.linked())
@@ -159,7 +159,7 @@ def test_a_base_peer_cannot_take_the_name_of_a_node_that_says_hello(net: Network
     assert one.linked() == {two.identity.node_id}
 
 
-def test_a_node_that_could_say_hello_and_did_not_is_told_to_come_again(net: Network) -> None:
+def test_extended_node_that_skips_hello_gets_retry_later(net: Network) -> None:
     node = net.node(1)
     peer = connect_raw(net, node)
     peer.send(NodeJoinRequest(BASE_ID, 7379, 1, Capability.STAMPS, "10.9.9.9"))
@@ -207,7 +207,7 @@ def test_a_listener_that_does_not_know_hello_is_linked_as_a_base_peer(net: Netwo
     net.until(lambda: (Operation.SET, b"later", b"v") in told(base[-1]))
 
 
-def test_a_peer_that_loses_count_of_its_answers_is_cut_and_dialled_again(net: Network) -> None:
+def test_peer_with_missing_acks_is_disconnected_and_redialled(net: Network) -> None:
     def forgetful(peer: RawPeer, message: Any) -> None:
         if not isinstance(message, ReplicateData):
             refuses_hello(peer, message)

@@ -1,4 +1,4 @@
-"""Who is a member is agreed on: founding, joining, leaving, dying, coming back (consistency.md, rules 12 to 14)."""
+"""Membership by consensus: founding, joining, leaving, failure and recovery (consistency.md, rules 12 to 14)."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 
 def cluster(net: Network, size: int, **options: Any) -> list[Node]:
-    """Return nodes that are settled."""
+    """Start a cluster and wait until it is stable."""
     first = net.node(1, agrees=True, **options)
     net.until(lambda: first.leads)
     nodes = [first, *(net.node(number, agrees=True, join=(first,), **options) for number in range(2, size + 1))]
@@ -30,7 +30,7 @@ def cluster(net: Network, size: int, **options: Any) -> list[Node]:
 
 
 def settle(net: Network, nodes: list[Node]) -> None:
-    """Wait until all nodes are up and of the group, an odd number of them or two vote, and all know that."""
+    """Wait until every node sees all nodes up and in the Raft group, with two or an odd number of voters."""
     ids = sorted(node.identity.node_id for node in nodes)
 
     def settled(node: Node) -> bool:
@@ -54,14 +54,14 @@ def outcome_of(deferred: Any) -> list[Any]:
     return found
 
 
-def test_a_node_alone_founds_a_cluster_and_leads_it_at_once(net: Network) -> None:
+def test_single_node_founds_a_cluster_and_leads_immediately(net: Network) -> None:
     node = net.node(1, agrees=True)
     net.until(lambda: node.agreed.members, 0.2)
     assert node.agreed.cluster_id == node.identity.cluster_id
     assert node.agreed.voters == (node.identity.node_id,)
 
 
-def test_nobody_joins_a_cluster_before_its_founder(net: Network) -> None:
+def test_founder_is_the_first_member(net: Network) -> None:
     net.run(1)
     nodes = [net.node(1, agrees=True)]
     nodes += [net.node(number, agrees=True, join=(nodes[0],)) for number in (2, 3, 4, 5)]
@@ -70,7 +70,7 @@ def test_nobody_joins_a_cluster_before_its_founder(net: Network) -> None:
     assert min(members.values(), key=lambda member: member.since_index).node_id == nodes[0].identity.node_id
 
 
-def test_nodes_join_as_learners_and_come_to_vote(net: Network) -> None:
+def test_nodes_join_as_learners_and_are_promoted(net: Network) -> None:
     first = net.node(1, agrees=True)
     net.until(lambda: first.leads)
     second = net.node(2, agrees=True, join=(first,))
@@ -89,7 +89,7 @@ def test_nodes_join_as_learners_and_come_to_vote(net: Network) -> None:
     assert second.agreed == first.agreed
 
 
-def test_all_have_one_ring_version_and_each_change_of_it_goes_to_everybody(net: Network) -> None:
+def test_ring_version_is_shared_and_changes_reach_every_member(net: Network) -> None:
     nodes = cluster(net, 3)
     base = connect_raw(net, nodes[1])
     base.send(NodeJoinRequest(77, 7379, NodeType.CACHE, 0, "10.9.9.9"))
@@ -105,14 +105,14 @@ def test_all_have_one_ring_version_and_each_change_of_it_goes_to_everybody(net: 
     assert 77 not in nodes[0].agreed.voters + nodes[0].agreed.learners, "a base peer speaks no Raft"
 
 
-def test_a_node_joins_by_any_member_whoever_leads(net: Network) -> None:
+def test_node_can_join_through_a_follower(net: Network) -> None:
     nodes = cluster(net, 3)
     follower = next(node for node in nodes if not node.leads)
     fourth = net.node(4, agrees=True, join=(follower,))
     settle(net, [*nodes, fourth])
 
 
-def test_without_a_majority_nobody_is_let_in_and_the_node_goes_on_asking(net: Network) -> None:
+def test_join_is_retried_until_a_majority_is_back(net: Network) -> None:
     nodes = cluster(net, 3)
     for node in nodes[1:]:
         node.kill()
@@ -125,13 +125,13 @@ def test_without_a_majority_nobody_is_let_in_and_the_node_goes_on_asking(net: Ne
     settle(net, [nodes[0], *back, late])
 
 
-def test_a_node_that_was_told_to_join_never_founds(net: Network) -> None:
+def test_node_with_join_addresses_never_founds_a_cluster(net: Network) -> None:
     node = net.node(1, agrees=True, join=("10.0.0.9:7379",))
     net.run(30)
     assert (node.identity.cluster_id, node.control.consensus) == (0, None)
 
 
-def test_a_node_founds_once_and_finds_its_cluster_on_its_disk(net: Network) -> None:
+def test_restarted_founder_recovers_its_cluster_from_disk(net: Network) -> None:
     node = net.node(1, agrees=True)
     net.until(lambda: node.leads)
     assert node.propose(CreateStore("bank", "raft")).ok
@@ -143,7 +143,7 @@ def test_a_node_founds_once_and_finds_its_cluster_on_its_disk(net: Network) -> N
     assert "bank" in again.machine.stores.stores
 
 
-def test_a_founder_that_ended_before_its_log_was_there_founds_the_same_cluster(net: Network) -> None:
+def test_founder_that_crashed_before_writing_its_log_keeps_the_cluster_id(net: Network) -> None:
     node = net.node(1, agrees=True)
     cluster_id = node.identity.cluster_id
     node.kill()
@@ -153,7 +153,7 @@ def test_a_founder_that_ended_before_its_log_was_there_founds_the_same_cluster(n
     assert again.agreed.cluster_id == cluster_id or again.identity.cluster_id == cluster_id
 
 
-def test_a_member_whose_log_is_gone_is_not_started_to_found_another_cluster(net: Network) -> None:
+def test_member_that_lost_its_log_refuses_to_start_without_join(net: Network) -> None:
     nodes = cluster(net, 2)
     nodes[0].kill()
     shutil.rmtree(net.directory / "node1" / "raft")
@@ -161,7 +161,7 @@ def test_a_member_whose_log_is_gone_is_not_started_to_found_another_cluster(net:
         net.node(1, agrees=True)
 
 
-def test_a_member_whose_log_is_gone_leaves_the_group_before_it_is_let_in_anew(net: Network) -> None:
+def test_member_that_lost_its_log_leaves_the_group_before_rejoining(net: Network) -> None:
     nodes = cluster(net, 3)
     lost = next(node for node in nodes if not node.leads)
     rest = [node for node in nodes if node is not lost]
@@ -180,7 +180,7 @@ def test_a_member_whose_log_is_gone_leaves_the_group_before_it_is_let_in_anew(ne
     assert back.agreed.members[lost_id].boot == back.identity.boot
 
 
-def test_two_clusters_never_become_one(net: Network) -> None:
+def test_two_clusters_never_merge(net: Network) -> None:
     one, other = net.node(1, agrees=True), net.node(2, agrees=True)
     net.until(lambda: one.leads and other.leads)
     other.kill()
@@ -191,7 +191,7 @@ def test_two_clusters_never_become_one(net: Network) -> None:
     assert list(astray.agreed.members) == [astray.identity.node_id]
 
 
-def test_a_cluster_starts_again_with_all_addresses_changed(net: Network) -> None:
+def test_cluster_restarts_with_all_addresses_changed(net: Network) -> None:
     nodes = cluster(net, 3)
     ids = {node.identity.node_id for node in nodes}
     for node in nodes:
@@ -205,7 +205,7 @@ def test_a_cluster_starts_again_with_all_addresses_changed(net: Network) -> None
     net.until(lambda: all({m.node_id: m.address for m in node.agreed.members.values()} == addresses for node in again), 30)
 
 
-def test_a_dead_member_is_down_and_up_again_when_it_is_back(net: Network) -> None:
+def test_dead_member_is_marked_down_and_up_after_restart(net: Network) -> None:
     nodes = cluster(net, 3)
     dead = next(node for node in nodes if not node.leads)
     rest = [node for node in nodes if node is not dead]
@@ -216,7 +216,7 @@ def test_a_dead_member_is_down_and_up_again_when_it_is_back(net: Network) -> Non
     net.until(lambda: all(node.agreed.members[dead_id].state is MemberState.UP for node in [*rest, back]), 15)
 
 
-def test_a_dead_leader_is_replaced_and_down(net: Network) -> None:
+def test_dead_leader_is_replaced_and_marked_down(net: Network) -> None:
     nodes = cluster(net, 3)
     dead = leader_of(net, nodes)
     rest = [node for node in nodes if node is not dead]
@@ -225,7 +225,7 @@ def test_a_dead_leader_is_replaced_and_down(net: Network) -> None:
     net.until(lambda: all(node.agreed.members[dead.identity.node_id].state is MemberState.DOWN for node in rest), 15)
 
 
-def test_a_leader_that_stops_hands_over_first(net: Network) -> None:
+def test_stopping_leader_transfers_leadership_first(net: Network) -> None:
     nodes = cluster(net, 3)
     leader = leader_of(net, nodes)
     term = leader.control.consensus.raft.term
@@ -236,11 +236,11 @@ def test_a_leader_that_stops_hands_over_first(net: Network) -> None:
     assert leader_of(net, nodes).control.consensus.raft.term == term + 1
 
 
-def test_a_node_that_stops_says_goodbye_without_delay(net: Network) -> None:
+def test_stopping_node_says_goodbye_without_delay(net: Network) -> None:
     nodes = cluster(net, 3)
     stopping = next(node for node in nodes if not node.leads)
     net.run(1)
-    # One that came just before.
+    # A proposal that is still in flight.
     leader_of(net, nodes).control.propose(proposal(CreateStore("bank", "raft")))
     net.run(0.01)
     stopping.control.stop()
@@ -248,7 +248,7 @@ def test_a_node_that_stops_says_goodbye_without_delay(net: Network) -> None:
     net.until(lambda: gone, 0.5)
 
 
-def test_a_leader_that_dies_is_replaced_sooner_than_one_that_keeps_silent(net: Network) -> None:
+def test_killed_leader_is_replaced_faster_than_a_silent_one(net: Network) -> None:
     nodes = cluster(net, 3)
     leader = leader_of(net, nodes)
     rest = [node for node in nodes if node is not leader]
@@ -256,7 +256,7 @@ def test_a_leader_that_dies_is_replaced_sooner_than_one_that_keeps_silent(net: N
     net.until(lambda: any(node.leads for node in rest), 0.8)
 
 
-def test_a_dead_member_is_removed_cleanly_and_comes_back_only_as_a_new_one(net: Network) -> None:
+def test_removed_dead_member_can_only_rejoin_as_a_new_node(net: Network) -> None:
     nodes = cluster(net, 3)
     dead = next(node for node in nodes if not node.leads)
     rest = [node for node in nodes if node is not dead]
@@ -276,7 +276,7 @@ def test_a_dead_member_is_removed_cleanly_and_comes_back_only_as_a_new_one(net: 
     settle(net, [*rest, fresh])
 
 
-def test_a_member_that_leaves_is_let_go_and_told(net: Network) -> None:
+def test_leaving_member_is_removed_and_notified(net: Network) -> None:
     nodes = cluster(net, 3)
     leader = leader_of(net, nodes)
     rest = [node for node in nodes if node is not leader]
@@ -296,7 +296,7 @@ def test_the_last_member_does_not_leave(net: Network) -> None:
     assert node.agreed.members
 
 
-def test_a_full_cluster_takes_nobody(net: Network) -> None:
+def test_full_cluster_rejects_joins(net: Network) -> None:
     nodes = cluster(net, 2, max_nodes=2)
     late = net.node(3, agrees=True, join=(nodes[0],))
     net.run(5)
@@ -304,7 +304,7 @@ def test_a_full_cluster_takes_nobody(net: Network) -> None:
     assert len(nodes[0].agreed.members) == 2
 
 
-def test_at_most_as_many_vote_as_the_settings_say_and_a_learner_takes_a_dead_voters_place(net: Network) -> None:
+def test_voters_are_limited_and_a_learner_replaces_a_dead_voter(net: Network) -> None:
     first = net.node(1, agrees=True, overrides=("raft.voters=3", "raft.out_after=5"))
     net.until(lambda: first.leads)
     options = {"agrees": True, "join": (first,), "overrides": ("raft.voters=3", "raft.out_after=5")}
@@ -330,7 +330,7 @@ def test_every_member_has_the_same_raft_stores(net: Network) -> None:
     assert not any(node.failures for node in [*nodes, late])
 
 
-def test_an_election_timeout_that_a_late_heartbeat_exceeds_is_refused(net: Network) -> None:
+def test_election_timeout_too_close_to_the_heartbeat_interval_is_rejected(net: Network) -> None:
     with pytest.raises(ConfigurationError, match=r"raft\.election"):
         net.node(1, agrees=True, overrides=("raft.heartbeat=0.5", "raft.election=1"))
 

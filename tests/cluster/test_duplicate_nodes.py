@@ -1,4 +1,4 @@
-"""Two processes on copies of one data directory are one node to the others: one stays, the other hears of it."""
+"""Two processes on copies of one data directory: one stays a member, and the other detects that it is a duplicate."""
 
 from __future__ import annotations
 
@@ -13,14 +13,14 @@ if TYPE_CHECKING:
 
 
 def copied(net: Network, node: Node, **options: Any) -> Node:
-    """Start another node on a copy of what a node has on its disk, as on another machine."""
+    """Start another node on a copy of a node's data directory, as if on another machine."""
     kept = net.directory / "copy9"
     shutil.copytree(net.directory / f"node{node.number}", kept)
     (kept / "lock").unlink()
     return net.node(9, directory="copy9", agrees=True, **options)
 
 
-def test_a_copy_hears_of_its_original_and_disturbs_nobody(net: Network, log_lines: list[str]) -> None:
+def test_duplicate_detects_the_original_and_disturbs_no_links(net: Network, log_lines: list[str]) -> None:
     one, two, three = cluster(net, 3)
     links = [other.membership.link_to(two.identity.node_id) for other in (one, three)]
     copy = copied(net, two, join=(one,))
@@ -32,7 +32,7 @@ def test_a_copy_hears_of_its_original_and_disturbs_nobody(net: Network, log_line
     assert len([line for line in log_lines if f"another process runs as node {two.identity.node_id}" in line]) == 1
 
 
-def test_a_copy_of_one_of_two_nodes_takes_no_majority_away(net: Network) -> None:
+def test_duplicate_in_a_two_node_cluster_does_not_break_the_majority(net: Network) -> None:
     one, two = cluster(net, 2)
     copy = copied(net, two, join=(one,))
     net.until(lambda: copy.identity.rival, 1)
@@ -41,11 +41,11 @@ def test_a_copy_of_one_of_two_nodes_takes_no_majority_away(net: Network) -> None
     assert one.control.leader == two.control.leader != 0
 
 
-def test_where_nobody_else_knows_the_node_the_later_start_is_the_copy(net: Network) -> None:
+def test_without_other_members_the_later_boot_is_the_duplicate(net: Network) -> None:
     one = net.node(1, agrees=True)
     net.until(lambda: one.agreed.members)
     one.kill()
-    # Each is told to join the other.
+    # Each has the other as its join address.
     one = net.node(1, agrees=True, join=("10.0.0.9:7379",))
     copy = copied(net, one, join=(one,))
     net.until(lambda: copy.identity.rival, 3)
@@ -53,7 +53,7 @@ def test_where_nobody_else_knows_the_node_the_later_start_is_the_copy(net: Netwo
     assert not one.identity.rival
 
 
-def test_a_node_that_starts_again_elsewhere_is_itself_at_once(net: Network) -> None:
+def test_node_restarted_at_another_address_is_not_a_duplicate(net: Network) -> None:
     one, two, three = cluster(net, 3)
     two.kill()
     net.run(0.1)
@@ -63,7 +63,7 @@ def test_a_node_that_starts_again_elsewhere_is_itself_at_once(net: Network) -> N
     assert not any(node.identity.rival for node in (one, moved, three))
 
 
-def test_a_process_that_answers_no_more_is_replaced(net: Network) -> None:
+def test_unresponsive_process_is_replaced(net: Network) -> None:
     one, two, three = cluster(net, 3)
     for other in (one, three):
         net.cut(two, other)

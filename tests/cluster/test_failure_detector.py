@@ -1,4 +1,4 @@
-"""The failure detector, on arrivals that are made up."""
+"""The phi accrual failure detector, with synthetic arrival times."""
 
 from __future__ import annotations
 
@@ -18,21 +18,21 @@ NODE = 7
 
 
 def detector(**settings: float) -> Detector:
-    """Return a detector that watches a node since 0."""
+    """Return a detector that has watched one node since time 0."""
     made = Detector(interval=0.5, **settings)  # type: ignore[arg-type]
     made.watch([NODE], 0.0)
     return made
 
 
 def beat(made: Detector, count: int, *, start: float = 0.0, interval: float = 0.5) -> float:
-    """Let a node be heard so often; return when it was last."""
+    """Record `count` heartbeats and return the time of the last one."""
     for number in range(1, count + 1):
         made.heard(NODE, start + number * interval)
     return start + count * interval
 
 
 def detection_seconds(made: Detector, last: float) -> float:
-    """Return after which silence the node is suspected."""
+    """Return the seconds of silence after which the node is suspected."""
     silence = 0.0
     while not made.suspects(last + silence):
         silence += 0.01
@@ -41,13 +41,13 @@ def detection_seconds(made: Detector, last: float) -> float:
 
 
 @given(st.floats(0.0, 20.0), st.floats(0.1, 5.0), st.floats(0.1, 3.0))
-def test_phi_is_how_unlikely_such_a_silence_is(silence: float, mean: float, deviation: float) -> None:
+def test_phi_matches_the_normal_distribution(silence: float, mean: float, deviation: float) -> None:
     likely = 1 - NormalDist(mean, deviation).cdf(silence)
     if likely > 1e-9:
         assert phi_of(silence, mean, deviation) == pytest.approx(-math.log10(likely), rel=1e-5, abs=1e-6)
 
 
-def test_phi_grows_on_beyond_the_smallest_float() -> None:
+def test_phi_keeps_growing_after_the_probability_underflows() -> None:
     values = [phi_of(silence / 10, 0.5, 0.1) for silence in range(5, 2000)]
     assert all(later > earlier for earlier, later in pairwise(values))
     assert values[-1] > 8e5
@@ -56,25 +56,25 @@ def test_phi_grows_on_beyond_the_smallest_float() -> None:
     assert phi_of(at + step, 0.5, 0.1) == pytest.approx(phi_of(at - step, 0.5, 0.1), rel=1e-2)
 
 
-def test_a_punctual_node_that_dies_is_suspected_after_about_two_seconds() -> None:
+def test_steady_node_is_suspected_about_two_seconds_after_it_dies() -> None:
     made = detector()
     last = beat(made, 200)
     assert made.phi(NODE, last + 0.5) < 0.1
     assert 1.8 < detection_seconds(made, last) < 2.5
 
 
-def test_a_node_that_dies_after_its_first_beat_is_suspected_too() -> None:
+def test_node_that_dies_after_one_heartbeat_is_suspected() -> None:
     made = detector()
     assert 2.0 < detection_seconds(made, beat(made, 1)) < 5.0
 
 
-def test_a_node_that_never_was_heard_has_a_grace_and_is_suspected_then() -> None:
+def test_node_without_heartbeats_is_suspected_after_a_grace_period() -> None:
     made = detector()
     assert not made.suspects(3.0)
     assert 3.0 < detection_seconds(made, 0.0) < 6.0
 
 
-def test_a_node_that_is_unpunctual_is_given_more_time() -> None:
+def test_jitter_lengthens_the_detection_time() -> None:
     rng = random.Random(1)
     steady, shaky = detector(), detector()
     last = now = 0.0
@@ -86,7 +86,7 @@ def test_a_node_that_is_unpunctual_is_given_more_time() -> None:
 
 
 @pytest.mark.parametrize(("jitter", "loss"), [(0.05, 0.0), (0.2, 0.05), (0.4, 0.1)])
-def test_living_nodes_are_hardly_ever_suspected(jitter: float, loss: float) -> None:
+def test_false_positives_are_rare(jitter: float, loss: float) -> None:
     rng = random.Random(2)
     wrong = looks = 0
     for _ in range(20):
@@ -111,14 +111,14 @@ def test_a_pause_of_a_second_is_allowed() -> None:
     assert short.suspects(beat(short, 300) + 1.5)
 
 
-def test_dense_traffic_makes_a_node_no_more_suspicious_when_it_has_less_to_say() -> None:
+def test_dense_traffic_does_not_shorten_the_detection_time() -> None:
     made = detector()
     last = beat(made, 60_000, interval=0.001)
     quiet = detector()
     assert detection_seconds(made, last) == pytest.approx(detection_seconds(quiet, beat(quiet, 200)), abs=0.1)
 
 
-def test_a_node_that_is_heard_again_is_suspected_no_more() -> None:
+def test_heartbeat_clears_suspicion() -> None:
     made = detector()
     last = beat(made, 50)
     assert made.suspects(last + 30) == {NODE}
@@ -126,7 +126,7 @@ def test_a_node_that_is_heard_again_is_suspected_no_more() -> None:
     assert not made.suspects(last + 30.5)
 
 
-def test_a_time_in_which_a_node_was_dead_says_nothing_of_its_rhythm() -> None:
+def test_downtime_is_excluded_from_the_interval_statistics() -> None:
     made = detector()
     last = 0.0
     for _ in range(5):
@@ -134,7 +134,7 @@ def test_a_time_in_which_a_node_was_dead_says_nothing_of_its_rhythm() -> None:
     assert detection_seconds(made, last) < 4.0
 
 
-def test_a_node_that_is_heard_of_at_every_look_has_the_rhythm_of_the_looks() -> None:
+def test_sampled_arrivals_give_the_same_detection_time() -> None:
     made, exact = detector(), detector()
     rng = random.Random(4)
     last = 0.0
@@ -144,7 +144,7 @@ def test_a_node_that_is_heard_of_at_every_look_has_the_rhythm_of_the_looks() -> 
     assert detection_seconds(made, last) == pytest.approx(detection_seconds(exact, beat(exact, 200)), abs=0.3)
 
 
-def test_the_past_beyond_the_window_is_forgotten() -> None:
+def test_samples_outside_the_window_are_dropped() -> None:
     made, new = detector(), detector()
     last = beat(made, 50, interval=2.0)
     assert detection_seconds(made, last) > 3.4
@@ -152,7 +152,7 @@ def test_the_past_beyond_the_window_is_forgotten() -> None:
     assert detection_seconds(made, last) == pytest.approx(detection_seconds(new, beat(new, SUSPICION_WINDOW_COUNT)), abs=0.02)
 
 
-def test_sums_of_a_long_life_do_not_drift() -> None:
+def test_running_sums_do_not_drift() -> None:
     rng = random.Random(3)
     made = detector()
     now = 1e9
@@ -164,7 +164,7 @@ def test_sums_of_a_long_life_do_not_drift() -> None:
     assert 1.5 < detection_seconds(made, now) < 2.5
 
 
-def test_a_time_in_which_this_node_did_not_listen_is_forgiven() -> None:
+def test_local_pause_does_not_count_as_silence() -> None:
     made = detector()
     last = beat(made, 50)
     made.forgive(60.0)
@@ -172,14 +172,14 @@ def test_a_time_in_which_this_node_did_not_listen_is_forgiven() -> None:
     assert made.suspects(last + 63.0)
 
 
-def test_signs_that_come_out_of_order_are_none() -> None:
+def test_out_of_order_heartbeats_are_ignored() -> None:
     made = detector()
     last = beat(made, 50)
     made.heard(NODE, last - 1)
     assert 1.8 < detection_seconds(made, last) < 2.5
 
 
-def test_only_who_is_watched_is_judged() -> None:
+def test_only_watched_nodes_are_suspected() -> None:
     made = detector()
     beat(made, 5)
     made.heard(9, 100.0)

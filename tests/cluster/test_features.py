@@ -1,4 +1,4 @@
-"""Feature gates: which members disable a feature, and which commands are refused meanwhile."""
+"""Feature gates: members that disable a feature, and commands that are refused as a result."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ def in_mixed_cluster(client: EngineClient) -> EngineClient:
     ],
     ids=["current", "old", "old and down", "old storage node", "old proxy", "base peer", "own previous run"],
 )
-def test_a_feature_is_disabled_by_the_members_that_it_concerns(member: Member, expected: set[str]) -> None:
+def test_old_members_disable_the_features_of_their_node_type(member: Member, expected: set[str]) -> None:
     assert set(unsupported_features(cluster(member), 1)) == expected
 
 
@@ -118,7 +118,7 @@ def test_function_libraries_cannot_be_changed(line: str) -> None:
 
 
 @pytest.mark.parametrize("way", ["own", "changed", "stored"])
-def test_a_plugin_command_that_declares_nothing_is_refused_too(way: str) -> None:
+def test_plugin_command_without_a_declared_feature_is_refused_too(way: str) -> None:
     @command("test.write", 2, "write", keys=(1, 1, 1), group="test")
     def write(session: Session, args: list[bytes]) -> bytes:
         value = Hash([(b"f", b"v")])
@@ -135,5 +135,5 @@ def test_a_plugin_command_that_declares_nothing_is_refused_too(way: str) -> None
     assert client.run("EXISTS", "k") == b":0\r\n"
 
 
-def test_no_built_in_capability_uses_a_bit_of_the_plug_ins():
+def test_built_in_capabilities_do_not_use_plugin_bits():
     assert not set(Capability) & PLUGIN_CAPABILITIES

@@ -1,4 +1,4 @@
-"""What members hear while this node lacks something, or rests."""
+"""Heartbeats of a node that is idle or out of file descriptors."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def test_a_heartbeat_needs_no_descriptor(monkeypatch: pytest.MonkeyPatch) -> Non
 
 
 def beats(*, rests: bool, silence: float, hears_more: bool) -> int:
-    """Return how many heartbeats of three rounds go over a link that answers each, and may bring something else after that."""
+    """Count the heartbeats sent in three idle periods on a link that answers each, and may receive other messages too."""
     clock = Clock()
     clock.rest = IdleDetector(clock)
     clock.rest.is_on = rests
@@ -37,15 +37,15 @@ def beats(*, rests: bool, silence: float, hears_more: bool) -> int:
     return link.request.call_count
 
 
-def test_a_node_at_rest_leaves_out_heartbeats_to_a_member_that_has_just_sent_something() -> None:
+def test_idle_node_skips_heartbeats_to_a_recently_active_member() -> None:
     assert beats(rests=True, silence=0.1, hears_more=True) == 3
 
 
-def test_a_node_that_is_awake_or_hears_nothing_leaves_out_none() -> None:
+def test_no_heartbeats_are_skipped_if_busy_or_the_member_is_silent() -> None:
     assert beats(rests=False, silence=0.1, hears_more=True) == 3 * REST_HEARTBEATS_COUNT
     assert beats(rests=True, silence=0.5, hears_more=True) == 3 * REST_HEARTBEATS_COUNT
 
 
-def test_a_late_answer_is_no_reason_to_leave_one_out() -> None:
-    """The member may be leaving its own out for the question that it has heard."""
+def test_late_response_does_not_skip_a_heartbeat() -> None:
+    """The member may be skipping its own heartbeat because it received ours."""
     assert beats(rests=True, silence=0.1, hears_more=False) > 2 * REST_HEARTBEATS_COUNT

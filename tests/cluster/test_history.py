@@ -71,7 +71,7 @@ def test_a_cluster_founded_again_is_never_linked_with_the_first_one(
     assert set(survivors[0].agreed.members) == {1, 2, 3}
     assert any("founded separately with the id 77" in line for line in log_lines)
     assert not any(node.identity.forked for node in survivors)
-    # A founder without other members is certainly the duplicate.
+    # A founder without other members must be the duplicate.
     assert second[0].identity.write_refusal.startswith("CLUSTERDOWN") is not admits_another
 
 
@@ -96,7 +96,7 @@ def test_a_node_that_was_started_without_join_by_mistake_cannot_join_with_that_l
     assert not (first.linked() or mistaken.linked() or first.identity.forked)
 
 
-def test_a_nonce_carries_the_history_and_stays_unique() -> None:
+def test_nonce_carries_the_history_and_stays_unique() -> None:
     rng, history = random.Random(1), History(clustered=False, founding=(1 << 64) - 1)
     nonces = {history.nonce(rng) for _ in range(10)}
     assert len(nonces) == 10

@@ -1,4 +1,4 @@
-"""What an operator reads in a node's log while members come and go."""
+"""Log output during membership changes."""
 
 from __future__ import annotations
 
@@ -17,11 +17,11 @@ def linked(*nodes: Node) -> bool:
 
 
 @pytest.mark.parametrize("count", [2, 3, 5])
-def test_nodes_that_join_at_once_log_no_error_and_have_names_beside_their_ids(net: Network, count: int) -> None:
+def test_concurrent_joins_log_no_errors_and_show_names_with_ids(net: Network, count: int) -> None:
     addresses = [f"10.0.0.{number}:7379" for number in range(1, count + 1)]
     with capturedLogs() as events:
         one = net.node(1, agrees=True)
-        # Each is told its own address, too, as one list serves a whole deployment.
+        # Each join list includes the node's own address, because a deployment shares one list.
         nodes = [one, *(net.node(number, agrees=True, join=tuple(addresses[:number])) for number in range(2, count + 1))]
         net.until(lambda: linked(*nodes) and len(one.agreed.members) == count)
         net.run(10)
@@ -32,24 +32,24 @@ def test_nodes_that_join_at_once_log_no_error_and_have_names_beside_their_ids(ne
     assert [line for line in of_nodes if not any(f"n{node.number} ({node.identity.node_id})" in line for node in nodes)] == []
 
 
-def test_a_member_that_is_gone_costs_a_line_or_two_however_long(net: Network) -> None:
+def test_dead_member_does_not_cause_repeated_log_lines(net: Network) -> None:
     one = net.node(1, agrees=True)
     two = net.node(2, agrees=True, join=(one,))
     net.until(lambda: linked(one, two))
     two.kill()
     net.run(10)
-    gc.collect()  # links that other tests left open say something when they go
+    gc.collect()  # links left open by other tests log when they are collected
     with capturedLogs() as events:
         net.run(600)
     assert [formatEvent(event) for event in events] == []
 
 
-def test_an_address_that_can_never_be_linked_is_told(net: Network) -> None:
+def test_unreachable_join_address_is_logged(net: Network) -> None:
     with capturedLogs() as events:
         net.node(1, agrees=True, join=("10.0.0.9:7379",))
         net.run(1)
         first = [formatEvent(event) for event in events if event["log_level"] >= LogLevel.error]
-        # One that is to be joined, and belongs to no cluster itself.
+        # The join target starts, but has no cluster itself.
         net.node(9, agrees=True, join=("10.0.0.1:7379",))
         net.run(60)
     assert len(first) == 1

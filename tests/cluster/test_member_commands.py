@@ -1,4 +1,4 @@
-"""HYPERCACHE.NODE: members listed, removed, and told to lead, as a client asks for it."""
+"""HYPERCACHE.NODE: listing, removing and weighting members, and leadership transfer."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def reply_to(net: Network, start: Any, *arguments: Any) -> bytes:
     return replies[0]
 
 
-def test_members_are_listed_with_what_they_are(net: Network) -> None:
+def test_members_are_listed_with_their_roles(net: Network) -> None:
     nodes = cluster(net, 2)
     base = connect_raw(net, nodes[0])
     base.send(NodeJoinRequest(77, 7379, NodeType.CACHE, 0, "10.9.9.9"))
@@ -45,7 +45,7 @@ def test_members_are_listed_with_what_they_are(net: Network) -> None:
     assert listed[nodes[0].identity.node_id].address == nodes[0].address
 
 
-def test_a_member_is_removed_and_the_reply_comes_when_it_is_gone(net: Network) -> None:
+def test_remove_replies_after_the_member_is_gone(net: Network) -> None:
     nodes = cluster(net, 3)
     gone = nodes[2].identity.node_id
     assert reply_to(net, members_of(nodes[0]).remove, gone) == b"+OK\r\n"
@@ -55,7 +55,7 @@ def test_a_member_is_removed_and_the_reply_comes_when_it_is_gone(net: Network) -
     assert reply_to(net, members_of(nodes[0]).remove, 12345).startswith(b"-ERR node 12345 is no member")
 
 
-def test_a_node_leaves_by_itself(net: Network) -> None:
+def test_node_removes_itself(net: Network) -> None:
     nodes = cluster(net, 3)
     leaving = leader_of(net, nodes)
     members_of(leaving).remove(0, lambda reply: None)
@@ -63,14 +63,14 @@ def test_a_node_leaves_by_itself(net: Network) -> None:
     settle(net, [node for node in nodes if node is not leaving])
 
 
-def test_without_a_majority_nobody_is_removed(net: Network) -> None:
+def test_remove_fails_without_a_majority(net: Network) -> None:
     nodes = cluster(net, 3)
     for node in nodes[1:]:
         node.kill()
     assert reply_to(net, members_of(nodes[0]).remove, nodes[1].identity.node_id).startswith(b"-CLUSTERDOWN")
 
 
-def test_the_leadership_is_handed_over_by_the_leader_alone(net: Network) -> None:
+def test_only_the_leader_can_transfer_leadership(net: Network) -> None:
     nodes = cluster(net, 3)
     leader = leader_of(net, nodes)
     heir, other = [node for node in nodes if node is not leader]
@@ -80,7 +80,7 @@ def test_the_leadership_is_handed_over_by_the_leader_alone(net: Network) -> None
     net.until(lambda: heir.leads, 1)
 
 
-def test_members_are_weighed_and_drained_and_listed_with_what_they_hold(net: Network) -> None:
+def test_members_are_weighted_drained_and_listed_with_slot_counts(net: Network) -> None:
     nodes = cluster(net, 2)
     first, second = (node.identity.node_id for node in nodes)
     net.until(lambda: all(node.agreed.in_ring(second) for node in nodes), 20)
@@ -100,7 +100,7 @@ def test_members_are_weighed_and_drained_and_listed_with_what_they_hold(net: Net
     assert reply_to(net, members_of(nodes[0]).weigh, 12345, 1) == b"-ERR node 12345 is no member\r\n"
 
 
-def test_a_client_weighs_and_drains_by_its_commands() -> None:
+def test_weight_and_drain_commands_set_vnodes() -> None:
     asked: list[tuple[int, int]] = []
 
     class Members:
@@ -130,7 +130,7 @@ def test_a_client_weighs_and_drains_by_its_commands() -> None:
 
 
 @pytest.mark.parametrize("word", ["", "0", "-1", "x", "1.5", str(1 << 64), "9" * 100])
-def test_what_is_no_id_is_refused(word: str) -> None:
+def test_invalid_node_id_is_rejected(word: str) -> None:
     class Members:
         def all(self) -> list[Any]:
             return []
@@ -156,5 +156,5 @@ def test_what_is_no_id_is_refused(word: str) -> None:
     assert client.run("HYPERCACHE.NODE").startswith(b"-ERR wrong number of arguments")
 
 
-def test_a_node_without_a_group_says_so() -> None:
+def test_node_without_a_raft_group_returns_an_error() -> None:
     assert EngineClient().run("HYPERCACHE.NODE", "LIST").startswith(b"-ERR this node is not")

@@ -1,4 +1,4 @@
-"""Who becomes a member, and which links there are."""
+"""Membership and the full mesh of links."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ def test_three_nodes_become_a_full_mesh_by_joining_one_of_them(net: Network) -> 
     assert one.contents() == {}
 
 
-def test_seven_nodes_that_start_at_once_become_a_full_mesh_with_one_link_a_pair(net: Network) -> None:
+def test_seven_concurrent_joins_give_a_full_mesh_with_one_link_per_pair(net: Network) -> None:
     first = net.node(1)
     nodes = [first, *(net.node(number, join=(first,)) for number in range(2, 8))]
     net.until(lambda: is_mesh(*nodes), 20)
@@ -54,7 +54,7 @@ def test_seven_nodes_that_start_at_once_become_a_full_mesh_with_one_link_a_pair(
     assert links_open(net) == 21
 
 
-def test_two_nodes_that_dial_each_other_at_once_keep_the_link_of_the_smaller_id(net: Network) -> None:
+def test_simultaneous_dials_leave_one_link(net: Network) -> None:
     one = net.node(1)
     two = net.node(2, join=(one,))
     net.until(lambda: is_mesh(one, two))
@@ -65,12 +65,12 @@ def test_two_nodes_that_dial_each_other_at_once_keep_the_link_of_the_smaller_id(
         assert is_mesh(one, two)
         assert links_open(net) == 1
     smaller, larger = sorted((one, two), key=lambda node: node.identity.node_id)
-    # Both hold the same link, whoever dialled it.
+    # Both use the same link, regardless of which node dialled.
     assert smaller.membership.links()[0].dialled != larger.membership.links()[0].dialled
 
 
 @pytest.mark.parametrize("first", [0, 1])
-def test_of_two_links_the_smaller_id_dialled_stays_at_both_ends(net: Network, first: int) -> None:
+def test_both_ends_keep_the_link_dialled_by_the_smaller_id(net: Network, first: int) -> None:
     one = net.node(1)
     two = net.node(2, join=(one,))
     net.until(lambda: is_mesh(one, two))
@@ -85,7 +85,7 @@ def test_of_two_links_the_smaller_id_dialled_stays_at_both_ends(net: Network, fi
     assert not larger.membership.links()[0].dialled
 
 
-def test_a_node_dials_neither_itself_nor_a_linked_node_under_a_second_address_again_and_again(net: Network) -> None:
+def test_own_address_and_aliases_of_linked_nodes_are_not_redialled(net: Network) -> None:
     one = net.node(1)
     two = net.node(2, join=(one, "10.0.0.2:7379", "10.0.5.5:7379"))
     net.listeners["10.0.5.5:7379"] = net.listeners[one.address]
@@ -97,7 +97,7 @@ def test_a_node_dials_neither_itself_nor_a_linked_node_under_a_second_address_ag
     assert is_mesh(one, two)
 
 
-def test_of_a_node_known_under_several_addresses_one_is_dialled_at_a_time(net: Network) -> None:
+def test_only_one_alias_of_a_node_is_dialled_at_a_time(net: Network) -> None:
     one = net.node(1)
     aliases = [f"10.0.5.{number}:7379" for number in range(5)]
     for alias in aliases:
@@ -113,7 +113,7 @@ def test_of_a_node_known_under_several_addresses_one_is_dialled_at_a_time(net: N
     assert [dial for dial in net.dials[dials:] if dial[0] == two.address][1:] == []
 
 
-def test_an_address_to_join_is_dialled_for_ever_with_growing_jittered_waits(net: Network) -> None:
+def test_join_address_is_retried_forever_with_jittered_backoff(net: Network) -> None:
     net.node(1, join=("10.0.8.8:7379",))
     net.run(60)
     dials = len(net.dials)
@@ -122,7 +122,7 @@ def test_an_address_to_join_is_dialled_for_ever_with_growing_jittered_waits(net:
     assert 60 / 5 <= len(net.dials) - dials <= 60 / 2.5 + 2
 
 
-def test_only_a_node_that_joins_nobody_founds_a_cluster(net: Network) -> None:
+def test_only_a_node_without_join_addresses_founds_a_cluster(net: Network) -> None:
     one = net.node(1, join=("10.0.0.2:7379",))
     two = net.node(2, join=("10.0.0.1:7379",))
     net.run(10)
@@ -133,7 +133,7 @@ def test_only_a_node_that_joins_nobody_founds_a_cluster(net: Network) -> None:
     net.until(lambda: late.identity.cluster_id == founder.identity.cluster_id != 0)
 
 
-def test_a_node_that_has_a_cluster_takes_join_as_addresses_and_refuses_another_cluster(net: Network) -> None:
+def test_cluster_member_does_not_join_another_cluster(net: Network) -> None:
     one, other = net.node(1), net.node(2)
     other.kill()
     two = net.node(2, join=(one,))
@@ -155,13 +155,13 @@ def test_a_full_cluster_refuses_with_its_code(net: Network) -> None:
     raw.send(NodeJoinRequest(9, 7379, 1, 0, "10.9.9.9"))
     net.run(0.1)
     assert raw.of(NodeJoinResponse) == [NodeJoinResponse(Status.ERROR, ErrorCode.CLUSTER_FULL, 0)]
-    # A member that returns is no new one.
+    # A returning member does not count as a new one.
     two.kill()
     again = net.node(2, join=(one,))
     net.until(lambda: is_mesh(one, again))
 
 
-def test_a_dead_member_is_kept_and_found_when_it_is_back_even_by_a_node_that_joined_nobody(net: Network) -> None:
+def test_dead_member_is_kept_and_relinked_even_without_join_addresses(net: Network) -> None:
     one = net.node(1)
     two = net.node(2, join=(one,))
     net.until(lambda: is_mesh(one, two))
@@ -184,7 +184,7 @@ def test_the_ring_has_every_member_with_its_hash_and_address(net: Network) -> No
     assert one.membership.ring().nodes == expected == two.membership.ring().nodes
 
 
-def test_a_ring_from_somebody_who_is_no_member_teaches_nothing(net: Network) -> None:
+def test_ring_update_from_a_non_member_is_ignored(net: Network) -> None:
     one = net.node(1)
     raw = connect_raw(net, one)
     raw.send(HashRingUpdate(9, (RingNode(77, 1, 128, "10.0.0.77:7379"),)))
@@ -202,12 +202,12 @@ def test_heartbeats_carry_the_load_every_half_second_and_are_answered(net: Netwo
     assert 19 <= one.metrics.meter(0x33).received - answered <= 21
 
 
-def test_a_silent_incumbent_loses_against_a_new_link(net: Network) -> None:
+def test_new_link_replaces_a_silent_one(net: Network) -> None:
     one = net.node(1)
     two = net.node(2, join=(one,))
     net.until(lambda: is_mesh(one, two))
     smaller, larger = sorted((one, two), key=lambda node: node.identity.node_id)
-    # The larger has lost the link and the smaller has not noticed: of its own the larger could not replace it.
+    # The larger id lost the link and the smaller has not noticed. The tie-break alone would reject the new link.
     old = smaller.membership.links()[0]
     if not old.dialled:
         old.dialled = True
@@ -219,7 +219,7 @@ def test_a_silent_incumbent_loses_against_a_new_link(net: Network) -> None:
     assert not old.connected_now
 
 
-def test_who_speaks_in_anothers_name_is_refused_and_closed(net: Network) -> None:
+def test_message_with_another_node_id_is_refused_and_closes_the_link(net: Network) -> None:
     one = net.node(1)
     two = net.node(2, join=(one,))
     net.until(lambda: is_mesh(one, two))
@@ -233,7 +233,7 @@ def test_who_speaks_in_anothers_name_is_refused_and_closed(net: Network) -> None
 
 
 @pytest.mark.parametrize("order", list(permutations((1, 2, 3))))
-def test_whatever_order_three_nodes_restart_in_they_find_each_other_and_are_level(net: Network, order: tuple[int, ...]) -> None:
+def test_three_nodes_relink_and_sync_in_any_restart_order(net: Network, order: tuple[int, ...]) -> None:
     one = net.node(1)
     two = net.node(2, join=(one,))
     three = net.node(3, join=(one,))
@@ -255,7 +255,7 @@ def silent(peer: RawPeer, message: Any) -> None:
     """Answer nothing."""
 
 
-def test_an_own_node_whose_answer_to_hello_is_late_is_never_linked_as_a_base_peer(net: Network) -> None:
+def test_late_hello_response_does_not_downgrade_to_a_base_peer(net: Network) -> None:
     one = net.node(1)
     genuine = net.listeners[one.address]
     net.listeners[one.address] = lambda transport: RawPeer(transport, silent)
@@ -278,16 +278,16 @@ def test_a_second_hello_on_a_link_closes_it(net: Network) -> None:
     net.until(lambda: is_mesh(one, two))
 
 
-def test_nobody_is_cut_for_a_time_in_which_this_node_was_held_up(net: Network) -> None:
+def test_local_pause_does_not_time_out_links(net: Network) -> None:
     one = net.node(1)
     two = net.node(2, join=(one,))
     net.until(lambda: is_mesh(one, two))
     link = one.membership.link_to(two.identity.node_id)
-    # As after a long collection of garbage: the clock has gone on, and what came meanwhile is not read yet.
+    # As after a long GC pause: the clock has advanced, and the received data has not been read yet.
     net.clock.advance(2 * LINK_SILENCE_SECONDS)
     net.run(1)
     assert one.membership.link_to(two.identity.node_id) is link
-    # Who is silent is cut all the same.
+    # A silent peer is still disconnected.
     net.cut(one, two)
     net.run(LINK_SILENCE_SECONDS + 2 * HEARTBEAT_INTERVAL_SECONDS)
     assert not one.linked()

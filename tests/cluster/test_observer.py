@@ -1,4 +1,4 @@
-"""Proxies and storage nodes follow what the members agree on, and have no part in it (consistency.md, rule 19)."""
+"""Proxies and storage nodes observe the cluster state from outside the Raft group (consistency.md, rule 19)."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ KINDS = [NodeKind.PROXY, NodeKind.STORAGE]
 
 
 def follower(net: Network, nodes: list[Node], number: int = 8, kind: int = NodeKind.PROXY) -> Node:
-    """Return a node outside the group that is linked with all, and knows what they know."""
+    """Return an observer that is linked to all nodes and has their cluster state."""
     node = net.node(number, follows=kind, join=(nodes[0],))
     net.until(lambda: node.linked() == {each.identity.node_id for each in nodes}, 20)
     net.until(lambda: node.agreed == nodes[0].agreed, 20)
@@ -40,7 +40,7 @@ def follower(net: Network, nodes: list[Node], number: int = 8, kind: int = NodeK
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_a_node_outside_the_group_knows_what_the_members_agree_on(net: Network, kind: int) -> None:
+def test_observer_follows_the_cluster_state(net: Network, kind: int) -> None:
     nodes = cluster(net, 2)
     node = follower(net, nodes, kind=kind)
     own = node.identity.node_id
@@ -59,7 +59,7 @@ def test_a_node_outside_the_group_knows_what_the_members_agree_on(net: Network, 
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_a_node_that_holds_no_slots_founds_no_cluster(net: Network, kind: int) -> None:
+def test_observer_cannot_found_a_cluster(net: Network, kind: int) -> None:
     identity = KeptIdentity(net.directory / "alone", random.Random(1))
     facts = NodeFacts("p", "", "10.0.0.8:7379", 1 << 20, 0, node_type=kind)
     dialer: Any = None
@@ -70,7 +70,7 @@ def test_a_node_that_holds_no_slots_founds_no_cluster(net: Network, kind: int) -
     identity.close()
 
 
-def test_a_follower_learns_at_once_over_a_new_link_what_it_missed(net: Network) -> None:
+def test_observer_catches_up_on_a_new_link(net: Network) -> None:
     nodes = cluster(net, 1)
     node = follower(net, nodes)
     net.run(3)
@@ -83,7 +83,7 @@ def test_a_follower_learns_at_once_over_a_new_link_what_it_missed(net: Network) 
     assert nodes[0].agreed.version == version, "nothing else has changed that it would have been told of"
 
 
-def test_members_of_the_group_are_told_once_a_link_and_have_the_rest_from_the_log(net: Network) -> None:
+def test_group_members_get_the_state_once_per_link_and_then_from_the_log(net: Network) -> None:
     nodes = cluster(net, 2)
     node = follower(net, nodes)
     everybody = (*nodes, node)
@@ -91,7 +91,7 @@ def test_members_of_the_group_are_told_once_a_link_and_have_the_rest_from_the_lo
     def counted() -> list[float]:
         return [each.metrics.message_stats().get("ClusterState_received", 0) for each in everybody]
 
-    # Until the follower is up, and nothing else is to be agreed on.
+    # Wait until the observer is up and no proposals are pending.
     net.run(3)
     before = counted()
     for number in range(10):
@@ -100,11 +100,11 @@ def test_members_of_the_group_are_told_once_a_link_and_have_the_rest_from_the_lo
     net.run(0.1)
     received = [now - then for then, now in zip(before, counted(), strict=True)]
     assert received[:2] == [0, 0]
-    # Each of two members tells it, at most once an entry.
+    # Each of the two members sends the state at most once per entry.
     assert 10 <= received[2] <= 20
 
 
-def test_a_follower_lets_nobody_in_and_knows_who_is_a_member(net: Network) -> None:
+def test_observer_admits_no_nodes_but_links_to_members(net: Network) -> None:
     nodes = cluster(net, 1)
     node = follower(net, nodes)
     base = connect_raw(net, node)
@@ -112,12 +112,12 @@ def test_a_follower_lets_nobody_in_and_knows_who_is_a_member(net: Network) -> No
     net.until(lambda: base.of(NodeJoinResponse))
     assert base.of(NodeJoinResponse)[0].status == Status.RETRY_LATER
     assert 77 not in node.agreed.members
-    # Another proxy, which dials it, is let in by a cache node.
+    # Another proxy that dials it is admitted by a cache node.
     other = net.node(9, follows=NodeKind.PROXY, join=(nodes[0], node))
     net.until(lambda: other.linked() == {nodes[0].identity.node_id, node.identity.node_id}, 20)
 
 
-def test_a_follower_that_starts_again_is_found_by_the_members_where_those_it_was_to_join_are_gone(net: Network) -> None:
+def test_members_redial_a_restarted_observer_whose_seeds_are_gone(net: Network) -> None:
     nodes = cluster(net, 3)
     node = follower(net, nodes)
     net.run(3)
@@ -129,7 +129,7 @@ def test_a_follower_that_starts_again_is_found_by_the_members_where_those_it_was
     net.until(lambda: again.agreed == left[0].agreed, 20)
 
 
-def test_a_follower_that_is_removed_hears_of_it(net: Network) -> None:
+def test_removed_observer_is_notified(net: Network) -> None:
     nodes = cluster(net, 2)
     node = follower(net, nodes)
     answers = outcome_of(nodes[0].control.admission.leave(node.identity.node_id))
@@ -137,7 +137,7 @@ def test_a_follower_that_is_removed_hears_of_it(net: Network) -> None:
     assert answers[0].status == Status.SUCCESS
 
 
-def test_the_ring_that_members_tell_each_other_has_the_weights_in_force(net: Network) -> None:
+def test_ring_updates_carry_the_active_weights(net: Network) -> None:
     nodes = cluster(net, 2)
     base = connect_raw(net, nodes[1])
     base.send(NodeJoinRequest(77, 7379, NodeType.CACHE, 0, "10.9.9.9"))
@@ -154,7 +154,7 @@ def test_the_ring_that_members_tell_each_other_has_the_weights_in_force(net: Net
     assert {node.node_id: node.vnodes for node in proxy.membership.ring().nodes} == wanted
 
 
-def test_a_node_says_its_weight_itself_and_holds_nothing_before(net: Network) -> None:
+def test_joining_node_has_no_slots_until_it_announces_its_weight(net: Network) -> None:
     first = net.node(1, agrees=True, overrides=("cluster.vnodes=256", "replication.replicas=2"))
     net.until(lambda: first.agreed.ring)
     rings: list[tuple[int, ...]] = []
@@ -174,11 +174,11 @@ def test_a_node_says_its_weight_itself_and_holds_nothing_before(net: Network) ->
     assert second.agreed.replicas == 2, "the founder's settings hold for all"
 
 
-# The follower alone
+# Observer unit tests
 
 
 class Identity:
-    """Who the follower is: what it reads of it."""
+    """Stub of the observer's identity."""
 
     cluster_id = CLUSTER
     node_id = 8
@@ -199,7 +199,7 @@ def alone() -> tuple[Follower, list[tuple[int, int]]]:
     return follower, seen
 
 
-def test_only_what_is_newer_counts() -> None:
+def test_only_newer_states_are_applied() -> None:
     follower, seen = alone()
     for version in (3, 2, 3, 7):
         told(follower, state(version))
@@ -216,7 +216,7 @@ def test_only_what_is_newer_counts() -> None:
     ],
     ids=["damaged", "another version", "another cluster"],
 )
-def test_what_cannot_be_of_this_cluster_is_not_believed_and_said_in_the_log(message: ClusterState) -> None:
+def test_invalid_state_is_ignored_and_logged(message: ClusterState) -> None:
     follower, seen = alone()
     said: list[Any] = []
     observe: Any = said.append
@@ -229,7 +229,7 @@ def test_what_cannot_be_of_this_cluster_is_not_believed_and_said_in_the_log(mess
     assert [each["log_level"] for each in said] == [LogLevel.warn]
 
 
-def test_a_follower_that_is_removed_ends_once() -> None:
+def test_removed_observer_shuts_down_once() -> None:
     follower, _ = alone()
     ended: list[None] = []
     follower.left = lambda: ended.append(None)
@@ -241,12 +241,12 @@ def test_a_follower_that_is_removed_ends_once() -> None:
     assert len(ended) == 1
 
 
-def test_only_members_are_listened_to() -> None:
+def test_state_from_non_members_is_ignored() -> None:
     heard: list[int] = []
     message = ClusterState(1, b"")
 
     class Context:
-        """Who sent it, as the handler sees that."""
+        """Stub of the handler context."""
 
         link = 2
 

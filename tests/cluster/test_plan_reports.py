@@ -1,4 +1,4 @@
-"""How far nodes are with a plan: who is believed, and for how long."""
+"""Rebalancing progress reports: validation and expiry."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ PLAN = 40
 
 
 class Reporting:
-    """Node 1 of three, of which 1 and 2 are in the target of a plan."""
+    """Node 1 of three. Nodes 1 and 2 are in the target ring of a plan."""
 
     def __init__(self) -> None:
         target = PlanData((RingMember(1, 128), RingMember(2, 128)))
@@ -41,7 +41,7 @@ def report(node_id: int, plan: int = PLAN) -> PlanReport:
     return PlanReport(node_id, plan, 3, 9, 30, 3000)
 
 
-def test_who_is_in_the_target_reports_to_the_leader() -> None:
+def test_target_members_report_to_the_leader() -> None:
     told = Reporting()
     told.reports.figures = lambda plan: (3, 9, 30, 3000) if plan == PLAN else None
     told.reports.send(2)
@@ -51,7 +51,7 @@ def test_who_is_in_the_target_reports_to_the_leader() -> None:
     assert len(told.sent) == 1
 
 
-def test_who_does_not_know_yet_what_it_gains_and_who_has_no_plan_says_nothing() -> None:
+def test_no_report_without_progress_or_a_plan() -> None:
     told = Reporting()
     told.reports.figures = lambda plan: None
     told.reports.send(2)
@@ -63,7 +63,7 @@ def test_who_does_not_know_yet_what_it_gains_and_who_has_no_plan_says_nothing() 
     assert (told.sent, told.reports.progress()) == ([], {})
 
 
-def test_a_report_counts_for_the_start_that_was_known_and_while_it_is_repeated() -> None:
+def test_report_is_tied_to_the_known_boot_and_expires_unless_repeated() -> None:
     told = Reporting()
     told.reports.figures = lambda plan: None
     told.reports.take(2, report(2))
@@ -78,7 +78,7 @@ def test_a_report_counts_for_the_start_that_was_known_and_while_it_is_repeated()
     assert told.reports.progress() == {}
 
 
-def test_what_was_said_of_another_plan_or_by_one_that_is_gone_is_forgotten() -> None:
+def test_reports_for_another_plan_or_from_removed_members_are_dropped() -> None:
     told = Reporting()
     told.reports.figures = lambda plan: None
     told.reports.take(2, report(2, PLAN - 1))
@@ -88,18 +88,18 @@ def test_what_was_said_of_another_plan_or_by_one_that_is_gone_is_forgotten() -> 
     assert told.reports.progress() == {}
 
 
-def test_reports_are_taken_from_members_in_their_own_name() -> None:
+def test_reports_are_accepted_only_from_members_under_their_own_id() -> None:
     taken: list[tuple[int, PlanReport]] = []
     handler: Any = plan_handler(lambda sender, message: taken.append((sender, message)))
 
     class Link:
-        """A link to node 2, which has said Hello."""
+        """A link to node 2, after Hello."""
 
         extended = True
         node_id = 2
 
         class factory:
-            """Whose clock closes it."""
+            """Provides the clock that schedules the close."""
 
             clock = Clock()
 
@@ -107,7 +107,7 @@ def test_reports_are_taken_from_members_in_their_own_name() -> None:
             self.lost = reason
 
     class Context:
-        """Who sent it, as the handler sees that."""
+        """Stub of the handler context."""
 
         node_id = 2
 

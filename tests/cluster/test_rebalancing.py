@@ -1,4 +1,4 @@
-"""The ring follows the members by plans (consistency.md, rules 6 and 12); with the real driver, core and reconciler."""
+"""Rebalancing plans with the real Raft driver, core and reconciler (consistency.md, rules 6 and 12)."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ UP, DOWN, LEAVING = MemberState.UP, MemberState.DOWN, MemberState.LEAVING
 
 
 def settled(count: int) -> Net:
-    """Return a cluster of so many nodes, all of which hold slots."""
+    """Return a cluster of `count` nodes that all hold slots."""
     net = Net()
     net.found()
     for node_id in range(2, count + 1):
@@ -29,7 +29,7 @@ def settled(count: int) -> Net:
 
 
 class Filling:
-    """A node that takes as long as the test likes for what a plan gives it."""
+    """Fake backfill whose progress the test controls."""
 
     def __init__(self, node: Node) -> None:
         self.done = 0
@@ -43,7 +43,7 @@ class Filling:
 
 
 def joining(net: Net, node_id: int, **said: Any) -> tuple[Node, Filling]:
-    """Have a node join that does not hold yet what it is given."""
+    """Add a node whose backfill has not finished."""
     node = net.nodes.get(node_id) or Node(net, node_id, ())
     net.nodes[node_id] = node
     filling = Filling(node)
@@ -57,13 +57,13 @@ def target(state: ControlState) -> tuple[int, ...] | None:
 
 
 def agree(net: Net) -> None:
-    """Wait until all that live have applied the same."""
+    """Wait until all live nodes have applied the same state."""
     net.run(1)
     states = [node.state for node in net.nodes.values() if node.alive and node.node_id in net.leader.state.members]
     assert all(state == states[0] for state in states)
 
 
-def test_a_founder_holds_all_and_who_joins_gets_its_share_when_it_holds_it() -> None:
+def test_founder_holds_all_slots_and_a_new_node_gets_its_share_after_backfill() -> None:
     net = Net()
     net.found()
     assert net.ring() == (1,)
@@ -82,7 +82,7 @@ def test_a_founder_holds_all_and_who_joins_gets_its_share_when_it_holds_it() -> 
     agree(net)
 
 
-def test_all_that_wait_come_in_at_once_and_one_plan_is_pending_at_a_time() -> None:
+def test_one_plan_runs_at_a_time_and_adds_all_waiting_nodes() -> None:
     net = settled(2)
     _, filling = joining(net, 3)
     net.until(lambda: target(net.leader.state) == (1, 2, 3))
@@ -96,7 +96,7 @@ def test_all_that_wait_come_in_at_once_and_one_plan_is_pending_at_a_time() -> No
     agree(net)
 
 
-def test_a_plan_goes_on_whoever_leads() -> None:
+def test_plan_survives_leader_changes() -> None:
     net = settled(3)
     _, filling = joining(net, 4)
     net.until(lambda: target(net.leader.state) == (1, 2, 3, 4))
@@ -111,7 +111,7 @@ def test_a_plan_goes_on_whoever_leads() -> None:
     assert filling.plans == [index]
 
 
-def test_a_death_in_a_plan_gives_it_up_and_the_next_one_begins_from_the_active_ring() -> None:
+def test_node_failure_aborts_the_plan_and_the_next_starts_from_the_active_ring() -> None:
     net = settled(3)
     four, filling = joining(net, 4)
     net.until(lambda: target(net.leader.state) == (1, 2, 3, 4) and filling.plans)
@@ -127,7 +127,7 @@ def test_a_death_in_a_plan_gives_it_up_and_the_next_one_begins_from_the_active_r
     assert len(filling.plans) == 2
 
 
-def test_a_leader_that_dies_in_a_plan_gives_it_up_and_the_newcomer_gets_its_share_without_it() -> None:
+def test_leader_failure_aborts_the_plan_and_the_new_node_still_gets_its_share() -> None:
     net = settled(4)
     _, filling = joining(net, 5)
     net.until(lambda: target(net.leader.state) == (1, 2, 3, 4, 5))
@@ -142,7 +142,7 @@ def test_a_leader_that_dies_in_a_plan_gives_it_up_and_the_newcomer_gets_its_shar
     agree(net)
 
 
-def test_two_that_die_in_one_plan_end_it_once() -> None:
+def test_two_failures_abort_a_plan_once() -> None:
     net = settled(5)
     six, _ = joining(net, 6)
     net.until(lambda: target(net.leader.state) == (1, 2, 3, 4, 5, 6))
@@ -156,7 +156,7 @@ def test_two_that_die_in_one_plan_end_it_once() -> None:
     assert (net.ring(), net.leader.state.plan) == ((1, 2, 3, 4, 5), None)
 
 
-def test_a_node_that_dies_keeps_its_slots_for_a_while_and_loses_them_then() -> None:
+def test_dead_node_loses_its_slots_after_the_out_timeout() -> None:
     net = settled(4)
     net.nodes[4].kill()
     net.until(lambda: net.states()[4] is DOWN)
@@ -168,7 +168,7 @@ def test_a_node_that_dies_keeps_its_slots_for_a_while_and_loses_them_then() -> N
     net.until(lambda: net.ring() == (1, 2, 3, 4), 5)
 
 
-def test_a_plan_without_a_dead_node_is_given_up_when_it_is_back() -> None:
+def test_plan_to_drop_a_dead_node_is_aborted_when_it_returns() -> None:
     net = settled(4)
     filling = Filling(net.nodes[1])
     net.nodes[4].kill()
@@ -180,7 +180,7 @@ def test_a_plan_without_a_dead_node_is_given_up_when_it_is_back() -> None:
     assert (net.ring(), net.leader.state.plan) == ((1, 2, 3, 4), None)
 
 
-def test_who_is_drained_stays_a_member_that_votes_and_comes_back_with_a_weight() -> None:
+def test_drained_node_still_votes_and_regains_slots_with_a_weight() -> None:
     net = settled(3)
     assert net.leader.propose(SetWeight(3, 0)).ok
     net.until(lambda: net.ring() == (1, 2))
@@ -201,7 +201,7 @@ def test_a_restart_does_not_undo_a_drain() -> None:
     assert net.ring() == (1, 2)
 
 
-def test_who_leaves_hands_over_its_slots_before_it_leaves_the_group() -> None:
+def test_leaving_node_hands_over_its_slots_before_leaving_the_group() -> None:
     net = settled(4)
     filling = Filling(net.nodes[2])
     assert net.leader.propose(SetMemberState(3, LEAVING)).ok
@@ -222,7 +222,7 @@ def test_a_leader_that_leaves_hands_over_its_slots_and_then_the_leadership() -> 
     assert net.ring() == tuple(each for each in (1, 2, 3) if each != leaving)
 
 
-def test_a_dead_node_that_is_to_leave_is_not_waited_for() -> None:
+def test_dead_leaving_node_is_not_waited_for() -> None:
     net = settled(4)
     net.nodes[4].kill()
     net.until(lambda: net.states()[4] is DOWN)
@@ -231,7 +231,7 @@ def test_a_dead_node_that_is_to_leave_is_not_waited_for() -> None:
     assert net.ring() == (1, 2, 3)
 
 
-def test_who_came_back_without_its_log_and_never_joins_anew_loses_its_slots_like_a_dead_one() -> None:
+def test_node_stuck_rejoining_loses_its_slots_like_a_dead_one() -> None:
     net = settled(3)
     three = net.nodes[3]
     three.kill()
@@ -241,10 +241,10 @@ def test_who_came_back_without_its_log_and_never_joins_anew_loses_its_slots_like
     net.until(lambda: net.ring() == (1, 2), 6)
 
 
-# Who is in sync (rule 6)
+# Sync state (rule 6)
 
 
-def test_a_node_that_returns_is_level_when_it_says_so_and_moves_no_data() -> None:
+def test_restarted_node_reports_when_it_is_in_sync_and_needs_no_plan() -> None:
     net = settled(3)
     three = net.nodes[3]
     level: list[bool] = []
@@ -253,7 +253,7 @@ def test_a_node_that_returns_is_level_when_it_says_so_and_moves_no_data() -> Non
     net.until(lambda: net.states()[3] is DOWN)
     three.start()
     leader = net.leader
-    # A restart is told by the node's next Hello.
+    # The node's next Hello announces the restart.
     assert leader.propose(AddMember(3, f"{three.host}:7379", boot=three.boot, vnodes=0)).ok
     net.until(lambda: net.states()[3] is UP)
     net.run(3)
@@ -263,7 +263,7 @@ def test_a_node_that_returns_is_level_when_it_says_so_and_moves_no_data() -> Non
     net.until(lambda: net.leader.state.members[3].may_be_primary, 2)
 
 
-def test_a_leader_that_returns_says_that_it_is_level_too() -> None:
+def test_restarted_leader_reports_that_it_is_in_sync() -> None:
     net = Net()
     one = net.found()
     one.kill()
@@ -274,7 +274,7 @@ def test_a_leader_that_returns_says_that_it_is_level_too() -> None:
 # Weights
 
 
-def test_a_node_says_the_weight_of_its_settings_itself_and_one_plan_gives_it_that_share() -> None:
+def test_node_announces_its_configured_weight_and_needs_one_plan() -> None:
     net = Net()
     net.found()
     two = net.nodes[2] = Node(net, 2, ())
@@ -287,7 +287,7 @@ def test_a_node_says_the_weight_of_its_settings_itself_and_one_plan_gives_it_tha
     assert len(filling.plans) == 1
 
 
-def test_another_weight_in_the_settings_counts_at_the_next_start() -> None:
+def test_changed_weight_setting_applies_after_a_restart() -> None:
     net = settled(2)
     two = net.nodes[2]
     two.kill()

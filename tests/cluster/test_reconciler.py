@@ -1,4 +1,4 @@
-"""What a node does for its group: founding, joining, suspicion, replacing, leaving; with the real driver and core."""
+"""The reconciler with the real Raft driver and core: founding, joining, suspicion, replacement and leaving."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ def cluster(count: int, **policy: Any) -> Net:
         net.join(node_id)
     wanted = min(count - 1 + count % 2, net.policy.voters)
     net.until(lambda: set(net.states().values()) == {UP})
-    # While the change is joint the founder alone is the old majority.
+    # During joint consensus the founder alone is the old majority.
     net.until(lambda: all(len(node.state.voters) == wanted for node in net.nodes.values()))
     return net
 
@@ -64,7 +64,7 @@ def test_a_founder_founds_its_cluster_and_is_up() -> None:
     assert one.driver.raft.log.last_index == log
 
 
-def test_nodes_that_join_learn_and_then_vote() -> None:
+def test_joining_nodes_become_learners_and_then_voters() -> None:
     net = Net()
     net.found()
     net.join(2)
@@ -83,7 +83,7 @@ def test_nodes_that_join_learn_and_then_vote() -> None:
         assert node.failures == []
 
 
-def test_where_clients_of_redis_cluster_reach_a_node_is_known_before_it_has_slots() -> None:
+def test_cluster_client_address_is_known_before_the_node_has_slots() -> None:
     net = Net()
     one = net.found()
     two = net.nodes[2] = Node(net, 2, ())
@@ -99,7 +99,7 @@ def test_where_clients_of_redis_cluster_reach_a_node_is_known_before_it_has_slot
     assert one.driver.raft.log.last_index == log
 
 
-def test_a_base_peer_is_up_once_it_is_heard_and_never_learns() -> None:
+def test_reachable_base_peer_is_up_and_never_a_learner() -> None:
     net = Net()
     one = net.found()
     assert one.propose(AddMember(9, "10.0.0.9:1", extended=False)).ok
@@ -112,7 +112,7 @@ def test_a_base_peer_is_up_once_it_is_heard_and_never_learns() -> None:
 
 
 @pytest.mark.parametrize("host", ["10.0.0.1", "10.1.1.1"])
-def test_a_leader_that_starts_again_says_so_itself(host: str) -> None:
+def test_restarted_leader_records_its_own_boot(host: str) -> None:
     net = Net()
     one = net.found()
     net.until(lambda: net.states() == {1: UP})
@@ -122,13 +122,13 @@ def test_a_leader_that_starts_again_says_so_itself(host: str) -> None:
     proposed = one.driver.raft.log.last_index
     net.until(lambda: 1 in one.state.members and one.state.members[1].boot == 2)
     assert one.state.members[1].address == f"{host}:7379"
-    # An entry of its term, one that says it has started, one that it is in sync; nothing of what it had not applied yet.
+    # Three entries: the term's no-op, the new boot, and "in sync". None results from state that was not yet applied.
     net.run(3)
     assert one.state.members[1].is_in_sync
     assert one.driver.raft.log.last_index == proposed + 3
 
 
-def test_what_the_cluster_holds_of_its_leader_is_put_right() -> None:
+def test_leader_corrects_its_own_member_record() -> None:
     net = three()
     leader = net.leader
     assert leader.propose(UpdateMember(leader.node_id, address="nowhere:1")).ok
@@ -148,7 +148,7 @@ def test_a_node_that_dies_is_down_within_seconds_and_up_when_it_is_back() -> Non
     net.until(lambda: net.states()[3] is UP, 5)
 
 
-def test_a_node_that_is_stopped_is_down_though_its_links_live() -> None:
+def test_stopped_node_is_down_although_its_links_are_up() -> None:
     net = three()
     net.mute.add(3)
     net.until(lambda: 3 in net.leader.reconciler.suspects)
@@ -158,14 +158,14 @@ def test_a_node_that_is_stopped_is_down_though_its_links_live() -> None:
     net.until(lambda: net.states()[3] is UP)
 
 
-def test_a_leader_that_dies_is_down_under_the_next_one() -> None:
+def test_next_leader_marks_the_dead_leader_down() -> None:
     net = three()
     assert net.leader.node_id == 1
     net.nodes[1].kill()
     net.until(lambda: net.leader.node_id != 1 and net.states()[1] is DOWN, 15)
 
 
-def test_one_node_that_hears_nobody_brings_nobody_down() -> None:
+def test_isolated_node_cannot_mark_others_down() -> None:
     net = three()
     net.cut.add(3)
     net.run(5)
@@ -176,7 +176,7 @@ def test_one_node_that_hears_nobody_brings_nobody_down() -> None:
     net.until(lambda: net.nodes[3].reconciler.suspects == set())
 
 
-def test_whom_a_node_suspects_is_told_where_it_changes() -> None:
+def test_suspects_callback_fires_only_on_change() -> None:
     net = three()
     told: list[frozenset[int]] = []
     net.nodes[2].reconciler.suspects_changed = told.append
@@ -191,7 +191,7 @@ def test_whom_a_node_suspects_is_told_where_it_changes() -> None:
     assert told == [frozenset({3}), frozenset()]
 
 
-def test_a_single_voter_that_suspects_brings_nobody_down() -> None:
+def test_one_suspecting_voter_cannot_mark_a_node_down() -> None:
     net = three()
     follower = net.nodes[2]
     for _ in range(20):
@@ -202,7 +202,7 @@ def test_a_single_voter_that_suspects_brings_nobody_down() -> None:
     assert follower.reconciler.doubts() == {}
 
 
-def test_suspicions_are_told_while_there_are_any_and_once_more() -> None:
+def test_suspicions_are_repeated_and_then_cleared_once() -> None:
     net = three()
     net.run(5)
     assert all(node.told == [] for node in net.nodes.values())
@@ -220,7 +220,7 @@ def test_suspicions_are_told_while_there_are_any_and_once_more() -> None:
     assert net.leader.reconciler.doubts() == {}
 
 
-def test_a_suspicion_that_is_not_repeated_is_forgotten() -> None:
+def test_suspicion_expires_unless_repeated() -> None:
     net = three()
     net.leader.reconciler.suspected(2, Suspicion((SuspectedNode(3),)))
     net.run(2.5)
@@ -229,14 +229,14 @@ def test_a_suspicion_that_is_not_repeated_is_forgotten() -> None:
     assert net.leader.reconciler.doubts() == {}
 
 
-def test_strangers_are_neither_believed_nor_suspected() -> None:
+def test_suspicions_from_or_about_non_members_are_ignored() -> None:
     net = three()
     net.leader.reconciler.suspected(9, Suspicion((SuspectedNode(3),)))
     net.leader.reconciler.suspected(2, Suspicion((SuspectedNode(9), SuspectedNode(3))))
     assert net.leader.reconciler.doubts() == {3: {2}}
 
 
-def test_a_node_that_was_stopped_suspects_nobody_when_it_goes_on() -> None:
+def test_resumed_node_suspects_no_peers() -> None:
     net = three()
     follower = net.nodes[2]
     follower.reconciler.stop()
@@ -245,7 +245,7 @@ def test_a_node_that_was_stopped_suspects_nobody_when_it_goes_on() -> None:
     assert follower.reconciler.suspects == set()
 
 
-# Replacing, leaving, coming back
+# Replacement, leaving and rejoining
 
 
 def test_a_voter_that_is_down_for_long_is_replaced_and_comes_back_as_a_learner() -> None:
@@ -264,7 +264,7 @@ def test_a_voter_that_is_down_for_long_is_replaced_and_comes_back_as_a_learner()
     assert (net.voters(), net.learners()) == ((1, 2, 4), (3,))
 
 
-def test_for_how_long_a_voter_is_down_is_counted_anew_by_each_leader() -> None:
+def test_each_leader_restarts_the_downtime_count() -> None:
     net = cluster(4)
     assert net.leader.node_id == 1
     net.nodes[3].kill()
@@ -278,13 +278,13 @@ def test_for_how_long_a_voter_is_down_is_counted_anew_by_each_leader() -> None:
     net.until(lambda: net.states()[3] is DOWN)
     net.leader.driver.transfer(1)
     net.until(lambda: net.leader.node_id == 1)
-    # What the first leader saw in its first term is past.
+    # Downtime that this leader saw in its first term no longer counts.
     net.run(OUT_SECONDS - 3)
     assert net.voters() == (1, 2, 3)
     net.until(lambda: net.voters() == (1, 2, 4), 5)
 
 
-def test_a_follower_that_is_sent_a_snapshot_is_not_level() -> None:
+def test_follower_receiving_a_snapshot_is_not_caught_up() -> None:
     net = three()
     raft = net.leader.driver.raft
     assert net.leader.reconciler.view().match[3] > 0
@@ -292,7 +292,7 @@ def test_a_follower_that_is_sent_a_snapshot_is_not_level() -> None:
     assert net.leader.reconciler.view().match[3] == 0
 
 
-def test_a_change_that_is_under_way_is_waited_for_in_silence() -> None:
+def test_pending_membership_change_logs_no_warnings() -> None:
     said: list[Any] = []
     observe: Any = said.append
     globalLogPublisher.addObserver(observe)
@@ -323,7 +323,7 @@ def test_a_dead_node_is_removed_and_leaves_nothing_behind() -> None:
 
 
 @pytest.mark.parametrize("leaves", [1, 3])
-def test_who_wants_to_leave_gives_up_its_vote_and_is_let_go(leaves: int) -> None:
+def test_leaving_node_gives_up_its_vote_and_is_removed(leaves: int) -> None:
     net = cluster(4)
     assert net.leader.propose(SetMemberState(leaves, MemberState.LEAVING)).ok
     net.until(lambda: leaves not in net.leader.state.members and leaves not in net.voters())
@@ -332,7 +332,7 @@ def test_who_wants_to_leave_gives_up_its_vote_and_is_let_go(leaves: int) -> None
     assert all(not node.failures for node in net.nodes.values())
 
 
-def test_a_node_that_lost_its_disk_leaves_the_group_and_joins_anew() -> None:
+def test_node_that_lost_its_disk_leaves_the_group_and_rejoins() -> None:
     net = three()
     node = net.nodes[3]
     node.kill()
@@ -345,11 +345,11 @@ def test_a_node_that_lost_its_disk_leaves_the_group_and_joins_anew() -> None:
     net.join(3)
     net.until(lambda: net.voters() == (1, 2, 3) and net.states()[3] is UP)
     assert net.leader.state.members[3].boot == 1
-    # What it proposes counts, though its sequences begin anew.
+    # Its proposals are applied although its sequence numbers restart.
     assert node.propose(UpdateMember(3, name="back")).ok
 
 
-def test_settings_take_voters_back() -> None:
+def test_lowering_the_voter_limit_demotes_voters() -> None:
     net = three()
     for node in net.nodes.values():
         node.reconciler._policy = type(net.policy)(voters=1)
@@ -357,11 +357,11 @@ def test_settings_take_voters_back() -> None:
     assert len(net.learners()) == 2
 
 
-# The reconciler alone
+# Reconciler unit tests
 
 
 class LoneGroup:
-    """A leader of one voter, whose proposals a test answers: a driver would do that by itself, and a test could not see each."""
+    """Single-voter leader whose proposals the test answers, so that it can inspect each one."""
 
     def __init__(self) -> None:
         self.raft = Raft(1, Options(), random.Random(1), snapshot=SnapshotMeta(configuration=Configuration((1,))))
@@ -373,7 +373,7 @@ class LoneGroup:
         self.fails = True
 
     def settle(self) -> None:
-        """Apply the entry with which the leader took office."""
+        """Apply the first entry of the leader's term."""
         while self.raft.log.applied < self.raft.log.last_index:
             self.raft.advance(self.raft.ready())
 
@@ -403,7 +403,7 @@ def lone_reconciler(group: LoneGroup, clock: Clock, *, accounts: tuple[AddMember
     )
 
 
-def test_a_leader_that_has_not_applied_what_was_agreed_on_before_it_led_decides_nothing() -> None:
+def test_leader_waits_until_earlier_terms_are_applied() -> None:
     clock, group = Clock(), LoneGroup()
     reconciler = lone_reconciler(group, clock)
     reconciler.start()
@@ -416,7 +416,7 @@ def test_a_leader_that_has_not_applied_what_was_agreed_on_before_it_led_decides_
 
 
 @pytest.mark.parametrize(("boot", "address", "told"), [(2, "b:1", False), (3, "b:1", True), (2, "c:1", True), (1, "c:1", False)])
-def test_what_members_say_of_themselves_is_noted_where_it_is_news(boot: int, address: str, told: bool) -> None:
+def test_member_details_are_proposed_only_if_new(boot: int, address: str, told: bool) -> None:
     clock, group = Clock(), LoneGroup()
     group.settle()
     account = AddMember(2, address, boot=boot, vnodes=0)
@@ -427,7 +427,7 @@ def test_what_members_say_of_themselves_is_noted_where_it_is_news(boot: int, add
     reconciler.stop()
 
 
-def test_one_thing_is_proposed_at_a_time() -> None:
+def test_one_proposal_is_in_flight_at_a_time() -> None:
     clock, group = Clock(), LoneGroup()
     group.settle()
     group.fails = False
@@ -443,7 +443,7 @@ def test_one_thing_is_proposed_at_a_time() -> None:
     reconciler.stop()
 
 
-def test_what_failed_is_tried_again_at_the_next_look_and_not_before() -> None:
+def test_failed_proposal_is_retried_at_the_next_check() -> None:
     clock, group = Clock(), LoneGroup()
     group.settle()
     reconciler = lone_reconciler(group, clock)
@@ -465,13 +465,13 @@ def test_what_failed_is_tried_again_at_the_next_look_and_not_before() -> None:
     assert not clock.getDelayedCalls()
 
 
-def test_only_members_are_listened_to() -> None:
+def test_suspicions_from_non_members_are_ignored() -> None:
     heard: list[tuple[object, Suspicion]] = []
     handler: Any = OneWayHandler(Suspicion, lambda link, message: heard.append((link, message)))
     message = Suspicion((SuspectedNode(3),))
 
     class Context:
-        """Who sent it, as the handler sees that."""
+        """Stub of the handler context."""
 
         link = "link"
 
@@ -485,7 +485,7 @@ def test_only_members_are_listened_to() -> None:
     assert (handler.message_type, handler.requires_auth) == (Suspicion.TYPE, True)
 
 
-def test_who_is_not_fit_to_serve_is_passed_over_until_it_is_and_never_the_last_one() -> None:
+def test_unfit_node_is_not_a_primary_unless_it_is_the_last() -> None:
     net = three()
 
     def able() -> set[int]:

@@ -1,4 +1,4 @@
-"""The users as a log has them before it is applied anew."""
+"""Reading ACL users from the Raft log before it is replayed."""
 
 from __future__ import annotations
 
@@ -20,14 +20,14 @@ if TYPE_CHECKING:
     from hypercache.cluster_state.commands import Command
 
 CLIENT = bytes(24)
-"""Who has proposed an entry."""
+"""The proposer's session header."""
 
 
 def entry(command: Command) -> LogEntry:
     return LogEntry(1, EntryType.DATA, CLIENT + proposal(command))
 
 
-def test_a_snapshot_and_all_that_follows_it_count() -> None:
+def test_users_come_from_the_snapshot_and_later_entries() -> None:
     state = replace(ControlState(), users={"old": b"on", "gone": b"on"})
     pieces = [Sessions().encode(), frame(encode_state(state)), b"the stores, which nobody reads"]
     storage: Any = SimpleNamespace(load_snapshot=lambda: iter(pieces))

@@ -1,4 +1,4 @@
-"""The ring of a node: from what the members agree on, and whom this node suspects."""
+"""A node's ring view, derived from the cluster state and local suspicion."""
 
 from __future__ import annotations
 
@@ -42,27 +42,27 @@ def state_of(*members: Member, version: int = 1, **fields: Any) -> ControlState:
 
 
 def then(state: ControlState, *members: Member, **fields: Any) -> ControlState:
-    """Return the next state, in which these members are as given."""
+    """Return the next state, with the given members replaced."""
     changed = {**state.members, **{each.node_id: each for each in members}}
     return msgspec.structs.replace(state, members=changed, ring_version=state.ring_version + 1, **fields)
 
 
 def differing(slots: set[int], others: set[int]) -> list[int]:
-    """Return some slots that are in one set alone: of thousands pytest would be long in saying which."""
+    """Return a few slots that are in only one set. pytest is slow to diff thousands."""
     return sorted(slots ^ others)[:5]
 
 
 FIVE = state_of(*map(member, (1, 2, 3, 4, 5)))
 
 
-def test_before_anything_is_agreed_on_no_slot_has_a_primary() -> None:
+def test_no_slot_has_a_primary_before_the_first_state() -> None:
     ring = RingView(1, BOOT)
     assert set(ring.view.primaries) == {NOBODY}
     assert not any(ring.view.owned)
     assert ring.view_of(3) == 0
 
 
-def test_the_table_is_that_of_the_agreed_ring_and_its_lists_are_as_long_as_a_store_needs() -> None:
+def test_table_follows_the_committed_ring_and_the_largest_replica_count() -> None:
     ring = RingView(1, BOOT)
     ring.applied(FIVE)
     assert ring.view is ring.committed
@@ -72,7 +72,7 @@ def test_the_table_is_that_of_the_agreed_ring_and_its_lists_are_as_long_as_a_sto
     assert ring.view.table.length == 4
 
 
-def test_a_member_that_is_down_is_no_primary_and_its_slots_go_to_the_next_of_their_lists() -> None:
+def test_slots_of_a_down_member_fail_over_to_the_next_replica() -> None:
     ring = RingView(1, BOOT)
     ring.applied(FIVE)
     before = ring.view
@@ -84,7 +84,7 @@ def test_a_member_that_is_down_is_no_primary_and_its_slots_go_to_the_next_of_the
         assert ring.view.primaries[slot] == (order[1] if order[0] == 2 else order[0])
 
 
-def test_a_member_that_is_not_level_is_no_primary_while_another_replica_lives() -> None:
+def test_out_of_sync_member_is_not_primary_while_another_replica_is_up() -> None:
     ring = RingView(1, BOOT)
     returned = then(FIVE, member(2, level_boot=BOOT - 1))
     ring.applied(returned)
@@ -105,7 +105,7 @@ def test_base_peers_and_members_outside_of_the_ring_hold_no_slot() -> None:
     assert ring.view.everyone() == (2,)
 
 
-def test_while_a_plan_is_pending_its_table_is_there_and_when_it_is_active_it_is_in_force() -> None:
+def test_pending_table_becomes_active_when_the_plan_ends() -> None:
     ring = RingView(1, BOOT)
     plan = Plan(9, "a node joins", encode_plan(PlanData(ring_of(1, 2, 3, 4, 5, 6))))
     ring.applied(FIVE)
@@ -119,7 +119,7 @@ def test_while_a_plan_is_pending_its_table_is_there_and_when_it_is_active_it_is_
     assert ring.view.pending is None
 
 
-def test_the_number_of_a_slots_view_is_the_version_that_last_changed_its_nodes_or_its_primary() -> None:
+def test_slot_view_number_is_the_version_that_last_changed_its_replicas_or_primary() -> None:
     ring = RingView(1, BOOT)
     ring.applied(FIVE)
     assert {ring.view_of(slot) for slot in range(SLOTS)} == {1}
@@ -136,14 +136,14 @@ def test_the_number_of_a_slots_view_is_the_version_that_last_changed_its_nodes_o
     assert differing({slot for slot in range(SLOTS) if ring.view_of(slot) == 4}, touched) == []
 
 
-def test_of_changes_that_were_not_seen_one_by_one_every_slot_may_be_concerned() -> None:
+def test_skipped_versions_change_every_slot_view() -> None:
     ring = RingView(1, BOOT)
     ring.applied(FIVE)
     ring.applied(msgspec.structs.replace(FIVE, ring_version=5))
     assert {ring.view_of(slot) for slot in range(SLOTS)} == {5}
 
 
-def test_who_is_suspected_is_passed_over_in_the_view_and_not_in_the_committed_one() -> None:
+def test_suspects_are_skipped_in_the_local_view_but_not_the_committed_one() -> None:
     ring = RingView(1, BOOT)
     ring.applied(FIVE)
     ring.suspect({2, 1})
@@ -159,7 +159,7 @@ def test_who_is_suspected_is_passed_over_in_the_view_and_not_in_the_committed_on
     assert ring.view is ring.committed
 
 
-def test_subscribers_hear_of_each_change_once_both_views_are_the_new_ones() -> None:
+def test_subscribers_are_notified_after_both_views_are_updated() -> None:
     ring = RingView(1, BOOT)
     heard: list[tuple[str, View, View]] = []
 
@@ -182,7 +182,7 @@ def test_subscribers_hear_of_each_change_once_both_views_are_the_new_ones() -> N
     assert len(heard) == 3
 
 
-def test_a_node_that_has_started_again_is_no_primary_though_the_members_have_not_heard_of_it() -> None:
+def test_restarted_node_is_not_primary_before_its_boot_is_committed() -> None:
     ring = RingView(1, BOOT + 1)
     ring.applied(FIVE)
     assert not any(ring.view.owned)
@@ -192,13 +192,13 @@ def test_a_node_that_has_started_again_is_no_primary_though_the_members_have_not
 
 
 @pytest.mark.parametrize("known", [{"state": MemberState.DOWN}, {"level_boot": BOOT - 1}], ids=["down", "not level"])
-def test_a_node_that_has_started_again_does_not_take_itself_for_the_only_one_left_by_an_old_state(known: dict[str, Any]) -> None:
+def test_restarted_node_does_not_assume_it_is_the_last_replica_from_a_stale_state(known: dict[str, Any]) -> None:
     others_missing = then(FIVE, *(member(node_id, **known) for node_id in range(2, 6)))
     ring = RingView(1, BOOT + 1)
     ring.applied(others_missing)
     assert not any(ring.view.owned)
     assert NOBODY not in ring.view.primaries
-    # Its own suspicion decides, and what is agreed on once its start is known.
+    # Local suspicion decides, and so does the cluster state once it has this boot.
     ring.suspect({2, 3, 4, 5})
     assert any(ring.view.owned)
     ring.suspect(())
@@ -207,7 +207,7 @@ def test_a_node_that_has_started_again_does_not_take_itself_for_the_only_one_lef
     assert any(ring.view.owned)
 
 
-def test_a_node_that_is_about_to_found_a_cluster_has_all_slots_until_something_is_agreed_on() -> None:
+def test_founder_owns_all_slots_until_the_first_state() -> None:
     ring = RingView(1, BOOT)
     ring.begin_alone()
     assert all(ring.view.owned)
@@ -215,7 +215,7 @@ def test_a_node_that_is_about_to_found_a_cluster_has_all_slots_until_something_i
     assert not all(ring.view.owned)
 
 
-def test_a_node_that_refuses_shows_nobody_to_be_there_until_it_serves_again() -> None:
+def test_refusing_node_shows_no_primaries_until_it_serves_again() -> None:
     ring = RingView(1, BOOT)
     ring.applied(FIVE)
     before = ring.view

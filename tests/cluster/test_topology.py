@@ -1,4 +1,4 @@
-"""What cluster clients are told of the members."""
+"""The topology reported to Redis Cluster clients."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def link(node_id: int, *, dialled: bool = True, waiting_bytes: int = 0, reached_
 
 
 class Cluster:
-    """A state, the ring and links to it."""
+    """A cluster state with its ring view and links."""
 
     def __init__(self, *members: Member, links: tuple[Any, ...] = (), reached_at: tuple[str, str] | None = None) -> None:
         self.state = ControlState(
@@ -37,11 +37,11 @@ class Cluster:
         self.topology = ClusterTopology(self.ring, lambda: self.state, lambda: links, told)
 
     def reached(self) -> dict[int, tuple[str, int]]:
-        """Return where the nodes are told to be reached."""
+        """Return each node's advertised address."""
         return {node.node_id: (node.host, node.port) for node in self.topology.nodes()}
 
 
-def test_a_node_is_told_with_where_clients_and_nodes_reach_it_and_what_is_held_of_it() -> None:
+def test_nodes_are_reported_with_addresses_and_state() -> None:
     cluster = Cluster(
         member(1, "10.0.0.1:6379"),
         member(2, "[::1]:6380"),
@@ -68,7 +68,7 @@ def test_a_node_is_told_with_where_clients_and_nodes_reach_it_and_what_is_held_o
     assert cluster.topology.client_address(99) is None
 
 
-def test_clients_of_redis_cluster_are_told_their_own_ports_where_there_are_any() -> None:
+def test_cluster_client_port_is_preferred_if_set() -> None:
     cluster = Cluster(
         member(1, "10.0.0.1:6379", cluster_client_address="10.0.0.1:9379"),
         member(2, "0.0.0.0:6379", cluster_client_address="0.0.0.0:9379"),
@@ -78,24 +78,24 @@ def test_clients_of_redis_cluster_are_told_their_own_ports_where_there_are_any()
     assert cluster.topology.client_address(2) == ("10.0.0.2", 9379)
 
 
-def test_where_this_node_is_reached_it_knows_before_that_is_agreed_on() -> None:
+def test_own_address_is_reported_before_it_is_committed() -> None:
     started = Cluster(reached_at=("127.0.0.1:6379", "127.0.0.1:9379"))
     [node] = started.topology.nodes()
     assert (node.host, node.port, node.plain_port) == ("127.0.0.1", 9379, 6379)
-    # Back at other ports, while there is no majority to agree on that.
+    # Restarted on other ports, without a majority to commit the change.
     moved = Cluster(member(1, "10.0.0.1:6379", cluster_client_address="10.0.0.1:9379"), reached_at=("0.0.0.0:6390", ""))
     [node] = moved.topology.nodes()
     assert (node.host, node.port, node.plain_port) == ("10.0.0.1", 6390, 0)
 
 
-def test_where_another_node_says_it_is_reached_goes_before_what_was_agreed_on() -> None:
+def test_address_from_a_greeting_overrides_the_committed_one() -> None:
     members = [member(each, f"10.0.0.{each}:6379", cluster_client_address=f"10.0.0.{each}:9379") for each in (1, 2, 3)]
     links = link(2, reached_at="10.0.0.9:6390"), link(3, reached_at="10.0.0.3:6379")
     cluster = Cluster(*members, links=links)
     assert cluster.reached() == {1: ("10.0.0.1", 9379), 2: ("10.0.0.9", 6390), 3: ("10.0.0.3", 9379)}
 
 
-def test_what_is_encoded_is_so_anew_once_an_address_changes() -> None:
+def test_address_change_invalidates_cached_replies() -> None:
     cluster = Cluster(member(1), reached_at=("10.0.0.1:6379", ""))
     shown = cluster.topology.shown
     assert cluster.topology.shown is shown
@@ -103,25 +103,25 @@ def test_what_is_encoded_is_so_anew_once_an_address_changes() -> None:
     assert cluster.topology.shown is not shown
 
 
-def test_base_peers_proxies_and_storage_nodes_are_not_told() -> None:
+def test_base_peers_proxies_and_storage_nodes_are_omitted() -> None:
     cluster = Cluster(
         member(1), member(2, extended=False), member(3, node_type=NodeKind.PROXY), member(4, node_type=NodeKind.STORAGE)
     )
     assert [node.node_id for node in cluster.topology.nodes()] == [1]
 
 
-def test_a_node_that_is_no_member_yet_is_told_by_itself() -> None:
+def test_node_reports_itself_before_it_is_a_member() -> None:
     cluster = Cluster(member(2, "10.0.0.2:6379"))
     assert [(node.node_id, node.is_self) for node in cluster.topology.nodes()] == [(1, True), (2, False)]
 
 
-def test_links_are_told_with_their_direction_and_what_waits() -> None:
+def test_links_are_reported_with_direction_and_queued_bytes() -> None:
     cluster = Cluster(member(1), member(2), links=(link(2, dialled=False, waiting_bytes=5),))
     [told] = cluster.topology.links()
     assert (told.node_id, told.dialled, told.waiting_bytes) == (2, False, 5)
 
 
-def test_encoded_replies_are_forgotten_with_each_change() -> None:
+def test_every_change_invalidates_cached_replies() -> None:
     cluster = Cluster(member(1), member(2))
     topology = cluster.topology
     topology.shown["slots", 2] = b"x"

@@ -1,4 +1,4 @@
-"""The byte stream of a relayed link: order, flow control, and what ends it."""
+"""The byte stream of a relayed link: ordering, flow control and closing."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Two nodes: what is written on either is on the other, whatever happens to the link."""
+"""Replication between two nodes, including link failures."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 
 LONG = b"v" * ANTI_ENTROPY_MESSAGE_BYTES
-"""No message that brings many records takes it."""
+"""Too large for a batched message."""
 
 
 @pytest.fixture
@@ -44,7 +44,7 @@ def test_a_key_set_on_either_node_is_on_the_other(net: Network, pair: tuple[Node
 
 
 @pytest.mark.parametrize("writer", [0, 1])
-def test_deadline_persist_delete_and_flush_travel_both_ways(net: Network, pair: tuple[Node, Node], writer: int) -> None:
+def test_expire_persist_delete_and_flush_replicate_both_ways(net: Network, pair: tuple[Node, Node], writer: int) -> None:
     source, target = pair[writer], pair[1 - writer]
     store = source.store()
     deadline = store.now_ms + 60_000
@@ -64,14 +64,14 @@ def test_deadline_persist_delete_and_flush_travel_both_ways(net: Network, pair: 
     assert target.contents() == {b"after": (b"v", 0)} == source.contents()
 
 
-def test_a_store_with_another_name_is_made_at_the_peer(net: Network, pair: tuple[Node, Node]) -> None:
+def test_named_store_is_created_at_the_peer(net: Network, pair: tuple[Node, Node]) -> None:
     pair[0].store("db3").put(b"k", b"v")
     net.run(0.05)
     assert pair[1].contents("db3") == {b"k": (b"v", 0)}
     assert pair[1].contents() == {}
 
 
-def test_what_a_peer_sent_is_not_sent_back(net: Network, pair: tuple[Node, Node]) -> None:
+def test_replicated_writes_are_not_echoed(net: Network, pair: tuple[Node, Node]) -> None:
     one, two = pair
     sent = two.metrics.meter(0x20).sent
     for number in range(100):
@@ -80,7 +80,7 @@ def test_what_a_peer_sent_is_not_sent_back(net: Network, pair: tuple[Node, Node]
     assert two.metrics.meter(0x20).sent == sent
 
 
-def test_a_deadline_alone_travels_without_the_value(net: Network, pair: tuple[Node, Node]) -> None:
+def test_deadline_change_is_sent_without_the_value(net: Network, pair: tuple[Node, Node]) -> None:
     one, two = pair
     one.store().put(b"k", b"x" * 100_000)
     net.run(0.1)
@@ -92,7 +92,7 @@ def test_a_deadline_alone_travels_without_the_value(net: Network, pair: tuple[No
     assert link.transport.written - before < 1000
 
 
-def test_a_node_that_joins_gets_what_was_there_before(net: Network) -> None:
+def test_joining_node_gets_existing_data(net: Network) -> None:
     one = net.node(1)
     for number in range(3000):
         one.store().put(b"key%d" % number, b"v%d" % number, one.now_ms() + 100_000 if number % 2 else 0)
@@ -102,9 +102,7 @@ def test_a_node_that_joins_gets_what_was_there_before(net: Network) -> None:
 
 
 @pytest.mark.parametrize(("value", "count", "streams"), [(b"v", 3000, 0), (LONG, 300, 1)])
-def test_changes_overtake_what_a_peer_lacks_and_long_values_of_that_have_a_stream(
-    net: Network, value: bytes, count: int, streams: int
-) -> None:
+def test_new_writes_overtake_backfill_and_large_values_use_a_stream(net: Network, value: bytes, count: int, streams: int) -> None:
     one = net.node(1)
     for number in range(count):
         one.store().put(b"%d" % number, value)
@@ -120,7 +118,7 @@ def test_changes_overtake_what_a_peer_lacks_and_long_values_of_that_have_a_strea
     assert [len(each.streams) for each in (*one.membership.links(), *two.membership.links())] == [0, 0]
 
 
-def test_what_a_peer_lacks_goes_between_all_else_where_the_peer_refuses_streams(net: Network) -> None:
+def test_backfill_is_sent_inline_if_the_peer_refuses_streams(net: Network) -> None:
     one = net.node(1)
     one.store().put(b"k", LONG)
     two = net.node(2, join=(one,))
@@ -129,7 +127,7 @@ def test_what_a_peer_lacks_goes_between_all_else_where_the_peer_refuses_streams(
     level(net, one, two)
 
 
-def test_what_a_peer_lacks_goes_on_between_all_else_where_the_peer_gives_its_stream_up(net: Network) -> None:
+def test_backfill_continues_inline_if_the_peer_resets_its_stream(net: Network) -> None:
     one = net.node(1)
     for number in range(100):
         one.store().put(b"%d" % number, LONG)
@@ -143,7 +141,7 @@ def test_what_a_peer_lacks_goes_on_between_all_else_where_the_peer_gives_its_str
     level(net, one, two)
 
 
-def test_a_broken_link_heals_and_what_was_missed_both_ways_is_made_good(net: Network, pair: tuple[Node, Node]) -> None:
+def test_missed_writes_sync_both_ways_after_a_reconnect(net: Network, pair: tuple[Node, Node]) -> None:
     one, two = pair
     for key in (b"a", b"b", b"c"):
         one.store().put(key, b"old")
@@ -191,7 +189,7 @@ def test_a_half_open_connection_is_cut_and_replaced(net: Network, pair: tuple[No
     assert two.store().get(b"k") == b"v"
 
 
-def test_a_killed_node_that_starts_again_is_level_again(net: Network, pair: tuple[Node, Node]) -> None:
+def test_restarted_node_resyncs(net: Network, pair: tuple[Node, Node]) -> None:
     one, two = pair
     for number in range(500):
         one.store().put(b"%d" % number, b"v")
@@ -207,7 +205,7 @@ def test_a_killed_node_that_starts_again_is_level_again(net: Network, pair: tupl
     assert len(again.contents()) == 500
 
 
-def test_what_is_deleted_on_a_restarted_node_before_it_meets_its_peer_stays_deleted(net: Network, pair: tuple[Node, Node]) -> None:
+def test_delete_on_a_restarted_node_before_it_links_is_kept(net: Network, pair: tuple[Node, Node]) -> None:
     one, two = pair
     one.store().put(b"k", b"v")
     level(net, one, two)
@@ -219,7 +217,7 @@ def test_what_is_deleted_on_a_restarted_node_before_it_meets_its_peer_stays_dele
     assert again.contents() == {}
 
 
-def test_a_node_that_starts_again_elsewhere_is_found_there(net: Network, pair: tuple[Node, Node]) -> None:
+def test_node_restarted_at_another_address_is_relinked(net: Network, pair: tuple[Node, Node]) -> None:
     one, two = pair
     two.kill()
     moved = net.node(2, join=(one,), host="10.0.7.7")
@@ -230,7 +228,7 @@ def test_a_node_that_starts_again_elsewhere_is_found_there(net: Network, pair: t
     assert len(one.membership.members) == 1
 
 
-def test_a_lone_node_notes_nothing(net: Network) -> None:
+def test_single_node_tracks_no_changes(net: Network) -> None:
     one = net.node(1)
     one.store().put(b"k", b"v")
     one.store().delete(b"k")
@@ -238,7 +236,7 @@ def test_a_lone_node_notes_nothing(net: Network) -> None:
     assert not one.store().tombstone(b"k")
 
 
-def test_a_peer_that_does_not_read_costs_a_bounded_outbox_and_is_synced(net: Network, pair: tuple[Node, Node]) -> None:
+def test_stalled_peer_has_a_limited_outbox_and_is_resynced(net: Network, pair: tuple[Node, Node]) -> None:
     one, two = pair
     link = one.membership.links()[0]
     feed = one.replicator.feeds[two.identity.node_id]
@@ -254,7 +252,7 @@ def test_a_peer_that_does_not_read_costs_a_bounded_outbox_and_is_synced(net: Net
     assert one.replication.anti_entropy.records > 1000
 
 
-def test_flush_waits_for_what_was_just_written(net: Network, pair: tuple[Node, Node]) -> None:
+def test_flush_waits_for_recent_writes(net: Network, pair: tuple[Node, Node]) -> None:
     one, two = pair
     one.store().put(b"k", b"v")
     fired: list[bool] = []
@@ -282,11 +280,11 @@ def test_a_node_that_stops_says_goodbye_and_is_dialled_when_it_is_back(net: Netw
     net.until(lambda: two.linked() and again.linked())
 
 
-def test_a_full_peer_is_not_pressed_and_takes_the_rest_when_it_has_room(net: Network) -> None:
+def test_replication_to_a_full_peer_backs_off_until_memory_is_free(net: Network) -> None:
     one = net.node(1)
     two = net.node(2, join=(one,))
     net.until(lambda: one.linked() and two.linked())
-    # What a store takes for itself, it takes with its first keys.
+    # A store allocates its fixed overhead with its first key.
     one.store().put(b"0", b"v")
     level(net, one, two)
     two.keyspace.maxmemory = two.keyspace.used_bytes() + 150_000
@@ -298,14 +296,14 @@ def test_a_full_peer_is_not_pressed_and_takes_the_rest_when_it_has_room(net: Net
     sent = one.metrics.meter(0x20).sent
     net.run(10)
     assert one.metrics.meter(0x20).sent - sent < 50 * 10
-    # Deletions pass at any time: they are what makes room.
+    # Deletes are always accepted, because they free memory.
     for number in range(40):
         one.store().delete(b"%d" % number)
     level(net, one, two, seconds=12)
     assert len(two.contents()) == 10
 
 
-def test_stamps_too_far_ahead_are_put_off_and_never_move_the_clock(net: Network) -> None:
+def test_stamps_too_far_ahead_are_deferred_and_never_move_the_clock(net: Network) -> None:
     one = net.node(1)
     two = net.node(2, join=(one,), ahead=90.0)
     net.until(lambda: one.linked() and two.linked())
@@ -328,7 +326,7 @@ def test_later_stamps_exceed_the_clock_in_hello(net: Network) -> None:
     assert one.store().next_stamp() >> 80 >= two.now_ms() - 1000
 
 
-def test_so_do_those_of_a_store_that_is_defined_after_the_links_are_up(net: Network) -> None:
+def test_stamps_of_a_store_defined_after_linking_exceed_the_clock_in_hello(net: Network) -> None:
     one = net.node(1)
     one.keyspace.begin_loading(None)
     aside = one.keyspace.fill("books")
@@ -339,7 +337,7 @@ def test_so_do_those_of_a_store_that_is_defined_after_the_links_are_up(net: Netw
     assert aside.next_stamp() >> 80 >= two.now_ms() - 1000
 
 
-def test_a_value_that_exceeds_the_frames_that_the_peer_takes_reaches_it_in_parts(net: Network) -> None:
+def test_value_above_the_peer_frame_limit_is_fragmented(net: Network) -> None:
     one = net.node(1)
     two = net.node(2, join=(one,), max_frame=10_000)
     net.until(lambda: one.linked() and two.linked())

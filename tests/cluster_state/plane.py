@@ -1,4 +1,4 @@
-"""Control planes to begin a test with."""
+"""Control plane fixtures."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ CLUSTER = 77
 
 
 class Plane:
-    """A control plane, entry by entry."""
+    """A control plane that applies one entry at a time."""
 
     def __init__(self, state: ControlState | None = None) -> None:
         self.state = state or ControlState()
@@ -30,7 +30,7 @@ class Plane:
         return applied
 
     def code(self, command: Command) -> Code:
-        """Apply a command; return what became of it, which changed nothing if it was refused."""
+        """Apply a command and return its code. Assert that a refused command changed nothing."""
         before = self.state
         outcome = self.apply(command).outcome
         assert outcome.index == self.index
@@ -47,7 +47,7 @@ def node(node_id: int, **fields: object) -> AddMember:
 
 
 def founded(count: int = 1) -> Plane:
-    """Return the control plane of a cluster of so many nodes."""
+    """Return the control plane of a cluster of `count` nodes."""
     plane = Plane()
     assert plane.code(FoundCluster(CLUSTER, node(1))) is Code.OK
     for node_id in range(2, count + 1):

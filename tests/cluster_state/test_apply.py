@@ -1,4 +1,4 @@
-"""What the entries of the control plane do."""
+"""Applying control plane entries."""
 
 from __future__ import annotations
 
@@ -54,27 +54,27 @@ def test_a_cluster_is_founded_once() -> None:
     assert list(plane.state.members) == [1]
 
 
-def test_founding_again_is_a_start_of_the_founder() -> None:
+def test_repeated_founding_is_a_restart_of_the_founder() -> None:
     plane = founded()
     assert plane.code(FoundCluster(CLUSTER, node(1, boot=2, address="10.0.0.9:1"))) is Code.OK
     assert (plane.state.members[1].boot, plane.state.members[1].address) == (2, "10.0.0.9:1")
     assert plane.state.cluster_id == CLUSTER
 
 
-def test_a_founder_whose_account_of_itself_is_refused_founds_nothing() -> None:
+def test_invalid_founder_creates_no_cluster() -> None:
     plane = Plane()
     assert plane.code(FoundCluster(CLUSTER, node(1, node_type=9))) is Code.INVALID
     assert plane.state == ControlState()
 
 
-def test_only_who_knows_slots_in_their_order_is_a_member_where_they_lie_so() -> None:
+def test_ordered_placement_requires_the_ordered_slots_capability() -> None:
     plane = Plane()
     knows = int(Capability.ORDERED_SLOTS)
     assert plane.code(FoundCluster(CLUSTER, node(1, capabilities=knows), placement=9)) is Code.INVALID
     assert plane.code(FoundCluster(CLUSTER, node(1, capabilities=knows), placement=Placement.IN_ORDER)) is Code.OK
     assert plane.code(node(2)) is Code.INVALID
     assert plane.code(node(2, capabilities=knows)) is Code.OK
-    # A base peer holds no slots by the ring.
+    # A base peer has no slots in the ring.
     assert plane.code(node(3, extended=False)) is Code.OK
     assert plane.code(node(1, boot=2)) is Code.INVALID
     assert decode_state(encode_state(plane.state)).placement == Placement.IN_ORDER
@@ -96,7 +96,7 @@ def test_a_node_joins_and_the_ring_changes() -> None:
     assert applied.forget == ()
 
 
-def test_joining_again_with_the_same_start_changes_nothing() -> None:
+def test_rejoining_with_the_same_boot_changes_nothing() -> None:
     plane = founded(2)
     before = plane.state
     assert plane.code(node(2)) is Code.OK
@@ -129,23 +129,23 @@ def test_a_restart_with_another_address_keeps_the_member_and_its_state() -> None
     ],
     ids=str,
 )
-def test_what_no_node_can_be_is_refused(wrong: AddMember) -> None:
+def test_invalid_member_fields_are_refused(wrong: AddMember) -> None:
     assert founded().code(wrong) is Code.INVALID
 
 
-def test_a_full_cluster_takes_nobody_but_its_members() -> None:
+def test_full_cluster_admits_only_existing_members() -> None:
     plane = founded(3)
     assert plane.code(node(4, max_nodes=3)) is Code.FULL
     assert plane.code(node(3, boot=2, max_nodes=3)) is Code.OK
     assert plane.code(node(4, max_nodes=4)) is Code.OK
 
 
-def test_no_settings_let_more_nodes_in_than_the_limit() -> None:
+def test_max_nodes_cannot_exceed_the_hard_limit() -> None:
     plane = founded(MAX_NODES_COUNT)
     assert plane.code(node(5000, max_nodes=1 << 40)) is Code.FULL
 
 
-def test_a_base_peer_joins_and_one_that_said_hello_is_never_taken_for_one() -> None:
+def test_base_peer_can_upgrade_but_an_extended_node_cannot_downgrade() -> None:
     plane = founded()
     assert plane.code(node(2, extended=False, boot=0)) is Code.OK
     assert not plane.state.members[2].may_vote
@@ -161,11 +161,11 @@ def test_only_cache_nodes_may_vote() -> None:
     assert [member.may_vote for member in plane.state.members.values()] == [True, False, False]
 
 
-# Coming back without a log (consistency.md, rule 14)
+# Rejoining without a log (consistency.md, rule 14)
 
 
 @pytest.mark.parametrize("back", [node(2, boot=5, fresh=True), node(2, boot=9, fresh=True), node(2, boot=4)], ids=str)
-def test_who_comes_back_without_its_log_leaves_the_group_before_it_joins_anew(back: AddMember) -> None:
+def test_member_without_its_log_leaves_the_group_before_rejoining(back: AddMember) -> None:
     plane = founded()
     plane.apply(node(2, boot=5))
     plane.apply(SetMemberState(2, MemberState.UP))
@@ -176,7 +176,7 @@ def test_who_comes_back_without_its_log_leaves_the_group_before_it_joins_anew(ba
     version = plane.state.version
     assert plane.code(back) is Code.REJOIN
     assert plane.state.version == version
-    # Nothing but leaving the group helps, not even a start that would be a later one.
+    # It must leave the group first, even with a higher boot number.
     assert plane.code(node(2, boot=6)) is Code.REJOIN
     assert plane.code(SetMemberState(2, MemberState.UP)) is Code.STALE
     plane.state = apply_configuration(plane.state, (1,), ())
@@ -187,7 +187,7 @@ def test_who_comes_back_without_its_log_leaves_the_group_before_it_joins_anew(ba
     assert applied.forget == (2,)
 
 
-def test_who_comes_back_without_its_log_and_was_not_in_the_group_joins_at_once() -> None:
+def test_member_without_its_log_rejoins_at_once_if_outside_the_group() -> None:
     plane = founded(2)
     applied = plane.apply(node(2, boot=1, fresh=True))
     assert applied.outcome.ok
@@ -197,7 +197,7 @@ def test_who_comes_back_without_its_log_and_was_not_in_the_group_joins_at_once()
 # States
 
 
-def test_a_member_goes_down_and_comes_up_without_moving_the_ring_and_views_change() -> None:
+def test_down_and_up_change_the_ring_version_but_not_the_ring() -> None:
     plane = founded(2)
     ring, version = plane.state.ring, plane.state.ring_version
     assert plane.code(SetMemberState(2, MemberState.DOWN, "silent")) is Code.OK
@@ -211,39 +211,39 @@ def test_a_member_goes_down_and_comes_up_without_moving_the_ring_and_views_chang
     assert (plane.state.ring, plane.state.ring_version) == (ring, version + 2)
 
 
-def test_a_member_that_is_dead_does_not_live_because_it_is_told_to_leave() -> None:
+def test_dead_member_stays_dead_when_marked_leaving() -> None:
     plane = founded(3)
     assert plane.code(SetMemberState(2, MemberState.DOWN)) is Code.OK
     assert plane.code(SetMemberState(2, MemberState.LEAVING, "asked to")) is Code.OK
     assert not plane.state.members[2].lives
-    # One that dies on its way out is gone as well, and the primaries of its slots change.
+    # A member that dies while leaving is also gone, and its slots get new primaries.
     assert plane.code(SetMemberState(3, MemberState.LEAVING, "asked to")) is Code.OK
     assert plane.state.members[3].lives
     version = plane.state.ring_version
     assert plane.code(SetMemberState(3, MemberState.LEAVING, "silent", MemberState.LEAVING, gone=True)) is Code.OK
     assert not plane.state.members[3].lives
     assert plane.state.ring_version == version + 1
-    # Its return brings it back to life; it goes on leaving.
+    # After a restart it is live again, and still leaving.
     known = plane.state.members[3]
     assert plane.code(AddMember(3, known.address, boot=known.boot + 1)) is Code.OK
     assert (plane.state.members[3].lives, plane.state.members[3].state) == (True, MemberState.LEAVING)
 
 
-def test_a_state_is_not_changed_on_the_ground_of_one_that_is_past() -> None:
+def test_state_change_based_on_a_stale_state_is_refused() -> None:
     plane = founded(2)
     plane.apply(SetMemberState(2, MemberState.LEAVING))
     assert plane.code(SetMemberState(2, MemberState.DOWN, was=MemberState.UP)) is Code.STALE
     assert plane.code(SetMemberState(2, MemberState.UP, was=MemberState.LEAVING)) is Code.OK
 
 
-def test_nobody_is_put_into_a_state_that_joining_alone_brings_about() -> None:
+def test_joining_states_cannot_be_set_directly() -> None:
     plane = founded(2)
     for state in (MemberState.JOINING, MemberState.REJOINING):
         assert plane.code(SetMemberState(2, state)) is Code.INVALID
     assert plane.code(SetMemberState(3, MemberState.UP)) is Code.UNKNOWN
 
 
-def test_an_update_changes_what_it_names() -> None:
+def test_update_changes_only_the_given_fields() -> None:
     plane = founded(2)
     ring = plane.state.ring_version
     assert plane.code(UpdateMember(2, client_address="c:1")) is Code.OK
@@ -256,7 +256,7 @@ def test_an_update_changes_what_it_names() -> None:
     assert plane.code(UpdateMember(3, name="x")) is Code.UNKNOWN
 
 
-def test_where_clients_of_redis_cluster_reach_a_member_stays_until_it_says_otherwise_or_has_moved() -> None:
+def test_cluster_client_address_is_kept_until_updated_or_the_member_moves() -> None:
     plane = founded(2)
     apart = "10.0.0.2:9379"
 
@@ -265,7 +265,7 @@ def test_where_clients_of_redis_cluster_reach_a_member_stays_until_it_says_other
 
     assert plane.code(node(2, boot=2, client_address="10.0.0.2:6379")) is Code.OK
     assert plane.code(UpdateMember(2, cluster_client_address=apart)) is Code.OK
-    # Who proposes another node's start does not know.
+    # A node that proposes another node's boot does not know this address.
     assert plane.code(node(2, boot=3, client_address="10.0.0.2:6379")) is Code.OK
     assert told() == apart
     assert plane.code(node(2, boot=4, client_address="10.0.0.2:6390")) is Code.OK
@@ -280,7 +280,7 @@ def test_where_clients_of_redis_cluster_reach_a_member_stays_until_it_says_other
 # Leaving
 
 
-def test_who_is_removed_is_forgotten_and_comes_back_only_with_an_empty_data_directory() -> None:
+def test_removed_member_can_rejoin_only_with_an_empty_data_directory() -> None:
     plane = founded(3)
     ring = plane.state.ring_version
     applied = plane.apply(RemoveMember(3))
@@ -294,7 +294,7 @@ def test_who_is_removed_is_forgotten_and_comes_back_only_with_an_empty_data_dire
     assert not plane.state.removed
 
 
-def test_a_base_peer_that_was_removed_comes_back_as_it_is() -> None:
+def test_removed_base_peer_can_rejoin() -> None:
     plane = founded()
     plane.apply(node(2, extended=False, boot=0))
     plane.apply(RemoveMember(2))
@@ -312,7 +312,7 @@ def test_the_last_node_that_can_vote_stays() -> None:
     assert plane.code(RemoveMember(1)) is Code.LAST
 
 
-def test_the_list_of_those_that_left_is_bounded() -> None:
+def test_removed_list_is_limited() -> None:
     plane = founded()
     for node_id in range(2, REMOVED_NODES_MAX_COUNT + 5):
         plane.apply(node(node_id))
@@ -324,7 +324,7 @@ def test_the_list_of_those_that_left_is_bounded() -> None:
 # Stores
 
 
-def test_a_store_is_made_and_dropped() -> None:
+def test_store_is_created_and_dropped() -> None:
     plane = founded()
     ring = plane.state.ring_version
     assert plane.code(CreateStore("orders", "async", 2, 1 << 20, "lru", 5000)) is Code.OK
@@ -369,18 +369,18 @@ def test_a_store_is_made_and_dropped() -> None:
     ],
     ids=str,
 )
-def test_what_a_store_may_be(command: Command, code: Code) -> None:
+def test_store_definitions_are_validated(command: Command, code: Code) -> None:
     assert founded().code(command) is code
 
 
-def test_there_are_only_so_many_stores() -> None:
+def test_number_of_stores_is_limited() -> None:
     plane = founded()
     for number in range(STORES_MAX_COUNT):
         assert plane.code(CreateStore(f"s{number}", "async")) is Code.OK
     assert plane.code(CreateStore("more", "async")) is Code.FULL
 
 
-def test_no_refusal_breaks_the_line_of_an_error() -> None:
+def test_error_texts_contain_no_control_characters() -> None:
     plane = founded()
     for name in ("a\r\nb", "\x00", "default\r\n"):
         for command in (CreateStore(name, "async"), DropStore(name), CreateStore("x", name), DropUser(name)):
@@ -442,7 +442,7 @@ def test_one_plan_at_a_time() -> None:
     ],
     ids=lambda command: type(command).__name__,
 )
-def test_every_command_comes_back_from_the_log_as_it_was(command: Command) -> None:
+def test_every_command_round_trips(command: Command) -> None:
     assert decode_command(encode_command(command)) == command
     when, chance, kind, rest = split_entry(proposal(command))
     assert (when, chance, kind, decode_command(rest)) == (0, 0, EntryKind.CONTROL, command)
@@ -460,7 +460,7 @@ def test_every_command_comes_back_from_the_log_as_it_was(command: Command) -> No
     ],
     ids=repr,
 )
-def test_an_entry_that_cannot_be_read_is_refused_by_all_alike(data: bytes) -> None:
+def test_malformed_entry_is_refused_deterministically(data: bytes) -> None:
     state = founded().state
     applied = apply_encoded(state, data, 9, 0)
     assert applied.state is state
@@ -469,7 +469,7 @@ def test_an_entry_that_cannot_be_read_is_refused_by_all_alike(data: bytes) -> No
         decode_command(data)
 
 
-def test_an_outcome_comes_back_as_it_was() -> None:
+def test_outcome_round_trips() -> None:
     outcome = founded().apply(CreateStore("default", "raft")).outcome
     assert decode_outcome(encode_outcome(outcome)) == outcome
     with pytest.raises(MalformedMessageError):

@@ -1,4 +1,4 @@
-"""What a leader does next: tables of what it sees and what it decides."""
+"""Table tests of the leader's next membership action."""
 
 from __future__ import annotations
 
@@ -25,13 +25,13 @@ STATES = {
 
 
 def cluster(states: str, voters: str, learners: str = "", **seen: Any) -> tuple[ControlState, GroupView]:
-    """Return a cluster of nodes 1, 2 …, led by 1; all that are not down are heard, and all are in sync. None is to hold slots.
+    """Return a cluster of nodes 1, 2 … led by 1. All are caught up, reachable unless down, and have no slots.
 
     Args:
-        states: a letter a member, ``-`` for none; ``B`` is a base peer that is joining.
+        states: one letter per member, ``-`` for none; ``B`` is a joining base peer.
         voters: the digits of the voters.
         learners: the digits of the learners.
-        seen: what is otherwise in the `GroupView`, or in the `ControlState`.
+        seen: other fields of the `GroupView` or the `ControlState`.
     """
     members = {}
     for node_id, letter in enumerate(states, 1):
@@ -56,7 +56,7 @@ def duty(states: str, voters: str, learners: str = "", policy: Policy | None = N
 
 
 def group(states: str, voters: str, learners: str = "", policy: Policy | None = None, **seen: Any) -> str | None:
-    """Return the group that is wanted next, as "voters/learners"; None where it is as it should be."""
+    """Return the next Raft configuration as "voters/learners", or None if no change is needed."""
     wanted = duty(states, voters, learners, policy, **seen)
     if wanted is None:
         return None
@@ -80,23 +80,23 @@ def group(states: str, voters: str, learners: str = "", policy: Policy | None = 
         ("u-", "1", "2", "1/"),
     ],
 )
-def test_members_of_the_cluster_learn_and_others_do_not(states: str, voters: str, learners: str, wanted: str | None) -> None:
+def test_only_cluster_members_become_learners(states: str, voters: str, learners: str, wanted: str | None) -> None:
     heard = {1} if states == "uB" else {1, 2, 3}
     assert group(states, voters, learners, heard=heard) == wanted
 
 
 @pytest.mark.parametrize("kind", [NodeKind.PROXY, NodeKind.STORAGE])
-def test_proxies_and_storage_nodes_do_not_learn(kind: int) -> None:
+def test_proxies_and_storage_nodes_do_not_become_learners(kind: int) -> None:
     state, view = cluster("uu", "1")
     members = {**state.members, 2: msgspec.structs.replace(state.members[2], node_type=kind)}
     assert next_duty(msgspec.structs.replace(state, members=members), view, Policy()) is None
 
 
-def test_who_is_not_heard_is_not_made_a_learner_yet() -> None:
+def test_unreachable_member_does_not_become_a_learner() -> None:
     assert group("uj", "1", heard={1}) is None
 
 
-def test_a_member_that_was_down_long_before_it_could_learn_learns_once_it_is_heard() -> None:
+def test_down_member_becomes_a_learner_once_reachable() -> None:
     assert group("ud", "1", heard={1, 2}) == "1/2"
 
 
@@ -116,24 +116,26 @@ def test_a_member_that_was_down_long_before_it_could_learn_learns_once_it_is_hea
         ("uuuuuuuuu", "1234567", "89", None),
     ],
 )
-def test_level_learners_vote_in_odd_numbers_up_to_seven(states: str, voters: str, learners: str, wanted: str | None) -> None:
+def test_caught_up_learners_are_promoted_in_odd_numbers_up_to_seven(
+    states: str, voters: str, learners: str, wanted: str | None
+) -> None:
     assert group(states, voters, learners) == wanted
 
 
 @pytest.mark.parametrize(
     ("limit", "wanted"), [(1, None), (2, "12/345"), (3, "123/45"), (4, "123/45"), (5, "12345/"), (9, "12345/")]
 )
-def test_settings_bound_the_voters(limit: int, wanted: str | None) -> None:
+def test_settings_limit_the_voters(limit: int, wanted: str | None) -> None:
     assert group("uuuuu", "1", "2345", Policy(voters=limit)) == wanted
 
 
-def test_the_most_level_learner_is_promoted() -> None:
+def test_most_up_to_date_learner_is_promoted() -> None:
     match = {2: COMMIT, 3: COMMIT - 30, 4: COMMIT - 10, 5: COMMIT - 20}
     assert group("uuuuu", "12", "345", Policy(voters=3), match=match) == "124/35"
 
 
 @pytest.mark.parametrize(("lacks", "wanted"), [(0, "12/"), (1024, "12/"), (1025, None), (COMMIT, None)])
-def test_a_learner_that_lacks_much_is_not_promoted(lacks: int, wanted: str | None) -> None:
+def test_lagging_learner_is_not_promoted(lacks: int, wanted: str | None) -> None:
     assert group("uu", "1", "2", match={2: COMMIT - lacks}) == wanted
 
 
@@ -143,16 +145,16 @@ def test_a_learner_whose_log_lacks_the_configuration_is_not_promoted() -> None:
     assert group("uuu", "1", "23", match={2: 12, 3: 12}, **young) == "123/"
 
 
-def test_a_learner_that_holds_nothing_is_never_level() -> None:
+def test_learner_with_an_empty_log_is_never_caught_up() -> None:
     assert group("uu", "1", "2", match={2: 0}, commit=5) is None
 
 
-def test_a_learner_that_is_not_heard_is_not_promoted() -> None:
+def test_unreachable_learner_is_not_promoted() -> None:
     assert group("uu", "1", "2", heard={1}) is None
     assert group("ud", "1", "2", match={2: 1}) is None
 
 
-def test_nobody_becomes_a_voter_in_the_step_that_brings_it_into_the_group() -> None:
+def test_no_node_is_added_and_promoted_in_one_step() -> None:
     assert group("uuju", "1", "2") == "1/234"
 
 
@@ -181,7 +183,7 @@ def test_nothing_is_changed_while_a_change_is_under_way() -> None:
         ("uuudd", "123", "45", {4: 60.0, 5: 60.0}, None),
     ],
 )
-def test_a_voter_that_is_down_for_long_gives_up_its_vote_where_that_helps(
+def test_long_down_voter_is_demoted_if_that_helps(
     states: str, voters: str, learners: str, out: dict[int, float], wanted: str | None
 ) -> None:
     assert group(states, voters, learners, down_seconds=out) == wanted
@@ -201,28 +203,28 @@ def test_the_leader_keeps_its_vote_and_those_that_are_down_lose_theirs_first() -
 
 
 @pytest.mark.parametrize("gone", ["l", "r", "-"])
-def test_who_leaves_or_is_removed_or_lost_its_log_gives_up_its_vote(gone: str) -> None:
+def test_leaving_removed_or_rejoining_member_loses_its_vote(gone: str) -> None:
     assert group(f"uu{gone}", "123") == "12/"
     assert group(f"uu{gone}u", "123", "4") == "124/"
     assert group(f"u{gone}", "12") == "1/"
 
 
-def test_a_dead_voter_that_is_removed_leaves_though_others_could_be_spared_no_more() -> None:
+def test_removed_dead_voter_leaves_even_without_a_replacement() -> None:
     assert group("uu-", "123", heard={1, 2}) == "12/"
 
 
 def test_a_change_for_which_the_new_voters_have_no_majority_waits() -> None:
-    # Node 3 leaves; with 2 not heard the two that stay could decide nothing.
+    # Node 3 is leaving. With 2 unreachable, the remaining two have no majority.
     assert group("udl", "123", down_seconds={2: 5.0}) is None
     assert group("uul", "123", heard={1, 3}) is None
-    # Once it counts as out, the leader goes on alone.
+    # Once 2 is out, the leader continues alone.
     assert group("udl", "123", down_seconds={2: 60.0}) == "1/2"
 
 
 def test_a_leader_that_was_removed_hands_over() -> None:
     assert group("-uu", "123", removed=(1,), heard={2, 3}) == "23/"
     assert group("-u", "1", "2", removed=(1,), heard={2}) == "2/"
-    # Its proposals count for nothing.
+    # Its proposals are ignored.
     assert group("-uj", "123", removed=(1,), heard={2, 3}) == "23/"
 
 
@@ -231,7 +233,7 @@ def test_a_founder_does_nothing_before_it_is_a_member() -> None:
     assert duty("-u", "1", heard={2}) is None
 
 
-def test_who_wanted_to_leave_is_let_go_once_it_has_no_part_in_the_group() -> None:
+def test_leaving_member_is_removed_once_outside_the_group() -> None:
     assert group("uul", "123") == "12/"
     assert duty("uul", "12") == RemoveMember(3)
     assert duty("uul", "12", plan=Plan(1, "", encode_plan(PlanData((RingMember(1, 128),))))) == EndPlan(1, done=False)
@@ -256,9 +258,7 @@ def test_who_wanted_to_leave_is_let_go_once_it_has_no_part_in_the_group() -> Non
         ("uuu", {3: {7, 8, 9}}, None),
     ],
 )
-def test_a_majority_of_the_voters_that_are_up_puts_a_member_down(
-    states: str, suspects: dict[int, set[int]], judged: str | None
-) -> None:
+def test_majority_of_up_voters_marks_a_member_down(states: str, suspects: dict[int, set[int]], judged: str | None) -> None:
     heard = {each for each, letter in enumerate(states, 1) if letter != "d"}
     found = duty(states, "123", suspects=suspects, heard=heard, changing=True)
     if judged is None:
@@ -269,25 +269,25 @@ def test_a_majority_of_the_voters_that_are_up_puts_a_member_down(
         assert found.reason.startswith("not heard by 1")
 
 
-def test_a_member_that_leaves_and_is_not_heard_is_gone_and_said_to_be_so_once() -> None:
+def test_unreachable_leaving_member_is_marked_gone_once() -> None:
     found = duty("uul", "123", suspects={3: {1, 2}}, heard={1, 2}, changing=True)
     assert isinstance(found, SetMemberState)
     assert (found.node_id, found.state, found.was, found.gone) == (3, MemberState.LEAVING, MemberState.LEAVING, True)
     assert duty("uul", "123", suspects={3: {1}}, heard={1, 2}, changing=True) is None
 
 
-def test_in_a_larger_group_the_majority_is_that_of_the_others() -> None:
+def test_majority_is_counted_among_the_other_voters() -> None:
     assert duty("uuuuu", "12345", suspects={5: {1, 2}}) is None
     found = duty("uuuuu", "12345", suspects={5: {1, 2, 3}})
     assert isinstance(found, SetMemberState)
     assert found.node_id == 5
 
 
-def test_learners_have_no_say_in_who_is_down() -> None:
+def test_suspicions_of_learners_do_not_count() -> None:
     assert duty("uuuuu", "123", "45", suspects={3: {1, 4, 5}}, policy=Policy(voters=3)) is None
 
 
-def test_nobody_puts_its_leader_down() -> None:
+def test_leader_is_never_marked_down() -> None:
     assert duty("uuu", "123", suspects={1: {2, 3}}) is None
 
 
@@ -305,7 +305,7 @@ def test_nobody_puts_its_leader_down() -> None:
         ("uuB", {"heard": {1, 2}}, False),
     ],
 )
-def test_who_is_heard_and_level_comes_up(states: str, seen: dict[str, Any], up: bool) -> None:
+def test_reachable_caught_up_member_is_marked_up(states: str, seen: dict[str, Any], up: bool) -> None:
     found = duty(states, "12" if states[2] == "B" else "123", changing=True, **seen)
     if up:
         assert found == SetMemberState(3, MemberState.UP, "heard", STATES.get(states[2], MemberState.JOINING))
@@ -318,7 +318,7 @@ def test_a_leader_is_up() -> None:
     assert duty("du", "12") == SetMemberState(1, MemberState.UP, "heard", MemberState.DOWN)
 
 
-# All of it together
+# Property test
 
 
 def alive(state: ControlState, view: GroupView, nodes: tuple[int, ...]) -> int:
@@ -347,7 +347,7 @@ def clusters(draw: st.DrawFn) -> tuple[ControlState, GroupView]:
 
 
 @given(clusters(), st.integers(1, 9))
-def test_whatever_is_seen_a_change_is_sound_and_the_duties_come_to_an_end(seen: tuple[ControlState, GroupView], limit: int) -> None:
+def test_group_changes_are_always_valid_and_converge(seen: tuple[ControlState, GroupView], limit: int) -> None:
     state, view = seen
     policy = Policy(voters=limit)
     for _ in range(40):
@@ -369,7 +369,7 @@ def test_whatever_is_seen_a_change_is_sound_and_the_duties_come_to_an_end(seen: 
         assert list(found.voters) == sorted(set(found.voters))
         assert len(found.voters) <= 7
         if found.voters != view.voters:
-            # Voters change without newcomers, and to such as can decide.
+            # A voter change adds no new nodes, and the new voters have a live majority.
             assert {*found.voters, *found.learners} <= {*view.voters, *view.learners}
             assert alive(state, view, found.voters) > len(found.voters) // 2
         view = msgspec.structs.replace(view, voters=found.voters, learners=found.learners)

@@ -1,4 +1,4 @@
-"""Libraries of functions in the control plane."""
+"""Function libraries in the control plane."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ def names(plane: Plane) -> list[str]:
     return sorted(plane.state.libraries)
 
 
-def test_libraries_come_and_go_all_or_none() -> None:
+def test_library_changes_are_atomic() -> None:
     plane = founded()
     assert plane.code(ChangeLibraries(add=(library("a", "f"), library("b", "g")))) is Code.OK
     assert plane.code(ChangeLibraries(add=(library("c", "h"), library("a", "k")))) is Code.EXISTS
@@ -29,14 +29,14 @@ def test_libraries_come_and_go_all_or_none() -> None:
     assert names(plane) == ["c"]
 
 
-def test_a_library_takes_the_place_of_another_where_that_is_asked_for() -> None:
+def test_library_is_replaced_on_request() -> None:
     plane = founded()
     plane.apply(ChangeLibraries(add=(library("a", "f"),)))
     assert plane.code(ChangeLibraries(add=(library("a", "f", code=b"new"),), replace=True)) is Code.OK
     assert plane.state.libraries["a"].code == b"new"
 
 
-def test_no_two_libraries_have_a_function_of_one_name_in_whichever_case() -> None:
+def test_function_names_are_unique_ignoring_case() -> None:
     plane = founded()
     plane.apply(ChangeLibraries(add=(library("a", "f"),)))
     refused = plane.apply(ChangeLibraries(add=(library("b", "F"),))).outcome
@@ -44,21 +44,21 @@ def test_no_two_libraries_have_a_function_of_one_name_in_whichever_case() -> Non
     assert plane.code(ChangeLibraries(add=(library("b", "F"),), drop=("a",))) is Code.OK
 
 
-def test_the_code_of_all_libraries_is_bounded() -> None:
+def test_total_library_size_is_limited() -> None:
     plane = founded()
     half = b"x" * (LIBRARIES_MAX_BYTES // 2)
     assert plane.code(ChangeLibraries(add=(library("a", "f", code=half), library("b", "g", code=half)))) is Code.OK
     assert plane.code(ChangeLibraries(add=(library("c", "h"),))) is Code.FULL
 
 
-def test_a_change_that_changes_nothing_leaves_the_version() -> None:
+def test_no_op_change_keeps_the_version() -> None:
     plane = founded()
     version = plane.state.version
     assert plane.code(ChangeLibraries(clear=True)) is Code.OK
     assert plane.state.version == version
 
 
-def test_libraries_are_part_of_a_snapshot_whatever_the_order_in_which_they_came() -> None:
+def test_snapshot_is_independent_of_library_load_order() -> None:
     one, other = founded(), founded()
     one.apply(ChangeLibraries(add=(library("a", "f"),)))
     one.apply(ChangeLibraries(add=(library("b", "g"),)))

@@ -1,4 +1,4 @@
-"""What stores of level quorum ask of the ring: their plans, the version that numbers their views, and a loss that is accepted."""
+"""Quorum stores in the cluster state: plans, ring versions and accepted data loss."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ VERSION = 9
 
 
 def sure(states: str, ring: str, plan: str, ready: dict[int, int]) -> tuple[ControlState, RingView]:
-    """Return a cluster with a store of level quorum; who is ready, and by which version of the ring."""
+    """Return a cluster with a quorum store. `ready` maps each ready node to the ring version it reported."""
     state, view = cluster(states, ring, plan, drained="".join(set(ring) - set(plan)))
     store = StoreDefinition("sure", Level.QUORUM)
     progress = {each: PlanProgress(PLAN, 5, 7, 7, view=version) for each, version in ready.items()}
@@ -37,25 +37,25 @@ def end_of(*arguments: object) -> EndPlan | None:
     return duty
 
 
-def test_a_plan_is_carried_out_in_the_version_in_which_all_were_ready() -> None:
+def test_plan_completes_in_the_version_in_which_all_were_ready() -> None:
     duty = end_of("uuu", "12", "123", dict.fromkeys((1, 2, 3), VERSION))
     assert duty is not None
     assert (duty.done, duty.view) == (True, VERSION)
 
 
 @pytest.mark.parametrize("late", [1, 2, 3])
-def test_what_was_ready_in_another_version_is_ready_no_more(late: int) -> None:
+def test_readiness_in_another_version_does_not_count(late: int) -> None:
     assert end_of("uuu", "12", "123", {**dict.fromkeys((1, 2, 3), VERSION), late: VERSION - 1}) is None
 
 
-def test_who_gives_slots_up_must_have_seen_to_who_gets_them() -> None:
+def test_node_giving_up_slots_must_be_ready_too() -> None:
     assert end_of("uuu", "123", "12", dict.fromkeys((1, 2), VERSION)) is None
     assert end_of("uuu", "123", "12", dict.fromkeys((1, 2, 3), VERSION)) is not None
-    # One that is gone has nothing to say any more.
+    # A dead node is not waited for.
     assert end_of("uud", "123", "12", dict.fromkeys((1, 2), VERSION)) is not None
 
 
-def test_the_end_of_a_plan_is_void_in_another_version() -> None:
+def test_end_of_a_plan_is_stale_in_another_version() -> None:
     state, view = sure("uuu", "12", "123", dict.fromkeys((1, 2, 3), VERSION))
     plane = founded()
     plane.state = state
@@ -65,7 +65,7 @@ def test_the_end_of_a_plan_is_void_in_another_version() -> None:
     assert plane.code(duty) is Code.OK
 
 
-def test_each_start_of_a_member_is_another_version_while_there_are_such_stores() -> None:
+def test_member_restart_bumps_the_ring_version_if_quorum_stores_exist() -> None:
     plane = founded(2)
     ring = plane.state.ring_version
     plane.apply(node(2, boot=2))
@@ -78,7 +78,7 @@ def test_each_start_of_a_member_is_another_version_while_there_are_such_stores()
     assert plane.state.ring_version == ring + 3
 
 
-def test_a_store_that_is_made_anew_is_another_version() -> None:
+def test_recreating_a_store_bumps_the_ring_version() -> None:
     plane = founded()
     plane.apply(CreateStore("sure", "quorum"))
     ring = plane.state.ring_version
@@ -87,7 +87,7 @@ def test_a_store_that_is_made_anew_is_another_version() -> None:
     assert plane.state.ring_version == ring + 2
 
 
-def test_a_loss_that_is_accepted_is_another_version_of_the_same_store() -> None:
+def test_accepting_loss_bumps_the_ring_version_and_keeps_the_store() -> None:
     plane = founded()
     plane.apply(CreateStore("sure", "quorum"))
     plane.apply(CreateStore("fast", "async"))
@@ -101,7 +101,7 @@ def test_a_loss_that_is_accepted_is_another_version_of_the_same_store() -> None:
     assert plane.code(AcceptLoss("none")) is Code.UNKNOWN
 
 
-def test_a_store_that_is_emptied_is_another_one_of_its_name() -> None:
+def test_emptying_a_store_recreates_it() -> None:
     plane = founded()
     plane.apply(CreateStore("sure", "quorum", 2))
     plane.apply(CreateStore("fast", "async"))
@@ -114,7 +114,7 @@ def test_a_store_that_is_emptied_is_another_one_of_its_name() -> None:
     assert plane.code(EmptyStore("none")) is Code.UNKNOWN
 
 
-def test_a_member_that_asks_for_it_is_passed_over_until_it_is_level_again() -> None:
+def test_member_can_mark_itself_out_of_sync_and_in_sync_again() -> None:
     plane = founded()
     member = next(iter(plane.state.members.values()))
     assert member.is_in_sync

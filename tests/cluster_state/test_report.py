@@ -1,4 +1,4 @@
-"""What an operator is told of the cluster."""
+"""The cluster status report."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from hypercache.cluster_state.state import ControlState, MemberState, NodeKind, 
 from tests.cluster_state.plane import CLUSTER, founded, node
 
 
-def test_a_leader_tells_all_it_knows() -> None:
+def test_leader_report_has_all_fields() -> None:
     plane = founded(3)
     plane.apply(node(4, node_type=NodeKind.PROXY))
     plane.apply(SetMemberState(3, MemberState.DOWN, "not heard by 1, 2"))
@@ -77,7 +77,7 @@ def test_a_leader_tells_all_it_knows() -> None:
     assert json.loads(json.dumps(report, allow_nan=False)) == report
 
 
-def test_a_follower_tells_no_match_and_the_outgoing_voters_vote_still() -> None:
+def test_follower_reports_no_match_index_and_outgoing_voters_as_voters() -> None:
     state = founded(2).state
     report = status_report(state, GroupStatus(2, leader=1, voters=(1,), outgoing=(1, 2)))
     assert [(each["role"], each["match"]) for each in report["members"]] == [("leader", None), ("voter", None)]

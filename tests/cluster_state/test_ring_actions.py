@@ -1,4 +1,4 @@
-"""When a leader begins a plan, gives it up, and has it carried out: tables (consistency.md, rules 6 and 12)."""
+"""Table tests of when the leader begins, aborts and completes a plan (consistency.md, rules 6 and 12)."""
 
 from __future__ import annotations
 
@@ -31,16 +31,16 @@ STATES = {
 def cluster(
     states: str, ring: str, plan: str = "", done: str = "", *, drained: str = "", syncing: str = "", **seen: Any
 ) -> tuple[ControlState, RingView]:
-    """Return a cluster of nodes 1, 2 …; all that are not down are heard, those of the ring are in sync, but for those that sync.
+    """Return a cluster of nodes 1, 2 … All are reachable unless down, and ring members are in sync unless in ``syncing``.
 
     Args:
-        states: a letter a member, ``-`` for none.
+        states: one letter per member, ``-`` for none.
         ring: the digits of the active ring.
-        plan: those of the target of a plan that is under way.
-        done: those that have reported that they hold all of it.
-        drained: those that are to hold nothing.
-        syncing: those of the ring that are not in sync.
-        seen: what is otherwise in the `RingView`, or ``weights``.
+        plan: the digits of the pending plan's target.
+        done: nodes that have reported a complete backfill.
+        drained: nodes with weight 0.
+        syncing: ring members that are not in sync.
+        seen: other fields of the `RingView`, or ``weights``.
     """
     weights = seen.pop("weights", {})
     members = {}
@@ -72,7 +72,7 @@ def ring_of(digits: str, weights: dict[int, int] | None = None) -> tuple[RingMem
 
 
 def wanted(*args: Any, **seen: Any) -> str | None:
-    """Return what is to be done: the digits of a plan's target, "abort", "active", or None."""
+    """Return the next action: the digits of a new plan's target, "abort", "active", or None."""
     state, view = cluster(*args, **seen)
     duty = ring_duty(state, view)
     if duty is None:
@@ -107,7 +107,7 @@ def wanted(*args: Any, **seen: Any) -> str | None:
         ("uuj", "123", None),
     ],
 )
-def test_a_plan_takes_in_all_that_wait_and_lets_go_of_all_that_leave(states: str, ring: str, begun: str | None) -> None:
+def test_plan_adds_all_waiting_nodes_and_drops_all_leaving_ones(states: str, ring: str, begun: str | None) -> None:
     assert wanted(states, ring) == begun
 
 
@@ -117,20 +117,20 @@ def test_a_restart_moves_no_data_and_a_node_that_is_away_for_long_loses_its_slot
         assert wanted(away, "123", away_seconds={3: OUT}) == "12"
 
 
-def test_nothing_begins_while_a_node_that_would_be_in_it_is_away() -> None:
-    # It is back, or out, before long.
+def test_no_plan_begins_while_a_target_member_is_offline() -> None:
+    # It will soon be back or out.
     assert wanted("uuudl", "1245", away_seconds={4: OUT - 1}) is None
     assert wanted("uuudl", "1245", away_seconds={4: OUT}) == "123"
     assert wanted("uuuul", "1245") == "1234"
     assert wanted("uuuul", "1245", heard={1, 2, 3, 5}) is None
 
 
-def test_a_newcomer_that_is_not_heard_waits() -> None:
+def test_unreachable_new_node_waits() -> None:
     assert wanted("uu", "1", heard={1}) is None
     assert wanted("uuu", "1", heard={1, 3}) == "13"
 
 
-def test_a_drained_node_is_let_go_of_and_comes_back_with_a_weight() -> None:
+def test_drained_node_leaves_the_ring_and_returns_with_a_weight() -> None:
     assert wanted("uuu", "123", drained="2") == "13"
     assert wanted("uuu", "13", drained="2") is None
     assert wanted("uuu", "13") == "123"
@@ -141,7 +141,7 @@ def test_a_dead_node_that_is_drained_or_leaves_is_not_waited_for() -> None:
     assert wanted("uul", "123", heard={1, 2}) == "12"
 
 
-def test_another_weight_is_a_plan() -> None:
+def test_weight_change_begins_a_plan() -> None:
     state, view = cluster("uu", "12", weights={2: 64})
     duty = ring_duty(state, view)
     assert isinstance(duty, BeginPlan)
@@ -149,7 +149,7 @@ def test_another_weight_is_a_plan() -> None:
     assert duty.reason == "node 2 weighs 64 instead of 128"
 
 
-def test_nobody_left_to_hold_slots_is_no_ring() -> None:
+def test_no_plan_begins_for_an_empty_ring() -> None:
     assert wanted("u", "1", drained="1") is None
     assert wanted("ul", "12", drained="1") is None
 
@@ -159,14 +159,14 @@ def test_proxies_storage_nodes_and_base_peers_hold_no_slots(change: dict[str, An
     state, view = cluster("uu", "1")
     other = msgspec.structs.replace(state.members[2], **change)
     assert ring_duty(msgspec.structs.replace(state, members={1: state.members[1], 2: other}), view) is None
-    # One that was a cache node before its last start gives up what it holds.
+    # A node that was a cache node before its last restart gives up its slots.
     state, view = cluster("uu", "12")
     duty = ring_duty(msgspec.structs.replace(state, members={1: state.members[1], 2: other}), view)
     assert isinstance(duty, BeginPlan)
     assert decode_plan(duty.data).target == ring_of("1")
 
 
-def test_a_plan_says_what_it_is_for() -> None:
+def test_plan_states_its_reason() -> None:
     state, view = cluster("u-ludu", "12345", drained="4", away_seconds={5: 99.0})
     duty = ring_duty(state, view)
     assert isinstance(duty, BeginPlan)
@@ -183,31 +183,31 @@ def test_a_long_reason_is_cut_between_characters() -> None:
     assert 250 < len(duty.reason.encode()) <= 255
 
 
-# Giving up
+# Aborting
 
 
 @pytest.mark.parametrize(
     ("states", "ring", "plan", "what"),
     [
         ("uuu", "12", "123", None),
-        # The newcomer dies, leaves, is removed, comes back without its log.
+        # The new node dies, leaves, is removed, or returns without its log.
         ("uud", "12", "123", "abort"),
         ("uul", "12", "123", "abort"),
         ("uu-", "12", "123", "abort"),
         ("uur", "12", "123", "abort"),
-        # So does one that stays.
+        # The same for a node that stays in the ring.
         ("udu", "12", "123", "abort"),
         ("ulu", "12", "123", "abort"),
         ("u-u", "12", "123", "abort"),
         # Two die at once.
         ("uddu", "123", "1234", "abort"),
-        # Who is being moved out may die, and be removed.
+        # A node that is being moved out may die or be removed.
         ("udu", "12", "13", None),
         ("u-u", "12", "13", None),
         ("ulu", "12", "13", None),
-        # A restart that nobody suspected: the plan goes on.
+        # An undetected restart does not abort the plan.
         ("uuj", "12", "123", None),
-        # Another one that waits has to wait.
+        # Another new node waits for the next plan.
         ("uuuu", "12", "123", None),
     ],
 )
@@ -215,22 +215,22 @@ def test_a_death_in_the_target_aborts_a_plan(states: str, ring: str, plan: str, 
     assert wanted(states, ring, plan) == what
 
 
-def test_a_plan_is_given_up_where_one_that_it_moves_out_is_wanted_again() -> None:
+def test_plan_is_aborted_if_a_dropped_node_is_needed_again() -> None:
     assert wanted("uuu", "123", "12") == "abort"
     assert wanted("uuu", "123", "12", drained="3") is None
     assert wanted("uud", "123", "12", away_seconds={3: 99.0}) is None
 
 
-def test_a_new_leader_that_has_seen_a_dead_node_for_no_time_does_not_give_up_the_plan_without_it() -> None:
+def test_new_leader_keeps_the_plan_that_drops_a_dead_node() -> None:
     assert wanted("uud", "123", "12", away_seconds={3: 0.0}) is None
     assert wanted("uud", "123", "12", "12", away_seconds={}) == "active"
 
 
-def test_a_drained_newcomer_ends_the_plan_that_takes_it_in() -> None:
+def test_draining_a_new_node_aborts_its_plan() -> None:
     assert wanted("uuu", "12", "123", drained="3") == "abort"
 
 
-def test_the_plan_behind_one_that_was_given_up_begins_from_the_active_ring() -> None:
+def test_plan_after_an_abort_begins_from_the_active_ring() -> None:
     state, view = cluster("uudu", "12", "1234", away_seconds={3: 0.0})
     duty = ring_duty(state, view)
     assert duty == EndPlan(PLAN, done=False)
@@ -241,17 +241,17 @@ def test_the_plan_behind_one_that_was_given_up_begins_from_the_active_ring() -> 
     assert decode_plan(duty.data).target == ring_of("124")
 
 
-# Carrying out
+# Completing
 
 
 @pytest.mark.parametrize(
     ("done", "what"), [("", None), ("12", None), ("3", None), ("13", None), ("123", "active"), ("1234", "active")]
 )
-def test_a_plan_is_carried_out_when_all_of_its_target_hold_what_it_gives_them(done: str, what: str | None) -> None:
+def test_plan_completes_when_all_target_members_are_backfilled(done: str, what: str | None) -> None:
     assert wanted("uuuu", "12", "123", done) == what
 
 
-def test_the_end_names_the_starts_that_are_level() -> None:
+def test_end_plan_lists_the_boots_that_are_in_sync() -> None:
     state, view = cluster("uuu", "12", "123", "123")
     assert ring_duty(state, view) == EndPlan(PLAN, done=True, level=((1, 5), (2, 5), (3, 5)))
 
@@ -265,13 +265,13 @@ def test_the_end_names_the_starts_that_are_level() -> None:
     ],
     ids=["not all of it", "another plan", "an earlier start"],
 )
-def test_a_report_that_says_nothing_of_this_plan_and_start_does_not_count(progress: PlanProgress) -> None:
+def test_incomplete_or_stale_report_does_not_count(progress: PlanProgress) -> None:
     state, view = cluster("uuu", "12", "123", "123")
     late = msgspec.structs.replace(view, progress={**view.progress, 3: progress})
     assert ring_duty(state, late) is None
 
 
-def test_who_gains_nothing_reports_too() -> None:
+def test_node_that_gains_no_slots_reports_too() -> None:
     state, view = cluster("uu", "12", "1", "1")
     nothing = msgspec.structs.replace(view, progress={1: PlanProgress(PLAN, 5)})
     drained = msgspec.structs.replace(state.members[2], vnodes=0)
@@ -279,7 +279,7 @@ def test_who_gains_nothing_reports_too() -> None:
     assert ring_duty(state, nothing) == EndPlan(PLAN, done=True, level=((1, 5),))
 
 
-def test_a_plan_waits_for_one_of_the_ring_that_is_not_level_yet() -> None:
+def test_plan_waits_for_a_syncing_ring_member() -> None:
     assert wanted("uuu", "12", "123", "123", syncing="2") is None
 
 
@@ -289,7 +289,7 @@ def test_the_joining_node_that_dies_and_returns_is_taken_in_by_the_next_plan() -
     assert wanted("uuu", "12") == "123"
 
 
-# Together with the other duties
+# Interaction with membership actions
 
 
 def group_view(state: ControlState, **seen: Any) -> GroupView:
@@ -298,14 +298,14 @@ def group_view(state: ControlState, **seen: Any) -> GroupView:
     return GroupView(1, state.voters, state.learners, **given)
 
 
-def test_who_leaves_keeps_its_part_in_the_group_until_it_has_handed_over_its_slots() -> None:
+def test_leaving_member_stays_in_the_group_until_its_slots_are_handed_over() -> None:
     state, _ = cluster("uul", "123", "12")
     state = msgspec.structs.replace(state, voters=(1, 2, 3))
     assert next_duty(state, group_view(state), Policy()) is None
-    # A dead one can hand over nothing.
+    # A dead member cannot hand over its slots.
     found = next_duty(state, group_view(state, heard={1, 2}), Policy())
     assert getattr(found, "voters", None) == (1, 2)
-    # Out of the ring it leaves the group, and then the cluster.
+    # Once out of the ring, it leaves the group and then the cluster.
     state = msgspec.structs.replace(state, plan=None, ring=ring_of("12"))
     found = next_duty(state, group_view(state), Policy())
     assert getattr(found, "voters", None) == (1, 2)
@@ -313,11 +313,11 @@ def test_who_leaves_keeps_its_part_in_the_group_until_it_has_handed_over_its_slo
     assert next_duty(state, group_view(state), Policy()) == RemoveMember(3)
 
 
-def test_who_leaves_is_not_removed_while_it_is_in_the_ring_or_a_plan_is_under_way() -> None:
+def test_leaving_member_is_not_removed_while_in_the_ring_or_during_a_plan() -> None:
     state, _ = cluster("ul", "12")
     state = msgspec.structs.replace(state, voters=(1,))
     assert isinstance(next_duty(state, group_view(state, heard={1}), Policy()), BeginPlan)
-    # Nor while nothing can begin, because another one is away.
+    # It also stays while an offline member blocks the plan.
     state, _ = cluster("udl", "123")
     state = msgspec.structs.replace(state, voters=(1,))
     assert next_duty(state, group_view(state, heard={1}), Policy()) is None
@@ -326,7 +326,7 @@ def test_who_leaves_is_not_removed_while_it_is_in_the_ring_or_a_plan_is_under_wa
     assert next_duty(state, group_view(state, heard={1}), Policy()) is None
 
 
-# All of it together
+# Property test
 
 
 @st.composite
@@ -336,7 +336,7 @@ def stories(draw: st.DrawFn) -> list[tuple[str, int]]:
 
 
 class Story:
-    """A cluster to which things happen; its leader, node 1, does its duties, and living nodes do what they have to."""
+    """A cluster under random events. Node 1 leads, and live nodes report their progress."""
 
     def __init__(self) -> None:
         self.state, _ = cluster("u", "1")
@@ -381,7 +381,7 @@ class Story:
             self.apply(RemoveMember(node_id))
 
     def step(self) -> bool:
-        """Do one thing; return False where nothing is to be done."""
+        """Take one action. Return False if there is none."""
         before = self.state
         for node_id, member in sorted(self.state.members.items()):
             if member.lives and not member.is_in_sync and self.state.in_ring(node_id):
@@ -410,12 +410,12 @@ class Story:
 
 
 @given(stories())
-def test_whatever_happens_the_ring_moves_by_plans_alone_and_comes_to_rest(story: list[tuple[str, int]]) -> None:
+def test_ring_changes_only_through_plans_and_converges(story: list[tuple[str, int]]) -> None:
     told = Story()
     for what, node_id in story:
         told.happen(what, node_id)
         told.step()
-    # The dead that may come back are not waited for for ever.
+    # Let the out timeout of dead nodes expire.
     told.away = dict.fromkeys(told.away, 99.0)
     told.settle()
     state = told.state
