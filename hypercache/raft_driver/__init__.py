@@ -1,1 +1,1 @@
-"""The driver of the Raft core: it gives it time, a disk, peers and a state machine (docs/internals/raft.md)."""
+"""Raft driver: connects the Raft core to a clock, storage, peers and a state machine (docs/internals/raft.md)."""

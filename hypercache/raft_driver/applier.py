@@ -1,6 +1,6 @@
-"""From committed entries to the state machine: each proposal is applied once, whatever how often it is in the log.
+"""Applies committed entries to the state machine, each proposal exactly once even if the log has duplicates.
 
-A snapshot is the table of sessions (`hypercache.raft.sessions`), then the state machine's pieces.
+A snapshot consists of the session table (`hypercache.raft.sessions`) followed by the state machine's chunks.
 """
 
 from __future__ import annotations
@@ -22,37 +22,37 @@ if TYPE_CHECKING:
 
 
 class Loaded(msgspec.Struct, frozen=True):
-    """A snapshot that was read, to be adopted on the loop."""
+    """A decoded snapshot, ready to be installed on the event loop."""
 
     sessions: Sessions
     machine: Any
 
 
 def opened(stream: Iterator[bytes]) -> tuple[Sessions, Iterable[bytes]]:
-    """Return the sessions of a snapshot, and the pieces of the state machine. Raises MalformedMessageError where it is damaged."""
+    """Split a snapshot into its sessions and the state machine's chunks. Raises MalformedMessageError if it is corrupt."""
     head = next(stream, b"")
-    # The pieces are cut as the log's files have them, not as they were made.
+    # Chunk boundaries are those of the file, so the session table can span several chunks.
     while len(head) < 4 or len(head) < 4 + int.from_bytes(head[:4], "big"):
-        piece = next(stream, None)
-        if piece is None:
+        chunk = next(stream, None)
+        if chunk is None:
             break
-        head += piece
+        head += chunk
     sessions, end = Sessions.decode(head)
     return sessions, chain((head[end:],), stream)
 
 
 class Applying:
-    """The state machine of a node and who was answered what."""
+    """A node's state machine and the client sessions that deduplicate proposals."""
 
     def __init__(self, machine: StateMachine, node_id: int, answered: Callable[[int, bytes], None]) -> None:
-        self.applied = 0  # the index of the last entry that was applied
+        self.applied = 0  # index of the last applied entry
         self.sessions = Sessions()
         self._machine = machine
         self._node_id = node_id
-        self._answered = answered  # called with the sequence of a proposal of this node and its answer
+        self._answered = answered  # called with the sequence number and result of a local proposal
 
     def apply(self, first_index: int, entries: Sequence[LogEntry]) -> None:
-        """Apply committed entries. Raises MalformedMessageError where an entry is damaged."""
+        """Apply committed entries. Raises MalformedMessageError if an entry is corrupt."""
         index = first_index
         for entry in entries:
             if entry.type == EntryType.DATA:
@@ -65,20 +65,20 @@ class Applying:
     def _apply_proposal(self, index: int, data: bytes) -> None:
         proposal = proposal_of(data)
         client_id = proposal.client_id
-        # Of a client that is gone nothing is known any more: a late copy of what it proposed would be new again.
+        # A removed client has no session, so a late duplicate of its proposal would look new.
         if client_id and not self._machine.knows(client_id):
             return
-        verdict, answer = self.sessions.judge(proposal)
+        verdict, result = self.sessions.judge(proposal)
         if verdict is Verdict.NEW:
-            answer = self._machine.apply(index, client_id, proposal.data)
-            self.sessions.answered(proposal, answer)
+            result = self._machine.apply(index, client_id, proposal.data)
+            self.sessions.answered(proposal, result)
             forgotten = self._machine.take_forgotten()
             if forgotten:
                 self.sessions.forget(forgotten)
         elif verdict is Verdict.STALE:
             return
         if client_id == self._node_id:
-            self._answered(proposal.sequence, answer)
+            self._answered(proposal.sequence, result)
 
     def _apply_configuration(self, index: int, configuration: Configuration) -> None:
         if not configuration.joint:
@@ -87,16 +87,16 @@ class Applying:
     # Snapshots
 
     def freeze(self) -> Iterable[bytes]:
-        """Return the state as of now, in pieces that may be read later and off the loop."""
+        """Return the current state as chunks that can be read later, off the event loop."""
         return chain((self.sessions.encode(),), self._machine.freeze())
 
     def load(self, stream: Iterator[bytes]) -> Loaded:
-        """Read a snapshot; called off the loop. Raises MalformedMessageError where it is damaged."""
+        """Decode a snapshot, off the event loop. Raises MalformedMessageError if it is corrupt."""
         sessions, rest = opened(stream)
         return Loaded(sessions, self._machine.load(rest))
 
     def adopt(self, loaded: Loaded, snapshot: SnapshotMeta) -> None:
-        """Become what was read."""
+        """Replace the state with a decoded snapshot."""
         self.sessions = loaded.sessions
         self._machine.adopt(loaded.machine)
         self.applied = snapshot.index

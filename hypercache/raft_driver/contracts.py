@@ -1,6 +1,6 @@
-"""What the driver needs of others: a disk, somebody who waits for it, peers, a state machine.
+"""Interfaces that the driver requires: storage, journal, transport and state machine.
 
-`hypercache.persistence` and `hypercache.net` have them for a real node, `hypercache.testing` for a simulated one.
+`hypercache.persistence` and `hypercache.net` implement them for a real node, `hypercache.testing` for a simulated one.
 """
 
 from __future__ import annotations
@@ -14,95 +14,95 @@ if TYPE_CHECKING:
 
 
 class Storage(Protocol):
-    """What a node keeps on its disk.
+    """A node's durable Raft state.
 
-    `write` and `compact` block on the disk and are made through one `Journal`, one at a time; `save_snapshot` and what reads
-    `load_snapshot` go through another one, beside them: a large snapshot holds up no entry. `read` is called on the loop.
+    `write` and `compact` block, and run one at a time in one `Journal`. `save_snapshot` and `load_snapshot` use a second journal,
+    so that a large snapshot does not delay entries. `read` is called on the event loop.
     """
 
     def write(self, readies: Sequence[Ready]) -> None:
-        """Write what these readies want written, in order, and make it durable with one fsync.
+        """Write the readies in order, and make them durable with one fsync.
 
-        Raises DiskFullError: nothing more fits; what was written of it does not count, and the log is as it was. Raises
-        StorageError: the disk failed: nothing is known of what it holds, and the process must end.
+        Raises DiskFullError if the disk is full; the log is then unchanged. Raises StorageError if the disk failed; its contents
+        are then unknown, and the process must exit.
         """
 
     def append(self, readies: Sequence[Ready]) -> int | None:
-        """Write as `write` does, but make nothing durable, and do not wait for the disk; called on the loop.
+        """Write like `write`, but without fsync and without blocking. Called on the event loop.
 
-        Returns the descriptor of the file whose content must be made durable, with nothing else between: then comes `synced`. None
-        where that would not do, or would take long: nothing is written, and `write` must do it.
+        Returns the descriptor to fsync. The caller must call `synced` before any other operation. Returns None, having written
+        nothing, if one fsync would not suffice or the write would be slow; the caller must then use `write`.
         """
 
     def synced(self, error: BaseException | None) -> None:
-        """Take note that what was appended is durable, or why it is not. Raises StorageError where there was an error."""
+        """Record the result of the fsync after `append`. Raises StorageError if it failed."""
 
     def save_snapshot(self, snapshot: SnapshotMeta, stream: Iterable[bytes]) -> None:
-        """Write a snapshot of this node's own state machine, durably, beside and renamed; older snapshots then go."""
+        """Write a local snapshot durably, through a temporary file and a rename. Then delete older snapshots."""
 
     def load_snapshot(self) -> Iterator[bytes]:
-        """Return the pieces of the newest snapshot, without its header, for the state machine."""
+        """Return the chunks of the newest snapshot, without its header."""
 
     def compact(self, index: int) -> None:
-        """Free what only holds entries up to ``index``."""
+        """Delete the files that hold only entries up to ``index``."""
 
     def read(self, index: int, offset: int, max_bytes: int) -> tuple[bytes, bool] | None:
-        """Return a chunk for a follower (`hypercache.raft.SnapshotReader`); called on the loop, and so bounded by one chunk."""
+        """Return one snapshot chunk for a follower (`hypercache.raft.SnapshotReader`). Called on the event loop."""
 
 
 class Journal(Protocol):
-    """Does blocking work in order, off the loop."""
+    """Runs blocking work in order, off the event loop."""
 
     def run(self, work: Callable[[], Any], done: Callable[[Any, BaseException | None], None]) -> None:
-        """Do work after all that was handed in before; then call ``done`` on the loop with its result, or what it raised."""
+        """Queue ``work``. Afterwards, call ``done`` on the event loop with its result or exception."""
 
     def write(self, storage: Storage, readies: Sequence[Ready], done: Callable[[Any, BaseException | None], None]) -> None:
-        """Do ``storage.write(readies)``, or what comes to the same, as `run` does."""
+        """Queue ``storage.write(readies)``, or an equivalent, as `run` does."""
 
     def stop(self) -> None:
-        """Wait for what is being done, do no more, and call nobody any more."""
+        """Wait for the running work, and drop the queued work and all callbacks."""
 
 
 class Transport(Protocol):
-    """Carries messages to peers."""
+    """Sends messages to peers."""
 
     def send(self, outbound: Outbound) -> None:
-        """Send a message, or lose it; it arrives once at most.
+        """Send a message. It may be lost, and arrives at most once.
 
-        A request's ``exchange`` is the core's: its answer is handed to `Consensus.step` with it. A reply's is what
-        `Consensus.step` was given with the request.
+        The core chooses a request's ``exchange``, and the response must be passed to `Consensus.step` with the same value. A
+        response has the ``exchange`` that `Consensus.step` was given with the request.
         """
 
     def flush(self) -> None:
-        """See that what was sent is on its way: nothing more comes in this turn."""
+        """Write out the buffered messages. No more follow in this turn."""
 
 
 class StateMachine(Protocol):
-    """What the log is applied to. All of it is deterministic, and runs on the loop."""
+    """The replicated state machine. It is deterministic and runs on the event loop."""
 
     def prepare(self, data: bytes) -> bytes:
-        """Return a proposal with what only the leader may decide, such as the time; called by the leader before it proposes."""
+        """Add non-deterministic inputs, such as the time, to a proposal. The leader calls this before proposing."""
 
     def apply(self, index: int, client_id: int, data: bytes) -> bytes:
-        """Apply a committed proposal; return its answer. It reads no clock, no memory figure, nothing of this node alone."""
+        """Apply a committed proposal and return its result. Must not read clocks, memory use or other node-local state."""
 
     def membership_changed(self, index: int, voters: tuple[int, ...], learners: tuple[int, ...]) -> None:
-        """Take note of a committed configuration of the group that is not joint."""
+        """Handle a committed, non-joint configuration."""
 
     def knows(self, client_id: int) -> bool:
-        """Whether proposals of a client are applied: it is a member."""
+        """Return whether a client is a member. Only members' proposals are applied."""
 
     def take_forgotten(self) -> tuple[int, ...]:
-        """Return the clients whose answers must be forgotten behind the entry that was applied last: they have left."""
+        """Return the clients that the last applied entry removed. Their sessions must be dropped."""
 
     def freeze(self) -> Iterable[bytes]:
-        """Return the state as of now in pieces, to be read later and elsewhere: what is applied meanwhile does not change them."""
+        """Return the current state as chunks that another thread can read later. Later entries do not affect them."""
 
     def load(self, stream: Iterable[bytes]) -> Any:
-        """Return what a snapshot's pieces say, for `adopt`; called off the loop, it touches nothing that is in use.
+        """Decode a snapshot's chunks for `adopt`. Called off the event loop, so it must not touch live state.
 
-        Raises MalformedMessageError where they are damaged.
+        Raises MalformedMessageError if they are corrupt.
         """
 
     def adopt(self, loaded: Any) -> None:
-        """Become what was loaded; called on the loop."""
+        """Replace the state with the result of `load`. Called on the event loop."""

@@ -1,8 +1,8 @@
-"""One node's part in a Raft group: the core, given time, a disk, peers and a state machine.
+"""The Raft driver loop: runs the core with a clock, storage, peers and a state machine.
 
-A *turn* does what the core's `Ready` wants (`hypercache.raft.ready` has the order): messages leave, the disk begins to write,
-what is committed is applied. All that comes in one turn of the reactor shares one, and so one fsync; what comes while the disk
-writes shares the next.
+A *turn* processes the core's `Ready` in the order given in `hypercache.raft.ready`: send messages, start the disk write, apply
+committed entries. All input from one reactor iteration shares one turn, and therefore one fsync. Input that arrives during a write
+shares the next one.
 """
 
 from __future__ import annotations
@@ -37,34 +37,34 @@ _log = Logger()
 
 
 class Disk(Enum):
-    """What can be said of the disk."""
+    """State of the disk."""
 
     SOUND = "sound"
     FULL = "full"
-    """Nothing can be promised: this node leads nobody, and votes for nobody."""
+    """Nothing can be made durable, so this node neither leads nor votes."""
 
 
 class ConsensusLimits(msgspec.Struct, frozen=True, kw_only=True):
-    """How a node takes part."""
+    """Timing and log compaction parameters of the driver."""
 
-    tick: float  # seconds; the core counts time in it
-    snapshot_after: int  # bytes of applied entries behind the last snapshot that make the next one due
-    keep: int  # how many entries before a snapshot stay in the log
-    patience: float = RAFT_PROPOSAL_SECONDS  # seconds after which a proposal or a read without an answer is given up
+    tick: float  # seconds per tick of the core
+    snapshot_after: int  # bytes of entries applied since the last snapshot that trigger the next one
+    keep: int  # number of entries before a snapshot that stay in the log
+    patience: float = RAFT_PROPOSAL_SECONDS  # timeout of a proposal or read, in seconds
 
 
 class Consensus:
-    """A node's part in the group.
+    """The driver of one member of the Raft group.
 
-    ``raft`` is the recovered core; others may only read its properties. The state machine must be empty. ``failed`` is called with
-    the violation or disk error for which the process must end.
+    ``raft`` is the recovered core; other code may only read its properties. The state machine must be empty. ``failed`` is called
+    with the invariant violation or disk error that requires the process to exit.
     """
 
     def __init__(
         self,
         raft: Raft,
         *,
-        boot: int,  # counts the node's starts
+        boot: int,  # the node's start count
         storage: Storage,
         journal: Journal,
         snapshot_journal: Journal,
@@ -75,10 +75,9 @@ class Consensus:
         failed: Callable[[BaseException], None],
     ) -> None:
         self.raft = raft
-        self.changed: Callable[[], None] = lambda: None  # called when the leader, the term, or the configuration is another one
+        self.changed: Callable[[], None] = lambda: None  # called when the leader, term or configuration changes
         self.stopped = True
-        # `leaderships`: how often this node came to lead.
-        # `writes`: how often the log was written, and made durable.
+        # Counts of elections won and of durable log writes.
         self.leaderships = self.writes = 0
         self._storage = storage
         self._journal = journal
@@ -88,12 +87,12 @@ class Consensus:
         self._limits = limits
         self._failed = failed
         resend = raft.options.election_ticks
-        patience = max(1, round(limits.patience / limits.tick))
-        self._proposals = Proposals(raft, boot, machine.prepare, patience=patience, resend=resend)
-        self._reads = Reads(raft, boot, patience=patience, resend=resend)
+        timeout_ticks = max(1, round(limits.patience / limits.tick))
+        self._proposals = Proposals(raft, boot, machine.prepare, patience=timeout_ticks, resend=resend)
+        self._reads = Reads(raft, boot, patience=timeout_ticks, resend=resend)
         self.applying = Applying(machine, raft.node_id, self._proposals.answered)
         self._snapshots = Snapshots(raft, self.applying, storage, journal, snapshot_journal, limits, self._fail)
-        # The readies that the journal has, and those that wait until it is done with them.
+        # The readies being written, and those queued for the next write.
         self._writing: list[Ready] = []
         self._waiting: list[Ready] = []
         self._disk = Disk.SOUND
@@ -106,16 +105,16 @@ class Consensus:
         # When the tick timer is due: later than the next tick while the node is idle.
         self._wake_at = 0.0
         self._rest = idle_detector_of(clock)
-        # A leader that rests is heard once in a rest's tick: followers must wait for two of those.
+        # An idle leader sends one heartbeat per idle tick, so the election timeout must cover two of them.
         self._may_sleep = limits.tick < REST_TICK_SECONDS <= limits.tick * raft.options.election_ticks / 2
-        # Ticks pile up: whoever tells the core anything lets them pass first.
+        # While True, ticks accumulate, and must be delivered before any other input to the core.
         self._sleeps = False
         self._seen = self._view()
 
-    # Life
+    # Life cycle
 
     def start(self) -> None:
-        """Load the state machine from the disk, and take part. Raises MalformedMessageError if the snapshot is damaged."""
+        """Load the snapshot and start ticking. Raises MalformedMessageError if the snapshot is corrupt."""
         snapshot = self.raft.log.snapshot
         if snapshot.index:
             self.applying.adopt(self.applying.load(iter(self._storage.load_snapshot())), snapshot)
@@ -126,7 +125,7 @@ class Consensus:
         self.stir()
 
     def stop(self) -> None:
-        """Take part no more; what was proposed and not answered fails. The journals are the caller's to stop."""
+        """Stop, and fail the pending proposals and reads. The caller must stop the journals."""
         if self.stopped:
             return
         self.stopped = True
@@ -136,13 +135,13 @@ class Consensus:
         self._proposals.stop()
         self._reads.stop()
 
-    # What others ask
+    # Public interface
 
     def propose(self, data: bytes) -> Deferred[bytes]:
-        """Propose data, here or at the leader, until it is applied; it is applied once.
+        """Propose data, forwarding it to the leader if necessary. It is retried, and applied at most once.
 
-        Fires with the state machine's answer, when this node has applied it; fails with a BusyError or a NotLeaderError where it
-        was certainly not done, with an OutcomeUnknownError where it may have been.
+        The Deferred fires with the state machine's result when this node has applied the entry. It fails with BusyError or
+        NotLeaderError if the proposal was certainly not applied, and with OutcomeUnknownError if it may have been.
         """
         self._catch_up()
         answer = self._proposals.propose(data)
@@ -150,9 +149,9 @@ class Consensus:
         return answer
 
     def read(self) -> Deferred[None]:
-        """Wait until this node's state machine holds all that was committed before now.
+        """Wait until the local state machine has applied everything committed before this call.
 
-        Fires then: what is read before anything else is let in is linearizable. Fails with a BusyError or a NotLeaderError.
+        A read made directly in the callback is linearizable. The Deferred may fail with BusyError or NotLeaderError.
         """
         self._catch_up()
         ready = self._reads.read()
@@ -160,10 +159,10 @@ class Consensus:
         return ready
 
     def step(self, sender: int, message: Message, exchange: int) -> None:
-        """Take a message from a peer.
+        """Handle a message from a peer.
 
-        ``sender`` is the authenticated peer. ``exchange`` numbers a request, and its answer carries the same number. Raises
-        MalformedMessageError for what no member would send; the link should end then.
+        ``sender`` is the authenticated peer. ``exchange`` identifies a request, and its response has the same number. Raises
+        MalformedMessageError for a message that no correct member sends; the caller should then close the link.
         """
         if self.stopped:
             return
@@ -179,76 +178,76 @@ class Consensus:
         except MalformedMessageError:
             self.stir()
             raise
-        except Exception as error:  # noqa: BLE001 - what the core raises here means that a promise is broken
+        except Exception as error:  # noqa: BLE001 - any other exception from the core is an invariant violation
             self._fail(error)
             return
         self.stir()
 
     def lost(self, node_id: int) -> None:
-        """Take note that there is another link to a peer: what was on its way over the one before may be lost."""
+        """Report that the link to a peer was replaced, so messages in flight may be lost."""
         self.raft.lost(node_id)
         self.stir()
 
     def hung_up(self, node_id: int) -> None:
-        """Take note that the link to a peer ended, and there is no other."""
+        """Report that the last link to a peer has closed."""
         self._catch_up()
         self.raft.hung_up(node_id)
         self.stir()
 
     def change_members(self, voters: Iterable[int], learners: Iterable[int]) -> None:
-        """Begin to change who takes part; `StateMachine.membership_changed` tells when that is done.
+        """Start a membership change. `StateMachine.membership_changed` is called when it is complete.
 
-        Raises NotLeaderError where this node does not lead, ConfigurationChangeError where the change is malformed, or one is under
-        way, BusyError where it must wait.
+        Raises NotLeaderError if this node is not the leader, ConfigurationChangeError if the change is malformed or another is in
+        progress, and BusyError if it must be retried later.
         """
         self.raft.propose_configuration(voters, learners)
         self.stir()
 
     def transfer(self, target: int) -> None:
-        """Hand the leadership to another voter.
+        """Transfer leadership to another voter.
 
-        Raises NotLeaderError where this node does not lead, RaftError where the target does not vote, BusyError where a transfer is
-        under way.
+        Raises NotLeaderError if this node is not the leader, RaftError if the target is not a voter, and BusyError if a transfer is
+        in progress.
         """
         self._catch_up()
         self.raft.transfer_leadership(target)
         self.stir()
 
     def send_commits(self) -> None:
-        """Have the others hear at once of what is committed, if this node leads: else with the next entries or heartbeat."""
+        """As leader, send the commit index now instead of with the next entries or heartbeat."""
         self.raft.send_commits()
         self.stir()
 
     def campaign(self) -> None:
-        """Try to lead now. Raises RaftError where this node does not vote."""
+        """Start an election now. Raises RaftError if this node is not a voter."""
         self._catch_up()
         self.raft.campaign()
         self.stir()
 
     @property
     def leads(self) -> bool:
-        """Whether this node leads, as far as it knows."""
+        """Whether this node considers itself the leader."""
         return isinstance(self.raft.role, Leader)
 
     @property
     def disk_full(self) -> bool:
-        """Whether the disk takes nothing more."""
+        """Whether the disk is full."""
         return self._disk is Disk.FULL
 
     @property
     def proposals(self) -> int:
-        """How many proposals of this node wait for their answers."""
+        """The number of pending local proposals."""
         return len(self._proposals)
 
     # Turns
 
     def stir(self) -> None:
-        """Have a turn soon, with all else that comes until then."""
+        """Schedule a turn, which also covers all input that arrives before it runs."""
         if self._turn_call is None and not self.stopped:
             self._turn_call = self._clock.callLater(0, self._scheduled_turn)
 
     def turn(self) -> None:
-        """Have a turn now, if there is something to do: whoever knows that nothing else comes in this turn of the reactor."""
+        """Run a turn now if there is work. For callers that know that this reactor iteration has no more input."""
         if self.stopped or not (self.raft.has_ready or self._reads.wanted):
             return
         if self._turning:
@@ -272,7 +271,7 @@ class Consensus:
                 self._reads.begin()
             while raft.has_ready and not self.stopped:
                 self._do(raft.ready())
-        except Exception as error:  # noqa: BLE001 - the state machine and the core must not go on half done
+        except Exception as error:  # noqa: BLE001 - the state machine and the core must not continue after a partial update
             self._fail(error)
             return
         if self._withheld_call is None and raft.withholds and not self.stopped:
@@ -280,10 +279,10 @@ class Consensus:
         self._snapshots.make_if_due()
         view = self._view()
         if view != self._seen:
-            led = self._seen[:2] != view[:2]
-            self.leaderships += led and self.leads
+            leader_changed = self._seen[:2] != view[:2]
+            self.leaderships += leader_changed and self.leads
             self._seen = view
-            if led:
+            if leader_changed:
                 self._proposals.leader_changed()
                 self._reads.leader_changed()
                 self.stir()
@@ -295,7 +294,7 @@ class Consensus:
         self.turn()
 
     def _do(self, ready: Ready) -> None:
-        # What peers must do takes longest, then the disk: both work while the rest of the turn is done.
+        # Start the slowest work first: peers, then the disk. Both proceed during the rest of the turn.
         if ready.messages:
             send = self._transport.send
             for outbound in ready.messages:
@@ -318,7 +317,7 @@ class Consensus:
         raft = self.raft
         return raft.term, raft.leader, raft.log.configuration_index
 
-    # The disk
+    # Disk writes
 
     def _write(self) -> None:
         if self._waiting and not self._writing and self._disk is Disk.SOUND:
@@ -345,12 +344,12 @@ class Consensus:
         self._note_written()
 
     def _note_written(self) -> None:
-        """Let out what the batch promises; a snapshot in it is loaded first, and all behind it waits for that."""
+        """Report the written readies to the core. A snapshot among them is loaded first, and later readies wait for it."""
         batch = self._writing
         while batch:
             ready = batch[0]
             snapshot = ready.snapshot
-            # Of several snapshots in one batch the last is what the disk holds.
+            # If a batch has several snapshots, only the last one is on disk.
             if snapshot is not None and not any(later.snapshot for later in batch[1:]) and snapshot.index > self.applying.applied:
                 self._snapshots.load(self._loaded)
                 return
@@ -367,7 +366,7 @@ class Consensus:
         self._note_written()
 
     def _disk_filled(self, error: BaseException) -> None:
-        """Promise nothing and lead nobody until the disk has room; try again now and then."""
+        """Step down and acknowledge nothing until the disk has space. Retry the write periodically."""
         if self._disk is Disk.SOUND:
             self._disk = Disk.FULL
             _log.critical("{reason}; this node takes no part in decisions until there is room", reason=error)
@@ -377,7 +376,7 @@ class Consensus:
         self._retry_call = self._clock.callLater(RAFT_DISK_RETRY_SECONDS, self._begin_write)
         self.stir()
 
-    # Time
+    # Ticks
 
     def _tick(self) -> None:
         self._pass_time()
@@ -391,7 +390,7 @@ class Consensus:
         self._wake_at = self._clock.seconds() + seconds
         self._tick_call = self._clock.callLater(seconds, self._tick)
         if self.raft.has_ready or self._reads.wanted:
-            # Most ticks bring nothing: a turn of the reactor for each would be the most of what an idle node costs.
+            # Most ticks produce no work. A reactor iteration for each would dominate an idle node's CPU use.
             self.stir()
 
     def _wake(self) -> None:
@@ -400,14 +399,14 @@ class Consensus:
             self._tick()
 
     def _catch_up(self) -> None:
-        """Let the ticks pass that have piled up: else they would count as silence after what is heard now."""
+        """Deliver accumulated ticks now. Otherwise they would count as silence after the current input."""
         if self._sleeps and not self.stopped:
             self._pass_time()
 
     def _pass_time(self) -> None:
         try:
             self._deliver_ticks()
-        except Exception as error:  # noqa: BLE001 - a member for whom time stands still neither leads nor follows
+        except Exception as error:  # noqa: BLE001 - a member without ticks can neither lead nor follow
             self._fail(error)
 
     def _deliver_ticks(self) -> None:
@@ -425,9 +424,9 @@ class Consensus:
         slept = max(0, round((self._wake_at - self._next_tick) / tick))
         counted = due if self.leads and self.raft.options.lease_ticks else slept + 1
         self._next_tick += due * tick
-        # More than that teaches the core nothing.
+        # More ticks than this have no further effect on the core.
         for number in range(min(due, 2 * self.raft.options.election_ticks)):
-            # A node that can write no vote calls no election.
+            # A node that cannot persist its vote must not start an election.
             if number < counted and self._disk is Disk.SOUND:
                 self.raft.tick()
             self._proposals.tick()

@@ -1,4 +1,4 @@
-"""Raft's messages over the links between members: requests go out with their answers' way back, and come in with theirs."""
+"""Raft transport over peer links: sends the core's messages and matches responses to requests."""
 
 from __future__ import annotations
 
@@ -41,13 +41,13 @@ SENDERS: Final[dict[Any, str]] = {
     Propose: "client_id",
     ReadIndex: "",
 }
-"""The requests of Raft, and the field of each that must name the peer; none where it names nobody."""
+"""Raft's request types, each with the field that must equal the peer's id; empty if there is no such field."""
 
 _NO_ANSWERS: Final = (RequestError, GenericError)
 
 
 class Links:
-    """The peers of a `Consensus`, over the links of a membership. A request without an answer ends after ``timeout`` seconds."""
+    """The `Transport` of a `Consensus` over the members' links. Requests time out after ``timeout`` seconds."""
 
     def __init__(
         self, link_to: Callable[[int], PeerLink | None], step: Callable[[int, Message, int], None], timeout: float
@@ -56,25 +56,25 @@ class Links:
         self._step = step
         self._timeout = timeout
         self._numbers = 0
-        # What peers asked and the core has not answered, with the link it came over.
+        # Peer requests that the core has not answered yet, each with its link.
         self._asked: dict[int, tuple[Deferred[Message], PeerLink]] = {}
-        # Those that hold back what is sent until `flush`; the same in compiled code.
+        # Links that buffer their output until `flush`: Python links, and connections of the compiled core.
         self._written: list[PeerLink] = []
         self._lines: list[Any] = []
         self._stopped = False
 
     def send(self, outbound: Outbound) -> None:
-        """Send a message of the core, or lose it (`hypercache.raft_driver.contracts.Transport`)."""
+        """Send a message from the core; it may be lost (`hypercache.raft_driver.contracts.Transport`)."""
         message = outbound.message
         if outbound.reply:
-            asked = self._asked.pop(outbound.exchange, None)
-            if asked is not None:
-                answer, asker = asked
-                if answer.__class__ is Deferred:
-                    self._gather(asker)
+            pending = self._asked.pop(outbound.exchange, None)
+            if pending is not None:
+                response, source = pending
+                if response.__class__ is Deferred:
+                    self._gather(source)
                 else:
-                    self._lines.append(asker.line)
-                answer.callback(message)
+                    self._lines.append(source.line)
+                response.callback(message)
             return
         link = self._link_to(outbound.to)
         if link is None or not link.extended:
@@ -90,11 +90,11 @@ class Links:
             else:
                 link.ask(message, sink, timeout=self._timeout)
         except (RequestError, MessageTooLargeError):
-            # The core takes it for lost.
+            # The core treats the message as lost.
             pass
 
     def flush(self) -> None:
-        """Write what was sent, but for what leaves with the answers to a read that is under way."""
+        """Write the buffered messages. A link that is processing a read writes them with that read's responses."""
         while self._lines:
             self._lines.pop(0).flush()
         while self._written:
@@ -103,24 +103,24 @@ class Links:
             outgoing.settle()
 
     def _gather(self, link: PeerLink) -> None:
-        """Hold back what is sent over a link until `flush`, if a read is not under way, at whose end it leaves."""
+        """Buffer a link's output until `flush`. If the link is processing a read, it already buffers until the read ends."""
         outgoing = link.outgoing
         if not outgoing.batching:
             outgoing.batching = True
             self._written.append(link)
 
     def stop(self) -> None:
-        """Answer nothing any more, and say so: whoever waits need not wait out its deadline, and links end in good order."""
+        """Answer pending and future requests with SHUTTING_DOWN, so that peers do not time out and links close gracefully."""
         self._stopped = True
-        asked, self._asked = self._asked, {}
-        for answer, _ in asked.values():
-            answer.callback(_shutting_down())
+        pending, self._asked = self._asked, {}
+        for response, _ in pending.values():
+            response.callback(_shutting_down())
 
-    def _answered(self, peer: int, exchange: int, number: int, answer: Message | RequestError) -> None:
-        if isinstance(answer, _NO_ANSWERS):
+    def _answered(self, peer: int, exchange: int, number: int, response: Message | RequestError) -> None:
+        if isinstance(response, _NO_ANSWERS):
             return
         try:
-            self._step(peer, answer, exchange)
+            self._step(peer, response, exchange)
         except MalformedMessageError as error:
             self._cut(peer, error)
 
@@ -130,31 +130,30 @@ class Links:
             link.cut(f"its answer is none: {error}")
 
     def receive(self, link: PeerLink, message: Message, promise: Any = None) -> Deferred[Message] | None:
-        """Take a request of the peer of a link.
+        """Handle a request from a link's peer.
 
-        Returns a Deferred that fires with its answer, or the ``promise`` that compiled code has made in the place of one; None
-        where none is due. Raises BusyError where too many wait for their answers, MalformedMessageError where it holds what no
-        member of the group sends.
+        Returns a Deferred of the response, or the ``promise`` that the compiled core passed instead; None for a one-way message.
+        Raises BusyError if too many requests are pending, and MalformedMessageError for a message that no correct member sends.
         """
         if message.ANSWER < 0:
             self._step(link.node_id, message, 0)
             return None
-        answer: Deferred[Message] = promise or Deferred()
+        response: Deferred[Message] = promise or Deferred()
         if self._stopped:
-            answer.callback(_shutting_down())
-            return answer
+            response.callback(_shutting_down())
+            return response
         if len(self._asked) >= RAFT_ANSWERS_MAX_COUNT:
-            # The oldest are those that the core will never answer: a request of an ended term, say.
+            # The oldest entries are requests that the core will never answer, such as those of a past term.
             raise BusyError("too many requests of Raft wait for their answers")
         self._numbers += 1
         number = self._numbers
-        self._asked[number] = answer, link
+        self._asked[number] = response, link
         try:
             self._step(link.node_id, message, number)
         except MalformedMessageError:
             self._asked.pop(number, None)
             raise
-        return answer
+        return response
 
 
 def _shutting_down() -> GenericError:
@@ -163,7 +162,7 @@ def _shutting_down() -> GenericError:
 
 @implementer(IMessageHandler)
 class RaftHandler(RaftFastPath):
-    """Hands one type of Raft's requests to the core."""
+    """Passes one type of Raft request to the core."""
 
     requires_auth = True
 
@@ -173,11 +172,11 @@ class RaftHandler(RaftFastPath):
         self._links = links
 
     def handle(self, context: PeerContext, message: Any) -> Deferred[Message] | GenericError | None:
-        """Return what the core answers, when it does."""
+        """Return the core's response, usually as a Deferred."""
         return self.take(context.link, message, None)
 
     def take(self, link: PeerLink, message: Any, promise: Any) -> Deferred[Message] | GenericError | None:
-        """Do so for compiled code, too, which has a promise of its own (`hypercache/core/peers/raft.pxi`)."""
+        """Handle a request. The compiled core calls this directly with its own promise (`hypercache/core/peers/raft.pxi`)."""
         refusal = check_sender(link, getattr(message, self._sender)) if self._sender else None
         if refusal is not None:
             return refusal

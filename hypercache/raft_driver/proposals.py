@@ -1,4 +1,4 @@
-"""What this node has proposed and has no answer to yet: sent again until it is applied, and applied once (dissertation, 6.3)."""
+"""Pending local proposals: retried until applied, and applied at most once (dissertation, 6.3)."""
 
 from __future__ import annotations
 
@@ -20,29 +20,29 @@ if TYPE_CHECKING:
 
 
 class _Proposal(msgspec.Struct):
-    """A proposal without an answer."""
+    """A pending proposal."""
 
     sequence: int
     data: bytes
     answer: Deferred[bytes]
-    deadline: int  # when it is given up, in ticks
-    resend: int = 0  # when it is sent again, in ticks
-    copies: int = 0  # how many were sent and not refused: while there are any it may be in a log
+    deadline: int  # tick at which it times out
+    resend: int = 0  # tick at which it is resent
+    copies: int = 0  # copies sent and not refused; if nonzero, it may be in a log
 
 
 class Proposals:
-    """The proposals of one start of a node."""
+    """The pending proposals of one boot of a node."""
 
     def __init__(self, raft: Raft, boot: int, prepare: Callable[[bytes], bytes], *, patience: int, resend: int) -> None:
         self._raft = raft
-        self._boot = boot  # counts the node's starts
-        self._prepare = prepare  # the leader's part in a proposal (`StateMachine.prepare`)
-        self._patience = patience  # ticks after which one is given up
-        self._resend = resend  # ticks after which one that shows in no log is sent again
+        self._boot = boot  # the node's start count
+        self._prepare = prepare  # run by the leader on each proposal (`StateMachine.prepare`)
+        self._patience = patience  # timeout in ticks
+        self._resend = resend  # retry interval in ticks
         self._ticks = 0
         self._counter = 0
         self._bytes = 0
-        # In the order of their sequences: the first is the lowest unanswered.
+        # Ordered by sequence number, so the first is the lowest unanswered one.
         self._pending: dict[int, _Proposal] = {}
 
     def __len__(self) -> int:
@@ -69,13 +69,13 @@ class Proposals:
         return proposal.answer
 
     def answered(self, sequence: int, answer: bytes) -> None:
-        """Take what the state machine answered."""
+        """Complete a proposal with the state machine's result."""
         proposal = self._take(sequence)
         if proposal is not None:
             proposal.answer.callback(answer)
 
     def placed(self, response: ProposeResponse) -> None:
-        """Take the leader's answer to a proposal that was sent to it."""
+        """Handle the leader's response to a forwarded proposal."""
         proposal = self._pending.get(response.sequence)
         if proposal is None or response.client_id != self._raft.node_id or response.status == Status.SUCCESS:
             return
@@ -86,7 +86,7 @@ class Proposals:
             proposal.answer.errback(BusyError("the leader holds too much that is not committed"))
 
     def tick(self) -> None:
-        """Let a tick pass: give up what waits for too long, send again what may be lost."""
+        """Advance by one tick: fail the proposals that timed out, and resend those that may be lost."""
         self._ticks += 1
         now = self._ticks
         for proposal in list(self._pending.values()):
@@ -97,13 +97,13 @@ class Proposals:
                 self._send_again(proposal)
 
     def leader_changed(self) -> None:
-        """Send everything to the new leader: the old one's log may be gone."""
+        """Resend all proposals to the new leader, because the old leader's entries may be lost."""
         if self._raft.leader:
             for proposal in list(self._pending.values()):
                 self._send_again(proposal)
 
     def stop(self) -> None:
-        """Give up all of them."""
+        """Fail all pending proposals."""
         for proposal in list(self._pending.values()):
             self._take(proposal.sequence)
             proposal.answer.errback(self._given_up(proposal))
@@ -123,7 +123,7 @@ class Proposals:
         try:
             self._send(proposal)
         except BusyError:
-            # It may be in a log already: only its deadline ends it.
+            # It may already be in a log, so only its deadline can fail it.
             proposal.resend = self._ticks + self._resend
 
     def _send(self, proposal: _Proposal) -> None:
@@ -134,7 +134,7 @@ class Proposals:
         try:
             raft.propose(data, client_id=raft.node_id, sequence=proposal.sequence, lowest_unanswered=lowest)
         except NotLeaderError:
-            # Nobody leads; it is sent as soon as somebody does.
+            # There is no leader. `leader_changed` resends the proposal.
             return
         except TransferringError:
             proposal.resend = self._ticks + 1

@@ -1,4 +1,4 @@
-"""Linearizable reads of this node: each waits for a read index, and until that is applied here (dissertation, section 6.4)."""
+"""Linearizable reads: each obtains a read index and waits until it is applied locally (dissertation, section 6.4)."""
 
 from __future__ import annotations
 
@@ -18,18 +18,18 @@ if TYPE_CHECKING:
     from hypercache.raft import Raft, ReadState
 
 
-class _Waiting(msgspec.Struct):
-    """A read without its index, and when it is given up, in ticks."""
+class _PendingRead(msgspec.Struct):
+    """A pending read and its deadline in ticks."""
 
     ready: Deferred[None]
     deadline: int
 
 
 class Reads:
-    """The reads of a node.
+    """The pending reads of a node.
 
-    Reads that come while a round is under way share the next one. ``boot`` keeps answers to an earlier start from confirming
-    anything. A read is given up after ``patience`` ticks; a round counts as lost after ``resend`` ticks.
+    Reads that arrive during a ReadIndex round share the next one. ``boot`` prevents a response to an earlier boot from confirming a
+    read. A read times out after ``patience`` ticks, and a round is considered lost after ``resend`` ticks.
     """
 
     def __init__(self, raft: Raft, boot: int, *, patience: int, resend: int) -> None:
@@ -39,21 +39,21 @@ class Reads:
         self._ticks = 0
         self._contexts = sequence_of(boot, 0)
         self._count = 0
-        # The round on its way: its context (0 for none), when it counts as lost, and who waits for it.
+        # The round in flight: its context (0 if none), the tick at which it is considered lost, and its reads.
         self._round = 0
         self._lost = 0
-        self._asked: list[_Waiting] = []
-        self._gathered: list[_Waiting] = []
-        # A round was refused: who is asked next knows no better before time has passed.
+        self._asked: list[_PendingRead] = []
+        self._gathered: list[_PendingRead] = []
+        # A round was refused. An immediate retry would be refused too, so wait for the next tick.
         self._refused = False
-        # Reads that have an index, which is not applied yet.
-        self._indexed: deque[tuple[int, list[_Waiting]]] = deque()
+        # Reads whose index is known but not applied yet.
+        self._indexed: deque[tuple[int, list[_PendingRead]]] = deque()
 
     def read(self) -> Deferred[None]:
-        """Wait until what this node has applied may be read. The Deferred may fail with a BusyError or a NotLeaderError."""
+        """Wait until the local state machine may be read. The Deferred may fail with BusyError or NotLeaderError."""
         if self._count >= RAFT_READS_MAX_COUNT:
             return fail(BusyError("too many reads wait"))
-        waiting = _Waiting(Deferred(), self._ticks + self._patience)
+        waiting = _PendingRead(Deferred(), self._ticks + self._patience)
         self._gathered.append(waiting)
         self._count += 1
         return waiting.ready
@@ -64,7 +64,7 @@ class Reads:
         return bool(self._gathered) and not self._round and not self._refused
 
     def begin(self) -> None:
-        """Begin a round with all that wait, where somebody leads."""
+        """Start a round for all queued reads, if there is a leader."""
         self._contexts += 1
         try:
             self._raft.read_index(self._contexts)
@@ -75,7 +75,7 @@ class Reads:
         self._asked, self._gathered = self._gathered, []
 
     def indexed(self, states: Iterable[ReadState]) -> None:
-        """Take the indexes of rounds."""
+        """Handle the results of rounds."""
         for state in states:
             if state.context != self._round:
                 continue
@@ -87,7 +87,7 @@ class Reads:
             self._ask_again()
 
     def applied(self, index: int) -> None:
-        """Let the reads go whose index is applied."""
+        """Release the reads whose index has been applied."""
         indexed = self._indexed
         while indexed and indexed[0][0] <= index:
             waiting = indexed.popleft()[1]
@@ -96,29 +96,29 @@ class Reads:
                 each.ready.callback(None)
 
     def tick(self) -> None:
-        """Let a tick pass: give up what waits for too long, and rounds that are lost."""
+        """Advance by one tick: retry a lost round, and fail the reads that timed out."""
         self._ticks += 1
         self._refused = False
         if self._round and self._lost <= self._ticks:
             self._ask_again()
         if self._gathered and self._gathered[0].deadline <= self._ticks:
-            late = [each for each in self._gathered if each.deadline <= self._ticks]
-            self._gathered = self._gathered[len(late) :]
-            self._give_up(late)
+            expired = [each for each in self._gathered if each.deadline <= self._ticks]
+            self._gathered = self._gathered[len(expired) :]
+            self._give_up(expired)
         if self._indexed and self._indexed[0][1][0].deadline <= self._ticks:
             self._give_up(self._indexed.popleft()[1])
 
     def leader_changed(self) -> None:
-        """Ask the new leader."""
+        """Retry the current round with the new leader."""
         self._refused = False
         if self._round:
             self._ask_again()
 
     def stop(self) -> None:
-        """Give up all of them."""
+        """Fail all pending reads."""
         self._ask_again()
-        late, self._gathered = self._gathered, []
-        self._give_up(late)
+        expired, self._gathered = self._gathered, []
+        self._give_up(expired)
         while self._indexed:
             self._give_up(self._indexed.popleft()[1])
 
@@ -127,7 +127,7 @@ class Reads:
         self._gathered = self._asked + self._gathered
         self._asked = []
 
-    def _give_up(self, late: list[_Waiting]) -> None:
-        self._count -= len(late)
-        for each in late:
+    def _give_up(self, expired: list[_PendingRead]) -> None:
+        self._count -= len(expired)
+        for each in expired:
             each.ready.errback(NotLeaderError(0))

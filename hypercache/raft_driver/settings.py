@@ -1,4 +1,4 @@
-"""How the group behaves, of a node's settings."""
+"""Raft options derived from a node's settings."""
 
 from __future__ import annotations
 
@@ -13,11 +13,11 @@ if TYPE_CHECKING:
 
 _ELECTION_HEARTBEATS_MIN_COUNT: Final = 3
 _QUIET_TICKS: Final = 3
-"""How often a leader without news shows that it lives, where an election needs enough silence."""
+"""Heartbeat interval of an idle leader, in ticks. Used only if the election timeout is long enough."""
 
 
 def raft_options(settings: Settings) -> Options:
-    """Return how the group behaves; a tick is a heartbeat of a leader with news. Raises ConfigurationError for contradictions."""
+    """Return the Raft options. One tick is ``raft.heartbeat``. Raises ConfigurationError if the settings conflict."""
     raft = settings.raft
     election = round(raft.election / raft.heartbeat)
     if election < _ELECTION_HEARTBEATS_MIN_COUNT:

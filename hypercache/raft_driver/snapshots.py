@@ -1,4 +1,4 @@
-"""Snapshots of a node's state machine: made when the log has grown, loaded when the leader sent one; both off the loop."""
+"""State machine snapshots: saved when the log has grown, loaded when the leader sends one. Both run off the event loop."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ _log = Logger()
 
 
 class Snapshots:
-    """The snapshots of a node. ``own_journal`` waits for them, beside the log. ``failed`` is called if one cannot be trusted."""
+    """Saves and loads snapshots in ``own_journal``, in parallel with log writes. ``failed`` is called on a fatal error."""
 
     def __init__(
         self,
@@ -40,21 +40,21 @@ class Snapshots:
         self._limits = limits
         self._failed = failed
         self._busy = False
-        # After a full disk: how much the log must have grown before the next try.
+        # Log growth that triggers the next snapshot. It is raised after an attempt fails on a full disk.
         self._wanted_bytes = limits.snapshot_after
 
     def make_if_due(self) -> None:
-        """Begin a snapshot where the applied part of the log has grown enough and none is being made."""
+        """Start a snapshot if enough log bytes have been applied and none is in progress."""
         if self._busy:
             return
         log = self._raft.log
         applied = self._applying.applied
-        # While a snapshot of the leader's is on its way in, what was applied lies before the log.
+        # While the leader's snapshot is being installed, the applied index precedes the log.
         if applied <= log.snapshot.index or log.bytes_between(log.snapshot.index, applied) < self._wanted_bytes:
             return
         meta = SnapshotMeta(applied, log.term_of(applied), log.configuration_at(applied))
         if not meta.configuration.voters:
-            # The first configuration of a group is in no entry: a new node may have applied some before it hears of another.
+            # The initial configuration is not in the log, so a new node can apply entries before it knows any configuration.
             return
         self._busy = True
         stream = self._applying.freeze()
@@ -74,15 +74,15 @@ class Snapshots:
         if meta.index <= log.snapshot.index:
             return
         self._raft.compact(meta.index, self._limits.keep)
-        kept = log.first_index - 1
-        self._journal.run(lambda: self._storage.compact(kept), self._compacted)
+        compact_index = log.first_index - 1
+        self._journal.run(lambda: self._storage.compact(compact_index), self._compacted)
 
     def _compacted(self, _: object, error: BaseException | None) -> None:
         if error is not None:
             self._failed(error)
 
     def load(self, adopt: Callable[[Loaded], None]) -> None:
-        """Read the newest snapshot of the disk, then call ``adopt`` with it, on the loop."""
+        """Load the newest snapshot from disk, then call ``adopt`` with it on the event loop."""
 
         def loaded(result: Loaded, error: BaseException | None) -> None:
             if error is not None:

@@ -1,1 +1,1 @@
-"""One composition root a role."""
+"""Composition roots of the process roles: cache node, proxy and storage node."""

@@ -1,4 +1,4 @@
-"""What every role begins with, whatever it does then."""
+"""Start-up state common to all roles."""
 
 from __future__ import annotations
 
@@ -31,11 +31,11 @@ if TYPE_CHECKING:
 
 _log = Logger()
 _SHORT_IDS: Final = 1 << 32
-"""Ids below this were chosen by somebody: those that are drawn have 64 bits."""
+"""Node ids below this were configured by hand. Random ids have 64 bits."""
 
 
 def default_name(role: str, node_id: int) -> str:
-    """Return the name of a process that was given none: its role, and its id or the beginning of that."""
+    """Return the default process name: the role and the node id, shortened if it is random."""
     return f"{role}-{node_id}" if node_id < _SHORT_IDS else f"{role}-{f'{node_id:016x}'[:8]}"
 
 
@@ -45,16 +45,16 @@ class Basis:
     def __init__(self, role: str, settings: Settings, sections: Sequence[str], reactor: Any) -> None:
         _log.info("the core is {core}", core="compiled" if COMPILED else f"Python alone, and slower: {REASON}")
         enforce_exposure(settings, sections, uses_users_file=role == "node")
-        # `settings`: how it is set up, as far as the process may have so many files open.
+        # The settings, with connection limits reduced to fit the open-file limit.
         self.settings = settings = share_descriptors(settings)
-        # `reactor`: runs it; sockets of clients cost less there.
+        # The epoll wrapper makes client sockets cheaper.
         self.reactor = reactor = epoll_reactor(reactor)
         self.ports = Ports(settings, sections, reactor)
         self.stopwatch = Stopwatch(reactor)
         self.plugins = self.stopwatch.over(load_plugins(settings.plugins))
-        self.rng = random.Random(secrets.randbits(128))  # its luck, for all but keys
+        self.rng = random.Random(secrets.randbits(128))  # not for cryptographic keys
         node = settings.node
-        # Who it is; its data directory is its own from now on.
+        # Loading the identity locks the data directory.
         self.identity = Identity(Path(node.data_dir), self.rng, node_id=node.id, expected_cluster=settings.cluster.id)
         self._role = role
         node_id = self.identity.node_id
@@ -63,7 +63,7 @@ class Basis:
         self.tracer = Tracer(settings.tracing, rng=self.rng, wall=time.time, node_id=node_id, exporter=exporter)
 
     def peering(self, keyspace: Keyspace, **parts: Any) -> Peering:
-        """Return the port for peers, with the role's own ``parts``. Raises ConfigurationError for bad keys or certificates."""
+        """Build the cluster port with the role-specific ``parts``. Raises ConfigurationError for bad keys or certificates."""
         return Peering(
             self.settings,
             self.identity,
@@ -78,9 +78,9 @@ class Basis:
         )
 
     def status(self, follower: Follower, peering: Peering) -> dict[str, Any] | None:
-        """Return the cluster as a role outside the Raft group knows it, as data for JSON; None while it knows none."""
+        """Return the cluster status as JSON data, for a role outside the Raft group; None until it has the cluster state."""
         state = follower.state
-        # It has links to cache nodes only.
+        # These roles have links to cache nodes only.
         unreachable = {each.node_id for each in state.members.values() if each.may_vote and peering.link_to(each.node_id) is None}
         own = GroupStatus(self.identity.node_id, self.name, self._role, voters=state.voters, unreachable=unreachable)
         return status_report(state, own) if state.version else None

@@ -1,4 +1,4 @@
-"""Links for a program's own messages: the protocol between nodes, without a cache around it."""
+"""The cluster protocol as a library: links that carry an application's own messages, without a cache."""
 
 from __future__ import annotations
 
@@ -41,10 +41,10 @@ _CAPABILITIES: Final = Capability.MULTIPLEXING | Capability.TRACING | Capability
 
 
 class Listening:
-    """A port that takes links.
+    """A listening port that accepts links.
 
     Attributes:
-        address: where it listens, HOST:PORT.
+        address: the listening address, HOST:PORT.
     """
 
     def __init__(self, linking: _Linking, port: Any) -> None:
@@ -55,11 +55,11 @@ class Listening:
 
     @property
     def links(self) -> list[PeerLink]:
-        """The links that are open, in their order."""
+        """The open links, oldest first."""
         return list(self._linking.peers.links)
 
     def stop(self) -> Deferred[None]:
-        """Take no more links, and end those that there are when what was asked is answered."""
+        """Stop accepting links, and close the open ones after their pending requests are answered."""
         return ensureDeferred(self._stop())
 
     async def _stop(self) -> None:
@@ -79,20 +79,19 @@ def listen(
     settings: Mapping[str, Any] | None = None,
     reactor: Any = None,
 ) -> Deferred[Listening]:
-    """Take links from other programs.
+    """Accept links from other programs.
 
     Args:
         address: a port, HOST:PORT or an endpoint string, as in ``cluster.listen``.
-        messages: the classes that travel, answers too; types 0x80 to 0xEF are free for them.
-        handlers: by the class of a request what answers it: called with the `hypercache.net.peers.context.PeerContext` and the
-            message,
-            it returns the answer, a Deferred or coroutine of it, or None.
-        settings: those of a node that concern links, by their names: ``cluster.*``, ``cluster_tls.*``, ``security.*``,
-            ``compression.*``; a certificate that names a node wants ``node.id``, too.
-        reactor: runs it; None for the one that Twisted has installed.
+        messages: the request and response classes. Types 0x80 to 0xEF are available.
+        handlers: a function per request class. It is called with the `hypercache.net.peers.context.PeerContext` and the
+            message, and returns the response, a Deferred or coroutine of the response, or None.
+        settings: link settings by name: ``cluster.*``, ``cluster_tls.*``, ``security.*`` and ``compression.*``. A certificate
+            that names a node also requires ``node.id``.
+        reactor: the reactor to use; None for the installed one.
 
     Returns:
-        A Deferred of the port. It fails with `hypercache.errors.ConfigurationError` where there can be none.
+        A Deferred of the port. It fails with `hypercache.errors.ConfigurationError` if the port cannot be opened.
     """
     return ensureDeferred(_listen(address, _Linking(messages, handlers, {**(settings or {}), "cluster.listen": address}, reactor)))
 
@@ -117,19 +116,19 @@ def connect(
     settings: Mapping[str, Any] | None = None,
     reactor: Any = None,
 ) -> Deferred[PeerLink]:
-    """Link with a program that listens.
+    """Open a link to a listening program.
 
     Args:
         address: HOST:PORT.
         messages: as for `listen`.
-        handlers: the same for what the other side asks.
-        settings: as for `listen`; both sides need the same keys.
-        reactor: runs it; None for the one that Twisted has installed.
+        handlers: as for `listen`, for requests from the peer.
+        settings: as for `listen`. Both sides need the same keys.
+        reactor: the reactor to use; None for the installed one.
 
     Returns:
-        A Deferred of the link: ``request`` sends a message and returns a Deferred of its answer, ``send`` waits for none,
-        ``open_stream`` and ``send_on`` make a transfer that holds nothing up, ``when_lost`` tells of its end, ``retire`` ends it
-        in good order. It fails with a `hypercache.errors.HyperCacheError` that says why there can be no link.
+        A Deferred of the link. ``request`` sends a message and returns a Deferred of the response, ``send`` is one-way,
+        ``open_stream`` and ``send_on`` transfer data without blocking other messages, ``when_lost`` fires when the link closes,
+        and ``retire`` closes it gracefully. On failure the Deferred has a `hypercache.errors.HyperCacheError` with the reason.
     """
     return ensureDeferred(_connect(address, _Linking(messages, handlers or {}, settings or {}, reactor)))
 
@@ -149,7 +148,7 @@ async def _connect(address: str, linking: _Linking) -> PeerLink:
 
 
 class _Linking:
-    """What the links of one port, or one dialled link, are made of. Whoever has the keys may link.
+    """State shared by the links of one port, or of one outgoing link. Any peer with the keys may connect.
 
     Raises ConfigurationError for bad settings, keys or certificates, and SchemaError for a bad or conflicting message.
     """
@@ -186,7 +185,7 @@ class _Linking:
         if self.tls is not None:
             self.tls.stop()
 
-    # Terms (`hypercache.net.peers.handshake`)
+    # HandshakePolicy (`hypercache.net.peers.handshake`)
 
     def hello(self, cls: type[Hello | HelloReply], key_id: str) -> Hello | HelloReply:
         return cls(
@@ -208,15 +207,15 @@ class _Linking:
         )
 
     def judge(self, link: PeerLink, greeting: Hello | HelloReply) -> str | None:
-        """Return why the link cannot be, None where it can."""
+        """Return the reason to refuse the link, or None to accept it."""
         if not supports_our_version(greeting):
             return f"it speaks versions {greeting.lowest_version} to {greeting.highest_version}, not {HIGHEST_VERSION}"
         link.node_id = greeting.node_id
         return None
 
     def renew(self, link: PeerLink) -> None:
-        """Leave it to the program to link again when the credentials have ended."""
+        """Do nothing: the application reconnects when the credentials expire."""
 
     def settle(self, link: PeerLink) -> str | None:
-        """Keep every link."""
+        """Accept every link, including duplicates."""
         return None

@@ -1,4 +1,4 @@
-"""A node in the process of another program."""
+"""A cache node embedded in another program's process."""
 
 from __future__ import annotations
 
@@ -29,21 +29,20 @@ if TYPE_CHECKING:
 
 
 _PORTS: Final = {"resp.listen": "127.0.0.1:0", "cluster.listen": "127.0.0.1:0", "admin.listen": "off"}
-"""Where the settings do not say: several programs with a node get along on one machine."""
+"""Default ports. They are ephemeral, so that several embedded nodes can run on one machine."""
 
 
 class Node(Commands):
-    """A node that runs in this process, as ``twistd hypercache node`` would: with the same settings, files and promises.
+    """An in-process node with the same settings, files and guarantees as ``twistd hypercache node``.
 
-    Where the settings do not say, clients and other nodes reach it at free ports of this machine, and operators do not.
-
-    The program asks it without a way over the network: `execute` runs a command wherever its keys are, on another node of the
-    cluster, too. A fault after which the node could break a promise ends the process, as it would end a node's own.
+    By default the client and cluster ports are ephemeral ports on localhost, and the admin port is off. `execute` needs no network
+    connection to this node, and forwards a command if another node has its keys. An error after which the node could violate its
+    guarantees terminates the process, as it does for a standalone node.
 
     Args:
-        settings: by their names, ``{"resp.listen": "127.0.0.1:0", "memory.maxmemory": "1gb"}``; what is left out has its default.
-        config: the path of a TOML file with settings, which count less.
-        reactor: runs it; None for the one that Twisted has installed.
+        settings: overrides by name, such as ``{"resp.listen": "127.0.0.1:0", "memory.maxmemory": "1gb"}``.
+        config: the path of a TOML settings file. ``settings`` takes precedence.
+        reactor: the reactor to use; None for the installed one.
     """
 
     def __init__(
@@ -55,18 +54,18 @@ class Node(Commands):
         self._given = dict(settings or {})
         self._config = os.fspath(config) if config is not None else None
         self._service: NodeService | None = None
-        self._inside: _Inside | None = None
-        # For commands that wait, one at a time: nobody else's are behind them.
-        self._idle: list[_Inside] = []
+        self._inside: _LocalConnection | None = None
+        # Idle connections for blocking commands. Each runs one command at a time, so that it blocks no others.
+        self._idle: list[_LocalConnection] = []
 
     @property
     def port(self) -> int:
-        """The port for Redis clients; 0 where there is none."""
+        """The client port number, or 0 if there is none."""
         return self._running.ports.port_of("resp")
 
     @property
     def address(self) -> str:
-        """Where other nodes join it: HOST:PORT; ``off`` where they cannot."""
+        """The address at which other nodes join this one: HOST:PORT, or ``off``."""
         return self._running.ports.address_of("cluster")
 
     @property
@@ -76,11 +75,11 @@ class Node(Commands):
         return self._service
 
     def start(self) -> Deferred[None]:
-        """Start.
+        """Start the node.
 
         Returns:
-            A Deferred that fires when its ports are open and its stores are read. Where it cannot start, it fails with
-            `hypercache.errors.ConfigurationError` or `hypercache.errors.StorageError`, and may be started again.
+            A Deferred that fires when the ports are open and the stores are loaded. If it fails, with
+            `hypercache.errors.ConfigurationError` or `hypercache.errors.StorageError`, the node may be started again.
         """
         return ensureDeferred(self._start())
 
@@ -88,11 +87,11 @@ class Node(Commands):
         if self._service is not None:
             raise ConfigurationError("the node runs already")
         reading = given_settings(self._given, self._config)
-        free = {name: place for name, place in _PORTS.items() if name not in reading.origins}
+        free = {name: address for name, address in _PORTS.items() if name not in reading.origins}
         reading = given_settings({**free, **self._given}, self._config)
-        faults = faults_of(reading, "node", self._reactor)
-        if faults:
-            raise ConfigurationError("\n".join(faults))
+        errors = faults_of(reading, "node", self._reactor)
+        if errors:
+            raise ConfigurationError("\n".join(errors))
         make_time_steady(self._reactor)
         self._service = service = NodeService(reading.settings, self._reactor)
         service.let_go = self.stop
@@ -104,7 +103,7 @@ class Node(Commands):
             raise
 
     def stop(self) -> Deferred[None]:
-        """Stop in good order: others serve what it served, replies go out, all that was written is on disk."""
+        """Stop gracefully: hand over the slots, send pending replies and flush writes to disk."""
         return ensureDeferred(self._stop())
 
     async def _stop(self) -> None:
@@ -116,30 +115,30 @@ class Node(Commands):
             service.release()
 
     def execute(self, *arguments: Argument) -> Deferred[Any]:
-        """Run a command where its keys are (`hypercache.client.commands.Commands.execute`); one that waits holds up no other."""
+        """Run a command on the node that has its keys (`Commands.execute`). A blocking command does not delay others."""
         clients = self._running.clients
         if self._inside is None:
-            self._inside = _Inside(clients, self._reactor)
+            self._inside = _LocalConnection(clients, self._reactor)
             self._inside.connection.lost = self._lost
-        if not _waits(clients, arguments):
+        if not _is_blocking(clients, arguments):
             return self._inside.connection.request(*arguments)
-        apart = self._idle.pop() if self._idle else _Inside(clients, self._reactor)
-        apart.session.store = self._inside.session.store
-        return apart.connection.request(*arguments).addBoth(self._answered, apart)
+        dedicated = self._idle.pop() if self._idle else _LocalConnection(clients, self._reactor)
+        dedicated.session.store = self._inside.session.store
+        return dedicated.connection.request(*arguments).addBoth(self._answered, dedicated)
 
     def _lost(self, _: object) -> None:
         self._inside = None
 
-    def _answered(self, reply: Any, apart: _Inside) -> Any:
-        if self._service is not None and apart.connection.is_open and len(self._idle) < CLIENT_SINGLE_IDLE_COUNT:
-            self._idle.append(apart)
+    def _answered(self, reply: Any, dedicated: _LocalConnection) -> Any:
+        if self._service is not None and dedicated.connection.is_open and len(self._idle) < CLIENT_SINGLE_IDLE_COUNT:
+            self._idle.append(dedicated)
         else:
-            apart.connection.close()
+            dedicated.connection.close()
         return reply
 
 
-def _waits(clients: ClientFactory, arguments: tuple[Argument, ...]) -> bool:
-    """Say whether a command waits for others to write; what WAIT asks for are copies of what its own connection wrote."""
+def _is_blocking(clients: ClientFactory, arguments: tuple[Argument, ...]) -> bool:
+    """Return whether a command needs its own connection because it blocks. WAIT must use the connection that wrote."""
     request = as_bytes(arguments)
     entry = clients.table.find(request[0]) if request else None
     if entry is None or entry.blocks is None or entry.name.startswith("wait"):
@@ -147,23 +146,23 @@ def _waits(clients: ClientFactory, arguments: tuple[Argument, ...]) -> bool:
     return CommandInfo(entry.name, (0, 0, 0), waits=True).blocking_seconds(request) is not None
 
 
-class _Inside:
-    """A connection to a door of this process, which may do everything there."""
+class _LocalConnection:
+    """An in-process connection to the client port, with all permissions."""
 
     def __init__(self, clients: ClientFactory, reactor: Any) -> None:
         self.connection = Connection()
-        trusted = _Trusted(clients)
+        trusted = _TrustedFactory(clients)
         ours, theirs = socket.socketpair()
         with ours, theirs:
             for end, factory in ((theirs, trusted), (ours, Factory.forProtocol(lambda: self.connection))):
                 end.setblocking(False)
                 reactor.adoptStreamConnection(end.fileno(), socket.AF_UNIX, factory)
-        self.session = trusted.session  # what the other one knows of it
+        self.session = trusted.session  # the server side's session
         self.connection.request("HELLO", 3).addErrback(lambda _: None)
 
 
-class _Trusted(Factory):
-    """Has a door serve a connection that is the program's own."""
+class _TrustedFactory(Factory):
+    """Factory that marks the server side of an in-process connection as trusted."""
 
     noisy = False
     session: Session

@@ -1,4 +1,4 @@
-"""The node: what it consists of, wired; read from top to bottom."""
+"""The cache node service: builds the node's components, and starts and stops them in order."""
 
 from __future__ import annotations
 
@@ -66,7 +66,7 @@ _SECTIONS = ("resp", "cluster", "admin")
 
 
 class NodeService(Role):
-    """A node. Raises ConfigurationError where the settings contradict each other, or the data directory cannot be used."""
+    """A cache node. Raises ConfigurationError if the settings conflict or the data directory is unusable."""
 
     name = "hypercache-node"
 
@@ -79,23 +79,23 @@ class NodeService(Role):
         self.identity = basis.identity
         policies = {**built_in_policies(), **basis.plugins.policies}
 
-        # What it keeps, how others come to have it, and what is left of it after a restart.
+        # Data, replication and persistence.
         self.keyspace = self._make_keyspace(policies)
         self.sharing = self._make_sharing()
         self.replication = self.sharing.replication
         self.replicator = self.replication.replicator
         self.persistence = self._make_persistence()
 
-        # What it agrees on with others.
+        # Consensus.
         self.agreement = self._make_agreement(policies)
         control = self.agreement.control
 
-        # The doors: for clients, for peers.
+        # The client port and the cluster port.
         self.clients = self.door = make_door(basis)
         self.clients.after_feed = self.replication.changes.look
         self.peering = self._make_peering()
 
-        # What it tells of itself, and what commands know of it.
+        # Statistics, and the context that commands run in.
         self.figures = NodeFigures(basis.name, self.identity, self.keyspace, self.clients, self.replication, self.peering, control)
         self.figures.quorum, self.figures.plugins = self.sharing.quorum.figures, basis.stopwatch.figures
         self.process = ProcessFigures(self.keyspace, self.clients)
@@ -105,11 +105,11 @@ class NodeService(Role):
         self.sharing.serve(server, self.peering, control, self.ports.told_to_clients)
         self.sharing.router.everywhere.empty = self.agreement.stores.empty
 
-        # Where keys are that are not here: in the storage tier, or at their origin.
+        # Read-through sources for missing keys: the storage tier and the origin loader.
         self.tier = self._make_tier(server) if settings.persistence.mode == "storage" else None
         self.loading = self._make_loading(server)
 
-        # The port for operators.
+        # The admin port.
         self.admin = AdminResource(Exposition(self.peering.metrics, self.figures.all), self._status)
         self.admin.hindrance = lambda: self.sharing.hindrance(led=bool(control.leader))
 
@@ -117,7 +117,7 @@ class NodeService(Role):
         self._rest = idle_detector_of(reactor)
         self._next_step: IDelayedCall | None = None
 
-    # The parts
+    # Components
 
     def _make_keyspace(self, policies: Mapping[str, EvictionPolicy]) -> Keyspace:
         memory, replication = self.settings.memory, self.settings.replication
@@ -258,17 +258,17 @@ class NodeService(Role):
             self.tier.start()
         if self.loading is not None:
             self.loading.attach()
-        # Clients hear that the stores are being read; peers do not hear of this node before they are whole.
+        # Clients get LOADING while the stores are read. Peers see this node only after loading is complete.
         await self.ports.listen("resp", self.clients)
         await self.ports.listen_for_cluster_clients(RedisClusterFactory(self.clients), self.peering.withdraw_cluster_client_address)
         self.admin.waits_for = "its stores"
         await self.persistence.start()
-        # The cluster port before the group: what it is reached at is what the node tells others about itself.
+        # Open the cluster port before joining, because the node advertises its address.
         await self.ports.listen("cluster", self.peering.port_factory)
         self.peering.join(self.ports.host_of("cluster"), *self.ports.told_to_clients())
         self.agreement.start()
         if getattr(self._reactor, "alone", False):
-            # A program that embeds a node asks it without a socket.
+            # Only if the node has the process to itself: an embedding program sends commands without a socket.
             self._rest.activity = self._activity
         self._tending.start(EXPIRY_TICK_SECONDS, now=False)
         self.process.begin()
@@ -279,11 +279,11 @@ class NodeService(Role):
         return READY_STALLED_SECONDS if self.agreement.control.leader else super()._ready_timeout()
 
     def _log_ready(self) -> None:
-        shown = ", ".join(f"{section} {self.ports.address_of(section)}" for section in _SECTIONS)
-        _log.info("HyperCache node {name} ready: {shown}{hint}", name=self._basis.name, shown=shown, hint=self.ports.hint())
+        addresses = ", ".join(f"{section} {self.ports.address_of(section)}" for section in _SECTIONS)
+        _log.info("HyperCache node {name} ready: {shown}{hint}", name=self._basis.name, shown=addresses, hint=self.ports.hint())
 
     def _cannot_go_on(self, error: BaseException) -> None:
-        """End at once: what this node would do from here on could break a promise, and a restart recovers what was promised."""
+        """Exit immediately. Continuing could violate a guarantee, and a restart recovers all acknowledged writes."""
         _log.critical("this node ends: {reason}", reason=error)
         if not isinstance(error, StorageError):
             _log.failure("what ended it", Failure(error))
@@ -293,7 +293,7 @@ class NodeService(Role):
 
     @inlineCallbacks
     def stopService(self) -> Generator[Any, Any, None]:
-        """Have others serve what it serves, take no more clients, let replies out, bring the members level, say goodbye."""
+        """Hand over the slots, drain the clients, flush replication, leave the cluster and close the files."""
         self._begin_stop()
         control = self.agreement.control
         last_copy = LastCopy(
@@ -331,7 +331,7 @@ class NodeService(Role):
         await hand_over(self.clients.server, self.agreement.control, self._reactor)
 
     async def _drain_clients(self) -> None:
-        """Accept no more clients, close each one after its last reply, and send the replicas what is left."""
+        """Stop accepting clients, close each one after its last reply, and flush pending changes to the replicas."""
         self._begin_stop()
         await self.ports.close("resp", CLUSTER_CLIENTS)
         await let_replies_out(self.clients, self._reactor)
@@ -351,7 +351,7 @@ class NodeService(Role):
         return self.agreement.control.status() | {"dead_links": dead_links}
 
     def _tend(self) -> None:
-        """Do background work in the stores, in steps: clients are served between them."""
+        """Run periodic maintenance. Work on the stores is incremental, so that clients are served between steps."""
         control = self.agreement.control
         self.sharing.tend(led=bool(control.leader), level=control.vouches)
         self.clients.sample_rates()
@@ -360,7 +360,7 @@ class NodeService(Role):
         self._rest.look()
 
     def _activity(self) -> object:
-        """Return what changes when this node is asked, or its keys, links or log change; None while something is due soon."""
+        """Return a value that changes with every request and every key, link or log change; None if work is due soon."""
         consensus, server = self.agreement.control.consensus, self.clients.server
         if consensus is None or not consensus.raft.leader:
             return None
@@ -373,13 +373,13 @@ class NodeService(Role):
                 return None
             changes += store.table.changes
         raft = consensus.raft
-        asked = self.clients.bytes_in, server.commands_processed
-        return asked, changes, raft.term, raft.log.last_index, raft.commit, *self.peering.peers.links
+        requests = self.clients.bytes_in, server.commands_processed
+        return requests, changes, raft.term, raft.log.last_index, raft.commit, *self.peering.peers.links
 
     def _tend_some(self) -> None:
         self._next_step = None
         if self.clients.server.scheduler.suspended:
-            # A script is in the midst of these stores.
+            # A suspended script is using the stores.
             return
         begin = time.perf_counter()
         end = begin + min(self.settings.memory.expiry_budget, TENDING_STEP_SECONDS)
@@ -387,12 +387,12 @@ class NodeService(Role):
         self.keyspace.tend(lambda: time.perf_counter() > end)
         server = self.clients.server
         if server.pause_until_ms and self.keyspace.now_ms >= server.pause_until_ms:
-            # Nobody has asked since.
+            # No command has arrived to clear the expired pause.
             server.pause_until_ms = 0
-        # One large value can take longer than a step has.
+        # A single large value can exceed the step's time budget.
         server.monitor.latencies.sample("expire-cycle", self.keyspace.now_ms, time.perf_counter() - begin)
-        # What has expired or was evicted is told in small parts, too.
+        # Replicate expirations and evictions incrementally too.
         self.replication.changes.look()
         if time.perf_counter() > end and self._tending.running:
-            # There is more to do.
+            # The budget ran out before the work was finished.
             self._next_step = self._reactor.callLater(TENDING_PAUSE_SECONDS, self._tend_some)

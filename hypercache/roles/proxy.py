@@ -1,4 +1,4 @@
-"""The proxy: a door for Redis clients before the nodes that have the keys, wired; read from top to bottom."""
+"""The proxy service: a single endpoint for Redis clients in front of the cache nodes."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ _SECTIONS = ("resp", "cluster", "admin")
 
 
 class ProxyService(Role):
-    """A proxy: it has Redis clients' commands run by the nodes that hold the keys. Raises ConfigurationError for bad settings."""
+    """A proxy: forwards client commands to the nodes that hold the keys. Raises ConfigurationError for bad settings."""
 
     name = "hypercache-proxy"
 
@@ -54,21 +54,21 @@ class ProxyService(Role):
         self._reactor = reactor = basis.reactor
         self.ports = basis.ports
         self.identity = basis.identity
-        # The stores by name, which clients select; there is nothing in them.
+        # Empty stores, so that clients can select them by name.
         self.keyspace = Keyspace(origin=self.identity.node_id, rng=basis.rng, databases=settings.resp.databases)
         self.keyspace.advance(int(time.time() * 1000))
 
-        # What it knows of the cluster, and how it comes to the nodes.
+        # Cluster state and routing.
         self.follower = Follower(self.identity)
         self.follower.left = self._let_go
         self.proxying = Proxying(
             settings, self.identity, self.keyspace, self.follower, reactor=reactor, rng=basis.rng, tracer=basis.tracer
         )
 
-        # The door for clients.
+        # The client port.
         self.clients = self.door = make_door(basis)
 
-        # The port for peers.
+        # The cluster port.
         self.peering = basis.peering(
             self.keyspace,
             replication=self.proxying,
@@ -78,18 +78,18 @@ class ProxyService(Role):
             capabilities=Capability.CUCKOO_FILTERS if settings.proxy.filters else 0,
         )
 
-        # What commands know of it.
+        # The context that commands run in.
         self.process = ProcessFigures(self.keyspace, self.clients)
         sections = {
             "replication": lambda: member_figures(self.identity, self.peering),
             "proxy": self.proxying.figures,
-            # To its clients it is one server with all the keys.
+            # Clients see a single server that has all keys.
             "cluster": lambda: {"cluster_enabled": 0},
         }
         server = make_server(basis, self.clients, self.keyspace, self.process, built_in_policies(), sections)
         self.proxying.serve(server, self.peering)
 
-        # The port for operators.
+        # The admin port.
         self.admin = AdminResource(
             Exposition(self.peering.metrics, self._figures), partial(basis.status, self.follower, self.peering)
         )
@@ -102,7 +102,7 @@ class ProxyService(Role):
     async def _start(self) -> None:
         log_plugins(self._basis.plugins)
         await self.ports.listen("admin", admin_site(self.admin))
-        # The cluster port first: what it is reached at is what the proxy tells others about itself.
+        # Open the cluster port first, because the proxy advertises its address.
         await self.ports.listen("cluster", self.peering.port_factory)
         await self.ports.listen("resp", self.clients)
         self.peering.join(self.ports.host_of("cluster"), self.ports.client_address())
@@ -110,14 +110,14 @@ class ProxyService(Role):
         self.process.begin()
 
     def _log_ready(self) -> None:
-        shown = ", ".join(f"{section} {self.ports.address_of(section)}" for section in _SECTIONS)
-        _log.info("HyperCache proxy {name} ready: {shown}{hint}", name=self._basis.name, shown=shown, hint=self.ports.hint())
+        addresses = ", ".join(f"{section} {self.ports.address_of(section)}" for section in _SECTIONS)
+        _log.info("HyperCache proxy {name} ready: {shown}{hint}", name=self._basis.name, shown=addresses, hint=self.ports.hint())
 
     # Stop
 
     @inlineCallbacks
     def stopService(self) -> Generator[Any, Any, None]:
-        """Take no more clients, let replies out, say goodbye."""
+        """Drain the clients, then leave the cluster."""
         self._begin_stop()
         yield ensureDeferred(self.ports.close("resp"))
         yield ensureDeferred(let_replies_out(self.clients, self._reactor))
@@ -130,14 +130,14 @@ class ProxyService(Role):
         yield super().stopService()
 
     def _tick(self) -> None:
-        """Let time pass for what waits for it."""
+        """Advance the keyspace clock and sample the rates."""
         self.keyspace.advance(int(time.time() * 1000))
         self.clients.sample_rates()
 
-    # What others may know
+    # Statistics
 
     def _figures(self) -> dict[str, Any]:
-        """Return everything but the figures by message type."""
+        """Return all statistics except those per message type."""
         return {
             "node": identity_figures(self._basis.name, self.identity),
             "clients": client_figures(self.clients),

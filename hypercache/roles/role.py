@@ -1,4 +1,4 @@
-"""What the services of all roles do alike: they start, tell how that went, and take settings anew."""
+"""Base class of the role services: start-up, readiness and reloading."""
 
 from __future__ import annotations
 
@@ -27,21 +27,21 @@ class Role(Service):
 
     admin: AdminResource
     peering: Peering
-    door: ClientFactory | None = None  # its door for clients; None for a role that has none
+    door: ClientFactory | None = None  # the client port's factory; None if the role has none
     ports: Ports
     _reactor: Any
 
-    # Fires when the start is over, or fails with why it did not succeed; there once `startService` was called.
+    # Fires when the start is complete, or fails with the error. Set by `startService`.
     started: Deferred[None]
     # Fires after `started`, when the role has announced that it is ready.
     ready: Deferred[None]
 
     def __init__(self) -> None:
-        self.let_go: Callable[[], object] = lambda: None  # called when the cluster has let it go: whoever runs it stops it
+        self.let_go: Callable[[], object] = lambda: None  # called after removal from the cluster; the owner must stop the role
         self.on_failure: Callable[[], object] = self._let_go  # called when its event loop has failed and its ports are closed
 
     def startService(self) -> None:
-        """Start."""
+        """Start the role."""
         super().startService()
         if isinstance(self._reactor, EpollReactor):
             self._reactor.on_failure = lambda: self._reactor.callLater(0, self.on_failure)
@@ -79,12 +79,12 @@ class Role(Service):
         self.let_go()
 
     def release(self) -> None:
-        """Give back what it has of the reactor, which runs on when the role has stopped."""
+        """Release the role's reactor resources. The reactor keeps running after the role has stopped."""
         if isinstance(self._reactor, EpollReactor):
             self._reactor.end()
 
-    def reload(self, before: Settings, behind: Settings) -> None:
-        """Take settings, keys and certificates anew, as far as that can be while it runs."""
-        take_settings(before, behind, self.door)
+    def reload(self, before: Settings, after: Settings) -> None:
+        """Apply the settings, keys and certificates that can change at run time."""
+        take_settings(before, after, self.door)
         self.ports.reread()
         self.peering.reread()

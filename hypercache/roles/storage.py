@@ -1,4 +1,4 @@
-"""The storage node: a backend behind the cluster port, wired; read from top to bottom."""
+"""The storage node service: a storage backend served on the cluster port."""
 
 from __future__ import annotations
 
@@ -40,13 +40,13 @@ _log = Logger()
 
 
 class StorageService(Role):
-    """A storage node: it keeps what cache nodes send, and returns what they lack. Raises ConfigurationError for bad settings."""
+    """A storage node: stores the writes of cache nodes and serves their misses. Raises ConfigurationError for bad settings."""
 
     name = "hypercache-storage"
 
     def __init__(self, settings: Settings, reactor: Any) -> None:
         super().__init__()
-        # Clients have no business here.
+        # A storage node has no client port.
         settings = replace(settings, resp=replace(settings.resp, listen="off", max_clients=1))
         self._basis = basis = Basis("storage", settings, ("cluster", "admin"), reactor)
         self.settings = settings = basis.settings
@@ -54,7 +54,7 @@ class StorageService(Role):
         self.ports = basis.ports
         self.identity = basis.identity
 
-        # What it keeps, and in what.
+        # The backend and its write and read handlers.
         self.backend = backend_named(settings, basis.plugins.backends, reactor)
         self.intake = WriteHandler(
             self.backend,
@@ -68,20 +68,20 @@ class StorageService(Role):
             self.backend, settings.cluster.max_frame, node_id=self.identity.node_id, wall=time.time, clock=reactor
         )
 
-        # What it knows of the cluster.
+        # Cluster state.
         self.following = Follower(self.identity)
         self.following.left = self._let_go
 
-        # The port for peers.
+        # The cluster port.
         self.peering = basis.peering(
             Keyspace(origin=self.identity.node_id, rng=basis.rng),
-            replication=_Receiving(self.intake, self.serving),
+            replication=_ReceiveOnlyReplication(self.intake, self.serving),
             applier=self.intake,
             control=self.following,
             node_type=NodeType.STORAGE,
         )
 
-        # The port for operators.
+        # The admin port.
         self.admin = AdminResource(
             Exposition(self.peering.metrics, self._figures), partial(basis.status, self.following, self.peering)
         )
@@ -114,7 +114,7 @@ class StorageService(Role):
         )
 
     async def _open_backend(self) -> None:
-        """Open the backend; a server that is not there yet is waited for."""
+        """Open the backend, retrying while its server is unavailable."""
         is_open = False
         while True:
             try:
@@ -155,7 +155,7 @@ class StorageService(Role):
 
     @inlineCallbacks
     def stopService(self) -> Generator[Any, Any, None]:
-        """Write what was taken, say goodbye, close the backend."""
+        """Flush accepted writes, leave the cluster and close the backend."""
         self._begin_stop()
         self._collecting.stop()
         flushed = self.intake.flush()
@@ -176,13 +176,13 @@ class StorageService(Role):
 
     @inlineCallbacks
     def _collect(self) -> Generator[Any, Any, None]:
-        """Drop what no node can ask for any more, a bounded part at a time, and look how the backend is."""
+        """Delete obsolete records in limited batches, then check the backend's health."""
         before_ms = int((time.time() - self.settings.replication.tombstone_ttl) * 1000)
         try:
             while self._collecting.running and (yield self.backend.collect(before_ms, STORAGE_COLLECT_COUNT)):
                 pass
             yield self._look()
-        except Exception as error:  # noqa: BLE001 - a plug-in's, say; the next time comes all the same
+        except Exception as error:  # noqa: BLE001 - a plug-in may raise anything; the next run retries
             self._health = {"error": str(error)}
             self._tending.failed(error)
         else:
@@ -190,7 +190,7 @@ class StorageService(Role):
 
     @inlineCallbacks
     def _look(self) -> Generator[Any, Any, None]:
-        """See how the backend is, and have the log say what an operator must know of it."""
+        """Check the backend's health and log its warning, if any."""
         self._health = yield self.backend.health()
         warning = self._health.get("warning")
         if warning:
@@ -198,16 +198,16 @@ class StorageService(Role):
         else:
             self._warning.worked()
 
-    # What others may know
+    # Status and statistics
 
     def _hindrance(self) -> str:
-        """Return why it serves no node now; empty where it does."""
+        """Return why this node is not ready; empty if it is."""
         if not self.following.state.version:
             return "it has not joined the cluster yet"
         return f"its backend fails: {self._health['error']}" if "error" in self._health else ""
 
     def _figures(self) -> dict[str, Any]:
-        """Return everything but the figures by message type."""
+        """Return all statistics except those per message type."""
         return {
             "node": identity_figures(self._basis.name, self.identity),
             "storage": {
@@ -224,8 +224,8 @@ class StorageService(Role):
         }
 
 
-class _Receiving:
-    """What `Peering` asks of a node's replication: a storage node takes what others send, and sends nothing by itself."""
+class _ReceiveOnlyReplication:
+    """The replication interface that `Peering` requires. A storage node only receives changes."""
 
     def __init__(self, intake: WriteHandler, serving: ReadHandler) -> None:
         self.replicator = self.changes = intake
@@ -235,7 +235,7 @@ class _Receiving:
         return [ReplicateHandler(applier), self._serving]
 
     def start(self) -> None:
-        """Nothing goes on in the background."""
+        """Do nothing: there are no background tasks."""
 
     def stop(self) -> None:
-        """Nothing goes on in the background."""
+        """Do nothing: there are no background tasks."""

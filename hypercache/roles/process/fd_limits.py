@@ -1,4 +1,4 @@
-"""How many files and sockets the process may have open, and who gets how many of them."""
+"""The open-file limit, and its division among clients, handshakes and the node's own files."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ _log = Logger()
 
 
 def share_descriptors(settings: Settings) -> Settings:
-    """Raise the limit of open files, or return settings with fewer clients, so that members, logs and backends find room."""
+    """Raise the open-file limit. If it is still too low, lower the connection limits to leave room for peers and files."""
     resp, cluster = settings.resp, settings.cluster
     clients = clients_that_fit(resp.max_clients, cluster.handshakes_max)
     if clients < resp.max_clients:
@@ -32,26 +32,26 @@ def share_descriptors(settings: Settings) -> Settings:
     return replace(settings, resp=resp, cluster=replace(cluster, handshakes_max=_strangers_that_fit(cluster.handshakes_max)))
 
 
-def clients_that_fit(clients: int, strangers: int) -> int:
-    """Raise the limit of open files; return how many clients fit beside ``strangers`` in handshakes and as many after them."""
-    wanted = _files_for(clients, strangers)
+def clients_that_fit(clients: int, handshakes: int) -> int:
+    """Raise the open-file limit, and return how many clients fit besides ``handshakes`` pending and as many completed ones."""
+    wanted = _files_for(clients, handshakes)
     limit = _allow_files(wanted)
     if limit >= wanted:
         return clients
     own = min(OWN_DESCRIPTORS_COUNT, limit // 4)
-    return max(1, min(clients, limit - own - OPERATORS_MAX_COUNT - 2 * _strangers_that_fit(strangers)))
+    return max(1, min(clients, limit - own - OPERATORS_MAX_COUNT - 2 * _strangers_that_fit(handshakes)))
 
 
-def _files_for(clients: int, strangers: int) -> int:
-    return clients + 2 * strangers + OPERATORS_MAX_COUNT + OWN_DESCRIPTORS_COUNT
+def _files_for(clients: int, handshakes: int) -> int:
+    return clients + 2 * handshakes + OPERATORS_MAX_COUNT + OWN_DESCRIPTORS_COUNT
 
 
-def _strangers_that_fit(strangers: int) -> int:
-    return max(1, min(strangers, _allow_files(0) // 16))
+def _strangers_that_fit(handshakes: int) -> int:
+    return max(1, min(handshakes, _allow_files(0) // 16))
 
 
 def _allow_files(wanted: int) -> int:
-    """Raise the limit of open files to what is wanted, as far as that may be; return what it is then."""
+    """Raise the open-file limit towards ``wanted``, up to the hard limit. Return the resulting limit."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     if soft == resource.RLIM_INFINITY:
         return 1 << 30

@@ -1,4 +1,4 @@
-"""A role as a process: started by hand, as a daemon, or by a service manager; told to read its settings again; stopped."""
+"""Process life cycle of a role: start (in the foreground, as a daemon or under systemd), reload and stop."""
 
 from __future__ import annotations
 
@@ -33,11 +33,11 @@ _log = Logger()
 
 
 class Launch(Service):
-    """Runs a role.
+    """The twistd service that runs a role.
 
-    A daemon's role is made after twistd's fork, which threads and some kernel objects do not survive. twistd waits a while for the
-    start, so that whoever typed the command sees why it fails. Raises ConfigurationError, PluginError or StorageError if the role
-    cannot be made; with a daemon that shows later.
+    A daemon's role is built after twistd forks, because threads and some kernel objects do not survive a fork. The parent waits a
+    limited time for the start, so that the user sees start-up errors. The constructor raises ConfigurationError, PluginError or
+    StorageError if the role cannot be built. A daemon reports these errors later.
     """
 
     def __init__(
@@ -49,15 +49,15 @@ class Launch(Service):
         twistd: MutableMapping[str, Any] | None,
     ) -> None:
         self._make = make
-        self._read = read  # returns the settings as they are by then; raises ConfigurationError where something is wrong with them
+        self._read = read  # rereads the settings; raises ConfigurationError if they are invalid
         self._reactor = reactor
-        # `twistd`: the options of twistd; None where something else runs the service.
+        # twistd's options; empty if something else runs the service.
         self._twistd = twistd = twistd or {}
         self._settings = settings
         self._serves = False
         self._directory = Path.cwd()
         self._forks = not twistd.get("nodaemon", True)
-        # Those who hear how the start ends: the terminal, and twistd.
+        # Descriptors to which the result of the start is reported: the terminal and twistd's status pipe.
         self._terminal = self._waiting = -1
         self._patience: Any = None
         self._role: Role | None = None
@@ -78,14 +78,14 @@ class Launch(Service):
         return role
 
     def privilegedStartService(self) -> None:
-        """Make the role of a daemon."""
+        """Build the role if this is a daemon."""
         log_fatal_signals(self._twistd, self._directory)
         if self._forks:
             try:
-                # twistd may have gone elsewhere; what the settings name is where it was started.
+                # twistd may have changed directory. Paths in the settings are relative to the original one.
                 with chdir(self._directory):
                     self._role = self._make_role()
-            except Exception:  # noqa: BLE001 - whatever it is, it is told below
+            except Exception:  # noqa: BLE001 - reported by startService
                 self._fault = Failure()
 
     def startService(self) -> None:
@@ -94,7 +94,7 @@ class Launch(Service):
         self._manager = ServiceManager(os.environ, self._reactor)
         self._manager.starting()
         if self._forks:
-            # twistd would say now that all went well.
+            # Take over the status pipe, or twistd would report success now.
             self._waiting, self._twistd["statusPipe"] = self._twistd.get("statusPipe") or -1, None
             self._patience = self._reactor.callLater(START_WATCHED_SECONDS, self._tell, "")
         take_signals(self._reactor, self._reload)
@@ -108,7 +108,7 @@ class Launch(Service):
             self._cannot_start(self._fault)
 
     def stopService(self) -> Deferred[Any]:
-        """Stop it in good order."""
+        """Stop the role gracefully."""
         self._manager.stopping()
         stopping: Deferred[Any] = maybeDeferred(self._role.stopService) if self._role is not None else succeed(None)
         return stopping.addCallback(lambda _: super(Launch, self).stopService())
@@ -127,30 +127,30 @@ class Launch(Service):
         self._tell("")
 
     def _cannot_start(self, failure: Failure) -> None:
-        """End the process with a clear line."""
+        """Log the error and exit."""
         self._is_over()
-        fault = end_start(self._reactor, failure)
-        self._manager.tell(f"STATUS={fault}")
-        # At the very end: by then the ports are free, and there is no pid file any more.
-        atexit.register(self._tell, fault)
+        error = end_start(self._reactor, failure)
+        self._manager.tell(f"STATUS={error}")
+        # Report at exit, when the ports are closed and the pid file is removed.
+        atexit.register(self._tell, error)
 
     def _is_over(self) -> None:
         if self._patience is not None and self._patience.active():
             self._patience.cancel()
 
-    def _tell(self, fault: str) -> None:
+    def _tell(self, error: str) -> None:
         terminal, waiting = self._terminal, self._waiting
         self._terminal = self._waiting = -1
         with suppress(OSError):
             if terminal >= 0:
-                os.write(terminal, f"hypercache: {fault}\n".encode() if fault else b"")
+                os.write(terminal, f"hypercache: {error}\n".encode() if error else b"")
                 os.close(terminal)
             if waiting >= 0:
-                os.write(waiting, b"1 it cannot start" if fault else b"0")
+                os.write(waiting, b"1 it cannot start" if error else b"0")
                 os.close(waiting)
 
     def _reload(self) -> None:
-        """Take settings, keys and certificates anew, as far as that can be."""
+        """Reload the settings, keys and certificates that can change at run time."""
         if self._serves:
             self._manager.tell("RELOADING=1", f"MONOTONIC_USEC={time.monotonic_ns() // 1000}")
         assert self._role is not None, "it has started"

@@ -1,4 +1,4 @@
-"""What a node that stops does with a running script: it keeps all of the script's writes or none."""
+"""Handling of a running script at shutdown: the node keeps all of the script's writes or none."""
 
 from __future__ import annotations
 

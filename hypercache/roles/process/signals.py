@@ -1,4 +1,4 @@
-"""Signals that come while a node starts, and those that do not end it."""
+"""Signal handling during start-up, and the signals that do not terminate a node."""
 
 from __future__ import annotations
 
@@ -11,21 +11,21 @@ _ENDS: Final = (signal.SIGINT, signal.SIGTERM)
 
 
 def hold_signals() -> None:
-    """Have signals wait as long as nobody takes them: they would end the process, or be lost as an error of what runs just then."""
+    """Block signals until handlers are installed. Otherwise they would kill the process, or raise in arbitrary code and be lost."""
     signal.pthread_sigmask(signal.SIG_BLOCK, (*_HELD, *_ENDS))
 
 
-def take_signals(reactor: Any, hung_up: Callable[[], None]) -> None:
-    """Handle them, pending ones included. The reactor is not `net.reactor.epoll`'s: interrupted code may hold its lock."""
-    signal.signal(signal.SIGHUP, lambda number, frame: reactor.callFromThread(hung_up))
+def take_signals(reactor: Any, on_sighup: Callable[[], None]) -> None:
+    """Install the handlers and unblock the signals. Do not pass the `EpollReactor`: interrupted code may hold its lock."""
+    signal.signal(signal.SIGHUP, lambda number, frame: reactor.callFromThread(on_sighup))
     for number in (signal.SIGUSR1, signal.SIGUSR2):
-        # twistd begins a new log file on SIGUSR1, where it writes one.
+        # twistd handles SIGUSR1 by rotating its log file, if it has one.
         if signal.getsignal(number) is signal.SIG_DFL:
             signal.signal(number, _ignore)
     signal.pthread_sigmask(signal.SIG_UNBLOCK, _HELD)
-    # The reactor takes these itself, from its first turn on.
+    # The reactor handles these itself, from its first iteration on.
     reactor.callWhenRunning(reactor.callLater, 0, signal.pthread_sigmask, signal.SIG_UNBLOCK, _ENDS)
 
 
 def _ignore(number: int, frame: Any) -> None:
-    """Do nothing; processes that are started from here do as they would."""
+    """Do nothing. Unlike SIG_IGN, a handler is not inherited by child processes."""

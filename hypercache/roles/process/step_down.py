@@ -1,4 +1,4 @@
-"""What a node does before it stops, so that clients notice next to nothing: others serve what it served while it is there."""
+"""Slot handover before a graceful stop, so that clients see almost no interruption."""
 
 from __future__ import annotations
 
@@ -20,9 +20,9 @@ _COUNT = b"*1\r\n$6\r\nDBSIZE\r\n"
 
 
 async def hand_over(server: ServerContext, control: ControlPlane, clock: Any) -> None:
-    """Have others serve what this node serves, and wait until they do, for `PARTING_SECONDS` at most.
+    """Hand this node's slots to other nodes, and wait up to `PARTING_SECONDS` until they serve them.
 
-    A command for all slots of a store is answered only when each of them is served: so one that counts the keys tells when.
+    DBSIZE is the probe: it is answered only when every slot of the store is served.
     """
     if not await control.step_back():
         return
@@ -38,7 +38,7 @@ async def hand_over(server: ServerContext, control: ControlPlane, clock: Any) ->
 
 
 def _served(server: ServerContext, name: str, clock: Any) -> Deferred[bytes]:
-    """Return the reply to a command for all slots of a store."""
+    """Run DBSIZE on a store and return the reply."""
     answer: Deferred[bytes] = Deferred()
     session = Session(0, server.keyspace, server, server.keyspace.now_ms)
     session.trust()

@@ -1,4 +1,4 @@
-"""What a node asks of the process that it runs in."""
+"""Process-wide setup: garbage collector, allocator, clock, exit codes and log helpers."""
 
 from __future__ import annotations
 
@@ -26,9 +26,9 @@ _SCRIPT_LEVELS: Final = (LogLevel.debug, LogLevel.debug, LogLevel.info, LogLevel
 
 @contextmanager
 def garbage_left() -> Iterator[None]:
-    """Have the collector do nothing meanwhile, and never look at what there is by then.
+    """Disable the garbage collector inside the block, then freeze all existing objects.
 
-    What is imported stays: to look at it again and again costs a tenth of a start's processor time.
+    Imported modules are permanent, and scanning them repeatedly costs 10 % of the start-up CPU time.
     """
     gc.disable()
     try:
@@ -39,21 +39,21 @@ def garbage_left() -> Iterator[None]:
 
 
 def tune_garbage_collection() -> None:
-    """Have the collector look seldom, and never at what is there now."""
-    # What exists now stays for good: it need never be looked at again. Stores hold nothing that the collector tracks, so what
-    # is left to it is short-lived, and looking often only costs.
+    """Freeze the existing objects and make collections infrequent."""
+    # The existing objects are permanent. Stores hold no tracked objects, so the rest is short-lived and frequent collections gain
+    # nothing.
     gc.collect()
     gc.freeze()
     gc.set_threshold(20_000, 20, 50)
 
 
 def keep_free_memory() -> None:
-    """Have glibc's allocator keep up to 16 MiB that are free, in place of twice the longest piece so far.
+    """Make glibc's allocator retain up to 16 MiB of free memory, instead of twice the largest allocation so far.
 
-    A long value is copied several times on its way through a cluster. Where that memory goes back to the system each time, page
-    faults are a third of what a SET of a megabyte costs.
+    A large value is copied several times on its way through a cluster. If that memory is returned to the system each time, page
+    faults are a third of the cost of a 1 MB SET.
     """
-    # Freeing a mapped piece raises both bounds (mallopt(3), M_MMAP_THRESHOLD); to set them would keep them from rising further.
+    # Freeing an mmapped block raises both thresholds (mallopt(3), M_MMAP_THRESHOLD). Setting them would stop them from adapting.
     bytes(_FREE_MEMORY_BYTES // 2)
 
 
@@ -61,7 +61,7 @@ def make_time_steady(reactor: Any) -> None:
     """Make a reactor's timers follow a monotonic clock. It includes suspended time, so that a lease ends during sleep."""
     clock = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
     read = time.clock_gettime
-    # What is scheduled already was so by the wall clock; from now on it goes on at the same pace.
+    # Existing timers were scheduled by the wall clock, so continue from its current value.
     offset = reactor.seconds() - read(clock)
     if COMPILED:
         from hypercache.core._compiled import seconds_by
@@ -72,7 +72,7 @@ def make_time_steady(reactor: Any) -> None:
 
 
 def stop_once(reactor: Any) -> None:
-    """Have a reactor that is being stopped take no notice of another Ctrl-C or signal; by itself it logs them as errors."""
+    """Make repeated calls of ``reactor.stop`` harmless. Otherwise a second Ctrl-C or signal is logged as an error."""
     stop = reactor.stop
     stopped = False
 
@@ -86,12 +86,12 @@ def stop_once(reactor: Any) -> None:
 
 
 def end_start(reactor: Any, failure: Any) -> str:
-    """Stop a process that cannot start, with a clear line and an exit code of 1; return that line."""
+    """Log why the start failed and stop the process with exit code 1. Return the message."""
     if failure.check(ConfigurationError, PluginError, StorageError, BackendError):
         _log.critical("cannot start: {reason}", reason=failure.getErrorMessage())
     else:
         _log.failure("cannot start", failure)
-    # Twisted's own stop leaves the exit code at 0. Not before twistd has taken its pid file away.
+    # reactor.stop exits with 0. Use atexit, so that twistd removes its pid file first.
     atexit.register(os._exit, 1)
     if reactor.running:
         reactor.stop()
@@ -109,15 +109,15 @@ def exit_after_failure(reactor: Any) -> None:
 
 
 def log_of_scripts(level: int, text: str) -> None:
-    """Log what a script says: 0 for debug to 3 for a warning."""
+    """Log a message from a script. ``level`` ranges from 0 (debug) to 3 (warning)."""
     _log.emit(_SCRIPT_LEVELS[level], "a script says: {text}", text=text)
 
 
 def report_failure(command: str, failure: Exception) -> None:
-    """Log a command that failed by a bug."""
+    """Log an unexpected exception in a command."""
     _log.failure("the command {command} failed", command=command)
 
 
 def too_slow(failure: Any) -> None:
-    """Log what a stop did not wait for any longer."""
+    """Log a timeout during shutdown."""
     _log.warn("gave up waiting at shutdown: {reason}", reason=failure.getErrorMessage())

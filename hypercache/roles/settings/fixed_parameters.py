@@ -1,6 +1,7 @@
-"""Redis' names for what a node's start decides: CONFIG GET tells it, and CONFIG SET takes what is so already.
+"""Redis configuration parameters that are fixed at start-up.
 
-Programs that know Redis set what they need, and most need what is there.
+CONFIG GET reports them, and CONFIG SET accepts only the current value. Redis applications set the values that they need, and these
+usually match.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ _CLIENTS: Final = {"none": "no", "optional": "optional", "require": "yes"}
 
 
 def fixed(name: str, read: Callable[[], str], decides: str) -> Parameter:
-    """Return a setting that stays what it is. ``decides`` names the node's own setting, whose change takes a start."""
+    """Return a parameter that accepts only its current value. ``decides`` names the start-up setting that determines it."""
 
     def keep(value: str) -> None:
         if value.lower().split() != read().lower().split():
@@ -31,11 +32,11 @@ def fixed(name: str, read: Callable[[], str], decides: str) -> Parameter:
 
 
 def fixed_parameters(settings: Settings, port_of: Callable[[str], int]) -> list[Parameter]:
-    """Return what the settings of a node say by Redis' names."""
-    kept, tls = settings.persistence, settings.resp_tls
+    """Return the start-up settings under their Redis names."""
+    persistence, tls = settings.persistence, settings.resp_tls
 
     def save_points() -> str:
-        return " ".join(kept.snapshot_after) if kept.mode == "snapshot" else ""
+        return " ".join(persistence.snapshot_after) if persistence.mode == "snapshot" else ""
 
     def port(*, secured: bool) -> str:
         return str(port_of("resp") if bool(tls.certificate) is secured else 0)
@@ -48,10 +49,10 @@ def fixed_parameters(settings: Settings, port_of: Callable[[str], int]) -> list[
         fixed("tls-port", lambda: port(secured=True), "resp.listen and resp_tls"),
         fixed("bind", lambda: _host(settings.resp.listen), "resp.listen"),
         fixed("save", save_points, "persistence.mode and persistence.snapshot_after"),
-        fixed("appendonly", lambda: "yes" if kept.mode == "log" else "no", "persistence.mode"),
-        fixed("appendfsync", lambda: kept.fsync, "persistence.fsync"),
-        fixed("auto-aof-rewrite-percentage", lambda: str(kept.rewrite_growth), "persistence.rewrite_growth"),
-        fixed("auto-aof-rewrite-min-size", lambda: str(kept.rewrite_after), "persistence.rewrite_after"),
+        fixed("appendonly", lambda: "yes" if persistence.mode == "log" else "no", "persistence.mode"),
+        fixed("appendfsync", lambda: persistence.fsync, "persistence.fsync"),
+        fixed("auto-aof-rewrite-percentage", lambda: str(persistence.rewrite_growth), "persistence.rewrite_growth"),
+        fixed("auto-aof-rewrite-min-size", lambda: str(persistence.rewrite_after), "persistence.rewrite_after"),
         fixed("cluster-node-timeout", lambda: str(int(settings.cluster.silence * 1000)), "cluster.silence"),
         *texts(
             "resp_tls",
@@ -69,5 +70,5 @@ def fixed_parameters(settings: Settings, port_of: Callable[[str], int]) -> list[
 
 
 def _host(listen: str) -> str:
-    """Return the address that a port for clients listens on, as ``bind`` has it."""
+    """Return the client port's listening address in the format of ``bind``."""
     return "127.0.0.1" if listen.isdigit() else listen.rpartition(":")[0].strip("[]") or listen

@@ -1,4 +1,4 @@
-"""The settings of a node that CONFIG GET and CONFIG SET reach, by Redis' names."""
+"""The parameters of CONFIG GET and CONFIG SET, under their Redis names."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def node_parameters(
     policies: Mapping[str, EvictionPolicy],
     port_of: Callable[[str], int],
 ) -> Parameters:
-    """Return the settings of a node."""
+    """Return all parameters of a node."""
     return Parameters(
         [
             *_of_memory(keyspace, policies),
@@ -57,7 +57,7 @@ def node_parameters(
 
 
 def _number(name: str, owner: object, field: str, lowest: int = 0, highest: int = _INT_MAX) -> Parameter:
-    """Return a setting that is a field of its owner, and a whole number."""
+    """Return an integer parameter that is stored in an attribute of ``owner``."""
 
     def write(value: str) -> None:
         setattr(owner, field, parse_integer(value, lowest, highest))
@@ -106,10 +106,10 @@ def _of_clients(server: ServerContext, limits: ClientLimits, handshakes: int) ->
         if not words or len(words) % 4 or any(kind not in (*_CLASSES, "slave", "replica") for kind in words[::4]):
             raise ValueError("Invalid client class specified in buffer limit configuration.")
         try:
-            bounds = {kind: parse_memory(bound) for kind, bound in zip(words[::4], words[1::4], strict=True)}
+            hard_limits = {kind: parse_memory(limit) for kind, limit in zip(words[::4], words[1::4], strict=True)}
         except ValueError:
             raise ValueError("Error in hard, soft or soft_seconds setting in buffer limit configuration.") from None
-        chosen = {bounds[kind] or _LONG_MAX for kind in _CLASSES if kind in bounds}
+        chosen = {hard_limits[kind] or _LONG_MAX for kind in _CLASSES if kind in hard_limits}
         if len(chosen) > 1:
             raise ValueError("normal and pubsub clients have one limit here")
         limits.output_max = max(chosen, default=limits.output_max)
@@ -132,11 +132,11 @@ def _of_scripts(scripting: Scripting) -> list[Parameter]:
     return [Parameter(name, lambda: str(int(scripting.busy_after * 1000)), set_busy_after) for name in names]
 
 
-def _of_latencies(observed: CommandMonitor) -> list[Parameter]:
+def _of_latencies(monitor: CommandMonitor) -> list[Parameter]:
     def choose(value: str) -> None:
         if value.lower() not in ("yes", "no"):
             raise ValueError("argument must be 'yes' or 'no'")
-        observed.reports_latencies = value.lower() == "yes"
+        monitor.reports_latencies = value.lower() == "yes"
 
     def set_percentiles(value: str) -> None:
         try:
@@ -145,13 +145,13 @@ def _of_latencies(observed: CommandMonitor) -> list[Parameter]:
             raise ValueError("Invalid latency-tracking-info-percentiles parameters") from None
         if not all(0 <= each <= 100 for each in chosen):
             raise ValueError("latency-tracking-info-percentiles parameters should sit between [0.0,100.0]")
-        observed.percentiles = chosen
+        monitor.percentiles = chosen
 
     def percentiles() -> str:
-        return " ".join([f"{each:.10g}" for each in observed.percentiles])
+        return " ".join([f"{each:.10g}" for each in monitor.percentiles])
 
     return [
-        Parameter("latency-tracking", lambda: "yes" if observed.reports_latencies else "no", choose),
+        Parameter("latency-tracking", lambda: "yes" if monitor.reports_latencies else "no", choose),
         Parameter("latency-tracking-info-percentiles", percentiles, set_percentiles),
     ]
 
@@ -175,7 +175,7 @@ def _of_users(server: ServerContext) -> list[Parameter]:
 
 
 def _packing(packing: Packing) -> list[Parameter]:
-    """Return the bounds up to which Redis packs values, under their older names, too."""
+    """Return the listpack size limits, including their older ziplist names."""
     return [
         _number(name, packing, field, -5 if field == "list_max_listpack_size" else 0)
         for field in packing.__struct_fields__

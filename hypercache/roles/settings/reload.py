@@ -1,4 +1,4 @@
-"""Settings that were changed while a node runs: some it takes at once, of others it says that they wait for its next start."""
+"""Settings reload: applies the changes that can take effect at run time, and logs those that require a restart."""
 
 from __future__ import annotations
 
@@ -28,16 +28,16 @@ PARAMETERS: Final = {
     "resp.value_max": "proto-max-bulk-len",
     "resp.query_buffer": "client-query-buffer-limit",
 }
-"""Settings that are taken at once, and the names by which CONFIG SET takes them, too."""
+"""Reloadable settings and their CONFIG SET names."""
 
 LIMITS: Final = {"resp.output_pause": "output_pause", "resp.output_max": "output_max", "resp.output_stall": "output_stall"}
-"""Settings that are taken at once, and where clients' bounds have them."""
+"""Reloadable settings and their attributes in `ClientLimits`."""
 
 
-def take_settings(before: Settings, behind: Settings, clients: ClientFactory | None) -> None:
-    """Take what differs, as far as that can be; what CONFIG SET has changed stays, unless the setting has changed, too."""
+def take_settings(before: Settings, after: Settings, clients: ClientFactory | None) -> None:
+    """Apply the changed settings. A value from CONFIG SET stays unless its setting has changed too."""
     taken, left = [], []
-    for name, value in _differing(before, behind):
+    for name, value in _differing(before, after):
         if clients is not None and name in LIMITS:
             setattr(clients.limits, LIMITS[name], value)
         elif clients is not None and name in PARAMETERS:
@@ -56,7 +56,7 @@ def take_settings(before: Settings, behind: Settings, clients: ClientFactory | N
         _log.warn("{left}: taken at the next start", left=", ".join(left))
 
 
-def _differing(before: Settings, behind: Settings) -> Iterator[tuple[str, Any]]:
+def _differing(before: Settings, after: Settings) -> Iterator[tuple[str, Any]]:
     for section in before.__struct_fields__:
-        old, new = asdict(getattr(before, section)), asdict(getattr(behind, section))
+        old, new = asdict(getattr(before, section)), asdict(getattr(after, section))
         yield from ((f"{section}.{key}", value) for key, value in new.items() if value != old[key])

@@ -1,7 +1,7 @@
-"""Redis' settings of what it does inside, and a node does in other ways, or not at all.
+"""Redis parameters that have no effect here, because they tune Redis internals.
 
-Programs set them with others, and expect them to be taken. They are kept, and change nothing. What would promise a client something
-(``min-replicas-to-write``, ``replicaof``) is not among them: that is refused.
+Applications set them along with others and expect success, so their values are stored and ignored. Parameters that imply a
+guarantee (``min-replicas-to-write``, ``replicaof``) are refused.
 """
 
 from __future__ import annotations
@@ -50,47 +50,47 @@ _NUMBERS: Final = {
     "repl-timeout": (60, 1, _INT_MAX),
     "replica-priority": (100, 0, _INT_MAX),
 }
-"""Each with its default, and its bounds."""
+"""Default, minimum and maximum."""
 
 _IMMUTABLE: Final = {"daemonize": "no", "io-threads": "1", "replicaof": "", "supervised": "no"}
-"""What a node answers, and is never told: as in Redis, these are for the start."""
+"""Read-only parameters. Redis also accepts these only at start-up."""
 
 _SIZES: Final = {"active-defrag-ignore-bytes": 100 << 20, "repl-backlog-size": 1 << 20}
 
 
 def unused_parameters() -> list[Parameter]:
-    """Return them, those about replicas under their older names, too."""
-    kept = {
+    """Return the ignored parameters, including the older "slave" aliases."""
+    values = {
         **_SWITCHES,
         **{name: str(default) for name, (default, _, _) in _NUMBERS.items()},
         **{name: str(size) for name, size in _SIZES.items()},
     }
 
-    def parameter(name: str, shown: str) -> Parameter:
+    def parameter(name: str, alias: str) -> Parameter:
         def write(value: str) -> None:
             if name in _SWITCHES:
                 if value.lower() not in ("yes", "no"):
                     raise ValueError("argument must be 'yes' or 'no'")
-                kept[name] = value.lower()
+                values[name] = value.lower()
             elif name in _SIZES:
-                kept[name] = str(parse_memory(value))
+                values[name] = str(parse_memory(value))
             else:
                 _, lowest, highest = _NUMBERS[name]
-                kept[name] = str(parse_integer(value, lowest, highest))
+                values[name] = str(parse_integer(value, lowest, highest))
 
-        return Parameter(shown, lambda: kept[name], write)
+        return Parameter(alias, lambda: values[name], write)
 
-    names = {each: name for name in kept for each in (name, name.replace("replica", "slave"))}
+    names = {each: name for name in values for each in (name, name.replace("replica", "slave"))}
     immutable = {each: value for name, value in _IMMUTABLE.items() for each in (name, name.replace("replica", "slave"))}
     return [
-        *(parameter(name, shown) for shown, name in names.items()),
+        *(parameter(name, alias) for alias, name in names.items()),
         *(Parameter(name, partial(str, value)) for name, value in immutable.items()),
         Parameter("maxmemory-clients", lambda: "0", _bound_clients),
     ]
 
 
 def _bound_clients(value: str) -> None:
-    """Take no bound on what all clients take together."""
+    """Validate ``maxmemory-clients``. Only 0, meaning no limit, is accepted."""
     share = value.removesuffix("%")
     if share != value and share.isdecimal() and int(share) > _WHOLE_PERCENT:
         raise ValueError(f"percentage argument must be less or equal to {_WHOLE_PERCENT}")

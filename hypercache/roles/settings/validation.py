@@ -1,7 +1,7 @@
-"""What keeps a role from starting as it is set up, all at once.
+"""Validation of a role's settings, reporting all errors at once.
 
-``twistd`` asks before it makes a role of its parts, ``hypercache config validate`` just asks. Each check is what the part itself
-does with its settings.
+``twistd`` runs it before building a role, and ``hypercache config validate`` runs it alone. Each check calls the code that the
+component itself uses to read its settings.
 """
 
 from __future__ import annotations
@@ -38,38 +38,38 @@ from hypercache.storage_tier.backends.registry import backend_named
 from hypercache.store import built_in_policies, policy_named
 
 PORTS: Final = {"node": ("resp", "cluster", "admin"), "proxy": ("resp", "cluster", "admin"), "storage": ("cluster", "admin")}
-"""The roles, and the ports that each has."""
+"""The ports of each role."""
 
 _HIGHEST_PORT: Final = 65535
 
 
 def faults_of(reading: Reading, role: str, reactor: Any) -> list[str]:
-    """Return what is wrong with a role's settings, a line each, behind the place where it stands.
+    """Return the errors in a role's settings, one line each, prefixed with the origin of the setting.
 
-    Plug-ins check their settings only when the role is made. The role is one of `PORTS`. ``reactor`` is passed on, and not run.
+    Plug-ins check their settings only when the role is built. ``role`` is a key of `PORTS`. ``reactor`` is passed on, and not run.
     """
     settings = reading.settings
-    # All are to be found, also where the node goes without those that fail.
+    # Load leniently, to find all failing plug-ins instead of only the first.
     plugins = load_plugins(replace(settings.plugins, strict=False))
-    later = [complaint(plugin) for plugin in plugins.failed] if settings.plugins.strict else []
+    errors = [complaint(plugin) for plugin in plugins.failed] if settings.plugins.strict else []
     for check in _checks(settings, role, plugins, reactor):
         try:
             check()
         except ConfigurationError as error:
-            later.append(str(error))
-    # A setting that was not understood has its default here: what follows from that is no fault of its own.
-    later = [fault for fault in later if reading.misread.isdisjoint(names_in(fault))]
-    return [*reading.faults, *map(reading.placed, dict.fromkeys(later))]
+            errors.append(str(error))
+    # A setting that failed to parse has its default here, so errors that mention it are only consequences.
+    errors = [message for message in errors if reading.misread.isdisjoint(names_in(message))]
+    return [*reading.faults, *map(reading.placed, dict.fromkeys(errors))]
 
 
 def warnings_of(reading: Reading, role: str) -> list[str]:
-    """Return the warnings that a role logs at start-up with settings that have no faults."""
+    """Return the warnings that a role with valid settings logs at start-up."""
     sections = (*PORTS[role], *([CLUSTER_CLIENTS] if role == "node" else []))
     return [reading.placed(each) for each in check_exposure(reading.settings, sections, uses_users_file=role == "node")]
 
 
 def _checks(settings: Settings, role: str, plugins: Plugins, reactor: Any) -> Iterator[Callable[[], object]]:
-    """Yield what may raise a ConfigurationError."""
+    """Yield the checks. Each may raise ConfigurationError."""
     for section in PORTS[role]:
         yield partial(make_endpoint, getattr(settings, section).listen, f"{section}.listen", reactor)
         yield partial(check_exposure, settings, [section], uses_users_file=role == "node")
@@ -77,7 +77,7 @@ def _checks(settings: Settings, role: str, plugins: Plugins, reactor: Any) -> It
     if role != "storage":
         yield partial(stores_by_number, settings.resp)
     if role == "node" and settings.resp_cluster.listen.strip():
-        # Else it is where ``resp`` is.
+        # Otherwise it uses the interface of ``resp``.
         yield partial(make_endpoint, settings.resp_cluster.listen, f"{CLUSTER_CLIENTS}.listen", reactor)
         yield partial(check_exposure, settings, [CLUSTER_CLIENTS], uses_users_file=True)
     sections = [*PORTS[role], *([CLUSTER_CLIENTS] if role == "node" and settings.resp_cluster.listen.strip() else [])]
@@ -109,10 +109,10 @@ def _checks(settings: Settings, role: str, plugins: Plugins, reactor: Any) -> It
 
 
 def _check_places(settings: Settings, section: str, other: str) -> None:
-    """See that two ports are not to listen at one place."""
+    """Check that two ports do not have the same address."""
     one, two = (getattr(settings, each).listen for each in (section, other))
-    place, second = endpoint_string(one, f"{section}.listen"), endpoint_string(two, f"{other}.listen")
-    if place is not None and second is not None and are_one_place(place, second):
+    first, second = endpoint_string(one, f"{section}.listen"), endpoint_string(two, f"{other}.listen")
+    if first is not None and second is not None and are_one_place(first, second):
         raise ConfigurationError(f"{other}.listen = {two!r} is where {section}.listen is already; choose another port")
 
 

@@ -1,4 +1,4 @@
-"""The port for Redis clients: what bounds them, and who they are, by the settings."""
+"""Construction of the client port: command table, limits, certificate users and server context."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ _log = Logger()
 
 
 def make_door(basis: Basis) -> ClientFactory:
-    """Return the port for clients, which are the users that their certificates name where the settings say so."""
+    """Return the client port's factory. If configured, a client certificate determines the user."""
     settings = basis.settings.resp
     table = built_in_commands().extended([*debugging(settings), *map(checked_command, basis.plugins.commands)])
     clients = ClientFactory(table, client_limits(settings), clock=basis.reactor)
@@ -55,7 +55,7 @@ def make_server(
     policies: Mapping[str, EvictionPolicy],
     sections: Mapping[str, Callable[[], Mapping[str, str | int | float]]],
 ) -> ServerContext:
-    """Return what commands know of the process, with INFO's ``sections`` of the role."""
+    """Return the context that commands run in. ``sections`` has the role's own INFO sections."""
     settings, reactor = basis.settings, basis.reactor
     clients.server = server = ServerContext(
         version=__version__,
@@ -88,7 +88,7 @@ def make_server(
 
 
 async def let_replies_out(clients: ClientFactory, clock: Any, *others: Deferred[Any]) -> None:
-    """Take no more commands, and cut the clients once they have their replies, or `DRAIN_SECONDS` are over; ``others`` as well."""
+    """Stop reading commands, wait up to `DRAIN_SECONDS` for pending replies and for ``others``, then close the clients."""
     drained: Deferred[None] = Deferred()
     clients.drain(lambda: drained.callback(None))
     waits = [drained, *others]
@@ -100,14 +100,14 @@ async def let_replies_out(clients: ClientFactory, clock: Any, *others: Deferred[
 
 
 def debugging(settings: RespSettings) -> list[Command]:
-    """Return DEBUG, where the settings allow it."""
+    """Return the DEBUG command if it is enabled."""
     if settings.debug_command == "no":
         return []
     return [debug_command(settings.debug_command, time.sleep, lambda text: _log.info("DEBUG LOG: {text}", text=text))]
 
 
 def stores_by_number(settings: RespSettings) -> dict[int, str]:
-    """Return the named stores that SELECT finds by a number. Raises ConfigurationError for an entry other than ``number=store``."""
+    """Return the store names by SELECT number. Raises ConfigurationError for an entry other than ``number=store``."""
     found = {}
     for each in settings.stores:
         number, _, name = (part.strip() for part in each.partition("="))
@@ -119,5 +119,5 @@ def stores_by_number(settings: RespSettings) -> dict[int, str]:
 
 
 def client_limits(settings: RespSettings) -> ClientLimits:
-    """Return what bounds a client, of the settings of the port for clients."""
+    """Return the client limits from the ``resp`` settings."""
     return msgspec.convert(settings, ClientLimits, from_attributes=True)

@@ -1,4 +1,4 @@
-"""The cluster port of a node: what its links are made of, who it links with, and what it does with their messages."""
+"""Construction of the cluster port: link layers, membership and message handlers."""
 
 from __future__ import annotations
 
@@ -50,16 +50,16 @@ if TYPE_CHECKING:
 
 
 def link_settings(settings: ClusterSettings) -> LinkSettings:
-    """Return what bounds a link, of the settings of the cluster port."""
+    """Return the link settings from the ``cluster`` settings."""
     batch = BatchLimits(settings.batch_frames, settings.batch_bytes, settings.batch_delay)
     return replace(convert(settings, LinkSettings, from_attributes=True), batch=batch)
 
 
 class Peering:
-    """A node among others.
+    """A node's cluster port and its links to peers.
 
-    ``control`` is None for a node among base peers, which agree on nothing. ``endpoint_for`` returns the endpoint of a host and
-    port; None is for TCP. Raises ConfigurationError for unusable keys, certificates or costs.
+    ``control`` is None in a cluster of base peers, which has no consensus. ``endpoint_for`` returns the endpoint for a host and
+    port; the default is TCP. Raises ConfigurationError for unusable keys, certificates or rate limit costs.
     """
 
     def __init__(
@@ -78,7 +78,7 @@ class Peering:
         tracer: Tracer,
         control: ControlPlane | None = None,
         node_type: int = NodeType.CACHE,
-        capabilities: int = 0,  # what its role can do besides what every node can
+        capabilities: int = 0,  # role-specific, in addition to the common ones
         endpoint_for: Callable[[str, int], Any] | None = None,
     ) -> None:
         self._settings = settings
@@ -94,7 +94,7 @@ class Peering:
         self._wall = wall
         self._control = control
         self._node_type = node_type
-        # Who hears of links.
+        # Observers of link events.
         self._watchers: list[Any] = [self._replicator]
         self._role_capabilities = capabilities
         self.withheld_capabilities = 0  # not announced, although this release has them; set before `join`
@@ -104,7 +104,7 @@ class Peering:
         self._provider = provider_named(settings, identity.node_id, wall, plugins.auth_providers.values())
         self._tls = port_tls(settings.cluster_tls, "cluster_tls", clock=reactor, dials=True)
         built_in = built_in_layers(settings, schema=plugins.schema, count_limited=self._count_limited)
-        # What all links share; the cluster port's factory, but for TLS.
+        # State shared by all links. It is also the port's factory, unless TLS wraps it.
         self.peers = PeerFactory(
             self._router,
             self.metrics,
@@ -114,32 +114,32 @@ class Peering:
             budget=ReceiveBudget(settings.cluster.receive_budget),
             layers=[*built_in, *plugins.layers],
         )
-        # Until there are terms nobody could be told from a member.
+        # Peers cannot be authenticated until `join` sets the handshake policy.
         self.peers.accepting = False
         self.peers.after_read = replication.changes.look
         self.peers.tracer = self._tracer = tracer
-        self.port_factory = self.peers if self._tls is None else self._tls.server(self.peers)  # what listens on the cluster port
-        # Called with the id of a member and its time in Unix milliseconds, whenever it tells that; set before `join`.
+        self.port_factory = self.peers if self._tls is None else self._tls.server(self.peers)  # the factory to listen with
+        # Called with a member's id and its clock (Unix milliseconds) from each heartbeat. Set before `join`.
         self.clock_heard: Callable[[int, int], None] = lambda *_: None
-        self.membership: Membership | None = None  # who is a member; None until `join`
+        self.membership: Membership | None = None  # None until `join`
         self._heartbeats: Heartbeats | None = None
         self._may_relay = settings.cluster.relay and control is not None and node_type == NodeType.CACHE
         self._relays: Relays | None = None
 
     def watch_links(self, watcher: Any) -> None:
-        """Have somebody told of links to members, by ``link_up``, ``link_down`` and ``link_moved``; before `join`."""
+        """Register an observer with ``link_up``, ``link_down`` and ``link_moved`` methods. Call before `join`."""
         self._watchers.append(watcher)
 
     def handle_with(self, handler: Any) -> None:
-        """Have messages of one more type handled; before `join`."""
+        """Register a message handler. Call before `join`."""
         self._router.add(handler)
 
     def join(self, host: Any, client_address: str, cluster_client_address: str = "") -> None:
-        """Become a member, or found a cluster.
+        """Join or bootstrap a cluster.
 
-        ``host`` is the address that the cluster port listens on, None if it is off. ``client_address`` is where clients reach the
-        node, and ``cluster_client_address`` where those of Redis Cluster do, empty for the same. Raises ConfigurationError for a
-        bad address, and PluginError if a plug-in that must makes no handlers.
+        ``host`` is the cluster port's listening address, or None if it is off. ``client_address`` is advertised to clients, and
+        ``cluster_client_address`` to Redis Cluster clients (empty if it is the same). Raises ConfigurationError for a bad address,
+        and PluginError if a required plug-in fails to create its handlers.
         """
         settings = self._settings
         cluster = settings.cluster
@@ -216,11 +216,11 @@ class Peering:
             self.membership.facts = replace(self.membership.facts, cluster_client_address="")
 
     def links(self) -> list[PeerLink]:
-        """Return the links to the members that can be reached."""
+        """Return the links to the reachable members."""
         return self.membership.links() if self.membership is not None else []
 
     def link_to(self, node_id: int) -> PeerLink | None:
-        """Return the link to a member, None while it cannot be reached."""
+        """Return the link to a member, or None if it is unreachable."""
         return self.membership.link_to(node_id) if self.membership is not None else None
 
     def dead_links(self) -> list[tuple[int, int, int]]:
@@ -228,14 +228,14 @@ class Peering:
         return self._relays.dead_links() if self._relays is not None else []
 
     def reread(self) -> None:
-        """Take certificates and keys anew, where they have changed."""
+        """Reload certificates and keys if they have changed."""
         if self._tls is not None:
             self._tls.reread()
-        # Whoever asks for a key has the file looked at, once a second at most.
+        # Requesting a key triggers a check of the key file, at most once per second.
         self._reactor.callLater(CREDENTIALS_CHECK_SECONDS, self._provider.key_id)
 
     def leave(self) -> Deferred[Any]:
-        """Say goodbye to everybody; fires when the last link is gone."""
+        """Close all links gracefully. The Deferred fires when the last one is closed."""
         self._replication.stop()
         if self._heartbeats is not None:
             self._heartbeats.stop()
@@ -294,7 +294,7 @@ class Peering:
         return capabilities | self._role_capabilities | self._plugins.capabilities
 
     def _advertised(self, host: Any) -> str:
-        """Return where other nodes reach this one; empty where they cannot."""
+        """Return the address that is advertised to other nodes; empty if there is none."""
         if self._settings.node.advertise:
             return advertised_address(self._settings.node.advertise, getattr(host, "port", 0), "node.advertise")
         if not hasattr(host, "port"):

@@ -1,4 +1,4 @@
-"""What a node agrees on with others, wired: the control plane, the stores of level raft, the way of commands to both."""
+"""Construction of the Raft-based components: control plane, stores of level raft, and the command gateway."""
 
 from __future__ import annotations
 
@@ -37,10 +37,10 @@ if TYPE_CHECKING:
 
 
 class Agreement:
-    """A node's share in what all agree on.
+    """A node's Raft-based components.
 
-    ``report_failure`` gets the name of a command that failed by a bug, and the exception. ``failed`` is called when the node must
-    end. Raises ConfigurationError or StorageError, with the reason, if the log is unusable.
+    ``report_failure`` is called with a command's name and its unexpected exception. ``failed`` is called when the node must exit.
+    Raises ConfigurationError or StorageError if the log is unusable.
     """
 
     def __init__(
@@ -56,18 +56,18 @@ class Agreement:
         report_failure: Callable[[str, Exception], None],
         failed: Callable[[BaseException], None],
     ) -> None:
-        self.applied: Callable[[ControlState], None] = lambda _: None  # called with each state that was agreed on
-        # Called with the state before and the one behind each change, when all else has taken it.
+        self.applied: Callable[[ControlState], None] = lambda _: None  # called with each committed state
+        # Called with the states before and after each change, once all other components have applied it.
         self.settled: Callable[[ControlState, ControlState], None] = lambda *_: None
-        # `logged`: the stores of level raft.
-        kept = self.logged = RaftStores(policies, report_failure)
-        machine = ClusterMachine(ControlMachine(), kept, time.time, rng)
+        # The stores of level raft.
+        raft_stores = self.logged = RaftStores(policies, report_failure)
+        machine = ClusterMachine(ControlMachine(), raft_stores, time.time, rng)
         data_dir = Path(settings.node.data_dir)
         try:
-            disk, beside = DirectoryDisk(data_dir / LOG_DIRECTORY), DirectoryDisk(data_dir)
-            # What a node without others lacks of its log, nobody else misses.
+            disk, parent_disk = DirectoryDisk(data_dir / LOG_DIRECTORY), DirectoryDisk(data_dir)
+            # Outside a cluster, a gap in the log affects no other node.
             advice = ADVICE if identity.clustered else None
-            manifest = Manifest(beside, f"{LOG_DIRECTORY}.json", advice, current=identity.manifests_count)
+            manifest = Manifest(parent_disk, f"{LOG_DIRECTORY}.json", advice, current=identity.manifests_count)
         except OSError as error:
             raise StorageError(f"{data_dir / LOG_DIRECTORY} cannot be used: {error.strerror}") from error
         self.control = ControlPlane(
@@ -88,31 +88,31 @@ class Agreement:
         self.libraries = ClusterLibraries(self.control, machine, reactor)
         self.users = ClusterUsers(self.control, machine, reactor, self.control.last_users())
         machine.on_control = self._agreed
-        kept.events = lambda: keyspace.events if self.control.leads else None
+        raft_stores.events = lambda: keyspace.events if self.control.leads else None
         self.features = FeatureGate(identity.node_id)
-        gateway = Gateway(self.control, kept, reactor)
+        gateway = Gateway(self.control, raft_stores, reactor)
         gateway.unsupported = lambda: self.features.unsupported
         gateway.write_refusal = lambda: identity.write_refusal
-        self._upkeep = RaftUpkeep(self.control, kept, reactor, time.time)
+        self._upkeep = RaftUpkeep(self.control, raft_stores, reactor, time.time)
 
     def start(self) -> None:
-        """Look after the stores and the users."""
+        """Start the maintenance of stores and users."""
         self._upkeep.start()
         self.users.start()
 
     def stop(self) -> None:
-        """Take part no more."""
+        """Stop participating in the Raft group."""
         self._upkeep.stop()
         self.users.stop()
         self.control.stop()
 
-    def _agreed(self, before: ControlState, behind: ControlState) -> None:
-        if before.members is not behind.members:
-            self.features.update(behind)
-        # The stores first: who compares slots with another node when the ring changes leaves out those that are not there.
-        self.stores.changed(before, behind)
-        self.libraries.changed(before, behind)
-        self.users.changed(before, behind)
-        self.applied(behind)
-        self.control.agreed(before, behind)
-        self.settled(before, behind)
+    def _agreed(self, before: ControlState, after: ControlState) -> None:
+        if before.members is not after.members:
+            self.features.update(after)
+        # Stores first: the slot comparison that a ring change triggers skips stores that do not exist yet.
+        self.stores.changed(before, after)
+        self.libraries.changed(before, after)
+        self.users.changed(before, after)
+        self.applied(after)
+        self.control.agreed(before, after)
+        self.settled(before, after)

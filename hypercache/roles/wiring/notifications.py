@@ -1,4 +1,4 @@
-"""What a door's clients hear of other nodes, wired: messages of channels, and changes of keys that they track."""
+"""Construction of cluster-wide client notifications: pub/sub messages and invalidations of tracked keys."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 
 
 def tell_clients(server: ServerContext, peering: Peering, clock: Any) -> tuple[Publishing, TrackedElsewhere]:
-    """Have the clients of a door told what happens at other nodes; return what tells them."""
+    """Connect the clients to pub/sub messages and invalidations from other nodes. Return the two components."""
     publishing = Publishing(server.channels, clock)
     server.trackers.clock = server.channels.clock = clock
     tracked = TrackedElsewhere(server.trackers)

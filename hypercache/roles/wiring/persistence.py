@@ -1,4 +1,4 @@
-"""What a node keeps of its own stores over a restart, wired (docs/internals/durability.md)."""
+"""Local persistence of a node's stores: recovery, append-only log and snapshots (docs/internals/durability.md)."""
 
 from __future__ import annotations
 
@@ -49,12 +49,11 @@ def _journals(reactor: Any) -> tuple[JournalThread | KernelJournal, JournalThrea
 
 
 class LocalPersistence:
-    """Reads a node's stores back, then keeps what changes (`hypercache.resp.commands.server.save.Persistence`).
+    """Loads a node's stores, then persists their changes (`hypercache.resp.commands.server.save.Persistence`).
 
-    ``failed`` is called when the disk has failed and the process must end at once. ``wall`` returns Unix seconds, ``timer``
-    monotonic ones. ``make_disk`` opens a directory: the data directory, and that of the stores. ``make_journals`` returns the
-    journals that write the log and the snapshots. Raises ConfigurationError for a malformed setting, and StorageError if saved data
-    cannot be read.
+    ``failed`` is called when the disk has failed and the process must exit. ``wall`` returns Unix seconds, ``timer`` monotonic
+    seconds. ``make_disk`` opens the data directory and the stores directory. ``make_journals`` returns the journals that write the
+    log and the snapshots. Raises ConfigurationError for a malformed setting, and StorageError if saved data cannot be read.
     """
 
     def __init__(
@@ -86,13 +85,12 @@ class LocalPersistence:
         self._make_disk = make_disk
         self._make_journals = make_journals
         self._points = save_points(settings.snapshot_after)
-        self.mode = settings.mode  # ``none``, ``snapshot``, ``log``, or ``storage``, which is not for this
+        self.mode = settings.mode  # ``none``, ``snapshot``, ``log``, or ``storage`` (see `StorageTier`)
         self._manifest = _as_storage_error(lambda: Manifest(make_disk(data_dir), _MANIFEST_NAME, current=identity.manifests_count))
-        self.loading = self.mode in _KEPT  # whether the stores are still being read
-        # Whether it is sure that all is here that this node has ever acknowledged (consistency.md, rule 3); known when the stores
-        # are read.
+        self.loading = self.mode in _KEPT  # whether the stores are still loading
+        # Whether every write that this node ever acknowledged was recovered (consistency.md, rule 3). Valid after loading.
         self.complete = False
-        self.stamp = 0  # the latest stamp that was found: what was kept is as old as that
+        self.stamp = 0  # the newest recovered stamp, which gives the age of the data
         self.levels = SyncedEpochs()  # the synced epochs of stores of level `quorum`
         self._recovery: StoreRecovery | None = None
         self._log: StoreLog | None = None
@@ -109,10 +107,10 @@ class LocalPersistence:
     # Start
 
     def start(self) -> Deferred[None]:
-        """Read what is kept; clients are answered `LOADING` meanwhile.
+        """Load the saved data. Clients get `LOADING` meanwhile.
 
-        The Deferred fires when the stores are complete and changes are kept. It fails with StorageError if the data is damaged, and
-        with ConfigurationError if it is another node's.
+        The Deferred fires when the stores are loaded and changes are being persisted. It fails with StorageError if the data is
+        corrupt, and with ConfigurationError if it belongs to another node.
         """
         if self.mode not in _KEPT:
             return maybeDeferred(_as_storage_error, self._set_files_aside)
@@ -149,19 +147,19 @@ class LocalPersistence:
         )
 
     def _load(self, disk: Disk, loaded: Deferred[None]) -> None:
-        """Read on for a while."""
+        """Load for one time slice, then reschedule or finish."""
         try:
             if _as_storage_error(self._read_on):
                 self._reactor.callLater(0, self._load, disk, loaded)
                 return
             _as_storage_error(lambda: self._keep(disk))
-        except Exception:  # noqa: BLE001 - it is for who started this
+        except Exception:  # noqa: BLE001 - passed to the caller of `start`
             loaded.errback()
         else:
             loaded.callback(None)
 
     def _read_on(self) -> bool:
-        """Read for a while; False at the end."""
+        """Load for one time slice. Return False when loading is complete."""
         end = self._timer() + PERSIST_LOAD_SLICE_SECONDS
         for _ in self._steps:
             now = self._timer()
@@ -179,7 +177,7 @@ class LocalPersistence:
         return False
 
     def _keep(self, disk: Disk) -> None:
-        """Go on from what was read: write what changes from now on."""
+        """Finish the recovery and begin to persist changes."""
         recovery, settings, keyspace = self._recovery, self._settings, self._keyspace
         assert recovery is not None, "it is read first"
         recovery.repair()
@@ -187,7 +185,7 @@ class LocalPersistence:
         self.stamp, self.complete = recovery.stamp, recovery.complete
         for store in keyspace.kept():
             store.observe(recovery.stamp)
-        journal, own_journal = self._journals = self._make_journals(self._reactor)
+        journal, snapshot_journal = self._journals = self._make_journals(self._reactor)
         if self.mode == "log":
             fsync = FSYNC[settings.fsync]
             self._segments = StoreSegments(
@@ -221,7 +219,7 @@ class LocalPersistence:
             boot,
             stores=keyspace.kept,
             levels=self.levels,
-            journal=own_journal,
+            journal=snapshot_journal,
             clock=self._reactor,
             wall=self._wall,
             timer=self._timer,
@@ -234,7 +232,7 @@ class LocalPersistence:
         )
         self._saver.saved_ms, self._saver.size = recovery.saved_ms, recovery.snapshot_bytes
         keyspace.end_loading()
-        # Not before: what was read is no change.
+        # Subscribe only now, so that loaded records do not count as changes.
         if self._log is not None:
             self._changes.add(self._log)
         self._changes.add(self._saver)
@@ -244,7 +242,7 @@ class LocalPersistence:
         self._tell_loaded(recovery)
 
     def _guard(self, log: StoreLog, full: DiskFullPressure, store: Store) -> LogGuard:
-        """Have a store's writes wait for the disk, and refused while that is full."""
+        """Make a store's writes wait for fsync, and refuse them while the disk is full."""
         store.pressure = full
         return LogGuard(log, self._keyspace.kept, store)
 
@@ -267,7 +265,7 @@ class LocalPersistence:
         return self._save_at_stop is False
 
     def stop(self) -> Deferred[None]:
-        """Write what is left, and let go of the files; nothing may change any more."""
+        """Write the remaining changes and close the files. The stores must not change after this call."""
         stopped: Deferred[None] = Deferred()
         self._check.stop()
         saver, wanted = self._saver, self._save_at_stop
@@ -287,7 +285,7 @@ class LocalPersistence:
 
     def _end(self, stopped: Deferred[None]) -> None:
         def ended() -> None:
-            # Not from within a journal's own call.
+            # A journal cannot be stopped from its own callback.
             self._reactor.callLater(0, self._let_go, stopped)
 
         if self._log is not None:
@@ -304,21 +302,21 @@ class LocalPersistence:
 
     @property
     def saving(self) -> bool:
-        """Whether a snapshot is being made."""
+        """Whether a snapshot is in progress."""
         return self._saver is not None and self._saver.running
 
     @property
     def fault(self) -> str:
-        """Why no snapshot can be begun now: the log must begin another file first, and the disk is full."""
+        """Why a snapshot cannot start now: it requires a new log segment, and the disk is full. Otherwise empty."""
         return self._log.fault if self._log is not None and self._log.full else ""
 
     @property
     def last_save_ms(self) -> int:
-        """When the last snapshot was begun, or else the node was started, Unix milliseconds."""
+        """Start time of the last snapshot, or else of the node, in Unix milliseconds."""
         return (self._saver.saved_ms if self._saver is not None else 0) or self._started_ms
 
     def save(self, told: Callable[[str | None], None] | None = None, *, hurried: bool = False) -> None:
-        """Make a snapshot; while one is being made, another one after it."""
+        """Start a snapshot, or schedule one after the running one."""
         self._changes.drain()
         assert self._saver is not None, "the stores are read first"
         self._saver.save(told, hurried=hurried)
@@ -329,7 +327,7 @@ class LocalPersistence:
         self._reactor.callLater(0, self._stop)
 
     def figures(self) -> Mapping[str, str | int | float]:
-        """Return INFO's section on persistence."""
+        """Return the persistence section of INFO."""
         saver, log, segments = self._saver, self._log, self._segments
         figures: dict[str, str | int | float] = {
             "loading": int(self.loading),
@@ -340,9 +338,9 @@ class LocalPersistence:
         }
         if self.loading:
             return figures | self._load_figures()
-        untold = sum(len(store.dirty or ()) for store in self._keyspace.stores.values())
+        unflushed = sum(len(store.dirty or ()) for store in self._keyspace.stores.values())
         figures |= {
-            "rdb_changes_since_last_save": saver.changes + untold if saver else 0,
+            "rdb_changes_since_last_save": saver.changes + unflushed if saver else 0,
             "rdb_bgsave_in_progress": int(self.saving),
             "rdb_last_save_time": self.last_save_ms // 1000,
             "rdb_last_bgsave_status": "err" if saver and saver.last_error is not None else "ok",
@@ -384,11 +382,11 @@ class LocalPersistence:
             "loading_eta_seconds": int(elapsed * (total - done) / done) if done else 1,
         }
 
-    # Inside
+    # Internals
 
     @property
     def _must_wait(self) -> bool:
-        """Whether nothing is acknowledged before the disk has it."""
+        """Whether writes are acknowledged only after fsync."""
         return self.mode == "log" and FSYNC[self._settings.fsync] == ALWAYS
 
     def _clock_hlc(self) -> int:
@@ -409,7 +407,7 @@ class LocalPersistence:
 
 
 def _as_storage_error(work: Callable[[], _Result]) -> _Result:
-    """Do work on the disk. Raises StorageError where the disk failed."""
+    """Call ``work``, converting OSError to StorageError."""
     try:
         return work()
     except OSError as error:

@@ -1,4 +1,4 @@
-"""The ports of a process: where they listen, what they are wrapped in, where they are reached."""
+"""The listening ports of a process: endpoints, TLS wrappers and advertised addresses."""
 
 from __future__ import annotations
 
@@ -31,20 +31,20 @@ if TYPE_CHECKING:
 _log = Logger()
 
 CLUSTER_CLIENTS: Final = "resp_cluster"
-"""The section of the port for clients of Redis Cluster. It has the TLS of ``resp``, and listens beside it without a setting."""
+"""Settings section of the port for Redis Cluster clients. It uses the TLS settings of ``resp``, and by default its interface."""
 
 
 class Ports:
     """The ports of one role.
 
-    The settings have a section with ``listen`` for each. ``cluster`` has its own TLS. Raises ConfigurationError for a bad endpoint
-    or unusable certificates.
+    Each has a settings section with ``listen``. TLS for ``cluster`` is set up by `Peering`. Raises ConfigurationError for a bad
+    endpoint or unusable certificates.
     """
 
     def __init__(self, settings: Settings, sections: Iterable[str], reactor: Any) -> None:
         self._settings = settings
         self._reactor = reactor
-        # As the operator wrote it.
+        # The values as configured.
         self._listens = {section: getattr(settings, section).listen for section in sections}
         self._endpoints = {
             section: make_endpoint(listen, f"{section}.listen", reactor)
@@ -60,7 +60,7 @@ class Ports:
         self._offer: Any = None  # listens for requests to release the default port for Redis Cluster clients
 
     async def listen(self, section: str, factory: Any, *, is_optional: bool = False) -> None:
-        """Open a port, unless it is off. Raises ConfigurationError where it cannot be opened."""
+        """Open a port unless it is off. Raises ConfigurationError on failure."""
         endpoint = self._endpoints[section]
         if endpoint is None:
             return
@@ -85,18 +85,18 @@ class Ports:
         return await endpoint.listen(factory)
 
     async def listen_for_cluster_clients(self, factory: Any, released: Callable[[], None] | None = None) -> None:
-        """Open the port for clients of Redis Cluster, once the one for all clients is open. By default it is beside that one.
+        """Open the port for Redis Cluster clients. Call this after opening the main client port, from which the default is derived.
 
         If ``released`` is given, the default port is closed when another node is configured to use it, and ``released`` is called.
-        Raises ConfigurationError if the port that the settings name cannot be opened.
+        Raises ConfigurationError if an explicitly configured port cannot be opened.
         """
         if CLUSTER_CLIENTS in self._endpoints:
             await self.listen(CLUSTER_CLIENTS, factory)
         elif self.port_of("resp"):
             try:
-                self._listens[CLUSTER_CLIENTS] = beside = self._beside_resp()
-                self._endpoints[CLUSTER_CLIENTS] = make_endpoint(beside, f"{CLUSTER_CLIENTS}.listen", self._reactor)
-                port = port_asked(endpoint_string(beside, CLUSTER_CLIENTS) or "")
+                self._listens[CLUSTER_CLIENTS] = default = self._beside_resp()
+                self._endpoints[CLUSTER_CLIENTS] = make_endpoint(default, f"{CLUSTER_CLIENTS}.listen", self._reactor)
+                port = port_asked(endpoint_string(default, CLUSTER_CLIENTS) or "")
                 if released is not None and port:
                     # First, so that a node that finds the port in use always finds the offer.
                     self._offer = offer_port(self._reactor, self.host_of("resp").host, port, partial(self._release, released))
@@ -121,21 +121,23 @@ class Ports:
         released()
 
     def _beside_resp(self) -> str:
-        """Return the port beside the one for clients, on the same host. Raises ConfigurationError if another section has it."""
-        asked = {section: port_asked(endpoint_string(listen, section) or "") for section, listen in self._listens.items() if listen}
-        port = self.port_of("resp") + CLUSTER_CLIENTS_PORT_STEP if asked["resp"] else 0
-        if port and port in asked.values():
+        """Return the default address for Redis Cluster clients. Raises ConfigurationError if another section uses that port."""
+        configured = {
+            section: port_asked(endpoint_string(listen, section) or "") for section, listen in self._listens.items() if listen
+        }
+        port = self.port_of("resp") + CLUSTER_CLIENTS_PORT_STEP if configured["resp"] else 0
+        if port and port in configured.values():
             raise ConfigurationError(f"port {port} is to be another one of this node")
         return format_address(self.host_of("resp").host, port)
 
     def reread(self) -> None:
-        """Take certificates anew, where they have changed."""
+        """Reload certificates if they have changed."""
         for tls in self._tls.values():
             if tls is not None:
                 tls.reread()
 
     async def close(self, *sections: str) -> None:
-        """Close ports that are open."""
+        """Close the given ports if they are open."""
         for section in sections:
             if section in self._open:
                 closing: Deferred[Any] | None = self._open.pop(section).stopListening()
@@ -149,55 +151,55 @@ class Ports:
                 tls.stop()
 
     def host_of(self, section: str) -> Any:
-        """Return the address that a port listens on, None where it is off."""
+        """Return a port's listening address, or None if it is off."""
         port = self._open.get(section)
         return port.getHost() if port is not None else None
 
     def port_of(self, section: str) -> int:
-        """Return the number of a port, 0 where it is off or has none."""
+        """Return a port's number, or 0 if it is off or has no number."""
         return getattr(self.host_of(section), "port", 0)
 
     def told_to_clients(self) -> tuple[str, str]:
-        """Return both of the following."""
+        """Return `client_address` and `cluster_client_address`."""
         return self.client_address(), self.cluster_client_address()
 
     def client_address(self) -> str:
-        """Return where clients are told to connect; ``off`` where they cannot."""
+        """Return the address that is advertised to clients, or ``off``."""
         setting = self._settings.resp.advertise
         if setting and self.host_of("resp") is not None:
             return advertised_address(setting, self.port_of("resp"), "resp.advertise")
         return self.address_of("resp")
 
     def cluster_client_address(self) -> str:
-        """Return where clients of Redis Cluster are told to connect; empty where that is the port for all clients."""
+        """Return the address that is advertised to Redis Cluster clients; empty if it is the main client port."""
         own, shared = self._settings.resp_cluster.advertise, self._settings.resp.advertise
         port = self.port_of(CLUSTER_CLIENTS)
         if not port or (not own and names_port(shared)):
-            # Of the outer ports one is known, and it leads to the other.
+            # Only the main client port's external number is known.
             return ""
         if own or shared:
             return advertised_address(own or shared, port, f"{CLUSTER_CLIENTS if own else 'resp'}.advertise")
         return self.address_of(CLUSTER_CLIENTS)
 
     def hint(self) -> str:
-        """Return for the log where clients of Redis Cluster connect, and how to try the port for all from this machine."""
+        """Return the end of the ready line: the address for Redis Cluster clients, and a redis-cli command to try."""
         host = self.host_of("resp")
         if host is None:
             return ""
         cluster = f"; for clients of Redis Cluster {self.address_of(CLUSTER_CLIENTS)}" if self.port_of(CLUSTER_CLIENTS) else ""
         if hasattr(host, "port"):
-            # Where it listens on all IPv4 addresses, that is one of them, too.
-            place = ["-h", host.host] if host.host not in ("127.0.0.1", "0.0.0.0") else []  # noqa: S104 - compared, not bound
-            place += ["-p", str(host.port)]
+            # 0.0.0.0 includes redis-cli's default host.
+            target = ["-h", host.host] if host.host not in ("127.0.0.1", "0.0.0.0") else []  # noqa: S104 - compared, not bound
+            target += ["-p", str(host.port)]
         else:
-            place = ["-s", os.fsdecode(host.name)]
+            target = ["-s", os.fsdecode(host.name)]
         tls = self._tls.get("resp")
         secured = tls.client_options() if tls is not None else []
         password = ["--askpass"] if self._settings.resp.password else []
-        return f"{cluster}; try: " + shlex.join(["redis-cli", *place, *secured, *password, "ping"])
+        return f"{cluster}; try: " + shlex.join(["redis-cli", *target, *secured, *password, "ping"])
 
     def address_of(self, section: str) -> str:
-        """Return where a port listens, as text; ``off`` where it does not."""
+        """Return a port's listening address as text, or ``off``."""
         host = self.host_of(section)
         if host is None:
             return "off"
@@ -205,5 +207,5 @@ class Ports:
 
 
 def _secured_as(section: str) -> str:
-    """Return the section whose TLS a port has."""
+    """Return the section whose TLS settings a port uses."""
     return "resp" if section == CLUSTER_CLIENTS else section

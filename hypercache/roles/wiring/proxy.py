@@ -1,4 +1,4 @@
-"""How a proxy comes to its clients' data, wired: whom it asks, what it keeps near, whom it leaves alone (docs/guide/proxy.md)."""
+"""Construction of the proxy's data path: routing, near cache, filters and circuit breakers (docs/guide/proxy.md)."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ if TYPE_CHECKING:
 
 
 class Proxying:
-    """A proxy's way to the nodes. To its port for peers it stands in for replication. Raises ConfigurationError."""
+    """A proxy's data path. It also implements the replication interface that `Peering` requires. Raises ConfigurationError."""
 
     router: ProxyRouter
     _tracked: TrackedElsewhere
@@ -60,30 +60,30 @@ class Proxying:
         self._reactor = reactor
         self._tracer = tracer
         self._peering: Peering | None = None
-        chosen = settings.proxy
-        self.ring = RingView(identity.node_id, identity.boot)  # who acts for each slot
+        proxy = settings.proxy
+        self.ring = RingView(identity.node_id, identity.boot)  # the primary of each slot
         self.near = NearCache(
-            budget=chosen.near_cache, max_age=chosen.near_cache_max_age, stores=chosen.near_cache_stores, clock=reactor
+            budget=proxy.near_cache, max_age=proxy.near_cache_max_age, stores=proxy.near_cache_stores, clock=reactor
         )
         self.ring.changed.append(self.near.ring_changed)
-        # What nodes say that they do not hold; None where nobody asks.
-        self.filtering = Filtering(self.ring, clock=reactor) if chosen.filters else None
+        # The nodes' key filters, which identify missing keys; None if disabled.
+        self.filtering = Filtering(self.ring, clock=reactor) if proxy.filters else None
         self.breakers = CircuitBreakers(
             reactor,
-            failures=chosen.breaker_failures,
-            backoff=chosen.breaker_backoff,
-            backoff_max=chosen.breaker_backoff_max,
+            failures=proxy.breaker_failures,
+            backoff=proxy.breaker_backoff,
+            backoff_max=proxy.breaker_backoff_max,
             patience=settings.cluster.forward_timeout,
         )
-        self._speeds = LatencyTracker(chosen.hedge_percentile, rng)
-        policies = ReadPolicies(chosen.read_from, chosen.read_from_stores)
-        hedges = chosen.hedge_percentile > 0
+        self._speeds = LatencyTracker(proxy.hedge_percentile, rng)
+        policies = ReadPolicies(proxy.read_from, proxy.read_from_stores)
+        hedges = proxy.hedge_percentile > 0
         self._means = ReadOptions(
             policies,
             ReplicaChooser(self._speeds, self._may_ask),
             self._speeds,
-            chosen.coalesce,
-            self.near if chosen.near_cache else None,
+            proxy.coalesce,
+            self.near if proxy.near_cache else None,
             None if self.filtering is None else self.filtering.view,
             HedgeBudget() if hedges else None,
             RecentKeys(reactor, seconds=REPLICA_RECENT_SECONDS, most=REPLICA_RECENT_MAX_COUNT)
@@ -93,11 +93,11 @@ class Proxying:
         self._anywhere = AnyNode(
             self._cache_nodes, self._link_to, clock=reactor, timeout=settings.cluster.forward_timeout, tracer=tracer
         )
-        # What the port for peers asks of replication.
+        # The replication interface that `Peering` requires.
         self.replicator = self.changes = self
 
     def serve(self, server: ServerContext, peering: Peering) -> None:
-        """Have clients' commands run where their keys are."""
+        """Route client commands to the nodes that hold their keys."""
         self._peering = peering
         _, self._tracked = tell_clients(server, peering, self._reactor)
         self.ring.changed.append(self._tracked.ring_changed)
@@ -124,7 +124,7 @@ class Proxying:
         self._follower.applied = self._agreed
 
     def figures(self) -> Mapping[str, int]:
-        """Return what operators see."""
+        """Return the proxy's statistics."""
         forwarding, anywhere = self.router.forwarding, self._anywhere.forwarding
         sent = (forwarding, anywhere)
         return {
@@ -142,26 +142,26 @@ class Proxying:
         }
 
     def hindrance(self) -> str:
-        """Return why clients are not served here now; empty where they are."""
+        """Return why the proxy is not ready; empty if it is."""
         if not self._follower.state.version:
             return "it has not joined the cluster yet"
         if not any(self._link_to(node_id) is not None for node_id in self._cache_nodes()):
             return "it answers CLUSTERDOWN: no cache node can be reached"
         return ""
 
-    # What the cluster says
+    # Cluster state
 
-    def _agreed(self, before: ControlState, behind: ControlState) -> None:
-        for name in self._stores.changed(before, behind):
+    def _agreed(self, before: ControlState, after: ControlState) -> None:
+        for name in self._stores.changed(before, after):
             self.near.drop(name)
-        self.router.follow(behind.replicas)
-        # Who may do what, before anybody can do anything.
-        self._users.applied(behind)
-        self.ring.applied(behind)
-        self._questions.applied(behind)
+        self.router.follow(after.replicas)
+        # Apply the ACL users before the ring makes any command routable.
+        self._users.applied(after)
+        self.ring.applied(after)
+        self._questions.applied(after)
 
     def _cache_nodes(self) -> list[int]:
-        """Return the cache nodes that live, by id."""
+        """Return the ids of the live cache nodes, sorted."""
         members = self._follower.state.members
         return sorted(
             node_id
@@ -175,25 +175,25 @@ class Proxying:
     def _may_ask(self, node_id: int) -> bool:
         return self._link_to(node_id) is not None and not self.breakers.is_open(node_id)
 
-    # What the port for peers asks of what a cache node replicates with
+    # The replication interface that `Peering` requires
 
     def activate(self) -> None:
-        """There is nothing to be replicated."""
+        """Do nothing: a proxy does not replicate."""
 
     def look(self) -> None:
-        """Nothing changes here."""
+        """Do nothing: a proxy has no changes to send."""
 
     poke = look
 
     def handlers(self, applier: object) -> list[object]:
-        """Return the handlers of what nodes push."""
+        """Return the handlers for messages that nodes push."""
         handlers: list[object] = [OneWayHandler(Invalidate, self.near.take, self._tracked.take)]
         if self.filtering is not None:
             handlers.append(self.filtering.handler())
         return handlers
 
     def link_up(self, link: PeerLink) -> None:
-        """Begin anew with a node."""
+        """Reset the state for a newly connected node."""
         self.breakers.succeeded(link.node_id)
         self._speeds.forget(link.node_id)
         self.near.link_up(link)
@@ -201,22 +201,22 @@ class Proxying:
             self.filtering.link_up(link)
 
     def link_down(self, link: PeerLink) -> None:
-        """Forget what a node told."""
+        """Drop the cached values and filters from a disconnected node."""
         self.near.link_down(link)
         if self.filtering is not None:
             self.filtering.link_down(link)
 
     def link_moved(self, old: PeerLink, new: PeerLink) -> None:
-        """Begin anew over another link to the same node."""
+        """Restart the subscriptions on a new link to the same node."""
         self.near.link_moved(old, new)
         if self.filtering is not None:
             self.filtering.link_moved(old, new)
 
     def start(self) -> None:
-        """Nothing goes on in the background."""
+        """Do nothing: there are no background tasks to start."""
 
     def stop(self) -> None:
-        """Send nothing more by itself."""
+        """Stop sending background requests."""
         self.router.reads.stop()
         self._questions.stop()
         if self.filtering is not None:

@@ -1,4 +1,4 @@
-"""How a node shares the keys with others, wired: who holds which slot, what they are told, and where commands run."""
+"""Construction of a node's sharding: ring, replication, quorum stores and command routing."""
 
 from __future__ import annotations
 
@@ -45,10 +45,10 @@ _NOT_JOINED: Final = "it has not joined the cluster yet"
 
 
 class Sharing:
-    """A node's share of the keys."""
+    """A node's sharding and replication components."""
 
-    router: Router  # has commands run where their keys are; once `serve` was called
-    fence: StallFence  # likewise
+    router: Router  # set by `serve`
+    fence: StallFence  # set by `serve`
     _server: ServerContext
 
     def __init__(
@@ -64,12 +64,12 @@ class Sharing:
     ) -> None:
         self._settings = settings
         self._identity = identity
-        self._alone = alone  # whether it may take all slots for its own until it hears of a ring: it is about to found a cluster
+        self._alone = alone  # about to bootstrap a cluster, so it owns all slots until a ring is committed
         self._keyspace = keyspace
         self._reactor = reactor
         self._tracer = tracer
         self._wall = wall
-        self.ring = RingView(identity.node_id, identity.boot)  # who acts for each slot
+        self.ring = RingView(identity.node_id, identity.boot)  # the primary of each slot
         if alone:
             self.ring.begin_alone()
         self.replication = Replication(
@@ -82,8 +82,8 @@ class Sharing:
             ring=self.ring,
             tracer=tracer,
         )
-        self.handover = self.replication.handover  # the slots that it has yet to take over from who served them
-        # How far its clock is from those of others.
+        self.handover = self.replication.handover  # slots still to be taken over from their previous primary
+        # Measures clock skew against the other nodes.
         self.clocks = ClockSkewMonitor(
             keyspace,
             self.replication.changes,
@@ -112,10 +112,10 @@ class Sharing:
         control: ControlPlane,
         reached_at: Callable[[], tuple[str, str]] | None = None,
     ) -> None:
-        """Have commands run where their keys are, those of this node's clients and those that other nodes send.
+        """Set up command routing, for local clients and for commands that other nodes forward.
 
-        ``reached_at`` returns where clients reach this node now, and where those of Redis Cluster do, as `Member` has them; None
-        where that is what the members agree on.
+        ``reached_at`` returns this node's current addresses for clients and for Redis Cluster clients, in the format of `Member`.
+        If it is None, the committed addresses are used.
         """
         cluster = self._settings.cluster
         self._state = lambda: control.state
@@ -140,10 +140,8 @@ class Sharing:
         server.router = router
         server.topology = topology
         replication = self.replication
-        written = ReplicaAcks(
-            replication.changes, replication.anti_entropy, clock=self._reactor, voters=lambda: control.state.voters
-        )
-        server.copies = WaitService(server, written, self._reactor)
+        acks = ReplicaAcks(replication.changes, replication.anti_entropy, clock=self._reactor, voters=lambda: control.state.voters)
+        server.copies = WaitService(server, acks, self._reactor)
         server.sections["quorum"] = self.quorum.figures
         server.near = near = Invalidator(self.replication.changes, clock=self._reactor, view_of=self.ring.view_of)
         server.sections["near"] = near.figures
@@ -151,8 +149,8 @@ class Sharing:
         server.sections["filters"] = filtering.figures
         peering.watch_links(filtering)
         peering.handle_with(filtering.handler())
-        publishing, elsewhere = tell_clients(server, peering, self._reactor)
-        peering.handle_with(OneWayHandler(Invalidate, elsewhere.take))
+        publishing, remote_tracking = tell_clients(server, peering, self._reactor)
+        peering.handle_with(OneWayHandler(Invalidate, remote_tracking.take))
         tracked = TrackingSink(server.trackers, self.replication.changes)
         peering.watch_links(tracked)
         publishing.interested = tracked.interested
@@ -167,7 +165,7 @@ class Sharing:
             if server.waiting is not None:
                 server.waiting.moved()
 
-        self.ring.changed += (moved, near.ring_changed, elsewhere.ring_changed)
+        self.ring.changed += (moved, near.ring_changed, remote_tracking.ring_changed)
         self.quorum.opened = lambda: self._keyspace.own_slots(router.owned)
         self._lease(peering, control)
         self.replication.repair.deletions_seen_until = self._heard_until
@@ -183,14 +181,14 @@ class Sharing:
             self._give_way()
 
     def _heard_until(self) -> int | None:
-        """Return up to when every member has heard of what was deleted, Unix milliseconds; None where all are there.
+        """Return the time (Unix milliseconds) up to which every member has seen all deletions; None if all members are up.
 
-        Who is away for long loses its place in the ring, and comes back with all that its disk has. Until it has compared that with
-        the others none of the deletions that it has missed may be forgotten (consistency.md, rule 11).
+        A node that is down for long leaves the ring, and returns with all the data on its disk. The tombstones that it missed must
+        be retained until it has compared that data with the other nodes (consistency.md, rule 11).
         """
         now_ms = int(self._wall() * 1000)
         compared_ms = int(max(TOMBSTONE_SETTLE_SECONDS, 3 * self._settings.replication.repair_interval) * 1000)
-        heard = None
+        seen_until = None
         for member in self._state().members.values():
             if not member.may_vote:
                 continue
@@ -198,28 +196,28 @@ class Sharing:
                 return 0
             if not member.lives:
                 missed = member.changed_ms - int(CLOCK_SKEW_MAX_SECONDS * 1000)
-                heard = missed if heard is None else min(heard, missed)
-        return heard
+                seen_until = missed if seen_until is None else min(seen_until, missed)
+        return seen_until
 
     def _is_alone(self, view: View) -> bool:
-        """Say whether no other node has a copy of anything: one that was moved out of the ring may have its copies yet."""
+        """Return whether no other node has a replica. A node that was moved out of the ring may still have some."""
         return not view.everyone() and not any(
             member.may_vote for node_id, member in self._state().members.items() if node_id != view.own_id
         )
 
     def _lease(self, peering: Peering, control: ControlPlane) -> None:
-        """Have leases asked for, and granted where this node leads."""
+        """Set up lease renewal, and the granting of leases while this node is the Raft leader."""
         seconds = self._settings.replication.lease
         self._link_to = peering.link_to
-        desk = LeaseService(control, seconds=seconds, clock=self._reactor)
-        keeper = LeaseRenewer(self.quorum, self._identity.boot, control, desk, link_to=peering.link_to, seconds=seconds)
-        self.quorum.wants_lease = keeper.look
+        service = LeaseService(control, seconds=seconds, clock=self._reactor)
+        renewer = LeaseRenewer(self.quorum, self._identity.boot, control, service, link_to=peering.link_to, seconds=seconds)
+        self.quorum.wants_lease = renewer.look
         control.hand_over = self.quorum.hand_over
-        for handler in quorum_handlers(self.quorum, desk):
+        for handler in quorum_handlers(self.quorum, service):
             peering.handle_with(handler)
 
     def back(self, tier: StorageTier) -> None:
-        """Have the storage tier hear which slots this node serves; once `serve` was called."""
+        """Notify the storage tier of the slots that this node serves. Call after `serve`."""
 
         def moved(old: View, new: View) -> None:
             tier.queue.solo = self._is_alone(new)
@@ -243,7 +241,7 @@ class Sharing:
         self.fence.tick()
         if self._settings.cluster.on_partition == "refuse":
             if led and self.ring.refusing:
-                # It hears the leader before it has applied the entries that gave its slots to others.
+                # The node sees the leader before it has applied the entries that reassigned its slots.
                 self.fence.confirm()
             if led or not self.handover.holding:
                 # After a stall the fence gives it time to find the leader.
@@ -252,23 +250,23 @@ class Sharing:
         self._server.write_refusal = self.clocks.refusal()
 
     def _give_way(self) -> None:
-        """Take no writes, and serve nothing at all where others do: another process runs as this node, or it has forked."""
+        """Refuse writes, and in a cluster all requests: another process runs as this node, or its history has forked."""
         self._server.write_refusal = self._identity.write_refusal
         if self._identity.forked or not self._alone:
             self.router.halted = f"CLUSTERDOWN {FORKED if self._identity.forked else REPLACED}"
             self.ring.refuse(refusing=True)
 
     def plan_figures(self, plan: int) -> tuple[int, int, int, int] | None:
-        """Return how far this node is with what a plan gives it (`ControlPlane.plan_figures`)."""
+        """Return this node's progress on a rebalancing plan (`ControlPlane.plan_figures`)."""
         done, total, records, size = self.replication.catching_up.progress()
         # A slot whose primary is not ready for the plan keeps it from becoming active (consistency.md, rule 12).
         return done, total + self.quorum.unready(plan), records, size
 
     def hindrance(self, *, led: bool) -> str:
-        """Return why clients are not served here now; empty if they are.
+        """Return why this node is not ready; empty if it is.
 
-        ``led`` says whether this node knows a leader. With one, slots without a living replica are no reason: they are missing at
-        every node alike.
+        ``led`` says whether this node knows a leader. If it does, slots without a live replica do not count, because they are
+        unavailable at every node.
         """
         if self._identity.rival:
             return REPLACED
@@ -298,7 +296,7 @@ class Sharing:
         return f"it is catching up: {behind} slots behind, {self.replication.anti_entropy.records} records copied"
 
     def is_in_sync(self) -> bool:
-        """Say whether this start of the node holds all that the ring gives it."""
+        """Return whether this boot of the node holds all the data that the ring assigns to it."""
         return self.replication.catching_up.is_in_sync and self.quorum.is_in_sync()
 
     def slots_held(self) -> Mapping[int, int]:

@@ -1,4 +1,4 @@
-"""What a node tells of itself: INFO's sections, and the figures of /stats and /metrics."""
+"""A node's statistics: INFO sections, /stats and /metrics."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
 
 class NodeFigures:
-    """The figures of one node."""
+    """The statistics of one node."""
 
     def __init__(
         self,
@@ -47,20 +47,20 @@ class NodeFigures:
         self._replication = replication
         self._peering = peering
         self._control = control
-        self.quorum: Callable[[], Mapping[str, Any]] = dict  # returns the figures of its stores of level quorum
-        self.plugins: Callable[[], Mapping[str, Any]] = dict  # returns those of plug-ins that have held it up
+        self.quorum: Callable[[], Mapping[str, Any]] = dict  # returns the statistics of the stores of level quorum
+        self.plugins: Callable[[], Mapping[str, Any]] = dict  # returns the statistics of plug-ins that blocked the event loop
 
     def replication(self) -> Mapping[str, str | int | float]:
-        """Return INFO's section on replication."""
+        """Return the replication section of INFO."""
         return {**member_figures(self._identity, self._peering), **self._replication.figures()}
 
     def raft(self) -> Mapping[str, str | int | float]:
-        """Return INFO's section on the Raft group."""
+        """Return the raft section of INFO."""
         figures = {f"raft_{name}": value for name, value in group_figures(self._control.consensus).items()}
         return figures | {"raft_log_fault": self._control.log_fault}
 
     def all(self) -> dict[str, Any]:
-        """Return everything but the figures by message type."""
+        """Return all statistics except those per message type."""
         return {
             "node": {**identity_figures(self._name, self._identity), "resting": int(idle_detector_of(self._clients.clock).is_on)},
             "clients": client_figures(self._clients),
@@ -89,12 +89,12 @@ class NodeFigures:
 
 
 def identity_figures(name: str, identity: Identity) -> Mapping[str, Any]:
-    """Return who a process is."""
+    """Return the name, id, boot count and version of a process."""
     return {"name": name, "id": identity.node_id, "boot": identity.boot, "version": __version__}
 
 
 def client_figures(clients: ClientFactory) -> Mapping[str, int]:
-    """Return the figures of a door for clients."""
+    """Return the statistics of the client port."""
     return {
         "connected": len(clients),
         "accepted": clients.accepted,
@@ -106,7 +106,7 @@ def client_figures(clients: ClientFactory) -> Mapping[str, int]:
 
 
 def command_figures(server: ServerContext) -> Mapping[str, Mapping[str, Any]]:
-    """Return how often each command was called, and how long it took; ``within`` counts by bounds in seconds."""
+    """Return call counts and durations per command. ``within`` is a histogram with bucket limits in seconds."""
     server.settle()
     return {
         entry.name: {
@@ -121,13 +121,13 @@ def command_figures(server: ServerContext) -> Mapping[str, Mapping[str, Any]]:
 
 
 def link_figures(peering: Peering) -> Mapping[str, Any]:
-    """Return the figures of the links to other nodes."""
+    """Return the statistics of the links to other nodes."""
     peers = peering.peers
     return {"states": links_by_state(peers.links), "unfinished_bytes": peers.budget.held, **peering.metrics.link_stats()}
 
 
 def member_figures(identity: Identity, peering: Peering) -> Mapping[str, str | int | float]:
-    """Return what INFO's section on replication says of the members."""
+    """Return the membership fields of INFO's replication section."""
     members = peering.membership.members if peering.membership is not None else []
     return {
         "role": "master",
@@ -135,7 +135,7 @@ def member_figures(identity: Identity, peering: Peering) -> Mapping[str, str | i
         "master_failover_state": "no-failover",
         "master_replid": f"{identity.cluster_id:040x}",
         "master_replid2": "0" * 40,
-        # Nodes tell each other of keys, not of places in a stream.
+        # Replication is per key, so there is no stream offset.
         "master_repl_offset": 0,
         "second_repl_offset": -1,
         "repl_backlog_active": 0,
@@ -148,12 +148,12 @@ def member_figures(identity: Identity, peering: Peering) -> Mapping[str, str | i
 
 
 def door_figures(clients: ClientFactory) -> Mapping[str, str | int | float]:
-    """Return what INFO's section on clients says of their buffers, and of what they do."""
-    held = clients.buffers()
+    """Return the buffer, pub/sub and WATCH fields of INFO's clients section."""
+    buffers = clients.buffers()
     sessions = [client.session for client in clients.clients.values()]
     return {
-        "client_recent_max_input_buffer": max((read for read, _ in held), default=0),
-        "client_recent_max_output_buffer": max((waiting for _, waiting in held), default=0),
+        "client_recent_max_input_buffer": max((read for read, _ in buffers), default=0),
+        "client_recent_max_output_buffer": max((waiting for _, waiting in buffers), default=0),
         "pubsub_clients": sum(bool(session.channels) for session in sessions),
         "watching_clients": sum(bool(session.watched) for session in sessions),
         "total_watched_keys": sum(len(session.watched) for session in sessions),
@@ -161,7 +161,7 @@ def door_figures(clients: ClientFactory) -> Mapping[str, str | int | float]:
 
 
 class ProcessFigures:
-    """What INFO says of the process, and of its memory."""
+    """The process and memory fields of INFO."""
 
     def __init__(self, keyspace: Keyspace, clients: ClientFactory) -> None:
         self._keyspace = keyspace
@@ -169,11 +169,11 @@ class ProcessFigures:
         self._startup = 0
 
     def begin(self) -> None:
-        """Take what the process has of memory as what it needs for itself."""
+        """Record the current memory use, excluding data, as the start-up baseline."""
         self._startup = max(0, resident_bytes() - self._keyspace.used_bytes())
 
     def server(self) -> Mapping[str, str | int | float]:
-        """Return what the section on the server says of the process."""
+        """Return the process fields of INFO's server section."""
         system = platform.uname()
         return {
             "os": f"{system.system} {system.release} {system.machine}",
@@ -185,7 +185,7 @@ class ProcessFigures:
         }
 
     def memory(self) -> Mapping[str, str | int | float]:
-        """Return what the section on memory says of the process; the ratio is what it has by what it needs."""
+        """Return the process fields of INFO's memory section. The fragmentation ratio is RSS / (baseline + data)."""
         figures: dict[str, str | int | float] = {
             "total_system_memory": os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES"),
             "mem_clients_normal": sum(read + waiting for read, waiting in self._clients.buffers()),
@@ -204,9 +204,9 @@ class ProcessFigures:
 
 
 def resident_bytes() -> int:
-    """Return how much memory the process has; 0 where the system does not say."""
+    """Return the resident set size, or 0 if it is unavailable."""
     try:
-        # Without a buffer and a decoder, which take four times as long as the reading.
+        # Unbuffered and binary: a buffer and a decoder take four times as long as the read.
         with open("/proc/self/statm", "rb", buffering=0) as file:  # noqa: PTH123
             return int(file.read(256).split()[1]) * os.sysconf("SC_PAGE_SIZE")
     except (OSError, ValueError):
@@ -214,7 +214,7 @@ def resident_bytes() -> int:
 
 
 def cpu_figures() -> Mapping[str, str | int | float]:
-    """Return INFO's section on the processor."""
+    """Return the cpu section of INFO."""
     own = resource.getrusage(resource.RUSAGE_SELF)
     children = resource.getrusage(resource.RUSAGE_CHILDREN)
     figures = {

@@ -1,4 +1,4 @@
-"""A node's side of the storage tier, wired: what goes there, what comes back from there (docs/guide/storage.md)."""
+"""Construction of a cache node's side of the storage tier: write-behind and read-through (docs/guide/storage.md)."""
 
 from __future__ import annotations
 
@@ -27,11 +27,11 @@ if TYPE_CHECKING:
     from hypercache.store import Keyspace, Store
 
 QUEUE_DIRECTORY: Final = "queue"
-"""Where in the data directory the queue is."""
+"""The write-behind queue's location in the data directory."""
 
 
 class StorageTier:
-    """What a node does where ``persistence.mode`` is ``storage``: every store that it keeps by itself is in the storage tier."""
+    """Backs all of a node's non-Raft stores with the storage tier, if ``persistence.mode`` is ``storage``."""
 
     def __init__(
         self,
@@ -47,31 +47,31 @@ class StorageTier:
         self._state = state
         self._link_to = link_to
         file = QueueFile(Path(settings.node.data_dir) / QUEUE_DIRECTORY)
-        # What the storage tier has not taken yet.
+        # Changes that the storage tier has not acknowledged yet.
         self.queue = WriteBehind(file, keyspace, changes, settings.storage, link_to=link_to, clock=reactor)
         timeout = settings.storage.timeout
-        asking, patient = StorageClient(timeout), StorageClient(max(timeout, STORAGE_PATIENCE_SECONDS))
-        self.reading = ReadThrough(self._links, self.queue, keyspace, asking, patient, clock=reactor)
+        client, background_client = StorageClient(timeout), StorageClient(max(timeout, STORAGE_PATIENCE_SECONDS))
+        self.reading = ReadThrough(self._links, self.queue, keyspace, client, background_client, clock=reactor)
         rate = settings.replication.rebalance_rate
-        # Sees to it that every storage node has everything.
+        # Ensures that every storage node has all records.
         self.filling = Backfill(
             keyspace,
             self.queue,
             self.reading,
-            patient,
+            background_client,
             members=self._members,
             link_to=link_to,
             queue_max=settings.storage.queue,
             rate=rate,
             clock=reactor,
         )
-        self.warm_up = WarmUp(self.reading, keyspace, rate=rate, clock=reactor)  # fills slots of which nothing is here
+        self.warm_up = WarmUp(self.reading, keyspace, rate=rate, clock=reactor)  # preloads empty slots
         self._started = False
         self._watching = PeriodicTask(self._watch, reactor)
 
     def start(self) -> None:
-        """Put back what the queue holds; before the ports are open. Raises BackendRefusedError where the queue cannot be opened."""
-        # Without tombstones, what is read through could bring back what was deleted meanwhile.
+        """Restore the queued changes. Call before the ports open. Raises BackendRefusedError if the queue cannot be opened."""
+        # Tombstones are needed, or a read-through could resurrect a key that was deleted meanwhile.
         self._keyspace.alone = False
         self.queue.start()
         self._keyspace.guard_stores(self._adopt)
@@ -80,14 +80,14 @@ class StorageTier:
         self._watching.start(STORAGE_MEMBERS_SECONDS, now=True)
 
     def stop(self) -> Deferred[None]:
-        """Write what is gathered to the queue, and close it; nothing may change any more."""
+        """Flush buffered changes to the queue and close it. The stores must not change after this call."""
         self.warm_up.stop()
         self.filling.stop()
         self._watching.stop()
         return self.queue.stop()
 
     def owned_changed(self) -> None:
-        """Take note that this node serves other slots than before."""
+        """Handle a change in the slots that this node serves."""
         if self._started:
             self.warm_up.add(self.filling.owned_changed())
 
@@ -96,7 +96,7 @@ class StorageTier:
         return self.queue.oldest_stamp() - 1 if self.filling.is_settled(store) else 0
 
     def figures(self) -> Mapping[str, str | int | float]:
-        """Return INFO's section on the storage tier."""
+        """Return the storage section of INFO."""
         senders = self.queue.senders.values()
         return {
             "storage_nodes": len(senders),
@@ -114,7 +114,7 @@ class StorageTier:
         }
 
     def _adopt(self, store: Store) -> WriteBehind:
-        """Have a store's missing keys come from the storage tier, and return what its replies wait for."""
+        """Enable read-through for a store, and return the barrier that its replies wait for."""
         self.filling.back(store)
         store.pressure = self.reading.pressure
         if store.source is None:
@@ -122,7 +122,7 @@ class StorageTier:
         return self.queue
 
     def _watch(self) -> None:
-        """Look who is a storage node, and who of them can be reached."""
+        """Refresh the set of storage nodes, and resume sending to the reachable ones."""
         wanted = self._members()
         if wanted.keys() != self.queue.senders.keys():
             self.queue.members(wanted)
@@ -131,7 +131,7 @@ class StorageTier:
         self.filling.tend()
 
     def _members(self) -> dict[int, int]:
-        """Return who is a storage node, and with which entry of the log each became one."""
+        """Return the storage nodes, each with the index of the log entry that added it."""
         members = self._state().members.values()
         return {member.node_id: member.since_index for member in members if member.node_type == NodeType.STORAGE}
 
