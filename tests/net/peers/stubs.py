@@ -1,4 +1,4 @@
-"""Peers without a cluster around them: handlers of a test's own, a transport of memory."""
+"""Stubs for testing peer links without a cluster: handlers, handshake terms and an in-memory transport."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ GONE = Failure(ConnectionLost())
 
 @implementer(IMessageHandler)
 class Handler:
-    """A handler that does what the test says."""
+    """Handler that delegates to a function."""
 
     def __init__(self, message_type: int, handle: Callable[[Any, Any], Any], *, requires_auth: bool = False) -> None:
         self.message_type = message_type
@@ -66,7 +66,7 @@ def write(value: bytes) -> bytes:
 
 
 class Terms:
-    """On what terms a node without a cluster links: with everybody whose provider agrees."""
+    """Handshake terms that accept every peer that the auth provider accepts."""
 
     failure_delay = 1.0
 
@@ -103,7 +103,7 @@ def peer_factory(
     layers: Iterable[Any] = (),
     **settings: Any,
 ) -> PeerFactory:
-    """Return a factory whose links answer heartbeats and writes, unless a handler given takes those."""
+    """Return a peer factory with the given handlers, and default handlers for heartbeats and writes."""
     router = Router(SCHEMA, handlers)
     for each in (Handler(Heartbeat.TYPE, echo), Handler(ReplicateData.TYPE, lambda context, message: DONE)):
         if router.handler_for(each.message_type) is None:
@@ -115,7 +115,7 @@ def peer_factory(
 
 
 class Wire(StringTransport):
-    """A transport of memory: it counts its writes, fills up when told to, and hands over what was sent as events."""
+    """In-memory transport that records writes, can simulate a full buffer and decodes the sent frames."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -132,7 +132,7 @@ class Wire(StringTransport):
             self.producer.pauseProducing()
 
     def events(self) -> list[Event]:
-        """Return what was sent since the last call."""
+        """Decode the frames sent since the last call."""
         data = b"".join(self.writes)
         self.writes.clear()
         return self._decoder.feed(data)
@@ -179,7 +179,7 @@ def noise(count: int, seed: int = 1) -> bytes:
 
 
 def collect(answers: list[Any]) -> Any:
-    """Return a sink that keeps the answers."""
+    """Return a sink that appends each response to `answers`."""
     return lambda number, answer: answers.append(answer)
 
 
@@ -189,10 +189,10 @@ def hello(cls: type[Hello | HelloReply] = Hello) -> Hello | HelloReply:
 
 
 def extend(link: PeerLink) -> None:
-    """Take Hello for exchanged."""
+    """Establish the link as extended, skipping the handshake."""
     link.establish(Capability.STAMPS | Capability.MULTIPLEXING, None, MAX_FRAME)
 
 
 def codes(events: list[Any]) -> list[int]:
-    """Return the codes of errors, 0 for what is none."""
+    """Return each event's error code, or 0 if it is not an error."""
     return [event.error_code if isinstance(event, GenericError) else 0 for event in events]

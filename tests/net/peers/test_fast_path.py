@@ -1,4 +1,4 @@
-"""Frames that compiled code takes off a link: the peer sees no difference, however its bytes are cut, nor do the figures."""
+"""Compiled fast path for peer frames: same responses and metrics as Python, for any chunking."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
 @pytest.fixture(params=["python", "compiled"])
 def kind(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> str:
-    """Have frames taken by one of both."""
+    """Select the Python or the compiled frame path."""
     name: str = request.param
     if name == "compiled" and not COMPILED:
         pytest.skip(REASON)
@@ -53,7 +53,7 @@ class Served:
         self.link.member = True
 
     def read(self, *pieces: bytes) -> list[Any]:
-        """Return what is sent, of which every message is told with its number."""
+        """Feed bytes to the link and return the messages it sent, as (request number, message)."""
         for piece in pieces:
             self.link.dataReceived(piece)
         self.net.clock.advance(0.01)
@@ -100,7 +100,7 @@ ANSWERED = [1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 19]
 
 
 @pytest.mark.parametrize("most", [1 << 20, 5000, 40])
-def test_what_is_answered_does_not_depend_on_how_bytes_are_cut(kind: str, most: int) -> None:
+def test_responses_do_not_depend_on_chunking(kind: str, most: int) -> None:
     served = Served()
     found = served.read(*cut(b"".join(FRAMES), 3, most))
     assert [number for number, _ in found] == ANSWERED
@@ -119,7 +119,7 @@ def test_what_is_answered_does_not_depend_on_how_bytes_are_cut(kind: str, most: 
 
 
 @pytest.mark.parametrize("most", [1 << 20, 40])
-def test_answers_get_to_who_asked_however_they_are_cut(kind: str, most: int) -> None:
+def test_responses_reach_their_requests_for_any_chunking(kind: str, most: int) -> None:
     served = Served()
     answers: dict[int, Any] = {}
     numbers = [served.link.ask(Command(2, 0, "default", request("GET", "a")), answers.__setitem__) for _ in range(20)]
@@ -139,7 +139,7 @@ def test_answers_get_to_who_asked_however_they_are_cut(kind: str, most: int) -> 
 
 
 @pytest.mark.parametrize("place", [0, 3, 10, 14, 15, 30])
-def test_a_damaged_frame_ends_the_link_behind_the_answers_to_those_before(kind: str, place: int) -> None:
+def test_corrupt_frame_closes_the_link_after_earlier_responses(kind: str, place: int) -> None:
     served = Served()
     damaged = bytearray(command(2, "SET", "a", "2"))
     damaged[place] ^= 0x40
@@ -150,7 +150,7 @@ def test_a_damaged_frame_ends_the_link_behind_the_answers_to_those_before(kind: 
     assert served.node.client().run("GET", "a") == bulk(b"1")
 
 
-def test_what_begins_like_a_frame_and_takes_too_long_ends_the_link(kind: str) -> None:
+def test_incomplete_frame_times_out(kind: str) -> None:
     served = Served()
     served.read(command(1, "SET", "a", LONG)[:-1])
     assert served.factory.budget.held == len(command(1, "SET", "a", LONG)) - 1
@@ -160,14 +160,14 @@ def test_what_begins_like_a_frame_and_takes_too_long_ends_the_link(kind: str) ->
     assert served.wire.disconnecting
 
 
-def test_who_is_no_member_is_refused(kind: str) -> None:
+def test_non_member_is_refused(kind: str) -> None:
     served = Served()
     served.link.member = False
     ((number, answer),) = served.read(command(1, "SET", "a", "1"))
     assert (number, type(answer)) == (1, GenericError)
 
 
-def test_answers_wait_for_a_peer_that_does_not_read_and_so_do_commands(kind: str) -> None:
+def test_responses_and_commands_wait_for_a_slow_reader(kind: str) -> None:
     served = Served()
     served.read(command(1, "SET", "long", LONG))
     served.wire.full = True
@@ -179,7 +179,7 @@ def test_answers_wait_for_a_peer_that_does_not_read_and_so_do_commands(kind: str
     assert served.read() == [(3, CommandReply(OK)), (4, CommandReply(bulk(LONG)))]
 
 
-def test_a_link_that_has_ended_runs_nothing_more(kind: str) -> None:
+def test_closed_link_runs_no_commands(kind: str) -> None:
     served = Served()
     served.link.lose("enough")
     served.link.dataReceived(command(1, "SET", "a", "1"))
@@ -201,7 +201,7 @@ def test_a_command_that_fails_is_answered_with_an_error(kind: str, monkeypatch: 
     assert served.read(command(3, "GET", "a")) == [(3, CommandReply(bulk(b"1")))]
 
 
-def test_each_message_is_for_the_store_and_the_protocol_that_it_names_as_they_are_then(kind: str) -> None:
+def test_store_and_resp_version_are_resolved_per_message(kind: str) -> None:
     served = Served()
     newer = encode_extended(Command(3, 0, "default", request("GET", "b")), Extension(4))
     found = served.read(command(1, "SET", "a", "1") + command(2, "GET", "a", store="db1") + command(3, "GET", "a") + newer)
@@ -211,13 +211,13 @@ def test_each_message_is_for_the_store_and_the_protocol_that_it_names_as_they_ar
     assert served.read(command(6, "GET", "a", store="db1")) == [(6, CommandReply(b"$-1\r\n"))]
 
 
-def test_what_is_left_of_a_message_is_no_part_of_the_next(kind: str) -> None:
+def test_incomplete_command_does_not_leak_into_the_next_message(kind: str) -> None:
     served = Served()
     unfinished = encode_extended(Command(2, 0, "default", request("SET", "a", "1")[:-5]), Extension(1))
     assert served.read(unfinished + command(2, "GET", "a"))[1] == (2, CommandReply(b"$-1\r\n"))
 
 
-def test_no_answer_is_longer_than_the_peer_takes(kind: str) -> None:
+def test_response_never_exceeds_the_peers_frame_limit(kind: str) -> None:
     served = Served()
     served.link, served.wire = linked(served.factory)
     served.link.establish(Capability.STAMPS, None, 8000)

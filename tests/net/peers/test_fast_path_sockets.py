@@ -1,4 +1,4 @@
-"""Links whose sockets compiled code reads: what it cannot do is done as for any other."""
+"""Peer sockets read by the compiled event loop, and the fallback to Python."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def command(number: int, *words: Any) -> bytes:
 
 
 class Linked:
-    """A link to a member, both ends of it, and how often its socket was read in Python."""
+    """Both ends of a member link, with a count of the reads done in Python."""
 
     def __init__(self, link: Any, remote: RemotePeer, *, sealed: bool) -> None:
         self.link = link
@@ -79,7 +79,7 @@ async def linked(doors: Doors, lean: EpollReactor, *, sealed: bool = False) -> L
 
 
 @pytest_twisted.ensureDeferred
-async def test_behind_the_first_read_python_sees_none(doors: Doors, lean: EpollReactor) -> None:
+async def test_only_the_first_read_goes_through_python(doors: Doors, lean: EpollReactor) -> None:
     both = await linked(doors, lean)
     for number in range(1, 20):
         assert await both.ask(number, "INCR", "n") == b":%d\r\n" % number
@@ -93,12 +93,12 @@ async def test_behind_the_first_read_python_sees_none(doors: Doors, lean: EpollR
 
 
 @pytest_twisted.ensureDeferred
-async def test_a_link_that_is_paused_reads_nothing_until_it_goes_on(doors: Doors, lean: EpollReactor) -> None:
+async def test_paused_link_reads_nothing_until_resumed(doors: Doors, lean: EpollReactor) -> None:
     both = await linked(doors, lean)
     await both.ask(1, "INCR", "n")
     both.link.pause_reading()
     both.remote.transport.write(command(2, "INCR", "n"))
-    # Another one is served meanwhile.
+    # Another link is served meanwhile.
     assert await (await linked(doors, lean)).ask(1, "PING") == b"+PONG\r\n"
     assert both.remote.events == []
     both.link.resume_reading()
@@ -109,7 +109,7 @@ async def test_a_link_that_is_paused_reads_nothing_until_it_goes_on(doors: Doors
 
 
 @pytest_twisted.ensureDeferred
-async def test_the_end_of_a_link_is_seen_and_its_descriptor_serves_the_next(doors: Doors, lean: EpollReactor) -> None:
+async def test_close_is_detected_and_the_descriptor_can_be_reused(doors: Doors, lean: EpollReactor) -> None:
     for _ in range(3):
         both = await linked(doors, lean)
         assert await both.ask(1, "GET", "n") == b"$-1\r\n"
@@ -120,7 +120,7 @@ async def test_the_end_of_a_link_is_seen_and_its_descriptor_serves_the_next(door
 
 @pytest.mark.parametrize("sealed", [False, True])
 @pytest_twisted.ensureDeferred
-async def test_what_the_socket_does_not_take_leaves_later_in_its_order(doors: Doors, lean: EpollReactor, sealed: bool) -> None:
+async def test_unsent_output_is_written_later_in_order(doors: Doors, lean: EpollReactor, sealed: bool) -> None:
     both, value = await linked(doors, lean, sealed=sealed), bytes(15_000)
     await both.ask(1, "SET", "a", value)
     transport, meter, count = both.link.transport, both.link.factory.metrics.meter(Command.TYPE), 1
@@ -135,7 +135,7 @@ async def test_what_the_socket_does_not_take_leaves_later_in_its_order(doors: Do
     both.remote.transport.pauseProducing()
     while transport not in lean.getWriters():
         await ask_again()
-    # The socket has room again before the transport has heard of that.
+    # The socket becomes writable before the transport is notified.
     lean.removeWriter(transport)
     transport.socket.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 1 << 17)
     await ask_again()
@@ -148,7 +148,7 @@ async def test_what_the_socket_does_not_take_leaves_later_in_its_order(doors: Do
 
 
 @pytest_twisted.ensureDeferred
-async def test_whole_seals_are_verified_without_python_and_others_with_it(doors: Doors, lean: EpollReactor) -> None:
+async def test_complete_seals_are_verified_in_the_core_and_partial_ones_in_python(doors: Doors, lean: EpollReactor) -> None:
     both = await linked(doors, lean, sealed=True)
     await both.ask(1, "INCR", "n")
     writes = b"".join(both.seal(command(number, "INCR", "n")) for number in range(2, 7))
@@ -167,7 +167,7 @@ async def test_whole_seals_are_verified_without_python_and_others_with_it(doors:
 
 @pytest.mark.parametrize("change", ["header", "checksum", "signature", "frame", "dropped", "doubled"])
 @pytest_twisted.ensureDeferred
-async def test_nothing_runs_from_the_first_write_on_that_is_not_the_next(doors: Doors, lean: EpollReactor, change: str) -> None:
+async def test_nothing_runs_from_the_first_out_of_sequence_write(doors: Doors, lean: EpollReactor, change: str) -> None:
     both = await linked(doors, lean, sealed=True)
     await both.ask(1, "INCR", "n")
     first, second, third = (both.seal(command(number, "INCR", "n")) for number in (2, 3, 4))
@@ -186,13 +186,11 @@ async def test_nothing_runs_from_the_first_write_on_that_is_not_the_next(doors: 
 
 
 @pytest_twisted.ensureDeferred
-async def test_the_door_is_not_given_a_socket_that_is_not_read_since_it_would_miss_its_end(
-    doors: Doors, lean: EpollReactor
-) -> None:
+async def test_paused_socket_is_not_handed_to_the_event_loop_which_would_miss_its_close(doors: Doors, lean: EpollReactor) -> None:
     both = await linked(doors, lean)
     await both.ask(1, "INCR", "n")
     both.link.pause_reading()
-    # The rest of the read that has had it pause.
+    # The rest of the read that caused the pause.
     both.link._taking._door = SimpleNamespace(open_peer=lambda *_: pytest.fail("it was given to the door"))
     both.link.dataReceived(command(2, "INCR", "n"))
     await until(lambda: both.remote.events)

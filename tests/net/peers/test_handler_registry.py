@@ -18,6 +18,6 @@ def test_a_type_has_one_handler() -> None:
         router.add(Handler(0x32, lambda context, message: None))
 
 
-def test_what_is_no_handler_is_refused() -> None:
+def test_object_without_the_handler_interface_is_refused() -> None:
     with pytest.raises(Invalid):
         Router(SCHEMA, [object()])

@@ -1,4 +1,4 @@
-"""Who handles what arrives over a link, and what becomes of a handler's answer, faults and traces."""
+"""Dispatch of peer messages to handlers: access control, responses, errors and traces."""
 
 from __future__ import annotations
 
@@ -23,13 +23,13 @@ if TYPE_CHECKING:
     pass
 
 
-def test_a_type_without_a_handler_and_a_type_nobody_declared_are_unknown() -> None:
+def test_unhandled_and_undeclared_types_are_reported_as_unknown() -> None:
     link, wire = linked(peer_factory(clock=Clock()))
     link.dataReceived(HashRingQuery(1).encode_frame() + frame(1, 0xEE, b"x"))
     assert [(event.error_code, event.extra_data) for event in wire.events()] == [(1, 0x41), (1, 0xEE)]  # type: ignore[union-attr]
 
 
-def test_where_peers_must_authenticate_a_stranger_reaches_only_handlers_that_do_not_ask_for_that() -> None:
+def test_unauthenticated_peer_reaches_only_public_handlers() -> None:
     reached: list[Any] = []
     clock = Clock()
 
@@ -50,7 +50,7 @@ def test_where_peers_must_authenticate_a_stranger_reaches_only_handlers_that_do_
     assert factory.metrics.auth_failures == 1
 
 
-def test_a_stranger_that_was_served_says_hello_too_late() -> None:
+def test_hello_after_a_served_request_is_refused() -> None:
     factory = peer_factory(clock=Clock(), terms=Terms(required=True))
     link, wire = linked(factory)
     link.dataReceived(beat(1) + hello().encode_frame())
@@ -72,7 +72,7 @@ def test_raft_is_for_members_only() -> None:
 
 
 @pytest.mark.parametrize("late", [False, True])
-def test_a_failing_handler_is_an_internal_error_that_tells_nothing(late: bool, logged: list[dict[str, Any]]) -> None:
+def test_handler_exception_becomes_an_internal_error_without_details(late: bool, logged: list[dict[str, Any]]) -> None:
     waits: list[Deferred[Any]] = []
 
     def handle(context: PeerContext, message: Heartbeat) -> Any:
@@ -100,7 +100,7 @@ def test_a_failing_handler_is_an_internal_error_that_tells_nothing(late: bool, l
     assert wire.events() == [DONE]
 
 
-def test_an_answer_that_cannot_be_encoded_is_an_internal_error() -> None:
+def test_unencodable_response_is_an_internal_error() -> None:
     later: Deferred[Any] = Deferred()
     bad = HeartbeatResponse(1 << 70, 0)
     answers = [bad, later]
@@ -113,11 +113,11 @@ def test_an_answer_that_cannot_be_encoded_is_an_internal_error() -> None:
 
 
 def answers_of(wire: Any) -> list[Any]:
-    """Return the answers that an extended peer was sent, with the numbers of their exchanges."""
+    """Return the responses sent to an extended peer, as (request number, message)."""
     return [(event.extension.exchange, event.message) for event in wire.events() if isinstance(event, Extended)]
 
 
-def test_an_answer_to_an_extended_peer_that_cannot_be_encoded_is_an_internal_error_too() -> None:
+def test_unencodable_response_to_an_extended_peer_is_an_internal_error() -> None:
     later: Deferred[Any] = Deferred()
     bad = HeartbeatResponse(1 << 70, 0)
     answers = [bad, later, HeartbeatResponse(2, 0)]
@@ -134,7 +134,7 @@ def test_an_answer_to_an_extended_peer_that_cannot_be_encoded_is_an_internal_err
     assert not link.responses_pending
 
 
-def test_answers_that_are_sent_again_are_counted_under_their_own_type() -> None:
+def test_cached_responses_are_counted_under_their_own_type() -> None:
     done, other = HeartbeatResponse(1, 0), DONE
     answers = [done, done, done, other, other]
     factory = peer_factory(Handler(0x32, lambda c, m: answers[m.timestamp]), clock=Clock())
@@ -145,7 +145,7 @@ def test_answers_that_are_sent_again_are_counted_under_their_own_type() -> None:
 
 
 @pytest.mark.parametrize(("over", "code"), [(0, 0), (1, 4)])
-def test_an_answer_is_held_with_its_extension_against_what_the_peer_takes(over: int, code: int) -> None:
+def test_peer_frame_limit_includes_the_response_extension(over: int, code: int) -> None:
     answer = ReplicateData(1, 0, "", b"k", bytes(500))
     link, wire = linked(peer_factory(Handler(0x32, lambda c, m: answer), clock=Clock()))
     head = len(request_head(1))
@@ -155,7 +155,7 @@ def test_an_answer_is_held_with_its_extension_against_what_the_peer_takes(over: 
     assert getattr(told, "error_code", 0) == code
 
 
-def test_an_answer_that_one_link_takes_is_held_against_the_bound_of_another() -> None:
+def test_cached_response_is_checked_against_each_links_frame_limit() -> None:
     answer = ReplicateData(1, 0, "", b"k", bytes(500))
     factory = peer_factory(Handler(0x32, lambda c, m: answer), clock=Clock())
     for longest, code in ((MAX_FRAME, 0), (100, 4)):
@@ -166,7 +166,7 @@ def test_an_answer_that_one_link_takes_is_held_against_the_bound_of_another() ->
         assert getattr(told, "error_code", 0) == code
 
 
-def test_the_context_tells_who_and_what() -> None:
+def test_context_has_link_peer_and_stamp() -> None:
     seen: list[PeerContext] = []
     link, _ = linked(peer_factory(Handler(0x32, lambda context, message: seen.append(context)), clock=Clock()))
     link.node_id, link.member = 9, True
@@ -179,7 +179,7 @@ def test_the_context_tells_who_and_what() -> None:
     assert extended.stamp == (5 << 64) + 6
 
 
-def test_a_handler_may_close_the_link_and_nothing_behind_is_handled() -> None:
+def test_no_message_is_handled_after_a_handler_closes_the_link() -> None:
     seen: list[int] = []
 
     def handle(context: PeerContext, message: Heartbeat) -> HeartbeatResponse:
@@ -197,7 +197,7 @@ def test_a_handler_may_close_the_link_and_nothing_behind_is_handled() -> None:
     assert seen == [1, 2]
 
 
-def test_a_request_that_has_passed_this_node_already_is_refused_and_the_link_stays(logged: list[dict[str, Any]]) -> None:
+def test_request_that_loops_back_is_refused_and_the_link_stays_open(logged: list[dict[str, Any]]) -> None:
     factory = peer_factory(clock=Clock())
     factory.tracer = Tracer(TracingSettings(), rng=random.Random(1), wall=lambda: 0.0, node_id=5)
     link, wire = linked(factory)
@@ -213,7 +213,7 @@ def test_a_request_that_has_passed_this_node_already_is_refused_and_the_link_sta
     assert not wire.disconnecting
 
 
-def test_what_a_failing_handler_says_and_logs_carries_the_request_id(logged: list[dict[str, Any]]) -> None:
+def test_handler_error_and_log_entry_carry_the_request_id(logged: list[dict[str, Any]]) -> None:
     def handle(context: PeerContext, message: Heartbeat) -> HeartbeatResponse:
         raise RuntimeError("broken")
 

@@ -1,4 +1,4 @@
-"""Peers that send whatever they like, in any order: no fault of ours comes of it, and nothing is left behind."""
+"""Fuzzing a link with random peer input: no exceptions, and no leaked timers, requests or streams."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ PROOF = bytes(32)
 
 
 class Accepted:
-    """An authentication that knows one proof."""
+    """Authentication result that accepts one fixed proof."""
 
     keys = None
     proof = PROOF
@@ -59,7 +59,7 @@ class Accepted:
 
 
 class Provider:
-    """An auth provider of any kind."""
+    """Configurable auth provider."""
 
     name = "test"
 
@@ -119,7 +119,7 @@ def any_bytes(rng: random.Random) -> bytes:
 
 
 class Life:
-    """One link from its beginning to its end, with a peer that has no plan."""
+    """The full lifetime of one link with a randomly behaving peer."""
 
     def __init__(self, seed: int) -> None:
         self.rng = rng = random.Random(seed)
@@ -182,7 +182,7 @@ class Life:
 
 
 @pytest.mark.parametrize("block", seeds(2, 16))
-def test_whatever_a_peer_sends_the_machine_knows_it_and_nothing_is_left(block: int) -> None:
+def test_random_input_causes_no_invalid_transition_or_leak(block: int) -> None:
     failures: list[Any] = []
 
     def note(event: Any) -> None:

@@ -1,4 +1,4 @@
-"""The life of a link: every state, every input."""
+"""Link state machine: every input in every state."""
 
 from __future__ import annotations
 
@@ -13,8 +13,7 @@ from hypercache.net.peers.lifecycle import TRANSITIONS, LifeCycle, LinkState, do
 INPUTS = ("dial", "open", "challenge", "trust", "close", "fail", "lose")
 DISCONNECTED, CONNECTING, HANDSHAKING, AUTHENTICATING, CONNECTED, CLOSING, ERROR = LinkState
 
-# By state and, in the order of INPUTS, by input: the letter of the state that follows (LETTERS), "." where nothing changes, and "-"
-# where that cannot happen.
+# One row per state, one column per entry of INPUTS: the next state (see LETTERS), "." for no change, "-" for an invalid input.
 GRID = {
     DISCONNECTED: "C H - - . . .",
     CONNECTING: "- H - - D E D",
@@ -29,7 +28,7 @@ EXPECTED = [(state, name, outcome) for state, row in GRID.items() for name, outc
 
 
 class Told:
-    """Notes what a link is told."""
+    """Records the states entered."""
 
     def __init__(self) -> None:
         self.states: list[LinkState] = []
@@ -39,7 +38,7 @@ class Told:
 
 
 def ways() -> dict[LinkState, list[str]]:
-    """Return for each state the shortest way to it."""
+    """Return the shortest input sequence that reaches each state."""
     found: dict[LinkState, list[str]] = {DISCONNECTED: []}
     waiting = deque([DISCONNECTED])
     while waiting:
@@ -61,7 +60,7 @@ def brought_to(state: LinkState) -> tuple[LifeCycle, Told]:
     return machine, told
 
 
-def test_the_states_are_the_seeds_with_its_numbers() -> None:
+def test_state_names_and_numbers_are_stable() -> None:
     names = ["DISCONNECTED", "CONNECTING", "HANDSHAKING", "AUTHENTICATING", "CONNECTED", "CLOSING", "ERROR"]
     assert [(state.name, int(state)) for state in LinkState] == [(name, number) for number, name in enumerate(names)]
 
@@ -77,7 +76,7 @@ def test_every_input_in_every_state(state: LinkState, name: str, outcome: str) -
         with pytest.raises(NoTransition):
             getattr(machine, name)()
         assert told.states == []
-        # It stands where it stood.
+        # The state is unchanged.
         machine.lose()
         assert told.states == ([] if state is DISCONNECTED else [DISCONNECTED])
     else:
@@ -85,14 +84,14 @@ def test_every_input_in_every_state(state: LinkState, name: str, outcome: str) -
         assert told.states == ([] if outcome == "." else [LETTERS[outcome]])
 
 
-def test_all_49_are_tested() -> None:
+def test_grid_covers_all_49_combinations() -> None:
     assert len(EXPECTED) == len(LinkState) * len(INPUTS) == 49
     assert {name for inputs in TRANSITIONS.values() for name in inputs} == set(INPUTS)
 
 
 @pytest.mark.parametrize("state", LinkState)
 @pytest.mark.parametrize("ending", ["close", "fail", "lose"])
-def test_a_link_may_end_at_any_time_and_its_end_may_be_said_twice(state: LinkState, ending: str) -> None:
+def test_ending_is_valid_in_every_state_and_idempotent(state: LinkState, ending: str) -> None:
     machine, told = brought_to(state)
     getattr(machine, ending)()
     getattr(machine, ending)()
@@ -103,7 +102,7 @@ def test_a_link_may_end_at_any_time_and_its_end_may_be_said_twice(state: LinkSta
     assert told.states[-1] is CONNECTING
 
 
-def test_what_happens_while_a_state_is_entered_comes_behind_it() -> None:
+def test_input_during_a_transition_is_processed_after_it() -> None:
     states: list[LinkState] = []
 
     class Closing:

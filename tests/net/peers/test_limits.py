@@ -1,4 +1,4 @@
-"""The time that a link gives its peer, and the memory."""
+"""Per-link timeouts, receive budget and output limits."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 
 class Producer:
-    """Who sends, and notes whether it may."""
+    """Producer that records pause (False) and resume (True) calls."""
 
     def __init__(self, told: list[bool]) -> None:
         self._told = told
@@ -29,7 +29,7 @@ class Producer:
         self._told.append(True)
 
 
-def test_an_unfinished_frame_has_ten_seconds_and_one_a_mebibyte() -> None:
+def test_frame_timeout_is_10_seconds_plus_1_per_mib() -> None:
     clock = Clock()
     start = HEADER.pack(MAGIC_NUMBER, 1, 0x20, 8 << 20, 0)
     for data, late in ((beat(1)[:20], 10), (start, 18), (start[:7], 10)):
@@ -41,7 +41,7 @@ def test_an_unfinished_frame_has_ten_seconds_and_one_a_mebibyte() -> None:
         assert wire.disconnecting, late
 
 
-def test_the_time_of_a_frame_counts_from_its_header() -> None:
+def test_frame_timeout_starts_at_the_header() -> None:
     clock = Clock()
     link, wire = linked(peer_factory(clock=clock))
     start = HEADER.pack(MAGIC_NUMBER, 1, 0x20, 8 << 20, 0)
@@ -54,7 +54,7 @@ def test_the_time_of_a_frame_counts_from_its_header() -> None:
     assert wire.disconnecting
 
 
-def test_a_steady_stream_whose_reads_all_end_within_a_frame_is_never_late() -> None:
+def test_steady_stream_of_partial_reads_never_times_out() -> None:
     clock = Clock()
     link, wire = linked(peer_factory(clock=clock))
     data = beat(1)
@@ -66,18 +66,18 @@ def test_a_steady_stream_whose_reads_all_end_within_a_frame_is_never_late() -> N
     assert len(wire.events()) == 60
 
 
-def test_what_waits_to_be_read_when_this_node_was_held_up_is_not_late() -> None:
+def test_local_stall_does_not_time_out_a_frame_waiting_in_the_socket() -> None:
     clock = Clock()
     link, wire = linked(peer_factory(clock=clock))
     data = beat(1)
     link.dataReceived(data[:20])
-    # The next look at the sockets finds it, behind what was due meanwhile.
+    # The next poll reads the data, after the overdue timers have run.
     clock.callLater(11, link.dataReceived, data[20:])
     clock.advance(11)
     assert not wire.disconnecting
 
 
-def test_no_time_is_counted_in_which_nothing_is_read() -> None:
+def test_frame_timeout_does_not_run_while_reading_is_paused() -> None:
     clock = Clock()
     link, wire = linked(peer_factory(clock=clock))
     link.dataReceived(beat(1)[:20])
@@ -107,7 +107,7 @@ def test_unfinished_frames_of_all_links_share_a_budget() -> None:
     assert budget.held == 0
 
 
-def test_a_finished_frame_gives_its_share_back() -> None:
+def test_complete_frame_releases_its_budget() -> None:
     factory = peer_factory(clock=Clock())
     link, wire = linked(factory)
     data = write(bytes(50_000))
@@ -118,7 +118,7 @@ def test_a_finished_frame_gives_its_share_back() -> None:
     assert wire.events() == [DONE]
 
 
-def test_nothing_is_written_to_a_full_transport_until_it_has_room() -> None:
+def test_full_transport_gets_no_writes_until_it_drains() -> None:
     clock = Clock()
     link, wire = linked(peer_factory(clock=clock))
     told: list[bool] = []
@@ -136,7 +136,7 @@ def test_nothing_is_written_to_a_full_transport_until_it_has_room() -> None:
     assert [event.timestamp for event in wire.events()] == [1, 2, 3, 4]  # type: ignore[union-attr]
 
 
-def test_a_peer_that_does_not_read_is_not_read_from_and_then_cut() -> None:
+def test_slow_reader_is_paused_and_then_disconnected() -> None:
     clock = Clock()
     big = ReplicateData(1, 0, "", b"k", bytes(PEER_OUTPUT_PAUSE_BYTES))
     link, wire = linked(peer_factory(Handler(0x32, lambda c, m: big), clock=clock))
@@ -155,7 +155,7 @@ def test_a_peer_that_does_not_read_is_not_read_from_and_then_cut() -> None:
     assert wire.aborted
 
 
-def test_a_link_that_is_closed_but_not_read_is_aborted_in_the_end() -> None:
+def test_closing_link_is_aborted_after_the_linger_time() -> None:
     clock = Clock()
     link, wire = linked(peer_factory(clock=clock))
     link.lose("enough")
@@ -164,7 +164,7 @@ def test_a_link_that_is_closed_but_not_read_is_aborted_in_the_end() -> None:
     assert wire.aborted
 
 
-def test_links_that_are_gone_leave_no_timer_behind() -> None:
+def test_closed_link_leaves_no_timer() -> None:
     clock = Clock()
     link, _ = linked(peer_factory(clock=clock))
     link.lose("enough")

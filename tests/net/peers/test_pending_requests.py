@@ -1,4 +1,4 @@
-"""What was asked and is not answered: each request has one outcome, and its own."""
+"""Pending request table: each request gets exactly one outcome, its own."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def failures() -> Iterator[list[Any]]:
 
 
 class Told:
-    """A sink that notes what it is told."""
+    """Sink that records outcomes."""
 
     def __init__(self) -> None:
         self.outcomes: list[tuple[int, Any]] = []
@@ -78,7 +78,7 @@ def test_answers_may_come_in_any_order(order: list[int]) -> None:
     assert len(exchanges) == 0
 
 
-def test_an_answer_is_taken_once_and_one_that_nobody_waits_for_not_at_all() -> None:
+def test_duplicate_and_unsolicited_responses_are_ignored() -> None:
     exchanges, told = numbered(), Told()
     exchanges.expect(1, BEAT, told, 9.0)
     assert exchanges.answer(1, beat(1))
@@ -87,7 +87,7 @@ def test_an_answer_is_taken_once_and_one_that_nobody_waits_for_not_at_all() -> N
     assert told.numbers == [1]
 
 
-def test_an_answer_of_another_type_leaves_the_request_waiting_but_an_error_answers_any() -> None:
+def test_wrong_response_type_is_ignored_but_an_error_completes_any_request() -> None:
     exchanges, told = numbered(), Told()
     exchanges.expect(1, BEAT, told, 9.0)
     assert not exchanges.answer(1, ReplicateResponse(0, 0))
@@ -96,7 +96,7 @@ def test_an_answer_of_another_type_leaves_the_request_waiting_but_an_error_answe
     assert told.outcomes == [(1, retry_later())]
 
 
-def test_an_error_that_says_when_to_ask_again_comes_as_a_refusal() -> None:
+def test_error_with_retry_after_becomes_refused_error() -> None:
     exchanges, told = numbered(), Told()
     exchanges.expect(1, BEAT, told, 9.0, 2)
     exchanges.answer(1, retry_later(), 1500)
@@ -133,7 +133,7 @@ def test_a_base_peer_is_matched_in_order() -> None:
     assert len(exchanges) == 0
 
 
-def test_a_ring_comes_as_an_answer_only_where_the_oldest_request_asks_for_one() -> None:
+def test_ring_update_is_a_response_only_if_the_oldest_request_expects_one() -> None:
     exchanges, told = PendingRequests(), Told()
     assert not exchanges.awaits(HashRingUpdate.TYPE)
     exchanges.expect(1, BEAT, told, 9.0)
@@ -146,7 +146,7 @@ def test_a_ring_comes_as_an_answer_only_where_the_oldest_request_asks_for_one() 
 # Deadlines
 
 
-def test_a_request_fails_when_its_deadline_has_passed_and_a_late_answer_is_nobodys() -> None:
+def test_request_fails_at_its_deadline_and_a_late_response_is_ignored() -> None:
     exchanges, told = numbered(), Told()
     exchanges.expect(1, BEAT, told, 5.0)
     exchanges.expect(2, BEAT, told, 7.0)
@@ -161,7 +161,7 @@ def test_a_request_fails_when_its_deadline_has_passed_and_a_late_answer_is_nobod
     assert len(exchanges) == 0
 
 
-def test_until_the_earliest_deadline_nothing_is_looked_through() -> None:
+def test_table_is_not_scanned_before_the_earliest_deadline() -> None:
     class Counted(dict[int, Any]):
         looks = 0
 
@@ -176,14 +176,14 @@ def test_until_the_earliest_deadline_nothing_is_looked_through() -> None:
     for tick in range(50):
         assert exchanges.expire(tick / 10) == 0
     assert Counted.looks == 0
-    # What was answered before counts no more: one look finds the next deadline.
+    # Answered requests no longer count: one scan finds the next deadline.
     for number in range(1, 1000):
         exchanges.answer(number, beat(number))
     for tick in range(51, 60):
         assert exchanges.expire(tick / 10) == 0
     assert Counted.looks == 1
     assert exchanges.expire(6.0) == 1
-    # Nor does what was late count.
+    # Expired requests do not count either.
     exchanges.expect(2000, BEAT, told, 7.0)
     exchanges.expect(2001, BEAT, told, 9.0)
     assert exchanges.expire(7.0) == 1
@@ -193,7 +193,7 @@ def test_until_the_earliest_deadline_nothing_is_looked_through() -> None:
     assert Counted.looks == looks
 
 
-def test_a_base_peers_later_deadlines_are_kept_too() -> None:
+def test_later_base_peer_deadlines_are_enforced() -> None:
     exchanges, told = PendingRequests(), Told()
     exchanges.expect(1, BEAT, told, 5.0)
     exchanges.expect(2, BEAT, told, 8.0)
@@ -204,7 +204,7 @@ def test_a_base_peers_later_deadlines_are_kept_too() -> None:
 
 
 @given(st.lists(st.tuples(st.floats(0, 100), st.integers(1, 3)), max_size=12), st.lists(st.floats(0, 110), max_size=12))
-def test_whatever_the_deadlines_each_is_kept_to(requests: list[tuple[float, int]], looks: list[float]) -> None:
+def test_every_deadline_is_enforced(requests: list[tuple[float, int]], looks: list[float]) -> None:
     exchanges = numbered()
     numbers = RequestNumbers()
     outcomes: dict[int, float] = {}
@@ -225,7 +225,7 @@ def test_whatever_the_deadlines_each_is_kept_to(requests: list[tuple[float, int]
     assert all(deadlines[number] <= when for number, when in outcomes.items())
 
 
-def test_a_base_peer_that_is_late_has_lost_count_and_all_requests_end_at_once() -> None:
+def test_base_peer_timeout_fails_all_pending_requests() -> None:
     exchanges, told = PendingRequests(), Told()
     exchanges.expect(1, BEAT, told, 5.0, 2)
     exchanges.expect(3, BEAT, told, 9.0)
@@ -234,7 +234,7 @@ def test_a_base_peer_that_is_late_has_lost_count_and_all_requests_end_at_once() 
     assert told.numbers == [1, 2, 3]
     assert isinstance(told.outcomes[1][1], DeadlineError)
     assert isinstance(told.outcomes[2][1], LinkLostError)
-    # Its answers would be taken for others', and it is not asked again.
+    # Late responses would match the wrong requests, so no new requests are accepted.
     assert not exchanges.deliver_in_order(beat(2), BEAT)
     with pytest.raises(LinkLostError):
         exchanges.expect(4, BEAT, told, 9.0)
@@ -247,7 +247,7 @@ def test_a_base_peer_that_is_late_has_lost_count_and_all_requests_end_at_once() 
 
 
 @pytest.mark.parametrize("in_order", [True, False])
-def test_a_lost_link_fails_all_requests_with_one_error_and_takes_no_more(in_order: bool) -> None:
+def test_lost_link_fails_all_requests_and_refuses_new_ones(in_order: bool) -> None:
     exchanges, told = PendingRequests(), Told()
     exchanges.in_order = in_order
     exchanges.expect(1, BEAT, told, 9.0)
@@ -264,7 +264,7 @@ def test_a_lost_link_fails_all_requests_with_one_error_and_takes_no_more(in_orde
     assert len(told.outcomes) == 4
 
 
-def test_who_is_told_of_a_deadline_may_end_the_link_and_ask_again() -> None:
+def test_timeout_callback_may_close_the_link_and_retry() -> None:
     exchanges, told = numbered(), Told()
     refused: list[Exception] = []
 
@@ -285,7 +285,7 @@ def test_who_is_told_of_a_deadline_may_end_the_link_and_ask_again() -> None:
     assert refused
 
 
-def test_who_is_told_of_a_deadline_may_ask_again_at_once() -> None:
+def test_timeout_callback_may_retry_immediately() -> None:
     exchanges, told = numbered(), Told()
 
     def again(number: int, answer: Any) -> None:
@@ -301,7 +301,7 @@ def test_who_is_told_of_a_deadline_may_ask_again_at_once() -> None:
     assert told.numbers == [1, 2, 3]
 
 
-def test_a_sink_that_fails_takes_nothing_from_the_others(failures: list[Any]) -> None:
+def test_failing_sink_does_not_affect_other_requests(failures: list[Any]) -> None:
     exchanges, told = numbered(), Told()
 
     def faulty(number: int, answer: Any) -> None:
@@ -321,7 +321,7 @@ def test_a_sink_that_fails_takes_nothing_from_the_others(failures: list[Any]) ->
 # Numbers
 
 
-def test_numbers_go_round_behind_the_last_and_are_never_0() -> None:
+def test_request_numbers_wrap_around_and_skip_0() -> None:
     numbers = RequestNumbers()
     assert [numbers.take(1), numbers.take(10), numbers.take(1)] == [1, 2, 12]
     numbers.next = NUMBER_MAX - 1
@@ -333,7 +333,7 @@ def test_numbers_go_round_behind_the_last_and_are_never_0() -> None:
 
 
 @pytest.mark.parametrize(("first", "count"), [(2, 1), (1, 3)])
-def test_a_number_that_comes_round_while_it_is_waited_for_is_not_used(first: int, count: int) -> None:
+def test_wrapped_number_is_not_reused_while_pending(first: int, count: int) -> None:
     exchanges, old, new = numbered(), Told(), Told()
     exchanges.expect(2, BEAT, old, 9.0)
     exchanges.expect(NUMBER_MAX, BEAT, new, 9.0)

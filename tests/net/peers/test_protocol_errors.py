@@ -1,4 +1,4 @@
-"""What a link makes of bytes and messages that should not be there."""
+"""Handling of garbage, malformed frames and unexpected messages on a link."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     pass
 
 
-def test_service_goes_on_after_a_kibibyte_of_garbage() -> None:
+def test_link_resyncs_after_1_kib_of_garbage() -> None:
     factory = peer_factory(clock=Clock())
     link, wire = linked(factory)
     link.dataReceived(noise(1024) + beat(1))
@@ -36,7 +36,7 @@ def test_after_hello_garbage_closes_the_link() -> None:
 
 
 @pytest.mark.parametrize(("extended", "code"), [(False, 7), (True, 0x0100)])
-def test_a_malformed_message_is_an_error_by_its_reader_and_closes(extended: bool, code: int) -> None:
+def test_malformed_message_gets_a_version_specific_error_and_closes_the_link(extended: bool, code: int) -> None:
     link, wire = linked(peer_factory(clock=Clock()))
     if extended:
         extend(link)
@@ -50,7 +50,7 @@ def test_a_malformed_message_is_an_error_by_its_reader_and_closes(extended: bool
     assert wire.producer is None
 
 
-def test_a_malformed_message_closes_only_when_the_answers_before_it_are_out() -> None:
+def test_malformed_message_closes_the_link_after_earlier_responses() -> None:
     later: Deferred[Any] = Deferred()
     clock = Clock()
     link, wire = linked(peer_factory(Handler(0x32, lambda c, m: later), clock=clock))
@@ -62,7 +62,7 @@ def test_a_malformed_message_closes_only_when_the_answers_before_it_are_out() ->
     assert wire.disconnecting
 
 
-def test_a_link_that_must_close_waits_for_no_answer_for_ever() -> None:
+def test_closing_link_stops_waiting_for_responses_after_the_linger_time() -> None:
     clock = Clock()
     link, wire = linked(peer_factory(Handler(0x32, lambda c, m: Deferred()), clock=clock))
     link.dataReceived(beat(1) + frame(1, 0x20, b"short"))
@@ -78,7 +78,7 @@ def test_an_error_is_never_answered() -> None:
     assert wire.events() == [HeartbeatResponse(1, 0)]
 
 
-def test_an_answer_that_nobody_waits_for_is_dropped_and_counted() -> None:
+def test_unsolicited_response_is_dropped_and_counted() -> None:
     factory = peer_factory(clock=Clock())
     link, wire = linked(factory)
     link.dataReceived(
@@ -88,7 +88,7 @@ def test_an_answer_that_nobody_waits_for_is_dropped_and_counted() -> None:
     assert factory.metrics.unexpected_answers == 3
 
 
-def test_an_answer_of_another_type_than_is_due_is_dropped_and_counted() -> None:
+def test_response_of_the_wrong_type_is_dropped_and_counted() -> None:
     factory = peer_factory(clock=Clock())
     link, _ = linked(factory)
     link.become_base()
@@ -106,7 +106,7 @@ def test_a_keep_alive_is_not_answered() -> None:
     assert not wire.writes
 
 
-def test_whose_first_frame_is_not_hello_is_a_base_peer_for_good() -> None:
+def test_peer_that_does_not_start_with_hello_stays_a_base_peer() -> None:
     link, wire = linked(peer_factory(clock=Clock(), terms=Terms()))
     link.dataReceived(KeepAlive().encode_frame() + hello().encode_frame())
     assert [type(event) for event in wire.events()] == [HelloReply]

@@ -1,4 +1,4 @@
-"""Requests over a link: who is told of which answer, and of none."""
+"""Outgoing requests on a link: response matching and connection loss."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     pass
 
 
-def test_answers_go_to_who_asked_in_order_and_an_error_answers_too() -> None:
+def test_responses_and_errors_match_requests_in_order() -> None:
     clock = Clock()
     link, wire = linked(peer_factory(clock=clock))
     link.become_base()
@@ -44,7 +44,7 @@ def test_errors_about_damaged_frames_answer_no_request() -> None:
     assert got == [HeartbeatResponse(1, 0)]
 
 
-def test_who_takes_an_answer_badly_spoils_none_behind_it(logged: list[dict[str, Any]]) -> None:
+def test_failing_sink_does_not_affect_later_responses(logged: list[dict[str, Any]]) -> None:
     link, _ = linked(peer_factory(clock=Clock()))
     link.become_base()
     got: list[Any] = []
@@ -59,14 +59,14 @@ def test_who_takes_an_answer_badly_spoils_none_behind_it(logged: list[dict[str, 
     assert any("log_failure" in event for event in logged)
 
 
-def test_a_ring_that_nobody_asked_for_goes_to_its_handler() -> None:
+def test_unsolicited_ring_update_goes_to_its_handler() -> None:
     seen: list[Any] = []
     link, _ = linked(peer_factory(Handler(0x40, lambda c, m: seen.append(m)), clock=Clock()))
     link.dataReceived(HashRingUpdate(1, ()).encode_frame())
     assert seen == [HashRingUpdate(1, ())]
 
 
-def test_the_loss_of_a_link_fails_what_waits() -> None:
+def test_link_loss_fails_pending_requests() -> None:
     clock = Clock()
     factory = peer_factory(clock=clock)
     link, wire = linked(factory)
@@ -89,7 +89,7 @@ def test_the_loss_of_a_link_fails_what_waits() -> None:
     assert not wire.writes
 
 
-def test_an_answer_that_is_ready_after_the_loss_goes_nowhere() -> None:
+def test_response_ready_after_link_loss_is_dropped() -> None:
     later: Deferred[Any] = Deferred()
     clock = Clock()
     link, wire = linked(peer_factory(Handler(0x32, lambda c, m: later), clock=clock))

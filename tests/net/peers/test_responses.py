@@ -1,4 +1,4 @@
-"""What a link answers, in which order, in how many writes (wire-protocol.md, section 2)."""
+"""Order and batching of a link's responses (wire-protocol.md, section 2)."""
 
 from __future__ import annotations
 
@@ -19,21 +19,21 @@ if TYPE_CHECKING:
 BAD_CHECKSUM = beat(1)[:-1] + b"\1"
 
 
-def test_all_answers_of_one_read_leave_in_one_write() -> None:
+def test_responses_to_one_read_are_sent_in_one_write() -> None:
     link, wire = linked(peer_factory(clock=Clock()))
     link.dataReceived(b"".join(beat(n) + write(b"v") for n in range(50)))
     assert len(wire.writes) == 1
     assert len(wire.events()) == 100
 
 
-def test_single_bytes_are_answered_as_one_read_is() -> None:
+def test_byte_by_byte_input_gets_the_same_responses() -> None:
     link, wire = linked(peer_factory(clock=Clock()))
     for byte in beat(1) + noise(30) + write(b"v"):
         link.dataReceived(bytes([byte]))
     assert wire.events() == [HeartbeatResponse(1, 0), DONE]
 
 
-def test_messages_sent_outside_of_a_read_leave_in_one_write_a_turn() -> None:
+def test_messages_sent_outside_a_read_are_batched_per_iteration() -> None:
     clock = Clock()
     link, wire = linked(peer_factory(clock=clock))
     link.become_base()
@@ -46,7 +46,7 @@ def test_messages_sent_outside_of_a_read_leave_in_one_write_a_turn() -> None:
     assert len(wire.events()) == 12
 
 
-def test_answers_leave_in_the_order_of_their_requests_across_handlers() -> None:
+def test_responses_follow_request_order_across_handlers() -> None:
     first: Deferred[Any] = Deferred()
     third: Deferred[Any] = Deferred()
     waits = [first, None, third]
@@ -64,7 +64,7 @@ def test_answers_leave_in_the_order_of_their_requests_across_handlers() -> None:
     assert codes(events) == [0, 0, 0, 1, 0, 0]
 
 
-def test_an_answer_whose_bytes_are_kept_waits_for_its_turn_too() -> None:
+def test_cached_response_keeps_request_order() -> None:
     later: Deferred[Any] = Deferred()
     clock = Clock()
     link, wire = linked(peer_factory(Handler(0x32, lambda c, m: later), clock=clock))
@@ -75,7 +75,7 @@ def test_an_answer_whose_bytes_are_kept_waits_for_its_turn_too() -> None:
     assert wire.events() == [HeartbeatResponse(1, 0), DONE]
 
 
-def test_a_request_without_an_answer_holds_up_nobody() -> None:
+def test_request_without_a_response_does_not_block_later_ones() -> None:
     later: Deferred[Any] = Deferred()
     answers = [None, later, HeartbeatResponse(2, 0)]
     clock = Clock()
@@ -86,7 +86,7 @@ def test_a_request_without_an_answer_holds_up_nobody() -> None:
     assert wire.events() == [HeartbeatResponse(2, 0)]
 
 
-def test_errors_about_frames_leave_at_once_and_take_no_turn() -> None:
+def test_framing_errors_are_sent_immediately() -> None:
     later: Deferred[Any] = Deferred()
     clock = Clock()
     link, wire = linked(peer_factory(Handler(0x32, lambda c, m: later), clock=clock))
@@ -105,7 +105,7 @@ def test_errors_carry_their_numbers() -> None:
     assert [(event.error_code, event.extra_data) for event in wire.events()] == [(1, 0x99), (2, 2), (4, 65536)]  # type: ignore[union-attr]
 
 
-def test_reading_pauses_while_too_many_answers_are_not_ready() -> None:
+def test_reading_pauses_while_too_many_responses_are_pending() -> None:
     waits: list[Deferred[Any]] = []
 
     def handle(context: PeerContext, message: Heartbeat) -> Deferred[Any]:
@@ -118,7 +118,7 @@ def test_reading_pauses_while_too_many_answers_are_not_ready() -> None:
     assert wire.producerState == "producing"
     link.dataReceived(beat(0))
     assert wire.producerState == "paused"
-    # What it does not read it cannot hear: the peer lives.
+    # Time with reading paused does not count as peer silence.
     clock.advance(60)
     assert link.silence(clock.seconds()) == 0
     for place, each in enumerate(waits):

@@ -1,4 +1,4 @@
-"""Requests that are sent again: only where that is safe, not too often, and not too soon."""
+"""Request retries: idempotency, attempt limits and back-off."""
 
 from __future__ import annotations
 
@@ -29,14 +29,14 @@ FINAL = (0x0001, 0x0002, 0x0004, 0x0005, 0x0006, 0x0007, 0x0100, 0x0105)
 
 
 class Refuse:
-    """Nothing is written."""
+    """Outcome in which the request fails before it is written."""
 
     def __init__(self, error: RequestError) -> None:
         self.error = error
 
 
 class Link:
-    """A link whose attempts end as the test says; the last outcome holds for all that follow; None: no answer ever comes."""
+    """Link with scripted outcomes. The last outcome repeats; None means no response."""
 
     def __init__(self, clock: Clock, *outcomes: Any) -> None:
         self.clock = clock
@@ -68,7 +68,7 @@ class Link:
 
 
 class Asked:
-    """One request under way."""
+    """Runs one request to completion on a fake clock."""
 
     def __init__(self, message: Message, *outcomes: Any, link_for: Callable[[], Any] | None = None, **options: Any) -> None:
         self.clock = Clock()
@@ -93,7 +93,7 @@ class Asked:
         return [later - earlier for earlier, later in zip(self.link.asked, self.link.asked[1:], strict=False)]
 
 
-def test_an_answer_ends_it_at_once() -> None:
+def test_successful_request_is_not_retried() -> None:
     asked = Asked(IDEMPOTENT, ANSWER)
     assert asked.result == ANSWER
     assert len(asked.link.written) == 1
@@ -106,7 +106,7 @@ def test_an_answer_ends_it_at_once() -> None:
     [LinkLostError("gone"), DeadlineError("late"), *(GenericError(code, 0, "no") for code in RETRYABLE)],
     ids=lambda failure: f"{type(failure).__name__} {getattr(failure, 'error_code', 0):#06x}",
 )
-def test_an_idempotent_request_is_sent_again_where_that_may_help_and_no_other_is(failure: Any) -> None:
+def test_only_idempotent_requests_are_retried_after_a_retryable_error(failure: Any) -> None:
     asked = Asked(IDEMPOTENT, failure, failure, ANSWER)
     assert asked.result == ANSWER
     assert len(asked.link.written) == 3
@@ -119,7 +119,7 @@ def test_an_idempotent_request_is_sent_again_where_that_may_help_and_no_other_is
 
 @pytest.mark.parametrize("code", FINAL)
 @pytest.mark.parametrize("message", [IDEMPOTENT, ONCE])
-def test_an_error_that_another_attempt_would_meet_too_is_reported_at_once(message: Message, code: int) -> None:
+def test_permanent_error_is_reported_immediately(message: Message, code: int) -> None:
     asked = Asked(message, GenericError(code, 0, "no"), ANSWER)
     assert isinstance(asked.result, RefusedError)
     assert asked.result.code == code
@@ -128,14 +128,14 @@ def test_an_error_that_another_attempt_would_meet_too_is_reported_at_once(messag
 
 
 @pytest.mark.parametrize("error", [BusyError("full"), LinkLostError("closed")])
-def test_of_what_was_not_written_every_request_is_sent_again(error: RequestError) -> None:
+def test_unwritten_request_is_always_retried(error: RequestError) -> None:
     asked = Asked(ONCE, Refuse(error), Refuse(error), DONE)
     assert asked.result == DONE
     assert len(asked.link.asked) == 3
     assert len(asked.link.written) == 1
 
 
-def test_a_request_waits_for_a_link_and_takes_whichever_there_is() -> None:
+def test_request_waits_for_a_link_and_uses_the_current_one() -> None:
     clock = Clock()
     other = Link(clock, DONE)
     links: list[Any] = [None, LinkLostError("none yet"), other]
@@ -156,21 +156,21 @@ def test_a_request_waits_for_a_link_and_takes_whichever_there_is() -> None:
     assert links == []
 
 
-def test_a_request_that_was_written_once_is_not_written_again_though_nothing_was_written_before() -> None:
+def test_non_idempotent_request_is_written_at_most_once() -> None:
     asked = Asked(ONCE, Refuse(BusyError("full")), LinkLostError("gone"), DONE)
     assert isinstance(asked.result, LinkLostError)
     assert len(asked.link.written) == 1
 
 
 @pytest.mark.parametrize("attempts", [1, 2, REQUEST_ATTEMPTS_COUNT, 10])
-def test_there_are_no_more_attempts_than_allowed_and_the_last_error_is_reported(attempts: int) -> None:
+def test_attempts_are_limited_and_the_last_error_is_reported(attempts: int) -> None:
     errors = [LinkLostError(str(number)) for number in range(attempts)]
     asked = Asked(IDEMPOTENT, *errors, attempts=attempts)
     assert asked.result is errors[-1]
     assert len(asked.link.written) == attempts
 
 
-def test_waits_double_up_to_the_longest_with_jitter() -> None:
+def test_backoff_doubles_up_to_the_maximum_with_jitter() -> None:
     asked = Asked(IDEMPOTENT, LinkLostError("gone"), attempts=12)
     assert len(asked.waits) == 11
     for number, wait in enumerate(asked.waits):
@@ -179,7 +179,7 @@ def test_waits_double_up_to_the_longest_with_jitter() -> None:
     assert len({round(wait / REQUEST_RETRY_MAX_SECONDS, 2) for wait in asked.waits[-5:]}) > 1
 
 
-def test_a_peer_that_says_when_to_ask_again_is_not_asked_before() -> None:
+def test_retry_after_is_honoured() -> None:
     asked = Asked(IDEMPOTENT, (GenericError(0x0101, 0, "later"), 3000), ANSWER)
     assert asked.result == ANSWER
     assert asked.waits[0] == pytest.approx(3.0, abs=0.01)
@@ -187,14 +187,14 @@ def test_a_peer_that_says_when_to_ask_again_is_not_asked_before() -> None:
     assert asked.waits[0] >= REQUEST_RETRY_FIRST_SECONDS / 2
 
 
-def test_where_the_peer_asks_for_more_time_than_there_is_the_error_is_reported_at_once() -> None:
+def test_retry_after_beyond_the_deadline_fails_immediately() -> None:
     asked = Asked(IDEMPOTENT, (GenericError(0x0101, 0, "later"), 3000), ANSWER, within=2.9)
     assert isinstance(asked.result, RefusedError)
     assert asked.result.retry_after == 3.0
     assert asked.ended == pytest.approx(0.001)
 
 
-def test_all_attempts_together_keep_to_the_time_given() -> None:
+def test_all_attempts_share_the_overall_deadline() -> None:
     asked = Asked(IDEMPOTENT, None, attempts=100, timeout=1.0, within=3.5)
     assert isinstance(asked.result, DeadlineError)
     assert asked.ended is not None
@@ -204,7 +204,7 @@ def test_all_attempts_together_keep_to_the_time_given() -> None:
     assert asked.link.timeouts[-1] < 1.0
 
 
-def test_without_a_time_all_attempts_may_take_as_long_as_each_may() -> None:
+def test_default_deadline_is_attempts_times_timeout() -> None:
     asked = Asked(IDEMPOTENT, None, attempts=3, timeout=1.0)
     assert isinstance(asked.result, DeadlineError)
     assert asked.ended is not None
@@ -212,7 +212,7 @@ def test_without_a_time_all_attempts_may_take_as_long_as_each_may() -> None:
     assert len(asked.link.written) == 3
 
 
-def test_a_request_that_is_given_up_is_not_sent_again() -> None:
+def test_cancelled_request_is_not_retried() -> None:
     clock = Clock()
     link = Link(clock, LinkLostError("gone"))
     retrying = RetrySender(clock, random.Random(1))
@@ -227,7 +227,7 @@ def test_a_request_that_is_given_up_is_not_sent_again() -> None:
     assert len(link.written) == 1
 
 
-def test_an_answer_that_comes_when_nobody_waits_any_more_does_no_harm() -> None:
+def test_response_after_cancellation_is_harmless() -> None:
     clock = Clock()
     link = Link(clock, None)
     results: list[Any] = []
@@ -241,7 +241,7 @@ def test_an_answer_that_comes_when_nobody_waits_any_more_does_no_harm() -> None:
     assert len(link.written) == 1
 
 
-def test_what_goes_with_a_request_goes_with_each_attempt() -> None:
+def test_extension_is_sent_with_every_attempt() -> None:
     clock = Clock()
     link = Link(clock, LinkLostError("gone"), ANSWER)
     extension: Any = object()

@@ -67,7 +67,7 @@ async def test_over_tls_garbage_closes_the_link(doors: Doors, lean: EpollReactor
 
 
 @pytest_twisted.ensureDeferred
-async def test_a_link_that_is_closed_while_its_peer_does_not_read_ends_when_it_does(doors: Doors, lean: EpollReactor) -> None:
+async def test_closing_link_flushes_its_output_once_the_peer_reads(doors: Doors, lean: EpollReactor) -> None:
     factory = peer_factory()
     port = await doors.listen(PLACE, factory, lean)
     remote = await doors.connect(f"tcp:host=127.0.0.1:port={port.getHost().port}", RemotePeer())
@@ -87,7 +87,7 @@ async def test_a_link_that_is_closed_while_its_peer_does_not_read_ends_when_it_d
 
 @old_certificates
 @pytest_twisted.ensureDeferred
-async def test_a_tls_link_that_is_not_read_from_closes_too(doors: Doors, lean: EpollReactor, tmp_path: Path) -> None:
+async def test_tls_link_closes_while_reading_is_paused(doors: Doors, lean: EpollReactor, tmp_path: Path) -> None:
     pem = write_certificate(tmp_path)
     later: Deferred[Any] = Deferred()
     factory = peer_factory(Handler(0x32, lambda c, m: later))

@@ -1,4 +1,4 @@
-"""What a link writes, and when: batches."""
+"""Write queue batching: sizes and flush timing."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from hypercache.wire.messages import Heartbeat
 from tests.net.peers.write_recorder import BULK, Written, a, numbers, urgent
 
 
-def test_the_frames_of_a_turn_leave_in_one_write_when_it_ends() -> None:
+def test_frames_of_one_iteration_are_sent_in_one_write() -> None:
     written = Written()
     for number in range(100):
         written.out.put(a(number))
@@ -25,7 +25,7 @@ def test_the_frames_of_a_turn_leave_in_one_write_when_it_ends() -> None:
     assert not written.clock.getDelayedCalls()
 
 
-def test_the_frames_of_a_read_leave_in_one_write_at_its_end() -> None:
+def test_frames_of_one_read_are_sent_in_one_write() -> None:
     written = Written()
     add = written.out.frames.append
     add(a(1000))
@@ -47,7 +47,7 @@ def test_the_frames_of_a_read_leave_in_one_write_at_its_end() -> None:
     assert numbers(sent, b"a") == list(range(100))
 
 
-def test_frames_that_are_bytes_already_go_as_they_are_among_the_others() -> None:
+def test_pre_encoded_frames_are_sent_unchanged() -> None:
     written = Written()
     frame = Heartbeat(1, 2, 3).encode_frame()
     written.out.put(frame)
@@ -66,7 +66,7 @@ def test_frames_that_are_bytes_already_go_as_they_are_among_the_others() -> None
     ],
     ids=["frames", "bytes", "one large frame"],
 )
-def test_a_batch_that_is_full_is_written_at_once(limits: BatchLimits, size: int, at: int) -> None:
+def test_full_batch_is_written_immediately(limits: BatchLimits, size: int, at: int) -> None:
     written = Written(limits)
     for number in range(at - 1):
         written.out.put(a(number, size))
@@ -76,7 +76,7 @@ def test_a_batch_that_is_full_is_written_at_once(limits: BatchLimits, size: int,
     assert numbers(written.sent(), b"a") == list(range(at))
 
 
-def test_a_delay_lets_frames_wait_for_others_but_no_longer_than_that_and_no_urgent_one() -> None:
+def test_batch_delay_is_a_maximum_and_urgent_frames_skip_it() -> None:
     written = Written(BatchLimits(delay=0.05))
     written.out.put(a(0))
     written.clock.advance(0.03)
@@ -128,7 +128,7 @@ def test_no_write_exceeds_the_batch_by_more_than_a_frame(sizes: list[int], frame
 
 
 def read(written: Written, *payloads: bytes, patient: int = 0) -> None:
-    """Put in what a read makes."""
+    """Queue payloads as if one read had produced them."""
     written.out.batching = True
     for payload in payloads:
         written.out.put((BULK, payload))
@@ -137,7 +137,7 @@ def read(written: Written, *payloads: bytes, patient: int = 0) -> None:
     written.out.end_read()
 
 
-def test_what_a_read_makes_leaves_with_all_that_its_turn_makes() -> None:
+def test_output_of_a_read_is_batched_with_the_rest_of_the_iteration() -> None:
     written = Written(ends_turns=True)
     read(written, b"answer")
     written.out.put((BULK, b"news"))
@@ -147,7 +147,7 @@ def test_what_a_read_makes_leaves_with_all_that_its_turn_makes() -> None:
     assert written.sent() == [b"answer", b"news"]
 
 
-def test_answers_that_may_wait_leave_with_what_is_written_next() -> None:
+def test_deferrable_responses_are_sent_with_the_next_write() -> None:
     written = Written(ends_turns=True)
     read(written, b"1", patient=1)
     written.turn()
@@ -160,7 +160,7 @@ def test_answers_that_may_wait_leave_with_what_is_written_next() -> None:
     assert written.sent() == []
 
 
-def test_answers_that_may_wait_do_so_for_a_moment_only() -> None:
+def test_deferrable_responses_are_flushed_after_a_short_delay() -> None:
     written = Written(ends_turns=True)
     for _ in range(2):
         read(written, b"1", patient=1)

@@ -1,4 +1,4 @@
-"""How a connection ends: behind what is to be written, in any order, once."""
+"""Closing a write queue: flush first, close once, in any order of events."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def test_closing_sends_everything_first_even_to_a_peer_that_does_not_read() -> N
     assert written.transport.calls == ["unregister", "lose", "abort"]
 
 
-def test_closing_ends_though_a_stream_would_never_run_dry() -> None:
+def test_close_finishes_despite_an_endless_stream() -> None:
     written = Written()
     stream = written.open(b"s", 99, 10)
     written.streams.credited(WindowUpdate(stream.stream_id, 1 << 31, 1 << 31))
@@ -85,7 +85,7 @@ def test_a_connection_may_end_in_any_order(order: tuple[str, ...], paused: bool)
     assert not written.out.frames
 
 
-def test_a_connection_that_is_closed_in_the_middle_of_a_write_ends_behind_it() -> None:
+def test_close_during_a_write_takes_effect_after_it() -> None:
     written = Written()
     stream = written.open(b"s", 100, 10)
 
@@ -106,7 +106,7 @@ def test_a_connection_that_is_closed_in_the_middle_of_a_write_ends_behind_it() -
     assert written.transport.calls == ["unregister", "lose"]
 
 
-def test_what_is_put_in_the_middle_of_a_write_comes_behind_it() -> None:
+def test_frames_queued_during_a_write_follow_it() -> None:
     written = Written(BatchLimits(frames=2))
     stream = written.open(b"s", 100, 10)
 
@@ -115,7 +115,7 @@ def test_what_is_put_in_the_middle_of_a_write_comes_behind_it() -> None:
             pass
 
         def resumeProducing(self) -> None:
-            # That is a whole batch, which alone would be written at once.
+            # This is a full batch, which would normally be written immediately.
             written.out.put(a(1))
             written.out.put(a(2))
             written.out.put_urgent(urgent(0))
@@ -148,7 +148,7 @@ def test_frames_that_cannot_be_encoded_end_the_connection() -> None:
     assert written.transport.calls == ["abort"]
 
 
-def test_a_layer_may_keep_all_frames_back() -> None:
+def test_layer_may_buffer_all_frames() -> None:
     written = Written()
     written.out.encode = lambda frames: b""
     written.out.put(a(0))

@@ -1,4 +1,4 @@
-"""What a link writes first: lanes, and shares of streams."""
+"""Write queue priorities: the urgent lane and fair shares for streams."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from hypercache.wire.messages import Heartbeat
 from tests.net.peers.write_recorder import BUFFER_BYTES, Written, a, numbers, urgent
 
 
-def test_urgent_frames_go_before_all_that_is_not_with_the_transport_yet() -> None:
+def test_urgent_frames_precede_all_queued_frames() -> None:
     written = Written()
     written.open(b"s", 10, 1000)
     for number in range(10):
@@ -37,7 +37,7 @@ def test_urgent_frames_overtake_bulk_when_the_peer_reads_slowly() -> None:
         written.turn()
         assert written.transport.writes == []
         written.transport.drain()
-        # It is the first of the very next write, and what is written before the next can be is bounded.
+        # The urgent frame starts the next write, and the data buffered ahead of the next urgent frame is limited.
         assert written.sent()[0] == urgent(round_)[1]
         assert written.transport.buffered <= BUFFER_BYTES + BatchLimits().bytes + STREAM_TURN_BYTES + STREAM_SHARE_BYTES + 60_000
     assert all(stream.queued for stream in streams)
@@ -75,7 +75,7 @@ def test_streams_and_frames_share_the_transport() -> None:
     assert len(numbers(sent, b"a")) * 5000 > 5 * BatchLimits().bytes
 
 
-def test_a_stream_gets_a_share_a_turn_so_that_others_come_in_between() -> None:
+def test_stream_output_is_limited_per_iteration_so_other_frames_interleave() -> None:
     written = Written()
     written.open(b"s", 100, 10_000)
     write = written.transport.write

@@ -1,4 +1,4 @@
-"""What a link does for a peer that does not read: it holds back, up to a bound."""
+"""Write queue backpressure and output limits for a peer that does not read."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from tests.net.peers.write_recorder import BULK, Written, a, named, numbers, urg
 
 @given(st.data())
 @settings(max_examples=60, deadline=None)
-def test_nothing_is_lost_doubled_or_reordered_however_often_the_peer_pauses(data: st.DataObject) -> None:
+def test_pauses_never_lose_duplicate_or_reorder_frames(data: st.DataObject) -> None:
     written = Written(BatchLimits(frames=8, bytes=20_000))
     transport, out = written.transport, written.out
     transport.stuck = True
@@ -39,7 +39,7 @@ def test_nothing_is_lost_doubled_or_reordered_however_often_the_peer_pauses(data
                 out.frames.append(a(put[b"a"], data.draw(sizes)))
                 put[b"a"] += 1
             if data.draw(st.booleans()):
-                # TLS may make room while it hands over what was read.
+                # TLS may drain its buffer while it delivers received data.
                 transport.drain()
                 out.frames.append(a(put[b"a"]))
                 put[b"a"] += 1
@@ -64,7 +64,7 @@ def test_nothing_is_lost_doubled_or_reordered_however_often_the_peer_pauses(data
     assert out.writable
 
 
-def test_what_waits_is_counted_in_bytes() -> None:
+def test_queued_output_is_counted_in_bytes() -> None:
     written = Written()
     written.out.pauseProducing()
     for number in range(10):
@@ -77,7 +77,7 @@ def test_what_waits_is_counted_in_bytes() -> None:
 
 
 @pytest.mark.parametrize("lane", ["frames", "urgent"])
-def test_where_much_waits_nothing_more_is_read_and_at_the_bound_the_peer_is_cut(lane: str) -> None:
+def test_backlog_pauses_reading_and_disconnects_the_peer_at_the_limit(lane: str) -> None:
     written = Written()
     out = written.out
     frame = (BULK, bytes(1 << 20))
@@ -100,7 +100,7 @@ def test_where_much_waits_nothing_more_is_read_and_at_the_bound_the_peer_is_cut(
     assert written.transport.writes == []
 
 
-def test_who_sends_hears_of_the_end_of_room_and_of_new_room() -> None:
+def test_sender_is_notified_when_writability_changes() -> None:
     written = Written()
     written.transport.stuck = True
     written.out.put(a(0, 10))
@@ -111,14 +111,14 @@ def test_who_sends_hears_of_the_end_of_room_and_of_new_room() -> None:
     assert written.rooms == [False]
     written.transport.drain()
     assert written.rooms == [False, True]
-    # What a layer writes by itself may fill the transport too.
+    # A layer's direct write can also fill the transport.
     written.out.write_now(bytes(100_000))
     assert written.rooms == [False, True, False]
     written.transport.drain()
     assert written.rooms == [False, True, False, True]
 
 
-def test_the_room_that_a_read_finds_is_told_at_its_end() -> None:
+def test_resume_during_a_read_is_reported_after_the_read() -> None:
     written = Written()
     written.out.pauseProducing()
     written.out.batching = True
@@ -131,7 +131,7 @@ def test_the_room_that_a_read_finds_is_told_at_its_end() -> None:
     assert numbers(written.sent(), b"a") == [0]
 
 
-def test_what_is_sent_when_room_is_told_is_written_too() -> None:
+def test_frames_sent_from_the_writable_callback_are_written() -> None:
     written = Written()
     waiting = deque(range(100))
     written.transport.stuck = True
@@ -149,7 +149,7 @@ def test_what_is_sent_when_room_is_told_is_written_too() -> None:
     assert numbers(written.sent(), b"a") == list(range(100))
 
 
-def test_a_stream_is_not_asked_for_frames_while_the_peer_does_not_read() -> None:
+def test_stream_is_not_drained_while_the_transport_is_paused() -> None:
     written = Written()
     written.out.pauseProducing()
     stream = written.open(b"s", 100, 10)

@@ -1,4 +1,4 @@
-"""An `hypercache.net.peers.write_queue.WriteQueue` over a transport that buffers, and what it has written."""
+"""Test harness that records the output of a `WriteQueue` on a buffering transport."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ BUFFER_BYTES = 64 * 1024
 
 
 class Transport:
-    """A transport that buffers as Twisted's do: it pauses its producer above 64 KiB, and resumes it when all has gone."""
+    """Transport that buffers like Twisted's: pauses its producer above 64 KiB and resumes it when empty."""
 
     def __init__(self) -> None:
         self.writes: list[bytes] = []
@@ -45,7 +45,7 @@ class Transport:
                 self.producer.pauseProducing()
 
     def drain(self) -> None:
-        """The peer reads everything."""
+        """Simulate the peer reading all buffered data."""
         was_full = self.buffered > BUFFER_BYTES
         self.buffered = 0
         if was_full and self.producer is not None:
@@ -59,7 +59,7 @@ class Transport:
 
 
 class Written:
-    """An `WriteQueue`, and all that goes with it."""
+    """A `WriteQueue` with its clock, transport and streams."""
 
     def __init__(self, limits: BatchLimits | None = None, *, ends_turns: bool = False) -> None:
         self.clock = Clock()
@@ -90,10 +90,10 @@ class Written:
         self.clock.advance(0)
 
     def sent(self) -> list[bytes]:
-        """Return what was written since the last call: of frames their payloads, of streams' ends nothing."""
+        """Return the payloads written since the last call, except StreamReset frames."""
         decoder = Decoder()
         decoder.extended = True
-        # What the tests send fits no layout.
+        # The test payloads match no message layout.
         decoder.raw_version = 2
         frames: list[Any] = decoder.feed(b"".join(self.transport.writes))
         self.transport.writes.clear()

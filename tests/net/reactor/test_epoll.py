@@ -1,4 +1,4 @@
-"""The lean reactor: Twisted's behaviour, one reader for all sockets, a direct first send."""
+"""`EpollReactor`: Twisted-compatible behaviour with one reader for all sockets and direct sends."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ BIG = bytes(range(256)) * (32 * 1024)  # 8 MiB
 
 
 class Near(Protocol):
-    """The server's side; what it does with a read is the test's."""
+    """Server-side protocol that passes each read to a callback."""
 
     transport: Any
 
@@ -61,7 +61,7 @@ def echo(near: Near, data: bytes) -> None:
 
 
 class Push:
-    """A streaming producer that counts."""
+    """Streaming producer that counts its calls."""
 
     def __init__(self) -> None:
         self.pauses = self.resumes = self.stops = 0
@@ -88,7 +88,7 @@ async def test_endpoint_strings_listen_over_ipv4_and_ipv6(doors: Doors, lean: Ep
 
 
 @pytest_twisted.ensureDeferred
-async def test_what_fits_the_kernel_is_sent_within_the_call(doors: Doors, lean: EpollReactor) -> None:
+async def test_write_that_fits_the_socket_buffer_is_sent_synchronously(doors: Doors, lean: EpollReactor) -> None:
     queued: list[bool] = []
 
     def answer(near: Near, data: bytes) -> None:
@@ -124,7 +124,7 @@ async def test_a_partial_send_queues_the_rest_in_order_and_pauses_and_resumes_th
 
 
 @pytest_twisted.ensureDeferred
-async def test_a_pull_producer_is_asked_again_after_a_send_that_fitted(doors: Doors, lean: EpollReactor) -> None:
+async def test_pull_producer_is_resumed_after_a_complete_send(doors: Doors, lean: EpollReactor) -> None:
     class Pull:
         def __init__(self, transport: Any) -> None:
             self.transport = transport
@@ -182,7 +182,7 @@ async def test_half_closing_is_reported_and_the_other_half_still_works(doors: Do
 
 
 @pytest_twisted.ensureDeferred
-async def test_this_side_can_half_close_after_what_it_wrote(doors: Doors, lean: EpollReactor) -> None:
+async def test_local_half_close_flushes_pending_data(doors: Doors, lean: EpollReactor) -> None:
     def answer(near: Near, data: bytes) -> None:
         near.transport.write(BIG)
         near.transport.loseWriteConnection()
@@ -200,7 +200,7 @@ class Raising(Near):
 
 
 @pytest_twisted.ensureDeferred
-async def test_a_connection_that_raises_ends_alone(doors: Doors, lean: EpollReactor) -> None:
+async def test_protocol_exception_closes_only_its_connection(doors: Doors, lean: EpollReactor) -> None:
     def answer(near: Near, data: bytes) -> None:
         if data == b"raise":
             raise RuntimeError("a fault in dataReceived")
@@ -221,7 +221,7 @@ async def test_a_connection_that_raises_ends_alone(doors: Doors, lean: EpollReac
 
 
 @pytest_twisted.ensureDeferred
-async def test_a_connection_that_another_closed_in_the_same_turn_is_not_served(doors: Doors, lean: EpollReactor) -> None:
+async def test_connection_closed_earlier_in_the_iteration_is_not_served(doors: Doors, lean: EpollReactor) -> None:
     made: list[Near] = []
     served: list[Near] = []
 
@@ -250,7 +250,7 @@ async def test_timers_run_while_a_connection_is_always_ready(doors: Doors, lean:
 
 
 class Epoll:
-    """An epoll that reports what the test says."""
+    """Fake epoll that returns scripted events."""
 
     closed = False
 
@@ -272,7 +272,7 @@ class Epoll:
 
 
 class Descriptor:
-    """A socket of the test."""
+    """Fake socket descriptor."""
 
     def __init__(self, number: int, on_read: Callable[[], object] = lambda: None) -> None:
         self.number = number
@@ -307,15 +307,13 @@ def scripted(monkeypatch: pytest.MonkeyPatch, lean: EpollReactor) -> Callable[..
     return script
 
 
-def test_a_turn_is_bounded_and_never_waits(lean: EpollReactor, scripted: Callable[..., Epoll]) -> None:
+def test_poll_is_non_blocking_and_limits_its_events(lean: EpollReactor, scripted: Callable[..., Epoll]) -> None:
     epoll = scripted()
     lean.doRead()
     assert epoll.asked == [(0, lean_module.EVENTS_PER_TURN)]
 
 
-def test_a_new_connection_under_the_number_of_one_that_ended_hears_nothing_of_its_end(
-    lean: EpollReactor, scripted: Callable[..., Epoll]
-) -> None:
+def test_reused_descriptor_does_not_get_the_old_connections_hangup(lean: EpollReactor, scripted: Callable[..., Epoll]) -> None:
     scripted((5, select.EPOLLIN), (6, select.EPOLLHUP))
     old, new = Descriptor(6), Descriptor(6)
 
@@ -331,7 +329,7 @@ def test_a_new_connection_under_the_number_of_one_that_ended_hears_nothing_of_it
     assert new.lost
 
 
-def test_what_ends_while_it_is_read_is_not_written_to(lean: EpollReactor, scripted: Callable[..., Epoll]) -> None:
+def test_connection_closed_during_a_read_is_not_written_to(lean: EpollReactor, scripted: Callable[..., Epoll]) -> None:
     scripted((5, select.EPOLLIN | select.EPOLLOUT))
 
     def end() -> None:
@@ -346,7 +344,7 @@ def test_what_ends_while_it_is_read_is_not_written_to(lean: EpollReactor, script
 
 
 @pytest.mark.parametrize("event", [select.EPOLLHUP, select.EPOLLERR, select.EPOLLHUP | select.EPOLLERR])
-def test_a_connection_that_broke_ends(lean: EpollReactor, scripted: Callable[..., Epoll], event: int) -> None:
+def test_hangup_or_error_closes_the_connection(lean: EpollReactor, scripted: Callable[..., Epoll], event: int) -> None:
     scripted((5, event))
     each = Descriptor(5)
     lean.addReader(each)
@@ -357,7 +355,7 @@ def test_a_connection_that_broke_ends(lean: EpollReactor, scripted: Callable[...
 
 @old_certificates
 @pytest_twisted.ensureDeferred
-async def test_tls_works_over_lean_connections(doors: Doors, lean: EpollReactor, tmp_path: Path) -> None:
+async def test_tls_works_over_epoll_connections(doors: Doors, lean: EpollReactor, tmp_path: Path) -> None:
     pem = write_certificate(tmp_path)
     made: list[Near] = []
 
@@ -383,7 +381,7 @@ async def test_tls_works_over_lean_connections(doors: Doors, lean: EpollReactor,
 
 @old_certificates
 @pytest_twisted.ensureDeferred
-async def test_a_connection_can_turn_to_tls_later(doors: Doors, lean: EpollReactor, tmp_path: Path) -> None:
+async def test_start_tls_works(doors: Doors, lean: EpollReactor, tmp_path: Path) -> None:
     pem = write_certificate(tmp_path)
     certificate = ssl.PrivateCertificate.loadPEM(pem.read_bytes())
 
@@ -403,9 +401,7 @@ async def test_a_connection_can_turn_to_tls_later(doors: Doors, lean: EpollReact
 
 
 @pytest_twisted.ensureDeferred
-async def test_it_serves_client_endpoints_unix_ports_and_timers_as_the_reactor_does(
-    doors: Doors, lean: EpollReactor, tmp_path: Path
-) -> None:
+async def test_client_endpoints_unix_sockets_and_timers_work(doors: Doors, lean: EpollReactor, tmp_path: Path) -> None:
     port = await doors.listen(f"unix:{tmp_path}/s", factory(echo), lean)
     remote = await doors.connect(f"unix:{port.getHost().name.decode()}", using=lean)
     remote.transport.write(b"unix")
@@ -424,7 +420,7 @@ async def test_it_serves_client_endpoints_unix_ports_and_timers_as_the_reactor_d
 
 
 @pytest_twisted.ensureDeferred
-async def test_a_peer_that_resets_a_connection_that_is_not_read_from_is_noticed(doors: Doors, lean: EpollReactor) -> None:
+async def test_reset_is_detected_while_reading_is_paused(doors: Doors, lean: EpollReactor) -> None:
     made: list[Near] = []
 
     def answer(near: Near, data: bytes) -> None:
@@ -441,7 +437,7 @@ async def test_a_peer_that_resets_a_connection_that_is_not_read_from_is_noticed(
 
 
 @pytest_twisted.ensureDeferred
-async def test_when_the_reactor_stops_every_connection_hears_of_it(doors: Doors, lean: EpollReactor) -> None:
+async def test_reactor_shutdown_notifies_every_connection(doors: Doors, lean: EpollReactor) -> None:
     made: list[Near] = []
     port = await doors.listen("tcp:0:interface=127.0.0.1", factory(echo, made, Raising), lean)
     remotes = [await doors.dial(port) for _ in range(2)]

@@ -1,4 +1,4 @@
-"""Whatever a peer sends, and however slowly: work and memory stay bounded, errors are clear, and others are served."""
+"""Resource limits against abusive peers, in memory: CPU and memory stay bounded and other peers are served."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ def errors(wire: Wire) -> list[int]:
 
 
 class DyingWire(Wire):
-    """A transport whose connection is gone as soon as it is aborted."""
+    """Transport that reports the connection lost as soon as it is aborted."""
 
     link: PeerLink
 
@@ -68,7 +68,7 @@ class DyingWire(Wire):
 @pytest.mark.parametrize(
     "count", [2_000, pytest.param(20_000, marks=pytest.mark.trial), pytest.param(100_000, marks=pytest.mark.long)]
 )
-def test_of_many_half_open_handshakes_the_newest_stay_and_who_speaks_is_served(count: int) -> None:
+def test_oldest_half_open_handshakes_are_dropped_and_active_peers_are_served(count: int) -> None:
     factory = peer_factory(clock=Clock(), terms=Terms(required=True), handshakes_max=100)
     other, other_wire = extended(factory)
     process = psutil.Process()
@@ -88,7 +88,7 @@ def test_of_many_half_open_handshakes_the_newest_stay_and_who_speaks_is_served(c
 
 
 @pytest.mark.parametrize("announced", [64 * MIB, (1 << 32) - 1, 5000])
-def test_a_compression_bomb_ends_the_link_and_takes_no_memory(announced: int) -> None:
+def test_compression_bomb_closes_the_link_without_allocating(announced: int) -> None:
     factory = peer_factory(clock=Clock(), layers=[CompressionFactory(Codec.ZSTD)])
     other, other_wire = extended(factory)
     link, wire = extended(factory)
@@ -104,14 +104,14 @@ def test_a_compression_bomb_ends_the_link_and_takes_no_memory(announced: int) ->
     assert is_served(other, other_wire)
 
 
-def test_a_compressed_frame_that_was_not_agreed_on_ends_the_link() -> None:
+def test_compressed_frame_without_negotiation_closes_the_link() -> None:
     link, wire = extended(peer_factory(clock=Clock()))
     link.dataReceived(encode_extended(ReplicateData(1, 0, "", b"k", bytes(5000)), Extension(1, codec=Codec.ZSTD)))
     assert errors(wire) == [0x0100]
     assert wire.disconnecting
 
 
-def test_of_65535_streams_that_are_opened_at_once_only_so_many_are_taken() -> None:
+def test_open_streams_are_limited() -> None:
     factory = peer_factory(Handler(0x20, lambda context, message: None), clock=Clock(), streams_max=64)
     link, wire = extended(factory)
     process = psutil.Process()
@@ -124,7 +124,7 @@ def test_of_65535_streams_that_are_opened_at_once_only_so_many_are_taken() -> No
     assert is_served(link, wire)
 
 
-def test_a_stream_that_gets_no_credit_holds_a_bounded_number_of_messages_and_no_other_stream() -> None:
+def test_stream_without_credit_has_a_bounded_queue_and_blocks_no_other_stream() -> None:
     clock = Clock()
     link, wire = extended(peer_factory(clock=clock))
     stalled, other = link.open_stream(), link.open_stream()
@@ -144,7 +144,7 @@ def test_a_stream_that_gets_no_credit_holds_a_bounded_number_of_messages_and_no_
     assert is_served(link, wire)
 
 
-def test_requests_that_are_never_answered_pause_the_peer_alone() -> None:
+def test_too_many_pending_responses_pause_only_that_peer() -> None:
     factory = peer_factory(Handler(0x20, lambda context, message: Deferred()), clock=Clock())
     link, wire = extended(factory)
     other, other_wire = extended(factory)

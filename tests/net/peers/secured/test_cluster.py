@@ -1,4 +1,4 @@
-"""Nodes with keys on a network of memory: what they hold becomes the same whatever an attacker does to their frames."""
+"""Authenticated nodes on an in-memory network converge despite frame tampering."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ KEY = key("main", valid_from=EPOCH_SECONDS - 1000, valid_to=EPOCH_SECONDS + 1_00
 
 
 def keyed(net: Network, number: int, *join: Node, own: NodeCredential | None = KEY) -> Node:
-    """Return a node that signs with a key, or that has none."""
+    """Return a node that signs with the key `own`, or an unauthenticated node if it is None."""
     node = net.node(number, join=join)
     node.peers.layers = [SigningFactory(), CompressionFactory(Codec.ZSTD, threshold=100)]
     if own is not None:
@@ -36,7 +36,7 @@ def keyed(net: Network, number: int, *join: Node, own: NodeCredential | None = K
 
 
 class Tampering:
-    """Changes a share of the frames, and plays a part of those that it has seen again."""
+    """Alters, drops or replays a fraction of the frames."""
 
     def __init__(self, seed: int, share: float) -> None:
         self.done = 0
@@ -71,7 +71,7 @@ class Tampering:
         if what == 5:
             return [frame[: rng.randrange(1, len(frame))]]
         if what == 6:
-            # To whoever sent it.
+            # Reflect the frame to its sender.
             transport.other.protocol.dataReceived(frame)
             return [frame]
         transport.end(ConnectionResetError())
@@ -95,7 +95,7 @@ def write_for(net: Network, nodes: list[Node], seconds: float, rng: random.Rando
 
 
 def has_no_forgery(*nodes: Node) -> bool:
-    """Whether all values are some that the test has written to that key."""
+    """Return whether every value is one that the test wrote to that key."""
     return all(
         value.startswith(name + b"=") and name.startswith(b"key") for node in nodes for name, (value, _) in node.contents().items()
     )
@@ -116,7 +116,7 @@ def converges(net: Network, seed: int, seconds: float, share: float) -> None:
     assert has_no_forgery(*nodes)
 
 
-def test_nodes_with_keys_link_and_level(net: Network) -> None:
+def test_nodes_with_keys_link_and_sync(net: Network) -> None:
     one = keyed(net, 1)
     two = keyed(net, 2, one)
     net.until(lambda: one.linked() and two.linked())
@@ -149,8 +149,8 @@ def test_three_nodes_converge_after_long_attacks(net: Network, seed: int) -> Non
     converges(net, seed, 200, 0.02)
 
 
-def test_a_dialler_that_is_led_back_to_its_own_port_links_with_nobody_there(net: Network) -> None:
-    """Whoever passes its Hello to its own port has it prove to itself that it holds the key, but it knows itself."""
+def test_dialer_redirected_to_its_own_port_refuses_the_link(net: Network) -> None:
+    """The key proof succeeds, but the node recognizes that the peer is itself."""
     one = keyed(net, 1)
     two = keyed(net, 2, one)
     net.until(lambda: one.linked() and two.linked())

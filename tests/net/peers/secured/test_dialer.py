@@ -1,4 +1,4 @@
-"""What a node tells of the addresses that it dials."""
+"""Logging of failed dial attempts."""
 
 from __future__ import annotations
 
@@ -22,10 +22,10 @@ async def _never(*_: Any) -> None:
 
 
 class Nameless:
-    """An endpoint whose name is being looked up, for ever."""
+    """Endpoint whose DNS lookup never completes."""
 
     def connect(self, factory: Any) -> Deferred[Any]:
-        # As Twisted's endpoints for names end it.
+        # Twisted's hostname endpoints report a cancelled lookup this way.
         return Deferred(lambda lookup: lookup.errback(DNSLookupError("Couldn't find the hostname")))
 
 
@@ -39,7 +39,7 @@ def reach(reactor: Any, endpoint: Any = None) -> Reach:
     return Reach("127.0.0.1:7379", 0, dialer, _never)
 
 
-def test_neither_an_attempt_that_ends_with_the_node_nor_a_single_one_that_fails_is_a_fault_and_two_are() -> None:
+def test_error_is_logged_only_after_two_failed_attempts() -> None:
     for failures in range(3):
         reactor: Any = MemoryReactorClock()
         with capturedLogs() as logs:
@@ -55,7 +55,7 @@ def test_neither_an_attempt_that_ends_with_the_node_nor_a_single_one_that_fails_
         assert len(told) == (failures == 2), told
 
 
-def test_a_lookup_that_ends_with_the_node_is_no_fault() -> None:
+def test_lookup_cancelled_at_shutdown_logs_no_error() -> None:
     reactor: Any = MemoryReactorClock()
     with capturedLogs() as logs:
         each = reach(reactor, Nameless())
@@ -65,7 +65,7 @@ def test_a_lookup_that_ends_with_the_node_is_no_fault() -> None:
 
 
 class Fickle:
-    """An endpoint that fails in two ways by turns."""
+    """Endpoint that alternates between two errors."""
 
     def __init__(self) -> None:
         self.attempts = 0
@@ -75,7 +75,7 @@ class Fickle:
         return fail(RefusedError() if self.attempts % 2 else DNSLookupError("no such host"))
 
 
-def test_each_reason_why_there_is_no_link_is_told_once() -> None:
+def test_each_distinct_dial_error_is_logged_once() -> None:
     reactor: Any = MemoryReactorClock()
     endpoint = Fickle()
     with capturedLogs() as logs:

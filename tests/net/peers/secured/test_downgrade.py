@@ -1,4 +1,4 @@
-"""Whoever sits on the link while it shakes hands: what is changed, swapped, replayed or sent back makes no link."""
+"""Handshake tampering: altered, swapped, replayed or reflected messages never establish a link."""
 
 from __future__ import annotations
 
@@ -40,23 +40,23 @@ EVIL = ReplicateData(1, 0, "", b"forged", b"by nobody")
 
 
 def changed(frame: bytes, **fields: Any) -> bytes:
-    """Return a greeting that says something else."""
+    """Return a Hello or HelloReply frame with the given fields changed."""
     cls = Hello if frame[5] == Hello.TYPE else HelloReply
     return msgspec.structs.replace(cls.decode_payload(frame[BODY_AT:]), **fields).encode_frame()
 
 
 def on(cls: type[Message], change: Callable[[bytes], list[bytes]]) -> Callable[[Side, bytes], list[bytes]]:
-    """Return what changes the frames of one type, and passes on all others."""
+    """Return a filter that applies `change` to frames of one type and passes all others."""
     return lambda side, frame: change(frame) if frame[5] == cls.TYPE else [frame]
 
 
 def refused(pair: Pair) -> bool:
-    """Return whether an attempt to link comes to nothing, at both sides, and says so."""
+    """Return whether the handshake fails on both sides and the dialer gets a failure."""
     pair.negotiate()
     return pair.is_over() and pair.is_refused and [type(each) for each in pair.outcome] == [Failure]
 
 
-def test_greetings_that_nobody_touches_make_a_link() -> None:
+def test_untampered_handshake_succeeds() -> None:
     pair = Pair().negotiate()
     assert all(side.is_trusted for side in pair.sides)
     assert pair.outcome == [None]
@@ -90,12 +90,12 @@ CHANGES: dict[str, dict[str, Any]] = {
 
 @pytest.mark.parametrize("greeting", GREETINGS)
 @pytest.mark.parametrize("what", CHANGES)
-def test_a_greeting_cannot_be_given(what: str, greeting: str) -> None:
+def test_altered_hello_field_fails_the_handshake(what: str, greeting: str) -> None:
     cls = GREETINGS[greeting]
     assert refused(Pair(change=on(cls, lambda frame: [changed(frame, **CHANGES[what])]), credentials=[key(), key("alien", seed=2)]))
 
 
-def test_both_greetings_cannot_be_given_the_same_lie() -> None:
+def test_altering_both_hellos_the_same_way_fails_the_handshake() -> None:
     for name, fields in CHANGES.items():
 
         def lie(side: Side, frame: bytes, fields: dict[str, Any] = fields) -> list[bytes]:
@@ -105,7 +105,7 @@ def test_both_greetings_cannot_be_given_the_same_lie() -> None:
 
 
 @pytest.mark.parametrize("greeting", GREETINGS)
-def test_no_byte_of_a_greeting_can_be_changed(greeting: str) -> None:
+def test_any_altered_hello_byte_fails_the_handshake(greeting: str) -> None:
     cls = GREETINGS[greeting]
     rng = random.Random(3)
     size = len(Pair().dialler.terms.hello(cls, "main").encode_frame())
@@ -116,16 +116,16 @@ def test_no_byte_of_a_greeting_can_be_changed(greeting: str) -> None:
         assert pair.is_over(80), place
 
 
-def test_bytes_behind_a_greeting_are_covered_too() -> None:
+def test_trailing_hello_bytes_are_authenticated() -> None:
     for cls in (Hello, HelloReply):
         assert refused(Pair(change=on(cls, lambda frame: [reframed(frame, frame[BODY_AT:] + b"\0")])))
 
 
-def test_no_byte_of_a_proof_can_be_changed() -> None:
+def test_any_altered_proof_byte_fails_the_handshake() -> None:
     for place in range(PROOF_BYTES):
         pair = Pair(change=on(AuthProof, lambda frame, bit=8 * (BODY_AT + place) + place % 8: [flipped(frame, bit)]))  # type: ignore[misc]
         assert refused(pair), place
-        # The listener's comes behind status and error code.
+        # The listener's proof follows the status and error code.
         start = BODY_AT + 2
         pair = Pair(change=on(AuthResult, lambda frame, bit=8 * (start + place) + place % 8: [flipped(frame, bit)]))  # type: ignore[misc]
         pair.negotiate()
@@ -141,7 +141,7 @@ def test_a_refusal_cannot_be_made_a_success() -> None:
     assert refused(Pair(change=bless, listener={"credentials": [key(seed=2)]}))
 
 
-def test_the_greetings_of_two_connections_cannot_be_swapped() -> None:
+def test_hellos_of_two_connections_cannot_be_swapped() -> None:
     for cls in (Hello, HelloReply):
         one, other = Pair(seed=1), Pair(seed=2)
         for pair in (one, other):
@@ -158,7 +158,7 @@ def test_the_greetings_of_two_connections_cannot_be_swapped() -> None:
             assert pair.is_refused
 
 
-def test_a_recorded_handshake_is_worth_nothing_to_another_listener() -> None:
+def test_listener_refuses_a_replayed_handshake() -> None:
     recorded = Pair(seed=1).negotiate()
     hello, proof = recorded.sent[5]
     recorded.dialler.ask(EVIL)
@@ -173,7 +173,7 @@ def test_a_recorded_handshake_is_worth_nothing_to_another_listener() -> None:
         assert fresh.is_refused
 
 
-def test_a_recorded_handshake_is_worth_nothing_to_another_dialler() -> None:
+def test_dialer_refuses_a_replayed_handshake() -> None:
     reply, result = Pair(seed=1).negotiate().sent[9]
     fresh = Pair(seed=2)
     fresh.dialler.link.negotiate().addBoth(fresh.outcome.append)
@@ -183,15 +183,15 @@ def test_a_recorded_handshake_is_worth_nothing_to_another_dialler() -> None:
     assert fresh.is_refused
 
 
-def test_an_answer_that_comes_before_hello_is_out_of_turn() -> None:
+def test_hello_reply_before_hello_closes_the_link() -> None:
     reply, _ = Pair(seed=1).negotiate().sent[9]
     fresh = Pair(seed=2)
     fresh.dialler.hear(reply)
     assert fresh.dialler.is_gone
 
 
-def test_what_a_dialler_says_is_no_answer_to_it() -> None:
-    """Its Hello, sent back as it is or as a HelloReply, and its proof as the listener's."""
+def test_dialer_refuses_its_own_reflected_messages() -> None:
+    """Reflect its Hello (unchanged or as a HelloReply), and its proof as the listener's."""
 
     def reflect(side: Side, frame: bytes) -> list[bytes]:
         if frame[5] == AuthProof.TYPE:
@@ -209,8 +209,8 @@ def test_what_a_dialler_says_is_no_answer_to_it() -> None:
         assert pair.is_refused
 
 
-def test_a_listener_gets_no_trust_for_its_own_proof() -> None:
-    """It proves nothing before the dialler has; what it says on one connection is no proof on another."""
+def test_listener_refuses_its_own_reflected_proof() -> None:
+    """The listener sends its proof only after the dialer's, and that proof is not valid on another connection."""
     victim = Pair(seed=1).negotiate()
     _, result = victim.sent[9]
     fresh = Pair(seed=1)
@@ -248,8 +248,8 @@ HANDSHAKE: dict[str, Any] = {"Hello": Hello, "HelloReply": HelloReply, "AuthProo
 
 @pytest.mark.parametrize("what", INJECTED)
 @pytest.mark.parametrize("before", HANDSHAKE)
-def test_nothing_that_is_put_in_before_the_end_of_the_handshake_is_handled(before: str, what: str) -> None:
-    """In front of each of its messages, in the same read or in one of its own."""
+def test_frames_injected_during_the_handshake_are_not_handled(before: str, what: str) -> None:
+    """Inject before each handshake message, in the same read or in a separate one."""
     for together in (False, True):
 
         def put_in(side: Side, frame: bytes, together: bool = together) -> list[bytes]:
@@ -263,8 +263,8 @@ def test_nothing_that_is_put_in_before_the_end_of_the_handshake_is_handled(befor
         assert not pair.dialler.handled
         for side in pair.sides:
             if side.is_trusted:
-                # Then it is as if nothing had been put in, but for the peer, which may have gone: what is asked must be refused or
-                # answered rightly.
+                # The injection had no effect on this side, but the peer may have closed. A request must fail or get the correct
+                # response.
                 side.ask(Heartbeat(side.node_id, 7, 1))
         pair.run()
         assert pair.is_over() or all(side.is_trusted for side in pair.sides)
@@ -272,7 +272,7 @@ def test_nothing_that_is_put_in_before_the_end_of_the_handshake_is_handled(befor
             assert side.handled in ([], [Heartbeat(5, 7, 1)], [Heartbeat(9, 7, 1)])
 
 
-def test_a_link_that_nobody_finishes_ends() -> None:
+def test_unfinished_handshake_times_out() -> None:
     for last, stays in ((Hello, LinkState.HANDSHAKING), (HelloReply, LinkState.HANDSHAKING), (AuthProof, LinkState.AUTHENTICATING)):
         pair = Pair(change=on(last, lambda frame: [])).negotiate()
         assert pair.dialler.link.state is stays
@@ -280,8 +280,8 @@ def test_a_link_that_nobody_finishes_ends() -> None:
         assert pair.is_refused
 
 
-def test_both_sides_speak_first_of_the_handshake_even_where_something_urgent_waits() -> None:
-    """A heartbeat that is sent in the moment in which a link is trusted comes behind the result of that."""
+def test_urgent_frame_does_not_overtake_the_handshake() -> None:
+    """A heartbeat sent as soon as the link is trusted follows the AuthResult."""
 
     pair = Pair()
     changed_to = pair.listener.factory.changed

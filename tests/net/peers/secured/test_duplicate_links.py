@@ -1,4 +1,4 @@
-"""Two nodes settle on one link, whatever they dial at once; and a link that ends in good order loses nothing that was asked."""
+"""Duplicate link resolution between two nodes, and graceful close without lost requests."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ async def relay() -> AsyncIterator[Relay]:
 
 
 def hold_one_connection(*nodes: LinkedNode) -> bool:
-    """Say whether each pair of nodes has one connection, and both its ends are the members' links."""
+    """Return whether each pair of nodes has exactly one connection, used as the member link at both ends."""
     if not all(node.has_linked(*nodes) for node in nodes):
         return False
     ends = set()
@@ -57,13 +57,13 @@ async def answers(one: LinkedNode, other: LinkedNode) -> None:
 
 
 @pytest_twisted.ensureDeferred
-async def test_nodes_that_dial_each_other_at_once_settle_on_one_connection_a_pair(nodes: Nodes) -> None:
+async def test_simultaneous_dials_leave_one_connection_per_pair(nodes: Nodes) -> None:
     keys = hmac(nodes.directory / "keys", credential())
     first = await nodes.start(1, *keys, IN_CLUSTER)
     made = [first, *[await nodes.start(node_id, *keys, IN_CLUSTER, joining(first)) for node_id in (2, 3)]]
     await until(lambda: hold_one_connection(*made))
     for _ in range(10):
-        # All lose all links in the same moment, and all know where the others are.
+        # Drop all links at once; every node knows the addresses of the others.
         for node in made:
             for link in node.membership.links():
                 link.transport.abortConnection()
@@ -74,7 +74,7 @@ async def test_nodes_that_dial_each_other_at_once_settle_on_one_connection_a_pai
 
 
 async def joined(node: LinkedNode, boot: int, node_id: int = 50) -> Stranger:
-    """Return a stranger that has become a member, or has tried to."""
+    """Return a manual peer whose join request has been answered."""
     stranger = await approach(node, node_id=node_id, boot=boot, cluster_id=77)
     await stranger.link(credential())
     stranger.send(NodeJoinRequest(node_id, 0, 1, 0, ""))
@@ -83,13 +83,13 @@ async def joined(node: LinkedNode, boot: int, node_id: int = 50) -> Stranger:
 
 
 @pytest_twisted.ensureDeferred
-async def test_of_two_links_under_one_id_that_of_the_higher_boot_stays(nodes: Nodes) -> None:
+async def test_link_with_the_higher_boot_number_wins(nodes: Nodes) -> None:
     one = await nodes.start(1, *hmac(nodes.directory / "keys", credential()), IN_CLUSTER)
     second = await joined(one, 2)
     await until(lambda: one.membership.links())
     (link,) = one.membership.links()
     assert link.boot == 2
-    # A copy of the node as it was before its restart, whichever comes first.
+    # A copy of the node from before its restart loses, regardless of arrival order.
     first = await approach(one, node_id=50, boot=1, cluster_id=77)
     first.transport.write(await first.greet(credential()))
     await until(lambda: first.lost)
@@ -102,14 +102,14 @@ async def test_of_two_links_under_one_id_that_of_the_higher_boot_stays(nodes: No
 
 
 @pytest_twisted.ensureDeferred
-async def test_a_node_that_has_restarted_is_taken_at_once_though_its_old_link_still_stands(nodes: Nodes, relay: Relay) -> None:
+async def test_restarted_node_is_accepted_while_its_old_link_is_still_open(nodes: Nodes, relay: Relay) -> None:
     keys = hmac(nodes.directory / "keys", credential())
     one = await nodes.start(1, *keys, IN_CLUSTER, "cluster.silence=60")
     relay.target = one.port
     two = await nodes.start(2, *keys, IN_CLUSTER, joining(relay.port), f"node.advertise={NOWHERE}")
     await linked(one, two)
     old = one.link_to(two)
-    # The machine of node two dies: nobody tells node one.
+    # Node two's machine dies without closing the connection.
     for each in relay.connections:
         each.silent = True
     await nodes.stop(two)
@@ -121,8 +121,8 @@ async def test_a_node_that_has_restarted_is_taken_at_once_though_its_old_link_st
 
 
 @pytest_twisted.ensureDeferred
-async def test_a_link_over_which_nothing_comes_loses_against_a_new_one_after_two_seconds(nodes: Nodes, relay: Relay) -> None:
-    """The link that the smaller id dialled would stay, but for its silence."""
+async def test_silent_link_is_replaced_by_a_new_one_after_two_seconds(nodes: Nodes, relay: Relay) -> None:
+    """The link dialed by the lower node ID would win if it were not silent."""
     keys = hmac(nodes.directory / "keys", credential())
     two = await nodes.start(2, *keys, IN_CLUSTER, "cluster.silence=60", f"node.advertise={NOWHERE}")
     relay.target = two.port
@@ -134,7 +134,7 @@ async def test_a_link_over_which_nothing_comes_loses_against_a_new_one_after_two
     reach = Reach(one.address, 1, joins._dialer, joins._introduce)
     reach.start()
     clock: Any = reactor
-    # As long as it is heard of, it stays.
+    # The existing link stays as long as it receives traffic.
     refused = one.metrics.meter(1).received
     await until(lambda: one.metrics.meter(1).received > refused + 2)
     assert two.link_to(one) is incumbent
@@ -150,7 +150,7 @@ async def test_a_link_over_which_nothing_comes_loses_against_a_new_one_after_two
 
 
 @pytest_twisted.ensureDeferred
-async def test_a_node_that_shuts_down_answers_what_it_was_asked_and_hears_what_it_has_asked(nodes: Nodes) -> None:
+async def test_shutdown_completes_pending_requests_in_both_directions(nodes: Nodes) -> None:
     keys = hmac(nodes.directory / "keys", credential())
     one = await nodes.start(1, *keys, IN_CLUSTER)
     two = await nodes.start(2, *keys, IN_CLUSTER, joining(one))
@@ -181,8 +181,8 @@ async def test_a_node_that_shuts_down_answers_what_it_was_asked_and_hears_what_i
 
 
 @pytest_twisted.ensureDeferred
-async def test_a_node_that_shuts_down_is_gone_soon_although_others_go_on_writing(nodes: Nodes) -> None:
-    """Who has heard the goodbye sends no more writes over that link."""
+async def test_shutdown_finishes_promptly_while_peers_keep_writing(nodes: Nodes) -> None:
+    """A peer sends no more writes over a link after receiving Goodbye."""
     keys = hmac(nodes.directory / "keys", credential())
     one = await nodes.start(1, *keys, IN_CLUSTER)
     two = await nodes.start(2, *keys, IN_CLUSTER, joining(one))
@@ -208,7 +208,7 @@ async def test_a_node_that_shuts_down_is_gone_soon_although_others_go_on_writing
     await until(lambda: not two.membership.links())
 
 
-def test_a_goodbye_waits_for_no_answer_for_ever() -> None:
+def test_goodbye_stops_waiting_for_responses_after_the_linger_time() -> None:
     pair = Pair().negotiate()
     pair.listener.handlers[Heartbeat.TYPE] = lambda message: Deferred()
     pair.dialler.ask(Heartbeat(5, 1, 1), timeout=60)
@@ -225,8 +225,8 @@ def test_a_goodbye_waits_for_no_answer_for_ever() -> None:
     assert isinstance(answer, LinkLostError)
 
 
-def test_what_was_asked_before_a_goodbye_was_heard_is_answered() -> None:
-    """Both say goodbye at once, and both have asked something a moment before."""
+def test_requests_sent_before_goodbye_are_answered() -> None:
+    """Both sides send requests and then Goodbye at the same time."""
     pair = Pair().negotiate()
     for side in pair.sides:
         for number in range(20):

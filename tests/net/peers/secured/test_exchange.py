@@ -29,18 +29,18 @@ DONE = ReplicateResponse(0, 0)
 
 
 class Exchange:
-    """What one node asks another, so much at a time.
+    """Request load from one node to another, with a fixed number in flight.
 
     Args:
-        link: the link.
-        node_id: of who asks.
-        count: how many messages, of all kinds in turn.
-        traced: whether each carries a trace.
+        link: the link to send on.
+        node_id: the sender's ID.
+        count: number of messages, cycling through the message types.
+        traced: whether each message carries a trace.
 
     Attributes:
-        sent: by class.
-        answered: how many answers were right.
-        wrong: those that were not.
+        sent: message counts by class name.
+        answered: number of correct responses.
+        wrong: the incorrect responses.
     """
 
     def __init__(self, link: PeerLink, node_id: int, count: int, *, traced: bool) -> None:
@@ -99,13 +99,13 @@ async def three(nodes: Nodes, *overrides: str, tls: bool = True) -> list[LinkedN
         certificate = authority.node(node_id).settings() if authority is not None else None
         made.append(await nodes.start(node_id, *settings, *join, tls=certificate))
     await linked(*made)
-    # All are in sync, so that what is counted is the test's alone.
+    # Wait until all nodes are in sync, so that only the test's messages are counted.
     await until(lambda: all(len(node.replicator.feeds) == 2 and node.is_in_sync for node in made))
     return made
 
 
 async def exchange(made: list[LinkedNode], count: int, *, traced: bool) -> None:
-    """Have all nodes ask all others, and hold what was answered and handled against what was sent."""
+    """Send requests between all pairs of nodes, and check the responses and the handled counts."""
     pairs = [(one, other) for one in made for other in made if one is not other]
     before = [len(node.handled) for node in made]
     running = {
@@ -119,7 +119,7 @@ async def exchange(made: list[LinkedNode], count: int, *, traced: bool) -> None:
         handled = Counter((each.link.node_id, type(each.message).__name__) for each in node.handled[start:])
         for (source, target), each in running.items():
             if target == node.node_id:
-                # Nodes beat of themselves as well.
+                # Nodes also send their own heartbeats.
                 assert handled[source, "Heartbeat"] >= each.sent["Heartbeat"]
                 assert handled[source, "ReplicateData"] == each.sent["ReplicateData"]
                 assert handled[source, "Probe"] == each.sent["Probe"]

@@ -1,4 +1,4 @@
-"""Messages of the handshake and of the link itself in each state: out of place, nothing is handled and nothing breaks."""
+"""Handshake and link control messages in the wrong state are not handled and cause no crash."""
 
 from __future__ import annotations
 
@@ -50,11 +50,11 @@ IN_TURN = {
     (False, "AUTHENTICATING"): {"KeepAlive"},
     (True, "AUTHENTICATING"): {"KeepAlive"},
 }
-"""What the state allows, by who dialled; no proof here is right."""
+"""Messages allowed, by (is dialer, state). None of the proofs above is valid."""
 
 
 def brought_to(state: str, **options: Any) -> Pair:
-    """Return a link of which both sides are in a state."""
+    """Return a link with both sides in `state`."""
     last = {"HANDSHAKING": Hello.TYPE, "AUTHENTICATING": AuthProof.TYPE}.get(state)
     pair = Pair(change=lambda side, frame: [] if frame[5] == last else [frame], **options)
     pair.dialler.link.negotiate().addBoth(pair.outcome.append)
@@ -65,7 +65,7 @@ def brought_to(state: str, **options: Any) -> Pair:
         if state == "AUTHENTICATING":
             pair.step()
     if state == "CLOSING":
-        # Its request is not answered, so that it waits.
+        # An unanswered request keeps the link in CLOSING.
         for side in pair.sides:
             side.ask(Heartbeat(side.node_id, 1, 1), timeout=60)
             side.link.retire("enough")
@@ -91,7 +91,7 @@ def test_a_version_1_frame_on_a_link_with_keys(state: str, what: str) -> None:
             if what in IN_TURN.get((side.link.dialled, state), ()):
                 assert not side.is_over or (count > 1 and what != "KeepAlive")
             else:
-                # The deadline of the state ends what has been refused only with delay.
+                # A delayed refusal closes the link when the state's timer fires.
                 pair.clock.pump([0.5] * 4)
                 assert side.is_over
             assert len(side.written()) <= 2
@@ -114,7 +114,7 @@ def test_a_version_2_frame_before_the_end_of_the_handshake(state: str, what: str
 
 
 def signed(side: Side, message: Message, count: int, *, reply: bool = False) -> bytes:
-    """Return what the other side of a link would sign, from its first frame on."""
+    """Return `count` frames signed as the peer would sign them, from sequence number 0."""
     payload = encode_extended(message, Extension(1, reply=reply))[BODY_AT:]
     return b"".join(signed_payload(side, message.TYPE, payload, number) for number in range(count))
 
@@ -126,7 +126,7 @@ def signed_payload(side: Side, message_type: int, payload: bytes, number: int = 
 
 
 @pytest.mark.parametrize("what", MESSAGES)
-def test_a_signed_frame_that_has_no_place_on_a_link_that_stands(what: str) -> None:
+def test_unexpected_signed_frame_on_an_established_link(what: str) -> None:
     ends = {"Hello", "HelloReply", "AuthProof", "AuthResult", "a refusal", "Goodbye"}
     for place in range(2):
         pair = brought_to("CONNECTED")
@@ -138,12 +138,12 @@ def test_a_signed_frame_that_has_no_place_on_a_link_that_stands(what: str) -> No
             continue
         assert not side.handled
         assert len(answers) <= 1
-        # The answers among them were asked for by nobody: they are dropped.
+        # The responses among them are unsolicited and are dropped.
         assert side.is_over == (what in ends - {"HelloReply", "AuthResult", "a refusal"})
 
 
 @pytest.mark.parametrize("what", MESSAGES)
-def test_errors_and_answers_are_never_answered_by_errors(what: str) -> None:
+def test_errors_and_responses_never_get_an_error_response(what: str) -> None:
     for place in range(2):
         pair = brought_to("CONNECTED")
         side = pair.sides[place]
@@ -153,7 +153,7 @@ def test_errors_and_answers_are_never_answered_by_errors(what: str) -> None:
         assert side.is_trusted
 
 
-def test_neither_an_error_that_is_malformed_nor_an_answer_of_an_unknown_type_is_answered() -> None:
+def test_malformed_error_and_response_of_unknown_type_get_no_response() -> None:
     for place in range(2):
         pair = brought_to("CONNECTED")
         side = pair.sides[place]
@@ -165,7 +165,7 @@ def test_neither_an_error_that_is_malformed_nor_an_answer_of_an_unknown_type_is_
 
 
 @pytest.mark.parametrize("first", [Heartbeat(5, 1, 1), GenericError(7, 0, "no"), AuthProof(NONCE)])
-def test_a_link_without_authentication_takes_what_comes_first_for_a_base_peers(first: Message) -> None:
+def test_without_authentication_a_first_frame_other_than_hello_means_a_base_peer(first: Message) -> None:
     pair = Pair(provider=NoAuthProvider())
     pair.listener.hear(first.encode_frame() + Heartbeat(5, 2, 1).encode_frame())
     if isinstance(first, AuthProof):

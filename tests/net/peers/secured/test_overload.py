@@ -1,4 +1,4 @@
-"""A node under attack by peers on real sockets: what they cost is bounded, what they hear is clear, others are served meanwhile."""
+"""Abusive peers on real sockets: bounded cost, clear errors, and continued service for other peers."""
 
 from __future__ import annotations
 
@@ -59,16 +59,16 @@ SETTINGS = (
 )
 RSS_BYTES = 64 * MIB
 SLOW_SECONDS = 5.0
-"""What takes longer than that on a slow machine is more work than a peer may cause."""
+"""Maximum CPU time that one peer may cause, even on a slow machine."""
 
 
 class Siege(msgspec.Struct):
-    """A node, and another one that is served by it all the time.
+    """A node under attack, with continuous load from a well-behaved peer.
 
     Attributes:
-        node: the one that is attacked.
-        load: of the other.
-        log: what is logged.
+        node: the attacked node.
+        load: the well-behaved traffic.
+        log: the logged lines.
     """
 
     node: LinkedNode
@@ -76,11 +76,11 @@ class Siege(msgspec.Struct):
     log: list[str]
 
     async def stranger(self, **fields: Any) -> Stranger:
-        """Return a peer that holds the key."""
+        """Return an authenticated manual peer."""
         return await (await approach(self.node, **fields)).link(credential())
 
     def links(self) -> int:
-        """Return how many links there are beside the good one."""
+        """Return the number of links other than the well-behaved peer's."""
         return len(self.node.peers.links) - 1
 
     async def ended(self, stranger: Stranger, reason: str = "") -> None:
@@ -90,7 +90,7 @@ class Siege(msgspec.Struct):
 
 @pytest.fixture
 def hello_timeout() -> float:
-    """How long the attacked node waits for a Hello; tests that need more say so."""
+    """Hello timeout of the attacked node. Tests override it by parametrization."""
     return 0.5
 
 
@@ -104,7 +104,7 @@ async def siege(nodes: Nodes, log: list[str], hello_timeout: float) -> AsyncIter
     process = psutil.Process()
     before = process.memory_info().rss
     yield made
-    # Whatever the test did: the other node was answered all the time, over the one link that it had.
+    # In every test, the well-behaved peer must be served throughout, over its original link.
     await made.load.goes_on()
     await made.load.stop()
     assert not made.load.failed
@@ -118,7 +118,7 @@ async def sleep(seconds: float) -> None:
 
 
 async def pushed(stranger: Stranger, data: bytes, step: int = 64 * KIB) -> None:
-    """Write much, while others have their turns."""
+    """Write data in chunks, yielding to the reactor between them."""
     for at in range(0, len(data), step):
         if stranger.lost:
             return
@@ -168,21 +168,21 @@ async def test_a_length_of_4_gib_is_refused_at_its_header(siege: Siege, authenti
 
 @pytest.mark.parametrize("path", [tuple(range(100, 117)), (100, 101, 100)], ids=["17 hops", "a node twice"])
 @pytest_twisted.ensureDeferred
-async def test_a_trace_that_is_a_loop_is_refused_and_its_link_stays(siege: Siege, path: tuple[int, ...]) -> None:
+async def test_looping_trace_is_refused_and_the_link_stays_open(siege: Siege, path: tuple[int, ...]) -> None:
     stranger = await siege.stranger()
     trace = Trace(bytes(16), bytes(16), 1, path)
     for _ in range(1000):
         stranger.send(Heartbeat(50, 1, 1), Extension(5, trace=trace))
     stranger.send(Heartbeat(50, 2, 1), Extension(6, trace=msgspec.structs.replace(trace, path=path[:1])))
     assert await stranger.said(HeartbeatResponse) == HeartbeatResponse(2, 0)
-    # That is urgent, and may overtake the errors.
+    # The heartbeat response is urgent and may overtake the errors.
     await until(lambda: len(stranger.errors) >= 1000)
     assert stranger.errors == [0x0100] * 1000
     assert not stranger.lost
 
 
 @pytest_twisted.ensureDeferred
-async def test_nothing_of_a_forged_frame_within_a_value_is_executed(siege: Siege) -> None:
+async def test_frame_embedded_in_a_value_is_not_executed(siege: Siege) -> None:
     forged = write(b"forged") * 100
     for cut in (60, 200, 1000, -1):
         stranger = await siege.stranger()
@@ -192,7 +192,7 @@ async def test_nothing_of_a_forged_frame_within_a_value_is_executed(siege: Siege
         await until(lambda: siege.node.peers.budget.held)
         stranger.transport.loseConnection()
         await until(lambda stranger=stranger: stranger.lost)  # type: ignore[misc]
-    # Its checksum damaged, the frame within comes to light, and is not looked for.
+    # A bad checksum must not trigger a resync that finds the embedded frame.
     stranger = await siege.stranger()
     damaged = bytearray(stranger.frame(ReplicateData(1, 0, "", b"k", bytes(30) + forged), Extension(1)))
     damaged[-1] ^= 1
@@ -202,7 +202,7 @@ async def test_nothing_of_a_forged_frame_within_a_value_is_executed(siege: Siege
 
 
 @pytest_twisted.ensureDeferred
-async def test_nothing_of_a_forged_frame_within_a_value_of_a_base_peer_that_is_cut_off_is_executed(nodes: Nodes) -> None:
+async def test_frame_embedded_in_a_truncated_base_peer_value_is_not_executed(nodes: Nodes) -> None:
     one = await nodes.start(1)
     forged = write(b"forged") * 100
     value = ReplicateData(1, 0, "", b"k", bytes(30) + forged).encode_frame()
@@ -219,7 +219,7 @@ async def test_nothing_of_a_forged_frame_within_a_value_of_a_base_peer_that_is_c
 @pytest.mark.trial
 @pytest.mark.parametrize("authenticated", [False, True])
 @pytest_twisted.ensureDeferred
-async def test_headers_within_headers_by_the_megabyte_are_bounded_work(siege: Siege, authenticated: bool) -> None:
+async def test_megabytes_of_nested_headers_cost_bounded_cpu_time(siege: Siege, authenticated: bool) -> None:
     stranger = await siege.stranger() if authenticated else await approach(siege.node)
     began = time.process_time()
     lie = HEADER.pack(MAGIC_NUMBER, 1, Heartbeat.TYPE, 50 * KIB, 0)
@@ -231,7 +231,7 @@ async def test_headers_within_headers_by_the_megabyte_are_bounded_work(siege: Si
 
 @pytest.mark.trial
 @pytest_twisted.ensureDeferred
-async def test_headers_within_headers_of_a_base_peer_are_bounded_work(nodes: Nodes) -> None:
+async def test_nested_headers_from_a_base_peer_cost_bounded_cpu_time(nodes: Nodes) -> None:
     one = await nodes.start(1)
     for size in (50 * KIB, 100, 14):
         stranger = await approach(one)
@@ -245,7 +245,7 @@ async def test_headers_within_headers_of_a_base_peer_are_bounded_work(nodes: Nod
 
 
 @pytest_twisted.ensureDeferred
-async def test_frames_that_never_become_whole_end_in_time_and_share_a_budget(siege: Siege) -> None:
+async def test_incomplete_frames_time_out_and_share_a_budget(siege: Siege) -> None:
     many = [await siege.stranger(node_id=60 + number) for number in range(20)]
     for each in many:
         value = each.frame(ReplicateData(1, 0, "", b"k", bytes(MIB)), Extension(1))
@@ -269,7 +269,7 @@ async def test_frames_that_never_become_whole_end_in_time_and_share_a_budget(sie
 
 
 def room_for(count: int) -> int:
-    """Return how many connections, each with both ends here, the limit of open files allows."""
+    """Return how many loopback connections, up to `count`, fit in the open file limit."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     if soft < hard:
         resource.setrlimit(resource.RLIMIT_NOFILE, (min(hard, 8192) if hard > 0 else 8192, hard))
@@ -277,11 +277,11 @@ def room_for(count: int) -> int:
 
 
 BATCH = 20
-"""So many connections are opened at a time."""
+"""Number of connections opened at a time."""
 
 
 async def half_open(node: LinkedNode, count: int, data: bytes = b"") -> list[Remote]:
-    """Open very many connections, and say nothing on them, or the beginning of something."""
+    """Open `count` connections that send only `data`."""
     made: list[Remote] = []
     while len(made) < count:
         batch = [Remote() for _ in range(min(BATCH, count - len(made)))]
@@ -296,8 +296,8 @@ async def half_open(node: LinkedNode, count: int, data: bytes = b"") -> list[Rem
 @pytest.mark.parametrize("hello_timeout", [5.0])
 @pytest.mark.parametrize("said", ["nothing", "half a Hello", "Hello"])
 @pytest_twisted.ensureDeferred
-async def test_of_many_half_open_handshakes_so_many_stay_and_whoever_is_good_gets_in(siege: Siege, said: str) -> None:
-    """Those of test_links_bounded, which are many more, need no sockets."""
+async def test_half_open_handshakes_are_limited_and_a_valid_peer_still_connects(siege: Siege, said: str) -> None:
+    """test_bounded.py covers much larger counts without sockets."""
     hello = Stranger(60).hello(key_id="main")
     data = {"nothing": b"", "half a Hello": hello[:40], "Hello": hello}[said]
     count = room_for(500)
@@ -310,7 +310,7 @@ async def test_of_many_half_open_handshakes_so_many_stay_and_whoever_is_good_get
         tries += 1
         assert tries < 1000
         most = max(most, siege.links())
-        # Meanwhile somebody who has the key comes in; one whose handshake was dropped tries again.
+        # Meanwhile a peer with the key connects, retrying if its handshake is dropped.
         good = await approach(siege.node, node_id=70)
         with contextlib.suppress(AssertionError):
             good.transport.write(await good.greet(credential()))
@@ -343,7 +343,7 @@ async def test_half_open_tls_handshakes_are_bounded_too(nodes: Nodes) -> None:
 
 @pytest.mark.parametrize("said", ["nothing yet", "Hello", "the proof"])
 @pytest_twisted.ensureDeferred
-async def test_a_byte_at_a_time_is_too_slow(siege: Siege, said: str) -> None:
+async def test_peer_that_trickles_bytes_times_out(siege: Siege, said: str) -> None:
     stranger = await approach(siege.node)
     data = stranger.hello(key_id="main")
     if said == "Hello":
@@ -361,7 +361,7 @@ async def test_a_byte_at_a_time_is_too_slow(siege: Siege, said: str) -> None:
 
 
 @pytest_twisted.ensureDeferred
-async def test_very_many_proofs_and_greetings_at_once_are_answered_once(siege: Siege) -> None:
+async def test_flood_of_proofs_or_hellos_is_answered_once(siege: Siege) -> None:
     for number in range(3):
         stranger = await approach(siege.node)
         if number == 0:
@@ -376,7 +376,7 @@ async def test_very_many_proofs_and_greetings_at_once_are_answered_once(siege: S
     assert siege.node.metrics.auth_failures == 1
 
 
-# Storms of one who holds the key
+# Floods from an authenticated peer
 
 STORMS: dict[str, Callable[[Stranger, int], tuple[Any, Extension]]] = {
     "errors": lambda stranger, number: (GenericError(7, 0, "no"), Extension(number % 100, reply=number % 2 == 0)),
@@ -392,9 +392,9 @@ STORMS: dict[str, Callable[[Stranger, int], tuple[Any, Extension]]] = {
 @pytest.mark.trial
 @pytest.mark.parametrize("what", STORMS)
 @pytest_twisted.ensureDeferred
-async def test_a_storm_is_weathered(siege: Siege, what: str) -> None:
+async def test_node_keeps_serving_during_a_flood(siege: Siege, what: str) -> None:
     stranger = await siege.stranger()
-    # Answers would end streams; nobody answers.
+    # Responses would end the streams, so never respond.
     silent: Deferred[Any] = Deferred()
     answer = siege.node.probes.answer
     siege.node.probes.answer = lambda question: silent if question.data == b"x" else answer(question)
@@ -417,7 +417,7 @@ async def test_a_storm_is_weathered(siege: Siege, what: str) -> None:
 
 
 @pytest_twisted.ensureDeferred
-async def test_a_storm_of_goodbyes_is_one_goodbye(siege: Siege) -> None:
+async def test_flood_of_goodbyes_gets_one_goodbye(siege: Siege) -> None:
     stranger = await siege.stranger()
     stranger.transport.write(b"".join(stranger.frame(Goodbye(0, "bye")) for _ in range(5000)))
     await siege.ended(stranger, "the peer says goodbye: bye")
@@ -426,7 +426,7 @@ async def test_a_storm_of_goodbyes_is_one_goodbye(siege: Siege) -> None:
 
 
 @pytest_twisted.ensureDeferred
-async def test_a_stream_that_is_never_given_credit_stalls_itself_alone(siege: Siege) -> None:
+async def test_stream_without_credit_blocks_only_itself(siege: Siege) -> None:
     stranger = await siege.stranger()
     (link,) = [each for each in siege.node.peers.links if each.node_id == 50]
     stalled, other = link.open_stream(), link.open_stream()
@@ -442,7 +442,7 @@ async def test_a_stream_that_is_never_given_credit_stalls_itself_alone(siege: Si
     await until(lambda: any(isinstance(each, ReplicateData) and each.key == b"other" for each in stranger.messages))
     assert sum(isinstance(each, ReplicateData) and each.key == b"k" for each in stranger.messages) == STREAM_WINDOW_COUNT
     asked.addErrback(lambda failure: None)
-    # Credit that is more than there can be is as good as the most that there can be.
+    # Excess credit is clamped to the maximum.
     stranger.send(WindowUpdate(stalled.stream_id, 0xFFFFFFFF, 0xFFFFFFFF))
     await until(lambda: not stalled.full)
     stranger.transport.abortConnection()

@@ -1,4 +1,4 @@
-"""Who is not let in: each for its own reason, which the log says; and the port goes on serving."""
+"""Refused peers: the log gives the specific reason, and the port keeps serving."""
 
 from __future__ import annotations
 
@@ -30,14 +30,14 @@ FAILED = "authentication with 127.0.0.1"
 
 
 class Case(msgspec.Struct, frozen=True):
-    """A node that is not let in.
+    """A node that must be refused.
 
     Attributes:
-        settings: beside those that all have.
-        line: what the log of the node that it dials says, or its own.
-        keys: its keys, where it has others.
-        behind: seconds by which its clock is behind.
-        files: makes its certificate, where it has another.
+        settings: additional settings.
+        line: the text expected in the dialer's or the listener's log.
+        keys: its keys, if they differ from the listener's.
+        behind: seconds by which its clock is slow.
+        files: builds its certificate, if it is not the valid one.
     """
 
     line: str
@@ -69,7 +69,7 @@ WITH_KEYS = {
 
 
 async def serves(nodes: Nodes, one: LinkedNode, settings: tuple[str, ...], tls: Files | None = None) -> None:
-    """Have a good node link with one, and ask it something."""
+    """Assert that a valid node can link with `one` and get a response."""
     good = await nodes.start(2, *settings, joining(one), tls=tls.settings() if tls is not None else None)
     await until(lambda: good.member(one) is not None and good.has_linked(one) and one.member(good) is not None)
     question = Probe(2, 1, b"is there anybody?")
@@ -77,7 +77,7 @@ async def serves(nodes: Nodes, one: LinkedNode, settings: tuple[str, ...], tls: 
 
 
 async def is_refused(node: LinkedNode, one: LinkedNode, line: str, log: list[str]) -> None:
-    """Wait until a line is logged; nothing of the node may have been handled, and it is no member."""
+    """Wait for the log line, then assert that the node is not a member and that none of its messages was handled."""
     clock: Any = reactor
     deadline = clock.seconds() + 5
     await until(lambda: any(line in each for each in log) or clock.seconds() > deadline)
@@ -90,7 +90,7 @@ async def is_refused(node: LinkedNode, one: LinkedNode, line: str, log: list[str
 
 @pytest.mark.parametrize("what", WITH_KEYS)
 @pytest_twisted.ensureDeferred
-async def test_a_node_is_not_let_in_with(what: str, nodes: Nodes, log: list[str]) -> None:
+async def test_hmac_refuses_a_node_with(what: str, nodes: Nodes, log: list[str]) -> None:
     case = WITH_KEYS[what]
     right = hmac(nodes.directory / "keys", credential(), OLD, NEW, BOUND)
     one = await nodes.start(1, *right, IN_CLUSTER, "cluster.auth_timeout=0.5")
@@ -105,7 +105,7 @@ async def test_a_node_is_not_let_in_with(what: str, nodes: Nodes, log: list[str]
 
 
 @pytest_twisted.ensureDeferred
-async def test_a_member_of_another_cluster_is_not_let_in(nodes: Nodes, log: list[str]) -> None:
+async def test_member_of_another_cluster_is_refused(nodes: Nodes, log: list[str]) -> None:
     keys = hmac(nodes.directory / "keys", credential())
     one = await nodes.start(1, *keys, IN_CLUSTER)
     await nodes.stop(await nodes.start(5, *keys, "cluster.id=78"))
@@ -142,7 +142,7 @@ WITH_CERTIFICATES: dict[str, Case] = {
 
 @pytest.mark.parametrize("what", WITH_CERTIFICATES)
 @pytest_twisted.ensureDeferred
-async def test_where_certificates_decide_a_node_is_not_let_in_with(what: str, nodes: Nodes, log: list[str]) -> None:
+async def test_mtls_refuses_a_node_with(what: str, nodes: Nodes, log: list[str]) -> None:
     case = WITH_CERTIFICATES[what]
     authority = TestAuthority(nodes.directory / "ca")
     settings = ("security.auth=mtls", IN_CLUSTER)
@@ -155,7 +155,7 @@ async def test_where_certificates_decide_a_node_is_not_let_in_with(what: str, no
 
 @pytest.mark.parametrize("what", ["another node", "an expired one", "another CA"])
 @pytest_twisted.ensureDeferred
-async def test_a_dialler_does_not_speak_to_a_listener_with_the_certificate_of(what: str, nodes: Nodes, log: list[str]) -> None:
+async def test_dialer_refuses_a_listener_with_an_invalid_certificate(what: str, nodes: Nodes, log: list[str]) -> None:
     authority = TestAuthority(nodes.directory / "ca")
     settings = ("security.auth=mtls", IN_CLUSTER)
     if what == "another node":
@@ -171,7 +171,7 @@ async def test_a_dialler_does_not_speak_to_a_listener_with_the_certificate_of(wh
 
 
 def talk_tls(port: int, context: ssl.SSLContext) -> str:
-    """Shake hands as a client with the standard library, and read; return the error that comes of it."""
+    """Connect with the standard library's TLS client, read until EOF and return the error text, if any."""
     with socket.create_connection(("127.0.0.1", port), 10) as raw:
         try:
             with context.wrap_socket(raw) as secured:
@@ -211,7 +211,7 @@ async def test_tls_is_refused_with(what: str, nodes: Nodes, log: list[str]) -> N
 
 
 @pytest_twisted.ensureDeferred
-async def test_a_node_that_allows_tls_1_3_alone_refuses_1_2(nodes: Nodes, log: list[str]) -> None:
+async def test_tls_1_3_minimum_refuses_tls_1_2(nodes: Nodes, log: list[str]) -> None:
     authority = TestAuthority(nodes.directory / "ca")
     one = await nodes.start(1, "security.auth=mtls", IN_CLUSTER, tls=authority.node(1).settings(minimum="1.3"))
     context = authority.node(5).client_context()
@@ -222,7 +222,7 @@ async def test_a_node_that_allows_tls_1_3_alone_refuses_1_2(nodes: Nodes, log: l
 
 
 @pytest_twisted.ensureDeferred
-async def test_plain_frames_on_a_port_with_tls_and_tls_on_one_without_are_refused(nodes: Nodes, log: list[str]) -> None:
+async def test_plaintext_on_a_tls_port_and_tls_on_a_plaintext_port_are_refused(nodes: Nodes, log: list[str]) -> None:
     authority = TestAuthority(nodes.directory / "ca")
     keys = hmac(nodes.directory / "keys", credential())
     secured = await nodes.start(1, *keys, IN_CLUSTER, tls=authority.node(1).settings())
@@ -239,7 +239,7 @@ async def test_plain_frames_on_a_port_with_tls_and_tls_on_one_without_are_refuse
 
 
 @pytest_twisted.ensureDeferred
-async def test_a_base_peer_is_refused_where_peers_must_authenticate(nodes: Nodes, log: list[str]) -> None:
+async def test_base_peer_is_refused_if_authentication_is_required(nodes: Nodes, log: list[str]) -> None:
     keys = hmac(nodes.directory / "keys", credential())
     one = await nodes.start(1, *keys)
     stranger = await approach(one)
@@ -254,7 +254,7 @@ async def test_a_base_peer_is_refused_where_peers_must_authenticate(nodes: Nodes
 
 
 @pytest_twisted.ensureDeferred
-async def test_a_peer_that_is_refused_hears_nothing_of_the_reason(nodes: Nodes) -> None:
+async def test_refusal_does_not_reveal_the_reason(nodes: Nodes) -> None:
     keys = hmac(nodes.directory / "keys", credential(), OLD, NEW, BOUND)
     one = await nodes.start(1, *keys)
     heard = []
@@ -272,7 +272,7 @@ async def test_a_peer_that_is_refused_hears_nothing_of_the_reason(nodes: Nodes) 
 
 
 @pytest_twisted.ensureDeferred
-async def test_a_recorded_handshake_is_refused_and_what_followed_it_is_not_handled(nodes: Nodes, log: list[str]) -> None:
+async def test_replayed_handshake_is_refused_and_its_frames_are_not_handled(nodes: Nodes, log: list[str]) -> None:
     keys = hmac(nodes.directory / "keys", credential())
     one = await nodes.start(1, *keys)
     first = await approach(one)

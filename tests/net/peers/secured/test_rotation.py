@@ -1,4 +1,4 @@
-"""Keys and certificates are exchanged while nodes ask each other all the time, and no request fails."""
+"""Key and certificate rotation under load, without failed requests."""
 
 from __future__ import annotations
 
@@ -29,12 +29,12 @@ IN_FLIGHT = 20
 
 
 class Load:
-    """Has nodes ask each other all the time.
+    """Continuous requests between all pairs of nodes.
 
     Attributes:
-        answered: how many requests were.
-        failed: what came instead.
-        links: all that were used.
+        answered: number of correct responses.
+        failed: errors and incorrect responses.
+        links: all links used.
     """
 
     def __init__(self, *nodes: LinkedNode) -> None:
@@ -57,7 +57,7 @@ class Load:
     def _ask(self) -> None:
         for pair in self._pairs:
             one, other = pair
-            # One that fails at once would otherwise be asked again for ever.
+            # Stop on failure: a request that fails synchronously would make this loop endless.
             while self._waiting[pair] < IN_FLIGHT and not self.failed:
                 self._number += 1
                 question = Probe(one.node_id, self._number, bytes(self._number % 100))
@@ -78,14 +78,14 @@ class Load:
             self.failed.append(result)
 
     async def goes_on(self) -> None:
-        """Wait until it has been answered many times more."""
+        """Wait for many more responses, and assert that no request failed."""
         answered = self.answered
         await until(lambda: self.failed or self.answered > answered + 10 * IN_FLIGHT)
         assert not self.failed
 
 
 def slow_question(one: LinkedNode, other: LinkedNode) -> tuple[list[Any], Deferred[Any]]:
-    """Ask what is answered when the test says so; return where the answer goes, and what to fire with it."""
+    """Send a request whose response the test controls. Return the result list and the Deferred to fire."""
     ready: Deferred[Any] = Deferred()
     slow = Probe(one.node_id, 1 << 31, b"slow")
     other.probes.answer = lambda question: ready if question == slow else reply(question)
@@ -112,7 +112,7 @@ async def test_keys_rotate_under_load_and_no_request_fails(nodes: Nodes) -> None
     await load.goes_on()
     first, its_other = two.link_to(one), one.link_to(two)
     assert first.expires == its_other.expires == int(old.valid_to)
-    # One file after the other, as an operator does it: the new key begins later.
+    # Update the files one by one, as an operator would. The new key becomes valid later.
     add_key(paths[0], new)
     shift = 2.0
     await load.goes_on()
@@ -124,7 +124,7 @@ async def test_keys_rotate_under_load_and_no_request_fails(nodes: Nodes) -> None
     shift = 100 - RENEWAL_SECONDS / 2
     await until(lambda: two.link_to(one) is not first and one.link_to(two) is not its_other)
     assert two.link_to(one).expires == one.link_to(two).expires == int(new.valid_to)
-    # Both wait for an answer over the old link, and get it.
+    # Both pending requests on the old link still get their responses.
     await load.goes_on()
     assert first.connected_now
     for asker, asked, answers, ready in slow:
@@ -140,14 +140,14 @@ async def test_keys_rotate_under_load_and_no_request_fails(nodes: Nodes) -> None
     await load.stop()
     assert not load.failed
     assert len(load.links) == 4
-    # The old key opens no door any more.
+    # The old key is now refused.
     stranger = await approach(one)
     stranger.transport.write(await stranger.greet(old))
     assert (await stranger.said(AuthResult)).status == 1
 
 
 @pytest_twisted.ensureDeferred
-async def test_a_link_whose_key_ends_and_has_no_successor_ends_with_it(nodes: Nodes, log: list[str]) -> None:
+async def test_link_closes_when_its_last_key_expires(nodes: Nodes, log: list[str]) -> None:
     shift = 0.0
 
     def wall() -> float:
@@ -161,14 +161,14 @@ async def test_a_link_whose_key_ends_and_has_no_successor_ends_with_it(nodes: No
     await until(lambda: not one.membership.links() and not two.membership.links())
     await until(lambda: any("this node has no key that is valid now" in line for line in log))
     assert any("its credentials have ended" in line for line in log)
-    # The next key lets them find each other without a restart.
+    # With a new key, the nodes reconnect without a restart.
     add_key(nodes.directory / "keys", credential("new", end=100_000, seed=2))
     shift = 105.0
     await linked(one, two)
 
 
 def put(path: Path, data: bytes) -> None:
-    """Replace a file whole, as an operator does it."""
+    """Replace a file atomically."""
     beside = path.with_suffix(".new")
     beside.write_bytes(data)
     beside.chmod(0o600)
@@ -176,18 +176,18 @@ def put(path: Path, data: bytes) -> None:
 
 
 async def taken(log: list[str], count: int) -> None:
-    """Wait until new certificates have been taken so often."""
+    """Wait until certificates have been reloaded `count` times."""
     await until(lambda: sum("took new certificates" in line for line in log) >= count)
 
 
 def serial(link: PeerLink) -> int:
-    """Return the serial number of the certificate that a link's peer has shown."""
+    """Return the serial number of the peer's certificate."""
     number: int = link.transport.getPeerCertificate().get_serial_number()
     return number
 
 
 async def renew(dialler: LinkedNode, listener: LinkedNode) -> tuple[int, int]:
-    """Replace the link between two nodes; return the numbers of the certificates that they have shown."""
+    """Replace the link between two nodes and return the serial numbers of the certificates presented."""
     before = dialler.link_to(listener), listener.link_to(dialler)
     dialler.membership._joining.renew(before[0])
     await until(lambda: dialler.link_to(listener) is not before[0] and listener.link_to(dialler) is not before[1])
@@ -197,7 +197,7 @@ async def renew(dialler: LinkedNode, listener: LinkedNode) -> tuple[int, int]:
 
 @pytest_twisted.ensureDeferred
 async def test_certificates_and_their_ca_rotate_under_load_and_no_request_fails(nodes: Nodes, log: list[str]) -> None:
-    """The new CA is trusted beside the old one first; then come the certificates that it has signed, and the old one goes."""
+    """First trust both CAs, then install certificates from the new CA and remove the old one."""
     old, new = TestAuthority(nodes.directory / "old", "old"), TestAuthority(nodes.directory / "new", "new")
     files = []
     for node_id in (1, 2):

@@ -1,4 +1,4 @@
-"""Links on which one Seal signs all frames of a write: nothing that is changed, dropped, doubled or made up reaches a handler."""
+"""Sealed links, on which one Seal signs a whole write: no altered, replayed or forged frame is handled."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ NONCES = bytes(range(64))
 
 
 def writes_of(pair: Pair, count: int) -> list[bytes]:
-    """Have the dialler ask two things in each of so many writes; return these."""
+    """Return `count` writes from the dialer, with two requests each."""
     found = []
     for number in range(count):
         pair.dialler.ask(write(2 * number))
@@ -43,7 +43,7 @@ def sealed_pair(**options: Any) -> Pair:
     return Pair(capabilities=SEALED, **options).negotiate()
 
 
-def test_a_write_has_one_seal_and_its_frames_stay_as_they_are() -> None:
+def test_write_has_one_seal_and_unchanged_frames() -> None:
     pair = sealed_pair()
     (written,) = writes_of(pair, 1)
     seal, *asked = messages_of(frames_of(written))
@@ -53,7 +53,7 @@ def test_a_write_has_one_seal_and_its_frames_stay_as_they_are() -> None:
     assert (pair.listener.handled, pair.dialler.answers) == (asked, [DONE, DONE])
 
 
-def test_a_seal_is_what_the_protocol_says() -> None:
+def test_seal_matches_the_specification() -> None:
     frames = frame(EXTENDED_VERSION, 0, b"\0")
     sealer = Sealer(KEY, NONCES, 1000)
     cipher = AES(hmac.digest(KEY, b"hypercache v2 seal" + NONCES, "sha256"))
@@ -64,7 +64,7 @@ def test_a_seal_is_what_the_protocol_says() -> None:
         assert sealer.seal(frames) == frame(EXTENDED_VERSION, 0x0A, b"\0" + len(frames).to_bytes(4) + gmac.tag) + frames
 
 
-def test_links_that_are_given_the_same_keys_sign_under_others(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_links_with_the_same_session_keys_derive_different_seal_keys(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(protocol, "Sealer", lambda key, nonces, most: Sealer(KEY, nonces, most))
     monkeypatch.setattr(protocol, "Unsealer", lambda key, nonces, most: Unsealer(KEY, nonces, most))
     sealers = [side.link.sealer for seed in (1, 2) for side in sealed_pair(seed=seed).sides]
@@ -72,7 +72,7 @@ def test_links_that_are_given_the_same_keys_sign_under_others(monkeypatch: pytes
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_what_is_sealed_comes_out_whole_however_long_it_is_and_however_it_is_cut(seed: int) -> None:
+def test_sealed_data_round_trips_for_any_length_and_chunking(seed: int) -> None:
     rng = random.Random(seed)
     sealer, unsealer = Sealer(KEY, NONCES, 100), Unsealer(KEY, NONCES, 100)
     writes = [b"".join(frame(2, 0x80, rng.randbytes(rng.choice([1, 30, 100]))) for _ in range(rng.randint(1, 6))) for _ in range(9)]
@@ -85,7 +85,7 @@ def test_what_is_sealed_comes_out_whole_however_long_it_is_and_however_it_is_cut
 
 @pytest.mark.parametrize("lacking", ["dialler", "listener"])
 @pytest.mark.parametrize("others", [0, 1 << 12], ids=["none", "by HMAC"])
-def test_with_a_release_that_knows_no_such_seals_each_frame_is_signed(lacking: str, others: int) -> None:
+def test_frames_are_signed_individually_if_the_peer_lacks_seals(lacking: str, others: int) -> None:
     pair = sealed_pair(**{lacking: {"capabilities": CAPABILITIES | others}})
     pair.dialler.ask(write(1))
     pair.run()
@@ -104,7 +104,7 @@ def test_other_layers_work_within_seals() -> None:
 
 
 @pytest.mark.parametrize("forged", [b"", FORGED["an unsigned frame"] * 2])
-def test_what_comes_in_one_read_with_the_end_of_the_handshake_is_verified(forged: bytes) -> None:
+def test_data_in_the_same_read_as_the_handshake_end_is_verified(forged: bytes) -> None:
     pair = Pair(capabilities=SEALED)
     pair.dialler.link.negotiate()
     for source, target in (pair.sides, pair.sides[::-1], pair.sides):
@@ -115,7 +115,7 @@ def test_what_comes_in_one_read_with_the_end_of_the_handshake_is_verified(forged
     assert pair.dialler.is_over == bool(forged)
 
 
-def test_no_bit_of_a_write_can_be_changed() -> None:
+def test_bit_flips_in_a_sealed_write_are_detected() -> None:
     size = len(writes_of(sealed_pair(), 2)[1])
     for bit in range(0, 8 * size, 3):
         pair = sealed_pair()
@@ -124,7 +124,7 @@ def test_no_bit_of_a_write_can_be_changed() -> None:
         changed[bit // 8] ^= 1 << bit % 8
         pair.listener.hear(b"".join((first, changed, *others)))
         assert pair.listener.handled == [write(0), write(1)]
-        # A length that has grown is waited for, but not for ever.
+        # An increased length makes the receiver wait for more data until the frame timeout.
         assert pair.listener.is_over or pair.is_over(5 * FRAMES_LATE_COUNT), bit
 
 
@@ -143,7 +143,7 @@ def test_no_bit_of_a_write_can_be_changed() -> None:
         *(pytest.param(lambda second, third, _, it=it: [it, second], id=name) for name, it in FORGED.items()),
     ],
 )
-def test_nothing_is_handled_from_the_first_write_on_that_is_not_the_next(change: Callable[..., list[bytes]]) -> None:
+def test_nothing_is_handled_from_the_first_out_of_sequence_write(change: Callable[..., list[bytes]]) -> None:
     pair = sealed_pair()
     first, second, third = writes_of(pair, 3)
     pair.listener.hear(b"".join((first, *change(second, third, first))))
@@ -152,13 +152,13 @@ def test_nothing_is_handled_from_the_first_write_on_that_is_not_the_next(change:
     assert pair.listener.factory.metrics.links_broken == 1
 
 
-def test_a_write_that_is_sent_back_is_not_taken() -> None:
+def test_reflected_write_is_refused() -> None:
     pair = sealed_pair()
     pair.dialler.hear(writes_of(pair, 1)[0])
     assert (pair.dialler.handled, pair.dialler.is_over) == ([], True)
 
 
-def test_a_write_that_is_not_whole_counts_for_the_budget_until_it_is() -> None:
+def test_incomplete_write_counts_against_the_receive_budget() -> None:
     pair = sealed_pair()
     (written,) = writes_of(pair, 1)
     pair.listener.hear(written[:-1])

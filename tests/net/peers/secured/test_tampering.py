@@ -1,4 +1,4 @@
-"""Whoever sits on a signed link: no frame that is changed, dropped, doubled, moved or made up reaches a handler."""
+"""Tampering on a signed link: no altered, replayed, reordered or forged frame is handled."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ FORGED = {
 }
 
 FRAMES_LATE_COUNT = round((FRAME_TIMEOUT_SECONDS + FRAME_TIMEOUT_SECONDS_PER_MIB * MAX_FRAME / MIB) / 5) + 2
-"""After so many times five seconds no frame may be unfinished."""
+"""Number of 5-second steps after which any incomplete frame has timed out."""
 
 
 def write(number: int) -> ReplicateData:
@@ -49,7 +49,7 @@ def write(number: int) -> ReplicateData:
 
 
 def requests(pair: Pair, count: int) -> tuple[list[bytes], list[bytes]]:
-    """Have each side ask the other; return the frames on their way, the dialler's and the listener's."""
+    """Send requests from both sides. Return the dialer's and the listener's undelivered frames."""
     for number in range(count):
         for side in pair.sides:
             side.ask(write(number) if number % 4 else Heartbeat(side.node_id, number, 1))
@@ -64,9 +64,9 @@ def stream_of(count: int, seed: int = 1) -> tuple[Pair, list[bytes], list[bytes]
 
 
 def holds(side: Side, sent: list[bytes], arrived: bytes, *, cut: Sequence[int] = ()) -> None:
-    """Have a side read bytes, and hold what it handles against what its peer has sent.
+    """Feed `arrived` to one side and compare the handled messages with `sent`.
 
-    Everything before the first change is handled, nothing of what follows, and the link ends.
+    All frames before the first change must be handled, none after it, and the link must close.
     """
     side.hear(arrived, cut=cut)
     whole = b"".join(sent)
@@ -79,7 +79,7 @@ def holds(side: Side, sent: list[bytes], arrived: bytes, *, cut: Sequence[int] =
         sound.append(frame)
     assert side.handled == messages_of(sound)
     if not whole.startswith(arrived):
-        # A length that was changed may be that of a frame that never becomes whole.
+        # An altered length can leave a frame incomplete until it times out.
         side.clock.pump([5.0] * (0 if side.is_over else FRAMES_LATE_COUNT))
         assert side.is_over
     side.hear(b"".join(sent))
@@ -87,7 +87,7 @@ def holds(side: Side, sent: list[bytes], arrived: bytes, *, cut: Sequence[int] =
         assert side.handled == messages_of(sound)
 
 
-def test_what_nobody_touches_is_handled_and_answered() -> None:
+def test_untampered_frames_are_handled_and_answered() -> None:
     pair, ours, theirs = stream_of(20)
     pair.listener.hear(b"".join(ours))
     pair.dialler.hear(b"".join(theirs))
@@ -96,7 +96,7 @@ def test_what_nobody_touches_is_handled_and_answered() -> None:
     assert len(pair.dialler.answers) == len(pair.listener.answers) == 20
 
 
-def test_no_bit_of_a_request_can_be_changed() -> None:
+def test_any_bit_flip_in_a_request_is_detected() -> None:
     _, (first, second, third), _ = stream_of(3)
     for bit in range(8 * len(second)):
         pair, sent, _ = stream_of(3)
@@ -105,7 +105,7 @@ def test_no_bit_of_a_request_can_be_changed() -> None:
         holds(pair.listener, sent, arrived)
 
 
-def test_no_bit_of_an_answer_can_be_changed() -> None:
+def test_bit_flips_in_a_response_are_detected() -> None:
     length = 1
     bit = 0
     while bit < 8 * length:
@@ -120,7 +120,7 @@ def test_no_bit_of_an_answer_can_be_changed() -> None:
         bit += 3
 
 
-def test_a_bit_that_is_changed_without_its_checksum_ends_the_link_too() -> None:
+def test_bit_flip_with_a_stale_checksum_closes_the_link() -> None:
     for bit in range(8 * BODY_AT, 8 * BODY_AT + 100, 7):
         pair, sent, _ = stream_of(2)
         changed = bytearray(sent[0])
@@ -130,7 +130,7 @@ def test_a_bit_that_is_changed_without_its_checksum_ends_the_link_too() -> None:
 
 @pytest.mark.parametrize("what", FORGED)
 @pytest.mark.parametrize("place", [0, 2])
-def test_a_frame_that_is_made_up_ends_the_link(what: str, place: int) -> None:
+def test_forged_frame_closes_the_link(what: str, place: int) -> None:
     pair, ours, theirs = stream_of(3)
     for side, sent in ((pair.listener, ours), (pair.dialler, theirs)):
         arrived = b"".join([*sent[:place], FORGED[what], *sent[place:]])
@@ -156,14 +156,14 @@ EDITS: dict[str, Callable[[list[bytes]], list[bytes]]] = {
 
 
 @pytest.mark.parametrize("what", EDITS)
-def test_frames_cannot_be(what: str) -> None:
+def test_edited_frame_sequence_closes_the_link(what: str) -> None:
     pair, ours, theirs = stream_of(5)
     for side, sent in ((pair.listener, ours), (pair.dialler, theirs)):
         arrived = b"".join(EDITS[what](sent))
         holds(side, sent, arrived)
 
 
-def test_a_frame_of_another_connection_of_the_same_nodes_is_worth_nothing() -> None:
+def test_frame_from_another_connection_of_the_same_nodes_is_refused() -> None:
     _, other_ours, other_theirs = stream_of(3, seed=2)
     for place in range(3):
         pair, ours, theirs = stream_of(3)
@@ -172,7 +172,7 @@ def test_a_frame_of_another_connection_of_the_same_nodes_is_worth_nothing() -> N
             holds(side, sent, arrived)
 
 
-def test_a_frame_that_is_sent_back_to_who_sent_it_is_worth_nothing() -> None:
+def test_reflected_frame_is_refused() -> None:
     for place in range(3):
         pair, ours, theirs = stream_of(3)
         for side, sent, own in ((pair.listener, ours, theirs), (pair.dialler, theirs, ours)):
@@ -180,7 +180,7 @@ def test_a_frame_that_is_sent_back_to_who_sent_it_is_worth_nothing() -> None:
             holds(side, sent, arrived)
 
 
-def test_a_connection_that_is_cut_leaves_the_frames_before_and_no_part_of_one() -> None:
+def test_lost_connection_delivers_only_complete_frames() -> None:
     _, sent, _ = stream_of(4)
     whole = b"".join(sent)
     for end in range(0, len(whole), 5):
@@ -191,7 +191,7 @@ def test_a_connection_that_is_cut_leaves_the_frames_before_and_no_part_of_one() 
 
 
 class Edit:
-    """What an attacker does to the frames of one direction; drawn by hypothesis."""
+    """One modification of the frames in one direction, generated by Hypothesis."""
 
     def __init__(self, kind: str, at: int, other: int, data: bytes) -> None:
         self.kind = kind
@@ -228,7 +228,7 @@ class Edit:
             return [*before, list(FORGED.values())[self.other % len(FORGED)], *frames[at:]]
         if self.kind == "insert":
             return [*before, self.data, *frames[at:]]
-        # Truncated: what follows is read as its rest.
+        # Truncate: the following bytes are read as the rest of this frame.
         return [*before, frame[: self.other % len(frame)], *behind]
 
 
@@ -239,9 +239,7 @@ _, *FOREIGN = stream_of(10, seed=2)
 
 @settings(max_examples=100, deadline=None)
 @given(st.lists(edits, min_size=1, max_size=4), st.booleans(), st.lists(st.integers(0, 2000), max_size=6))
-def test_whatever_an_attacker_does_what_is_handled_is_what_was_sent_before_it(
-    script: list[Edit], towards_dialler: bool, cuts: list[int]
-) -> None:
+def test_only_the_untampered_prefix_is_handled(script: list[Edit], towards_dialler: bool, cuts: list[int]) -> None:
     pair, ours, theirs = stream_of(10)
     side, sent, own = (pair.dialler, theirs, ours) if towards_dialler else (pair.listener, ours, theirs)
     frames = sent
