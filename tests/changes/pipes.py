@@ -1,4 +1,4 @@
-"""Nodes without sockets: stores, feeds and appliers, joined by queues that a test moves on one by one."""
+"""Socketless nodes (stores, feeds and appliers) connected by queues that a test steps manually."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ commands = Commands(_failed, value_max_bytes=1 << 20)
 
 
 def opened(payloads: Sequence[Payload]) -> list[Extended]:
-    """Return the requests that a feed made for an extended peer."""
+    """Decode the requests that a feed produced for an extended peer."""
     decoder = Decoder()
     events: list[Event] = []
     for payload in map(joined, payloads):
@@ -50,7 +50,7 @@ def opened(payloads: Sequence[Payload]) -> list[Extended]:
 
 
 class PureNode:
-    """The replicating part of a node."""
+    """The replication components of a node."""
 
     def __init__(self, origin: int, *, outbox: int = 1000) -> None:
         self.origin = origin
@@ -70,7 +70,7 @@ class PureNode:
         return store
 
     def link(self, peer: int, window: int = 4) -> None:
-        """Have a peer, which may know nothing, hear of everything from now on."""
+        """Start replicating to a peer, beginning with a full sync."""
         self.drain()
         self.feeds[peer] = Feed(extended=True, max_frame=1 << 20, window_count=window, outbox_max=self._outbox)
         self.feeds[peer].overflowed = True
@@ -83,7 +83,7 @@ class PureNode:
 
     def _before_flush(self, store: Store) -> None:
         self.drain()
-        # The floor is made right behind this, and looked up when it is sent.
+        # The floor is set right after this call and is looked up at send time.
         for feed in self.feeds.values():
             feed.flushed(store.name)
 
@@ -106,7 +106,7 @@ class PureNode:
 
 
 class Pipe:
-    """One direction of a link: messages wait to be applied, their answers to be taken."""
+    """One direction of a link, with queues of messages to apply and responses to deliver."""
 
     def __init__(self, source: PureNode, target: PureNode) -> None:
         self.source = source
@@ -116,7 +116,7 @@ class Pipe:
         self._next = 1
 
     def level(self) -> None:
-        """Promise the target what it lacks, as an answer to what it says that it holds."""
+        """Compare both stores and backfill the records that the target lacks."""
         feed = self.source.feeds[self.target.origin]
         feed.overflowed = False
         store, other = self.source.store(), self.target.store()
@@ -151,17 +151,17 @@ class Pipe:
             self.source.feeds[self.target.origin].answered(*self.answers.popleft(), self.source.now_ms)
 
     def double(self) -> None:
-        """Have a message arrive once more, whose second answer nobody waits for."""
+        """Deliver a duplicate of the next message and discard its response."""
         if self.waiting:
             event = self.waiting[0]
             self.target.applier.apply(event.message, event.extension, self.target.now_ms, member=True)  # type: ignore[arg-type]
 
     def reorder(self) -> None:
-        """Have the first message that is on its way arrive last."""
+        """Move the first in-flight message to the end of the queue."""
         self.waiting.rotate(-1)
 
     def lose(self) -> None:
-        """Break the link: what is on its way is gone, and nobody knows what the target took of it. The feed stays."""
+        """Break the link. In-flight messages and responses are lost; the feed is kept."""
         feed = self.source.feeds[self.target.origin]
         unanswered = [event.extension.exchange for event in self.waiting] + [number for number, _ in self.answers]
         self.waiting.clear()
@@ -174,7 +174,7 @@ class Pipe:
         feed.send_floors(self.source.keyspace.stores)
 
     def restart(self) -> None:
-        """Have the target lose all it held; the source notices, and levels it."""
+        """Restart the target without data. The source then syncs it."""
         self.lose()
         self.target.forget()
         self.source.feeds[self.target.origin].linked(restarted=True)
@@ -187,7 +187,7 @@ class Pipe:
 
 
 def settle(pipes: list[Pipe]) -> None:
-    """Move everything on until all pipes are in sync."""
+    """Step all pipes until they are in sync."""
     for _ in range(10_000):
         if all(pipe.is_in_sync for pipe in pipes):
             return

@@ -1,4 +1,4 @@
-"""Random schedules for nodes without sockets: writes, messages that come late or never, and links that break."""
+"""Random schedules for socketless nodes: writes, delayed or lost messages, and broken links."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ def steps(nodes: int) -> st.SearchStrategy[list[tuple[Any, ...]]]:
 
 
 def changes_of_a_long_value(nodes: int) -> st.SearchStrategy[list[tuple[Any, ...]]]:
-    """Scripts that begin with one long value everywhere, and mostly change it a little."""
+    """Scripts that replicate one large value to all nodes, then mostly make small changes to it."""
     node = st.integers(0, nodes - 1)
     pipes = nodes * (nodes - 1)
     moves = [(what, number) for number in range(pipes) for what in ("produce", "apply", "answer")]
@@ -95,7 +95,7 @@ def do(step: tuple[Any, ...], nodes: list[PureNode], pipes: list[Pipe]) -> None:
     elif what == "persist":
         store.set_deadline(arguments[0], 0)
     elif what == "add":
-        # As a client does that reads, and writes what it has read with something more.
+        # Read-modify-write, as a client would do it.
         read = store.get(arguments[0])
         store.put(arguments[0], b",".join([read, b"%d" % arguments[1]] if read else [b"%d" % arguments[1]]))
     elif what == "flush":
@@ -107,13 +107,13 @@ def do(step: tuple[Any, ...], nodes: list[PureNode], pipes: list[Pipe]) -> None:
 def converge(
     script: list[tuple[Any, ...]], count: int, *, outbox: int, arbiter: Callable[[int], ConflictResolver] | None = None
 ) -> list[PureNode]:
-    """Run a script on nodes that are linked, settle them, and see that all hold the same.
+    """Run a script on linked nodes, let them settle, and assert that they converge.
 
     Args:
         script: the steps.
-        count: how many nodes.
-        outbox: how many keys wait for each peer.
-        arbiter: returns what decides on a node, by its number; None for stores without vectors.
+        count: number of nodes.
+        outbox: outbox size per peer, in keys.
+        arbiter: returns the conflict resolver for a node number; None for stores without vectors.
     """
     nodes = [PureNode(origin, outbox=outbox) for origin in range(1, count + 1)]
     for node in nodes:

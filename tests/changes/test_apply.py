@@ -55,7 +55,7 @@ class Target:
         return self.applier.apply(message, extension, now_ms, member=member)
 
 
-def test_the_later_stamp_wins_in_whatever_order_they_come() -> None:
+def test_later_stamp_wins_in_any_arrival_order() -> None:
     target = Target()
     assert target.apply(Operation.SET, value=b"new", stamp=stamp(2)) == DONE
     assert target.apply(Operation.SET, value=b"old", stamp=stamp(1)) == DONE
@@ -83,7 +83,7 @@ def test_without_a_stamp_the_deadline_counts_from_receipt() -> None:
     assert record.stamp & (1 << 64) - 1 == 5
 
 
-def test_an_expire_whose_predecessor_is_not_held_is_put_off_and_one_without_life_persists() -> None:
+def test_expire_without_its_base_is_deferred_and_zero_ttl_persists() -> None:
     target = Target()
     assert target.apply(Operation.EXPIRE, ttl_ms=5_000, stamp=stamp(2), follows=stamp(1)).status == Status.RETRY_LATER
     target.apply(Operation.SET, value=b"v", stamp=stamp(1))
@@ -93,7 +93,7 @@ def test_an_expire_whose_predecessor_is_not_held_is_put_off_and_one_without_life
     assert target.store.deadline(b"k") == 0
 
 
-def test_a_stamp_too_far_ahead_is_put_off_counted_and_moves_no_clock() -> None:
+def test_stamp_too_far_ahead_is_deferred_and_counted_without_advancing_the_clock() -> None:
     target = Target()
     assert target.apply(Operation.SET, value=b"v", stamp=stamp(60_001)).status == Status.RETRY_LATER
     assert target.applier.skewed == 1
@@ -105,7 +105,7 @@ def test_a_stamp_too_far_ahead_is_put_off_counted_and_moves_no_clock() -> None:
 
 @pytest.mark.parametrize("operation", [Operation.SET, Operation.DELETE, Operation.EXPIRE])
 @pytest.mark.parametrize("stamped", [False, True])
-def test_what_a_stranger_writes_goes_to_the_members_and_what_a_member_writes_does_not(operation: int, stamped: bool) -> None:
+def test_only_writes_from_non_members_are_relayed(operation: int, stamped: bool) -> None:
     for member in (False, True):
         target = Target()
         target.apply(Operation.SET, value=b"v", stamp=stamp(1))
@@ -113,7 +113,7 @@ def test_what_a_stranger_writes_goes_to_the_members_and_what_a_member_writes_doe
         assert (b"k" in (target.store.dirty or {})) is not member
 
 
-def test_a_flush_takes_what_is_at_or_under_its_stamp_and_comes_from_members_alone() -> None:
+def test_flush_removes_keys_up_to_its_stamp_and_requires_membership() -> None:
     target = Target()
     target.apply(Operation.SET, b"old", b"v", stamp=stamp(1))
     target.apply(Operation.SET, b"new", b"v", stamp=stamp(3))
@@ -125,7 +125,7 @@ def test_a_flush_takes_what_is_at_or_under_its_stamp_and_comes_from_members_alon
     assert list(target.store.keys()) == [b"new"]
 
 
-def test_a_journaled_key_that_a_flush_took_is_not_told_as_a_deletion() -> None:
+def test_flushed_key_is_removed_from_the_journal() -> None:
     target = Target()
     target.keyspace.advance(NOW_MS)
     target.store.put(b"k", b"v")
@@ -133,7 +133,7 @@ def test_a_journaled_key_that_a_flush_took_is_not_told_as_a_deletion() -> None:
     assert target.store.dirty == {}
 
 
-def test_a_value_that_arrives_after_a_noted_change_of_deadline_has_the_whole_told() -> None:
+def test_received_value_turns_a_journaled_deadline_change_into_a_full_record() -> None:
     target = Target()
     target.apply(Operation.SET, value=b"v", stamp=stamp(1))
     target.store.set_deadline(b"k", NOW_MS + 9_000)
@@ -144,12 +144,12 @@ def test_a_value_that_arrives_after_a_noted_change_of_deadline_has_the_whole_tol
 
 @pytest.mark.parametrize(("operation", "value"), [(0, b""), (4, b"*1\r\n$8\r\nFLUSHALL\r\n"), (5, b""), (255, b"")])
 @pytest.mark.parametrize("stamped", [0, 1])
-def test_what_is_not_understood_is_refused_with_the_low_byte_of_malformed(operation: int, value: bytes, stamped: int) -> None:
+def test_unknown_operation_is_rejected_with_the_low_byte_of_malformed(operation: int, value: bytes, stamped: int) -> None:
     answer = Target().apply(operation, value=value, stamp=stamped and stamp())
     assert answer == ReplicateResponse(Status.ERROR, ErrorCode.MALFORMED_MESSAGE & 0xFF)
 
 
-def test_stores_are_made_on_demand_up_to_a_bound() -> None:
+def test_stores_are_created_on_demand_up_to_a_limit() -> None:
     target = Target()
     for number in range(STORES_MAX_COUNT + 5):
         answer = target.apply(Operation.SET, value=b"v", store=f"s{number}", member=False)
@@ -157,7 +157,7 @@ def test_stores_are_made_on_demand_up_to_a_bound() -> None:
     assert len(target.keyspace.all_stores()) == STORES_MAX_COUNT
 
 
-def test_what_members_tell_of_a_store_that_waits_for_its_definition_is_put_off_until_that_is_there() -> None:
+def test_changes_to_an_undefined_store_are_deferred_until_it_is_defined() -> None:
     target = Target()
     keyspace = target.keyspace
     keyspace.begin_loading(None)
@@ -174,11 +174,11 @@ def test_what_members_tell_of_a_store_that_waits_for_its_definition_is_put_off_u
     assert set(keyspace.stores["books"].keys()) == {b"kept", b"k"}
 
 
-def test_a_full_node_that_may_not_evict_puts_off_what_needs_memory_and_takes_deletions() -> None:
+def test_full_node_with_noeviction_defers_writes_and_accepts_deletions() -> None:
     target = Target()
     target.apply(Operation.SET, value=b"v", stamp=stamp(1))
     target.keyspace.maxmemory = 1
-    # The code says why: its primary makes room.
+    # The error code makes the primary evict.
     full = ReplicateResponse(Status.RETRY_LATER, ErrorCode.CLUSTER_FULL)
     assert target.apply(Operation.SET, b"l", b"v", stamp=stamp(1)) == full
     record = QuorumRecord(0, stamp(1) >> 64, OTHER, 0, b"l", b"v")
@@ -186,7 +186,7 @@ def test_a_full_node_that_may_not_evict_puts_off_what_needs_memory_and_takes_del
     assert target.apply(Operation.DELETE, stamp=stamp(2)) == DONE
 
 
-def test_the_answer_of_success_is_one_object() -> None:
+def test_success_response_is_a_singleton() -> None:
     target = Target()
     assert target.apply(Operation.SET, b"a") is target.apply(Operation.SET, b"b", member=False)
 
@@ -205,7 +205,7 @@ def test_applying_a_plain_set_costs_a_few_microseconds_at_most() -> None:
     assert min(seconds() for _ in range(5)) / len(messages) < 10e-6
 
 
-def test_an_older_change_of_an_async_store_is_taken_for_done() -> None:
+def test_stale_change_to_an_async_store_is_acked() -> None:
     target = Target()
     target.apply(Operation.SET, value=b"later", stamp=stamp(9))
     assert target.apply(Operation.SET, value=b"v", stamp=stamp(5)) == DONE
@@ -215,7 +215,7 @@ def test_an_older_change_of_an_async_store_is_taken_for_done() -> None:
 APPEND = b"*3\r\n$6\r\nAPPEND\r\n$1\r\nk\r\n$1\r\nx\r\n"
 
 
-def test_a_command_changes_what_it_follows_once_and_nothing_else() -> None:
+def test_delta_applies_once_and_only_to_its_base_value() -> None:
     target = Target()
     target.applier.replay = replay
     later = ReplicateResponse(Status.RETRY_LATER, 0)
@@ -238,7 +238,7 @@ def test_a_command_changes_what_it_follows_once_and_nothing_else() -> None:
 @pytest.mark.parametrize(
     "value", [b"junk", APPEND[:-3], b"*1\r\n$3\r\nGET\r\n", b"*2\r\n$3\r\nGET\r\n$1\r\nk\r\n", b"*2\r\n$3\r\nDEL\r\n$1\r\nk\r\n"]
 )
-def test_commands_that_make_no_value_are_not_taken(value: bytes) -> None:
+def test_delta_that_produces_no_value_is_not_applied(value: bytes) -> None:
     target = Target()
     target.applier.replay = replay
     target.apply(Operation.SET, value=b"v", stamp=stamp(1))
@@ -246,7 +246,7 @@ def test_commands_that_make_no_value_are_not_taken(value: bytes) -> None:
     assert target.store.get(b"k") == b"v"
 
 
-def test_strangers_have_no_commands_run() -> None:
+def test_non_members_cannot_send_commands() -> None:
     target = Target()
     target.applier.replay = replay
     target.apply(Operation.SET, value=b"v", stamp=stamp(1))
@@ -254,7 +254,7 @@ def test_strangers_have_no_commands_run() -> None:
     assert answer.error_code == ErrorCode.NOT_AUTHORIZED
 
 
-def test_a_request_about_many_keys_is_taken_of_members_and_none_that_makes_no_sense() -> None:
+def test_record_batch_requires_membership_and_a_valid_payload() -> None:
     target = Target()
     target.store.put(b"mine", b"later")
     records = [QuorumRecord(0, stamp(number) >> 64, OTHER, 0, b"%d" % number, b"v") for number in range(9)]

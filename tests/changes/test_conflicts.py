@@ -1,4 +1,4 @@
-"""Stores that keep version vectors: all nodes come to one value in the end, and no write is lost that the resolver has not seen."""
+"""Stores with version vectors: nodes converge, and no write is lost without reaching the resolver."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ TRAFFIC = ("produce", "apply", "apply", "answer", "answer", "lose")
 
 
 class Union:
-    """Keeps all that both sides have."""
+    """Resolver that returns the union of both values."""
 
     name = "union"
 
@@ -31,7 +31,7 @@ class Union:
 
 
 class Unreliable:
-    """Does anything but what it should: other things on each node, and each time."""
+    """Faulty resolver that raises or returns random results, different on each node and call."""
 
     name = "unreliable"
 
@@ -58,7 +58,7 @@ def additions(nodes: int) -> st.SearchStrategy[list[tuple[Any, ...]]]:
     add = st.tuples(st.just("add"), st.integers(0, nodes - 1), st.sampled_from([b"a", b"b"]), st.just(0))
     wait = st.tuples(st.just("wait"), st.integers(0, nodes - 1))
     drawn = st.lists(st.one_of(add, add, wait, *[st.tuples(st.just(what), pipe) for what in TRAFFIC]), max_size=70)
-    # Each addition is another one.
+    # Make each added value unique.
     return drawn.map(lambda script: [(*step[:3], at) if step[0] == "add" else step for at, step in enumerate(script)])
 
 
@@ -80,7 +80,7 @@ def test_nodes_converge_after_any_operations_flushes_and_deletions_included(scri
 
 @settings(max_examples=100, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 @given(steps(3))
-def test_nodes_converge_though_each_resolves_otherwise_raises_or_returns_nonsense(script: list[tuple[Any, ...]]) -> None:
+def test_nodes_converge_despite_inconsistent_or_failing_resolvers(script: list[tuple[Any, ...]]) -> None:
     converge(script, 3, outbox=1000, arbiter=lambda number: arbiter_of(Unreliable(number) if number < 3 else None))
 
 
@@ -96,7 +96,7 @@ def linked(*arbiters: ConflictResolver) -> tuple[list[PureNode], list[Pipe]]:
 
 
 def contend(nodes: list[PureNode]) -> None:
-    """Have each node write the same key, having heard of no other."""
+    """Write the same key concurrently on every node."""
     for node in nodes:
         node.now_ms += node.origin
         node.store().put(b"k", b"%d" % node.origin)
@@ -120,7 +120,7 @@ def test_concurrent_writes_are_counted_and_merged_once_and_cause_no_endless_exch
     assert nodes[0].store().slot_digest(slot := next(iter(nodes[0].store().slots_in_use()))) == nodes[1].store().slot_digest(slot)
 
 
-def test_a_later_write_replaces_what_was_merged_and_asks_nobody() -> None:
+def test_later_write_replaces_a_merged_value_without_a_conflict() -> None:
     nodes, pipes = linked(*[arbiter_of(Union()) for _ in range(3)])
     contend(nodes)
     settle(pipes)
@@ -133,7 +133,7 @@ def test_a_later_write_replaces_what_was_merged_and_asks_nobody() -> None:
     assert [node.store().conflict_resolver.conflicts for node in nodes] == before
 
 
-def test_a_deletion_and_a_write_that_knew_nothing_of_each_other_are_both_shown_to_the_resolver() -> None:
+def test_concurrent_deletion_and_write_both_reach_the_resolver() -> None:
     seen: list[tuple[bytes | None, bytes | None]] = []
 
     class Watching:
@@ -155,7 +155,7 @@ def test_a_deletion_and_a_write_that_knew_nothing_of_each_other_are_both_shown_t
     assert [node.store().get(b"k") for node in nodes] == [b"new"] * 2
 
 
-def test_a_node_without_the_resolver_takes_the_later_stamp_until_it_hears_what_the_others_made() -> None:
+def test_node_without_the_resolver_uses_the_later_stamp_until_it_gets_the_merge() -> None:
     nodes, pipes = linked(arbiter_of(Union()), arbiter_of(None))
     contend(nodes)
     to_second = next(pipe for pipe in pipes if pipe.target is nodes[1])
@@ -167,7 +167,7 @@ def test_a_node_without_the_resolver_takes_the_later_stamp_until_it_hears_what_t
     assert [node.store().get(b"k") for node in nodes] == [b"1,2"] * 2
 
 
-def test_a_resolver_that_raises_is_reported_and_costs_neither_data_nor_the_node() -> None:
+def test_resolver_exception_is_reported_and_the_later_stamp_wins() -> None:
     class Broken:
         def resolve(self, store: str, key: bytes, earlier: Version, later: Version) -> Version:
             raise RecursionError("too deep")
@@ -181,7 +181,7 @@ def test_a_resolver_that_raises_is_reported_and_costs_neither_data_nor_the_node(
     assert nodes[0].store().conflict_resolver.failures == 1
 
 
-def test_what_was_flushed_does_not_come_back_by_being_merged() -> None:
+def test_merge_does_not_resurrect_a_flushed_key() -> None:
     nodes, pipes = linked(*[arbiter_of(Union()) for _ in range(3)])
     contend(nodes)
     to_second = next(pipe for pipe in pipes if (pipe.source, pipe.target) == (nodes[0], nodes[1]))
@@ -194,7 +194,7 @@ def test_what_was_flushed_does_not_come_back_by_being_merged() -> None:
     assert [node.contents() for node in nodes] == [{}] * 3
 
 
-def test_a_node_that_has_yet_to_hear_how_a_store_is_defined_puts_off_what_needs_that() -> None:
+def test_versioned_change_is_deferred_until_the_store_definition_arrives() -> None:
     nodes, pipes = linked(arbiter_of(Union()), arbiter_of(Union()))
     third = PureNode(3)
     for node in nodes:

@@ -1,4 +1,4 @@
-"""Whatever happens in whatever order, nodes that are linked in the end hold the same."""
+"""Linked nodes converge after any operations in any order."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def test_two_nodes_converge_after_any_operations_and_any_lost_links(script: list
 
 @settings(max_examples=100, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 @given(steps(3))
-def test_three_nodes_converge_though_each_hears_of_a_key_over_two_links(script: list[tuple[Any, ...]]) -> None:
+def test_three_nodes_converge_with_changes_arriving_over_two_links(script: list[tuple[Any, ...]]) -> None:
     converge(script, 3, outbox=1000)
 
 
@@ -37,14 +37,14 @@ def test_nodes_converge_though_an_outbox_of_two_keys_overflows(script: list[tupl
 
 @settings(max_examples=100, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 @given(st.integers(2, 3).flatmap(lambda nodes: st.tuples(st.just(nodes), changes_of_a_long_value(nodes))))
-def test_a_long_value_ends_alike_though_the_commands_that_change_it_are_lost_doubled_and_reordered(
+def test_large_value_converges_despite_lost_duplicated_and_reordered_deltas(
     schedule: tuple[int, list[tuple[Any, ...]]],
 ) -> None:
     nodes, script = schedule
     converge(script, nodes, outbox=1000)
 
 
-def test_fields_of_a_long_hash_that_expire_are_told_as_commands_and_end_alike() -> None:
+def test_field_expiry_in_a_large_hash_is_replicated_as_commands() -> None:
     nodes = [PureNode(1), PureNode(2)]
     pipe = Pipe(*nodes)
     store, copy = (node.store() for node in nodes)
@@ -70,7 +70,7 @@ def test_fields_of_a_long_hash_that_expire_are_told_as_commands_and_end_alike() 
 
 
 @pytest.mark.parametrize("first", [0, 1])
-def test_a_concurrent_expire_and_set_end_alike_on_both(first: int) -> None:
+def test_concurrent_expire_and_set_converge(first: int) -> None:
     nodes = converge([("put", 0, b"a", 1)], 2, outbox=1000)
     pipes = [Pipe(nodes[0], nodes[1]), Pipe(nodes[1], nodes[0])]
     nodes[first].now_ms += 5
@@ -80,8 +80,8 @@ def test_a_concurrent_expire_and_set_end_alike_on_both(first: int) -> None:
     assert nodes[0].contents() == nodes[1].contents()
 
 
-def test_an_expire_that_waits_while_a_later_value_arrives_does_not_pass_for_that_value() -> None:
-    """The first node's change of deadline follows a value that another node has replaced meanwhile."""
+def test_pending_expire_is_not_applied_to_a_later_value() -> None:
+    """The first node's deadline change is based on a value that another node has since replaced."""
     converge(
         [
             ("put", 0, b"a", 1),
@@ -110,7 +110,7 @@ def test_a_key_that_was_deleted_while_the_link_was_down_does_not_come_back() -> 
 
 @settings(max_examples=100, deadline=None)
 @given(st.lists(st.tuples(st.sampled_from(MOVES), st.integers(0, 30))))
-def test_many_keys_at_once_end_alike_whatever_becomes_of_their_messages(script: list[tuple[str, int]]) -> None:
+def test_batches_converge_despite_lost_duplicated_and_reordered_messages(script: list[tuple[str, int]]) -> None:
     nodes = converge([], 2, outbox=1000)
     pipe, back = Pipe(nodes[0], nodes[1]), Pipe(nodes[1], nodes[0])
     for what, number in script:

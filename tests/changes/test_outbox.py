@@ -15,7 +15,7 @@ def drain(outbox: Outbox) -> list[tuple[str, bytes, Change]]:
     return list(iter(outbox.pop, None))
 
 
-def test_keys_come_out_once_and_in_the_order_in_which_they_changed() -> None:
+def test_keys_are_popped_once_in_change_order() -> None:
     outbox = Outbox(10)
     outbox.add("a", {b"1": WHOLE, b"2": WHOLE})
     outbox.add("a", {b"3": WHOLE, b"1": WHOLE})
@@ -25,7 +25,7 @@ def test_keys_come_out_once_and_in_the_order_in_which_they_changed() -> None:
     assert not outbox
 
 
-def test_a_key_that_changes_again_while_its_generation_is_taken_still_comes_out_once() -> None:
+def test_key_changed_while_its_generation_drains_is_popped_once() -> None:
     outbox = Outbox(10)
     outbox.add("a", {b"1": WHOLE, b"2": WHOLE})
     assert outbox.pop() == ("a", b"1", WHOLE)
@@ -35,7 +35,7 @@ def test_a_key_that_changes_again_while_its_generation_is_taken_still_comes_out_
     assert len(outbox) == 0
 
 
-def test_no_store_is_starved_by_one_that_is_written_all_the_time() -> None:
+def test_busy_store_does_not_starve_others() -> None:
     outbox = Outbox(100)
     outbox.add("busy", {b"0": WHOLE})
     outbox.add("quiet", {b"k": WHOLE})
@@ -48,7 +48,7 @@ def test_no_store_is_starved_by_one_that_is_written_all_the_time() -> None:
     assert "quiet" in stores
 
 
-def test_one_key_too_many_empties_it_and_says_so() -> None:
+def test_overflow_clears_the_outbox_and_is_reported() -> None:
     outbox = Outbox(3)
     assert outbox.add("a", {b"1": WHOLE, b"2": WHOLE, b"3": WHOLE})
     outbox.pop()
@@ -57,7 +57,7 @@ def test_one_key_too_many_empties_it_and_says_so() -> None:
     assert (len(outbox), outbox.overflows, outbox.pop()) == (0, 1, None)
 
 
-def test_a_flushed_store_is_forgotten_in_the_midst_of_being_taken() -> None:
+def test_flushed_store_is_removed_while_draining() -> None:
     outbox = Outbox(10)
     outbox.add("a", {b"1": WHOLE, b"2": WHOLE})
     outbox.add("b", {b"1": WHOLE})
@@ -68,16 +68,16 @@ def test_a_flushed_store_is_forgotten_in_the_midst_of_being_taken() -> None:
     assert drain(outbox) == [("b", b"1", WHOLE)]
 
 
-def test_changes_of_a_deadline_are_one_only_where_each_follows_the_other() -> None:
+def test_deadline_changes_merge_only_if_consecutive() -> None:
     assert merged(Change(10, 20, 0), Change(20, 30, 0)) == Change(10, 30, 0)
-    # A value with the stamp 25 came in between, from elsewhere: the peer may not have it.
+    # A remote value with stamp 25 arrived in between, and the peer may not have it.
     assert merged(Change(10, 20, 0), Change(25, 30, 0)) == Change(0, 30, 0)
     assert merged(Change(0, 20, 0), Change(20, 30, 0)) == Change(0, 30, 0)
     assert merged(Change(10, 20, 0), Change(0, 30, 0)) == Change(0, 30, 0)
 
 
 @pytest.mark.trial
-def test_taking_a_large_outbox_takes_linear_time() -> None:
+def test_draining_a_large_outbox_takes_linear_time() -> None:
     def seconds(count: int) -> float:
         outbox = Outbox(count)
         outbox.add("a", {b"%d" % number: WHOLE for number in range(count)})
@@ -93,7 +93,7 @@ keys = st.sampled_from([b"1", b"2", b"3", b"4"])
 
 
 @given(st.lists(st.one_of(st.tuples(names, st.dictionaries(keys, st.just(WHOLE))), st.none(), names)))
-def test_it_holds_what_was_added_and_not_yet_taken(steps: list[tuple[str, dict[bytes, Change]] | str | None]) -> None:
+def test_outbox_contains_the_keys_added_and_not_yet_popped(steps: list[tuple[str, dict[bytes, Change]] | str | None]) -> None:
     outbox = Outbox(100)
     expected: set[tuple[str, bytes]] = set()
     for step in steps:
@@ -108,7 +108,7 @@ def test_it_holds_what_was_added_and_not_yet_taken(steps: list[tuple[str, dict[b
         else:
             outbox.add(*step)
             expected |= {(step[0], key) for key in step[1]}
-        # A key may be counted twice while its generation is taken: the bound errs on the safe side.
+        # A key may be counted twice while its generation drains, so the limit is conservative.
         assert len(expected) <= len(outbox) <= 2 * len(expected)
     assert {taken[:2] for taken in drain(outbox)} == expected
     assert len(outbox) == 0

@@ -1,4 +1,4 @@
-"""Records of several keys in one message: compiled code writes and takes what Python does."""
+"""Record batches: the compiled core encodes and applies them exactly as Python does."""
 
 from __future__ import annotations
 
@@ -64,7 +64,7 @@ def contents(store: Any) -> dict[bytes, Any]:
 
 
 @pytest.mark.parametrize("seed", range(8))
-def test_both_tell_the_same_of_any_keys(seed: int) -> None:
+def test_both_implementations_encode_any_changes_identically(seed: int) -> None:
     rng = random.Random(seed)
     source = keyspace(5)
     store = store_of(source)
@@ -84,7 +84,7 @@ def test_both_tell_the_same_of_any_keys(seed: int) -> None:
             store.put(key, b"gone")
             store.delete(key)
         if rng.random() < 0.05:
-            # Nobody remembers it.
+            # A key with no record and no tombstone.
             key = b"unheard of:%d" % number
         keys.append((key, Change(9, 9, 0) if rng.random() < 0.1 else WHOLE))
     source.advance(NOW_MS + rng.choice((0, 2000)))
@@ -98,12 +98,12 @@ def test_both_tell_the_same_of_any_keys(seed: int) -> None:
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_both_tell_the_same_of_keys_whose_whole_is_wanted(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_both_implementations_encode_full_records_identically(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     rng = random.Random(seed)
     store = store_of(keyspace(5))
     keys = [b"%d" % number for number in range(300)]
     for key in keys:
-        # Some are long, and some are not there.
+        # Some values are large, and some keys are missing.
         if rng.random() < 0.9:
             store.put(key, bytes(rng.choice((10, 100, 2 * AMENDED_VALUE_MIN_BYTES))))
     at = 0
@@ -116,7 +116,7 @@ def test_both_tell_the_same_of_keys_whose_whole_is_wanted(seed: int, monkeypatch
         at = told[3]
 
 
-def test_a_message_ends_when_it_is_long() -> None:
+def test_batch_ends_at_its_size_limit() -> None:
     source = keyspace(5)
     store = store_of(source)
     keys = [(b"%d" % number, WHOLE) for number in range(100)]
@@ -128,7 +128,7 @@ def test_a_message_ends_when_it_is_long() -> None:
 
 
 @pytest.mark.parametrize("seed", range(8))
-def test_both_take_the_same(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_both_implementations_apply_batches_identically(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     rng = random.Random(seed)
     compiled, plain = keyspace(5), keyspace(5)
     for target in (compiled, plain):
@@ -145,7 +145,7 @@ def test_both_take_the_same(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
         value = encoded(fields(3)) if number % 7 == 0 else b"after"
         kind = rng.choice((RECORD, RECORD, RECORD, RECORD, TOMBSTONE, EVICTED))
         records.append(entry(kind, b"%d" % rng.randrange(70), stamp, 0 if kind else deadline, b"" if kind else value))
-    # Some messages are longer than what is looked for at once.
+    # Some batches have more records than the core looks up at once.
     size = 10 if seed % 2 else 70
     for at in range(0, 80, size):
         told = SlotRecords("default", tuple(records[at : at + size])).encode_payload()
@@ -158,7 +158,7 @@ def test_both_take_the_same(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     assert store_of(compiled).stamp == store_of(plain).stamp
 
 
-def test_a_change_of_deadline_that_was_to_be_told_is_told_whole_when_a_later_record_comes() -> None:
+def test_received_record_turns_a_journaled_deadline_change_into_a_full_record() -> None:
     target = keyspace(5)
     store = store_of(target)
     store.apply_put(b"k", b"1", 0, make_stamp(NOW_MS, 6))
@@ -170,7 +170,7 @@ def test_a_change_of_deadline_that_was_to_be_told_is_told_whole_when_a_later_rec
     assert store.dirty == {b"k": 0}
 
 
-def test_a_stamp_that_is_too_far_ahead_and_a_full_store_stop_it_where_they_stand() -> None:
+def test_batch_stops_at_a_future_stamp_or_a_full_store() -> None:
     target = keyspace(5)
     store = store_of(target)
     records = [entry(RECORD, b"%d" % number, make_stamp(NOW_MS, 6, number), 0, b"v") for number in range(3)]
@@ -182,7 +182,7 @@ def test_a_stamp_that_is_too_far_ahead_and_a_full_store_stop_it_where_they_stand
     assert store.peek(b"2") is None
 
 
-def test_what_is_cut_short_is_refused_whole() -> None:
+def test_truncated_batch_is_rejected_entirely() -> None:
     target = keyspace(5)
     store = store_of(target)
     records = tuple(entry(RECORD, b"%d" % number, make_stamp(NOW_MS, 6), 0, b"value") for number in range(3))
@@ -192,7 +192,7 @@ def test_what_is_cut_short_is_refused_whole() -> None:
         if end > 5:
             assert applied(target, told[:end]) is REFUSED
     for at in range(12, len(told), 5):
-        # Whatever the lengths say, nothing behind the end is read.
+        # Corrupt lengths must not cause reads past the end.
         take_records(store, told[:at] + b"\xff\xff\xff\xff" + told[at + 4 :], NOW_MS, None)
     assert type(encoded(fields(1))) is Encoded
     assert type_of(fields(1)).parts is None or store.count <= 4

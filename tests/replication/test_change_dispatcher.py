@@ -1,4 +1,4 @@
-"""Who wants to know hears at the end of a turn what has changed in the stores."""
+"""Change dispatcher: notifies sinks of store changes at the end of each event loop iteration."""
 
 from __future__ import annotations
 
@@ -59,7 +59,7 @@ class Noted:
         return heard
 
 
-def test_nothing_is_noted_before_somebody_wants_to_know() -> None:
+def test_nothing_is_journaled_before_a_sink_is_added() -> None:
     noted = Noted()
     noted.store().put(b"before", b"v")
     assert noted.store().dirty is None
@@ -69,7 +69,7 @@ def test_nothing_is_noted_before_somebody_wants_to_know() -> None:
     assert noted.turn() == [("changed", "default", [b"k"], []), ("turned",)]
 
 
-def test_a_turn_is_told_once_and_keys_of_one_store_together() -> None:
+def test_changes_are_dispatched_once_per_iteration_grouped_by_store() -> None:
     noted = Noted()
     noted.changes.add(noted.sink)
     noted.store().put(b"a", b"v")
@@ -84,7 +84,7 @@ def test_a_turn_is_told_once_and_keys_of_one_store_together() -> None:
     assert noted.turn() == [("turned",)]
 
 
-def test_a_look_that_finds_nothing_new_makes_no_turn() -> None:
+def test_poll_without_changes_dispatches_nothing() -> None:
     noted = Noted()
     noted.changes.add(noted.sink)
 
@@ -101,7 +101,7 @@ def test_a_look_that_finds_nothing_new_makes_no_turn() -> None:
     assert looked() == [("received", "default", [b"b"]), ("turned",)]
     noted.store().apply_flush(noted.store().next_stamp())
     assert looked() == [("flushed", "default", noted.store().floor), ("turned",)]
-    # What was told before the end of the turn is acted on at its end.
+    # Changes drained early still trigger the end-of-iteration callback.
     noted.store().put(b"c", b"v")
     noted.changes.drain()
     assert looked() == [("changed", "default", [b"c"], []), ("turned",)]
@@ -110,7 +110,7 @@ def test_a_look_that_finds_nothing_new_makes_no_turn() -> None:
     assert looked() == [("turned",)]
 
 
-def test_what_came_from_elsewhere_is_told_to_who_wants_that_alone() -> None:
+def test_remote_changes_go_only_to_sinks_that_request_them() -> None:
     noted = Noted()
     noted.changes.add(noted.sink, received=False)
     noted.store().apply_put(b"k", b"v", 0, noted.store().next_stamp())
@@ -124,7 +124,7 @@ def test_what_came_from_elsewhere_is_told_to_who_wants_that_alone() -> None:
     assert other.heard == [("received", "default", [b"k"]), ("received", "db3", [b"gone"]), ("turned",)]
 
 
-def test_a_flush_is_told_between_what_was_changed_before_and_after_it() -> None:
+def test_flush_is_dispatched_in_order_with_other_changes() -> None:
     noted = Noted()
     noted.changes.add(noted.sink)
     store = noted.store()
@@ -140,7 +140,7 @@ def test_a_flush_is_told_between_what_was_changed_before_and_after_it() -> None:
     ]
 
 
-def test_a_flush_that_was_made_elsewhere_is_told_too() -> None:
+def test_remote_flush_is_dispatched() -> None:
     noted = Noted()
     noted.changes.add(noted.sink)
     floor = noted.store().next_stamp()
@@ -148,7 +148,7 @@ def test_a_flush_that_was_made_elsewhere_is_told_too() -> None:
     assert noted.turn() == [("flushed", "default", floor), ("turned",)]
 
 
-def test_who_cannot_wait_for_the_end_of_the_turn_has_it_told_now() -> None:
+def test_drain_dispatches_immediately() -> None:
     noted = Noted()
     noted.changes.add(noted.sink)
     noted.store().put(b"k", b"v")
@@ -156,7 +156,7 @@ def test_who_cannot_wait_for_the_end_of_the_turn_has_it_told_now() -> None:
     assert noted.sink.heard == [("changed", "default", [b"k"], [])]
 
 
-def test_a_new_sink_hears_nothing_of_what_was_changed_before_it_came() -> None:
+def test_new_sink_gets_no_earlier_changes() -> None:
     noted = Noted()
     noted.changes.add(Recorder())
     noted.store().put(b"before", b"v")

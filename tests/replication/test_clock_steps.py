@@ -1,11 +1,11 @@
-"""A step of a node's own clock is noticed without a word from the members, who may be at rest."""
+"""A node detects a step of its own clock without messages from peers, which may be idle."""
 
 from unittest.mock import Mock
 
 from hypercache.replication.clock_skew import ClockSkewMonitor
 
 
-def test_writes_are_refused_from_a_step_ahead_until_the_step_back_and_not_for_time_that_passes():
+def test_writes_are_refused_only_while_the_clock_is_stepped_ahead():
     times = {"wall": 1000.0, "steady": 5.0}
     clocks = ClockSkewMonitor(Mock(), Mock(), wall=lambda: times["wall"], skew_max_ms=60_000, steady=lambda: times["steady"])
     clocks.link_up(Mock(node_id=2, greeting=Mock(clock=1_000_000 << 16)))

@@ -1,4 +1,4 @@
-"""Both sides of a cut write: when it heals, stores that keep version vectors have their resolver merge what each side wrote."""
+"""Conflict resolution after a partition in stores with version vectors."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ KEYS = [b"key:%d" % number for number in range(50)]
 
 
 class Union:
-    """Keeps all that both sides have."""
+    """Resolver that returns the union of both values."""
 
     name = "union"
 
@@ -32,7 +32,7 @@ class Union:
 
 
 class Cluster:
-    """Three nodes that hold everything, and a store that keeps vectors."""
+    """Three fully replicated nodes with a store that uses version vectors."""
 
     def __init__(self, net: Network, lacking: Collection[int] = (), **options: int) -> None:
         self.net = net
@@ -49,7 +49,7 @@ class Cluster:
         net.run(0.3)
 
     def add(self, nodes: list[Node], word: bytes, keys: Collection[bytes] = tuple(KEYS)) -> None:
-        """Have each key changed by its primary among some nodes, as by a client that reads before it writes."""
+        """Do a read-modify-write of each key on its primary among ``nodes``."""
         for key in keys:
             primary = nodes[0].replicator.ring.view.primary(slot_of(key))
             (node,) = (each for each in nodes if each.identity.node_id == primary)
@@ -58,7 +58,7 @@ class Cluster:
             store.put(key, b",".join([held, word]) if held else word)
 
     def part(self) -> tuple[list[Node], list[Node]]:
-        """Cut the last node off; each side suspects the other, and serves all keys by itself (`on_partition = "serve"`)."""
+        """Partition the last node. Each side suspects the other and serves all keys (`on_partition = "serve"`)."""
         majority, rest = self.nodes[:2], self.nodes[2:]
         for one in majority:
             for other in rest:
@@ -79,7 +79,7 @@ class Cluster:
 
 
 @pytest.mark.parametrize("lacking", [(), (3,)])
-def test_what_both_sides_of_a_cut_wrote_is_merged_when_it_heals(net: Network, lacking: tuple[int, ...]) -> None:
+def test_writes_from_both_sides_of_a_partition_are_merged(net: Network, lacking: tuple[int, ...]) -> None:
     cluster = Cluster(net, lacking)
     cluster.add(cluster.nodes, b"0")
     net.until(lambda: all(node.is_in_sync() for node in cluster.nodes))
@@ -107,7 +107,7 @@ def test_values_that_exceed_a_frame_are_merged_like_others(net: Network) -> None
     net.until(lambda: cluster.values() == [dict.fromkeys(KEYS[:2], b",".join(long.values()))] * 3)
 
 
-def test_writes_after_the_cut_are_in_conflict_with_nothing(net: Network) -> None:
+def test_writes_after_healing_cause_no_conflicts(net: Network) -> None:
     cluster = Cluster(net)
     majority, rest = cluster.part()
     cluster.add(majority, b"1")
@@ -121,7 +121,7 @@ def test_writes_after_the_cut_are_in_conflict_with_nothing(net: Network) -> None
     assert [node.store("shared").conflict_resolver.conflicts for node in cluster.nodes] == conflicts
 
 
-def test_levelling_by_digests_merges_what_hints_could_not_hold(net: Network) -> None:
+def test_anti_entropy_merges_conflicts_after_hints_overflow(net: Network) -> None:
     cluster = Cluster(net)
     majority, rest = cluster.part()
     cluster.add(majority, b"1")
@@ -132,7 +132,7 @@ def test_levelling_by_digests_merges_what_hints_could_not_hold(net: Network) -> 
     for node in cluster.nodes:
         for feed in node.replicator.feeds.values():
             if not feed.is_in_sync:
-                # As when more has changed than the outbox holds.
+                # Simulate an outbox overflow.
                 feed.outbox.clear()
                 feed.overflowed = True
     cluster.heal()
@@ -140,7 +140,7 @@ def test_levelling_by_digests_merges_what_hints_could_not_hold(net: Network) -> 
 
 
 @pytest.mark.parametrize("seed", range(6))
-def test_whatever_is_cut_and_written_no_write_is_lost(net: Network, seed: int) -> None:
+def test_no_write_is_lost_under_random_partitions(net: Network, seed: int) -> None:
     rng = random.Random(seed)
     cluster = Cluster(net, outbox=rng.choice([8, 1000]), repair=rng.choice([5, 3600]))
     written: dict[bytes, set[bytes]] = {}
@@ -152,7 +152,7 @@ def test_whatever_is_cut_and_written_no_write_is_lost(net: Network, seed: int) -
             for key in keys:
                 written.setdefault(key, set()).add(word)
             net.run(rng.choice([0, 0.05, 0.3, 1]))
-        # Nobody waits until all is in sync before the next one.
+        # The next partition starts without waiting for sync.
         net.heal()
         net.until(lambda: all(len(node.linked()) == 2 for node in cluster.nodes))
         cluster.ring.become(cluster.nodes)

@@ -1,4 +1,4 @@
-"""Values that exceed a frame: they reach every node that holds their slot, whole or not at all."""
+"""Values larger than a frame are replicated atomically to every replica of their slot."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def test_a_value_longer_than_a_frame_reaches_its_replicas(two: Cluster) -> None:
     assert not any(feed.oversized for node in two.nodes for feed in node.replicator.feeds.values())
 
 
-def test_what_is_written_meanwhile_does_not_wait_for_a_long_value(two: Cluster) -> None:
+def test_later_writes_do_not_wait_for_a_large_value(two: Cluster) -> None:
     primary = two.primary(b"k")
     other = next(node for node in two.nodes if node is not primary)
     primary.store().put(b"k", LONGER)
@@ -39,7 +39,7 @@ def test_what_is_written_meanwhile_does_not_wait_for_a_long_value(two: Cluster) 
     two.net.until(lambda: other.store().peek(b"k") == LONGER)
 
 
-def test_a_long_value_that_was_half_there_when_the_link_broke_comes_whole_over_the_next_one(two: Cluster) -> None:
+def test_interrupted_large_value_is_resent_after_reconnect(two: Cluster) -> None:
     primary = two.primary(b"k")
     other = next(node for node in two.nodes if node is not primary)
     primary.store().put(b"k", LONG)
@@ -54,7 +54,7 @@ def test_a_long_value_that_was_half_there_when_the_link_broke_comes_whole_over_t
     two.net.until(lambda: other.store().peek(b"k") == LONGER)
 
 
-def test_a_node_that_starts_empty_gets_long_values_too(two: Cluster) -> None:
+def test_empty_restarted_node_gets_large_values(two: Cluster) -> None:
     keys = [b"%d" % number for number in range(8)]
     two.write(keys, LONG)
     two.quiet()
@@ -63,7 +63,7 @@ def test_a_node_that_starts_empty_gets_long_values_too(two: Cluster) -> None:
     two.quiet()
 
 
-def test_levelling_brings_long_values_both_ways(two: Cluster) -> None:
+def test_sync_transfers_large_values_in_both_directions(two: Cluster) -> None:
     one, other = two.nodes
     two.ring.become([one])
     one.store().put(b"k", LONG)

@@ -1,4 +1,4 @@
-"""Members whose memory is smaller than that of others: the primaries evict for them (consistency.md, rule 10)."""
+"""Primaries evict on behalf of replicas with less memory (consistency.md, rule 10)."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 VALUE = bytes(1000)
 ROOM = 400_000
 RECORD = 1500
-"""More than one takes."""
+"""Upper estimate of one record's size."""
 
 
 def keys(first: int, count: int) -> list[bytes]:
@@ -23,13 +23,13 @@ def keys(first: int, count: int) -> list[bytes]:
 
 
 def unequal(net: Network, policy: str = "lru", count: int = 3, replicas: int = 3, **options: int) -> tuple[Cluster, Node]:
-    """Return nodes of which the last has little memory, and that one."""
+    """Return a cluster and its last node, which has little memory."""
     cluster = Cluster(net, count, replicas, **options)
     for node in cluster.nodes:
         node.keyspace.policy = POLICIES[policy]
         view = node.replicator.ring.view
         node.keyspace.own_slots(lambda store, view=view: view.owned_by(replicas))  # type: ignore[misc]
-    # What a store takes for itself, it takes with its first keys.
+    # A store allocates its fixed overhead with its first keys.
     cluster.write([b"first"])
     small = cluster.nodes[-1]
     small.store().put(b"own", b"")
@@ -39,7 +39,7 @@ def unequal(net: Network, policy: str = "lru", count: int = 3, replicas: int = 3
 
 
 def write(cluster: Cluster, written: Iterable[bytes]) -> None:
-    """Write as clients do: who is full makes room first."""
+    """Write as a client would: a full node evicts first."""
     for key in written:
         node = cluster.primary(key)
         store = node.store()
@@ -48,7 +48,7 @@ def write(cluster: Cluster, written: Iterable[bytes]) -> None:
         cluster.net.clock.advance(0.001)
 
 
-def test_a_smaller_node_holds_no_more_than_it_may_and_the_others_hold_the_same(net: Network) -> None:
+def test_small_node_stays_within_its_limit_and_replicas_match(net: Network) -> None:
     cluster, small = unequal(net)
     write(cluster, keys(0, 800))
     cluster.quiet()
@@ -56,23 +56,23 @@ def test_a_smaller_node_holds_no_more_than_it_may_and_the_others_hold_the_same(n
     held = cluster.held(small)
     assert all(cluster.held(node) == held for node in cluster.nodes)
     assert len(held) > 100
-    # The longest unused go, whosoever they are.
+    # The least recently used keys are evicted, whichever node is their primary.
     assert len(held & set(keys(700, 100))) > 50 > len(held & set(keys(0, 100)))
 
 
-def test_copies_of_other_nodes_records_leave_a_node_its_share(net: Network) -> None:
+def test_replica_data_does_not_displace_all_primary_data(net: Network) -> None:
     cluster, small = unequal(net)
     write(cluster, keys(0, 800))
     own = {key for key in cluster.held(small) if cluster.primary(key) is small}
     assert len(own) > len(cluster.held(small)) / 8
-    # Nobody but the others writes: none of its own go any more once they are a quarter.
+    # Only other nodes write. The small node stops evicting its own keys once they are down to 25%.
     write(cluster, (key for key in keys(1000, 1200) if cluster.primary(key) is not small))
     cluster.quiet()
     left = {key for key in cluster.held(small) if cluster.primary(key) is small}
     assert len(left) > len(cluster.held(small)) / 8
 
 
-def test_only_what_a_full_node_holds_is_evicted_for_it(net: Network) -> None:
+def test_only_keys_replicated_to_the_full_node_are_evicted(net: Network) -> None:
     cluster, small = unequal(net, count=4, replicas=2)
     write(cluster, keys(0, 1500))
     cluster.quiet()
@@ -82,7 +82,7 @@ def test_only_what_a_full_node_holds_is_evicted_for_it(net: Network) -> None:
         assert all(key in node.contents() for node in cluster.holders(key)[:1])
 
 
-def test_a_small_node_that_was_away_for_long_becomes_level_within_its_bound(net: Network) -> None:
+def test_small_node_catches_up_within_its_memory_limit(net: Network) -> None:
     cluster, small = unequal(net, outbox=50)
     cluster.away(small)
     write(cluster, (key for key in keys(0, 800) if cluster.primary(key) is not small))
@@ -94,7 +94,7 @@ def test_a_small_node_that_was_away_for_long_becomes_level_within_its_bound(net:
     assert len(cluster.held(small)) > 100
 
 
-def test_where_nothing_may_be_evicted_a_full_node_lacks_copies_until_it_has_room(net: Network) -> None:
+def test_full_node_with_noeviction_lacks_copies_until_it_has_memory(net: Network) -> None:
     cluster, small = unequal(net, "none")
     others = [key for key in keys(0, 900) if cluster.primary(key) is not small]
     write(cluster, others)

@@ -1,4 +1,4 @@
-"""What the log hears of conflicts and resolvers: enough to act on, and never more than it can hold."""
+"""Rate-limited logging of conflicts and resolver failures."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ ONE, OTHER = Version(b"1", 0, 1), Version(b"2", 0, 2)
 
 
 class Broken:
-    """A resolver."""
+    """Resolver that always raises."""
 
     def resolve(self, store: str, key: bytes, earlier: Version, later: Version) -> Version:
         raise ValueError(key)
@@ -31,7 +31,7 @@ def log(monkeypatch: pytest.MonkeyPatch) -> list[dict[str, Any]]:
     return events
 
 
-def test_conflicts_are_told_now_and_then_with_their_number(log: list[dict[str, Any]]) -> None:
+def test_conflicts_are_logged_periodically_with_a_count(log: list[dict[str, Any]]) -> None:
     clock = Clock()
     arbiter = ConflictResolvers({}, clock).of("carts", "later-stamp")
     for _ in range(50):
@@ -51,6 +51,6 @@ def test_a_resolver_that_always_fails_does_not_fill_the_log(log: list[dict[str, 
     assert arbiter.failures == REPORTS_MAX_COUNT * 3
 
 
-def test_a_node_that_lacks_a_resolver_says_so(log: list[dict[str, Any]]) -> None:
+def test_missing_resolver_is_logged(log: list[dict[str, Any]]) -> None:
     assert ConflictResolvers({}, Clock()).of("carts", "union").lacks_resolver
     assert [(event["store"], event["resolver"]) for event in log] == [("carts", "union")]

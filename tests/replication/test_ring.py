@@ -1,4 +1,4 @@
-"""Several nodes that share the slots: who is told what, and how those that missed something become in sync."""
+"""Replication across a ring: placement, hinted handoff, anti-entropy and rebalancing."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ KEYS = [b"key:%d" % number for number in range(200)]
 
 @pytest.fixture
 def settling(monkeypatch: pytest.MonkeyPatch) -> float:
-    """Have deletions settle soon; return within how many seconds they are forgotten then."""
+    """Shorten the tombstone settle time. Return the number of seconds within which tombstones are then collected."""
     monkeypatch.setattr("hypercache.replication.sync.repair._SETTLE_MS", 6000)
     return 20.0
 
@@ -65,14 +65,14 @@ class Cluster:
             self.primary(key).store().put(key, value)
 
     def of(self, node: Node, keys: Iterable[bytes] = KEYS) -> set[bytes]:
-        """Return those of the keys that belong to a node."""
+        """Return the keys that a node should store."""
         return {key for key in keys if node in self.holders(key)}
 
     def held(self, node: Node) -> set[bytes]:
         return set(node.contents())
 
     def sync(self, seconds: float = 10.0, keys: Iterable[bytes] = KEYS) -> None:
-        """Await that each node holds its share of the keys, and nothing else."""
+        """Wait until each node has exactly its share of the keys."""
         alive = [node for node in self.nodes if node.clock.alive]
         self.net.until(lambda: all(self.held(node) == self.of(node, keys) for node in alive), seconds)
 
@@ -82,7 +82,7 @@ class Cluster:
         )
 
     def away(self, node: Node) -> None:
-        """Have a node reach nobody, and everybody notice."""
+        """Partition a node and reset its links so that all nodes notice."""
         for other in self.nodes:
             if other is not node:
                 self.net.cut(node, other)
@@ -95,7 +95,7 @@ class Cluster:
         self.net.until(lambda: all(len(node.linked()) == len(alive) - 1 for node in alive))
 
     def restart(self, node: Node) -> Node:
-        """Kill a node and start it anew without its data."""
+        """Kill a node and restart it without its data."""
         node.kill()
         self.net.run(0.2)
         again = self.net.node(
@@ -125,7 +125,7 @@ def test_a_key_is_on_the_nodes_of_its_slot_and_on_no_other(net: Network, count: 
     cluster.sync(keys=KEYS[100:])
 
 
-def test_who_is_there_is_told_at_once_though_another_member_is_away(net: Network) -> None:
+def test_reachable_replica_gets_changes_immediately_while_another_is_offline(net: Network) -> None:
     cluster = Cluster(net, 3, 3)
     writer, there, away = cluster.nodes
     cluster.away(away)
@@ -151,7 +151,7 @@ def test_a_store_with_fewer_replicas_uses_the_first_nodes_of_each_list(five: Clu
         assert [key in node.contents("db1") for node in five.holders(key)] == [True, True, False]
 
 
-def test_what_changes_in_a_turn_is_told_to_all_holders_by_one_message_each(net: Network) -> None:
+def test_changes_of_one_iteration_take_one_message_per_replica(net: Network) -> None:
     three = Cluster(net, 3, 3)
     three.quiet()
     writer = three.nodes[0]
@@ -164,12 +164,12 @@ def test_what_changes_in_a_turn_is_told_to_all_holders_by_one_message_each(net: 
     assert meter.round_trips.count - sent == 2
 
 
-def test_a_member_that_was_away_gets_its_hints_and_nothing_is_compared(five: Cluster) -> None:
+def test_returning_member_gets_its_hints_without_a_comparison(five: Cluster) -> None:
     five.write(KEYS[:100], b"old")
     five.quiet()
     away = five.nodes[3]
     five.away(away)
-    # Its own keys are written by nobody: the ring has not moved.
+    # Skip the offline node's own keys, because the ring has not changed.
     written = [key for key in KEYS if five.primary(key) is not away]
     five.write(written, b"new")
     five.net.run(0.5)
@@ -217,7 +217,7 @@ def test_hints_are_bounded_and_a_member_that_missed_more_is_synced(net: Network)
     assert sum(records(node) for node in cluster.nodes) > 0
 
 
-def test_what_was_deleted_while_a_member_was_away_does_not_come_back(five: Cluster) -> None:
+def test_keys_deleted_while_a_member_was_offline_stay_deleted(five: Cluster) -> None:
     five.write(KEYS)
     five.sync()
     away = five.nodes[1]
@@ -230,7 +230,7 @@ def test_what_was_deleted_while_a_member_was_away_does_not_come_back(five: Clust
     five.sync(keys=set(KEYS) - set(gone))
 
 
-def test_what_was_deleted_does_not_come_back_though_the_hints_are_lost(net: Network) -> None:
+def test_deleted_keys_stay_deleted_even_if_hints_are_lost(net: Network) -> None:
     cluster = Cluster(net, 3, 3, outbox=10)
     cluster.write(KEYS)
     cluster.sync()
@@ -244,7 +244,7 @@ def test_what_was_deleted_does_not_come_back_though_the_hints_are_lost(net: Netw
     cluster.sync(keys=set(KEYS) - set(gone))
 
 
-def test_deletions_are_remembered_beyond_their_time_while_somebody_is_away_who_missed_them(net: Network) -> None:
+def test_tombstones_outlive_their_ttl_while_a_member_is_offline(net: Network) -> None:
     cluster = Cluster(net, 3, 3, outbox=10)
     away = cluster.nodes[1]
     is_there = True
@@ -286,7 +286,7 @@ def test_a_flush_that_a_member_missed_empties_it_when_it_is_back(five: Cluster) 
     five.sync(keys=later)
 
 
-def test_a_flush_whose_maker_is_gone_is_told_by_who_heard_of_it(net: Network) -> None:
+def test_flush_is_relayed_after_its_origin_dies(net: Network) -> None:
     cluster = Cluster(net, 3, 3)
     cluster.write(KEYS)
     cluster.sync()
@@ -299,14 +299,14 @@ def test_a_flush_whose_maker_is_gone_is_told_by_who_heard_of_it(net: Network) ->
     net.until(lambda: not cluster.held(away) and away.store().floor == witness.store().floor)
 
 
-def test_a_member_that_starts_empty_is_levelled_though_nobody_says_that_it_must(five: Cluster) -> None:
+def test_empty_restarted_member_is_synced_automatically(five: Cluster) -> None:
     five.write(KEYS)
     five.sync()
     five.restart(five.nodes[2])
     five.sync()
 
 
-def test_a_member_that_is_held_for_dead_does_not_take_itself_for_level(five: Cluster) -> None:
+def test_member_considered_dead_does_not_report_in_sync(five: Cluster) -> None:
     five.write(KEYS)
     five.sync()
     empty = five.nodes[2]
@@ -319,7 +319,7 @@ def test_a_member_that_is_held_for_dead_does_not_take_itself_for_level(five: Clu
     assert five.held(again) == five.of(again)
 
 
-def test_a_member_that_is_to_catch_up_asks_the_acting_primaries_and_says_when_it_is_level(five: Cluster) -> None:
+def test_syncing_member_pulls_from_the_acting_primaries_and_reports_when_done(five: Cluster) -> None:
     five.write(KEYS)
     five.sync()
     empty = five.nodes[2]
@@ -341,7 +341,7 @@ def test_a_member_that_is_to_catch_up_asks_the_acting_primaries_and_says_when_it
     assert told == [True]
 
 
-def test_a_record_that_differs_is_found_and_mended_in_the_background(net: Network) -> None:
+def test_background_repair_fixes_a_differing_record(net: Network) -> None:
     cluster = Cluster(net, 3, 2, repair=2.0)
     cluster.write(KEYS)
     cluster.sync()
@@ -355,7 +355,7 @@ def test_a_record_that_differs_is_found_and_mended_in_the_background(net: Networ
     net.until(lambda: primary.replication.repair.mended == 2)
 
 
-def test_a_member_that_answers_late_is_not_asked_more_meanwhile(net: Network) -> None:
+def test_slow_member_is_not_sent_more_repair_requests(net: Network) -> None:
     cluster = Cluster(net, 3, 2, repair=2.0)
     cluster.write(KEYS)
     cluster.sync()
@@ -395,7 +395,7 @@ def test_slots_that_are_the_same_are_compared_by_one_digest(net: Network) -> Non
     assert [node.metrics.meter(DigestRequest.TYPE).sent for node in cluster.nodes] == asked
 
 
-def test_a_key_that_is_suspected_is_mended_at_once(net: Network) -> None:
+def test_suspect_key_is_repaired_immediately(net: Network) -> None:
     cluster = Cluster(net, 3, 2)
     cluster.write(KEYS)
     cluster.sync()
@@ -413,7 +413,7 @@ def buried(store: Store, keys: Iterable[bytes]) -> int:
     return sum(bool(store.tombstone(key)) for key in keys)
 
 
-def test_deletions_are_forgotten_once_all_holders_were_seen_level(net: Network, settling: float) -> None:
+def test_tombstones_are_collected_once_all_replicas_are_in_sync(net: Network, settling: float) -> None:
     cluster = Cluster(net, 3, 3, repair=2.0)
     cluster.write(KEYS)
     cluster.sync()
@@ -426,7 +426,7 @@ def test_deletions_are_forgotten_once_all_holders_were_seen_level(net: Network, 
     assert len(cluster.held(cluster.nodes[0])) == 150
 
 
-def test_deletions_are_remembered_while_a_holder_is_away(net: Network, settling: float) -> None:
+def test_tombstones_are_kept_while_a_replica_is_offline(net: Network, settling: float) -> None:
     cluster = Cluster(net, 3, 3, repair=2.0)
     cluster.write(KEYS)
     cluster.sync()
@@ -456,7 +456,7 @@ def test_a_plan_gives_a_new_member_its_slots_and_the_old_owners_drop_theirs(net:
     assert total > 4000
     assert count >= len(cluster.held(new)) > 50
     assert size > 0
-    # Writes go to the old and to the new nodes meanwhile.
+    # During the plan, writes go to both the old and the new nodes.
     cluster.write(KEYS[:20], b"while pending")
     cluster.ring.become(cluster.nodes)
     assert new.replication.catching_up.progress()[:2] == (0, 0)
@@ -465,7 +465,7 @@ def test_a_plan_gives_a_new_member_its_slots_and_the_old_owners_drop_theirs(net:
         assert {node.store().get(key) for node in cluster.holders(key)} == {b"while pending"}
 
 
-def test_a_plan_that_is_given_up_leaves_nothing_at_the_node_that_was_to_get_slots(net: Network) -> None:
+def test_abandoned_plan_leaves_no_data_on_its_target(net: Network) -> None:
     cluster = Cluster(net, 4, 2, repair=2.0)
     old, new = cluster.nodes[:3], cluster.nodes[3]
     cluster.ring.become(old)
@@ -477,7 +477,7 @@ def test_a_plan_that_is_given_up_leaves_nothing_at_the_node_that_was_to_get_slot
     net.until(lambda: all(cluster.held(node) == cluster.of(node) for node in old))
 
 
-def test_what_was_written_between_two_plans_is_not_taken_for_compared_since_the_first_of_them_had_begun_to(net: Network) -> None:
+def test_writes_between_two_plans_are_synced_by_the_second(net: Network) -> None:
     cluster = Cluster(net, 4, 2)
     old, new = cluster.nodes[:3], cluster.nodes[3]
     cluster.ring.become(old)
@@ -497,7 +497,7 @@ def test_what_was_written_between_two_plans_is_not_taken_for_compared_since_the_
     assert {new.store().get(key) for key in mine} == {b"between"}
 
 
-def test_a_node_that_has_not_heard_of_the_ring_yet_is_asked_again(net: Network) -> None:
+def test_sync_is_retried_until_the_source_has_the_new_ring(net: Network) -> None:
     cluster = Cluster(net, 3, 2)
     old, new = cluster.nodes[:2], cluster.nodes[2]
     cluster.ring.become(old)
@@ -505,13 +505,13 @@ def test_a_node_that_has_not_heard_of_the_ring_yet_is_asked_again(net: Network) 
     cluster.quiet()
     cluster.ring.become(old, pending=cluster.nodes, only=[new])
     net.run(2)
-    # What the others would write now, they would not tell the new node: it must not take itself for level.
+    # The other nodes would not replicate new writes to the new node yet, so it must not report being in sync.
     assert new.replication.catching_up.progress()[0] == 0
     cluster.ring.become(old, pending=cluster.nodes)
     net.until(lambda: new.replication.catching_up.progress()[0] == new.replication.catching_up.progress()[1])
 
 
-def test_levelling_keeps_to_its_rate(net: Network) -> None:
+def test_sync_honors_the_rebalance_rate(net: Network) -> None:
     cluster = Cluster(net, 2, 1, replication={"rebalance_rate": 20_000})
     one, two = cluster.nodes
     cluster.ring.become([one])
@@ -521,11 +521,11 @@ def test_levelling_keeps_to_its_rate(net: Network) -> None:
     cluster.ring.become([one], pending=[two])
     began = net.clock.seconds()
     net.until(lambda: len(cluster.held(two)) == 400, 60)
-    # 400 kB at 20 kB a second, but for a message at the beginning.
+    # 400 kB at 20 kB/s, less the first message.
     assert 16 < net.clock.seconds() - began < 24
 
 
-def test_what_a_node_that_is_no_holder_took_goes_to_the_holders_and_is_dropped(net: Network) -> None:
+def test_write_on_a_non_replica_is_moved_to_the_replicas(net: Network) -> None:
     cluster = Cluster(net, 3, 1, repair=2.0)
     key = KEYS[0]
     stranger = next(node for node in cluster.nodes if node not in cluster.holders(key))
@@ -535,7 +535,7 @@ def test_what_a_node_that_is_no_holder_took_goes_to_the_holders_and_is_dropped(n
     assert cluster.primary(key).store().get(key) == b"v"
 
 
-def test_no_key_that_was_given_up_is_deleted_by_a_change_that_still_waited_to_be_told(net: Network) -> None:
+def test_pending_hint_does_not_delete_a_key_that_was_handed_off(net: Network) -> None:
     cluster = Cluster(net, 3, 2, repair=2.0)
     key = next(key for key in KEYS if cluster.primary(key) is cluster.nodes[0])
     primary, replica = cluster.holders(key)
@@ -554,13 +554,13 @@ def test_no_key_that_was_given_up_is_deleted_by_a_change_that_still_waited_to_be
     assert replica.store().get(key) == b"v"
 
 
-def test_a_member_that_missed_a_key_from_first_to_last_learns_that_it_was_deleted(net: Network) -> None:
+def test_member_that_never_saw_a_key_gets_its_tombstone(net: Network) -> None:
     cluster = Cluster(net, 3, 3, outbox=5)
     away = cluster.nodes[2]
     cluster.write(KEYS)
     cluster.sync()
     cluster.away(away)
-    # Their slots hold the same otherwise.
+    # The slots of these keys are otherwise identical.
     keys = [b"{%s}short-lived" % key for key in KEYS if cluster.primary(key) is not away]
     cluster.write(keys)
     net.run(0.1)
@@ -569,11 +569,11 @@ def test_a_member_that_missed_a_key_from_first_to_last_learns_that_it_was_delete
     net.run(0.1)
     assert not any(away.store().tombstone(key) for key in keys)
     cluster.back()
-    # It may come to speak for their slots, and then an older copy must not come back.
+    # The node may become primary of these slots, and must then reject older copies.
     net.until(lambda: all(away.store().tombstone(key) for key in keys))
 
 
-def test_strangers_learn_nothing_of_what_is_held(net: Network) -> None:
+def test_non_members_cannot_request_digests_or_records(net: Network) -> None:
     node = net.node(1)
     node.store().put(b"k", b"v")
     peer = connect_raw(net, node)
@@ -583,7 +583,7 @@ def test_strangers_learn_nothing_of_what_is_held(net: Network) -> None:
     assert not peer.of(ReplicateData)
 
 
-def test_questions_beyond_the_last_slot_are_refused(net: Network) -> None:
+def test_out_of_range_slots_are_rejected(net: Network) -> None:
     cluster = Cluster(net, 2, 2)
     one, two = cluster.nodes
     answers: list[Any] = []
@@ -600,7 +600,7 @@ def test_questions_beyond_the_last_slot_are_refused(net: Network) -> None:
     assert two.linked()
 
 
-def test_members_are_levelled_though_a_frame_holds_little(net: Network) -> None:
+def test_members_sync_with_a_small_frame_limit(net: Network) -> None:
     cluster = Cluster(net, 2, 2, max_frame=3000)
     one, two = cluster.nodes
     cluster.ring.become([one])
@@ -610,7 +610,7 @@ def test_members_are_levelled_though_a_frame_holds_little(net: Network) -> None:
     cluster.quiet()
     cluster.ring.become([one], pending=[one, two])
     net.until(lambda: len(cluster.held(two)) == 3000, 30)
-    # And the other way round: one asks, and two has what it lacks.
+    # Reverse direction: node one starts the sync and lacks records that node two has.
     cluster.ring.become([one, two])
     for key in keys[:1000]:
         one.store().drop_slot(slot_of(key))
@@ -622,7 +622,7 @@ def test_members_are_levelled_though_a_frame_holds_little(net: Network) -> None:
     net.until(lambda: len(cluster.held(two)) == 3000, 30)
 
 
-def test_no_deletion_is_forgotten_that_the_storage_tier_does_not_have(net: Network, settling: float) -> None:
+def test_tombstones_are_kept_until_the_storage_tier_has_them(net: Network, settling: float) -> None:
     cluster = Cluster(net, 2, 2, repair=2.0)
     cluster.write(KEYS)
     cluster.sync()

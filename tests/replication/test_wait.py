@@ -1,4 +1,4 @@
-"""WAIT in whole clusters: it answers how many other nodes have what was written, and never more."""
+"""WAIT in a cluster: it never reports more replicas than have the writes."""
 
 from __future__ import annotations
 
@@ -23,20 +23,20 @@ def asked() -> Asked:
 
 
 @pytest.mark.parametrize("number", [1, 2, 3])
-def test_wait_answers_once_the_others_have_what_was_written_through_any_node(asked: Asked, number: int) -> None:
+def test_wait_returns_once_replicas_have_writes_made_through_any_node(asked: Asked, number: int) -> None:
     write(asked, number)
     assert asked.ask(number, b"WAIT", b"2", b"0") == 2
 
 
-def test_where_more_copies_are_wanted_than_there_can_be_it_answers_at_once(asked: Asked) -> None:
+def test_wait_for_more_replicas_than_exist_returns_immediately(asked: Asked) -> None:
     assert asked.ask(1, b"WAIT", b"9", b"0") == 2
 
 
-def test_who_is_alone_has_no_copies() -> None:
+def test_single_node_reports_zero_replicas() -> None:
     assert Asked(1).ask(1, b"WAIT", b"1", b"0") == 0
 
 
-def test_what_a_node_that_sleeps_has_taken_is_not_counted_until_it_wakes(asked: Asked) -> None:
+def test_writes_to_a_paused_node_are_not_counted_until_it_resumes(asked: Asked) -> None:
     asked.world.hosts[3].sleep()
     write(asked)
     late = asked.begin(1, b"WAIT", b"1", b"300")
@@ -49,7 +49,7 @@ def test_what_a_node_that_sleeps_has_taken_is_not_counted_until_it_wakes(asked: 
     assert reply == [2]
 
 
-def test_after_a_death_what_was_written_before_counts_as_lost_once(asked: Asked) -> None:
+def test_wait_reports_earlier_writes_as_lost_once_after_a_node_dies(asked: Asked) -> None:
     client = asked.client(1)
     client(b"MSET", *[part for key in KEYS for part in (key, b"value")])
     asked.world.clock.advance(1.0)
@@ -62,7 +62,7 @@ def test_after_a_death_what_was_written_before_counts_as_lost_once(asked: Asked)
     assert asked.ask(1, b"WAIT", b"1", b"0") == 1
 
 
-def test_who_waits_hears_of_a_loss(asked: Asked) -> None:
+def test_blocked_wait_returns_zero_when_a_primary_dies(asked: Asked) -> None:
     asked.world.hosts[3].sleep()
     write(asked)
     reply = asked.begin(1, b"WAIT", b"2", b"0")

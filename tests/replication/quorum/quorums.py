@@ -1,4 +1,4 @@
-"""Nodes in memory that share stores of level quorum, wired as roles.sharing wires them, with clients."""
+"""In-memory cluster with quorum stores and clients, wired like a real node."""
 
 from __future__ import annotations
 
@@ -38,10 +38,10 @@ STORE = "sure"
 
 
 class QuorumNode(Node):
-    """A node with a door.
+    """Node that serves clients.
 
     Args:
-        keeps: ``persistence.…`` without the section's name; nothing is kept without.
+        keeps: ``persistence.…`` settings without the section name. If empty, the node has no persistence.
     """
 
     def __init__(self, net: Network, number: int, *, keeps: tuple[str, ...] = (), **options: Any) -> None:
@@ -50,7 +50,7 @@ class QuorumNode(Node):
         super().__init__(net, number, **options)
 
     def _read_back(self, kept: Path) -> LocalPersistence:
-        """Keep the stores on a disk that takes a while; what it has is read first."""
+        """Start persistence on a disk with simulated latency and load the existing data."""
         persistence = LocalPersistence(
             load_settings(overrides=[f"persistence.{each}" for each in self._keeps]).persistence,
             self.identity,
@@ -127,7 +127,7 @@ class QuorumNode(Node):
         control.is_in_sync, control.is_fit = self.quorum.is_in_sync, self.quorum.can_reach_majority
         control.hand_over = self.quorum.hand_over
         control.plan_figures = lambda plan: (0, self.quorum.unready(plan), 0, 0)
-        # As a node does: where nothing comes, too, time passes in its stores.
+        # Advance the stores' time even without traffic, as a real node does.
         clock: Any = self.clock
         ticking = LoopingCall(lambda: self.keyspace.advance(self.now_ms()))
         ticking.clock = clock
@@ -153,11 +153,11 @@ class QuorumNode(Node):
 
     @property
     def part(self) -> QuorumStore:
-        """Its part in the store."""
+        """This node's state for the quorum store."""
         return self.quorum.stores[STORE]
 
     def held(self, key: bytes) -> bytes | None:
-        """Return what it holds of a key, as a replica or as the primary."""
+        """Return this node's local value of a key, as a replica or as the primary."""
         record = self.part.store.record(key)
         return None if record is None else record.value
 
@@ -166,7 +166,7 @@ class QuorumNode(Node):
 
 
 class Client:
-    """A client that waits for its replies, or does not."""
+    """Client with blocking and non-blocking commands."""
 
     def __init__(self, node: QuorumNode) -> None:
         self._node = node
@@ -178,7 +178,7 @@ class Client:
         self.session.store = store
 
     def send(self, *arguments: bytes | str | int) -> None:
-        """Have a command read; its reply may come later."""
+        """Send a command without waiting for the reply."""
         self._feed(request(*arguments))
 
     def _feed(self, data: bytes) -> None:
@@ -193,7 +193,7 @@ class Client:
         return self._engine.stalled
 
     def replies(self) -> bytes:
-        """Return what was replied by now, and forget it."""
+        """Return and clear the replies received so far."""
         replies, self._replies = b"".join(self._replies), []
         return replies
 
@@ -205,12 +205,12 @@ class Client:
 
 
 class Cluster:
-    """Nodes with a store of level quorum that all of them serve.
+    """Nodes that serve one quorum store.
 
     Args:
-        net: the network.
-        size: how many.
-        keeps: what they keep over a restart (`QuorumNode`).
+        net: the test network.
+        size: number of nodes.
+        keeps: persistence settings (see `QuorumNode`).
     """
 
     def __init__(self, net: Network, size: int = 3, *, keeps: tuple[str, ...] = ()) -> None:
@@ -224,10 +224,10 @@ class Cluster:
         self.settle()
 
     def add(self, number: int = 0, **options: Any) -> QuorumNode:
-        """Start a node more, or one again."""
+        """Start a new node, or restart node ``number``."""
         known = number or len(self.nodes) + 1
         join = () if known == 1 else (self.nodes[0].address,)
-        # Few virtual nodes: a ring is computed in no time.
+        # Few virtual nodes keep ring computation fast.
         options.setdefault("overrides", ("cluster.vnodes=16",))
         options.setdefault("keeps", self.keeps)
         node = QuorumNode(self.net, known, agrees=True, join=join, **options)
@@ -239,7 +239,7 @@ class Cluster:
         return node
 
     def settle(self, seconds: float = 40.0) -> None:
-        """Wait until all that live are in the ring, level, and no plan is under way."""
+        """Wait until all live nodes are in the ring and in sync, and no plan is in progress."""
         self.net.until(self._is_settled, seconds)
 
     def _is_settled(self) -> bool:
@@ -255,7 +255,7 @@ class Cluster:
         )
 
     def make(self, replicas: int = 0) -> None:
-        """Have the store made, and wait until all of it is served."""
+        """Create the store and wait until every slot is served."""
         leader = next(node for node in self.nodes if node.leads)
         assert leader.propose(CreateStore(STORE, "quorum", replicas)).ok
         self.served()
@@ -265,7 +265,7 @@ class Cluster:
         self.net.until(lambda: self.serving() == SLOTS and self.leased(), seconds)
 
     def serving(self) -> int:
-        """Return how many slots are served by those that live."""
+        """Return the number of slots served by live nodes."""
         parts = [node.quorum.stores.get(STORE) for node in self.nodes if node.clock.alive]
         return sum(sum(part.primary.owned) for part in parts if part is not None)
 
@@ -273,7 +273,7 @@ class Cluster:
         return all(node.quorum.holds_lease() for node in self.nodes if node.clock.alive)
 
     def primary_of(self, key: bytes) -> QuorumNode:
-        """Return who serves a key."""
+        """Return the node that serves a key."""
         slot = slot_of(key)
         (found,) = [node for node in self.nodes if node.clock.alive and node.part.primary.owned[slot]]
         return found
@@ -282,6 +282,6 @@ class Cluster:
         return [node for node in self.nodes if node not in nodes]
 
     def cut(self, node: QuorumNode) -> None:
-        """Cut a node off from all others."""
+        """Partition a node from all others."""
         for other in self.others(node):
             self.net.cut(node, other)

@@ -1,4 +1,4 @@
-"""What a primary of a store of level quorum tells a replica, and when it may."""
+"""Replication feed from the primary of a quorum store to one replica."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from tests.resp.exchange import EngineClient
 
 
 @pytest.mark.parametrize("phase", list(Phase))
-def test_what_waits_from_a_former_epoch_is_not_told_before_the_slot_is_taken_over(phase: Phase) -> None:
+def test_changes_from_a_former_epoch_are_not_sent_before_takeover(phase: Phase) -> None:
     store = EngineClient().session.store
     store.put(b"key", b"never acknowledged")
     epoch = Epoch(1, Acting(6, 6, 1, (1, 2, 3), ()), level=2, until=0.0, now=0.0)
@@ -38,12 +38,12 @@ def test_what_waits_from_a_former_epoch_is_not_told_before_the_slot_is_taken_ove
     assert (sent, len(feed.outbox)) == ([b"key"] if phase in SETTLED else [], 0)
 
 
-def test_a_primary_that_returns_brings_back_no_write_that_others_have_overwritten() -> None:
+def test_returning_primary_does_not_resurrect_overwritten_writes() -> None:
     assert simulate_data(15194521).answered
 
 
 def told_in_messages(values: dict[bytes, bytes]) -> list[list[bytes]]:
-    """Return the keys of each message that tells of these records."""
+    """Replicate the records and return the keys of each message sent."""
     store = EngineClient().session.store
     epoch = Epoch(1, Acting(6, 6, 1, (1, 2, 3), ()), level=2, until=0.0, now=0.0)
     epoch.phase = Phase.SERVING
@@ -59,15 +59,15 @@ def told_in_messages(values: dict[bytes, bytes]) -> list[list[bytes]]:
     return sent
 
 
-def test_all_that_waits_of_a_slot_is_in_one_message_however_much_that_is() -> None:
+def test_all_pending_changes_of_a_slot_share_one_message() -> None:
     one_slot = [b"{a}%d" % number for number in range(2 * QUORUM_BATCH_COUNT)]
     assert told_in_messages(dict.fromkeys([one_slot[0], b"{b}", *one_slot], b"")) == [one_slot, [b"{b}"]]
 
 
-def test_short_values_do_not_wait_for_a_long_one_of_another_slot() -> None:
+def test_small_values_do_not_wait_for_a_large_value_of_another_slot() -> None:
     values = {b"{a}": b"", b"{b}1": b"", b"{b}2": bytes(2 * QUORUM_BATCH_BYTES), b"{c}": b""}
     assert told_in_messages(values) == [[b"{a}"], [b"{b}1", b"{b}2"], [b"{c}"]]
 
 
-def test_a_change_whose_answer_was_lost_with_its_link_is_told_again() -> None:
+def test_change_is_resent_if_its_ack_was_lost_with_the_link() -> None:
     assert simulate_data(900832).answered

@@ -1,4 +1,4 @@
-"""Which replies a node without a lease lets go."""
+"""Reply barrier of a node without a lease."""
 
 from unittest.mock import Mock
 
@@ -19,7 +19,7 @@ from hypercache.resp import built_in_commands
         (["dbsize"], True),
     ],
 )
-def test_without_a_lease_only_commands_in_which_no_key_is_found_are_answered(lines, held):
+def test_without_a_lease_only_commands_with_no_valid_key_are_answered(lines, held):
     requests = [line.encode().split() for line in lines]
     entries = [built_in_commands().resolve(request) for request in requests]
     guard = QuorumGuard(Mock(holds_lease=lambda: False), Mock(), patience=1.0)

@@ -1,4 +1,4 @@
-"""Who is given a lease, and when (consistency.md, rule 4)."""
+"""Granting of leases (consistency.md, rule 4)."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ SECONDS = 2.0
 
 
 class Log:
-    """A log whose rounds end when the test says so."""
+    """Fake Raft log whose read rounds the test completes explicitly."""
 
     def __init__(self) -> None:
         self.leads = True
@@ -58,29 +58,29 @@ def desk() -> Desk:
     return Desk()
 
 
-def test_a_lease_is_given_behind_a_round_that_began_after_it_was_asked_for(desk: Desk) -> None:
+def test_lease_is_granted_after_a_round_that_began_after_the_request(desk: Desk) -> None:
     desk.ask()
     assert desk.log.rounds == []
     desk.clock.advance(0)
     desk.ask()
     desk.end_round()
     assert [answer.lease_ms for answer in desk.answers] == [2000]
-    # The one that came meanwhile waits for the next.
+    # The request that arrived mid-round waits for the next round.
     desk.clock.advance(0)
     desk.end_round()
     assert [answer.status for answer in desk.answers] == [Status.SUCCESS] * 2
 
 
-def test_who_has_not_applied_all_that_the_log_holds_gets_none(desk: Desk) -> None:
+def test_node_that_has_not_applied_the_whole_log_gets_no_lease(desk: Desk) -> None:
     desk.ask(applied=7)
     desk.clock.advance(0)
-    # An entry comes in while the round is on its way, committed or not.
+    # An entry, committed or not, is appended during the round.
     desk.log.last_control_index = 8
     desk.end_round()
     assert [(answer.status, answer.lease_ms) for answer in desk.answers] == [(Status.RETRY_LATER, 0)]
 
 
-def test_an_earlier_start_gets_none(desk: Desk) -> None:
+def test_earlier_boot_gets_no_lease(desk: Desk) -> None:
     desk.ask(boot=2)
     desk.clock.advance(0)
     desk.end_round()
@@ -88,7 +88,7 @@ def test_an_earlier_start_gets_none(desk: Desk) -> None:
 
 
 @pytest.mark.parametrize("when", ["before", "meanwhile", "failed"])
-def test_who_does_not_lead_gives_none(desk: Desk, when: str) -> None:
+def test_non_leader_grants_no_lease(desk: Desk, when: str) -> None:
     desk.log.leads = when != "before"
     desk.ask()
     desk.clock.advance(0)
@@ -112,6 +112,6 @@ def test_the_last_entry_of_the_control_plane_counts_though_it_is_not_committed()
     assert last_control_index(log, 4, 3) == 3
     log.append([entry(1)])
     assert last_control_index(log, 5, 3) == 6
-    # What nobody can read might be anything.
+    # An undecodable entry could be a control entry.
     log.append([LogEntry(1, EntryType.DATA, b"?")])
     assert last_control_index(log, 6, 6) == 7

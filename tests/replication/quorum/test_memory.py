@@ -1,4 +1,4 @@
-"""Stores of level quorum and what bounds or fills them: memory, and places that missing keys come from."""
+"""Memory limits and loaders in quorum stores."""
 
 from __future__ import annotations
 
@@ -26,10 +26,10 @@ def cluster(net: Network) -> Cluster:
     return cluster
 
 
-# Memory: of one slot, since the first key of others takes more than itself.
+# Memory limits. These tests use one slot, because the first key of each slot has extra overhead.
 
 
-def test_a_full_store_refuses_writes_and_takes_deletions_which_make_room(cluster: Cluster) -> None:
+def test_full_store_rejects_writes_and_accepts_deletions(cluster: Cluster) -> None:
     client = cluster.nodes[0].client()
     assert client.run("set", "{t}first", "v") == OK
     for node in cluster.nodes:
@@ -44,7 +44,7 @@ def test_a_full_store_refuses_writes_and_takes_deletions_which_make_room(cluster
     assert client.run("set", "{t}new", "v") == OK
 
 
-def test_a_write_is_refused_before_it_would_wait_for_replicas_with_a_little_less_memory(cluster: Cluster) -> None:
+def test_write_is_rejected_instead_of_blocking_on_slightly_smaller_replicas(cluster: Cluster) -> None:
     client = cluster.nodes[0].client()
     assert client.run("set", "{t}first", "v") == OK
     for number, node in enumerate(cluster.nodes):
@@ -53,21 +53,21 @@ def test_a_write_is_refused_before_it_would_wait_for_replicas_with_a_little_less
     assert replies == {b"+OK\r", b"-OOM"}
 
 
-def test_full_replicas_take_deletions_though_writes_wait_for_them(cluster: Cluster) -> None:
+def test_full_replicas_accept_deletions_while_writes_are_blocked(cluster: Cluster) -> None:
     client = cluster.nodes[0].client()
     keys = [key for number in range(60) if cluster.primary_of(key := b"key:%d" % number) is cluster.nodes[0]]
     for key in keys[:6]:
         assert client.run("set", key, bytes(1000)) == OK
-    # Whoever is still being compared with its primary takes all that it lacks.
+    # Let the initial sync finish: a replica accepts all missing records during it.
     cluster.net.run(3)
     for node in cluster.nodes[1:]:
-        # More than the slack that replicas have.
+        # Exceed the headroom that replicas are allowed.
         node.part.store.maxmemory = node.part.store.used_bytes() * 8 // 9 - 2000
     writer = cluster.nodes[0].client()
     writer.send("set", keys[6], bytes(10))
     cluster.net.run(0.5)
     assert writer.waits
-    # The first three make the room.
+    # The first three deletions free enough memory.
     for key in keys[:5]:
         assert client.run("del", key) == b":1\r\n"
     cluster.net.until(lambda: not writer.waits)
@@ -78,7 +78,7 @@ def test_full_replicas_take_deletions_though_writes_wait_for_them(cluster: Clust
 
 
 class Origin:
-    """An origin that has a value for each key, but for those that begin with ``no``."""
+    """Origin that has a value for every key except those starting with ``no``."""
 
     def __init__(self) -> None:
         self.calls: list[bytes] = []
@@ -89,7 +89,7 @@ class Origin:
         return self.held or (None if key.startswith(b"no") else b"of " + key)
 
     def close(self) -> None:
-        """Nothing is open."""
+        """Do nothing."""
 
 
 def load_into(cluster: Cluster, origin: Origin) -> None:
@@ -110,7 +110,7 @@ def holders(cluster: Cluster, key: bytes, value: bytes) -> list[QuorumNode]:
     return [node for node in cluster.nodes if node.clock.alive and node.held(key) == value]
 
 
-def test_a_missing_key_is_loaded_once_and_a_majority_has_it_before_anybody_sees_it(cluster: Cluster) -> None:
+def test_missing_key_is_loaded_once_and_replicated_before_it_is_returned(cluster: Cluster) -> None:
     origin = Origin()
     load_into(cluster, origin)
     clients = [node.client() for node in cluster.nodes]
@@ -122,7 +122,7 @@ def test_a_missing_key_is_loaded_once_and_a_majority_has_it_before_anybody_sees_
     cluster.net.until(lambda: not any(client.waits for client in clients))
     assert [client.replies() for client in clients] == [bulk(b"of k")] * 3
     assert origin.calls == [b"k"]
-    # Its successor has it, too, and asks nobody.
+    # The successor also has the key and does not call the origin.
     cluster.primary_of(b"k").kill()
     cluster.served()
     survivor = next(node for node in cluster.nodes if node.clock.alive)
@@ -131,7 +131,7 @@ def test_a_missing_key_is_loaded_once_and_a_majority_has_it_before_anybody_sees_
     assert origin.calls == [b"k", b"none"]
 
 
-def test_what_a_client_wrote_is_not_replaced_by_what_is_loaded(cluster: Cluster) -> None:
+def test_loaded_value_does_not_overwrite_a_client_write(cluster: Cluster) -> None:
     origin = Origin()
     load_into(cluster, origin)
     held = origin.held = Deferred()
@@ -144,7 +144,7 @@ def test_what_a_client_wrote_is_not_replaced_by_what_is_loaded(cluster: Cluster)
     assert reader.replies() == bulk(b"new")
 
 
-def test_a_node_that_lost_the_key_meanwhile_keeps_nothing_of_what_it_loads(cluster: Cluster) -> None:
+def test_former_primary_discards_a_late_load(cluster: Cluster) -> None:
     origin = Origin()
     load_into(cluster, origin)
     held = origin.held = Deferred()

@@ -1,4 +1,4 @@
-"""Changes of long values in stores of level quorum travel as what has changed them."""
+"""Delta replication of large values in quorum stores."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def is_everywhere(cluster: Cluster, key: bytes, value: bytes) -> bool:
     return all(node.held(key) == value for node in cluster.nodes if node.clock.alive)
 
 
-def test_a_small_change_of_a_long_value_costs_little_and_arrives(cluster: Cluster) -> None:
+def test_small_change_to_a_large_value_is_replicated_as_a_delta(cluster: Cluster) -> None:
     client = cluster.primary_of(b"k").client()
     assert client.run("set", "k", bytes(LENGTH)) == OK
     before = sum(transport.written for transport in cluster.net.transports)
@@ -45,11 +45,11 @@ def test_a_small_change_of_a_long_value_costs_little_and_arrives(cluster: Cluste
     assert deadlines != {0}
 
 
-def test_a_long_value_has_more_time_to_reach_a_majority(cluster: Cluster) -> None:
+def test_large_value_gets_a_longer_quorum_timeout(cluster: Cluster) -> None:
     primary = cluster.primary_of(b"k")
     clients = [primary.client() for _ in range(2)]
     for node in cluster.others(primary):
-        # Neither by writes nor by the comparison in the background do they come to hold anything.
+        # Block both replication and background sync to the replicas.
         for message_type in (QuorumWrite.TYPE, QuorumCompare.TYPE):
             handler: Any = node.peers.router.handler_for(message_type)
             handler.handle = lambda context, message: None
@@ -63,7 +63,7 @@ def test_a_long_value_has_more_time_to_reach_a_majority(cluster: Cluster) -> Non
     assert clients[1].replies().startswith(b"-UNKNOWN ")
 
 
-def test_a_replica_that_lacks_what_a_change_was_made_of_gets_the_whole(cluster: Cluster) -> None:
+def test_replica_that_cannot_apply_a_delta_gets_the_full_value(cluster: Cluster) -> None:
     primary = cluster.primary_of(b"k")
     client = primary.client()
     assert client.run("set", "k", bytes(LENGTH)) == OK
@@ -75,7 +75,7 @@ def test_a_replica_that_lacks_what_a_change_was_made_of_gets_the_whole(cluster: 
     assert not any(node.failures for node in cluster.nodes)
 
 
-def test_whatever_changes_long_values_and_whoever_is_away_all_replicas_hold_the_same(cluster: Cluster) -> None:
+def test_large_values_converge_despite_link_resets(cluster: Cluster) -> None:
     rng = random.Random(1)
     keys = [b"k%d" % number for number in range(4)]
     client = cluster.nodes[0].client()

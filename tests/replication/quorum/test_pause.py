@@ -72,7 +72,7 @@ def test_a_pause_ends_by_itself_if_the_proposal_gets_no_result(cluster: Cluster)
     assert net.clock.seconds() - began == pytest.approx(QUORUM_PAUSE_SECONDS, abs=0.3)
 
 
-def test_a_silent_primary_delays_a_handover_only_briefly(cluster: Cluster) -> None:
+def test_silent_primary_delays_a_handover_only_briefly(cluster: Cluster) -> None:
     proposer, silent, _ = cluster.nodes
     cluster.net.cut(proposer, silent)
     proposed: list[bool] = []

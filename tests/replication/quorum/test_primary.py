@@ -1,4 +1,4 @@
-"""A primary and replicas that take their time to answer."""
+"""Quorum primary with slow replicas."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ REPLICAS = (2, 3)
 
 
 class SlowReplicas:
-    """The node of a primary: what it asks is kept until the test has it answered."""
+    """Fake node of a primary. Queues its requests until the test answers them."""
 
     own_id = 1
     version = VIEW
@@ -44,7 +44,7 @@ class SlowReplicas:
         return True
 
     def schedule_send(self) -> None:
-        """Send with the next tick alone."""
+        """Do nothing, so that requests are sent only on the next tick."""
 
     def ask(self, node_id: int, message: Any, sink: Callable[[Any], None]) -> bool:
         assert isinstance(message, QuorumCompare)
@@ -53,7 +53,7 @@ class SlowReplicas:
         return True
 
 
-def test_replicas_that_are_slow_are_asked_once_and_again_only_where_no_answer_will_come() -> None:
+def test_requests_to_slow_replicas_are_resent_only_after_link_loss() -> None:
     node: Any = SlowReplicas()
     store = Keyspace(origin=1, rng=random.Random(1)).stores["default"]
     primary = QuorumPrimary(node, store, SlotViews(), outbox_max=10)
@@ -68,7 +68,7 @@ def test_replicas_that_are_slow_are_asked_once_and_again_only_where_no_answer_wi
     run(4.0)
     every = len(SLOTS) * len(REPLICAS)
     assert len(node.asked) == every
-    # The links are lost, and there are others.
+    # The links drop and reconnect.
     lost, node.waiting = node.waiting, []
     for _, sink in lost:
         sink(None)
@@ -83,7 +83,7 @@ def test_replicas_that_are_slow_are_asked_once_and_again_only_where_no_answer_wi
 
 
 class Asked:
-    """A primary of some slots, and what it asks its replicas."""
+    """Primary of some slots, with its pending requests to replicas."""
 
     def __init__(self) -> None:
         node: Any = SlowReplicas()
@@ -96,7 +96,7 @@ class Asked:
         self.primary.begin(SLOTS, Acting(VIEW, VIEW, 1, (1, *REPLICAS)), until=0.0, former=None)
 
     def answer(self, level: int = LEVEL, but: tuple[int, ...] = ()) -> None:
-        """Have all that was asked answered; what is not settled is as level as is said, but for some slots that are not at all."""
+        """Answer all pending requests. Unsettled slots report the synced epoch ``level``, or none if they are in ``but``."""
         self.primary.send()
         answers, self.node.waiting = self.node.waiting, []
         for message, sink in answers:
@@ -109,20 +109,20 @@ class Asked:
             sink(QuorumCompared(tuple(held)))
 
 
-def test_slots_that_hear_the_same_take_over_as_one() -> None:
+def test_slots_with_equal_responses_take_over_as_one_group() -> None:
     asked = Asked()
     for _ in range(3):
         asked.answer()
     assert sum(asked.primary.owned) == len(SLOTS)
     assert not any(asked.primary.unserved)
-    # One for each message in which they were asked about.
+    # One group per compare message.
     assert len(asked.primary.epoch_groups.items()) <= 1 + len(SLOTS) // QUORUM_COMPARE_COUNT
 
 
-def test_a_slot_that_hears_something_else_goes_its_own_way() -> None:
+def test_slot_with_a_different_response_leaves_its_group() -> None:
     asked = Asked()
     primary = asked.primary
-    # Nobody can prove what he holds of one slot: that is no majority.
+    # No replica has a synced epoch for slot 7, so that slot has no majority.
     asked.answer(but=(7,))
     asked.answer(but=(7,))
     assert [slot for slot in SLOTS if not primary.owned[slot]] == [7]
@@ -134,7 +134,7 @@ def test_a_slot_that_hears_something_else_goes_its_own_way() -> None:
     assert not any((primary.owned[7], primary.unserved[7], primary.owned[8], primary.unserved[8]))
 
 
-def test_what_was_asked_before_a_slot_began_anew_is_no_answer_to_it() -> None:
+def test_restarted_takeover_ignores_responses_to_earlier_requests() -> None:
     asked = Asked()
     primary = asked.primary
     primary.send()

@@ -1,4 +1,4 @@
-"""Records of a store of level quorum as they travel, and what is compared of them."""
+"""Wire records and digests of quorum stores."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def store(origin: int = 1) -> Store:
     return made
 
 
-def test_what_a_store_holds_of_a_key_is_the_same_where_it_is_taken() -> None:
+def test_replicated_record_is_identical_at_the_receiver() -> None:
     here, there = store(1), store(2)
     for change in (lambda: here.put(KEY, b"v", here.now_ms + 5), lambda: here.delete(KEY)):
         change()
@@ -32,7 +32,7 @@ def test_what_a_store_holds_of_a_key_is_the_same_where_it_is_taken() -> None:
         assert [(each.key, joined(each.hlc, each.origin)) for each in known(there, [SLOT])] == [(KEY, stamp_of(here, KEY))]
 
 
-def test_kinds_tell_records_deletions_and_nothing_apart() -> None:
+def test_kind_distinguishes_records_tombstones_and_missing_keys() -> None:
     here = store()
     assert told(here, KEY).kind == NOTHING
     here.put(KEY, b"v")
@@ -41,15 +41,15 @@ def test_kinds_tell_records_deletions_and_nothing_apart() -> None:
     assert told(here, KEY).kind == TOMBSTONE
 
 
-def test_who_knows_of_a_deletion_holds_something_else_than_who_does_not() -> None:
+def test_tombstone_changes_the_digest() -> None:
     here, there = store(1), store(2)
     here.put(KEY, b"v")
     here.delete(KEY)
-    # Of two that hold no record, one would let the record of a third come back.
+    # Neither has the record, but the one without the tombstone would let a third node resurrect it.
     assert digest_of(here, SLOT) != digest_of(there, SLOT)
 
 
-def test_what_is_rewritten_is_later_than_what_it_is_to_replace() -> None:
+def test_rewritten_record_is_newer_than_the_one_it_replaces() -> None:
     here, there = store(1), store(2)
     here.put(KEY, b"mine")
     there.advance(there.now_ms + 60_000)

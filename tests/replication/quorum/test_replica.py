@@ -1,4 +1,4 @@
-"""A replica that lacks something, and a ring that changes while it asks for that."""
+"""Replica catch-up across a ring change."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ EPOCH = 5
 
 
 class Node:
-    """The node of a replica: its questions wait for their answers."""
+    """Fake node of a replica. Queues its requests until the test answers them."""
 
     own_id = 1
     keeping = NoPersistence()
@@ -59,7 +59,7 @@ class Node:
 
 
 class Lacking:
-    """A replica that its primary has found to lack a record."""
+    """Replica that is missing one of its primary's records."""
 
     def __init__(self) -> None:
         self.node = Node()
@@ -71,12 +71,12 @@ class Lacking:
         self.replica.compare(PRIMARY, QuorumCompare(self.node.version, "default", (compared,)))
 
     def answer(self, answer: Any = None) -> None:
-        """Answer the oldest question; with the record by default."""
+        """Answer the oldest request, by default with the record."""
         _, sink = self.node.asked.pop(0)
         sink(answer or QuorumRecords(1, (LevelSlot(SLOT, EPOCH),), (QuorumRecord(0, 1 << 16, PRIMARY, 0, KEY, b"v"),)))
 
 
-def test_an_answer_by_a_former_version_of_the_ring_is_asked_for_again() -> None:
+def test_pull_is_repeated_if_answered_under_an_old_ring_version() -> None:
     lacking = Lacking()
     lacking.node.version += 1
     lacking.replica.resume()
@@ -89,10 +89,10 @@ def test_an_answer_by_a_former_version_of_the_ring_is_asked_for_again() -> None:
     assert not lacking.node.asked
 
 
-def test_what_a_primary_refuses_is_asked_for_in_the_next_version_of_the_ring() -> None:
+def test_refused_pull_is_retried_in_the_next_ring_version() -> None:
     lacking = Lacking()
     lacking.answer(GenericError(ErrorCode.STALE_RING, 0, "version 7 of the ring is over"))
-    # Not before: it would be refused as often as it is asked.
+    # An earlier retry would be refused again.
     assert not lacking.node.asked
     lacking.node.version += 1
     lacking.replica.resume()

@@ -1,4 +1,4 @@
-"""Restarts of nodes that keep their stores of level quorum on a disk (consistency.md, rule 3; docs/internals/quorum.md)."""
+"""Restarts of nodes with persistent quorum stores (consistency.md, rule 3; docs/internals/quorum.md)."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def found(cluster: Cluster, count: int = 40) -> None:
 
 
 def outage(cluster: Cluster) -> None:
-    """Take the power from all nodes at once, and give it back."""
+    """Kill all nodes at once and restart them."""
     for node in cluster.nodes:
         node.kill()
     cluster.net.run(0.1)
@@ -51,7 +51,7 @@ def outage(cluster: Cluster) -> None:
         cluster.add(number)
 
 
-def test_a_store_comes_back_by_itself_after_an_outage_of_all_nodes_whose_disks_have_all_they_acknowledged(net: Network) -> None:
+def test_store_recovers_automatically_from_a_full_outage_with_fsync_always(net: Network) -> None:
     cluster = Cluster(net, keeps=ALWAYS)
     cluster.make()
     fill(cluster)
@@ -68,7 +68,7 @@ def created_at_once(node: QuorumNode) -> list[bytes]:
     return replies
 
 
-def test_a_store_that_is_asked_for_before_the_cluster_is_founded_is_served(net: Network) -> None:
+def test_store_created_before_cluster_bootstrap_is_served(net: Network) -> None:
     node = QuorumNode(net, 1, agrees=True)
     net.nodes.append(node)
     replies = created_at_once(node)
@@ -78,7 +78,7 @@ def test_a_store_that_is_asked_for_before_the_cluster_is_founded_is_served(net: 
 
 
 @pytest.mark.parametrize("asked", [0, 1, 2])
-def test_a_store_that_is_asked_for_while_all_nodes_start_is_served(net: Network, asked: int) -> None:
+def test_store_created_while_all_nodes_start_is_served(net: Network, asked: int) -> None:
     cluster = Cluster(net)
     outage(cluster)
     replies = created_at_once(cluster.nodes[asked])
@@ -87,7 +87,7 @@ def test_a_store_that_is_asked_for_while_all_nodes_start_is_served(net: Network,
     cluster.served(30)
 
 
-def test_no_store_is_made_by_a_node_whose_start_nobody_knows_of(net: Network) -> None:
+def test_node_with_an_uncommitted_boot_cannot_create_a_store(net: Network) -> None:
     cluster = Cluster(net)
     for node in cluster.nodes:
         node.kill()
@@ -96,7 +96,7 @@ def test_no_store_is_made_by_a_node_whose_start_nobody_knows_of(net: Network) ->
     assert replies[0].startswith(b"-CLUSTERDOWN no leader")
 
 
-def test_deletions_are_remembered_while_a_node_is_away(net: Network, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_tombstones_are_kept_while_a_node_is_down(net: Network, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(manager, "QUORUM_WHOLE_SECONDS", 1.0)
     cluster = Cluster(net)
     cluster.make()
@@ -106,7 +106,7 @@ def test_deletions_are_remembered_while_a_node_is_away(net: Network, monkeypatch
     net.until(lambda: not any(store.forgets for store in parts[:2]), 10)
 
 
-def test_a_node_that_stops_hands_over_what_it_serves_while_it_is_there(cluster: Cluster) -> None:
+def test_stopping_node_hands_over_its_slots_first(cluster: Cluster) -> None:
     net, leaving = cluster.net, cluster.nodes[1]
     key = next(b"k%d" % number for number in range(100) if cluster.primary_of(b"k%d" % number) is leaving)
     client = cluster.nodes[0].client()
@@ -119,7 +119,7 @@ def test_a_node_that_stops_hands_over_what_it_serves_while_it_is_there(cluster: 
         assert client.run("set", key, number) == b"+OK\r\n"
         longest = max(longest, net.clock.seconds() - began)
     assert done == [None]
-    # Nobody waits for a lease to end, nor for a death to be noticed.
+    # No write waits for lease expiry or failure detection.
     assert longest < 0.5
     assert not any(leaving.part.primary.owned)
     assert cluster.serving() == SLOTS
@@ -128,7 +128,7 @@ def test_a_node_that_stops_hands_over_what_it_serves_while_it_is_there(cluster: 
     assert client.run("get", key) == f"${len(shown)}\r\n{shown}\r\n".encode()
 
 
-def test_a_node_without_the_majority_of_its_slots_asks_to_be_passed_over_until_it_reaches_one_again(cluster: Cluster) -> None:
+def test_node_is_unfit_as_primary_until_it_reaches_a_majority_again(cluster: Cluster) -> None:
     node = cluster.nodes[1]
     assert node.quorum.can_reach_majority()
     cluster.cut(node)

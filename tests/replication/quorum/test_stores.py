@@ -1,4 +1,4 @@
-"""Stores of level quorum on real nodes, links, log and clocks of memory (consistency.md, rules 1 to 4, 9, 12)."""
+"""Quorum stores on full nodes with an in-memory network and clock (consistency.md, rules 1 to 4, 9, 12)."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def cluster(net: Network) -> Cluster:
 
 @pytest.fixture(scope="module")
 def whole(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    """A cluster in which tests harm nobody, so that they can share it."""
+    """Cluster shared by the tests that inject no faults."""
     network = Network(tmp_path_factory.mktemp("whole"))
     cluster = Cluster(network)
     cluster.make()
@@ -41,7 +41,7 @@ def kept_by(cluster: Cluster, key: bytes, value: bytes) -> int:
     return sum(node.clock.alive and node.held(key) == value for node in cluster.nodes)
 
 
-def test_a_store_that_is_made_is_served_soon_and_every_node_answers_for_every_key(whole: Cluster) -> None:
+def test_new_store_serves_every_key_through_every_node(whole: Cluster) -> None:
     clients = [node.client() for node in whole.nodes]
     for number in range(30):
         assert clients[number % 3].run("set", f"key:{number}", number) == b"+OK\r\n"
@@ -66,7 +66,7 @@ def test_a_write_is_answered_when_a_majority_has_it(cluster: Cluster) -> None:
     assert (one.held(b"k"), other.held(b"k")) == (b"v", None)
 
 
-def test_what_no_majority_has_is_not_answered_and_its_key_waits(cluster: Cluster) -> None:
+def test_write_without_a_majority_blocks_its_reply_and_reads_of_its_key(cluster: Cluster) -> None:
     primary = cluster.primary_of(b"k")
     assert primary.client().run("set", "k", "old") == b"+OK\r\n"
     cluster.cut(primary)
@@ -74,13 +74,13 @@ def test_what_no_majority_has_is_not_answered_and_its_key_waits(cluster: Cluster
     writer.send("set", "k", "new")
     reader.send("get", "k")
     cluster.net.run(0.5)
-    # It reads nothing that nobody else may ever see, and nothing that is older.
+    # The reader sees neither the unreplicated value nor the older one.
     assert (writer.replies(), reader.replies()) == (b"", b"")
-    # A key that nothing waits for is answered while the lease runs.
+    # A key with no pending write is served while the lease is valid.
     assert other.run("get", "{k}other", seconds=0.1) == b"$-1\r\n"
 
 
-def test_an_answer_that_waits_for_too_long_says_that_nobody_knows(cluster: Cluster) -> None:
+def test_timed_out_write_gets_unknown_and_read_gets_tryagain(cluster: Cluster) -> None:
     primary = cluster.primary_of(b"k")
     cluster.cut(primary)
     writer, reader = primary.client(), primary.client()
@@ -93,11 +93,11 @@ def test_an_answer_that_waits_for_too_long_says_that_nobody_knows(cluster: Clust
     cluster.net.heal()
     cluster.settle()
     cluster.served()
-    # It is there, or another one's is: what is read first stays.
+    # The write may or may not have survived. The first read decides.
     assert cluster.primary_of(b"k").client().run("get", "k") in (b"$3\r\nnew\r\n", b"$-1\r\n")
 
 
-def test_a_write_short_of_its_majority_is_answered_when_the_others_are_back_in_time(cluster: Cluster) -> None:
+def test_pending_write_succeeds_if_the_partition_heals_in_time(cluster: Cluster) -> None:
     primary = cluster.primary_of(b"k")
     cluster.cut(primary)
     writer = primary.client()
@@ -111,7 +111,7 @@ def test_a_write_short_of_its_majority_is_answered_when_the_others_are_back_in_t
     assert kept_by(cluster, b"k", b"new") >= 2
 
 
-def test_a_primary_that_is_cut_off_answers_no_read_once_another_may_serve(cluster: Cluster) -> None:
+def test_partitioned_primary_serves_no_stale_read_after_failover(cluster: Cluster) -> None:
     primary = cluster.primary_of(b"k")
     assert primary.client().run("set", "k", "old") == b"+OK\r\n"
     old = primary.client()
@@ -129,21 +129,21 @@ def test_a_primary_that_is_cut_off_answers_no_read_once_another_may_serve(cluste
         written = writer.replies() == b"+OK\r\n"
         assert len(seen) < 1000
     assert b"$3\r\nold\r\n" in seen
-    # From the moment on in which the other side has written, this one answers nothing.
+    # Once the majority side has written, the old primary serves no reads.
     assert b"old" not in old.replies()
     old.send("get", "k")
     cluster.net.run(TIMEOUT_SECONDS + 1)
     assert b"old" not in old.replies()
 
 
-def test_a_successor_serves_no_slot_before_the_lease_of_the_one_before_has_ended(cluster: Cluster) -> None:
+def test_successor_waits_for_the_former_primary_lease_to_expire(cluster: Cluster) -> None:
     leader = next(node for node in cluster.nodes if node.leads)
     primary = cluster.others(leader)[0]
     key = next(b"k%d" % number for number in range(100) if cluster.primary_of(b"k%d" % number) is primary)
     slot = slot_of(key)
     cluster.net.run(1)
     cluster.cut(primary)
-    # It is passed over while its lease runs, and does not hear of that.
+    # The primary is marked down while its lease is valid, and does not learn of it.
     assert leader.propose(SetMemberState(primary.id, MemberState.DOWN)).ok
     assert primary.quorum.holds_lease()
     others = cluster.others(primary)
@@ -153,7 +153,7 @@ def test_a_successor_serves_no_slot_before_the_lease_of_the_one_before_has_ended
     assert cluster.net.clock.seconds() - began > LEASE_SECONDS
 
 
-def test_a_successor_need_not_wait_for_one_that_has_heard_of_it(cluster: Cluster) -> None:
+def test_successor_skips_the_lease_wait_after_a_step_down(cluster: Cluster) -> None:
     primary = next(node for node in cluster.nodes if not node.leads)
     slot = next(slot for slot in range(SLOTS) if primary.part.primary.owned[slot])
     primary.control.step_back()
@@ -161,7 +161,7 @@ def test_a_successor_need_not_wait_for_one_that_has_heard_of_it(cluster: Cluster
     assert not primary.part.primary.owned[slot]
 
 
-def test_all_that_was_acknowledged_outlives_its_primary(cluster: Cluster) -> None:
+def test_acknowledged_writes_survive_the_loss_of_their_primary(cluster: Cluster) -> None:
     client = cluster.nodes[0].client()
     for number in range(60):
         assert client.run("set", f"key:{number}", number) == b"+OK\r\n"
@@ -177,7 +177,7 @@ def test_all_that_was_acknowledged_outlives_its_primary(cluster: Cluster) -> Non
             assert client.run("get", f"key:{number}") == expected
 
 
-def test_a_replica_that_starts_again_counts_only_once_it_holds_everything(cluster: Cluster) -> None:
+def test_restarted_replica_counts_only_after_it_has_caught_up(cluster: Cluster) -> None:
     client = cluster.nodes[0].client()
     for number in range(60):
         assert client.run("set", f"key:{number}", number) == b"+OK\r\n"
@@ -192,7 +192,7 @@ def test_a_replica_that_starts_again_counts_only_once_it_holds_everything(cluste
     while not all(part.levels.level(slot) for slot in map(slot_of, keys)):
         cluster.net.run(0.01)
         for number, key in enumerate(keys):
-            # Level is what holds everything.
+            # A slot is in sync only once it has all its records.
             assert not part.levels.level(slot_of(key)) or again.held(key) == b"%d" % number
     cluster.settle()
     cluster.served()
@@ -200,7 +200,7 @@ def test_a_replica_that_starts_again_counts_only_once_it_holds_everything(cluste
     assert [again.held(b"key:%d" % number) for number in range(60)] == [b"%d" % number for number in range(60)]
 
 
-def test_what_a_majority_has_forgotten_is_not_served_but_by_its_primary(cluster: Cluster) -> None:
+def test_slot_lost_by_a_majority_is_served_only_by_its_surviving_primary(cluster: Cluster) -> None:
     client = cluster.nodes[0].client()
     mine = next(b"m%d" % number for number in range(100) if cluster.primary_of(b"m%d" % number) is cluster.nodes[0])
     theirs = next(b"t%d" % number for number in range(100) if cluster.primary_of(b"t%d" % number) is cluster.nodes[1])
@@ -212,18 +212,18 @@ def test_what_a_majority_has_forgotten_is_not_served_but_by_its_primary(cluster:
     cluster.net.run(0.1)
     for number in (2, 3):
         cluster.add(number)
-    # One of three holds what it acknowledged: it cannot know what the two others did; but what it wrote itself.
+    # Only one of three nodes kept its data. It knows all writes to its own slots, but not those the other two acknowledged.
     cluster.net.run(20)
     assert cluster.serving() == served
     assert cluster.nodes[1].client().run("get", mine) == b"$1\r\nv\r\n"
     for node in cluster.nodes:
-        # It says what to type, whoever is asked.
+        # Every node's error names the recovery command.
         refused = node.client().run("get", theirs)
         assert refused.startswith(b"-CLUSTERDOWN 2 of the 3 replicas of hash slot %d have started again" % slot_of(theirs))
         assert refused.endswith(b"HYPERCACHE.STORE RECOVER sure ACCEPT-LOSS\r\n")
 
 
-def test_a_store_is_served_with_what_is_left_once_its_loss_is_accepted(cluster: Cluster) -> None:
+def test_accept_loss_serves_the_remaining_data(cluster: Cluster) -> None:
     client = cluster.nodes[0].client()
     for number in range(30):
         assert client.run("set", f"key:{number}", number) == b"+OK\r\n"
@@ -239,13 +239,13 @@ def test_a_store_is_served_with_what_is_left_once_its_loss_is_accepted(cluster: 
     assert cluster.nodes[0].client().run("hypercache.store", "recover", STORE, "accept-loss") == b"+OK\r\n"
     cluster.served()
     for number in range(30):
-        # Who was not restarted had a copy of each.
+        # The node that was not restarted had a copy of every key.
         shown = str(number)
         assert cluster.nodes[1].client().run("get", f"key:{number}") == f"${len(shown)}\r\n{shown}\r\n".encode()
     assert cluster.nodes[0].client().run("hypercache.store", "recover", "none", "accept-loss").startswith(b"-ERR no such store")
 
 
-def test_a_value_that_no_frame_holds_is_refused_before_it_is_written(whole: Cluster) -> None:
+def test_value_larger_than_a_frame_is_rejected_before_the_write(whole: Cluster) -> None:
     for node in whole.nodes:
         node.quorum.value_max = 1000
     client = whole.nodes[0].client()
@@ -258,7 +258,7 @@ def test_a_value_that_no_frame_holds_is_refused_before_it_is_written(whole: Clus
         node.quorum.value_max = 1 << 20
 
 
-def test_the_bound_on_values_holds_where_compiled_code_runs_the_commands(whole: Cluster) -> None:
+def test_value_size_limit_applies_to_compiled_commands(whole: Cluster) -> None:
     for node in whole.nodes:
         node.quorum.value_max = 2_000_000
     client = whole.nodes[0].client()
@@ -271,7 +271,7 @@ def test_the_bound_on_values_holds_where_compiled_code_runs_the_commands(whole: 
         node.quorum.value_max = 1 << 30
 
 
-def test_a_deadline_that_has_passed_is_a_write_of_the_primary(cluster: Cluster) -> None:
+def test_expiry_is_a_write_of_the_primary(cluster: Cluster) -> None:
     primary = cluster.primary_of(b"k")
     assert primary.client().run("set", "k", "v", "px", 500) == b"+OK\r\n"
     cluster.net.until(lambda: kept_by(cluster, b"k", b"v") == 3)
@@ -280,12 +280,12 @@ def test_a_deadline_that_has_passed_is_a_write_of_the_primary(cluster: Cluster) 
     reader = primary.client()
     reader.send("get", "k")
     cluster.net.run(0.2)
-    # No reader sees it gone before others know, and nobody drops it alone.
+    # No reader sees the key gone before the deletion is replicated, and no replica drops it independently.
     assert reader.replies() == b""
     assert [other.held(b"k") for other in cluster.others(primary)] == [b"v", b"v"]
 
 
-def test_keys_expire_everywhere_without_being_asked_for(whole: Cluster) -> None:
+def test_keys_expire_on_all_nodes_without_being_read(whole: Cluster) -> None:
     client = whole.nodes[0].client()
     for number in range(20):
         assert client.run("set", f"key:{number}", number, "px", 300) == b"+OK\r\n"
@@ -293,7 +293,7 @@ def test_keys_expire_everywhere_without_being_asked_for(whole: Cluster) -> None:
     assert client.run("get", "key:3") == b"$-1\r\n"
 
 
-def test_a_node_that_joins_holds_everything_before_the_ring_counts_on_it(cluster: Cluster) -> None:
+def test_joining_node_has_all_data_before_it_enters_the_ring(cluster: Cluster) -> None:
     client = cluster.nodes[0].client()
     for number in range(60):
         assert client.run("set", f"key:{number}", number) == b"+OK\r\n"
@@ -310,13 +310,13 @@ def test_a_node_that_joins_holds_everything_before_the_ring_counts_on_it(cluster
     cluster.served()
     for number in range(written):
         key = b"key:%d" % number
-        # The primary of each has it without asking anybody.
+        # Each key is already present on its primary.
         assert cluster.primary_of(key).held(key) == b"%d" % number
         assert kept_by(cluster, key, b"%d" % number) >= 2
     assert 0 < sum(newcomer.part.primary.owned) < SLOTS
 
 
-def test_a_node_that_is_drained_gives_up_nothing_that_others_lack(net: Network) -> None:
+def test_draining_a_node_loses_no_data(net: Network) -> None:
     cluster = Cluster(net, 4)
     cluster.make()
     client = cluster.nodes[0].client()
@@ -334,7 +334,7 @@ def test_a_node_that_is_drained_gives_up_nothing_that_others_lack(net: Network) 
         assert client.run("get", f"key:{number}") == f"${len(shown)}\r\n{shown}\r\n".encode()
 
 
-def test_a_plan_is_not_carried_out_before_every_primary_is_ready_for_it(net: Network) -> None:
+def test_plan_waits_until_every_primary_is_ready(net: Network) -> None:
     cluster = Cluster(net)
     cluster.make(replicas=1)
     leader, one, other = cluster.nodes
@@ -342,7 +342,7 @@ def test_a_plan_is_not_carried_out_before_every_primary_is_ready_for_it(net: Net
     for number in range(60):
         assert client.run("set", f"key:{number}", number) == b"+OK\r\n"
     newcomer = cluster.add()
-    # One primary cannot reach it, and so cannot level it.
+    # One primary cannot reach the new node, so it cannot sync it.
     cluster.net.cut(one, newcomer)
     cluster.net.run(12)
     assert leader.agreed.plan is not None
@@ -351,7 +351,7 @@ def test_a_plan_is_not_carried_out_before_every_primary_is_ready_for_it(net: Net
     cluster.net.until(lambda: newcomer.id in {each.node_id for each in leader.agreed.ring}, 20)
 
 
-def test_a_store_that_is_made_anew_holds_nothing_of_the_one_before(whole: Cluster) -> None:
+def test_recreated_store_is_empty(whole: Cluster) -> None:
     assert whole.nodes[0].client().run("set", "k", "v") == b"+OK\r\n"
     leader = next(node for node in whole.nodes if node.leads)
     assert leader.propose(DropStore(STORE)).ok
@@ -361,7 +361,7 @@ def test_a_store_that_is_made_anew_holds_nothing_of_the_one_before(whole: Cluste
     assert whole.nodes[1].client().run("set", "k", "w") == b"+OK\r\n"
 
 
-def test_who_was_away_while_a_store_was_emptied_brings_nothing_back(cluster: Cluster) -> None:
+def test_node_that_missed_a_flush_resurrects_no_keys(cluster: Cluster) -> None:
     leader = next(node for node in cluster.nodes if node.leads)
     away, door = cluster.others(leader)
     client = door.client()
@@ -386,7 +386,7 @@ def test_who_was_away_while_a_store_was_emptied_brings_nothing_back(cluster: Clu
     assert not any(node.held(b"key:3") for node in cluster.nodes)
 
 
-def test_members_that_do_not_name_a_view_write_nothing(whole: Cluster) -> None:
+def test_replicated_write_without_a_view_is_rejected(whole: Cluster) -> None:
     one: QuorumNode = whole.nodes[0]
     one.applier.refuses_quorum = True
     message = ReplicateData(1, 0, STORE, b"other", b"v")
@@ -396,7 +396,7 @@ def test_members_that_do_not_name_a_view_write_nothing(whole: Cluster) -> None:
 
 
 @pytest.mark.parametrize(("slots", "digests"), [(b"\0\1\0\2", 1), (b"\0\1", 2), (b"\x40\0", 1), (b"\xff\xff", 1)])
-def test_slots_that_there_are_not_and_digests_of_none_are_refused(whole: Cluster, slots: bytes, digests: int) -> None:
+def test_invalid_slots_and_mismatched_digest_counts_are_rejected(whole: Cluster, slots: bytes, digests: int) -> None:
     one, other = whole.nodes[:2]
     message = QuorumCompare(one.quorum.version, STORE, (ComparedSlots(0, False, slots, bytes(8 * digests)),))
     refused = one.quorum.take("compare", other.id, message)
@@ -414,7 +414,7 @@ def test_a_lease_is_renewed_in_time_and_ends_without_the_leader(cluster: Cluster
     assert not follower.quorum.holds_lease()
 
 
-def test_a_message_is_answered_by_the_version_that_its_sender_goes_by_and_no_other(whole: Cluster) -> None:
+def test_request_is_answered_only_under_the_sender_ring_version(whole: Cluster) -> None:
     one, other = whole.nodes[:2]
     version = one.quorum.version
 
@@ -425,7 +425,7 @@ def test_a_message_is_answered_by_the_version_that_its_sender_goes_by_and_no_oth
     refused = asked(version - 1)
     assert isinstance(refused, GenericError)
     assert refused.error_code == ErrorCode.STALE_RING
-    # What it has not heard of yet it answers when it has.
+    # A request for a future version waits until that version is applied.
     answers: list[Any] = []
     asked(version + 1).addCallback(answers.append)
     whole.net.run(0.2)
@@ -434,14 +434,14 @@ def test_a_message_is_answered_by_the_version_that_its_sender_goes_by_and_no_oth
     assert leader.propose(CreateStore("more", "quorum")).ok
     whole.net.until(lambda: answers)
     assert isinstance(answers[0], QuorumCompared)
-    # Or never.
+    # The request fails if that version never arrives.
     late = asked(version + 9)
     late.addCallback(answers.append)
     whole.net.run(3)
     assert isinstance(answers[1], GenericError)
 
 
-def test_a_replica_is_told_whole_what_a_command_has_changed(cluster: Cluster) -> None:
+def test_multi_key_command_is_replicated_atomically(cluster: Cluster) -> None:
     home = cluster.primary_of(b"{t}")
     told: list[tuple[int, dict[bytes, bytes]]] = []
     ask = home.part.primary.ask
@@ -455,7 +455,7 @@ def test_a_replica_is_told_whole_what_a_command_has_changed(cluster: Cluster) ->
     writers = [home.client() for _ in range(20)]
     names = [b"{t}%d" % number for number in range(700)]
     for number, writer in enumerate(writers):
-        # More than a message has of single changes, by count and by bytes; other keys are written all the time.
+        # Exceed the batch limits by count and by bytes, while other keys are also written.
         writer.send("mset", *[part for name in names for part in (name, b"%d" % number * 300)])
         writer.send("set", b"other%d" % number, "v")
     cluster.net.until(lambda: not any(writer.waits for writer in writers))
@@ -466,7 +466,7 @@ def test_a_replica_is_told_whole_what_a_command_has_changed(cluster: Cluster) ->
     assert len(held) == 2
 
 
-def test_clients_share_no_message_while_a_slot_may_be_without_its_majority(net: Network) -> None:
+def test_forwarded_commands_are_not_batched_while_a_slot_may_lack_a_majority(net: Network) -> None:
     cluster = Cluster(net)
     cluster.make(replicas=2)
     node = cluster.nodes[0]

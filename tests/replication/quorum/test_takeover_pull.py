@@ -1,4 +1,4 @@
-"""A new primary that was left behind takes a slot from several replicas of a later epoch."""
+"""A lagging new primary pulls a slot from several replicas with a later synced epoch."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def holding(origin: int, level: int, held: Held) -> tuple[Keyspace, SlotViews]:
 
 
 def taken_over(own: Held, first: Held, second: Held) -> bytes | None:
-    """Return what a primary of five has of the key when it has taken the slot from two that are ahead of it."""
+    """Return the key's value after a primary of five replicas has pulled the slot from two that are ahead of it."""
     asked: list[tuple[int, Any, Any]] = []
     node: Any = SimpleNamespace(own_id=1, version=VIEW, keeping=NoPersistence(), seconds=lambda: 0.0, schedule_send=lambda: None)
     node.is_linked = lambda node_id: node_id in replicas
@@ -60,15 +60,15 @@ def taken_over(own: Held, first: Held, second: Held) -> bytes | None:
 
 @pytest.mark.parametrize("own", [None, (b"own", 5), (b"own", 15), (b"own", 25)])
 @pytest.mark.parametrize("other", [None, (b"older", 10)])
-def test_the_latest_change_of_any_of_them_stays_whatever_the_primary_had(own: Held, other: Held) -> None:
+def test_latest_replica_change_wins_regardless_of_the_primary_copy(own: Held, other: Held) -> None:
     latest = b"acknowledged", 20
     assert taken_over(own, other, latest) == taken_over(own, latest, other) == b"acknowledged"
 
 
-def test_what_the_primary_alone_had_goes() -> None:
+def test_record_only_on_the_lagging_primary_is_dropped() -> None:
     assert taken_over((b"own", 25), None, None) is None
 
 
 @pytest.mark.parametrize("seed", [901122, 901998], ids=["a write that the second replica alone has", "a pull without a link"])
-def test_simulations_that_have_gone_wrong(seed: int) -> None:
+def test_simulation_regressions(seed: int) -> None:
     assert simulate_data(seed).answered

@@ -1,4 +1,4 @@
-"""An answer for which nobody waits may be put off; who does wait for answers sends a prompt, which is answered at once."""
+"""Ack requests (prompts): a replica may delay acks unless the sender requests one."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def prompts(source: Source) -> list[bytes]:
     return [event.message.value for event in opened(source.feed.next_prompt(source.keyspace.stores, NUMBER))]
 
 
-def test_a_prompt_follows_what_is_not_answered_where_somebody_waits_for_that() -> None:
+def test_prompt_is_sent_only_if_a_caller_waits_for_unacked_changes() -> None:
     source = Source()
     source.feed.prompt()
     assert prompts(source) == []
@@ -37,7 +37,7 @@ def test_a_prompt_follows_what_is_not_answered_where_somebody_waits_for_that() -
     assert prompts(source) == []
 
 
-def test_a_prompt_follows_what_closes_the_window() -> None:
+def test_prompt_is_sent_when_the_window_fills() -> None:
     source = Source(window_count=1)
     source.store.put(b"k", b"v")
     source.produce()
@@ -65,7 +65,7 @@ def test_a_base_peer_gets_no_prompt() -> None:
     assert source.feed.next_prompt(source.keyspace.stores, NUMBER) == []
 
 
-def test_records_that_were_told_past_the_outbox_and_put_off_are_told_again() -> None:
+def test_deferred_records_that_bypassed_the_outbox_are_resent() -> None:
     source = Source()
     keys = [b"1", b"2", b"3"]
     for key in keys:
@@ -84,7 +84,7 @@ def test_records_that_were_told_past_the_outbox_and_put_off_are_told_again() -> 
     assert (operation, value) == (Operation.RECORDS, told)
 
 
-def test_what_waits_goes_before_what_is_told_past_the_outbox() -> None:
+def test_outbox_cannot_be_bypassed_while_it_has_changes() -> None:
     source = Source()
     source.store.put(b"k", b"v")
     source.drain()
@@ -102,7 +102,7 @@ def test_what_waits_goes_before_what_is_told_past_the_outbox() -> None:
     ],
     ids=["plain", "prompt", "base peer", "stream", "not done"],
 )
-def test_an_answer_waits_for_others_where_it_is_good_news_that_nobody_asked_for(
+def test_only_unrequested_success_acks_are_delayed(
     answer: ReplicateResponse, value: bytes, extension: Extension | None, stream: object, waits: int
 ) -> None:
     def apply(*_: Any, **__: Any) -> ReplicateResponse:

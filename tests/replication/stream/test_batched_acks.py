@@ -1,4 +1,4 @@
-"""Several requests are answered at once, where both sides know how."""
+"""Batched acks between peers that both support them."""
 
 from __future__ import annotations
 
@@ -28,25 +28,25 @@ def answers(node: Node) -> int:
 
 
 def tell(node: Node, count: int) -> None:
-    """Write so often, and tell of each write by itself."""
+    """Write ``count`` keys and replicate each in its own message."""
     for number in range(count):
         node.store().put(b"%d" % number, b"v")
         node.replication.changes.drain()
 
 
-def test_what_comes_within_some_milliseconds_is_answered_once(pair: Cluster) -> None:
+def test_requests_within_a_few_milliseconds_share_one_ack(pair: Cluster) -> None:
     writer, reader = pair.nodes
     before = answers(reader)
     tell(writer, 20)
     feed = writer.replicator.feeds[reader.identity.node_id]
     assert feed.unanswered == 20
-    # Its answer waits, yet not for long, for there may be none behind.
+    # The ack is delayed only briefly, because no further request may follow.
     pair.net.until(lambda: feed.is_in_sync)
     assert answers(reader) - before == 1
     assert len(pair.held(reader)) == 20
 
 
-def test_a_peer_that_does_not_know_joint_answers_gets_one_for_each(pair: Cluster) -> None:
+def test_peer_without_batched_acks_gets_one_ack_per_request(pair: Cluster) -> None:
     writer, reader = pair.nodes
     for link in reader.membership.links():
         link.capabilities &= ~Capability.JOINT_ANSWERS
@@ -56,7 +56,7 @@ def test_a_peer_that_does_not_know_joint_answers_gets_one_for_each(pair: Cluster
     assert answers(reader) - before == 20
 
 
-def test_who_waits_for_answers_has_them_at_once(pair: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_flush_gets_its_acks_immediately(pair: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("hypercache.replication.stream.batched_acks.JOINT_ANSWERS_SECONDS", 60.0)
     writer, reader = pair.nodes
     before = answers(reader)
@@ -64,11 +64,11 @@ def test_who_waits_for_answers_has_them_at_once(pair: Cluster, monkeypatch: pyte
     done: list[Any] = []
     writer.replicator.flush().addCallback(done.append)
     pair.net.until(lambda: done, 1.0)
-    # That to the prompt comes with it.
+    # The batched ack, plus the response to the prompt.
     assert answers(reader) - before == 2
 
 
-def test_an_answer_is_for_so_many_at_most(pair: Cluster) -> None:
+def test_ack_batch_size_is_limited(pair: Cluster) -> None:
     writer, reader = pair.nodes
     before = answers(reader)
     tell(writer, 3 * JOINT_ANSWERS_COUNT)
@@ -76,7 +76,7 @@ def test_an_answer_is_for_so_many_at_most(pair: Cluster) -> None:
     assert answers(reader) - before == 3
 
 
-def test_numbers_that_are_cut_short_are_left_out(pair: Cluster) -> None:
+def test_truncated_request_number_is_ignored(pair: Cluster) -> None:
     writer, reader = pair.nodes
     link = writer.replicator.link_to(reader.identity.node_id)
     heard: list[Any] = []

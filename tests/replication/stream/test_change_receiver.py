@@ -1,4 +1,4 @@
-"""Records that compiled code takes off a link to a member: who tells of them, and who reads them, sees no difference."""
+"""Receiving replicated records: the compiled fast path behaves like the Python path."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ NOW_MS = 1_800_000_000_000
 
 @pytest.fixture(params=["python", "compiled"])
 def replica(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Replica:
-    """A member whose frames are taken by one of both."""
+    """Member that receives frames on the Python path or the compiled path."""
     if request.param == "compiled" and not COMPILED:
         pytest.skip(REASON)
     monkeypatch.setattr(fast_path, "COMPILED", request.param == "compiled")
@@ -58,7 +58,7 @@ class Replica:
         self.looks += 1
 
     def read(self, data: bytes) -> dict[int, ReplicateResponse | str]:
-        """Return what is answered, by number."""
+        """Feed ``data`` to the link and return the responses by request number."""
         self.link.dataReceived(data)
         self.clock.advance(0.001)
         self.clock.advance(2 * JOINT_ANSWERS_SECONDS)
@@ -81,7 +81,7 @@ def record(key: bytes, at: int, value: bytes = b"v") -> Any:
     return entry(RECORD, key, make_stamp(NOW_MS, 2, at), 0, value)
 
 
-def test_what_is_told_of_is_held_and_answered_together(replica: Replica) -> None:
+def test_records_are_stored_and_acked_in_one_batch(replica: Replica) -> None:
     gone = entry(TOMBSTONE, b"a", make_stamp(NOW_MS, 2, 5))
     answers = replica.read(
         run(7, record(b"a", 1), record(b"b", 2)) + run(9, gone, record(b"c", 6)) + run(11, record(b"b", 1, b"old"))
@@ -92,7 +92,7 @@ def test_what_is_told_of_is_held_and_answered_together(replica: Replica) -> None
     assert replica.factory.metrics.meter(ReplicateData.TYPE).received == 3
 
 
-def test_what_is_rare_is_taken_like_all_else(replica: Replica) -> None:
+def test_uncommon_records_are_handled_correctly(replica: Replica) -> None:
     evicted = entry(EVICTED, b"a", make_stamp(NOW_MS, 2, 5))
     ahead = entry(RECORD, b"ahead", make_stamp(NOW_MS + 3_600_000, 2), 0, b"v")
     answers = replica.read(
@@ -115,21 +115,21 @@ def test_what_is_rare_is_taken_like_all_else(replica: Replica) -> None:
     assert {number: answers[number].status for number in (2, 4, 5)} == {2: Status.RETRY_LATER, 4: Status.SUCCESS, 5: Status.SUCCESS}
 
 
-def test_who_does_not_know_joint_answers_gets_one_for_each(replica: Replica) -> None:
+def test_peer_without_batched_acks_gets_one_ack_per_request(replica: Replica) -> None:
     replica.link.capabilities &= ~Capability.JOINT_ANSWERS
     answers = replica.read(run(1, record(b"a", 1)) + run(2, record(b"b", 2)))
     assert answers == {1: ReplicateResponse(0, 0), 2: ReplicateResponse(0, 0)}
     assert replica.store.get(b"b") == b"v"
 
 
-def test_who_wants_to_hear_of_what_came_is_told(replica: Replica) -> None:
+def test_received_records_are_journaled_and_reported(replica: Replica) -> None:
     replica.keyspace.start_journals(lambda store: None, received=True)
     replica.read(run(1, record(b"a", 1)))
     assert replica.store.received == {b"a": 0}
     assert replica.looks
 
 
-def test_what_is_cut_short_is_refused(replica: Replica) -> None:
+def test_truncated_batch_is_rejected(replica: Replica) -> None:
     told = SlotRecords("default", (record(b"a", 1), record(b"b", 2))).encode_payload()
     message = ReplicateData(int(Operation.RECORDS), 0, "default", b"", told[:-1])
     answers = replica.read(encode_extended(message, Extension(1)))
@@ -137,7 +137,7 @@ def test_what_is_cut_short_is_refused(replica: Replica) -> None:
     assert replica.store.get(b"a") is None
 
 
-def test_an_answer_reaches_who_asked(replica: Replica) -> None:
+def test_acks_reach_their_pending_requests(replica: Replica) -> None:
     heard: list[Any] = []
     for number in (5, 6, 9):
         replica.link.exchanges.expect(number, ReplicateResponse.TYPE, lambda number, answer: heard.append((number, answer)), 9.0)
@@ -148,7 +148,7 @@ def test_an_answer_reaches_who_asked(replica: Replica) -> None:
 
 
 @pytest.mark.parametrize("change", ["aside", "arbiter", "bound", "node's bound", "replaced"])
-def test_a_store_takes_records_on_the_terms_of_their_moment(replica: Replica, change: str) -> None:
+def test_store_state_is_rechecked_for_each_batch(replica: Replica, change: str) -> None:
     assert replica.read(run(1, record(b"a", 1))) == {1: TOGETHER}
     if change == "aside":
         replica.keyspace.aside["default"] = replica.store

@@ -1,4 +1,4 @@
-"""Changes that compiled code takes from a journal and tells: members get what they get from a feed, and nobody else misses any."""
+"""Compiled change sender: replicas get the same changes as from a feed, and other sinks miss none."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ pytestmark = pytest.mark.skipif(not COMPILED, reason=REASON or "it is there")
 
 
 class Steady(Cluster):
-    """Nodes that have told each other all there is; what the first one writes from now on pokes nobody, as at its door."""
+    """Cluster in sync. Later writes on the first node schedule no flush, as on the compiled client path."""
 
     def __init__(self, net: Network, count: int = 3, replicas: int = 3, **options: Any) -> None:
         super().__init__(net, count, replicas, **options)
@@ -34,7 +34,7 @@ class Steady(Cluster):
         self.feed = self.writer.replicator.feeds[self.reader.identity.node_id]
 
     def tell(self, value: bytes = b"v") -> bool:
-        """Write a value under all keys, and return whether compiled code has told of all that."""
+        """Write a value to all keys. Return True if the compiled sender sent every change."""
         for key in self.keys:
             self.store.put(key, value)
         return self.told()
@@ -48,7 +48,7 @@ class Steady(Cluster):
         return self.writer.metrics.meter(ReplicateData.TYPE).sent
 
     def assert_alike(self) -> None:
-        """Have Python see to what is left; each node must then hold the records of its slots, stamps included, and no others."""
+        """Flush the rest through Python, then check that each node has exactly the records and stamps of its slots."""
         self.writer.replicator.poke()
         self.quiet()
         for node in self.nodes:
@@ -71,7 +71,7 @@ def test_each_member_gets_one_message_with_the_keys_of_its_slots(net: Network, c
     assert cluster.writer.metrics.meter(ReplicateData.TYPE).round_trips.count == cluster.sent()
 
 
-def test_what_a_command_has_changed_in_another_store_is_left_to_python_at_once(net: Network) -> None:
+def test_change_in_another_store_falls_back_to_python_immediately(net: Network) -> None:
     cluster = Steady(net)
     other: Any = cluster.writer.keyspace.by_index(1)
     other.put(cluster.keys[0], b"moved")
@@ -79,7 +79,7 @@ def test_what_a_command_has_changed_in_another_store_is_left_to_python_at_once(n
     assert not cluster.store.dirty
 
 
-def test_much_travels_in_several_messages(net: Network) -> None:
+def test_large_batch_is_split_into_several_messages(net: Network) -> None:
     cluster = Steady(net)
     before = cluster.sent()
     assert cluster.tell(bytes(4000))
@@ -87,7 +87,7 @@ def test_much_travels_in_several_messages(net: Network) -> None:
     cluster.assert_alike()
 
 
-def test_long_values_and_changes_of_deadline_are_left_to_the_feed(net: Network) -> None:
+def test_large_values_and_deadline_changes_are_left_to_the_feed(net: Network) -> None:
     cluster = Steady(net)
     lasting, long, short = cluster.keys[:3]
     cluster.store.set_deadline(lasting, cluster.writer.now_ms() + 60_000)
@@ -100,7 +100,7 @@ def test_long_values_and_changes_of_deadline_are_left_to_the_feed(net: Network) 
 
 
 @pytest.mark.parametrize("options", [{}, {"replication": {"window_bytes": 20_000}}], ids=["count", "bytes"])
-def test_the_last_room_of_a_window_is_left_to_the_feed_which_asks_for_answers(net: Network, options: dict[str, Any]) -> None:
+def test_nearly_full_window_is_left_to_the_feed_to_request_acks(net: Network, options: dict[str, Any]) -> None:
     cluster = Steady(net, **options)
     tellings = next(number for number in range(1000) if not cluster.tell(b"%d" % number))
     assert 0 < tellings == cluster.feed.unanswered < cluster.feed.window_count
@@ -109,7 +109,7 @@ def test_the_last_room_of_a_window_is_left_to_the_feed_which_asks_for_answers(ne
     cluster.assert_alike()
 
 
-def test_what_was_under_way_over_a_link_that_breaks_is_told_again(net: Network) -> None:
+def test_in_flight_changes_are_resent_after_link_loss(net: Network) -> None:
     cluster = Steady(net)
     assert cluster.tell()
     cluster.away(cluster.reader)
@@ -120,7 +120,7 @@ def test_what_was_under_way_over_a_link_that_breaks_is_told_again(net: Network) 
     cluster.assert_alike()
 
 
-def test_who_waits_for_all_to_be_in_sync_hears_of_the_last_answer(net: Network) -> None:
+def test_flush_completes_on_the_last_ack(net: Network) -> None:
     cluster = Steady(net)
     assert cluster.tell()
     done: list[Any] = []
@@ -142,7 +142,7 @@ class Listening(Sink):
 
 
 @pytest.mark.parametrize("minding", [True, False])
-def test_another_sink_hears_of_all_that_it_minds(net: Network, minding: bool) -> None:
+def test_other_sink_receives_all_changes_it_subscribes_to(net: Network, minding: bool) -> None:
     cluster, sink = Steady(net), Listening(minding=minding)
     assert cluster.tell()
     cluster.writer.replication.changes.add(sink, received=False)
@@ -169,7 +169,7 @@ def unread(cluster: Steady) -> None:
 
 
 @pytest.mark.parametrize("happen", [halfway, traced, flushed, unread])
-def test_nothing_is_told_where_more_is_to_be_done(net: Network, happen: Callable[[Steady], None]) -> None:
+def test_fast_path_sends_nothing_in_special_states(net: Network, happen: Callable[[Steady], None]) -> None:
     cluster = Steady(net)
     assert cluster.tell()
     before = cluster.sent()
@@ -178,7 +178,7 @@ def test_nothing_is_told_where_more_is_to_be_done(net: Network, happen: Callable
     assert (cluster.sent(), set(cluster.store.dirty)) == (before, set(cluster.keys))
 
 
-def test_changes_go_by_the_ring_and_the_copies_of_their_moment(net: Network) -> None:
+def test_sender_uses_the_current_ring_and_replica_count(net: Network) -> None:
     cluster = Steady(net)
     assert cluster.tell()
     before = cluster.sent()
@@ -191,7 +191,7 @@ def test_changes_go_by_the_ring_and_the_copies_of_their_moment(net: Network) -> 
     assert not cluster.tell(b"by another ring")
 
 
-def test_the_pause_of_a_member_that_has_put_something_off_begins_anew_once_it_takes_all(net: Network) -> None:
+def test_backoff_resets_once_the_replica_accepts_everything(net: Network) -> None:
     cluster = Steady(net)
     cluster.reader.keyspace.aside["default"] = cluster.reader.store()
     assert cluster.tell()

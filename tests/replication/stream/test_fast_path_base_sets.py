@@ -1,4 +1,4 @@
-"""SETs of base peers that compiled code takes off their links: neither the peer nor the stores see a difference."""
+"""SETs from base peers: the compiled fast path gives the same responses and records as the Python path."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ NOW_MS = 1_800_000_000_000
 
 
 class Counting(ReplicateHandler):
-    """Counts what Python handles."""
+    """Counts the messages handled in Python."""
 
     handled = 0
 
@@ -34,7 +34,7 @@ class Counting(ReplicateHandler):
 
 
 class Target:
-    """A node, and the link of a base peer to it."""
+    """Node with a link from a base peer."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch, *, compiled: bool, maxmemory: int = 0) -> None:
         monkeypatch.setattr(fast_path, "COMPILED", compiled)
@@ -55,7 +55,7 @@ class Target:
             store.dirty.clear()
 
     def read(self, *reads: bytes) -> Any:
-        """Return all that can be seen afterwards."""
+        """Feed the reads to the link and return all observable state."""
         for data in reads:
             self.link.dataReceived(data)
             self.clock.advance(0)
@@ -66,7 +66,7 @@ class Target:
 
 
 def frames(rng: random.Random) -> bytes:
-    """Return SETs, and now and then something else."""
+    """Return a random frame, usually a SET."""
     life = rng.choice([0, 0, 1, 1_000_000, 1_000_001, 5 * 10**9, (1 << 64) - 1])
     key, value = b"k%d" % rng.randrange(20), rng.randbytes(rng.choice([0, 5, 70, 70, 70, 5000]))
     told = ReplicateData(rng.choice([1] * 9 + [2, 3, 9]), life, rng.choice([""] * 8 + ["default", "db1"]), key, value)
@@ -78,7 +78,7 @@ def frames(rng: random.Random) -> bytes:
 
 @pytest.mark.parametrize("maxmemory", [0, 20_000])
 @pytest.mark.parametrize("seed", range(15))
-def test_answers_and_records_are_those_of_python(monkeypatch: pytest.MonkeyPatch, seed: int, maxmemory: int) -> None:
+def test_responses_and_records_match_python(monkeypatch: pytest.MonkeyPatch, seed: int, maxmemory: int) -> None:
     rng = random.Random(seed)
     stream = b"".join(frames(rng) for _ in range(200))
     cuts = sorted(rng.sample(range(len(stream)), rng.choice([0, 10, 500])))
@@ -87,14 +87,14 @@ def test_answers_and_records_are_those_of_python(monkeypatch: pytest.MonkeyPatch
     assert compiled == python
 
 
-def test_behind_a_frame_that_python_has_begun_compiled_code_goes_on(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_fast_path_resumes_after_a_frame_begun_in_python(monkeypatch: pytest.MonkeyPatch) -> None:
     target = Target(monkeypatch, compiled=True)
     stream = ReplicateData(1, 0, "", b"key", b"value").encode_frame() * 100
     target.read(stream[:5], stream[5:-3], stream[-3:])
     assert (target.handler.handled, target.factory.metrics.meter(0x20).received) == (2, 101)
 
 
-def test_errors_between_sound_frames_do_not_add_up(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_valid_frames_reset_the_error_count(monkeypatch: pytest.MonkeyPatch) -> None:
     target = Target(monkeypatch, compiled=True)
     sound = ReplicateData(1, 0, "", b"key", b"value").encode_frame()
     target.read(*[frame(7, 0x20, b""), sound] * (2 * ERRORS_MAX_COUNT))

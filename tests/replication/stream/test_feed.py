@@ -35,7 +35,7 @@ FULL = ReplicateResponse(Status.RETRY_LATER, ErrorCode.CLUSTER_FULL)
 
 
 class Source:
-    """A store and a feed of it."""
+    """A store and its feed to one peer."""
 
     def __init__(self, *, extended: bool = True, **options: Any) -> None:
         self.keyspace = Keyspace(origin=5, rng=random.Random(5))
@@ -63,7 +63,7 @@ class Source:
         self.feed.changed("default", *take_changes(self.store))
 
     def produce(self, now_ms: int = NOW_MS) -> list[Any]:
-        """Return (operation, key, value, ttl in ms, stamp, follows) of what is sent."""
+        """Return (operation, key, value, ttl in ms, stamp, follows) for each message sent."""
         self.drain()
         made = self.feed.produce(self.keyspace.stores, now_ms, self._next)
         self.produced += sum(map(len, made))
@@ -94,7 +94,7 @@ def stamp_of(source: Source, key: bytes) -> int:
     return record.stamp
 
 
-def test_a_set_carries_its_stamp_and_the_life_left_from_the_stamps_milliseconds() -> None:
+def test_set_carries_its_stamp_and_a_ttl_relative_to_the_stamp() -> None:
     source = Source()
     source.store.put(b"k", b"v", NOW_MS + 5_000)
     source.keyspace.advance(NOW_MS + 3_000)
@@ -104,21 +104,21 @@ def test_a_set_carries_its_stamp_and_the_life_left_from_the_stamps_milliseconds(
     assert (stamp >> 80) + ttl == NOW_MS + 5_000
 
 
-def test_a_base_peer_gets_the_life_left_from_now_and_no_stamp() -> None:
+def test_base_peer_gets_the_remaining_ttl_and_no_stamp() -> None:
     source = Source(extended=False)
     source.store.put(b"k", b"v", NOW_MS + 5_000)
     source.keyspace.advance(NOW_MS + 3_000)
     assert source.produce(NOW_MS + 3_000) == [(Operation.SET, b"k", b"v", 2_000, 0, 0)]
 
 
-def test_a_deadline_beyond_what_nanoseconds_can_say_is_cut_to_it() -> None:
+def test_ttl_is_capped_at_the_nanosecond_range() -> None:
     source = Source()
     source.store.put(b"k", b"v", 1 << 62)
     [(_, _, _, ttl, _, _)] = source.produce()
     assert ttl == ((1 << 63) - 1) // 1_000_000
 
 
-def test_a_change_of_deadline_names_the_stamp_it_follows_and_carries_no_value() -> None:
+def test_deadline_change_carries_its_base_stamp_and_no_value() -> None:
     source = Source()
     source.store.put(b"k", b"v")
     source.produce()
@@ -133,7 +133,7 @@ def test_a_change_of_deadline_names_the_stamp_it_follows_and_carries_no_value() 
 
 
 @pytest.mark.parametrize("answer", [LATER, ReplicateResponse(Status.ERROR, 0), GenericError(0x0007, 0, "no")])
-def test_where_the_peer_lacks_what_an_expire_follows_it_gets_the_whole_at_once(answer: Any) -> None:
+def test_peer_without_the_base_of_an_expire_gets_the_full_record_immediately(answer: Any) -> None:
     source = Source()
     source.store.put(b"k", b"v")
     source.produce()
@@ -148,12 +148,12 @@ def test_where_the_peer_lacks_what_an_expire_follows_it_gets_the_whole_at_once(a
 
 @pytest.fixture
 def _one_by_one(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Have each key told by itself."""
+    """Send each key in its own message."""
     monkeypatch.setattr("hypercache.replication.stream.feed.REPLICATION_RUN_MIN_COUNT", 1 << 30)
 
 
 @pytest.mark.usefixtures("_one_by_one")
-def test_the_window_bounds_messages_and_bytes_that_are_not_answered() -> None:
+def test_window_limits_unacked_messages_and_bytes() -> None:
     source = Source(window_count=3)
     for number in range(5):
         source.store.put(b"%d" % number, b"v")
@@ -177,13 +177,13 @@ def test_a_key_written_often_before_it_is_sent_is_sent_once() -> None:
 
 
 def owe(source: Source, keys: list[bytes]) -> list[tuple[int, bool]]:
-    """Promise the peer records; return where it will be noted that the promise is kept, or not."""
+    """Start a backfill of ``keys``. Return the list that receives its result."""
     ended: list[tuple[int, bool]] = []
     source.feed.add_backfill(Backfill("default", keys, lambda taken, complete: ended.append((taken, complete))))
     return ended
 
 
-def test_a_base_peers_full_copy_has_every_record_and_tombstone_of_the_slots_that_are_the_nodes_own() -> None:
+def test_full_copy_to_a_base_peer_has_all_records_and_tombstones_of_owned_slots() -> None:
     source = Source(extended=False)
     for number in range(50):
         source.store.put(b"%d" % number, b"v")
@@ -202,7 +202,7 @@ def test_a_base_peers_full_copy_has_every_record_and_tombstone_of_the_slots_that
     assert source.feed.is_in_sync
 
 
-def test_a_peer_that_is_linked_hears_of_the_floors_that_it_has_not_taken() -> None:
+def test_linked_peer_is_sent_the_floors_it_has_not_acked() -> None:
     source = Source()
     source.store.flush()
     source.feed.send_floors(source.keyspace.stores)
@@ -215,7 +215,7 @@ def test_a_peer_that_is_linked_hears_of_the_floors_that_it_has_not_taken() -> No
     assert source.produce()[0][4] == source.store.floor
 
 
-def test_what_was_promised_ends_when_all_of_it_is_answered() -> None:
+def test_backfill_completes_when_fully_acked() -> None:
     source = Source()
     for number in range(5):
         source.store.put(b"%d" % number, b"v")
@@ -235,7 +235,7 @@ def test_what_was_promised_ends_when_all_of_it_is_answered() -> None:
     assert source.feed.is_in_sync
 
 
-def test_a_promise_of_which_the_peer_does_not_take_a_part_is_not_kept_and_nothing_of_it_is_sent_again() -> None:
+def test_partly_rejected_backfill_fails_and_is_not_resent() -> None:
     source = Source(window_count=3)
     for number in range(5):
         source.store.put(b"%d" % number, b"v")
@@ -251,7 +251,7 @@ def test_a_promise_of_which_the_peer_does_not_take_a_part_is_not_kept_and_nothin
 
 
 @pytest.mark.usefixtures("_one_by_one")
-def test_a_lost_link_ends_what_was_promised_and_keeps_what_has_changed() -> None:
+def test_link_loss_ends_the_backfill_and_keeps_pending_changes() -> None:
     source = Source()
     source.store.put(b"changed", b"v")
     source.store.put(b"promised", b"v")
@@ -263,7 +263,7 @@ def test_a_lost_link_ends_what_was_promised_and_keeps_what_has_changed() -> None
     assert {each[1] for each in source.produce()} == {b"changed", b"promised"}
 
 
-def test_what_was_sent_and_not_answered_before_the_link_was_lost_is_sent_over_the_next_one_at_once() -> None:
+def test_unacked_changes_are_resent_immediately_after_reconnect() -> None:
     source = Source()
     source.store.put(b"k", b"v")
     source.produce()
@@ -274,7 +274,7 @@ def test_what_was_sent_and_not_answered_before_the_link_was_lost_is_sent_over_th
     assert [each[:3] for each in source.produce()] == [(Operation.SET, b"k", b"v")]
 
 
-def test_more_hints_than_the_outbox_holds_have_the_peer_synced() -> None:
+def test_outbox_overflow_requires_a_sync() -> None:
     source = Source(outbox_max=10)
     for number in range(10):
         source.store.put(b"%d" % number, b"v")
@@ -287,7 +287,7 @@ def test_more_hints_than_the_outbox_holds_have_the_peer_synced() -> None:
     assert source.feed.waiting == 0
 
 
-def test_a_key_whose_slot_has_moved_since_is_not_told() -> None:
+def test_key_whose_slot_has_moved_is_not_sent() -> None:
     source = Source()
     for key in (b"moved", b"kept"):
         source.store.put(key, b"v")
@@ -295,7 +295,7 @@ def test_a_key_whose_slot_has_moved_since_is_not_told() -> None:
     assert [each[1] for each in source.produce()] == [b"kept"]
 
 
-def test_changes_go_before_what_was_promised_which_yet_gets_on() -> None:
+def test_changes_take_priority_over_backfill_without_starving_it() -> None:
     source = Source(outbox_max=10_000)
     for number in range(6000):
         source.store.put(b"old%d" % number, b"v")
@@ -311,7 +311,7 @@ def test_changes_go_before_what_was_promised_which_yet_gets_on() -> None:
     assert 10 < sent[:200].count(b"old") < 40
 
 
-def test_one_call_does_a_bounded_piece_of_work() -> None:
+def test_one_produce_call_does_limited_work() -> None:
     source = Source()
     for number in range(5 * REPLICATION_SLICE_COUNT):
         source.store.put(b"%d" % number, b"v")
@@ -320,7 +320,7 @@ def test_one_call_does_a_bounded_piece_of_work() -> None:
     assert source.feed.can_produce
 
 
-def test_what_is_put_off_waits_longer_each_time_and_is_sent_as_it_is_then() -> None:
+def test_deferred_change_backs_off_and_is_resent_with_the_current_value() -> None:
     source = Source()
     source.store.put(b"k", b"old")
     now_ms = NOW_MS
@@ -341,9 +341,7 @@ def test_what_is_put_off_waits_longer_each_time_and_is_sent_as_it_is_then() -> N
 
 
 @pytest.mark.parametrize(("answer", "at_once"), [(LATER, [b"v" * LONG]), (FULL, [])])
-def test_a_value_whose_reference_is_refused_is_sent_at_once_unless_room_must_be_made_first(
-    answer: Any, at_once: list[bytes]
-) -> None:
+def test_refused_reference_falls_back_to_the_value_unless_the_peer_is_full(answer: Any, at_once: list[bytes]) -> None:
     source = Source()
     references = [b"reference"]
     source.feed.framer.reference_to = lambda value: references.pop() if references else None
@@ -354,7 +352,7 @@ def test_a_value_whose_reference_is_refused_is_sent_at_once_unless_room_must_be_
     assert bool(source.feed.retry_at_ms) == (answer is FULL)
 
 
-def test_what_a_full_peer_puts_off_is_told_and_sent_again_after_what_makes_room() -> None:
+def test_changes_deferred_by_a_full_peer_are_reported_and_resent_after_deletions() -> None:
     source = Source()
     told: list[tuple[str, int]] = []
     source.feed.full = lambda store, count: told.append((store, count))
@@ -375,11 +373,11 @@ def test_what_a_full_peer_puts_off_is_told_and_sent_again_after_what_makes_room(
     told = SlotRecords.decode_payload(sent[2]).records
     assert [(each.kind, each.key) for each in told if each.kind != RECORD] == [(TOMBSTONE, b"7")]
     assert len(told) == 21
-    # Else there would be no room for those before it, and it would never be taken.
+    # The deletion goes first. Otherwise the records before it would not fit, and it would never be applied.
     assert told[0].key == b"7"
 
 
-def test_a_floor_that_is_put_off_is_sent_again() -> None:
+def test_deferred_floor_is_resent() -> None:
     source = Source()
     source.store.flush()
     assert source.produce()[0][0] == Operation.APPLY
@@ -390,7 +388,7 @@ def test_a_floor_that_is_put_off_is_sent_again() -> None:
     assert source.feed.is_in_sync
 
 
-def test_while_a_full_peer_puts_off_much_what_was_promised_waits_but_deletions_pass() -> None:
+def test_many_deferred_changes_pause_backfill_but_not_deletions() -> None:
     source = Source(window_count=100_000, outbox_max=50_000)
     for number in range(REPLICATION_PUT_OFF_MAX_COUNT + 1000):
         source.store.put(b"%d" % number, b"v")
@@ -429,7 +427,7 @@ def test_a_key_that_was_evicted_before_it_was_sent_is_deleted_at_the_peer() -> N
     assert stamp <= deletion <= source.store.next_stamp()
 
 
-def test_a_key_that_a_flush_from_elsewhere_took_before_it_was_sent_is_not_deleted_once_more() -> None:
+def test_unsent_key_removed_by_a_remote_flush_is_not_sent_as_a_deletion() -> None:
     source = Source()
     source.store.put(b"k", b"v")
     source.drain()
@@ -437,7 +435,7 @@ def test_a_key_that_a_flush_from_elsewhere_took_before_it_was_sent_is_not_delete
     assert source.produce() == []
 
 
-def test_many_flushes_before_one_is_sent_are_one() -> None:
+def test_unsent_flushes_are_coalesced() -> None:
     source = Source()
     for _ in range(1000):
         source.store.flush()
@@ -454,7 +452,7 @@ def test_a_value_too_large_for_a_frame_is_deleted_at_the_peer_and_counted() -> N
     assert source.feed.is_in_sync
 
 
-def test_a_change_of_deadline_that_waits_while_another_value_arrives_is_sent_as_that_value() -> None:
+def test_pending_deadline_change_is_superseded_by_a_received_value() -> None:
     source = Source()
     source.store.put(b"k", b"v")
     source.produce()
@@ -470,7 +468,7 @@ def run(source: Source, *command: bytes) -> None:
     assert not reply.startswith(b"-")
 
 
-def test_a_small_change_of_a_long_value_travels_as_its_command_with_the_stamp_that_it_follows() -> None:
+def test_small_change_to_a_large_value_is_sent_as_a_command_with_its_base_stamp() -> None:
     source = Source()
     source.store.put(b"k", bytes(LONG))
     first = stamp_of(source, b"k")
@@ -485,7 +483,7 @@ def test_a_small_change_of_a_long_value_travels_as_its_command_with_the_stamp_th
 
 
 @pytest.mark.parametrize("kind", CHANGES)
-def test_a_small_change_of_a_long_value_of_any_type_travels_as_its_command(kind: str) -> None:
+def test_small_change_to_a_large_value_of_any_type_is_sent_as_a_command(kind: str) -> None:
     source = Source()
     make, changes = CHANGES[kind]
     run(source, *map(str.encode, make))
@@ -501,7 +499,7 @@ def test_a_small_change_of_a_long_value_of_any_type_travels_as_its_command(kind:
 
 
 @pytest.mark.parametrize("answer", [LATER, ReplicateResponse(Status.ERROR, 0), None])
-def test_a_peer_that_does_not_hold_what_a_command_changed_gets_the_whole_once(answer: Any) -> None:
+def test_peer_without_the_base_value_gets_the_full_value_once(answer: Any) -> None:
     source = Source()
     source.store.put(b"k", bytes(LONG))
     source.produce()
@@ -517,7 +515,7 @@ def test_a_peer_that_does_not_hold_what_a_command_changed_gets_the_whole_once(an
     assert source.feed.is_in_sync
 
 
-def test_what_no_remembered_command_leads_to_is_sent_whole() -> None:
+def test_full_value_is_sent_if_no_useful_delta_exists() -> None:
     source = Source()
     source.store.put(b"k", bytes(LONG))
     source.produce()
@@ -542,13 +540,13 @@ def test_a_base_peer_gets_no_commands() -> None:
 
 
 def records(sent: tuple[int, bytes, bytes, int, int, int]) -> dict[bytes, tuple[bytes, int, int]]:
-    """Return what one request tells of several keys: value, deadline, stamp."""
+    """Return the value, deadline and stamp of each key in a batch request."""
     assert sent[0] == Operation.RECORDS
     told_records = SlotRecords.decode_payload(sent[2]).records
     return {each.key: (each.value, each.deadline, each.hlc << 64 | each.origin) for each in told_records}
 
 
-def test_many_keys_that_were_set_or_deleted_are_told_in_one_request_each_under_its_stamp() -> None:
+def test_many_changes_are_batched_in_one_request_with_their_stamps() -> None:
     source = Source()
     keys = [b"%d" % number for number in range(40)]
     for key in keys:
@@ -563,7 +561,7 @@ def test_many_keys_that_were_set_or_deleted_are_told_in_one_request_each_under_i
 
 
 @pytest.mark.parametrize("answer", [LATER, None])
-def test_of_a_request_about_many_keys_that_was_not_taken_each_is_told_again(answer: Any) -> None:
+def test_every_key_of_a_rejected_batch_is_resent(answer: Any) -> None:
     source = Source()
     for number in range(40):
         source.store.put(b"%d" % number, b"old")
@@ -579,7 +577,7 @@ def test_of_a_request_about_many_keys_that_was_not_taken_each_is_told_again(answ
     assert source.feed.is_in_sync
 
 
-def test_a_key_of_a_run_that_changed_again_is_told_once() -> None:
+def test_rewritten_key_of_a_batch_is_sent_once() -> None:
     source = Source()
     for turn in (b"old", b"new"):
         for number in range(40):
@@ -590,7 +588,7 @@ def test_a_key_of_a_run_that_changed_again_is_told_once() -> None:
     assert source.feed.waiting == 0
 
 
-def test_a_long_value_is_copied_for_nobody() -> None:
+def test_large_value_is_sent_without_copying() -> None:
     source = Source()
     value = bytes(TRANSFER_PART_BYTES + 1)
     source.store.put(b"k", value)

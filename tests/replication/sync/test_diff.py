@@ -1,4 +1,4 @@
-"""Two holders of slots tell what they hold, and send what the other lacks."""
+"""Slot comparison between two replicas, and transfer of the missing records."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ STAMPS = st.dictionaries(st.integers(0, 5), st.integers(1, 3).map(lambda n: n <<
 
 
 @given(STAMPS, STAMPS, st.sampled_from([0, 1 << 64 | 7, 2 << 64 | 7]))
-def test_what_one_lacks_or_has_older_is_sent_and_nothing_else_and_nothing_under_the_floor(
+def test_compare_selects_exactly_the_missing_or_older_records_above_the_floor(
     held: dict[int, int], told: dict[int, int], floor: int
 ) -> None:
     owed, wanted = compare(held.items(), known(told), floor)
@@ -68,7 +68,7 @@ WRITES = st.lists(
 
 @settings(deadline=None)
 @given(WRITES)
-def test_two_stores_hold_the_same_after_one_exchange_whatever_was_written_where(writes: list[tuple[int, bytes, str]]) -> None:
+def test_two_stores_converge_after_one_exchange(writes: list[tuple[int, bytes, str]]) -> None:
     stores = [make(5), make(9)]
     for number, (which, key, what) in enumerate(writes):
         store = stores[which]
@@ -94,7 +94,7 @@ def test_two_stores_hold_the_same_after_one_exchange_whatever_was_written_where(
     assert level(*stores) == 0
 
 
-def test_a_deleted_key_is_deleted_at_the_other_and_does_not_come_back() -> None:
+def test_deletion_is_synced_and_not_resurrected() -> None:
     one, other = make(5), make(9)
     one.put(b"{tag}0", b"v")
     level(one, other)
@@ -104,13 +104,13 @@ def test_a_deleted_key_is_deleted_at_the_other_and_does_not_come_back() -> None:
     assert one.peek(b"{tag}0") is None
 
 
-def test_who_lacks_more_than_an_answer_names_wants_all() -> None:
+def test_too_many_missing_records_request_everything() -> None:
     assert wanted_records(list(range(3)))[0] is False
     assert [each.key_hash for each in wanted_records(list(range(3)))[1]] == [0, 1, 2]
     assert wanted_records(list(range(ANTI_ENTROPY_WANTED_MAX_COUNT + 1))) == (True, ())
 
 
-def test_all_keys_of_slots_are_found_where_no_hashes_are_given() -> None:
+def test_keys_of_returns_all_keys_without_a_hash_filter() -> None:
     store = make(5)
     for key in (b"a", b"b", b"c"):
         store.put(key, b"v")
@@ -119,7 +119,7 @@ def test_all_keys_of_slots_are_found_where_no_hashes_are_given() -> None:
     assert keys_of(store, [slot_of(b"a")], set()) == []
 
 
-def test_a_promise_ends_once_when_all_is_answered() -> None:
+def test_backfill_completes_once_when_fully_acked() -> None:
     ended: list[tuple[int, bool]] = []
     owed = Backfill("default", [b"a", b"b"], lambda taken, complete: ended.append((taken, complete)))
     for _ in range(2):
@@ -133,7 +133,7 @@ def test_a_promise_ends_once_when_all_is_answered() -> None:
     assert owed.sent_bytes == 200
 
 
-def test_a_pace_holds_back_what_exceeds_it_and_makes_good_for_no_rest() -> None:
+def test_rate_limit_delays_excess_and_caps_idle_credit() -> None:
     pace = RateLimit(1000, 0.0)
     assert pace.wait(0.0) == 0
     pace.spend(2000)
@@ -141,14 +141,14 @@ def test_a_pace_holds_back_what_exceeds_it_and_makes_good_for_no_rest() -> None:
     assert 1.5 < wait < 2.0
     assert pace.wait(wait - 0.1) > 0
     assert pace.wait(wait + 0.01) == 0
-    # An hour of rest is worth a quarter of a second.
+    # An idle hour earns only 0.25 s of credit.
     assert pace.wait(3600.0) == 0
     pace.spend(500)
     assert pace.wait(3600.0) > 0.2
     assert pace.spent_bytes == 2500
 
 
-def test_a_pace_of_nothing_is_none() -> None:
+def test_zero_rate_means_unlimited() -> None:
     pace = RateLimit(0, 0.0)
     pace.spend(1 << 40)
     assert pace.wait(0.0) == 0

@@ -1,4 +1,4 @@
-"""A slot that passes from a node that lives to another is served by that one when all is there that the first took."""
+"""Slot handover between live nodes: the new primary serves only after it has all writes of the old one."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 
 class Pair:
-    """Two linked nodes, the first of which is primary of every slot as both see it; the second is in sync with it, or is not."""
+    """Two linked nodes. The first is primary of every slot; the second is in sync with it if ``level`` is set."""
 
     def __init__(self, net: Network, *, level: bool = True) -> None:
         self.net = net
@@ -35,18 +35,18 @@ class Pair:
         self.handover = self.new.replication.handover
 
     def plan(self) -> None:
-        """Have the second node get in sync for what it is to get."""
+        """Sync the second node for the slots that it will receive."""
         self.ring.become([self.old], live=self.both, pending=[self.new])
         catching_up = self.new.replication.catching_up
         assert catching_up.progress()[:2] == (0, SLOTS)
         self.net.until(lambda: catching_up.progress()[:2] == (SLOTS, SLOTS))
 
     def pass_on(self, node: Node, *, again: bool = False, live: Collection[Node] = ()) -> None:
-        """Have a node see that the second is the primary."""
+        """Show ``node`` a ring in which the second node is the primary."""
         self.ring.become([self.new], live=live or self.both, only=[node], again=again)
 
     def write_unsent(self, key: bytes, value: bytes) -> None:
-        """Write at the old primary, and send nothing of it for now."""
+        """Write on the old primary without replicating yet."""
         store = self.old.keyspace.by_name("default")
         assert store is not None
         store.put(key, value)
@@ -57,7 +57,7 @@ def pair(net: Network) -> Pair:
     return Pair(net)
 
 
-def test_nothing_is_served_before_the_old_primary_has_heard_and_all_that_it_took_is_here(pair: Pair) -> None:
+def test_slot_is_served_only_after_the_old_primary_sees_the_ring_and_sends_all_writes(pair: Pair) -> None:
     assert pair.handover.waiting is None
     pair.pass_on(pair.new)
     assert pair.handover.waiting == bytes([1]) * SLOTS
@@ -72,7 +72,7 @@ def test_nothing_is_served_before_the_old_primary_has_heard_and_all_that_it_took
     assert (pair.handover.taken, pair.handover.compared, pair.handover.given_up) == (SLOTS, 0, 0)
 
 
-def test_nothing_is_served_before_a_script_has_ended_that_changes_it_at_the_old_primary(pair: Pair) -> None:
+def test_handover_waits_for_a_script_running_on_the_old_primary(pair: Pair) -> None:
     runs = True
     pair.old.replication.changes.script_suspended = lambda: runs
     pair.write_unsent(b"k", b"half")
@@ -88,7 +88,7 @@ def test_nothing_is_served_before_a_script_has_ended_that_changes_it_at_the_old_
     assert (pair.handover.taken, pair.handover.compared) == (SLOTS, 0)
 
 
-def test_changes_that_wait_for_the_window_are_told_before_a_slot_is_served(pair: Pair) -> None:
+def test_changes_blocked_by_the_window_are_sent_before_a_slot_is_served(pair: Pair) -> None:
     keys = [b"%d" % number for number in range(900)]
     for key in keys:
         pair.write_unsent(key, b"late")
@@ -101,12 +101,12 @@ def test_changes_that_wait_for_the_window_are_told_before_a_slot_is_served(pair:
     assert pair.handover.compared == 0
 
 
-def test_nobody_is_level_with_a_primary_that_has_yet_to_get_all_itself(pair: Pair) -> None:
+def test_replica_cannot_sync_from_a_primary_that_is_still_taking_over(pair: Pair) -> None:
     net, third = pair.net, pair.net.node(3, join=(pair.old,), ring=pair.ring)
     net.until(lambda: len(third.linked()) == 2)
     everyone = (*pair.both, third)
     pair.ring.become([pair.old], live=everyone)
-    # The old primary has not heard yet that it is one no longer.
+    # The old primary has not yet seen the new ring.
     pair.ring.become([pair.new], live=everyone, pending=[third], only=[pair.new, third])
     catching_up = third.replication.catching_up
     net.run(0.5)
@@ -119,12 +119,12 @@ def test_nobody_is_level_with_a_primary_that_has_yet_to_get_all_itself(pair: Pai
 
 
 @pytest.mark.all_slots
-def test_slots_that_were_not_level_are_compared_and_served_a_part_after_another(net: Network) -> None:
+def test_unsynced_slots_are_compared_and_served_incrementally(net: Network) -> None:
     pair = Pair(net, level=False)
     keys = [b"%d" % number for number in range(2000)]
     for key in keys:
         pair.old.store().put(key, b"v")
-    # The new one is not told: it has no part in the ring yet.
+    # The new node gets no changes because it is not in the ring yet.
     net.run(0.1)
     served: list[int] = []
     pair.handover.changed.append(lambda: served.append(SLOTS - sum(pair.handover.waiting or b"")))
@@ -139,7 +139,7 @@ def test_slots_that_were_not_level_are_compared_and_served_a_part_after_another(
     assert (pair.handover.compared, pair.handover.given_up) == (SLOTS, 0)
 
 
-def test_slots_whose_new_primary_missed_changes_are_compared_though_they_were_level(net: Network) -> None:
+def test_synced_slots_are_compared_if_the_new_primary_missed_changes(net: Network) -> None:
     pair = Pair(net)
     pair.old.replicator.peers[pair.new.identity.node_id].feed.overflowed = True
     pair.write_unsent(b"k", b"late")
@@ -150,7 +150,7 @@ def test_slots_whose_new_primary_missed_changes_are_compared_though_they_were_le
     assert (pair.handover.compared, pair.handover.given_up) == (SLOTS, 0)
 
 
-def test_who_missed_changes_and_was_levelled_since_need_not_be_compared(net: Network) -> None:
+def test_node_resynced_after_missed_changes_needs_no_comparison(net: Network) -> None:
     pair = Pair(net)
     pair.old.replicator.peers[pair.new.identity.node_id].feed.overflowed = True
     pair.old.replicator.poke()
@@ -163,7 +163,7 @@ def test_who_missed_changes_and_was_levelled_since_need_not_be_compared(net: Net
     assert (pair.handover.taken, pair.handover.compared) == (SLOTS, 0)
 
 
-def test_a_deletion_at_the_old_primary_is_taken_over_too(pair: Pair) -> None:
+def test_handover_transfers_deletions(pair: Pair) -> None:
     pair.new.store().put(b"k", b"v")
     pair.net.run(0.1)
     pair.write_unsent(b"other", b"v")
@@ -177,7 +177,7 @@ def test_a_deletion_at_the_old_primary_is_taken_over_too(pair: Pair) -> None:
     assert pair.new.contents() == {b"other": (b"v", 0)}
 
 
-def test_an_old_primary_that_does_not_answer_is_not_waited_for_for_long(pair: Pair) -> None:
+def test_handover_times_out_on_an_unresponsive_primary(pair: Pair) -> None:
     pair.net.cut(pair.old, pair.new)
     pair.pass_on(pair.new)
     pair.net.run(HANDOVER_MAX_SECONDS - 0.1)
@@ -187,7 +187,7 @@ def test_an_old_primary_that_does_not_answer_is_not_waited_for_for_long(pair: Pa
     assert pair.handover.given_up == SLOTS
 
 
-def test_an_old_primary_that_is_linked_again_is_asked_again(pair: Pair) -> None:
+def test_handover_request_is_resent_after_reconnect(pair: Pair) -> None:
     pair.write_unsent(b"k", b"late")
     pair.pass_on(pair.new)
     pair.pass_on(pair.old, again=True)
@@ -197,18 +197,18 @@ def test_an_old_primary_that_is_linked_again_is_asked_again(pair: Pair) -> None:
     assert pair.new.contents() == {b"k": (b"late", 0)}
 
 
-def test_who_is_not_there_is_not_waited_for(pair: Pair) -> None:
+def test_handover_does_not_wait_for_a_source_that_is_already_down(pair: Pair) -> None:
     pair.pass_on(pair.new, live=[pair.new])
     assert pair.handover.waiting is None
 
 
-def test_what_died_meanwhile_is_waited_for_no_longer(pair: Pair) -> None:
+def test_handover_stops_waiting_for_a_dead_source(pair: Pair) -> None:
     pair.pass_on(pair.new)
     pair.pass_on(pair.new, live=[pair.new])
     assert pair.handover.waiting is None
 
 
-def test_slots_that_move_on_are_not_waited_for(pair: Pair) -> None:
+def test_handover_stops_waiting_for_slots_that_move_again(pair: Pair) -> None:
     pair.pass_on(pair.new)
     pair.ring.become(pair.both, only=[pair.new])
     view = pair.new.replicator.ring.view
@@ -216,11 +216,11 @@ def test_slots_that_move_on_are_not_waited_for(pair: Pair) -> None:
     assert list(pair.handover.waiting) == list(view.owned)
 
 
-# What clients see
+# Client behaviour during a handover
 
 
 class Waiting:
-    """A handover that ends when the test says so."""
+    """Fake handover that the test ends explicitly."""
 
     def __init__(self, *keys: bytes) -> None:
         self.waiting: bytearray | None = bytearray(SLOTS)
@@ -230,7 +230,7 @@ class Waiting:
 
 @pytest.fixture
 def routed() -> tuple[Net, bytes, bytes, Any]:
-    """Return two nodes, a key of the second that is not served yet, one that is, and what is waited for."""
+    """Return a two-node network, a key of node 2 that is in handover, one that is served, and the handover."""
     net = Net(2)
     late, there = net.key_of(2), net.key_of(2, 1)
     waiting: Any = Waiting(late)
@@ -239,7 +239,7 @@ def routed() -> tuple[Net, bytes, bytes, Any]:
 
 
 @pytest.mark.parametrize("asked", [1, 2])
-def test_commands_on_a_slot_that_is_not_served_yet_wait_and_others_do_not(routed: Any, asked: int) -> None:
+def test_only_commands_on_slots_in_handover_wait(routed: Any, asked: int) -> None:
     net, late, there, waiting = routed
     clients = [net.nodes[asked].client() for _ in range(3)]
     clients[0].send(request("SET", late, "v"))
@@ -254,14 +254,14 @@ def test_commands_on_a_slot_that_is_not_served_yet_wait_and_others_do_not(routed
 
 
 class Disk:
-    """Has every write be on the disk at once."""
+    """Reply barrier that treats every write as already durable."""
 
     def hold(self, entries: object, requests: object, done: object) -> bool:
         return False
 
 
 @pytest.mark.parametrize("asked", [1, 2])
-def test_commands_of_a_store_whose_replies_wait_for_the_disk_wait_as_well(routed: Any, asked: int) -> None:
+def test_commands_also_wait_in_a_store_with_a_disk_barrier(routed: Any, asked: int) -> None:
     net, late, _, waiting = routed
     net.nodes[2].keyspace.guard_stores(lambda store: Disk())
     client = net.nodes[asked].client()
@@ -274,7 +274,7 @@ def test_commands_of_a_store_whose_replies_wait_for_the_disk_wait_as_well(routed
     assert client.replies() == OK
 
 
-def test_commands_for_the_whole_store_wait_for_the_slots_that_are_not_served_yet(routed: Any) -> None:
+def test_store_wide_commands_wait_for_slots_in_handover(routed: Any) -> None:
     net, late, _, waiting = routed
     net.nodes[2].store.put(late, b"v")
     clients = [net.nodes[asked].client() for asked in (1, 2)]
@@ -287,7 +287,7 @@ def test_commands_for_the_whole_store_wait_for_the_slots_that_are_not_served_yet
     assert [client.replies() for client in clients] == [integer(1)] * 2
 
 
-def test_a_client_that_takes_what_a_replica_has_does_not_wait_for_it(routed: Any) -> None:
+def test_readonly_reads_do_not_wait_for_a_handover(routed: Any) -> None:
     net, late, _, waiting = routed
     net.nodes[2].store.put(late, b"v")
     client = net.nodes[2].client()

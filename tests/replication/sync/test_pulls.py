@@ -1,14 +1,14 @@
-"""What all copies are synced by: which records travel, how slots are batched, how many questions are under way."""
+"""Shared sync helpers: record selection, slot batching and the request window."""
 
 from hypercache.replication.sync.pulls import Pulls, batch, later
 
 
-def test_a_record_travels_where_the_other_side_lacks_it_or_has_an_earlier_one():
+def test_record_is_sent_if_the_peer_lacks_it_or_has_an_older_one():
     ours = {"lacking": 5, "earlier": 5, "same": 5, "later": 5}
     assert later(ours, {"earlier": 4, "same": 5, "later": 6, "theirs": 1}) == ["lacking", "earlier"]
 
 
-def test_nothing_travels_that_is_at_or_under_the_floor():
+def test_records_at_or_below_the_floor_are_not_sent():
     assert later({"under": 4, "at": 5, "above": 6}, {}, floor=5) == ["above"]
 
 
@@ -21,7 +21,7 @@ def test_a_batch_ends_with_the_slot_that_fills_it():
     assert batch(range(10), 8, 6, lambda slot: 1000) == [0]
 
 
-def test_slots_are_asked_for_once_each_the_oldest_first_and_one_kind_a_question():
+def test_slots_are_requested_once_in_order_with_one_kind_per_request():
     pulls = Pulls(8)
     pulls.add("a", [3, 1])
     pulls.add("b", [1])
@@ -31,7 +31,7 @@ def test_slots_are_asked_for_once_each_the_oldest_first_and_one_kind_a_question(
     assert not pulls.is_due
 
 
-def test_no_question_is_due_while_the_window_is_full():
+def test_no_request_is_due_while_the_window_is_full():
     pulls = Pulls(2)
     pulls.add("a", range(3))
     pulls.begin(1)
@@ -42,7 +42,7 @@ def test_no_question_is_due_while_the_window_is_full():
     assert pulls.is_due
 
 
-def test_no_empty_question_is_due():
+def test_empty_request_is_never_due():
     pulls = Pulls(2)
     pulls.add("none", [])
     pulls.add("gone", [1])

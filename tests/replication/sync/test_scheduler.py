@@ -1,4 +1,4 @@
-"""Anti-entropy works in slices: however much is to be moved, a turn of the reactor does little of it."""
+"""Anti-entropy runs in slices, so that each reactor iteration does limited work."""
 
 from __future__ import annotations
 
@@ -23,12 +23,12 @@ KEYS = 20_000
 
 
 class Loop(Clock):
-    """A clock on which work takes time, and others may keep the loop."""
+    """Clock on which tasks take time."""
 
     def pieces(
         self, slices: SliceScheduler, count: int, records: int, seconds: float = 0.0, *, urgent: bool = False
     ) -> list[float]:
-        """Add pieces of work; return when each was done."""
+        """Add ``count`` tasks. Return the list that receives the time at which each one runs."""
         done: list[float] = []
 
         def work() -> int:
@@ -53,7 +53,7 @@ def loop() -> Loop:
     return Loop()
 
 
-def test_a_slice_ends_after_so_many_records(loop: Loop) -> None:
+def test_slice_ends_at_its_record_limit(loop: Loop) -> None:
     slices = SliceScheduler(loop, RateLimit(0, 0.0))
     done = loop.pieces(slices, 100, ANTI_ENTROPY_SLICE_COUNT // 4)
     loop.until(lambda: len(done) == 100)
@@ -67,11 +67,11 @@ def test_the_next_slice_waits_as_long_as_the_last_one_took(loop: Loop) -> None:
     assert all(after - before >= 0.02 for before, after in pairwise(done))
 
 
-def test_a_loop_that_others_keep_is_left_to_them_for_longer(loop: Loop) -> None:
+def test_slices_pause_longer_on_a_busy_loop(loop: Loop) -> None:
     slices = SliceScheduler(loop, RateLimit(0, 0.0))
     done = loop.pieces(slices, 3, ANTI_ENTROPY_SLICE_COUNT)
     loop.until(lambda: len(done) == 1)
-    # Something else runs when the second is due, and takes 8 ms.
+    # Other work takes 8 ms when the second slice is due.
     loop.advance(0.008)
     late = loop.seconds()
     assert len(done) == 2
@@ -80,7 +80,7 @@ def test_a_loop_that_others_keep_is_left_to_them_for_longer(loop: Loop) -> None:
     assert done[2] - late <= ANTI_ENTROPY_REST_MAX_SECONDS
 
 
-def test_what_clients_wait_for_goes_first_and_heeds_no_rate(loop: Loop) -> None:
+def test_urgent_work_runs_first_and_ignores_the_rate_limit(loop: Loop) -> None:
     pace = RateLimit(1000, 0.0)
     slices = SliceScheduler(loop, pace)
     pace.spend(10_000)
@@ -92,7 +92,7 @@ def test_what_clients_wait_for_goes_first_and_heeds_no_rate(loop: Loop) -> None:
     assert patient[0] == pytest.approx(9.75, abs=0.01)
 
 
-def test_a_piece_that_fails_stops_no_other(loop: Loop) -> None:
+def test_failing_task_does_not_stop_others(loop: Loop) -> None:
     slices = SliceScheduler(loop, RateLimit(0, 0.0))
     slices.add(lambda: 1 // 0)
     done = loop.pieces(slices, 1, 1)
@@ -101,7 +101,7 @@ def test_a_piece_that_fails_stops_no_other(loop: Loop) -> None:
     loop.until(lambda: done)
 
 
-def test_no_turn_of_a_node_handles_many_records_while_slots_move(net: Network, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_records_per_iteration_are_limited_while_slots_move(net: Network, monkeypatch: pytest.MonkeyPatch) -> None:
     ring = GivenRing(1)
     old = net.node(1, ring=ring)
     new = net.node(2, join=(old,), ring=ring)
@@ -127,7 +127,7 @@ def test_no_turn_of_a_node_handles_many_records_while_slots_move(net: Network, m
         function(*args, **options)
         turns.append(handled - before)
 
-    # What is sent is read by `record`, what comes is written by `apply_put`.
+    # The sender calls `record` and the receiver calls `apply_put`.
     counted("record")
     counted("apply_put")
     call_later = net.clock.callLater

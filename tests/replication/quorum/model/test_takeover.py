@@ -1,4 +1,4 @@
-"""A primary's way to serving (consistency.md, rules 1 to 4 and 12), step by step."""
+"""Slot takeover by a new primary, step by step (consistency.md, rules 1 to 4 and 12)."""
 
 from __future__ import annotations
 
@@ -9,9 +9,9 @@ from hypercache.replication.quorum.model.views import Acting
 
 ME, A, B, C, D = 1, 2, 3, 4, 5
 T = 20
-"""This epoch."""
+"""The current epoch."""
 L = 10
-"""The one before."""
+"""The previous epoch."""
 
 
 def epoch_of(
@@ -42,11 +42,11 @@ def takes(effects: list[Effect]) -> list[Take]:
     return [effect for effect in effects if isinstance(effect, Take)]
 
 
-def test_it_asks_all_others_to_promise() -> None:
+def test_takeover_starts_by_probing_all_replicas() -> None:
     assert epoch_of().start() == [Probe(A, False, 1), Probe(B, False, 1)]
 
 
-def test_where_a_majority_holds_the_same_it_settles_and_serves_once_they_know() -> None:
+def test_primary_settles_on_an_equal_majority_and_serves_after_its_acks() -> None:
     epoch = epoch_of()
     epoch.start()
     effects = gather(epoch, (A, L, True))
@@ -72,7 +72,7 @@ def test_a_single_replica_serves_alone() -> None:
     assert epoch.heard(ME, T) == [Serve()]
 
 
-def test_it_counts_itself_only_once_what_it_holds_is_durable() -> None:
+def test_primary_counts_itself_only_once_its_data_is_durable() -> None:
     epoch = epoch_of()
     epoch.start()
     gather(epoch, (A, L, True))
@@ -81,14 +81,14 @@ def test_it_counts_itself_only_once_what_it_holds_is_durable() -> None:
     assert ME not in epoch.quorum.level
 
 
-def test_what_an_equally_level_replica_holds_is_merged() -> None:
+def test_replica_with_the_same_synced_epoch_is_merged() -> None:
     epoch = epoch_of()
     epoch.start()
     assert takes(gather(epoch, (A, L, False))) == [Take(A, L, False)]
     assert Settle() in epoch.taken(A, 0.1)
 
 
-def test_what_a_less_level_replica_holds_is_left_alone() -> None:
+def test_replica_with_an_older_synced_epoch_is_ignored() -> None:
     epoch = epoch_of()
     epoch.start()
     effects = gather(epoch, (A, L - 5, False))
@@ -96,7 +96,7 @@ def test_what_a_less_level_replica_holds_is_left_alone() -> None:
     assert Settle() in effects
 
 
-def test_to_what_is_more_level_its_own_yields_whatever_the_stamps_say() -> None:
+def test_newer_synced_epoch_overrides_local_data_regardless_of_stamps() -> None:
     epoch = epoch_of((ME, A, B, C, D), level=L - 5)
     epoch.start()
     effects = gather(epoch, (A, L, False), (B, L, False))
@@ -106,7 +106,7 @@ def test_to_what_is_more_level_its_own_yields_whatever_the_stamps_say() -> None:
 
 
 @pytest.mark.parametrize("level", [0, L])
-def test_who_can_prove_nothing_is_in_no_majority(level: int) -> None:
+def test_node_without_a_synced_epoch_does_not_count_toward_a_majority(level: int) -> None:
     epoch = epoch_of(level=level)
     epoch.start()
     assert gather(epoch, (A, 0, False)) == []
@@ -114,7 +114,7 @@ def test_who_can_prove_nothing_is_in_no_majority(level: int) -> None:
     assert bool(takes(effects)) is bool(level)
 
 
-def test_it_knows_when_too_many_can_prove_nothing() -> None:
+def test_primary_detects_when_too_many_replicas_lost_their_state() -> None:
     epoch = epoch_of()
     epoch.start()
     gather(epoch, (A, 0, False))
@@ -133,13 +133,13 @@ def test_a_new_primary_waits_for_the_leases_of_former_ones() -> None:
     assert Settle() in epoch.tick(2.2)
 
 
-def test_unless_the_former_one_has_promised_and_had_served_itself() -> None:
+def test_lease_wait_is_skipped_if_the_former_primary_promised_and_had_served() -> None:
     epoch = epoch_of(until=2.2, former=(A, L))
     epoch.start()
     assert Settle() in gather(epoch, (A, L, True))
     other = epoch_of(until=2.2, former=(A, L))
     other.start()
-    # It had not finished its own wait: its level is an earlier epoch.
+    # The former primary had not finished its own wait: its synced epoch is older.
     assert Settle() not in gather(other, (A, L - 1, False))
 
 
@@ -150,18 +150,18 @@ def test_a_former_primary_that_answers_late_ends_the_wait() -> None:
     assert Settle() in gather(epoch, (B, L, False))
 
 
-def test_a_source_that_says_nothing_more_makes_it_begin_anew() -> None:
+def test_takeover_restarts_if_its_source_goes_silent() -> None:
     epoch = epoch_of()
     epoch.start()
     gather(epoch, (A, L, False))
     assert epoch.tick(0.4) == []
     assert epoch.tick(0.6) == [Probe(A, False, 2), Probe(B, False, 2)]
-    # What was compared with what was held before counts no more.
+    # Responses from the earlier attempt no longer count.
     assert epoch.answered(A, 1, L, 0.7, equal=True) == []
     assert Settle() in epoch.answered(B, 2, L, 0.7, equal=True)
 
 
-def test_what_is_not_answered_is_asked_again() -> None:
+def test_unanswered_probes_are_resent() -> None:
     epoch = epoch_of()
     epoch.start()
     assert epoch.tick(0.6) == [Probe(A, False, 1), Probe(B, False, 1)]
@@ -169,20 +169,20 @@ def test_what_is_not_answered_is_asked_again() -> None:
     assert running.tick(0.6) == [Probe(B, True, 1)]
 
 
-def test_a_node_that_forgot_counts_no_more() -> None:
+def test_replica_that_lost_its_state_stops_counting() -> None:
     epoch = serving()
     epoch.heard(A, 0)
     assert epoch.quorum.level == {ME}
     assert epoch.serves
 
 
-def test_a_stranger_never_counts() -> None:
+def test_non_replica_never_counts() -> None:
     epoch = serving()
     assert epoch.heard(D, T) == []
     assert D not in epoch.quorum.level
 
 
-def test_planned_nodes_count_once_a_majority_of_them_is_level_and_are_confirmed_then() -> None:
+def test_planned_nodes_count_and_are_confirmed_once_a_majority_is_in_sync() -> None:
     epoch = serving()
     effects = epoch.changed(Acting(T + 1, T, ME, (ME, A, B), (B, C, D)))
     assert {effect.node for effect in effects if isinstance(effect, Probe)} == {B, C, D}
@@ -196,7 +196,7 @@ def test_planned_nodes_count_once_a_majority_of_them_is_level_and_are_confirmed_
     assert epoch.ready == T + 1
 
 
-def test_it_confirms_itself_where_it_stays() -> None:
+def test_primary_confirms_itself_if_it_stays_in_the_plan() -> None:
     epoch = serving()
     epoch.changed(Acting(T + 1, T, ME, (ME, A, B), (ME, C, D)))
     assert epoch.heard(C, T) == [Confirm(ME), Confirm(C)]
@@ -204,7 +204,7 @@ def test_it_confirms_itself_where_it_stays() -> None:
     assert epoch.confirmed(C) == [Ready(T + 1)]
 
 
-def test_who_forgot_meanwhile_is_not_confirmed() -> None:
+def test_node_that_lost_its_state_is_not_confirmed() -> None:
     epoch = serving()
     epoch.changed(Acting(T + 1, T, ME, (ME, A, B), (ME, C, D)))
     epoch.heard(C, T)
@@ -212,7 +212,7 @@ def test_who_forgot_meanwhile_is_not_confirmed() -> None:
     assert epoch.confirmed(C) == []
 
 
-def test_a_plan_that_becomes_active_goes_on_without_a_pause() -> None:
+def test_activating_a_plan_does_not_pause_serving() -> None:
     epoch = serving()
     epoch.changed(Acting(T + 1, T, ME, (ME, A, B), (ME, C, D)))
     epoch.heard(C, T)
@@ -225,7 +225,7 @@ def test_a_plan_that_becomes_active_goes_on_without_a_pause() -> None:
     assert epoch.quorum.planned == ()
 
 
-def test_a_plan_that_is_given_up_leaves_the_active_list_alone() -> None:
+def test_abandoned_plan_leaves_the_active_list_unchanged() -> None:
     epoch = serving()
     epoch.changed(Acting(T + 1, T, ME, (ME, A, B), (ME, C, D)))
     epoch.heard(C, T)
@@ -236,7 +236,7 @@ def test_a_plan_that_is_given_up_leaves_the_active_list_alone() -> None:
     assert epoch.ready == 0
 
 
-def test_under_lists_without_a_level_majority_it_pauses() -> None:
+def test_primary_pauses_if_new_lists_have_no_synced_majority() -> None:
     epoch = serving()
     effects = epoch.changed(Acting(T + 1, T, ME, (ME, C, D)))
     assert Pause() in effects
@@ -244,7 +244,7 @@ def test_under_lists_without_a_level_majority_it_pauses() -> None:
     assert epoch.heard(C, T) == [Serve()]
 
 
-def test_a_change_of_lists_while_it_takes_over_begins_anew() -> None:
+def test_list_change_restarts_a_takeover() -> None:
     epoch = epoch_of()
     epoch.start()
     gather(epoch, (A, L, False))

@@ -1,4 +1,4 @@
-"""What a replica proves (consistency.md, rule 3), and leases (rule 4)."""
+"""Synced epochs of replicas (consistency.md, rule 3) and leases (rule 4)."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from hypercache.replication.quorum.model.views import Acting, SlotViews
 BOOTS = {1: 4, 2: 7}
 
 
-def test_a_level_never_goes_back_but_where_it_is_discarded() -> None:
+def test_synced_epoch_never_decreases_unless_discarded() -> None:
     views = SlotViews()
     assert views.level(3) == 0
     views.reach(3, 9)
@@ -20,12 +20,12 @@ def test_a_level_never_goes_back_but_where_it_is_discarded() -> None:
     assert list(views.levels()) == []
 
 
-def test_everybody_in_either_list_is_sent_writes_once() -> None:
+def test_nodes_are_the_union_of_the_active_and_planned_lists() -> None:
     assert Acting(1, 1, 1, (1, 2, 3)).nodes == (1, 2, 3)
     assert Acting(1, 1, 1, (1, 2, 3), (4, 3, 1)).nodes == (1, 2, 3, 4)
 
 
-def test_a_lease_runs_from_the_asking_and_no_longer_than_is_believed() -> None:
+def test_lease_starts_at_the_request_and_is_capped() -> None:
     lease = Lease(2.0)
     assert not lease.is_valid(0.0)
     lease.granted(10.0, 2.0)
@@ -37,13 +37,13 @@ def test_a_lease_runs_from_the_asking_and_no_longer_than_is_believed() -> None:
     assert not lease.is_valid(13.0)
 
 
-def test_a_successor_waits_longer_than_a_lease_by_what_clocks_may_differ() -> None:
+def test_successor_wait_covers_clock_drift() -> None:
     assert successor_wait(100.0, 2.0) == 100.0 + 2.0 * MARGIN
     # A clock that loses 4 % against one that gains 4 %.
     assert 2.0 * MARGIN / 1.04 > 2.0 / 0.96
 
 
-def test_a_request_is_answered_by_a_round_that_begins_after_it() -> None:
+def test_request_is_granted_by_a_round_that_starts_after_it() -> None:
     grants = Grants(2.0)
     assert grants.begin_round() is None
     grants.ask(1, 4, 10, 100)
@@ -57,7 +57,7 @@ def test_a_request_is_answered_by_a_round_that_begins_after_it() -> None:
     assert grants.begin_round() is None
 
 
-def test_who_lacks_a_change_of_a_view_or_has_started_anew_gets_none() -> None:
+def test_no_lease_for_a_stale_view_or_boot() -> None:
     grants = Grants(2.0)
     grants.ask(1, 4, 9, 100)
     grants.ask(1, 3, 10, 101)
