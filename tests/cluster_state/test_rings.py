@@ -1,4 +1,4 @@
-"""What the entries about the ring do (consistency.md, rules 2, 6 and 12)."""
+"""Applying ring entries (consistency.md, rules 2, 6 and 12)."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def begin(*nodes: int) -> BeginPlan:
 
 
 def planned(*nodes: int, of: int = 3) -> tuple[Plane, int]:
-    """Return a cluster of so many nodes that has begun a plan, and the plan's index."""
+    """Return a cluster of `of` nodes with a pending plan, and the plan's index."""
     plane = founded(of)
     assert plane.code(begin(*nodes)) is Code.OK
     return plane, plane.index
@@ -45,7 +45,7 @@ def planned(*nodes: int, of: int = 3) -> tuple[Plane, int]:
 # Founding
 
 
-def test_the_founder_holds_all_and_is_level() -> None:
+def test_founder_holds_all_slots_and_is_in_sync() -> None:
     plane = Plane()
     assert plane.code(FoundCluster(CLUSTER, node(1, vnodes=64), 2)) is Code.OK
     assert plane.state.ring == (RingMember(1, 64),)
@@ -55,7 +55,7 @@ def test_the_founder_holds_all_and_is_level() -> None:
 
 
 @pytest.mark.parametrize("wrong", [FoundCluster(CLUSTER, node(1), 0), FoundCluster(CLUSTER, node(1), 17)], ids=str)
-def test_a_cluster_is_founded_with_a_number_of_replicas_that_can_be(wrong: FoundCluster) -> None:
+def test_founding_with_an_invalid_replica_count_is_refused(wrong: FoundCluster) -> None:
     assert Plane().code(wrong) is Code.INVALID
 
 
@@ -63,7 +63,7 @@ def test_a_founder_without_a_weight_founds_nothing() -> None:
     assert Plane().code(FoundCluster(CLUSTER, node(1, vnodes=0))) is Code.INVALID
 
 
-def test_founding_again_does_not_make_the_new_start_level() -> None:
+def test_repeated_founding_does_not_mark_the_new_boot_in_sync() -> None:
     plane = founded()
     plane.apply(FoundCluster(CLUSTER, node(1, boot=2), 5))
     assert not plane.state.members[1].is_in_sync
@@ -75,10 +75,10 @@ def test_a_node_that_joins_has_no_slots_before_a_plan_gives_it_some() -> None:
     assert plane.state.ring == ring(1)
 
 
-# Who is in sync (rule 6)
+# Sync state (rule 6)
 
 
-def test_a_start_is_level_once_that_is_agreed_and_the_next_one_is_not() -> None:
+def test_in_sync_mark_applies_to_one_boot() -> None:
     plane = founded(2)
     assert not plane.state.members[2].is_in_sync
     assert plane.code(MemberLevel(2, 1)) is Code.OK
@@ -92,7 +92,7 @@ def test_a_start_is_level_once_that_is_agreed_and_the_next_one_is_not() -> None:
     assert plane.code(MemberLevel(9, 1)) is Code.UNKNOWN
 
 
-def test_who_came_back_without_its_log_is_not_level_though_its_start_was() -> None:
+def test_member_that_lost_its_log_is_out_of_sync_even_with_the_same_boot() -> None:
     plane = founded(2)
     plane.apply(MemberLevel(2, 1))
     plane.state = apply_configuration(plane.state, (1,), (2,))
@@ -116,21 +116,21 @@ def test_who_came_back_without_its_log_is_not_level_though_its_start_was() -> No
         (MemberState.REJOINING, True, False, False),
     ],
 )
-def test_only_who_is_up_or_leaves_and_is_level_may_be_primary_where_others_live(
+def test_only_in_sync_members_that_are_up_or_leaving_may_be_primary(
     state: MemberState, level: bool, lives: bool, primary: bool
 ) -> None:
     member = Member(2, "a:1", state=state, boot=4, level_boot=4 if level else 3)
     assert (member.lives, member.may_be_primary) == (lives, primary)
 
 
-def test_a_node_without_a_boot_is_never_level() -> None:
+def test_node_without_a_boot_is_never_in_sync() -> None:
     assert not Member(2, "a:1", boot=0, level_boot=0).is_in_sync
 
 
 # Weights
 
 
-def test_an_operator_weighs_and_drains_a_member() -> None:
+def test_set_weight_changes_the_member_but_not_the_ring() -> None:
     plane = founded(2)
     assert plane.code(SetWeight(2, 64)) is Code.OK
     assert plane.state.members[2].vnodes == 64
@@ -152,14 +152,14 @@ def test_an_operator_weighs_and_drains_a_member() -> None:
     ],
     ids=str,
 )
-def test_what_a_weight_may_be(command: SetWeight, code: Code) -> None:
+def test_weights_are_validated(command: SetWeight, code: Code) -> None:
     plane = founded(2)
     plane.apply(node(3, node_type=NodeKind.PROXY))
     plane.apply(node(4, extended=False, boot=0))
     assert plane.code(command) is code
 
 
-def test_the_last_one_that_can_hold_data_is_not_drained_and_does_not_leave() -> None:
+def test_last_data_node_cannot_be_drained_or_leave() -> None:
     plane = founded(3)
     plane.apply(node(4, node_type=NodeKind.STORAGE))
     plane.apply(SetWeight(1, 0))
@@ -170,7 +170,7 @@ def test_the_last_one_that_can_hold_data_is_not_drained_and_does_not_leave() -> 
     assert plane.code(SetWeight(3, 0)) is Code.OK
 
 
-def test_a_restart_does_not_undo_what_an_operator_weighed_and_other_settings_do() -> None:
+def test_operator_weight_survives_a_restart_but_not_a_changed_setting() -> None:
     plane = founded(2)
     plane.apply(SetWeight(2, 0))
     plane.apply(node(2, boot=2, vnodes=0))
@@ -183,7 +183,7 @@ def test_a_restart_does_not_undo_what_an_operator_weighed_and_other_settings_do(
     assert plane.state.members[2].vnodes == 16
 
 
-def test_who_has_not_said_its_weight_has_none_until_it_says_it() -> None:
+def test_member_has_no_weight_until_it_announces_one() -> None:
     plane = founded()
     plane.apply(node(2, vnodes=0))
     assert plane.state.members[2].vnodes == 0
@@ -191,7 +191,7 @@ def test_who_has_not_said_its_weight_has_none_until_it_says_it() -> None:
     assert plane.state.members[2].vnodes == 128
 
 
-def test_who_joins_anew_keeps_its_weight() -> None:
+def test_rejoining_member_keeps_its_weight() -> None:
     plane = founded(2)
     plane.apply(SetWeight(2, 7))
     plane.apply(node(2, boot=1, fresh=True, vnodes=0))
@@ -199,14 +199,14 @@ def test_who_joins_anew_keeps_its_weight() -> None:
 
 
 @pytest.mark.parametrize("vnodes", [-1, VNODES_MAX_COUNT + 1])
-def test_a_node_with_a_weight_that_cannot_be_is_refused(vnodes: int) -> None:
+def test_node_with_an_invalid_weight_is_refused(vnodes: int) -> None:
     assert founded().code(node(2, vnodes=vnodes)) is Code.INVALID
 
 
 # Plans (rule 12)
 
 
-def test_a_plan_that_is_carried_out_makes_its_target_the_ring() -> None:
+def test_completed_plan_makes_its_target_the_ring() -> None:
     plane, index = planned(1, 2, 3)
     assert target_of(plane.state) == ring(1, 2, 3)
     assert plane.state.ring == ring(1)
@@ -215,21 +215,21 @@ def test_a_plan_that_is_carried_out_makes_its_target_the_ring() -> None:
     assert [plane.state.members[each].is_in_sync for each in (1, 2, 3)] == [True, True, True]
 
 
-def test_a_plan_that_is_given_up_leaves_the_ring_as_it_was() -> None:
+def test_aborted_plan_leaves_the_ring_unchanged() -> None:
     plane, index = planned(1, 2)
     assert plane.code(EndPlan(index, done=False, level=((2, 1),))) is Code.OK
     assert (plane.state.ring, plane.state.plan) == (ring(1), None)
     assert not plane.state.members[2].is_in_sync
 
 
-def test_a_plan_is_not_carried_out_where_one_that_was_level_has_started_again() -> None:
+def test_plan_does_not_complete_if_a_synced_member_restarted() -> None:
     plane, index = planned(1, 2)
     plane.apply(node(2, boot=2))
     assert plane.code(EndPlan(index, done=True, level=((1, 1), (2, 1)))) is Code.STALE
     assert plane.code(EndPlan(index, done=True, level=((1, 1), (2, 2)))) is Code.OK
 
 
-def test_a_plan_is_not_carried_out_for_one_that_is_no_member_any_more() -> None:
+def test_plan_does_not_complete_if_a_target_member_was_removed() -> None:
     plane, index = planned(1, 2)
     plane.apply(RemoveMember(2))
     assert plane.code(EndPlan(index, done=True)) is Code.STALE
@@ -251,7 +251,7 @@ def test_a_plan_is_not_carried_out_for_one_that_is_no_member_any_more() -> None:
     ],
     ids=str,
 )
-def test_what_a_plan_may_lead_to(target: tuple[RingMember, ...], code: Code) -> None:
+def test_plan_targets_are_validated(target: tuple[RingMember, ...], code: Code) -> None:
     plane = founded(3)
     plane.apply(node(4, node_type=NodeKind.PROXY))
     plane.apply(node(5, extended=False, boot=0))
@@ -268,17 +268,17 @@ def test_what_a_plan_may_lead_to(target: tuple[RingMember, ...], code: Code) -> 
     ],
     ids=["nothing", "damaged", "too long", "long reason"],
 )
-def test_a_plan_that_cannot_be_read_is_refused(wrong: BeginPlan) -> None:
+def test_malformed_plan_is_refused(wrong: BeginPlan) -> None:
     assert founded().code(wrong) is Code.INVALID
 
 
 @pytest.mark.parametrize("data", [b"", b"\xc1", encode_plan(PlanData(ring(1)))[:-1], encode_plan(PlanData(()))], ids=repr)
-def test_a_damaged_plan_is_no_plan(data: bytes) -> None:
+def test_decoding_a_damaged_plan_raises(data: bytes) -> None:
     with pytest.raises(MalformedMessageError):
         decode_plan(data)
 
 
-def test_who_is_removed_stays_in_the_ring_until_a_plan_moves_its_slots() -> None:
+def test_removed_member_stays_in_the_ring_until_a_plan_moves_its_slots() -> None:
     plane, index = planned(1, 2)
     plane.apply(EndPlan(index, done=True))
     plane.apply(RemoveMember(2))
@@ -288,10 +288,10 @@ def test_who_is_removed_stays_in_the_ring_until_a_plan_moves_its_slots() -> None
     assert plane.state.ring == ring(1)
 
 
-# The number of the views (rule 2)
+# View numbers (rule 2)
 
 
-def test_whatever_moves_a_primary_or_a_list_grows_the_ring_version_and_nothing_else_does() -> None:
+def test_ring_version_grows_only_if_primaries_or_replica_lists_change() -> None:
     plane = founded(2)
 
     def grows(*commands: object) -> bool:

@@ -1,4 +1,4 @@
-"""The control plane in a snapshot, and as one node holds it."""
+"""Snapshots of the cluster state, and the control state machine."""
 
 from __future__ import annotations
 
@@ -89,12 +89,12 @@ def test_a_snapshot_holds_all_of_the_state() -> None:
     ):
         plane.apply(command)
     state = msgspec.structs.replace(plane.state, voters=(1, 2), learners=(4,), placement=Placement.IN_ORDER)
-    # Every field is there to be lost.
+    # Every field is set, so that a lost one is detected.
     assert all(getattr(state, field) for field in state.__struct_fields__)
     assert decode_state(encode_state(state)) == state
 
 
-def test_equal_states_have_equal_bytes_in_whichever_order_they_came_about() -> None:
+def test_encoding_is_independent_of_command_order() -> None:
     commands: list[Command] = [
         node(2),
         node(3),
@@ -124,7 +124,7 @@ def test_a_damaged_snapshot_is_refused(damage: bytes) -> None:
 
 
 def views_of(state: ControlState) -> Any:
-    """Return what the views of slots depend on, and what members tell each other of the ring."""
+    """Return the state that slot views and ring updates depend on."""
     members = {
         each: (member.address, member.state, 0 != member.boot == member.level_boot) for each, member in state.members.items()
     }
@@ -135,7 +135,7 @@ def views_of(state: ControlState) -> Any:
 
 
 @given(st.lists(COMMANDS, max_size=30), st.integers(0, 30))
-def test_a_node_that_begins_from_a_snapshot_comes_to_the_same_state_and_the_same_answers(commands: list[Command], at: int) -> None:
+def test_machine_restored_from_a_snapshot_gives_the_same_state_and_outcomes(commands: list[Command], at: int) -> None:
     whole, restored = ControlMachine(), ControlMachine()
     for index, command in enumerate(commands, 1):
         if index == at + 1:
@@ -154,7 +154,7 @@ def test_a_node_that_begins_from_a_snapshot_comes_to_the_same_state_and_the_same
         assert restored.freeze() == whole.freeze()
 
 
-def test_a_machine_tells_of_changes_and_of_nothing_else() -> None:
+def test_changed_callback_fires_only_on_changes() -> None:
     machine = ControlMachine()
     seen: list[tuple[int, int]] = []
     machine.changed = lambda before, behind: seen.append((before.version, behind.version))
@@ -168,7 +168,7 @@ def test_a_machine_tells_of_changes_and_of_nothing_else() -> None:
     assert seen[2:] == [(2, 9)]
 
 
-def test_members_are_known_and_before_there_are_any_everybody_is() -> None:
+def test_machine_knows_only_members_unless_there_are_none() -> None:
     machine = ControlMachine()
     assert machine.knows(5)
     machine.apply(1, 0, encode_command(node(1)))

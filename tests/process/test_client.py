@@ -82,7 +82,7 @@ async def until(condition: Callable[[], bool], what: str) -> None:
 
 
 @pytest_twisted.ensureDeferred
-async def test_any_server_is_asked_for_keys_wherever_they_are(client: Client) -> None:
+async def test_commands_reach_their_keys_on_every_server_type(client: Client) -> None:
     assert all(await gatherResults([client.set(key, key) for key in KEYS]))
     assert await gatherResults([client.get(key) for key in KEYS]) == [key.encode() for key in KEYS]
     assert await client.delete(KEYS[0]) == 1
@@ -96,7 +96,7 @@ async def test_any_server_is_asked_for_keys_wherever_they_are(client: Client) ->
 
 
 @pytest_twisted.ensureDeferred
-async def test_a_command_that_waits_holds_nobody_up(client: Client) -> None:
+async def test_blocking_command_does_not_delay_others(client: Client) -> None:
     waiting = client.execute("BLPOP", "{queue}1", "{queue}2", 0)
     assert await client.set("greeting", "hello")
     assert not waiting.called
@@ -106,7 +106,7 @@ async def test_a_command_that_waits_holds_nobody_up(client: Client) -> None:
 
 
 @pytest_twisted.ensureDeferred
-async def test_a_transaction_runs_whole_or_not_at_all(client: Client) -> None:
+async def test_transaction_is_atomic(client: Client) -> None:
     await client.set("{stock}apples", 3)
     for number in range(5):
         async with client.transaction() as transaction:
@@ -125,7 +125,7 @@ async def test_a_transaction_runs_whole_or_not_at_all(client: Client) -> None:
 
 
 @pytest_twisted.ensureDeferred
-async def test_what_is_published_is_heard(client: Client) -> None:
+async def test_published_messages_are_received(client: Client) -> None:
     heard: list[tuple[str, bytes]] = []
     await client.subscribe("news", lambda *message: heard.append(message))
     await client.psubscribe("ne*", lambda *message: heard.append(message))
@@ -135,7 +135,7 @@ async def test_what_is_published_is_heard(client: Client) -> None:
 
 
 @pytest_twisted.ensureDeferred
-async def test_a_near_cache_answers_until_somebody_else_writes(three: list[NodeProcess], redis_port: int) -> None:
+async def test_near_cache_serves_reads_until_another_client_writes(three: list[NodeProcess], redis_port: int) -> None:
     for port in (three[0].resp_port, redis_port):
         async with Client(f"localhost:{port}", near_cache=1000, timeout=PATIENCE_SECONDS) as near:
             await gatherResults([near.set(key, "old") for key in KEYS])
@@ -216,7 +216,7 @@ def test_it_runs_in_asyncio(three: list[NodeProcess]) -> None:
 
 
 @pytest_twisted.ensureDeferred
-async def test_where_nobody_listens_the_error_says_so() -> None:
+async def test_refused_connection_raises_unreachable() -> None:
     async with Client(f"localhost:{free_port()}") as client:
         with pytest.raises(UnreachableError, match="refused"):
             await client.get("greeting")
@@ -224,11 +224,11 @@ async def test_where_nobody_listens_the_error_says_so() -> None:
 
 @pytest.mark.trial
 @pytest_twisted.ensureDeferred
-async def test_a_node_that_is_killed_costs_no_read_and_no_set(tmp_path: Path) -> None:
-    """Traffic goes on over the death of the node that the client began with; what is not known is said to be unknown."""
+async def test_killed_node_fails_no_get_or_set(tmp_path: Path) -> None:
+    """Traffic continues after the seed node dies. Commands with an unknown outcome are reported as such."""
     nodes = start_three(tmp_path)
     with redis.Redis(port=nodes[0].resp_port) as asking:
-        # A store that loses nothing when a node dies, so that what the client adds can be seen.
+        # A quorum store loses nothing when a node dies, so any error in the counts is the client's.
         asking.execute_command("HYPERCACHE.STORE", "CREATE", "exact", "LEVEL", "quorum")
     counters = [f"counter:{number}" for number in range(30)]
     counted, unknown = dict.fromkeys(counters, 0), dict.fromkeys(counters, 0)

@@ -1,4 +1,4 @@
-"""Clients that keep values themselves: redis-py with its cache, against one node and against three."""
+"""Client-side caching with redis-py, against one node and three."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def nodes(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFacto
             node.kill()
 
 
-def test_a_cached_value_is_read_from_the_cache_until_it_changes_wherever_that_is(nodes: list[NodeProcess]) -> None:
+def test_value_is_cached_until_it_changes_at_any_node(nodes: list[NodeProcess]) -> None:
     keys = [f"key:{number}" for number in range(20)]
     with (
         redis.Redis(port=nodes[0].resp_port, protocol=3, cache_config=CacheConfig(), socket_timeout=PATIENCE_SECONDS) as cached,
@@ -77,13 +77,13 @@ def test_a_thousand_clients_with_a_thousand_keys_each_take_bounded_memory(tmp_pa
         for turn in range(3):
             for number, client in enumerate(clients):
                 client.socket.sendall(request(b"MGET", *[f"{turn}:{number}:{key}" for key in range(1000)]))
-                # Behind what it is told of keys that are remembered no more.
+                # Skip the invalidations for keys evicted from the tracking table.
                 while not client.reply().startswith(b"*"):
                     pass
             used.append(process.memory_info().rss)
         with redis.Redis(port=node.resp_port) as asking:
             assert asking.info()["tracking_total_keys"] == 1_000_000
-        # What is beyond the bound takes the place of what was there.
+        # Beyond the limit, new keys replace old ones.
         assert used[1] - used[0] < 400 << 20, used
         assert used[3] - used[1] < 200 << 20, used
     finally:

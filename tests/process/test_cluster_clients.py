@@ -1,4 +1,4 @@
-"""Clients of Redis Cluster with three real nodes: they ask each of them, and add up what these say."""
+"""Redis Cluster clients against three real nodes: they query each node and sum the results."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def three(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[NodeProcess
 
 
 @pytest.mark.parametrize("port", ["resp_port", "cluster_clients_port"])
-def test_every_key_is_counted_once_wherever_the_client_begins(three: list[NodeProcess], port: str) -> None:
+def test_every_key_is_counted_once_from_either_port(three: list[NodeProcess], port: str) -> None:
     with redis.RedisCluster(host="127.0.0.1", port=getattr(three[0], port), socket_timeout=PATIENCE_SECONDS) as client:
         assert sorted(client.scan_iter()) == sorted(KEYS)
         assert client.dbsize(target_nodes="primaries") == len(KEYS)
@@ -60,23 +60,23 @@ def test_redis_cli_adds_up_what_the_masters_hold(three: list[NodeProcess], port:
         assert said in run.stdout
 
 
-def test_any_other_client_is_told_of_all_keys_by_each_node(three: list[NodeProcess]) -> None:
+def test_standalone_client_sees_all_keys_at_each_node(three: list[NodeProcess]) -> None:
     for node in three:
         with redis.Redis(port=node.resp_port) as client:
             assert client.dbsize() == len(KEYS)
             assert sorted(client.scan_iter()) == sorted(KEYS)
 
 
-def test_each_port_says_what_it_is(three: list[NodeProcess]) -> None:
+def test_each_port_reports_its_mode(three: list[NodeProcess]) -> None:
     for port, mode in ((three[0].resp_port, "standalone"), (three[0].cluster_clients_port, "cluster")):
         with redis.Redis(port=port, decode_responses=True) as client:
             assert client.info("server")["redis_mode"] == mode
             assert client.execute_command("HELLO", 3)["mode"] == mode
-            # Where it is 0, redis-cli --cluster and redis-py before 5.1 go no further.
+            # With 0, redis-cli --cluster and redis-py before 5.1 refuse to continue.
             assert client.info("cluster")["cluster_enabled"] == 1
 
 
-def test_what_a_client_asks_every_node_for_is_done_and_counted_once(three: list[NodeProcess]) -> None:
+def test_commands_sent_to_every_node_are_applied_and_counted_once(three: list[NodeProcess]) -> None:
     code = "#!lua name=mine\nredis.register_function('one', function() return 1 end)"
     with redis.RedisCluster(host="127.0.0.1", port=three[0].resp_port, socket_timeout=PATIENCE_SECONDS) as client:
         for _ in range(2):
@@ -99,7 +99,7 @@ def test_what_a_client_asks_every_node_for_is_done_and_counted_once(three: list[
             assert client.pubsub_channels(target_nodes="all") == [b"news"]
 
 
-def test_a_node_is_told_with_its_port_from_its_first_moment_on(tmp_path_factory: pytest.TempPathFactory) -> None:
+def test_cluster_slots_has_the_port_right_after_start_up(tmp_path_factory: pytest.TempPathFactory) -> None:
     node = NodeProcess(tmp_path_factory.mktemp("node"), "--resp", "0", "--listen", "0", "--admin", "off")
     try:
         node.wait_ready()
@@ -111,7 +111,7 @@ def test_a_node_is_told_with_its_port_from_its_first_moment_on(tmp_path_factory:
 
 
 def test_after_a_flush_at_every_node_nothing_is_left(three: list[NodeProcess]) -> None:
-    """The last test of these nodes: it takes their keys."""
+    """Must run last: it deletes the shared nodes' keys."""
     with redis.RedisCluster(host="127.0.0.1", port=three[2].resp_port, socket_timeout=PATIENCE_SECONDS) as client:
         first = client.get_node(port=three[0].cluster_clients_port, host="127.0.0.1")
         assert first is not None

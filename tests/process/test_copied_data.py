@@ -1,4 +1,4 @@
-"""A copy of a node's data directory that runs beside its original."""
+"""A node started on a copy of a running node's data directory."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def client_of(node: NodeProcess) -> redis.Redis:
 
 
 def copy_at_one_moment(node: NodeProcess, to: Path) -> None:
-    """Copy a node's data as a snapshot of its volume would: a node that runs renames and removes files meanwhile."""
+    """Copy a node's data like a volume snapshot. The node is paused, because it renames and removes files while it runs."""
     node.process.send_signal(signal.SIGSTOP)
     try:
         os.waitid(os.P_PID, node.process.pid, os.WSTOPPED)
@@ -34,7 +34,7 @@ def copy_at_one_moment(node: NodeProcess, to: Path) -> None:
 
 
 @pytest.mark.parametrize("count", [pytest.param(1, marks=pytest.mark.trial), 2])
-def test_a_copy_beside_its_original_takes_no_writes_and_says_why(start_node: Callable[..., NodeProcess], count: int) -> None:
+def test_duplicate_node_refuses_writes_and_says_why(start_node: Callable[..., NodeProcess], count: int) -> None:
     first = start_node(name="1")
     join = ("--join", first.cluster)
     original = start_node(*join, name="2") if count == 2 else first

@@ -1,4 +1,4 @@
-"""A node that may open few files, and has as many clients as fit."""
+"""A node with a low file descriptor limit and the maximum number of clients."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ class PoorNode(NodeProcess):
 
 
 @pytest.mark.trial
-def test_the_log_goes_on_where_no_file_is_left_for_it(tmp_path: Path) -> None:
+def test_log_survives_running_out_of_file_descriptors(tmp_path: Path) -> None:
     settings = [f"persistence.{each}" for each in ("mode=log", "fsync=always", "segment=64kb", "rewrite_after=0")]
     options = [word for each in settings for word in ("--set", each)]
     node = PoorNode(tmp_path, "--resp", "0", "--listen", "0", "--admin", "off", *options).wait_ready()

@@ -80,7 +80,7 @@ def test_watch_and_blocked_clients_through_any_node(start_node: Callable[..., No
                 first.socket.sendall(request("blpop", "jobs", 5))
                 with connect(one) as observer:
                     wait_until(lambda: b"blocked_clients:1" in observer.run("info", "clients"), what="a blocked client")
-                    # It follows the node's request to be notified on the link to the key's primary.
+                    # On the link to the key's primary, this follows the node's subscription request.
                     observer.run("llen", "jobs")
                     # In a raft store every member has to register it, after a read barrier.
                     second.run("llen", "jobs")

@@ -1,4 +1,4 @@
-"""Thousands of clients that wait for keys: what they cost, and that others are served meanwhile."""
+"""Thousands of blocked clients: their cost, and service to other clients."""
 
 from __future__ import annotations
 
@@ -26,11 +26,11 @@ pytestmark = [pytest.mark.trial, pytest.mark.process]
 
 MOST_COUNT = 10_000
 OWN_DESCRIPTORS_COUNT = 3_000
-"""So many a node keeps of those that it may have: for members, logs and links that shake hands."""
+"""Descriptors that a node reserves for members, logs and handshakes."""
 
 BLOCKED_MAX_BYTES = 8192
 SLOW_SECONDS = 5.0
-"""Nobody waits so long for others, however busy the machine is."""
+"""Upper limit for any reply, even on a loaded machine."""
 
 WAYS = (
     lambda key: (("BLPOP", key, 0), ("RPUSH", key, "v")),
@@ -66,7 +66,7 @@ class Crowd:
         self.sockets[number].sendall(request(*command))
 
     def neglect(self, number: int) -> None:
-        """Read nothing more of what one is sent; little of it finds room in the kernel."""
+        """Stop reading from one client, and shrink its receive buffer."""
         each = self.sockets[number]
         self._epoll.unregister(each.fileno())
         each.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
@@ -79,7 +79,7 @@ class Crowd:
             self.replies[number] += data
 
     def wait_for_all(self) -> list[bytes]:
-        """Return the reply to each client, and forget it."""
+        """Wait for a reply to each client. Return and clear the replies."""
 
         def all_there() -> bool:
             self.read(0.1)
@@ -92,7 +92,7 @@ class Crowd:
 
 @pytest.fixture
 def most() -> Iterator[int]:
-    """Allow this process and its nodes as many files as may be; return how many clients that makes."""
+    """Raise the file limit of this process and its nodes, and return the number of clients that fit."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     allowed = 4 * MOST_COUNT if hard == resource.RLIM_INFINITY else hard
     resource.setrlimit(resource.RLIMIT_NOFILE, (allowed, hard))
@@ -107,7 +107,7 @@ def resident_bytes(node: NodeProcess) -> int:
 
 
 def seconds_for_pushes(node: NodeProcess, client: redis.Redis) -> float:
-    """Return what some pushes to a key that nobody waits for take of the processor."""
+    """Return the CPU time of 20,000 pushes to a key without blocked clients."""
     stat = Path(f"/proc/{node.process.pid}/stat")
 
     def used() -> float:
@@ -128,7 +128,7 @@ def wait_for_blocked(client: redis.Redis, count: int) -> None:
     wait_until(lambda: client.info("clients")["blocked_clients"] == count, what=f"{count} clients that wait")
 
 
-def test_many_clients_that_wait_cost_little_and_each_gets_its_own(most: int, start_node: Callable[..., NodeProcess]) -> None:
+def test_many_blocked_clients_cost_little_and_each_gets_its_reply(most: int, start_node: Callable[..., NodeProcess]) -> None:
     node = start_node("--set", f"resp.max_clients={most + 16}")
     with redis.Redis(port=node.resp_port, socket_timeout=SLOW_SECONDS) as other, Crowd(node.resp_port, most) as crowd:
         for number in range(most):
@@ -152,14 +152,14 @@ def test_many_clients_that_wait_cost_little_and_each_gets_its_own(most: int, sta
         assert other.info("clients")["blocked_clients"] == 0
 
 
-def test_many_who_wait_for_one_key_are_served_in_their_order(most: int, start_node: Callable[..., NodeProcess]) -> None:
+def test_clients_blocked_on_one_key_are_served_in_order(most: int, start_node: Callable[..., NodeProcess]) -> None:
     node = start_node("--set", f"resp.max_clients={most + 16}")
     some = 500
     with redis.Redis(port=node.resp_port, socket_timeout=SLOW_SECONDS) as other, Crowd(node.resp_port, most) as crowd:
         for number in range(most):
             crowd.send(number, "BLPOP", "key", 0)
             if (number + 1) % some == 0:
-                # Who comes within a moment has no order that anybody could see.
+                # Clients that arrive together have no observable order.
                 wait_for_blocked(other, number + 1)
         wait_for_blocked(other, most)
         for number in range(most):
@@ -171,7 +171,7 @@ def test_many_who_wait_for_one_key_are_served_in_their_order(most: int, start_no
         assert [number // some for number in got] == [number // some for number in range(most)]
 
 
-def test_who_waits_for_keys_of_other_nodes_holds_up_nothing_between_them(most: int, start_node: Callable[..., NodeProcess]) -> None:
+def test_clients_blocked_on_remote_keys_do_not_stall_peer_links(most: int, start_node: Callable[..., NodeProcess]) -> None:
     nodes = [start_node()]
     nodes += [start_node("--join", nodes[0].cluster) for _ in range(2)]
     count = min(most, 6000)

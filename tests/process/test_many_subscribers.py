@@ -1,4 +1,4 @@
-"""Ten thousand subscribers, some of whom read nothing: what they cost, that each reader is told all, and that others are served."""
+"""10,000 subscribers, some of them stalled: memory cost, complete delivery and service to other clients."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ pytestmark = [pytest.mark.trial, pytest.mark.process]
 __all__ = ("most",)
 
 DEAF_SHARE = 10
-"""One in so many reads nothing."""
+"""One in this many subscribers reads nothing."""
 
 MESSAGES_COUNT = 60
 LISTENING_MAX_BYTES = 12 * 1024
@@ -33,7 +33,7 @@ def message(channel: str, text: str) -> bytes:
 
 
 def tell_all(client: redis.Redis, crowd: Crowd, deaf: int) -> None:
-    """Tell everybody, and those who do not read much more; others are served while each reader gets every byte in its order."""
+    """Publish to all, and much more to the stalled subscribers. Check each reader's bytes, and that SET stays responsive."""
     most = len(crowd.sockets)
     texts = [f"{number}:{'x' * 1000}" for number in range(MESSAGES_COUNT)]
     expected = b"".join([message("all", text) for text in texts])
@@ -66,7 +66,7 @@ def tell_all(client: redis.Redis, crowd: Crowd, deaf: int) -> None:
     wait_until(all_read, what="every message for every reader")
 
 
-def test_many_subscribers_are_told_all_and_cost_little(most: int, start_node: Callable[..., NodeProcess]) -> None:
+def test_many_subscribers_get_every_message_and_cost_little(most: int, start_node: Callable[..., NodeProcess]) -> None:
     node = start_node("--set", f"resp.max_clients={most + 16}")
     deaf = most // DEAF_SHARE
     left = []
@@ -90,16 +90,16 @@ def test_many_subscribers_are_told_all_and_cost_little(most: int, start_node: Ca
                     crowd.read(0.1)
                 assert crowd.replies[-1] == message(f"own{most - 1}", "last")
                 assert any(int(each["omem"]) > 0 for each in client.client_list())
-                # Of what waits for those who do not read there is one copy, but for what each socket is in the midst of.
+                # Stalled subscribers share one copy of the queued messages, except for each socket's partial write.
                 assert resident_bytes(node) - free < most * LISTENING_MAX_BYTES + deaf * UNREAD_MAX_BYTES
             wait_until(lambda: client.info("clients")["connected_clients"] == 1, what="the end of all others")
             assert client.pubsub_numsub("all") == [(b"all", 0)]
             left.append(resident_bytes(node))
-    # What they took serves the next: only the first find none yet, and leave pieces of all sizes.
+    # Freed memory is reused. Only the first round allocates new memory and fragments the heap.
     assert left[2] - left[1] < most * 1024
 
 
-def test_a_node_that_stops_does_not_wait_for_who_does_not_read(start_node: Callable[..., NodeProcess]) -> None:
+def test_shutdown_does_not_wait_for_stalled_subscribers(start_node: Callable[..., NodeProcess]) -> None:
     node = start_node()
     with redis.Redis(port=node.resp_port, socket_timeout=PATIENCE_SECONDS) as client, Crowd(node.resp_port, 500) as crowd:
         for number in range(500):

@@ -1,4 +1,4 @@
-"""A thousand clients that keep a thousand values near each: what it costs to tell them, and that others are served meanwhile."""
+"""1,000 clients that track 1,000 keys each: memory cost, invalidation and service to other clients."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ TRACKED_MAX_BYTES = 300
 
 
 @pytest.mark.usefixtures("most")
-def test_many_tracked_keys_cost_little_and_each_reader_is_told(start_node: Callable[..., NodeProcess]) -> None:
+def test_many_tracked_keys_cost_little_and_each_client_is_invalidated(start_node: Callable[..., NodeProcess]) -> None:
     node = start_node()
     with redis.Redis(port=node.resp_port, socket_timeout=SLOW_SECONDS) as other, Crowd(node.resp_port, CLIENTS_COUNT) as crowd:
         keys = [[f"key:{number}:{place}" for place in range(KEYS_COUNT)] for number in range(CLIENTS_COUNT)]

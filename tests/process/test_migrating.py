@@ -1,4 +1,4 @@
-"""MIGRATE: keys go to redis-server and to other nodes, whole, and are here or there afterwards."""
+"""MIGRATE to redis-server and to other nodes: each key ends up complete on one side."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ DATABASE = 5
 
 @pytest.fixture(scope="module")
 def nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[NodeProcess]]:
-    """Start two nodes that share the keys, and one by itself, which wants a password."""
+    """Start a two-node cluster, and a single node that requires a password."""
     started: list[NodeProcess] = []
     try:
         for options in ((), ("--join", "first"), ("--set", "resp.password=secret")):
@@ -75,7 +75,7 @@ def test_options_and_refusals_are_those_of_redis(nodes: list[NodeProcess], redis
         migrate(here, port, ["k"], "AUTH", "wrong", database=0)
     with pytest.raises(redis.ResponseError, match="Target instance replied with error: BUSYKEY"):
         migrate(here, port, ["k", "other"], "AUTH", "secret", database=0)
-    # What has arrived is gone, all else is still here.
+    # The migrated key is deleted here, and the refused one stays.
     assert (here.get("k"), here.exists("other"), closed.get("other")) == ("new", 0, "1")
     assert migrate(here, port, ["k"], "COPY", "REPLACE", "AUTH2", "default", "secret", database=0) == "OK"
     assert (here.get("k"), closed.get("k")) == ("new", "new")
@@ -93,7 +93,7 @@ def test_options_and_refusals_are_those_of_redis(nodes: list[NodeProcess], redis
 
 
 class SlowTarget(socketserver.StreamRequestHandler):
-    """Takes what it is sent; before its first answers, something happens."""
+    """Fake target that accepts everything, and calls a hook before it replies to the first RESTORE."""
 
     happens: Callable[[], object]
     seen: list[list[bytes]]
@@ -110,7 +110,7 @@ class SlowTarget(socketserver.StreamRequestHandler):
 
 
 @pytest.mark.parametrize("change", ["set", "delete"])
-def test_a_key_that_changes_on_its_way_arrives_as_it_is_in_the_end(nodes: list[NodeProcess], change: str) -> None:
+def test_key_changed_during_migration_arrives_in_its_final_state(nodes: list[NodeProcess], change: str) -> None:
     here = redis.Redis(port=nodes[0].resp_port)
     here.set("moving", "first")
     other = redis.Redis(port=nodes[0].resp_port)

@@ -1,4 +1,4 @@
-"""Real nodes as their users meet them: twistd, redis-cli, redis-py, plain sockets."""
+"""End-to-end tests of real nodes with twistd, redis-cli, redis-py and raw sockets."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ def client_of(node: NodeProcess) -> redis.Redis:
 
 
 class BasePeer:
-    """A plain socket that speaks version 0x01 alone."""
+    """A raw socket that speaks only version 0x01."""
 
     def __init__(self, port: int) -> None:
         self.socket = socket.create_connection(("127.0.0.1", port), PATIENCE_SECONDS)
@@ -84,7 +84,7 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProcess]:
 
 @pytest.fixture(scope="module")
 def three(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[NodeProcess]]:
-    """Start three nodes; the second joins the first, which has a key by then, and the third the second."""
+    """Start three nodes, each joining the previous one. The first has a key before the others join."""
     nodes: list[NodeProcess] = []
     try:
         for number in range(3):
@@ -156,7 +156,7 @@ tracking_clients tracking_total_items tracking_total_keys tracking_total_prefixe
 used_cpu_sys_children used_cpu_user used_cpu_user_children used_memory used_memory_dataset used_memory_lua used_memory_peak
 used_memory_rss used_memory_startup used_memory_vm_eval watching_clients
 """
-"""Fields that redis_exporter, Datadog's check and RedisInsight look for, as far as there is something true to be said."""
+"""Fields that redis_exporter, Datadog and RedisInsight read, if they have a meaningful value here."""
 
 
 def test_info_has_what_monitoring_reads(node: NodeProcess) -> None:
@@ -176,7 +176,7 @@ def test_info_has_what_monitoring_reads(node: NodeProcess) -> None:
         assert info["latency_percentiles_usec_lpush"].keys() == {"p50", "p99", "p99.9"}
 
 
-def test_a_heartbeat_comes_back(peer: BasePeer) -> None:
+def test_heartbeat_is_answered(peer: BasePeer) -> None:
     assert peer.ask(Heartbeat(5, 1755685845123456789, 3).encode_frame()) == HeartbeatResponse(1755685845123456789, 0)
 
 
@@ -197,7 +197,7 @@ def test_replicated_data_is_applied_acknowledged_and_readable(node: NodeProcess,
         assert answer.status == 1
 
 
-def test_the_ring_is_told(node: NodeProcess, peer: BasePeer) -> None:
+def test_ring_query_is_answered(node: NodeProcess, peer: BasePeer) -> None:
     answer = peer.ask(HashRingQuery(1).encode_frame())
     assert isinstance(answer, HashRingUpdate)
     assert [each.host for each in answer.nodes] == [node.cluster]
@@ -219,7 +219,7 @@ def test_errors_are_answered_with_their_codes(peer: BasePeer) -> None:
     assert peer.ask(beat) == HeartbeatResponse(2, 0)
 
 
-def test_service_goes_on_after_garbage_and_by_single_bytes(peer: BasePeer) -> None:
+def test_link_resyncs_after_garbage_and_accepts_single_bytes(peer: BasePeer) -> None:
     peer.send(b"\xaa" * 1024)
     beat = Heartbeat(1, 2, 3).encode_frame()
     assert peer.ask(beat) == HeartbeatResponse(2, 0)
@@ -250,7 +250,7 @@ def test_a_base_peer_that_joins_is_sent_every_write(start_node: Callable[..., No
         client.set("before", "1")
         peer = BasePeer(node.cluster_port)
         request = NodeJoinRequest(77, 0, 1, 0, "").encode_frame()
-        # It refuses for now until it has founded its cluster.
+        # The node refuses joins until it has founded its cluster.
         wait_until(lambda: peer.ask(request).status == Status.SUCCESS, what="a place in the cluster")
         received: list[ReplicateData] = []
 
@@ -286,7 +286,7 @@ def test_a_node_joins_any_other_and_is_linked_to_all(three: list[NodeProcess]) -
             wait_until(partial(is_linked, client), what="two links")
 
 
-def test_what_was_written_changed_and_deleted_at_one_node_is_so_at_all(three: list[NodeProcess]) -> None:
+def test_writes_expiry_and_deletes_replicate_to_all_nodes(three: list[NodeProcess]) -> None:
     with contextlib.ExitStack() as stack:
         one, two, other = (stack.enter_context(client_of(node)) for node in three)
         wait_until(lambda: other.get("before") == b"1", what="a key from before the others came")
@@ -302,7 +302,7 @@ def test_what_was_written_changed_and_deleted_at_one_node_is_so_at_all(three: li
         wait_until(lambda: one.dbsize() == other.dbsize() == 0, what="the flush")
 
 
-def test_a_client_that_routes_itself_reaches_every_key(three: list[NodeProcess]) -> None:
+def test_cluster_client_reaches_every_key(three: list[NodeProcess]) -> None:
     for node in three:
         with client_of(node) as client:
             wait_until(partial(has_all_primaries, client), what="a share of the slots for each")
@@ -314,7 +314,7 @@ def test_a_client_that_routes_itself_reaches_every_key(three: list[NodeProcess])
 
 
 def test_sigterm_ends_a_node_and_nothing_acknowledged_is_lost(three: list[NodeProcess]) -> None:
-    """The last test of these nodes: it costs one."""
+    """Must run last: it stops one of the shared nodes."""
     with contextlib.ExitStack() as stack:
         clients = [stack.enter_context(client_of(node)) for node in three]
         wait_until(lambda: all(map(has_all_primaries, clients)), what="a share of the slots for each")
@@ -325,7 +325,7 @@ def test_sigterm_ends_a_node_and_nothing_acknowledged_is_lost(three: list[NodePr
 
 
 def count_of_primaries(client: redis.Redis) -> int:
-    """Return how many nodes have slots, by the ring that a node goes by."""
+    """Return the number of nodes with slots in this node's ring view."""
     info: Any = client.execute_command("CLUSTER", "INFO")
     return int(info.partition(b"cluster_size:")[2].split()[0])
 
@@ -335,7 +335,7 @@ def has_all_primaries(client: redis.Redis) -> bool:
 
 
 def values_of(client: redis.Redis, keys: list[str]) -> list[Any]:
-    """Return what a node answers for each key, errors too."""
+    """Return the reply or error of a GET for each key."""
     with client.pipeline(transaction=False) as pipe:
         for key in keys:
             pipe.get(key)
@@ -403,7 +403,7 @@ def test_a_link_that_was_cut_heals_and_both_sides_converge(start_node: Callable[
         one.set("one", "1")
         two.set("two", "2")
         one.set("k", "1")
-        # Two writes within one millisecond are ordered by counter and node: both sides agree, but on either.
+        # Writes in the same millisecond are ordered by counter and node id, so either could win.
         written = time.time()
         wait_until(lambda: time.time() > written + 0.005, what="a later millisecond")
         two.set("k", "2")
@@ -471,7 +471,7 @@ def run_node(*options: str, cwd: Path) -> subprocess.CompletedProcess[str]:
     return subprocess.run(command, capture_output=True, text=True, cwd=cwd, timeout=PATIENCE_SECONDS, check=False)
 
 
-def test_cluster_clients_are_told_the_advertised_addresses(start_node: Callable[..., NodeProcess]) -> None:
+def test_cluster_clients_get_the_advertised_addresses(start_node: Callable[..., NodeProcess]) -> None:
     outer = ("--advertise", "127.0.0.1:17379", "--set", "resp.advertise=cache1.example.org:16379")
     with client_of(start_node(*outer)) as client:
         wait_until(lambda: b"@0 " not in client.execute_command("CLUSTER", "NODES"), what="the node's own entry in the log")
@@ -486,7 +486,7 @@ def test_the_plug_in_is_found_from_outside_of_the_checkout(tmp_path: Path) -> No
     assert "node" in shown.stdout
 
 
-def test_a_wrong_start_ends_with_one_clear_line_and_an_exit_code(tmp_path: Path) -> None:
+def test_bad_arguments_exit_with_one_clear_line_and_an_error_code(tmp_path: Path) -> None:
     for options, said in (
         (("node", "--set", "memory.maxmemry=1"), "did you mean memory.maxmemory"),
         ((), "name a role"),
@@ -507,7 +507,7 @@ def test_a_port_or_a_data_directory_in_use_is_named(node: NodeProcess, tmp_path:
     assert "in use by another node" in used.stdout + used.stderr
 
 
-def test_the_admin_port_tells_health_and_figures(node: NodeProcess) -> None:
+def test_admin_port_serves_health_and_stats(node: NodeProcess) -> None:
     import json
     from urllib.request import urlopen
 

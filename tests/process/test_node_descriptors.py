@@ -1,4 +1,4 @@
-"""Real nodes that may have few files open, and more clients and peers than that."""
+"""Real nodes with more clients and peers than their file descriptor limit allows."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ FULL = b"-ERR max number of clients reached\r\n"
 
 @pytest.fixture(autouse=True)
 def sockets_of_its_own() -> Iterator[None]:
-    """Let this process have as many sockets as the tests want."""
+    """Raise this process's file descriptor limit."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (min(hard, 20_000), hard))
     yield
@@ -34,7 +34,7 @@ def sockets_of_its_own() -> Iterator[None]:
 
 @pytest.fixture
 def limited(tmp_path: Path) -> Iterator[Callable[..., NodeProcess]]:
-    """Return a function that starts nodes that may have so many files open."""
+    """Return a function that starts nodes with a given file descriptor limit."""
     nodes: list[NodeProcess] = []
 
     def start(files: int, *options: str) -> NodeProcess:
@@ -88,14 +88,14 @@ def _serves(client: redis.Redis) -> bool:
     return False
 
 
-def test_silent_peers_and_operators_take_no_descriptors_from_others(limited: Callable[..., NodeProcess]) -> None:
+def test_silent_peer_and_admin_connections_do_not_exhaust_descriptors(limited: Callable[..., NodeProcess]) -> None:
     node = limited(1024, "--set", "cluster.hello_timeout=0.2")
     process = psutil.Process(node.process.pid)
     with contextlib.ExitStack() as stack:
         for count, port in ((1600, node.cluster_port), (200, int(node.admin.rpartition(":")[2]))):
             for _ in range(count):
                 stack.enter_context(socket.create_connection(("127.0.0.1", port)))
-        # Those that say nothing are taken for base peers after a while.
+        # Silent connections are treated as base peers after the Hello timeout.
         wait_until(lambda: states(node) == {"connected": 64}, what="the end of the handshakes")
         assert process.num_fds() < 200
         with redis.Redis(port=node.resp_port, socket_timeout=PATIENCE_SECONDS) as client:

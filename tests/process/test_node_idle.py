@@ -1,4 +1,4 @@
-"""Real nodes that nobody asks rest, and are awake for whatever is due."""
+"""Real nodes go idle without requests, and wake for pending work."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def start_two(start_node):
     return leader, follower
 
 
-def test_a_request_ends_the_rest_of_its_node_of_replicas_and_of_who_runs_it(start_node):
+def test_request_wakes_its_node_the_replicas_and_the_primary(start_node):
     leader, follower = start_two(start_node)
     with redis.Redis(port=follower.resp_port) as client:
         client.ping()
@@ -38,16 +38,16 @@ def test_a_request_ends_the_rest_of_its_node_of_replicas_and_of_who_runs_it(star
         client.set("key", "value")
         wait_until(lambda: not rests(leader))
         wait_until(lambda: rests(leader) and rests(follower))
-        # Some of these are the other node's.
+        # Some of these keys belong to the other node.
         for number in range(50):
             client.get(f"key{number}")
         assert not rests(leader)
 
 
-def test_no_node_rests_just_before_a_deadline(start_node):
+def test_node_does_not_go_idle_just_before_a_key_expires(start_node):
     node = start_node("--admin", "0")
     with redis.Redis(port=node.resp_port) as client:
-        # It is due when a rest could have begun.
+        # The key expires just after the node could have gone idle.
         client.set("key", "value", px=int((REST_AFTER_SECONDS + REST_TICK_SECONDS) * 1000))
     wait_until(lambda: rests(node))
     assert figures(node)["stores"]["default"]["expired"] == 1

@@ -1,4 +1,4 @@
-"""A real node's figures as Prometheus reads them."""
+"""Prometheus metrics of a real node."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def node(tmp_path: Path) -> Iterator[NodeProcess]:
     node.kill()
 
 
-def test_metrics_and_stats_tell_the_same_numbers(node: NodeProcess) -> None:
+def test_metrics_and_stats_report_the_same_numbers(node: NodeProcess) -> None:
     answer = HeartbeatResponse(9, 0).encode_frame()
     with socket.create_connection(("127.0.0.1", node.cluster_port), PATIENCE_SECONDS) as peer:
         peer.sendall(Heartbeat(1, 9, 3).encode_frame() * 50)

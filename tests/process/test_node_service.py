@@ -1,4 +1,4 @@
-"""Real nodes as services: signals, daemons, a service manager, probes, and the line that says how to reach them."""
+"""Real nodes as services: signals, daemon mode, sd_notify, health probes and the ready line."""
 
 from __future__ import annotations
 
@@ -68,9 +68,9 @@ def said(node: NodeProcess, text: str) -> None:
 # Signals
 
 
-def test_no_signal_but_those_that_mean_it_ends_a_node(start: Callable[..., NodeProcess]) -> None:
+def test_sighup_and_user_signals_do_not_stop_a_node(start: Callable[..., NodeProcess]) -> None:
     node = start(*PORTS)
-    # From the moment on that it is one: before that it is Python alone.
+    # Wait until the node handles signals. Before that, Python's defaults apply.
     wait_until(lambda: _holds_signals(node.process.pid), what="the node's beginning")
     for _ in range(2):
         for number in (signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2):
@@ -89,7 +89,7 @@ def _holds_signals(process: int) -> bool:
     return bool((held | caught) >> (signal.SIGHUP - 1) & 1)
 
 
-def test_sighup_has_settings_keys_and_certificates_read_again(start: Callable[..., NodeProcess], tmp_path: Path) -> None:
+def test_sighup_reloads_settings_keys_and_certificates(start: Callable[..., NodeProcess], tmp_path: Path) -> None:
     authority = TestAuthority(tmp_path / "ca")
     files = authority.node(1)
     keys = tmp_path / "keys"
@@ -148,7 +148,7 @@ def test_a_daemon_serves_when_twistd_returns_and_its_threads_and_its_disk_work(t
         assert match is not None
         with redis.Redis(port=int(match[1].rpartition(":")[2]), socket_timeout=PATIENCE_SECONDS) as client:
             assert client.set("k", "v")
-            # By a thread.
+            # BGSAVE uses a thread.
             assert client.bgsave()
             wait_until(lambda: client.info("persistence")["rdb_saves"], what="the snapshot")
         assert "#warn" not in log
@@ -163,14 +163,16 @@ def test_a_daemon_serves_when_twistd_returns_and_its_threads_and_its_disk_work(t
 def test_a_daemon_that_cannot_start_says_so_and_leaves_no_pid_file(tmp_path: Path, mode: str) -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         port = taken.getsockname()[1]
-        # The cluster port is opened when the stores are read.
+        # The cluster port is opened after the stores are loaded.
         failed = daemon(tmp_path, "--resp", "0", "--listen", str(port), "--admin", "off", "--set", f"persistence.mode={mode}")
     assert failed.returncode == 1
     assert failed.stderr.startswith(f"hypercache: cannot start: cluster.listen: cannot listen on {port}:")
     assert not (tmp_path / "twistd.pid").exists()
 
 
-def test_a_daemon_that_cannot_be_made_says_so_and_leaves_no_pid_file(start: Callable[..., NodeProcess], tmp_path: Path) -> None:
+def test_daemon_that_fails_in_construction_says_so_and_leaves_no_pid_file(
+    start: Callable[..., NodeProcess], tmp_path: Path
+) -> None:
     node = start(*PORTS).wait_ready()
     failed = daemon(tmp_path, *PORTS, "--data-dir", str(node.directory / "data"))
     assert failed.returncode == 1
@@ -180,10 +182,10 @@ def test_a_daemon_that_cannot_be_made_says_so_and_leaves_no_pid_file(start: Call
     assert "Traceback" not in (tmp_path / "twistd.log").read_text()
 
 
-# A service manager
+# Service manager
 
 
-def test_a_service_manager_hears_of_the_start_of_life_of_settings_and_of_the_end(
+def test_sd_notify_reports_ready_watchdog_reloading_and_stopping(
     start: Callable[..., NodeProcess], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     place = tmp_path / "notify"
@@ -193,7 +195,7 @@ def test_a_service_manager_hears_of_the_start_of_life_of_settings_and_of_the_end
         manager.settimeout(PATIENCE_SECONDS)
 
         def hear(wanted: str) -> None:
-            """Wait for an assignment."""
+            """Wait for a notification that contains `wanted`."""
             while wanted not in (message := manager.recv(4096).decode()).split("\n"):
                 heard.append(message)
             heard.append(message)
@@ -219,7 +221,7 @@ def test_a_service_manager_hears_of_the_start_of_life_of_settings_and_of_the_end
 
 
 class Loading(NodeProcess):
-    """A node that never comes to an end with its stores."""
+    """A node that never finishes loading its stores."""
 
     script = """
 from twisted.internet.defer import Deferred
@@ -230,7 +232,7 @@ run()"""
     twistd = (sys.executable, "-c", script)
 
 
-def test_probes_are_answered_while_the_stores_are_read(start: Callable[..., NodeProcess]) -> None:
+def test_probes_are_answered_while_stores_are_loading(start: Callable[..., NodeProcess]) -> None:
     port = free_port()
     start("--resp", "0", "--listen", "0", "--admin", str(port), kind=Loading)
     wait_until(lambda: answers(port), what="the port for operators")
@@ -241,7 +243,7 @@ def test_probes_are_answered_while_the_stores_are_read(start: Callable[..., Node
     assert probe(port, "/stats")[0] == 200
 
 
-def test_a_node_that_answers_clusterdown_lives_and_is_not_ready(start: Callable[..., NodeProcess]) -> None:
+def test_node_that_answers_clusterdown_is_live_but_not_ready(start: Callable[..., NodeProcess]) -> None:
     nobody = free_port()
     lost = start(*PORTS, "--join", f"127.0.0.1:{nobody}").wait_ready()
     port = int(lost.admin.rpartition(":")[2])
@@ -249,7 +251,7 @@ def test_a_node_that_answers_clusterdown_lives_and_is_not_ready(start: Callable[
         client.set("k", "v")
     assert probe(port, "/health/live")[0] == 200
     assert probe(port, "/health/ready") == (503, {"status": "not serving", "reason": "it has not joined the cluster yet"})
-    # As ever: a node that is cut off is not to be started again for that.
+    # /health stays 200: a partitioned node should not be restarted.
     assert probe(port, "/health")[0] == 200
 
 
@@ -269,15 +271,15 @@ def test_a_node_that_is_cut_off_and_refuses_is_not_ready_until_others_are_back(s
     wait_until(lambda: probe(port, "/health/ready")[0] == 200, what="a node that serves again")
 
 
-# The line that says how to reach it
+# The ready line
 
 
-# The others have what these have, and more.
+# The other cases cover these too.
 LESS = [pytest.param(what, marks=pytest.mark.trial) for what in ("plain", "TLS")]
 
 
 @pytest.mark.parametrize("what", ["another address", "a password", "TLS with certificates of clients", "a socket", *LESS])
-def test_the_hint_of_the_ready_line_works_as_it_stands(start: Callable[..., NodeProcess], tmp_path: Path, what: str) -> None:
+def test_redis_cli_hint_in_the_ready_line_works_verbatim(start: Callable[..., NodeProcess], tmp_path: Path, what: str) -> None:
     program("redis-cli", "redis-tools")
     files = TestAuthority(tmp_path / "an authority").node(1)
     tls = ("--set", f"resp_tls.certificate={files.certificate}", "--set", f"resp_tls.key={files.key}")

@@ -1,4 +1,4 @@
-"""Proxies before real nodes, as their users meet them."""
+"""End-to-end tests of proxies in front of real nodes."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ class ProxyProcess(NodeProcess):
 
 
 class Cluster:
-    """Three nodes and two proxies, of which one keeps values near and the other only sends on.
+    """Three nodes and two proxies: one with a near cache, and one that only forwards.
 
     Attributes:
         nodes: the nodes.
@@ -64,7 +64,7 @@ class Cluster:
         return process.wait_ready()
 
     def is_whole(self, proxy: NodeProcess) -> bool:
-        """Say whether a proxy is linked with all nodes, and all of these hold slots."""
+        """Return whether a proxy is linked to all nodes, and they all hold slots."""
         with client_of(proxy) as client:
             members = client.execute_command("HYPERCACHE.NODE", "LIST")
             facts = [dict(zip(each[::2], each[1::2], strict=True)) for each in members]
@@ -73,7 +73,7 @@ class Cluster:
             return len(holding) == NODES_COUNT and linked >= NODES_COUNT
 
     def kill(self) -> None:
-        """End everything."""
+        """Kill all processes."""
         for each in self._processes:
             if each.process.poll() is None:
                 each.kill()
@@ -94,12 +94,12 @@ def client_of(node: NodeProcess, protocol: int = 2) -> redis.Redis:
 
 
 def session_of(node: NodeProcess) -> redis.Redis:
-    """Return a client of one connection, which remembers what it has selected."""
+    """Return a single-connection client, so that SELECT persists."""
     return redis.Redis(port=node.resp_port, socket_timeout=PATIENCE_SECONDS, single_connection_client=True)
 
 
 def are_there(client: redis.Redis, keys: list[str]) -> bool:
-    """Say whether every key is there, with itself as its value."""
+    """Return whether every key exists and has its own name as its value."""
     return all(client.get(key) == key.encode() for key in keys)
 
 
@@ -136,7 +136,7 @@ def test_redis_benchmark_works_through_a_proxy(cluster: Cluster) -> None:
     assert "rror" not in result.stdout + result.stderr
 
 
-def test_named_stores_of_every_level_are_made_selected_and_dropped_through_a_proxy(cluster: Cluster) -> None:
+def test_named_stores_are_created_selected_and_dropped_through_a_proxy(cluster: Cluster) -> None:
     with client_of(cluster.plain) as client, client_of(cluster.near) as other:
         for name, level in (("catalog", "async"), ("ledger", "raft")):
             assert client.execute_command("HYPERCACHE.STORE", "CREATE", name, "LEVEL", level) == b"OK"
@@ -156,7 +156,7 @@ def test_named_stores_of_every_level_are_made_selected_and_dropped_through_a_pro
             client.execute_command("HYPERCACHE.STORE", "DROP", "default")
 
 
-def test_what_is_kept_near_changes_when_another_door_writes_it(cluster: Cluster) -> None:
+def test_near_cache_is_invalidated_by_a_write_at_a_node(cluster: Cluster) -> None:
     with client_of(cluster.near) as near, client_of(cluster.nodes[1]) as door:
         door.set("hot", "old")
         wait_until(lambda: near.get("hot") == b"old", what="the first value")
@@ -165,11 +165,11 @@ def test_what_is_kept_near_changes_when_another_door_writes_it(cluster: Cluster)
             assert near.get("hot") == b"old"
         assert near.info("proxy")["near_hits"] >= hits + 99
         door.set("hot", "new")
-        # Its age would end it after an hour.
+        # The entry would only expire after an hour.
         wait_until(lambda: near.get("hot") == b"new", what="what was pushed")
 
 
-def test_a_proxy_does_not_ask_for_what_a_node_says_it_lacks(cluster: Cluster) -> None:
+def test_key_filters_answer_misses_in_the_proxy(cluster: Cluster) -> None:
     with client_of(cluster.near) as near, client_of(cluster.nodes[0]) as door:
         near.set("there", "x")
         wait_until(lambda: near.info("proxy").get("filters_trusted", 0) >= NODES_COUNT, what="every node's filter")
@@ -177,14 +177,14 @@ def test_a_proxy_does_not_ask_for_what_a_node_says_it_lacks(cluster: Cluster) ->
         assert [near.get(f"never:{number}") for number in range(200)] == [None] * 200
         assert near.info("proxy")["reads_filtered"] > filtered + 100
         assert near.get("there") == b"x"
-        # Written through this proxy it is there at once, and written elsewhere soon.
+        # A write through this proxy is visible at once, and other writes soon after.
         near.set("never:1", "now")
         assert near.get("never:1") == b"now"
         door.set("never:2", "soon")
         wait_until(lambda: near.get("never:2") == b"soon", what="what another door has written")
 
 
-def test_a_proxy_tells_its_figures(cluster: Cluster) -> None:
+def test_proxy_reports_its_stats(cluster: Cluster) -> None:
     with client_of(cluster.plain) as client:
         client.set("k", "v")
         assert client.info("proxy")["commands_sent"] >= 1
@@ -206,8 +206,8 @@ def test_a_proxy_without_a_cluster_to_join_says_so(tmp_path: Path) -> None:
 
 
 @pytest.mark.trial
-def test_clients_of_a_proxy_go_on_when_a_node_dies_and_a_proxy_goes_in_good_order(cluster: Cluster) -> None:
-    """The last test here: it costs a node and a proxy."""
+def test_proxy_clients_survive_a_node_failure_and_the_proxy_stops_cleanly(cluster: Cluster) -> None:
+    """Must run last: it stops a shared node and a proxy."""
     with client_of(cluster.plain) as client:
         keys = [f"alive{number}" for number in range(200)]
         refusals: set[str] = set()
@@ -223,7 +223,7 @@ def test_clients_of_a_proxy_go_on_when_a_node_dies_and_a_proxy_goes_in_good_orde
             try:
                 return are_there(client, keys) and all(client.set(key, key) for key in keys)
             except redis.exceptions.ClusterDownError:
-                # redis-py takes the code off the text of errors that it knows.
+                # redis-py strips the code from errors that it knows.
                 refusals.add("CLUSTERDOWN")
                 return False
             except redis.ResponseError as error:
@@ -231,7 +231,7 @@ def test_clients_of_a_proxy_go_on_when_a_node_dies_and_a_proxy_goes_in_good_orde
                 return False
 
         wait_until(served, what="the other nodes' answers")
-    # Never anything but what says that it is to be tried again, or that nobody knows.
+    # The only errors are "try again" and "outcome unknown".
     assert refusals <= {"CLUSTERDOWN", "UNKNOWN"}
     assert cluster.plain.terminate() in (0, -signal.SIGTERM)
     assert "stopped" in cluster.plain.log.read_text()

@@ -1,4 +1,4 @@
-"""Whatever clients send, in any order, is answered as the real redis-server answers it: by one node, and by three."""
+"""Random command sequences get the same replies as from redis-server, on one node and on three."""
 
 from __future__ import annotations
 

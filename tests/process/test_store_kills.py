@@ -1,4 +1,4 @@
-"""Real nodes that keep their stores on disk, killed under load: what each fsync promises is there again."""
+"""Persistent nodes killed under load recover the data that their fsync policy guarantees."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def client_of(node: NodeProcess) -> redis.Redis:
 
 
 class Load:
-    """Writes keys, each a value that counts up, until the node is gone; when each was acknowledged is kept."""
+    """Writes increasing values until the node is gone, and records when each was acknowledged."""
 
     def __init__(self, port: int, keys: int = 200) -> None:
         self._port = port
@@ -46,7 +46,7 @@ class Load:
         self._thread.start()
 
     def has_run(self, seconds: float) -> bool:
-        """Whether it has written for so long, and a lot."""
+        """Return whether the load has run for `seconds` and made over 2,000 writes."""
         return self.count > 2000 and time.monotonic() > self._began + seconds
 
     def join(self) -> None:
@@ -143,7 +143,7 @@ def test_a_killed_node_has_its_last_snapshot(tmp_path: Path) -> None:
     assert node.process.wait(20) == 0
 
 
-def test_an_orderly_stop_keeps_everything_whatever_the_fsync(tmp_path: Path) -> None:
+def test_clean_stop_keeps_all_data_with_any_fsync_policy(tmp_path: Path) -> None:
     node = node_in(tmp_path, "mode=log", "fsync=no")
     client = client_of(node)
     client.set("key", "value")
@@ -155,7 +155,7 @@ def test_an_orderly_stop_keeps_everything_whatever_the_fsync(tmp_path: Path) -> 
     node.kill()
 
 
-def test_a_node_refuses_to_start_on_a_damaged_log_and_names_file_and_place(tmp_path: Path) -> None:
+def test_damaged_log_stops_start_up_and_names_file_and_offset(tmp_path: Path) -> None:
     node = node_in(tmp_path, "mode=log", "fsync=always", "segment=64kb")
     client = client_of(node)
     for number in range(100):

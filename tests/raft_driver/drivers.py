@@ -1,4 +1,4 @@
-"""Drivers of one group on a clock that is advanced, with disks whose fsync a test lets happen."""
+"""A group of Raft drivers on a fake clock, with disks whose fsync the test controls."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ LATENCY_SECONDS = 0.001
 
 
 def outcome(deferred: Deferred[Any]) -> Any:
-    """Return what a Deferred has fired with, a failure's exception too."""
+    """Return a fired Deferred's result, or its exception."""
     found: list[Any] = []
     deferred.addBoth(found.append)
     assert found, "it has not fired"
@@ -35,7 +35,7 @@ def outcome(deferred: Deferred[Any]) -> Any:
 
 
 class Disk:
-    """What a node keeps: `hypercache.raft_driver.contracts.Storage` as plain fields."""
+    """In-memory `hypercache.raft_driver.contracts.Storage`."""
 
     def __init__(self) -> None:
         self.hard_state = HardState()
@@ -89,7 +89,7 @@ class Disk:
 
 
 class HeldJournal:
-    """Does work when a test lets it, or at once."""
+    """A journal that runs jobs promptly, or on `release` while it is held."""
 
     def __init__(self, clock: Any) -> None:
         self._clock = clock
@@ -105,7 +105,7 @@ class HeldJournal:
         self.run(partial(storage.write, readies), done)
 
     def release(self) -> None:
-        """Do what waits."""
+        """Run the pending jobs."""
         jobs, self._jobs = self._jobs, []
         for work, done in jobs:
             try:
@@ -120,7 +120,7 @@ class HeldJournal:
 
 
 class Notes:
-    """A state machine that keeps what it is given, in order; its answers count."""
+    """A state machine that records entries in order and answers with their count."""
 
     def __init__(self) -> None:
         self.notes: list[bytes] = []
@@ -209,7 +209,7 @@ class Member:
         self.group.carry(self.node_id, outbound)
 
     def flush(self) -> None:
-        """All is on its way."""
+        """Do nothing: messages are not buffered."""
 
 
 class Group:

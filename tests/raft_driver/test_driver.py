@@ -1,4 +1,4 @@
-"""The driver: what waits for the disk, what is sent again, what ends the node."""
+"""The Raft driver: durability ordering, retries and fatal errors."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from hypercache.wire.messages import AppendEntries, AppendResponse, LogEntry, Pr
 from tests.raft_driver.drivers import TICK_SECONDS, Group, outcome
 
 
-def test_a_proposal_is_applied_by_all_and_answered_where_it_was_made() -> None:
+def test_proposal_is_applied_everywhere_and_answered_at_the_proposer() -> None:
     group = Group(3)
     group.elect(1)
     at_leader, at_follower = group[1].driver.propose(b"a"), group[2].driver.propose(b"b")
@@ -21,7 +21,7 @@ def test_a_proposal_is_applied_by_all_and_answered_where_it_was_made() -> None:
     assert not group[2].machine.prepared
 
 
-def test_nothing_is_promised_before_the_disk_has_it() -> None:
+def test_entries_are_not_acknowledged_before_they_are_durable() -> None:
     group = Group(3)
     group.elect(1)
     follower = group[2]
@@ -37,7 +37,7 @@ def test_nothing_is_promised_before_the_disk_has_it() -> None:
     assert outcome(answer) == b"1"
 
 
-def test_no_vote_leaves_before_the_disk_has_it() -> None:
+def test_vote_is_not_sent_before_it_is_durable() -> None:
     group = Group(3)
     group.cut.add(3)
     group[2].journal.held = True
@@ -49,7 +49,7 @@ def test_no_vote_leaves_before_the_disk_has_it() -> None:
     group.until(lambda: group[1].driver.leads, 0.05)
 
 
-def test_what_comes_while_the_disk_writes_shares_one_write() -> None:
+def test_proposals_during_a_disk_write_share_the_next_write() -> None:
     group = Group(3)
     leader = group.elect(1)
     leader.journal.held = True
@@ -68,7 +68,7 @@ def test_what_comes_while_the_disk_writes_shares_one_write() -> None:
 def test_a_proposal_is_sent_to_the_next_leader_and_applied_once() -> None:
     group = Group(3)
     group.elect(1)
-    # Node 1 takes it and cannot say so.
+    # Node 1 receives the proposal but cannot respond.
     answer = group[3].driver.propose(b"once")
     group.run(0.0015)
     group.cut.add(1)
@@ -90,7 +90,7 @@ def test_a_proposal_during_a_leader_transfer_goes_to_the_next_leader(proposer: i
     assert group.leader.node_id == 2
 
 
-def test_a_proposal_outlasts_a_leader_transfer_that_fails() -> None:
+def test_proposal_survives_a_failed_leader_transfer() -> None:
     group = Group(3)
     group.elect(1)
     group.cut.add(2)
@@ -100,7 +100,7 @@ def test_a_proposal_outlasts_a_leader_transfer_that_fails() -> None:
     assert sorted(map(outcome, answers)) == [b"1", b"2"]
 
 
-def test_a_copy_that_is_in_the_log_twice_is_applied_once_and_answered_the_same() -> None:
+def test_duplicate_log_entry_is_applied_once_with_the_same_result() -> None:
     group = Group(3)
     leader = group.elect(1)
     answer = group[2].driver.propose(b"once")
@@ -114,7 +114,7 @@ def test_a_copy_that_is_in_the_log_twice_is_applied_once_and_answered_the_same()
     assert [member.machine.notes for member in group.members.values()] == [[b"once"]] * 3
 
 
-def test_what_a_removed_client_proposed_is_not_applied() -> None:
+def test_proposal_of_a_removed_client_is_not_applied() -> None:
     group = Group(3)
     group.elect(1)
     for member in group.members.values():
@@ -125,7 +125,7 @@ def test_what_a_removed_client_proposed_is_not_applied() -> None:
     assert not group[1].machine.notes
 
 
-def test_the_answers_of_who_has_left_are_forgotten_by_all() -> None:
+def test_session_of_a_removed_member_is_dropped_everywhere() -> None:
     group = Group(3)
     group.elect(1)
     group[2].driver.propose(b"a")
@@ -139,7 +139,7 @@ def test_the_answers_of_who_has_left_are_forgotten_by_all() -> None:
     assert group[1].driver.applying.sessions.encode().count(b"2") == 1, "of node 1 alone, which was told 2"
 
 
-def test_without_a_leader_a_proposal_is_certainly_not_done() -> None:
+def test_proposal_without_a_leader_fails_definitely() -> None:
     group = Group(3)
     answer = group[1].driver.propose(b"a")
     group.cut |= {2, 3}
@@ -147,7 +147,7 @@ def test_without_a_leader_a_proposal_is_certainly_not_done() -> None:
     assert isinstance(outcome(answer), NotLeaderError)
 
 
-def test_a_leader_that_lost_its_majority_does_not_know_what_became_of_a_proposal() -> None:
+def test_proposal_at_an_isolated_leader_has_an_unknown_outcome() -> None:
     group = Group(3)
     group.elect(1)
     group.cut.add(1)
@@ -156,7 +156,7 @@ def test_a_leader_that_lost_its_majority_does_not_know_what_became_of_a_proposal
     assert isinstance(outcome(answer), OutcomeUnknownError)
 
 
-def test_proposals_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_pending_proposals_are_limited(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("hypercache.raft_driver.proposals.RAFT_PROPOSALS_MAX_COUNT", 10)
     group = Group(3)
     answers = [group[1].driver.propose(b"a") for _ in range(11)]
@@ -164,7 +164,7 @@ def test_proposals_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     assert not answers[9].called
 
 
-def test_a_read_waits_for_a_majority_and_for_what_it_must_see() -> None:
+def test_read_waits_for_a_majority_and_for_earlier_writes() -> None:
     group = Group(3)
     group.elect(1)
     group[1].driver.propose(b"a")
@@ -185,7 +185,7 @@ def test_a_leader_that_is_cut_off_serves_no_read() -> None:
     assert isinstance(outcome(read), NotLeaderError)
 
 
-def test_reads_of_one_turn_share_a_round() -> None:
+def test_reads_of_one_iteration_share_a_heartbeat_round() -> None:
     group = Group(3)
     leader = group.elect(1)
     group.run(0.05)
@@ -204,7 +204,7 @@ def test_a_pause_ends_the_lease_before_a_read_is_served() -> None:
     group.run(0.002)
     assert outcome(read) is None, "within its lease a leader asks nobody"
     group.cut.add(1)
-    # The process stood still: its clock is far ahead of its ticks.
+    # The process was paused: its clock is far ahead of its ticks.
     group[1].driver._next_tick -= 20 * TICK_SECONDS
     late = group[1].driver.read()
     group.run(0.002)
@@ -232,7 +232,7 @@ def test_a_full_disk_makes_a_leader_step_down_and_it_comes_back() -> None:
     assert group.leader.driver.raft.term == term, "a node with a full disk disturbs nobody"
 
 
-def test_a_member_for_whom_time_stands_still_ends(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_exception_in_tick_stops_the_node(monkeypatch: pytest.MonkeyPatch) -> None:
     group = Group(3)
     group.elect(1)
     error = RuntimeError("a bug")
@@ -247,7 +247,7 @@ def test_a_member_for_whom_time_stands_still_ends(monkeypatch: pytest.MonkeyPatc
 
 
 @pytest.mark.parametrize("error", [StorageError("fsync failed"), OSError(5, "i/o error")])
-def test_a_disk_that_failed_ends_the_node_and_nothing_it_held_is_promised(error: Exception) -> None:
+def test_disk_error_stops_the_node_without_acknowledging_pending_entries(error: Exception) -> None:
     group = Group(3)
     group.elect(1)
     follower = group[2]
@@ -261,7 +261,7 @@ def test_a_disk_that_failed_ends_the_node_and_nothing_it_held_is_promised(error:
     assert not [out for out in follower.sent if isinstance(out.message, AppendResponse) and out.message.conflict_index > 1]
 
 
-def test_a_log_that_has_grown_becomes_a_snapshot_and_a_node_that_lacks_it_is_sent_one() -> None:
+def test_log_is_compacted_and_a_lagging_node_gets_the_snapshot() -> None:
     group = Group(3, options=Options(catch_up_max_bytes=1), snapshot_after=500)
     leader = group.elect(1)
     group[3].kill()
@@ -279,7 +279,7 @@ def test_a_log_that_has_grown_becomes_a_snapshot_and_a_node_that_lacks_it_is_sen
     assert group[3].driver.raft.log.snapshot.index > 30
 
 
-def test_a_node_that_starts_again_has_its_state_and_its_sessions() -> None:
+def test_restart_restores_state_and_sessions() -> None:
     group = Group(3, snapshot_after=300)
     leader = group.elect(1)
     for number in range(40):
@@ -296,7 +296,7 @@ def test_a_node_that_starts_again_has_its_state_and_its_sessions() -> None:
     assert all(len(member.driver.applying.sessions) for member in group.members.values())
 
 
-def test_what_no_member_sends_is_refused_and_the_node_goes_on() -> None:
+def test_malformed_message_is_refused_and_the_node_continues() -> None:
     group = Group(3)
     group.elect(1)
     damaged = LogEntry(1, 2, b"\xc1")
@@ -308,11 +308,11 @@ def test_what_no_member_sends_is_refused_and_the_node_goes_on() -> None:
     assert not group[2].failures
 
 
-def test_reads_that_are_refused_wait_for_a_tick_before_they_are_asked_again() -> None:
+def test_refused_read_is_retried_after_a_tick() -> None:
     group = Group(3)
     group.elect(1)
     stale = group[3]
-    # Node 1 leads no more, and node 3 does not know.
+    # Node 1 has stepped down, and node 3 does not know yet.
     group[1].driver.raft.become_follower(2, 0)
     stale.sent.clear()
     read = stale.driver.read()

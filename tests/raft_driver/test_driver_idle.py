@@ -1,4 +1,4 @@
-"""Raft in processes that rest: fewer heartbeats, and time passes as fast as ever."""
+"""Raft on idle nodes: fewer heartbeats, unchanged timeouts."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def resting(options: Options | None = None) -> Group:
     return group
 
 
-def test_a_leader_at_rest_shows_life_once_in_a_tick_of_rest_and_stays() -> None:
+def test_idle_leader_sends_one_heartbeat_per_idle_tick_and_stays_leader() -> None:
     group = resting()
     term = group[1].driver.raft.term
     group.run(10.0)
@@ -30,13 +30,13 @@ def test_a_leader_at_rest_shows_life_once_in_a_tick_of_rest_and_stays() -> None:
     assert group[1].driver.raft.term == term
 
 
-def test_a_group_whose_elections_come_soon_does_not_rest() -> None:
+def test_short_election_timeout_disables_idle_mode() -> None:
     group = resting(Options(election_ticks=5))
     group.run(2.0)
     assert len([each for each in group[1].sent if each.to == 2]) == pytest.approx(2 / TICK_SECONDS, abs=1)
 
 
-def test_a_silent_leader_is_missed_at_rest_as_soon_as_otherwise() -> None:
+def test_idle_follower_detects_a_silent_leader_just_as_fast() -> None:
     waited = []
     for rests in (True, False):
         group = resting()
@@ -51,8 +51,8 @@ def test_a_silent_leader_is_missed_at_rest_as_soon_as_otherwise() -> None:
     assert waited[0] == pytest.approx(waited[1], abs=TICK_SECONDS + 2 * LATENCY_SECONDS)
 
 
-def test_ticks_that_piled_up_are_no_silence_after_a_message() -> None:
-    """A follower that counted them would help to elect another leader while the lease of this one runs."""
+def test_ticks_accumulated_before_a_message_do_not_count_as_silence() -> None:
+    """A follower that counted them could help elect a new leader during the current leader's lease."""
     group = resting(Options(lease_ticks=7))
     group[2].sent.clear()
     group.until(lambda: group[2].sent)
@@ -64,7 +64,7 @@ def test_ticks_that_piled_up_are_no_silence_after_a_message() -> None:
     assert group[2].driver.raft.has_live_leader
 
 
-def test_heartbeats_come_every_tick_again_when_the_rest_ends() -> None:
+def test_heartbeats_return_to_every_tick_after_idling() -> None:
     group = resting()
     group.until(lambda: group[1].sent)
     group[1].sent.clear()
@@ -73,7 +73,7 @@ def test_heartbeats_come_every_tick_again_when_the_rest_ends() -> None:
     assert len([each for each in group[1].sent if each.to == 2]) >= 3
 
 
-def test_a_write_waits_only_so_long_where_the_follower_that_was_chosen_is_silent() -> None:
+def test_write_reaches_the_spared_follower_if_the_chosen_one_is_silent() -> None:
     group = Group(3, options=Options(prompt_commits=False, spared_max_bytes=1000))
     group.elect(1)
     group.run(TICK_SECONDS)

@@ -11,7 +11,7 @@ if TYPE_CHECKING:
 
 
 class Outgoing:
-    """What a link writes: what is put in leaves when it is settled, or at once where nobody holds it back."""
+    """Fake write queue: messages are written at once, or on `settle` while batching."""
 
     def __init__(self) -> None:
         self.batching = False
@@ -55,7 +55,7 @@ def linked(*nodes: int) -> tuple[Links, dict[int, Link]]:
     return Links(members.get, lambda sender, message, exchange: None, 5.0), members  # type: ignore[arg-type]
 
 
-def test_what_is_sent_over_a_link_leaves_at_once_with_the_flush() -> None:
+def test_flush_writes_each_link_once() -> None:
     links, members = linked(2, 3)
     for message in (APPEND, LAST_WORD):
         for node in members:
@@ -67,7 +67,7 @@ def test_what_is_sent_over_a_link_leaves_at_once_with_the_flush() -> None:
         assert not link.outgoing.batching
 
 
-def test_during_a_read_of_a_link_it_leaves_with_the_answers_to_that() -> None:
+def test_messages_sent_during_a_link_read_join_its_batch() -> None:
     links, members = linked(2)
     outgoing = members[2].outgoing
     outgoing.batching = True
@@ -77,7 +77,7 @@ def test_during_a_read_of_a_link_it_leaves_with_the_answers_to_that() -> None:
     assert not outgoing.written
 
 
-def test_an_answer_leaves_with_the_flush_too() -> None:
+def test_responses_are_written_with_the_flush_too() -> None:
     links, members = linked(2)
     link = members[2]
     answer = links.receive(link, APPEND)  # type: ignore[arg-type]

@@ -1,4 +1,4 @@
-"""Raft's messages between a link and the driver: the same in compiled code as in Python."""
+"""Raft messages between a link and the driver, on the compiled and the Python path."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ DONE = AppendResponse(3, True, 5, 3)
 
 
 class Member:
-    """One end of a link, and what reaches its driver."""
+    """One end of a link. Records the messages that reach its driver."""
 
     def __init__(self) -> None:
         self.clock = Clock()
@@ -62,7 +62,7 @@ class Member:
             self.link.dataReceived(piece)
 
     def say(self, *outbounds: Outbound) -> list[tuple[int | None, Message]]:
-        """Return what leaves at once."""
+        """Send and flush messages, and return those written."""
         for outbound in outbounds:
             self.links.send(outbound)
         self.links.flush()
@@ -76,7 +76,7 @@ def member(kind: str) -> Member:
 
 
 @pytest.mark.parametrize("most", [1 << 30, 50])
-def test_requests_reach_the_driver_in_order_and_are_answered_in_any(member: Member, most: int) -> None:
+def test_requests_reach_the_driver_in_order_and_are_answered_in_any_order(member: Member, most: int) -> None:
     asked: list[Message] = [APPEND, LONG, VoteRequest(4, PEER, 5, 3), Propose(PEER, 1, 1, b"data"), ReadIndex(9)]
     member.hear(*enumerate(asked, 11), most=most)
     assert [(sender, message) for sender, message, _ in member.steps] == [(PEER, message) for message in asked]
@@ -88,7 +88,7 @@ def test_requests_reach_the_driver_in_order_and_are_answered_in_any(member: Memb
     assert (meter(APPEND.TYPE).received, meter(APPEND.TYPE).handling.count, meter(DONE.TYPE).sent) == (2, 1, 1)
 
 
-def test_what_is_sent_keeps_its_order_and_each_answer_comes_with_the_core_s_number(member: Member) -> None:
+def test_requests_keep_their_order_and_responses_carry_the_core_exchange_number(member: Member) -> None:
     asked: list[Message] = [APPEND, LONG, APPEND, TimeoutNow(3, 1)]
     said = member.say(*(Outbound(PEER, message, exchange, False) for exchange, message in enumerate(asked, 21)))
     assert [message for _, message in said] == asked
@@ -98,7 +98,7 @@ def test_what_is_sent_keeps_its_order_and_each_answer_comes_with_the_core_s_numb
     assert (member.factory.metrics.unexpected_answers, member.factory.metrics.meter(APPEND.TYPE).round_trips.count) == (2, 2)
 
 
-def test_a_request_without_an_answer_ends_at_its_deadline(member: Member) -> None:
+def test_unanswered_request_times_out(member: Member) -> None:
     member.say(Outbound(PEER, APPEND, 1, False))
     member.clock.pump([0.5] * 9)
     assert len(member.link.exchanges) == 1
@@ -106,7 +106,7 @@ def test_a_request_without_an_answer_ends_at_its_deadline(member: Member) -> Non
     assert len(member.link.exchanges) == 0
 
 
-def test_it_goes_before_all_that_waits_for_a_peer_that_does_not_read(member: Member) -> None:
+def test_raft_messages_overtake_the_queue_of_a_stalled_peer(member: Member) -> None:
     member.wire.full = True
     for _ in range(2):
         member.link.send(Propose(1, 1, 1, b"data"))
@@ -124,7 +124,7 @@ def test_it_goes_before_all_that_waits_for_a_peer_that_does_not_read(member: Mem
         (PEER, ZeroDivisionError(), ErrorCode.INTERNAL_ERROR, True),
     ],
 )
-def test_what_is_refused_is_answered_once(member: Member, sender: int, fault: Exception | None, code: int, stays: bool) -> None:
+def test_refused_request_is_answered_once(member: Member, sender: int, fault: Exception | None, code: int, stays: bool) -> None:
     member.link.node_id, member.fault = sender, fault
     member.hear((1, APPEND))
     member.clock.advance(0)
@@ -135,21 +135,21 @@ def test_what_is_refused_is_answered_once(member: Member, sender: int, fault: Ex
     assert member.say() == []
 
 
-def test_who_is_no_member_takes_no_part(member: Member) -> None:
+def test_messages_from_non_members_are_refused(member: Member) -> None:
     member.hear((1, APPEND))
     member.link.member = False
     member.hear((2, APPEND))
     assert (len(member.steps), codes([message for _, message in member.say()])) == (1, [ErrorCode.NOT_AUTHORIZED])
 
 
-def test_reading_stops_while_too_many_answers_are_due_and_goes_on_behind_them(member: Member) -> None:
+def test_reading_pauses_while_too_many_responses_are_pending(member: Member) -> None:
     member.hear(*((number, ReadIndex(number)) for number in range(1, PENDING_ANSWERS_MAX_COUNT + 1)))
     assert member.wire.producerState == "paused"
     member.say(*(Outbound(PEER, ReadIndexResponse(0, 0, 1, 1), exchange, True) for _, _, exchange in member.steps[:600]))
     assert member.wire.producerState == "producing"
 
 
-def test_a_link_that_says_goodbye_ends_behind_the_last_answer(member: Member) -> None:
+def test_link_closes_after_the_last_response_on_goodbye(member: Member) -> None:
     member.hear((1, APPEND))
     member.link.dataReceived(encode_extended(Goodbye(0, "bye")))
     assert not member.wire.disconnecting

@@ -1,4 +1,4 @@
-"""Nodes whose log is a list: what is proposed is applied to all of them in the same order, when the test says so."""
+"""Nodes on a fake Raft log, which applies proposals to all of them in order when the test delivers them."""
 
 from __future__ import annotations
 
@@ -28,12 +28,12 @@ NODE_ID = 1
 
 
 class ListLog:
-    """A log of one leader.
+    """A fake log with one leader.
 
     Attributes:
-        entries: what was applied, as the leader prepared it.
-        waiting: what is to be done at the next `deliver`.
-        leads: whether the node leads.
+        entries: the applied entries, as prepared by the leader.
+        waiting: the proposals and reads for the next `deliver`.
+        leads: whether the node is the leader.
     """
 
     def __init__(self) -> None:
@@ -55,7 +55,7 @@ class ListLog:
         return ready
 
     def turn(self) -> None:
-        """Nothing: the test says when."""
+        """Do nothing: the test calls `deliver`."""
 
     def commit(self, data: bytes) -> bytes:
         data = self.machines[0].prepare(data)
@@ -70,7 +70,7 @@ class ListLog:
             answer.callback(result())
 
     def fail(self, error: Exception) -> None:
-        """Have what waits fail."""
+        """Fail all pending proposals and reads."""
         self.waiting, waiting = [], self.waiting
         for answer, _ in waiting:
             answer.errback(error)
@@ -81,7 +81,7 @@ def make_machine(wall: Callable[[], float] = lambda: NOW_MS / 1000) -> ClusterMa
 
 
 class RaftNode:
-    """A node with a door, and the machines of others."""
+    """A node with one client, plus the state machines of other members."""
 
     def __init__(
         self, *, others: int = 0, now_ms: int = NOW_MS, resolvers: Mapping[str, Resolver] | None = None, tiered: bool = False
@@ -112,7 +112,7 @@ class RaftNode:
         return store
 
     def turn(self) -> None:
-        """Let the reactor and the log do all there is to do."""
+        """Run the reactor and the log until both are idle."""
         for _ in range(1000):
             self.clock.advance(0)
             if not self.log.waiting:
@@ -121,11 +121,11 @@ class RaftNode:
         raise AssertionError("it never rests")
 
     def raw(self, data: bytes) -> bytes:
-        """Send bytes; return all replies, those that come later too."""
+        """Send bytes and return all replies, including deferred ones."""
         return self.rest(self.client.raw(data))
 
     def rest(self, replies: bytes = b"") -> bytes:
-        """Return the replies that come later."""
+        """Return the deferred replies."""
         while self.client.engine.stalled:
             self.turn()
             replies += self.client.raw(b"")

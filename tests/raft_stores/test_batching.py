@@ -1,4 +1,4 @@
-"""What waits for more before it is proposed, and for how long."""
+"""Batching of writes into proposals, and its delays."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 
 class Writers:
-    """Writes that go to the gateway as connections would send them, and what they were told."""
+    """Sends writes to the gateway as connections would, and records the replies."""
 
     def __init__(self) -> None:
         self.node = RaftNode()
@@ -39,7 +39,7 @@ def writers() -> Writers:
     return Writers()
 
 
-def test_few_writes_wait_while_many_are_under_way_until_they_are_half_as_many(writers: Writers) -> None:
+def test_writes_wait_until_they_are_half_of_those_in_flight(writers: Writers) -> None:
     writers.write(10)
     writers.write(4)
     assert writers.proposed == 1
@@ -49,13 +49,13 @@ def test_few_writes_wait_while_many_are_under_way_until_they_are_half_as_many(wr
     assert len(writers.told) == 15
 
 
-def test_one_write_under_way_holds_up_no_other(writers: Writers) -> None:
+def test_single_write_in_flight_delays_no_other(writers: Writers) -> None:
     writers.write(1)
     writers.write(1)
     assert writers.proposed == 2
 
 
-def test_what_waits_is_proposed_when_its_time_is_over(writers: Writers) -> None:
+def test_pending_writes_are_proposed_after_the_timeout(writers: Writers) -> None:
     writers.write(10)
     writers.write(1)
     writers.node.clock.advance(RAFT_GATHER_SECONDS * 0.9)
@@ -64,7 +64,7 @@ def test_what_waits_is_proposed_when_its_time_is_over(writers: Writers) -> None:
     assert writers.proposed == 2
 
 
-def test_what_waits_is_proposed_soon_when_what_was_under_way_is_answered(writers: Writers) -> None:
+def test_pending_writes_are_proposed_soon_after_the_previous_batch_completes(writers: Writers) -> None:
     writers.write(10)
     writers.write(1)
     writers.node.log.deliver()
@@ -73,7 +73,7 @@ def test_what_waits_is_proposed_soon_when_what_was_under_way_is_answered(writers
     assert writers.proposed == 1
 
 
-def test_who_was_answered_shares_the_proposal_of_those_who_waited(writers: Writers) -> None:
+def test_follow_up_writes_share_a_proposal_with_pending_ones(writers: Writers) -> None:
     writers.write(10)
     writers.write(1)
     writers.node.log.deliver()
@@ -85,7 +85,7 @@ def test_who_was_answered_shares_the_proposal_of_those_who_waited(writers: Write
     assert writers.proposed == 0
 
 
-def test_what_failed_is_under_way_no_more(writers: Writers) -> None:
+def test_failed_writes_no_longer_count_as_in_flight(writers: Writers) -> None:
     writers.write(10)
     writers.node.log.fail(OutcomeUnknownError("no majority"))
     assert writers.told == [UNKNOWN] * 10
@@ -99,7 +99,7 @@ def test_large_writes_do_not_wait(writers: Writers) -> None:
     assert writers.proposed == 2
 
 
-def test_reads_do_not_wait_for_writes_that_do(writers: Writers) -> None:
+def test_reads_do_not_wait_for_batched_writes(writers: Writers) -> None:
     writers.write(10)
     writers.write(1)
     writers.log.read(lambda _: None)

@@ -1,4 +1,4 @@
-"""The door while commands of its clients are in the log: no polling, back-pressure, and connections that end meanwhile."""
+"""Client connections with commands in the Raft log: no polling, back-pressure and disconnects."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ GET = request(b"GET", b"k")
 
 
 class Wire(StringTransport):
-    """A transport of memory that ends as a connection does, and may be full."""
+    """In-memory transport that can be aborted or have a full buffer."""
 
     aborted = False
     full = False
@@ -45,7 +45,7 @@ class Wire(StringTransport):
 
 
 class Door:
-    """A door to one store of level raft."""
+    """A client port with one raft store."""
 
     def __init__(self, **limits: Any) -> None:
         self.clock = Clock()
@@ -69,7 +69,7 @@ class Door:
         self.log.deliver()
 
 
-def test_replies_are_written_when_the_log_has_answered_and_nothing_polls_until_then() -> None:
+def test_replies_are_written_on_commit_without_polling() -> None:
     door = Door()
     client, wire = door.client()
     client.dataReceived(SET)
@@ -91,7 +91,7 @@ def test_a_transaction_is_one_entry_that_answers_all_its_commands() -> None:
     assert wire.taken() == OK + b"+QUEUED\r\n" * 2 + b"*2\r\n" + OK + b"$1\r\nv\r\n"
 
 
-def test_a_client_that_tracks_keys_hears_what_entries_change() -> None:
+def test_tracking_client_is_invalidated_by_log_entries() -> None:
     door = Door()
     server = door.factory.server
     changes = Changes(server.keyspace, door.clock)  # type: ignore[arg-type]
@@ -102,7 +102,7 @@ def test_a_client_that_tracks_keys_hears_what_entries_change() -> None:
     client.dataReceived(request(b"HELLO", b"3") + request(b"CLIENT", b"TRACKING", b"ON") + GET)
     door.turn()
     wire.taken()
-    # By another member's client, for all that this node knows.
+    # To this node it looks like a write by another member's client.
     door.log.commit(batch_entry([encode_unit(1, 2, [[b"SET", b"k", b"v", b"PX", b"5"]])]))
     door.clock.advance(0)
     assert wire.taken() == b">2\r\n$10\r\ninvalidate\r\n*1\r\n$1\r\nk\r\n"
@@ -115,7 +115,7 @@ def test_a_client_that_tracks_keys_hears_what_entries_change() -> None:
     assert wire.taken() == b">2\r\n$10\r\ninvalidate\r\n*1\r\n$1\r\nk\r\n"
 
 
-def test_a_client_that_waits_for_its_replies_is_read_on_and_one_that_sends_more_is_not() -> None:
+def test_reading_pauses_only_if_a_waiting_client_sends_more() -> None:
     door = Door()
     client, wire = door.client()
     client.dataReceived(SET)
@@ -132,7 +132,7 @@ def test_a_client_that_waits_for_its_replies_is_read_on_and_one_that_sends_more_
     assert wire.taken() == b"+PONG\r\n"
 
 
-def test_the_outcome_for_a_client_that_is_gone_is_dropped_and_the_write_stays() -> None:
+def test_write_of_a_disconnected_client_is_applied_without_a_reply() -> None:
     door = Door()
     client, wire = door.client()
     other, others_wire = door.client()
@@ -147,7 +147,7 @@ def test_the_outcome_for_a_client_that_is_gone_is_dropped_and_the_write_stays() 
     assert len(door.machine.stores.stores["s"]) == 1
 
 
-def test_a_client_that_is_killed_gets_no_more() -> None:
+def test_killed_client_gets_no_more_replies() -> None:
     door = Door()
     client, wire = door.client()
     client.dataReceived(SET + GET)
@@ -162,7 +162,7 @@ def test_a_client_that_is_killed_gets_no_more() -> None:
     assert len(door.factory) == 0
 
 
-def test_a_shutdown_waits_for_the_replies_and_runs_nothing_behind_them() -> None:
+def test_shutdown_waits_for_pending_replies_and_runs_no_later_commands() -> None:
     door = Door()
     client, wire = door.client()
     idle, idle_wire = door.client()
@@ -185,7 +185,7 @@ def test_a_shutdown_waits_for_the_replies_and_runs_nothing_behind_them() -> None
 
 
 @pytest.mark.parametrize("full", [False, True])
-def test_replies_that_come_while_the_client_reads_nothing_wait_for_it(full: bool) -> None:
+def test_replies_wait_for_a_client_that_is_not_reading(full: bool) -> None:
     door = Door()
     client, wire = door.client()
     wire.full = full
@@ -202,7 +202,7 @@ def test_replies_that_come_while_the_client_reads_nothing_wait_for_it(full: bool
     assert wire.taken() == OK + b"$1\r\nv\r\n"
 
 
-def test_a_pause_after_a_run_is_waited_for_as_ever() -> None:
+def test_client_pause_delays_raft_writes() -> None:
     door = Door()
     client, wire = door.client()
     client.dataReceived(request(b"CLIENT", b"PAUSE", b"100") + SET)
@@ -217,7 +217,7 @@ def test_a_pause_after_a_run_is_waited_for_as_ever() -> None:
     assert wire.producerState == "producing"
 
 
-def test_while_a_member_has_an_older_version_no_write_runs_that_it_does_not_know() -> None:
+def test_writes_unsupported_by_an_older_member_are_refused() -> None:
     door = Door()
     door.gateway.unsupported = lambda: {"TYPES": "ERR no types", "RAFT_COMMANDS": "ERR no newer commands"}
     client, wire = door.client()

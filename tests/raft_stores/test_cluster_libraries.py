@@ -1,4 +1,4 @@
-"""Libraries that a client asks every node for, though each change is one for all of them."""
+"""Function library changes that a cluster client sends to every node, although each is cluster-wide."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ UNKNOWN = b"-ERR Library not found\r\n"
 
 
 class Cluster:
-    """Three nodes that agree at once."""
+    """Three nodes whose proposals commit immediately."""
 
     def __init__(self) -> None:
         self.control = ControlMachine(founded().state)
@@ -48,7 +48,7 @@ class Cluster:
             node.changed(before, behind)
 
 
-def test_what_every_node_is_asked_for_is_well_at_all_of_them_and_once() -> None:
+def test_change_sent_to_every_node_succeeds_once_at_each() -> None:
     cluster = Cluster()
     for _ in range(2):
         assert [cluster.ask(node, add=[MINE]) for node in (1, 0, 2)] == [OK] * 3
@@ -57,26 +57,26 @@ def test_what_every_node_is_asked_for_is_well_at_all_of_them_and_once() -> None:
         assert [cluster.ask(node, drop=["mine"]) for node in (0, 1, 2)] == [UNKNOWN] * 3
 
 
-def test_whoever_asks_one_node_alone_is_refused_a_second_time() -> None:
+def test_repeated_change_from_a_single_node_client_is_refused() -> None:
     cluster = Cluster()
     assert cluster.ask(0, add=[MINE], of_all=False) == OK
     assert cluster.ask(1, add=[MINE], of_all=False) == EXISTS
 
 
-def test_another_library_of_the_name_is_refused() -> None:
+def test_different_library_with_the_same_name_is_refused() -> None:
     cluster = Cluster()
     assert cluster.ask(0, add=[MINE]) == OK
     assert cluster.ask(1, add=[Library("mine", b"other", MINE.functions)]) == EXISTS
 
 
-def test_what_was_done_long_ago_is_no_part_of_it() -> None:
+def test_repeat_after_the_broadcast_window_is_refused() -> None:
     cluster = Cluster()
     assert cluster.ask(0, add=[MINE]) == OK
     cluster.clock.advance(ASKED_OF_ALL_SECONDS)
     assert cluster.ask(1, add=[MINE]) == EXISTS
 
 
-def test_behind_a_flush_there_is_nothing_to_delete_where_it_was_asked_for() -> None:
+def test_delete_after_a_flush_at_the_same_node_fails() -> None:
     cluster = Cluster()
     assert cluster.ask(0, add=[MINE]) == OK
     assert cluster.ask(1, clear=True) == OK

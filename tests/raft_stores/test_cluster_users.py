@@ -1,4 +1,4 @@
-"""Users that the members agree on."""
+"""ACL users in the cluster state."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ OK = b"+OK\r\n"
 
 
 class Cluster:
-    """Nodes that agree at once; what they know before that can be set."""
+    """Nodes whose proposals commit immediately. `known` has the users recovered at start-up."""
 
     def __init__(self, count: int = 2, known: Any = None) -> None:
         state = founded().state
@@ -44,7 +44,7 @@ class Cluster:
         return self.level
 
     def run(self, node: int, *args: str) -> bytes:
-        """Have a client of a node ask something; return the reply, whenever it came."""
+        """Run a command on a node and return the reply, even if it is deferred."""
         door = self.doors[node]
         reply = door.run(*args)
         self.clock.advance(0)
@@ -55,7 +55,7 @@ class Cluster:
             keeper.changed(before, behind)
 
 
-def test_a_user_made_at_one_node_is_let_in_at_all_of_them() -> None:
+def test_user_created_at_one_node_can_log_in_at_all() -> None:
     cluster = Cluster()
     assert cluster.run(0, "acl", "setuser", "u", "on", ">x", "+get", "~*") == OK
     assert cluster.run(1, "auth", "u", "x") == OK
@@ -65,7 +65,7 @@ def test_a_user_made_at_one_node_is_let_in_at_all_of_them() -> None:
     assert cluster.run(0, "auth", "u", "x").startswith(b"-WRONGPASS")
 
 
-def test_of_two_changes_of_a_user_at_once_none_is_lost() -> None:
+def test_concurrent_changes_of_a_user_are_both_applied() -> None:
     cluster = Cluster()
     cluster.run(0, "acl", "setuser", "u", "+get")
     for door, rule in zip(cluster.doors, ("+set", "+del"), strict=True):
@@ -75,7 +75,7 @@ def test_of_two_changes_of_a_user_at_once_none_is_lost() -> None:
     assert cluster.control.state.users["u"].endswith(b"-@all +get +set +del")
 
 
-def test_users_are_not_changed_while_a_member_would_not_mind_them() -> None:
+def test_user_changes_are_refused_while_a_member_lacks_acl_support() -> None:
     cluster = Cluster()
     cluster.doors[0].server.set_unsupported({"USERS": "ERR no users"})
     assert cluster.run(0, "acl", "setuser", "u").startswith(b"-ERR")
@@ -83,13 +83,13 @@ def test_users_are_not_changed_while_a_member_would_not_mind_them() -> None:
     assert not cluster.control.state.users
 
 
-def test_a_restart_goes_by_the_last_users_until_it_is_level() -> None:
+def test_restarted_node_uses_its_last_users_until_it_has_caught_up() -> None:
     cluster = Cluster(known={"default": b"off ~* &* +@all"})
     door, keeper = cluster.doors[0], cluster.keepers[0]
     keeper.start()
     door.connect()
     assert door.run("ping").startswith(b"-NOAUTH")
-    # Earlier states are gone over, in which everybody was let in.
+    # The replay passes through earlier states, which required no login.
     cluster.control.adopt(replace(cluster.control.state, users={"other": b"off resetchannels -@all"}))
     door.connect()
     assert door.run("ping").startswith(b"-NOAUTH")
@@ -100,7 +100,7 @@ def test_a_restart_goes_by_the_last_users_until_it_is_level() -> None:
 
 
 class File:
-    """A file of users."""
+    """Fake users file."""
 
     def requires_login(self) -> bool:
         return False
@@ -109,7 +109,7 @@ class File:
         return {"new": changed(User(), [b"on"], catalogue), "known": changed(User(), [b"on"], catalogue)}
 
 
-def test_users_of_a_file_are_there_at_once_and_made_where_the_cluster_lacks_them() -> None:
+def test_users_file_applies_at_once_and_adds_missing_users_to_the_cluster() -> None:
     cluster = Cluster()
     cluster.control.adopt(replace(cluster.control.state, users={"known": b"off resetchannels -@all"}))
     door, keeper = cluster.doors[0], cluster.keepers[0]

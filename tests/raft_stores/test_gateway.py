@@ -1,4 +1,4 @@
-"""From clients to the log and back: what shares a proposal, what a failure says, what the leader proposes by itself."""
+"""The gateway between clients and the Raft log: batching, errors, expiry and eviction."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ def units(node: RaftNode) -> list[list[tuple[int, int, list[list[bytes]]]]]:
     return [decode_batch(split_entry(entry)[3]) for entry in node.log.entries[1:]]
 
 
-def test_what_comes_in_one_turn_is_one_proposal_and_each_gets_its_own_replies() -> None:
+def test_writes_of_one_iteration_share_a_proposal_and_get_their_own_replies() -> None:
     one = node()
     others = [Another(one) for _ in range(20)]
     one.client.raw(request("incr", "a") + request("set", "b", 1))
@@ -62,7 +62,7 @@ def test_what_comes_in_one_turn_is_one_proposal_and_each_gets_its_own_replies() 
     assert [len(each) for each in units(one)] == [21]
 
 
-def test_reads_of_one_turn_share_one_question() -> None:
+def test_reads_of_one_iteration_share_one_read_index() -> None:
     one = node()
     others = [Another(one) for _ in range(20)]
     one.client.raw(request("get", "a"))
@@ -75,13 +75,13 @@ def test_reads_of_one_turn_share_one_question() -> None:
     assert len(one.log.entries) == 1
 
 
-def test_a_write_and_a_read_behind_it_on_the_same_connection_keep_their_order() -> None:
+def test_writes_and_reads_of_one_connection_keep_their_order() -> None:
     one = node()
     data = b"".join(request("set", "a", number) + request("get", "a") for number in range(50))
     assert one.raw(data) == b"".join(OK + b"$%d\r\n%d\r\n" % (len(str(number)), number) for number in range(50))
 
 
-def test_commands_of_other_connections_do_not_come_between_those_of_one_run() -> None:
+def test_pipeline_is_not_interleaved_with_other_connections() -> None:
     one = node()
     other = Another(one)
     one.client.raw(b"".join(request("append", "a", "x") for _ in range(10)))
@@ -90,7 +90,7 @@ def test_commands_of_other_connections_do_not_come_between_those_of_one_run() ->
     assert one.store().get(b"a") == b"x" * 10 + b"y" * 10
 
 
-def test_a_proposal_is_bounded_and_what_exceeds_it_is_the_next_one() -> None:
+def test_writes_over_the_size_limit_go_into_the_next_proposal() -> None:
     one = node()
     others = [Another(one) for _ in range(5)]
     for number, other in enumerate(others):
@@ -110,7 +110,7 @@ def test_a_command_too_large_for_an_entry_is_refused_before_it_is_proposed() -> 
     assert len(one.log.entries) == 2
 
 
-def test_a_write_of_a_plug_in_is_refused_and_its_reads_run() -> None:
+def test_plugin_writes_are_refused_and_plugin_reads_run() -> None:
     @command("plug.write", arity=2, flags="write", group="generic", summary="")
     def write(session: Any, args: list[bytes]) -> bytes:
         raise AssertionError
@@ -162,7 +162,7 @@ def test_a_failure_of_another_kind_counts_as_an_unknown_outcome() -> None:
     assert any("log_failure" in event for event in seen)
 
 
-def test_a_bound_of_memory_refuses_writes_at_the_door_and_only_there() -> None:
+def test_maxmemory_refuses_writes_before_they_are_proposed() -> None:
     one = RaftNode(others=1)
     one.create(maxmemory=1_000_000)
     one.run("select", "accounts")
@@ -176,10 +176,10 @@ def test_a_bound_of_memory_refuses_writes_at_the_door_and_only_there() -> None:
     assert one.run("set", "b", 1) == OK
 
 
-# What the leader does unasked
+# Leader maintenance
 
 
-def test_the_leader_lets_time_pass_where_keys_are_due_and_only_then() -> None:
+def test_leader_proposes_a_tick_only_if_keys_are_due() -> None:
     one = node()
     upkeep = RaftUpkeep(one.log, one.machine.stores, one.clock, lambda: one.client.now_ms / 1000)
     upkeep.start()
@@ -203,7 +203,7 @@ def test_the_leader_lets_time_pass_where_keys_are_due_and_only_then() -> None:
     upkeep.stop()
 
 
-def test_what_is_left_of_a_life_is_shown_by_the_clock_of_the_node_that_is_asked() -> None:
+def test_ttl_uses_the_clock_of_the_queried_node() -> None:
     one = node()
     one.run("set", "a", 1, "px", 5000)
     one.client.now_ms += 3000
@@ -225,7 +225,7 @@ def test_a_tick_that_finds_no_leader_is_tried_again() -> None:
     assert len(one.store()) == 0
 
 
-def test_what_is_evicted_is_proposed_by_the_leader_and_goes_everywhere() -> None:
+def test_evictions_are_proposed_by_the_leader_and_applied_everywhere() -> None:
     one = RaftNode(others=2)
     one.create(maxmemory=400_000, eviction="lru")
     one.run("select", "accounts")
@@ -243,11 +243,11 @@ def test_what_is_evicted_is_proposed_by_the_leader_and_goes_everywhere() -> None
 
 
 @pytest.mark.parametrize("together", [1, 500])
-def test_writes_take_along_what_evicts_as_much_as_they_bring(together: int) -> None:
+def test_writes_carry_enough_evictions_to_fit(together: int) -> None:
     one = RaftNode(others=2)
     one.create(maxmemory=1_000_000, eviction="lru")
     one.run("select", "accounts")
-    # Nobody looks after the store between them.
+    # No maintenance runs between the writes.
     for first in range(0, 4000, together):
         run = b"".join(request("set", f"k{number}", "v" * 1000) for number in range(first, first + together))
         assert one.raw(run) == OK * together
@@ -256,7 +256,7 @@ def test_writes_take_along_what_evicts_as_much_as_they_bring(together: int) -> N
     assert one.run("exists", "k3999") == b":1\r\n"
 
 
-def test_what_is_under_way_is_not_evicted_for_twice() -> None:
+def test_evictions_in_flight_are_not_repeated() -> None:
     one = RaftNode()
     one.create(maxmemory=1_000_000, eviction="random")
     store = one.store()
@@ -271,7 +271,7 @@ def test_what_is_under_way_is_not_evicted_for_twice() -> None:
     assert 950_000 < store.used_bytes() < 1_040_000
 
 
-def test_where_nothing_may_go_writes_are_refused() -> None:
+def test_writes_are_refused_if_nothing_is_evictable() -> None:
     one = RaftNode()
     one.create(maxmemory=1_000_000, eviction="volatile-lru")
     one.run("select", "accounts")
@@ -282,7 +282,7 @@ def test_where_nothing_may_go_writes_are_refused() -> None:
     assert one.run("set", "k", 1, "ex", 100) == OK
 
 
-def test_where_nothing_may_go_nothing_is_proposed() -> None:
+def test_nothing_is_proposed_if_nothing_is_evictable() -> None:
     one = RaftNode()
     one.create(maxmemory=10, eviction="volatile-lru")
     one.log.commit(batch_entry([encode_unit(1, 2, [[b"SET", b"a", b"1"]])]))
@@ -296,7 +296,7 @@ def test_where_nothing_may_go_nothing_is_proposed() -> None:
 
 
 class RaftPair(Pair):
-    """Redis, and a store of level raft."""
+    """A Redis server paired with a raft store."""
 
     def __init__(self, port: int, resp: int) -> None:
         super().__init__(port, resp)
@@ -327,7 +327,7 @@ class Raftly:
 
 
 def comparable(args: list[bytes]) -> bool:
-    """Whether a command means the same in a store that has no others beside it, and whose values are shorter."""
+    """Return whether a command behaves the same in a raft store, which has no other databases and a lower value limit."""
     return args[0] != b"move" and not (args[0] == b"copy" and b"db" in [arg.lower() for arg in args]) and b"536870911" not in args
 
 

@@ -1,4 +1,4 @@
-"""Stores of level raft over three drivers with the real core: clients of different nodes see one store."""
+"""Raft stores on three real drivers: clients of different nodes see the same data."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 
 class Node:
-    """A client of one member, with what is between it and the log."""
+    """A client of one member, with its gateway to the log."""
 
     def __init__(self, group: drivers.Group, node_id: int) -> None:
         self.group = group
@@ -39,7 +39,7 @@ class Node:
         return self.client.raw(request(*args))
 
     def replies(self) -> bytes:
-        """Return the replies that are to come."""
+        """Wait for the pending replies and return them."""
         found: list[bytes] = []
         while self.client.engine.stalled:
             self.group.until(lambda: not self.client.engine.waiting)
@@ -62,14 +62,14 @@ def nodes(monkeypatch: pytest.MonkeyPatch) -> dict[int, Node]:
     return nodes
 
 
-def test_a_write_through_one_node_is_seen_by_a_read_through_another_that_begins_after_it(nodes: dict[int, Node]) -> None:
+def test_read_at_any_node_sees_an_earlier_write(nodes: dict[int, Node]) -> None:
     for number in range(30):
         writer, reader = nodes[1 + number % 3], nodes[1 + (number + 1) % 3]
         assert writer.run("set", "a", number) == OK
         assert reader.run("get", "a") == b"$%d\r\n%d\r\n" % (len(str(number)), number)
 
 
-def test_counting_through_all_nodes_at_once_loses_and_doubles_nothing(nodes: dict[int, Node]) -> None:
+def test_concurrent_increments_are_applied_exactly_once(nodes: dict[int, Node]) -> None:
     replies: list[bytes] = []
     for _ in range(40):
         for node in nodes.values():
@@ -96,7 +96,7 @@ def test_a_node_that_is_cut_off_serves_neither_reads_nor_writes_and_the_others_g
     assert nodes[1].run("get", "a") == b"$3\r\nnew\r\n"
 
 
-def test_a_leader_that_is_cut_off_with_a_write_says_that_nobody_knows(nodes: dict[int, Node]) -> None:
+def test_write_at_an_isolated_leader_returns_unknown(nodes: dict[int, Node]) -> None:
     group = nodes[1].group
     group.cut.add(1)
     nodes[1].send("set", "a", 1)

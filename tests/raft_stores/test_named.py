@@ -1,4 +1,4 @@
-"""HYPERCACHE.STORE and SELECT: how stores come to be, are found, and go, on every member."""
+"""HYPERCACHE.STORE and SELECT: creating, selecting and dropping stores on every member."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ class Follower:
 
 
 @pytest.mark.parametrize("level", ["raft", "async"])
-def test_a_store_is_made_on_every_member_with_what_was_asked_for(level: str) -> None:
+def test_store_is_created_on_every_member_with_its_options(level: str) -> None:
     node = RaftNode()
     other = Follower(node)
     options = ("level", level, "maxmemory", 1 << 20, "EVICTION", "allkeys-lru", "TTL", 5000)
@@ -51,7 +51,7 @@ def test_a_store_is_made_on_every_member_with_what_was_asked_for(level: str) -> 
     assert b"store_things:keys=1,expires=1,avg_ttl=5000" in node.run("info", "keyspace")
 
 
-def test_a_bound_may_be_written_as_in_the_settings() -> None:
+def test_maxmemory_accepts_units() -> None:
     node = RaftNode()
     assert node.run(STORE, "create", "things", "maxmemory", "64MB") == OK
     store = node.client.keyspace.named("things")
@@ -66,7 +66,7 @@ class Joined:
         return Version((earlier.value or b"") + (later.value or b""))
 
 
-def test_a_store_with_version_vectors_has_the_resolver_that_was_asked_for_on_every_member_that_knows_it() -> None:
+def test_version_vector_store_uses_its_resolver_on_members_that_have_it() -> None:
     node = RaftNode(resolvers={"Joined": Joined()})
     lacking = Follower(node)
     assert node.run(STORE, "create", "merged", "conflict", "version-vector", "resolver", "Joined") == OK
@@ -83,7 +83,7 @@ def test_a_store_with_version_vectors_has_the_resolver_that_was_asked_for_on_eve
     assert b"conflict\r\n$11\r\nlater-stamp" in node.run(STORE, "info", "plain")
 
 
-def test_a_node_that_keeps_its_stores_in_the_storage_tier_makes_none_with_version_vectors() -> None:
+def test_storage_tier_mode_refuses_version_vector_stores() -> None:
     node = RaftNode(tiered=True)
     refusal = node.run(STORE, "create", "s", "conflict", "version-vector")
     assert refusal.startswith(b"-ERR a store in the storage tier keeps no version vectors")
@@ -91,7 +91,7 @@ def test_a_node_that_keeps_its_stores_in_the_storage_tier_makes_none_with_versio
 
 
 @pytest.mark.parametrize("level", ["raft", "async"])
-def test_a_store_that_is_dropped_is_gone_for_those_too_who_have_it_selected(level: str) -> None:
+def test_dropped_store_is_gone_for_clients_that_selected_it(level: str) -> None:
     node = RaftNode()
     other = Follower(node)
     node.run(STORE, "create", "things", "level", level)
@@ -110,7 +110,7 @@ def test_a_store_that_is_dropped_is_gone_for_those_too_who_have_it_selected(leve
     assert node.run("dbsize") == b":0\r\n"
 
 
-def test_records_of_an_earlier_async_store_of_the_name_never_come_back() -> None:
+def test_recreated_async_store_rejects_records_of_the_old_one() -> None:
     node = RaftNode()
     other = Follower(node)
     node.run(STORE, "create", "things")
@@ -131,7 +131,7 @@ def test_records_of_an_earlier_async_store_of_the_name_never_come_back() -> None
         assert made.get(b"a") == b"2"
 
 
-def test_what_members_send_of_a_dropped_async_store_takes_no_memory() -> None:
+def test_late_replication_to_a_dropped_async_store_is_freed() -> None:
     node = RaftNode()
     node.run(STORE, "create", "things")
     store = node.store("things")
@@ -141,7 +141,7 @@ def test_what_members_send_of_a_dropped_async_store_takes_no_memory() -> None:
     assert len(store) == 0
 
 
-def test_what_members_send_of_an_async_store_never_enters_one_of_level_raft() -> None:
+def test_async_replication_never_enters_a_raft_store() -> None:
     node = RaftNode()
     node.run(STORE, "create", "things", "level", "raft")
     assert node.client.keyspace.by_name("things", create=True) is None
@@ -166,7 +166,7 @@ def test_flushall_leaves_stores_of_level_raft_alone_and_empties_the_others() -> 
     assert node.run("dbsize") == b":0\r\n"
 
 
-def test_a_setting_of_the_nodes_policy_leaves_that_of_a_store_alone() -> None:
+def test_node_eviction_policy_does_not_override_a_store_policy() -> None:
     node = RaftNode()
     node.run(STORE, "create", "things", "eviction", "lfu")
     keyspace = node.client.keyspace
@@ -177,7 +177,7 @@ def test_a_setting_of_the_nodes_policy_leaves_that_of_a_store_alone() -> None:
     assert keyspace.stores["default"].policy.name == "random"
 
 
-def test_a_store_that_another_node_just_made_is_found_by_asking_the_log() -> None:
+def test_select_finds_a_new_store_after_a_read_barrier() -> None:
     node = RaftNode()
     node.client.raw(request("select", "things") + request("ping"))
     assert node.client.engine.waiting
@@ -187,7 +187,7 @@ def test_a_store_that_another_node_just_made_is_found_by_asking_the_log() -> Non
     assert node.client.session.store is node.store("things")
 
 
-def test_a_number_selects_as_ever_and_a_name_may_be_that_of_a_numbered_store() -> None:
+def test_select_accepts_numbers_and_names_of_numbered_stores() -> None:
     node = RaftNode()
     assert node.run("select", 3) == OK
     assert node.client.session.store.name == "db3"
@@ -234,7 +234,7 @@ def test_a_number_selects_as_ever_and_a_name_may_be_that_of_a_numbered_store() -
         (("rename", "s", "t"), b"-ERR unknown subcommand 'rename'"),
     ],
 )
-def test_what_cannot_be_is_refused_with_the_reason(arguments: tuple[str | int, ...], refusal: bytes) -> None:
+def test_invalid_commands_are_refused_with_the_reason(arguments: tuple[str | int, ...], refusal: bytes) -> None:
     node = RaftNode()
     node.create("there")
     version = node.machine.control.state.version
@@ -256,7 +256,7 @@ def test_a_failure_says_whether_the_change_may_have_happened() -> None:
     assert node.client.raw(b"").startswith(b"-CLUSTERDOWN ")
 
 
-def test_without_a_group_stores_cannot_be_defined_and_select_takes_numbers_alone() -> None:
+def test_without_a_raft_group_only_numbered_stores_exist() -> None:
     client = EngineClient()
     assert client.run(STORE, "list").startswith(b"-ERR this node is not in the Raft group")
     assert client.run("select", "things") == b"-ERR value is not an integer or out of range\r\n"

@@ -1,4 +1,4 @@
-"""Stores of level raft: the same entries give the same records, whatever one node does besides."""
+"""Determinism of raft stores: the same entries give the same records, regardless of local activity."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ KEYS = [b"a", b"b", b"c", b"d"]
 
 
 class Replicas:
-    """Members that apply the same entries; time is the test's."""
+    """Members that apply the same entries, on the test's clock."""
 
     def __init__(self, count: int = 2, **options: int | str) -> None:
         self.now_ms = NOW_MS
@@ -72,7 +72,7 @@ class Replicas:
 
 @pytest.mark.parametrize("ttl_ms", [0, 5000])
 @pytest.mark.parametrize("is_tracked", [False, True])
-def test_runs_of_sets_do_what_each_does_by_itself(monkeypatch: pytest.MonkeyPatch, ttl_ms: int, is_tracked: bool) -> None:
+def test_batched_sets_equal_individual_sets(monkeypatch: pytest.MonkeyPatch, ttl_ms: int, is_tracked: bool) -> None:
     rng = random.Random(1)
     others = [
         ("rpush", "k1", 1),
@@ -105,7 +105,7 @@ def test_every_member_has_the_same_records_and_answers_the_same() -> None:
     assert sorted(replicas.store(2).keys()) == [b"a", b"b"]
 
 
-def test_an_error_and_a_bug_in_a_command_are_replies_and_the_rest_of_the_entry_is_applied(
+def test_command_errors_and_exceptions_become_replies_and_the_entry_continues(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     replicas = Replicas()
@@ -123,7 +123,7 @@ def test_an_error_and_a_bug_in_a_command_are_replies_and_the_rest_of_the_entry_i
     assert replicas.store().get(b"b") == b"1"
 
 
-def test_the_protocol_version_of_the_client_decides_about_the_reply() -> None:
+def test_reply_uses_the_protocol_version_of_the_client() -> None:
     replicas = Replicas()
     assert replicas.run(("getdel", "a"), resp=2) == [b"$-1\r\n"]
     assert replicas.run(("getdel", "a"), resp=3) == [b"_\r\n"]
@@ -140,7 +140,7 @@ def test_a_command_on_other_stores_is_refused() -> None:
     ]
 
 
-def test_flushing_empties_the_one_store_alone() -> None:
+def test_flush_empties_only_the_selected_store() -> None:
     replicas = Replicas()
     replicas.run(("set", "a", 1))
     other = replicas.number
@@ -156,7 +156,7 @@ def test_flushing_empties_the_one_store_alone() -> None:
 # Time
 
 
-def test_a_key_expires_when_an_entry_says_what_time_it_is_and_for_everybody_at_once() -> None:
+def test_key_expires_on_all_members_when_an_entry_advances_the_time() -> None:
     replicas = Replicas()
     replicas.run(("set", "a", 1, "px", 100), ("set", "b", 1))
     replicas.now_ms += 100
@@ -181,7 +181,7 @@ def test_after_some_have_expired_the_next_is_due_at_its_own_deadline() -> None:
         assert replicas.machines[0].stores.due(NOW_MS + passed + 1)
 
 
-def test_what_is_due_is_gone_before_the_commands_of_the_entry_run_in_every_store() -> None:
+def test_due_keys_of_all_stores_expire_before_the_commands_of_an_entry() -> None:
     replicas = Replicas()
     replicas.run(("set", "a", 1, "px", 100), ("set", "n", 5, "px", 100))
     first = replicas.number
@@ -209,14 +209,14 @@ def test_time_never_goes_back_whatever_the_leaders_clock_does() -> None:
     assert replicas.machines[0].stores.now_ms == NOW_MS + 500
     assert replicas.store().deadline(b"b") == NOW_MS + 600
     assert split_entry(replicas.machines[0].prepare(batch_entry([])))[0] == NOW_MS + 500
-    # An entry that an older leader decided on says less, and changes nothing.
+    # An entry from an earlier leader has an older time, which is ignored.
     late = decided(undecided(EntryKind.STORES, b"\xdd\0\0\0\0"), NOW_MS, 1)
     for machine in replicas.machines:
         machine.apply(99, NODE_ID, late)
         assert machine.stores.now_ms == NOW_MS + 500
 
 
-def test_entries_of_the_control_plane_let_time_pass_too() -> None:
+def test_control_plane_entries_advance_the_time_too() -> None:
     replicas = Replicas()
     replicas.run(("set", "a", 1, "px", 100))
     replicas.now_ms += 100
@@ -224,7 +224,7 @@ def test_entries_of_the_control_plane_let_time_pass_too() -> None:
     assert len(replicas.store()) == 0
 
 
-def test_a_store_gives_keys_its_own_life_where_a_write_names_none() -> None:
+def test_store_default_ttl_applies_to_writes_without_one() -> None:
     replicas = Replicas(ttl_ms=1000)
     replicas.run(("set", "a", 1), ("set", "b", 1, "px", 50), ("incr", "c"), ("mset", "d", 1, "e", 2), ("setex", "f", 9, 1))
     store = replicas.store()
@@ -241,10 +241,10 @@ def test_a_store_gives_keys_its_own_life_where_a_write_names_none() -> None:
     assert store.deadline(b"a") == 0
 
 
-# What one node does alone
+# Local activity
 
 
-def test_reads_memory_figures_and_access_times_change_nothing() -> None:
+def test_reads_memory_stats_and_access_times_change_nothing() -> None:
     replicas = Replicas(2, maxmemory=1, eviction="lru")
     quiet, busy = replicas.store(0), replicas.store(1)
     random_ = random.Random(3)
@@ -276,7 +276,7 @@ def test_the_hash_seed_of_a_process_changes_nothing() -> None:
 
 
 def seeded_run() -> str:
-    """Apply what a seed says; return the digest and the last answers."""
+    """Apply seeded random commands. Return the digest and the last replies."""
     replicas = Replicas(1)
     random_ = random.Random(5)
     answers: list[list[bytes]] = []
@@ -349,10 +349,10 @@ def test_the_replies_are_those_of_a_plain_store(steps: list[tuple[list[tuple[byt
     assert len(replicas.digests()) == 1
 
 
-# Which stores there are
+# Creating and dropping stores
 
 
-def test_a_store_that_was_dropped_answers_so_and_another_one_of_its_name_is_another() -> None:
+def test_writes_to_a_dropped_store_fail_even_if_its_name_is_reused() -> None:
     replicas = Replicas()
     replicas.run(("set", "a", 1))
     old, held = replicas.number, replicas.store()
@@ -365,7 +365,7 @@ def test_a_store_that_was_dropped_answers_so_and_another_one_of_its_name_is_anot
     assert replicas.run(("incr", "a")) == [b"-ERR no such store\r\n"]
 
 
-def test_an_entry_that_cannot_be_read_changes_nothing_and_stops_nobody() -> None:
+def test_malformed_entry_is_ignored() -> None:
     replicas = Replicas()
     before = replicas.digests()
     for data in (b"", b"short", undecided(EntryKind.STORES, b"\xff"), bytes(16) + b"\x09", undecided(EntryKind.STORES, b"")):
@@ -374,7 +374,7 @@ def test_an_entry_that_cannot_be_read_changes_nothing_and_stops_nobody() -> None
     assert replicas.digests() == before
 
 
-def test_values_and_answers_are_bounded() -> None:
+def test_value_and_reply_sizes_are_limited() -> None:
     replicas = Replicas()
     assert replicas.run(("setrange", "a", RAFT_VALUE_MAX_BYTES, "x"))[0].startswith(b"-ERR string exceeds maximum")
     replicas.run(("setrange", "a", RAFT_VALUE_MAX_BYTES - 1, "x"))
@@ -388,7 +388,7 @@ def test_values_and_answers_are_bounded() -> None:
 
 
 def reborn(machine: ClusterMachine, cut: int = 1000) -> ClusterMachine:
-    """Return a new member that was given a snapshot, cut into pieces of some size."""
+    """Return a new member restored from a snapshot in chunks of `cut` bytes."""
     stream = b"".join(machine.freeze())
     new = make_machine(machine._wall)
     new.adopt(new.load(stream[at : at + cut] for at in range(0, len(stream), cut)))
@@ -396,7 +396,7 @@ def reborn(machine: ClusterMachine, cut: int = 1000) -> ClusterMachine:
 
 
 @pytest.mark.parametrize("cut", [1, 7, 1 << 20])
-def test_a_snapshot_brings_back_records_time_and_stores_however_it_is_cut(cut: int) -> None:
+def test_snapshot_restores_records_time_and_stores_at_any_chunk_size(cut: int) -> None:
     replicas = Replicas(1, ttl_ms=7, maxmemory=12345)
     replicas.run(*(("set", f"k{number}", "v" * number, "px", 10_000 + number) for number in range(100)))
     replicas.create("empty")
@@ -415,7 +415,7 @@ def test_a_snapshot_brings_back_records_time_and_stores_however_it_is_cut(cut: i
     assert len(replicas.digests()) == 1
 
 
-def test_a_snapshot_brings_back_values_of_any_type() -> None:
+def test_snapshot_restores_values_of_any_type() -> None:
     replicas = Replicas(1)
     replicas.store(0).put(b"counter", Counter(7, 5), NOW_MS + 10_000)
     replicas.machines.append(reborn(replicas.machines[0]))
@@ -423,7 +423,7 @@ def test_a_snapshot_brings_back_values_of_any_type() -> None:
     assert len(replicas.digests()) == 1
 
 
-def test_a_field_expires_with_an_entry_for_every_member_whether_it_was_there_or_has_a_snapshot() -> None:
+def test_hash_field_expires_on_all_members_including_restored_ones() -> None:
     replicas = Replicas(2)
     replicas.run(
         ("hset", "h", "a", 1, "b", 2), ("hpexpire", "h", 5, "fields", 1, "a"), ("hsetex", "g", "px", 5, "fields", 1, "a", 1)
@@ -442,7 +442,7 @@ def test_a_field_expires_with_an_entry_for_every_member_whether_it_was_there_or_
     assert len(replicas.digests()) == 1
 
 
-def test_what_is_applied_after_a_freeze_is_not_in_it() -> None:
+def test_snapshot_excludes_entries_applied_after_the_freeze() -> None:
     replicas = Replicas(1)
     replicas.run(*(("set", f"k{number}", number) for number in range(3000)), ("set", "t", 1, "px", 5))
     digest = replicas.digests()
@@ -467,7 +467,7 @@ def test_what_is_applied_after_a_freeze_is_not_in_it() -> None:
     assert len(replicas.store()) == 1
 
 
-def test_the_pieces_of_a_snapshot_are_bounded() -> None:
+def test_snapshot_chunk_size_is_limited() -> None:
     replicas = Replicas(1)
     replicas.run(*(("set", f"k{number}", "v" * 1000) for number in range(2000)))
     pieces = list(replicas.machines[0].freeze())
@@ -475,7 +475,7 @@ def test_the_pieces_of_a_snapshot_are_bounded() -> None:
     assert max(map(len, pieces)) < RAFT_SNAPSHOT_PIECE_BYTES + 1000
 
 
-def test_who_has_a_store_selected_keeps_it_through_a_snapshot_where_it_is_still_there() -> None:
+def test_selected_store_survives_a_snapshot_install_unless_dropped() -> None:
     replicas = Replicas(1)
     replicas.create("gone")
     stale = make_machine()
@@ -491,7 +491,7 @@ def test_who_has_a_store_selected_keeps_it_through_a_snapshot_where_it_is_still_
     assert "no such store" in gone.log.refuses(None, [])
 
 
-def test_a_damaged_snapshot_is_refused_and_leaves_what_is_there() -> None:
+def test_damaged_snapshot_is_refused_and_changes_nothing() -> None:
     replicas = Replicas(1)
     replicas.run(*(("set", f"k{number}", number) for number in range(100)))
     stream = b"".join(replicas.machines[0].freeze())
@@ -505,7 +505,7 @@ def test_a_damaged_snapshot_is_refused_and_leaves_what_is_there() -> None:
         machine.stores.load([b"\0\0\0\1\0", len(unknown).to_bytes(4, "big"), unknown, bytes(4)], {})
 
 
-def test_frames_come_out_however_they_are_cut_and_half_a_frame_is_an_error() -> None:
+def test_frames_decode_at_any_chunk_size_and_truncation_is_an_error() -> None:
     stream = frame(b"one") + END + frame(b"x" * 1000)
     for cut in (1, 2, 5, 2000):
         assert list(frames(stream[at : at + cut] for at in range(0, len(stream), cut))) == [b"one", b"", b"x" * 1000]
@@ -516,7 +516,7 @@ def test_frames_come_out_however_they_are_cut_and_half_a_frame_is_an_error() -> 
         list(frames([b"\xff\xff\xff\xff"]))
 
 
-def test_requests_are_whatever_bytes_clients_send() -> None:
+def test_requests_are_binary_safe() -> None:
     replicas = Replicas()
     assert replicas.run((b"SET", bytes(range(256)), b"\r\n\0")) == [OK]
     assert replicas.store().get(bytes(range(256))) == b"\r\n\0"
@@ -529,7 +529,7 @@ def test_a_transaction_is_applied_as_one_everywhere() -> None:
     assert len(replicas.digests()) == 1
 
 
-def test_clients_that_track_a_hash_hear_that_a_field_has_expired() -> None:
+def test_field_expiry_invalidates_a_tracked_hash() -> None:
     replicas = Replicas()
     replicas.run(("hset", "h", "f", 1, "g", 1), ("hpexpire", "h", 5, "FIELDS", 1, "f"))
     replicas.store().lapsed = {}

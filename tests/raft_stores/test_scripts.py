@@ -1,4 +1,4 @@
-"""Scripts on stores of level raft: the log has what they have written, and they see nothing that has changed since."""
+"""Scripts on raft stores: effects replication and optimistic retries."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def started(**options: int) -> RaftNode:
 
 
 def interfere(node: RaftNode, change: Callable[[], None], times: int = 1) -> None:
-    """Have something happen between a script and its writes, so many times."""
+    """Call `change` between a script's run and the proposal of its writes, `times` times."""
     propose, left = node.log.propose, times
 
     def proposed(data: bytes) -> object:
@@ -40,8 +40,8 @@ def interfere(node: RaftNode, change: Callable[[], None], times: int = 1) -> Non
 
 
 def write(node: RaftNode, *args: str | int) -> None:
-    """Have another node's client write."""
-    # The store was made by the first entry.
+    """Write as a client of another node."""
+    # The store was created by entry 1.
     node.log.commit(batch_entry([encode_unit(1, 2, [[str(each).encode() for each in args]])]))
 
 
@@ -55,7 +55,7 @@ def write(node: RaftNode, *args: str | int) -> None:
         ("redis.call('set', 'b', 1) return redis.call('nosuch')", (), b"-ERR Unknown Redis command called from script"),
     ],
 )
-def test_what_a_script_has_written_is_the_same_on_every_member(script: str, keys: tuple[str, ...], reply: bytes) -> None:
+def test_script_effects_are_identical_on_every_member(script: str, keys: tuple[str, ...], reply: bytes) -> None:
     node = started(others=1)
     assert node.run("EVAL", script, len(keys), *keys).startswith(reply)
     assert len({machine.stores.digest() for machine in node.log.machines}) == 1
@@ -63,7 +63,7 @@ def test_what_a_script_has_written_is_the_same_on_every_member(script: str, keys
 
 
 @pytest.mark.parametrize("count", [(), (2,)])
-def test_luck_and_time_are_those_of_the_script(count: tuple[int, ...]) -> None:
+def test_effects_keep_the_random_choices_and_time_of_the_script(count: tuple[int, ...]) -> None:
     node = started(others=1)
     node.run("SADD", "s", *range(9))
     taken = node.run("EVAL", "return redis.call('spop', 's', unpack(ARGV))", 0, *count)
@@ -75,21 +75,21 @@ def test_luck_and_time_are_those_of_the_script(count: tuple[int, ...]) -> None:
     assert node.run("XRANGE", "x", "-", "+") == b"*1\r\n*2\r\n" + added + b"*2\r\n$1\r\n*\r\n$1\r\n*\r\n"
 
 
-def test_a_script_runs_again_where_another_write_came_first() -> None:
+def test_script_is_retried_after_a_conflicting_write() -> None:
     node = started()
     interfere(node, lambda: write(node, "INCRBY", "n", 10))
     assert node.run("EVAL", COUNT, 1, "n") == integer(11)
     assert node.run("GET", "n") == bulk(b"11")
 
 
-def test_a_script_whose_keys_change_all_the_time_is_given_up() -> None:
+def test_script_gives_up_after_repeated_conflicts() -> None:
     node = started()
     interfere(node, lambda: write(node, "INCR", "n"), times=1000)
     assert node.run("EVAL", COUNT, 1, "n").startswith(b"-TRYAGAIN ")
     assert node.run("GET", "n") == bulk(b"%d" % SCRIPT_ATTEMPTS_MAX_COUNT)
 
 
-def test_what_only_reads_is_no_entry() -> None:
+def test_script_without_effects_adds_no_entry() -> None:
     node = started()
     node.run("SET", "a", 1)
     entries = len(node.log.entries)
@@ -98,7 +98,7 @@ def test_what_only_reads_is_no_entry() -> None:
     assert len(node.log.entries) == entries
 
 
-def test_scripts_that_want_the_same_key_take_turns() -> None:
+def test_scripts_on_the_same_key_run_serially() -> None:
     node = started()
     first, others = node.client.session, []
     for _ in range(3):
@@ -129,7 +129,7 @@ def test_a_transaction_with_a_script_is_one_entry() -> None:
     assert len({machine.stores.digest() for machine in node.log.machines}) == 1
 
 
-def test_a_transaction_with_a_script_depends_on_what_is_watched() -> None:
+def test_transaction_with_a_script_honours_watch() -> None:
     node = started()
     node.run("WATCH", "w")
     node.raw(request("MULTI") + request("EVAL", COUNT, 1, "n"))
@@ -148,7 +148,7 @@ def test_a_transaction_with_a_script_depends_on_what_is_watched() -> None:
         "redis.call('set', 'c', 1) return redis.call('keys', '*')",
     ],
 )
-def test_what_reaches_beyond_the_keys_of_a_script_is_refused(script: str) -> None:
+def test_commands_that_reach_beyond_the_script_keys_are_refused(script: str) -> None:
     node = started()
     node.run("SET", "a", 1)
     node.run("RPUSH", "l", 2, 1)
@@ -179,7 +179,7 @@ def test_a_script_reads_back_the_ttl_that_it_has_set_in_an_idle_store() -> None:
     assert node.run("EVAL", "redis.call('set', 'k', 1, 'ex', 99) return redis.call('ttl', 'k')", 0) == integer(99)
 
 
-def test_a_script_claims_only_the_entries_that_it_was_told_of() -> None:
+def test_xclaim_effects_match_the_reply_that_the_script_saw() -> None:
     node = started(others=1)
     for line in ("XADD k 1-1 f v", "XGROUP CREATE k g 0", "XREADGROUP GROUP g first STREAMS k >"):
         node.run(*line.split())

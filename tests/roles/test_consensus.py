@@ -1,4 +1,4 @@
-"""What a node does with what all agree on, in its order."""
+"""Order in which a node applies the parts of a cluster state change."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 
-def test_who_hears_of_a_ring_finds_the_stores_that_were_agreed_on_with_it(tmp_path: Path) -> None:
+def test_stores_exist_before_ring_listeners_are_notified(tmp_path: Path) -> None:
     rng = random.Random(1)
     identity = Identity(tmp_path, rng)
     keyspace = Keyspace(origin=identity.node_id, rng=rng)
@@ -34,7 +34,7 @@ def test_who_hears_of_a_ring_finds_the_stores_that_were_agreed_on_with_it(tmp_pa
     )
     found: list[bool] = []
     agreement.applied = lambda state: found.append("books" in keyspace.stores)
-    # A snapshot tells of both at once.
+    # A snapshot changes both at once.
     agreement._agreed(ControlState(), ControlState(stores={"books": StoreDefinition("books", Level.ASYNC)}))
     agreement.stop()
     identity.close()

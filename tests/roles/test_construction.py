@@ -1,4 +1,4 @@
-"""Roles that share the port for peers with cache nodes have what it asks of them."""
+"""The proxy and storage roles provide everything that the shared peer port needs."""
 
 from __future__ import annotations
 
@@ -20,6 +20,6 @@ print("made")
 
 
 @pytest.mark.parametrize("name", ["proxy", "storage"])
-def test_the_role_can_be_made(name, tmp_path):
+def test_role_can_be_constructed(name, tmp_path):
     made = subprocess.run([sys.executable, "-c", MAKE, name, str(tmp_path / "data")], capture_output=True, text=True, check=False)
     assert made.stdout == "made\n", made.stderr

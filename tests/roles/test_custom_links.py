@@ -1,4 +1,4 @@
-"""A program's own messages over the protocol between nodes."""
+"""Application-defined messages over the peer protocol."""
 
 from __future__ import annotations
 
@@ -71,7 +71,7 @@ async def test_requests_are_answered_by_functions_and_by_coroutines(serve, handl
 
 
 @pytest_twisted.ensureDeferred
-async def test_either_side_may_ask(serve):
+async def test_either_side_can_send_requests(serve):
     async def ask_back(context, message):
         answer = await context.link.request(Add(message.one, 10))
         return Sum(answer.text + b"!")
@@ -82,7 +82,7 @@ async def test_either_side_may_ask(serve):
 
 
 @pytest_twisted.ensureDeferred
-async def test_what_a_handler_raises_is_a_refusal_and_the_link_goes_on(serve):
+async def test_handler_exception_is_a_refusal_and_the_link_stays_up(serve):
     port = await serve(lambda context, message: add(context, message) if message.one else 1 / 0)
     link = await connect(port.address, [Add, Sum])
     with pytest.raises(RefusedError):
@@ -91,7 +91,7 @@ async def test_what_a_handler_raises_is_a_refusal_and_the_link_goes_on(serve):
 
 
 @pytest_twisted.ensureDeferred
-async def test_only_who_has_the_key_is_linked_and_frames_are_signed(serve, tmp_path):
+async def test_link_requires_the_key_and_frames_are_signed(serve, tmp_path):
     now = time.time()
     for name in ("own", "other"):
         add_key(tmp_path / name, key(valid_from=now - 100, valid_to=now + 1000, seed=len(name)))
@@ -103,7 +103,7 @@ async def test_only_who_has_the_key_is_linked_and_frames_are_signed(serve, tmp_p
     with pytest.raises(AuthenticationError):
         await connect(port.address, [Add, Sum], settings=keys["other"])
     with pytest.raises(HyperCacheError):
-        # Who asks for no proof has a link until the other side hears that it has no key.
+        # A dialer without authentication has a link until the listener finds that it has no key.
         await (await connect(port.address, [Add, Sum])).request(Add(1, 2))
 
 
@@ -146,7 +146,7 @@ async def test_streams_carry_long_transfers(serve):
 
 
 @pytest_twisted.ensureDeferred
-async def test_a_place_that_cannot_be_had_is_named():
+async def test_listen_errors_name_their_cause():
     with socket.create_server(("127.0.0.1", 0)) as taken, pytest.raises(ConfigurationError, match="cannot listen on"):
         await listen(f"127.0.0.1:{taken.getsockname()[1]}", [Add, Sum], {Add: add})
     with pytest.raises(ConfigurationError, match="without any protection"):

@@ -1,4 +1,4 @@
-"""A node within another program: it starts, answers and stops there, and never takes the program along."""
+"""An embedded node: it starts, serves and stops without ending the host program."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def make(tmp_path):
 
 
 @pytest_twisted.ensureDeferred
-async def test_a_program_asks_the_node_that_runs_in_it(make):
+async def test_host_program_runs_commands_on_its_node(make):
     node = make()
     await node.start()
     assert await node.get("greeting") is None
@@ -50,7 +50,7 @@ async def test_a_program_asks_the_node_that_runs_in_it(make):
 
 
 @pytest_twisted.ensureDeferred
-async def test_redis_clients_reach_it_and_its_password_is_not_the_programs_concern(make):
+async def test_password_applies_to_redis_clients_but_not_the_host_program(make):
     node = make(resp__password="secret")
     await node.start()
     assert await node.execute("PING") == b"PONG"
@@ -91,7 +91,7 @@ async def test_wrong_settings_are_named_all_at_once(make):
 
 
 @pytest_twisted.ensureDeferred
-async def test_a_node_that_has_stopped_holds_nothing_of_the_program(make):
+async def test_stopped_node_leaks_no_file_descriptors(make):
     def descriptors():
         gc.collect()
         return len(list(Path("/proc/self/fd").iterdir()))
@@ -102,20 +102,20 @@ async def test_a_node_that_has_stopped_holds_nothing_of_the_program(make):
         await node.stop()
 
     node = make()
-    # What the first start opens may be the process's own: libraries, random numbers.
+    # The first start may open process-wide descriptors: libraries, the random source.
     await live()
     before = descriptors()
     await live()
     await live()
     deadline = time.monotonic() + PATIENCE_SECONDS
     while descriptors() > before:
-        # Timers refer to it for a moment.
+        # Timers still refer to the node for a moment.
         assert time.monotonic() < deadline
         await deferLater(reactor, 0.05)
 
 
 @pytest_twisted.ensureDeferred
-async def test_what_it_keeps_is_there_after_a_stop(make):
+async def test_persisted_data_survives_a_stop(make):
     node = make(persistence__mode="log")
     await node.start()
     await node.set("kept", "value")
@@ -127,7 +127,7 @@ async def test_what_it_keeps_is_there_after_a_stop(make):
 
 
 @pytest_twisted.ensureDeferred
-async def test_a_named_store_is_had_by_the_number_that_the_settings_give_it(make):
+async def test_named_store_is_selected_by_its_configured_number(make):
     node = make(resp__stores=["3 = jobs"])
     await node.start()
     with pytest.raises(CommandError, match="no such store 'jobs'"):
@@ -142,7 +142,7 @@ async def test_a_named_store_is_had_by_the_number_that_the_settings_give_it(make
 
 
 @pytest_twisted.ensureDeferred
-async def test_a_command_that_waits_holds_up_no_other_one_and_sees_the_selected_store(make):
+async def test_blocking_command_delays_no_other_and_uses_the_selected_store(make):
     node = make()
     await node.start()
     await node.execute("SELECT", 2)

@@ -1,4 +1,4 @@
-"""Huge pages are asked for where they take hardly more memory than the process has."""
+"""Huge pages are requested only for memory that is almost fully resident."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ def mapping(begin: int, size: int, resident: int, rest: str = "rw-p 00000000 00:
     return f"{begin:x}-{begin + size:x} {rest}\nSize: {size >> 10} kB\nRss:   {resident >> 10} kB\nVmFlags: rd wr\n"
 
 
-def test_whole_pages_of_anonymous_memory_that_is_in_use_are_taken() -> None:
+def test_full_pages_of_resident_anonymous_memory_are_selected() -> None:
     mappings = [
         mapping(PAGE + 4096, 3 * PAGE, 3 * PAGE, "rw-p 00000000 00:00 0       [heap]"),
         mapping(10 * PAGE, 4 * PAGE, 8192),
@@ -30,15 +30,15 @@ def test_whole_pages_of_anonymous_memory_that_is_in_use_are_taken() -> None:
     assert dense_pages("".join(mappings), PAGE) == [2 * PAGE, 3 * PAGE, 40 * PAGE]
 
 
-def test_records_that_were_read_do_not_hold_the_start_up() -> None:
+def test_page_count_is_limited_so_large_data_does_not_delay_start_up() -> None:
     assert len(dense_pages(mapping(PAGE, 4096 * MIB, 4096 * MIB), PAGE)) == 32
 
 
-def test_this_kernel_s_mappings_are_understood() -> None:
+def test_smaps_of_this_kernel_is_parsed() -> None:
     assert dense_pages(Path("/proc/self/smaps").read_text(errors="replace"), PAGE)
 
 
-def test_none_are_asked_for_where_they_are_switched_off_or_unknown(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_none_are_requested_if_disabled_or_unsupported(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     asked: list[int] = []
     monkeypatch.setattr(huge_pages, "_SETTINGS", tmp_path)
     monkeypatch.setattr(huge_pages, "dense_pages", lambda _, size: asked.append(size) or [])

@@ -40,12 +40,12 @@ def parameters() -> Parameters:
         ("appendonly", "NO", "no"),
     ],
 )
-def test_names_and_choices_are_taken_in_any_letter_case(parameters: Parameters, name: str, written: str, held: str) -> None:
+def test_names_and_choices_are_case_insensitive(parameters: Parameters, name: str, written: str, held: str) -> None:
     parameters.set_all([(name, written)])
     assert parameters.all()[name.lower()].read() == held
 
 
-def test_what_no_node_can_hold_is_refused_and_changes_nothing(parameters: Parameters) -> None:
+def test_invalid_value_is_refused_and_changes_nothing(parameters: Parameters) -> None:
     for name, value, said in (
         ("maxmemory-policy", "best", "must be one of the following: noeviction, allkeys-lru"),
         ("maxmemory", "99999999999999gb", "must be between 0 and 9223372036854775807"),
@@ -56,14 +56,14 @@ def test_what_no_node_can_hold_is_refused_and_changes_nothing(parameters: Parame
         assert parameters.all()[name].read() == before
 
 
-def test_what_the_start_decides_is_told_and_taken_where_it_is_so_already(parameters: Parameters) -> None:
+def test_start_up_parameters_accept_only_their_current_value(parameters: Parameters) -> None:
     for name, value, other in (("bind", "127.0.0.1", "0.0.0.0"), ("appendfsync", "EVERYSEC", "always"), ("tls-port", "0", "6380")):
         parameters.set_all([(name, value)])
         with pytest.raises(CommandError, match=rf"related to argument '{name}'\) - it is chosen at the start, by"):
             parameters.set_all([(name, other)])
 
 
-def test_unread_replies_have_one_limit_for_all_clients(parameters: Parameters) -> None:
+def test_output_buffer_limit_is_the_same_for_all_client_classes(parameters: Parameters) -> None:
     limit = "client-output-buffer-limit"
     parameters.set_all([(limit, "normal 64mb 0 0 replica 1gb 0 0 PUBSUB 64mb 32mb 60")])
     assert parameters.all()[limit].read() == "normal 67108864 0 0 slave 0 0 0 pubsub 67108864 0 0"
@@ -73,7 +73,7 @@ def test_unread_replies_have_one_limit_for_all_clients(parameters: Parameters) -
     assert parameters.all()[limit].read().startswith("normal 67108864")
 
 
-def test_what_tunes_redis_alone_is_taken_kept_and_checked(parameters: Parameters) -> None:
+def test_redis_only_parameters_are_validated_and_stored(parameters: Parameters) -> None:
     for name, value, held in (
         ("lazyfree-lazy-expire", "YES", "yes"),
         ("repl-timeout", "5", "5"),
@@ -90,7 +90,7 @@ def test_what_tunes_redis_alone_is_taken_kept_and_checked(parameters: Parameters
         parameters.set_all([("min-replicas-to-write", "2")])
 
 
-def test_what_info_tells_of_latencies_can_be_chosen(parameters: Parameters) -> None:
+def test_latency_tracking_is_configurable(parameters: Parameters) -> None:
     parameters.set_all([("latency-tracking", "NO"), ("latency-tracking-info-percentiles", "0.0 50.0 99.999")])
     assert [parameters.all()[f"latency-tracking{each}"].read() for each in ("", "-info-percentiles")] == ["no", "0 50 99.999"]
     for name, value in (("", "maybe"), ("-info-percentiles", "50 a"), ("-info-percentiles", "101"), ("-info-percentiles", "-1")):

@@ -1,4 +1,4 @@
-"""What a node is started on that was kept before: nothing of it is passed over in silence, or founded anew."""
+"""Starting on an existing data directory: data is never silently ignored or recreated."""
 
 from __future__ import annotations
 
@@ -77,7 +77,7 @@ def test_saved_keys_are_set_aside_when_persistence_is_turned_off_and_never_retur
     assert len([line for line in log_lines if f"moved to {tmp_path}/stores.unused-3" in line]) == 1
 
 
-def test_what_was_taken_away_on_purpose_is_not_missed_later(tmp_path: Path) -> None:
+def test_deliberately_removed_files_are_not_reported_missing_later(tmp_path: Path) -> None:
     node = StoreNode(DirectoryDisk(tmp_path), "mode=log", "segment=4096")
     node.store.put(b"key", b"value")
     node.settle()
@@ -92,7 +92,7 @@ def test_what_was_taken_away_on_purpose_is_not_missed_later(tmp_path: Path) -> N
 
 
 class Started:
-    """A node's share in what all agree on, from its start on."""
+    """A started node's consensus wiring."""
 
     def __init__(self, directory: Path, *settings: str) -> None:
         rng = random.Random(1)
@@ -119,7 +119,7 @@ class Started:
 
 
 def begun(directory: Path, *, clustered: bool = False) -> Any:
-    """Have a node found its cluster; return its id and the cluster's."""
+    """Found a cluster, and return the node id and the cluster id."""
     node = Started(directory)
     if clustered:
         node.identity.record_clustered()
@@ -129,7 +129,7 @@ def begun(directory: Path, *, clustered: bool = False) -> Any:
 
 @pytest.mark.parametrize("gone", ["raft", "raft/snapshot-0-0.hc", "raft/log-0000000001.hc"])
 @pytest.mark.parametrize("clustered", [False, True])
-def test_a_log_of_the_cluster_that_is_gone_or_not_whole_is_refused_by_name(tmp_path: Path, gone: str, clustered: bool) -> None:
+def test_missing_raft_files_are_refused_by_name(tmp_path: Path, gone: str, clustered: bool) -> None:
     begun(tmp_path, clustered=clustered)
     path = tmp_path / gone
     if path.is_dir():
@@ -145,7 +145,7 @@ def test_a_log_of_the_cluster_that_is_gone_or_not_whole_is_refused_by_name(tmp_p
         Started(tmp_path)
 
 
-def test_a_node_alone_goes_on_without_what_is_gone_where_it_is_told_to(tmp_path: Path, log_lines: list[str]) -> None:
+def test_single_node_starts_without_missing_files_after_raft_json_is_removed(tmp_path: Path, log_lines: list[str]) -> None:
     who = node_id, cluster_id = begun(tmp_path)
     storage, _ = open_raft_storage(DirectoryDisk(tmp_path / "raft"), cluster_id, node_id)
     storage.write([ready(1, entry(1, "x"), state=(1, node_id, 0))])
@@ -160,7 +160,7 @@ def test_a_node_alone_goes_on_without_what_is_gone_where_it_is_told_to(tmp_path:
     assert begun(tmp_path) == who
 
 
-def test_a_member_that_lost_its_log_joins_anew_and_says_so(tmp_path: Path, log_lines: list[str]) -> None:
+def test_member_that_lost_its_log_rejoins_and_logs_it(tmp_path: Path, log_lines: list[str]) -> None:
     begun(tmp_path, clustered=True)
     shutil.rmtree(tmp_path / "raft")
     node = Started(tmp_path, "cluster.join=127.0.0.1:1")

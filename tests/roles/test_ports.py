@@ -1,4 +1,4 @@
-"""Where a node tells others to reach it."""
+"""Advertised addresses."""
 
 from __future__ import annotations
 
@@ -18,20 +18,20 @@ from hypercache.roles.wiring.ports import CLUSTER_CLIENTS, Ports
 
 
 def told_to_clients(*overrides: str) -> str:
-    """Return where a node tells clients to connect; the reactor of tests listens at every address, whatever it is asked."""
+    """Return the advertised client address. The test reactor always reports the wildcard address."""
     ports = Ports(load_settings(overrides=overrides), ["resp"], MemoryReactorClock())
     ensureDeferred(ports.listen("resp", Factory()))
     return ports.client_address()
 
 
-def test_clients_are_told_the_advertised_address_and_else_where_the_port_listens() -> None:
+def test_client_address_is_the_advertised_or_else_the_listening_one() -> None:
     assert told_to_clients() == "0.0.0.0:6379"
     assert told_to_clients("resp.listen=0.0.0.0:6380", "resp.advertise=cache1.example.org:16379") == "cache1.example.org:16379"
     assert told_to_clients("resp.listen=off", "resp.advertise=cache1.example.org:16379") == "off"
 
 
 class Refusing(MemoryReactorClock):
-    """A reactor under which one port is taken."""
+    """A reactor on which one port is in use."""
 
     def listenTCP(self, port: int, *options: Any, **named: Any) -> Any:
         if port == 9379:
@@ -40,7 +40,7 @@ class Refusing(MemoryReactorClock):
 
 
 def cluster_clients(*overrides: str, reactor: Any = None) -> tuple[int, str]:
-    """Return the port for clients of Redis Cluster, 0 for none, and where they are told to connect."""
+    """Return the port for Redis Cluster clients (0 for none) and its advertised address."""
     settings = load_settings(overrides=overrides)
     ports = Ports(settings, ["resp", "cluster", "admin", CLUSTER_CLIENTS], reactor or MemoryReactorClock())
     ensureDeferred(ports.listen("resp", Factory()))
@@ -58,7 +58,7 @@ def cluster_clients(*overrides: str, reactor: Any = None) -> tuple[int, str]:
         (["resp.listen=unix:/tmp/x"], 0, ""),
         (["resp_cluster.listen=off"], 0, ""),
         (["resp_cluster.listen=7000"], 7000, "0.0.0.0:7000"),
-        # Beside it is another port of the node's own, or none at all.
+        # The derived port is another port of this node, or out of range.
         (["resp.listen=5379"], 0, ""),
         (["resp.listen=65000"], 0, ""),
         (["resp.advertise=cache1"], 9379, "cache1:9379"),
@@ -66,11 +66,11 @@ def cluster_clients(*overrides: str, reactor: Any = None) -> tuple[int, str]:
         (["resp.advertise=cache1:16379", "resp_cluster.advertise=cache1:19379"], 9379, "cache1:19379"),
     ],
 )
-def test_clients_of_redis_cluster_have_a_port_beside_the_other_one(overrides: list[str], port: int, told: str) -> None:
+def test_cluster_client_port_is_derived_from_the_client_port(overrides: list[str], port: int, told: str) -> None:
     assert cluster_clients(*overrides) == (port, told)
 
 
-def test_where_that_port_is_taken_the_node_goes_on_without_unless_it_was_asked_for() -> None:
+def test_cluster_client_port_in_use_is_fatal_only_if_configured() -> None:
     assert cluster_clients(reactor=Refusing()) == (0, "")
     ports = Ports(load_settings(overrides=["resp_cluster.listen=9379"]), [CLUSTER_CLIENTS], Refusing())
     failures: list[Failure] = []
@@ -88,7 +88,7 @@ def test_where_that_port_is_taken_the_node_goes_on_without_unless_it_was_asked_f
         ("[2001:db8::7]:16379", "[2001:db8::7]:16379"),
     ],
 )
-def test_an_advertised_host_alone_goes_with_the_port_that_is_listened_on(setting: str, told: str) -> None:
+def test_advertised_host_without_a_port_uses_the_listening_port(setting: str, told: str) -> None:
     assert advertised_address(setting, 6379, "resp.advertise") == told
 
 
@@ -96,6 +96,6 @@ def test_an_advertised_host_alone_goes_with_the_port_that_is_listened_on(setting
     "setting",
     ["", "0.0.0.0:6379", "::", "16379", ":16379", "cache1:port", "redis://cache1:6379", "two words:6379", "a,b:1", "a" * 251],
 )
-def test_what_nobody_can_connect_to_is_not_advertised(setting: str) -> None:
+def test_invalid_advertised_address_is_rejected(setting: str) -> None:
     with pytest.raises(ConfigurationError, match=r"resp\.advertise = .* write HOST:PORT, or HOST alone"):
         advertised_address(setting, 6379, "resp.advertise")

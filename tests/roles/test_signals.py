@@ -1,4 +1,4 @@
-"""Signals that come at the wrong moment."""
+"""Signals during start-up."""
 
 from __future__ import annotations
 
@@ -24,6 +24,6 @@ print("stopped in good order")
 
 
 @pytest.mark.parametrize("name", ["SIGINT", "SIGTERM"])
-def test_a_node_that_is_told_to_stop_while_it_starts_does_so_once_it_runs(name: str) -> None:
+def test_stop_signal_during_start_up_is_handled_once_running(name: str) -> None:
     done = subprocess.run([sys.executable, "-c", PROGRAM.format(name=name)], capture_output=True, text=True, check=False)
     assert (done.stdout, done.returncode) == ("stopped in good order\n", 0), done.stderr

@@ -1,4 +1,4 @@
-"""``twistd hypercache storage``: what stops it, and what it waits for."""
+"""Start-up errors of ``twistd hypercache storage``."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ pytestmark = pytest.mark.process
 
 
 def run(directory: Path, *options: str) -> str:
-    """Return what a storage node that cannot start says."""
+    """Return the output of a storage node that fails to start."""
     command = [str(Path(sys.executable).with_name("twistd")), "-n", "--pidfile=", "hypercache", "storage"]
     command += ["--listen", "0", "--admin", "off", "--data-dir", str(directory / "data"), *options]
     ended = subprocess.run(command, capture_output=True, text=True, cwd=directory, timeout=PATIENCE_SECONDS)
@@ -22,16 +22,16 @@ def run(directory: Path, *options: str) -> str:
     return ended.stdout + ended.stderr
 
 
-def test_it_founds_no_cluster(tmp_path: Path) -> None:
+def test_storage_node_cannot_found_a_cluster(tmp_path: Path) -> None:
     assert "only a cache node founds a cluster; give --join" in run(tmp_path)
 
 
-def test_settings_that_do_not_suffice_are_named(tmp_path: Path) -> None:
+def test_missing_or_invalid_settings_are_named(tmp_path: Path) -> None:
     assert "storage.url" in run(tmp_path, "--join", "127.0.0.1:1", "--set", "storage.backend=redis")
     assert "unknown; known are: lmdb, postgres, redis" in run(tmp_path, "--join", "127.0.0.1:1", "--set", "storage.backend=tape")
 
 
-def test_a_backend_that_can_never_be_opened_stops_it(tmp_path: Path) -> None:
+def test_unusable_backend_stops_the_node(tmp_path: Path) -> None:
     (tmp_path / "file").touch()
     said = run(tmp_path, "--join", "127.0.0.1:1", "--set", f"storage.path={tmp_path / 'file'}")
     assert "cannot start" in said

@@ -1,4 +1,4 @@
-"""What a node asks of its process."""
+"""Process tuning: monotonic time, signals, garbage collection and malloc."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ def test_a_step_of_the_wall_clock_neither_stops_timers_nor_fires_them(
     assert fired == ["a second", "scheduled before"]
 
 
-def test_the_steady_time_goes_on_from_the_reactor_s_by_the_time_since_the_boot(reactor: EPollReactor) -> None:
+def test_steady_time_continues_from_reactor_time_using_the_boot_clock(reactor: EPollReactor) -> None:
     reactor.seconds = lambda: 1000.0  # type: ignore[method-assign]
     before = time.clock_gettime(time.CLOCK_BOOTTIME)
     make_time_steady(reactor)
@@ -90,6 +90,6 @@ print(resource.getrusage(resource.RUSAGE_SELF).ru_minflt - before)
 
 
 @pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="it is about glibc's allocator")
-def test_copies_of_long_values_take_the_memory_of_those_before() -> None:
+def test_copies_of_large_values_reuse_freed_memory() -> None:
     keeps, plain = (int(subprocess.check_output([sys.executable, "-c", FAULTS_OF_COPIES, how])) for how in ("keeps", "plain"))
     assert 5 * keeps < plain

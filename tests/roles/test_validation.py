@@ -1,4 +1,4 @@
-"""What keeps a role from starting is told before it starts, all at once, by `hypercache config validate` as by the start itself."""
+"""Settings validation: `hypercache config validate` and start-up report the same errors, all at once."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 @pytest.fixture(autouse=True)
 def signals() -> Iterator[None]:
-    """Let signals through again: a start holds them, and so would servers that later tests start, which then never end."""
+    """Restore the signal mask. Start-up blocks signals, and servers of later tests would inherit that and never stop."""
     held = signal.pthread_sigmask(signal.SIG_BLOCK, ())
     yield
     signal.pthread_sigmask(signal.SIG_SETMASK, held)
@@ -56,7 +56,7 @@ def faults(text: str, role: str = "node") -> list[str]:
         '[persistence]\nmode = "Snapshot"\nsnapshot_after = "300 1"\n',
     ],
 )
-def test_what_a_node_takes_is_no_fault(folder: Path, text: str) -> None:
+def test_valid_settings_have_no_errors(folder: Path, text: str) -> None:
     CliRunner().invoke(main, ["keygen", "keys"])
     assert faults(text) == []
 
@@ -105,13 +105,13 @@ def test_what_a_node_takes_is_no_fault(folder: Path, text: str) -> None:
         ('[loading]\nloader = "database"\n', "node.toml:2: loading.loader = 'database' is unknown; known are: none"),
     ],
 )
-def test_what_a_node_refuses_is_told_with_its_place_and_what_was_meant(folder: Path, text: str, said: str) -> None:
+def test_errors_have_a_location_and_a_suggestion(folder: Path, text: str, said: str) -> None:
     CliRunner().invoke(main, ["keygen", "keys"])
     [fault] = faults(text)
     assert said in fault
 
 
-def test_each_role_is_held_against_what_it_uses(folder: Path) -> None:
+def test_each_role_validates_only_the_settings_it_uses(folder: Path) -> None:
     assert "proxy has no keys of its own" in faults("", "proxy")[0]
     assert "only a cache node founds a cluster" in faults("", "storage")[0]
     join = '[cluster]\njoin = ["localhost:7379"]\n'
@@ -122,7 +122,7 @@ def test_each_role_is_held_against_what_it_uses(folder: Path) -> None:
     assert faults(f'{join}[storage]\nbackend = "LMDB"\n[resp]\nlisten = "0.0.0.0:1"\n', "storage") == []
 
 
-def test_what_follows_from_a_value_that_was_not_understood_is_not_told(folder: Path) -> None:
+def test_follow_up_errors_of_an_invalid_value_are_suppressed(folder: Path) -> None:
     [fault] = faults('[security]\nauth = "hmac"\nkey_file = 5\n')
     assert "must be a quoted string" in fault
     [fault] = faults('[resp]\nlisten = "0.0.0.0:0"\npassword = secret\n')
@@ -140,7 +140,7 @@ auth = "hmac"
 """
 
 
-def test_validate_and_the_start_tell_the_same_and_all_of_it(folder: Path) -> None:
+def test_validate_and_start_up_report_the_same_complete_errors(folder: Path) -> None:
     Path("node.toml").write_text(MANY)
     refused = CliRunner().invoke(main, ["config", "validate", "node.toml"])
     assert refused.exit_code == 1
@@ -156,7 +156,7 @@ def test_validate_and_the_start_tell_the_same_and_all_of_it(folder: Path) -> Non
         makeService(options)
 
 
-def test_validate_says_ok_where_the_node_would_start(folder: Path) -> None:
+def test_validate_prints_ok_if_the_node_would_start(folder: Path) -> None:
     Path("node.toml").write_text('[memory]\npolicy = "LRU"\n')
     assert CliRunner().invoke(main, ["config", "validate", "node.toml"]).stdout == "node.toml: OK\n"
     assert CliRunner().invoke(main, ["config", "validate", "--role", "proxy", "node.toml"]).exit_code == 1
