@@ -1,8 +1,8 @@
-"""Byte stream between two nodes that a third node relays: the transport of a link whose direct connection is dead.
+"""Byte stream between two nodes, relayed by a third: the transport of a link whose direct connection is dead.
 
-The link on top of it shakes hands, authenticates and encrypts as it does over TCP, so the relay need not be trusted with more than
-delivery. Flow control is end to end: at most `TUNNEL_WINDOW_BYTES` are unacknowledged in each direction, which also limits what the
-relay buffers. Nothing is retransmitted. Each piece carries its offset, and a gap ends the tunnel.
+The link on top of it does its handshake, authentication and encryption as over TCP, so the relay is trusted only with delivery.
+Flow control is end to end: at most `TUNNEL_WINDOW_BYTES` are unacknowledged in each direction, which also limits what the relay
+buffers. Nothing is retransmitted. Each chunk carries its offset, and a gap closes the tunnel.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ _ACK_BYTES: Final = TUNNEL_WINDOW_BYTES // 4
 class Tunnel:
     """One end of a tunnel, with the methods of a Twisted transport that links and TLS use.
 
-    ``send`` sends a Relay message of a kind, with its offset and data, to the other end. ``closed`` is called once when it ends.
+    ``send`` takes a kind, an offset and data, and sends a Relay message to the peer. ``closed`` is called once, on close.
     """
 
     def __init__(
@@ -46,7 +46,7 @@ class Tunnel:
         self._send = send
         self._closed = closed
         self._open = True
-        # Outgoing: bytes that the window has no room for, and the offsets sent and acknowledged.
+        # Outgoing: bytes that do not fit the window, and the offsets sent and acknowledged.
         self._unsent = bytearray()
         self._sent = self._acked = 0
         self._producer: Any = None
@@ -83,26 +83,26 @@ class Tunnel:
         self._close(ConnectionLost())
 
     def registerProducer(self, producer: Any, streaming: bool) -> None:
-        """Pause and resume a push producer by the window."""
+        """Register a push producer, which is paused while the window is full."""
         self._producer, self._producer_paused = producer, False
 
     def unregisterProducer(self) -> None:
-        """Forget the producer."""
+        """Unregister the producer."""
         self._producer = None
 
     def pauseProducing(self) -> None:
-        """Deliver and acknowledge nothing, so that the sender stops when its window is full."""
+        """Stop delivering and acknowledging, so that the sender stops when its window is full."""
         self._reading = False
 
     def resumeProducing(self) -> None:
-        """Deliver again."""
+        """Resume delivery."""
         self._reading = True
         self._deliver_soon()
 
-    # Messages of the other end
+    # Messages from the peer
 
     def data_received(self, offset: int, data: bytes) -> None:
-        """Take a piece of the stream; close the tunnel after a gap, or if the sender exceeds its window."""
+        """Buffer a chunk of the stream. Abort on a gap, or if the sender exceeds its window."""
         if offset != self._received or offset + len(data) > self._reported + TUNNEL_WINDOW_BYTES:
             self.abortConnection()
             return
@@ -111,7 +111,7 @@ class Tunnel:
         self._deliver_soon()
 
     def acknowledged(self, offset: int) -> None:
-        """Move the window: the other end has read the stream up to an offset."""
+        """Advance the window: the peer has read the stream up to ``offset``."""
         if not self._acked <= offset <= self._sent:
             self.abortConnection()
             return
@@ -122,10 +122,10 @@ class Tunnel:
             self._producer.resumeProducing()
 
     def peer_closed(self) -> None:
-        """End the tunnel after the bytes that have arrived."""
+        """Close the tunnel after delivering the bytes already received."""
         self._close(ConnectionDone(), notify=False)
 
-    # Inside
+    # Internals
 
     def _flush(self) -> None:
         if not self._open:

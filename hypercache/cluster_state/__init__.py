@@ -1,1 +1,1 @@
-"""What the members of a cluster agree on: a pure state machine fed by the Raft log (docs/internals/control-plane.md)."""
+"""The replicated cluster state: a pure state machine fed by the Raft log (docs/internals/control-plane.md)."""

@@ -1,6 +1,6 @@
-"""One entry of the control plane applied: the same entries give every member the same state and the same answers.
+"""Applies control plane entries. The same entries give every member the same state and the same results.
 
-Nothing here raises: what cannot be done is an answer, and an entry that cannot be read is refused by all.
+Nothing here raises: an invalid command yields a refusal, and all members refuse a malformed entry.
 """
 
 from __future__ import annotations
@@ -44,20 +44,20 @@ if TYPE_CHECKING:
 
 
 class Applied(msgspec.Struct, frozen=True):
-    """What an entry came to."""
+    """The result of applying an entry."""
 
-    state: ControlState  # the state behind it; the same one where nothing changed
-    outcome: Outcome  # what its proposer is answered
-    forget: tuple[int, ...] = ()  # the clients whose answers are forgotten by now (`hypercache.raft.sessions.Sessions.forget`)
+    state: ControlState  # the new state; the same object if nothing changed
+    outcome: Outcome  # the result for the proposer
+    forget: tuple[int, ...] = ()  # clients whose cached results must be dropped (`hypercache.raft.sessions.Sessions.forget`)
 
 
 def apply(state: ControlState, command: Command, index: int, when_ms: int) -> Applied:
-    """Apply a command. ``index`` is the entry's place in the log, ``when_ms`` when the leader proposed it, Unix milliseconds."""
+    """Apply a command. ``index`` is the entry's log index, and ``when_ms`` the leader's timestamp in Unix milliseconds."""
     return _versioned(state, _RULES[type(command)](state, command, index, when_ms), index)
 
 
 def apply_encoded(state: ControlState, data: bytes, index: int, when_ms: int) -> Applied:
-    """Apply the command that an entry holds (`hypercache.cluster_state.commands.encode_command`); arguments as for `apply`."""
+    """Decode a command (`hypercache.cluster_state.commands.encode_command`) and `apply` it."""
     try:
         command = decode_command(data)
     except MalformedMessageError as error:
@@ -66,7 +66,7 @@ def apply_encoded(state: ControlState, data: bytes, index: int, when_ms: int) ->
 
 
 def apply_configuration(state: ControlState, voters: tuple[int, ...], learners: tuple[int, ...]) -> ControlState:
-    """Take note of a committed configuration of the group that is not joint."""
+    """Record a committed, non-joint Raft configuration."""
     if (voters, learners) == (state.voters, state.learners):
         return state
     return msgspec.structs.replace(state, voters=voters, learners=learners, version=state.version + 1)
@@ -81,13 +81,13 @@ def _versioned(before: ControlState, effect: Effect, index: int) -> Applied:
 
 
 def _ring(state: ControlState) -> tuple[object, ...]:
-    """Return what the places of slots, their primaries and their epochs depend on, and what else a HashRingUpdate shows."""
+    """Return the inputs of ``ring_version``: all that slot placement, primaries, epochs and HashRingUpdate depend on."""
     members = {node_id: (member.address, member.state, member.gone, member.is_in_sync) for node_id, member in state.members.items()}
     stores = [store for store in state.stores.values() if store.level is Level.QUORUM]
     quorum = {store.name: (store.created_index, store.accepted_index) for store in stores}
-    # A start of a node ends what it was the primary of, though it is the primary again.
-    starts = {node_id: member.boot for node_id, member in state.members.items()} if state.has_quorum else {}
-    return state.ring, state.plan, state.longest_list(), members, quorum, starts
+    # A restart ends a primary's epoch, even if the node becomes the primary again.
+    boots = {node_id: member.boot for node_id, member in state.members.items()} if state.has_quorum else {}
+    return state.ring, state.plan, state.longest_list(), members, quorum, boots
 
 
 _RULES: Final[Mapping[type, Callable[[ControlState, Any, int, int], Effect]]] = {

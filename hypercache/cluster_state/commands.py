@@ -1,4 +1,4 @@
-"""The entries of the control plane: what can be asked of it, and what it answers."""
+"""Control plane commands, their results, and the encoding of both."""
 
 from __future__ import annotations
 
@@ -15,39 +15,38 @@ from hypercache.slots import Placement
 
 
 class _Command(msgspec.Struct, frozen=True, tag=True):
-    """One entry. Its class's name is in the log: it is never changed."""
+    """Base class of the commands. Class names are stored in the log as tags, so they must never change."""
 
 
 class AddMember(_Command, frozen=True):
-    """A node becomes a member, or a member has started again."""
+    """Add a member, or record a member's restart."""
 
     node_id: int
-    address: str  # where other nodes reach it; empty where they cannot
+    address: str  # its cluster address; empty if it cannot be dialled
     node_type: int = NodeKind.CACHE
     capabilities: int = 0
     name: str = ""
     client_address: str = ""
-    boot: int = 0  # which of its starts this is
+    boot: int = 0  # its boot number
     extended: bool = True  # False for a base peer
-    fresh: bool = False  # it belongs to no cluster yet, as its Hello says: whatever was known of it, it holds nothing of that
-    max_nodes: int = MAX_NODES_COUNT  # how many members there may be, by the settings of the node that proposes this
-    # The weight in its settings; 0 where it has not said it to the node that proposes this: then it holds no slots before it says
-    # so itself (`SetWeight`).
+    fresh: bool = False  # its Hello has no cluster id, so it has lost any data that it had
+    max_nodes: int = MAX_NODES_COUNT  # the member limit in the proposer's settings
+    # Its configured weight; 0 if the proposer does not know it. The node then owns no slots until it proposes `SetWeight` itself.
     vnodes: int = VNODES_COUNT
-    cluster_client_address: str | None = None  # where clients of Redis Cluster reach it; None where the proposer does not know
+    cluster_client_address: str | None = None  # address for Redis Cluster clients; None if the proposer does not know it
 
 
 class FoundCluster(_Command, frozen=True):
-    """The first entry of a cluster: its id, and the node that founds it, which holds all slots."""
+    """The first entry of a cluster: its id and its founder, which owns all slots."""
 
     cluster_id: int
     founder: AddMember
-    replicas: int = REPLICAS_COUNT  # how many nodes hold each key of a store that does not say otherwise
-    placement: int = Placement.SCATTERED  # how the slots lie in the ring (`hypercache.slots.Placement`)
+    replicas: int = REPLICAS_COUNT  # the default replica count of stores
+    placement: int = Placement.SCATTERED  # how slots map to the ring (`hypercache.slots.Placement`)
 
 
 class UpdateMember(_Command, frozen=True):
-    """A member is reached elsewhere; what is None stays."""
+    """Change a member's addresses or name. Fields that are None stay unchanged."""
 
     node_id: int
     address: str | None = None
@@ -57,42 +56,42 @@ class UpdateMember(_Command, frozen=True):
 
 
 class SetMemberState(_Command, frozen=True):
-    """The cluster holds something else of a member."""
+    """Change a member's state."""
 
     node_id: int
-    state: MemberState  # what it holds; never REJOINING, which `AddMember` brings about
-    reason: str = ""  # why, for people
-    was: MemberState | None = None  # the state that the proposer saw; where it is another by now, nothing happens. None for any.
-    gone: bool = False  # a member that leaves is dead; of who was down before it began to leave that is known
+    state: MemberState  # never REJOINING, which only `AddMember` sets
+    reason: str = ""  # human-readable
+    was: MemberState | None = None  # the expected current state; the command is refused on a mismatch. None for any.
+    gone: bool = False  # the leaving member is dead; implied if it was down before it began to leave
 
 
 class RemoveMember(_Command, frozen=True):
-    """A member leaves for good."""
+    """Remove a member permanently."""
 
     node_id: int
 
 
 class MemberLevel(_Command, frozen=True):
-    """A start of a member holds all that it should (consistency.md, rule 6), or asks to be passed over."""
+    """Mark a boot of a member as in sync (consistency.md, rule 6), or clear the mark."""
 
     node_id: int
     boot: int
-    # False where others should serve what it serves: it is about to stop, or is cut off from too many of them (rule 4).
+    # False hands its primary roles to other nodes: it is about to stop, or is cut off from too many of them (rule 4).
     level: bool = True
 
 
 class SetWeight(_Command, frozen=True):
-    """A member should hold a share of the slots by this weight."""
+    """Set a member's weight, which determines its share of the slots."""
 
     node_id: int
-    vnodes: int  # its weight; 0 for nothing: it is drained
-    # It is the weight in the member's settings. That counts where it is another than it said before: a restart changes nothing of
-    # what an operator set in between.
+    vnodes: int  # 0 drains the member
+    # True if this is the member's configured weight. It applies only if it differs from the previous configured weight, so that a
+    # restart does not undo an operator's change.
     said: bool = False
 
 
 class CreateStore(_Command, frozen=True):
-    """A store comes to be (`hypercache.cluster_state.state.StoreDefinition`)."""
+    """Create a store (`hypercache.cluster_state.state.StoreDefinition`)."""
 
     name: str
     level: str
@@ -104,75 +103,75 @@ class CreateStore(_Command, frozen=True):
 
 
 class DropStore(_Command, frozen=True):
-    """A store goes, and all that is in it."""
+    """Drop a store and its data."""
 
     name: str
 
 
 class AcceptLoss(_Command, frozen=True):
-    """What is left of a store of level quorum is taken for all of it: too few of its replicas can prove what they hold (rule 3)."""
+    """Accept the surviving data of a quorum store as complete, when too few replicas can prove what they hold (rule 3)."""
 
     name: str
 
 
 class EmptyStore(_Command, frozen=True):
-    """A store of level quorum begins anew: nothing that was written before this entry is of it."""
+    """Empty a quorum store: discard all writes before this entry."""
 
     name: str
 
 
 class SetUser(_Command, frozen=True):
-    """An ACL user has these rules from now on."""
+    """Set the rules of an ACL user."""
 
     name: str
     rules: bytes
 
 
 class DropUser(_Command, frozen=True):
-    """An ACL user goes."""
+    """Delete an ACL user."""
 
     name: str
 
 
 class UserChange(msgspec.Struct, frozen=True):
-    """A user that is made or changed."""
+    """A user to create or change."""
 
     name: str
-    was: bytes | None  # the rules that the proposer saw; where they are others by now, nothing happens. None for no such user.
-    rules: bytes  # those from now on
+    was: bytes | None  # the expected current rules; the command is refused on a mismatch. None for a new user.
+    rules: bytes  # the new rules
 
 
 class ChangeUsers(_Command, frozen=True):
-    """ACL users come, change and go, all of them or none."""
+    """Create, change and delete ACL users atomically."""
 
     put: tuple[UserChange, ...] = ()
-    drop: tuple[str, ...] = ()  # the names of those that go; nothing happens to one that is gone
+    drop: tuple[str, ...] = ()  # names to delete; unknown names are ignored
 
 
 class ChangeLibraries(_Command, frozen=True):
-    """Libraries of functions come and go, all of them or none."""
+    """Add and delete function libraries atomically."""
 
     add: tuple[Library, ...] = ()
-    drop: tuple[str, ...] = ()  # the names of those that go before
-    clear: bool = False  # whether all go before
-    replace: bool = False  # whether one that comes may take the place of another of its name
+    drop: tuple[str, ...] = ()  # names to delete first
+    clear: bool = False  # whether to delete all libraries first
+    replace: bool = False  # whether an added library may replace one with the same name
 
 
 class BeginPlan(_Command, frozen=True):
-    """A rebalancing plan begins (`hypercache.cluster_state.plans.PlanData`); its entry's index names it."""
+    """Start a rebalancing plan (`hypercache.cluster_state.plans.PlanData`). The entry's index identifies the plan."""
 
     reason: str
     data: bytes
 
 
 class EndPlan(_Command, frozen=True):
-    """A rebalancing plan ends."""
+    """Complete or abort a rebalancing plan."""
 
-    index: int  # the plan
-    done: bool  # whether it was carried out, and its target is the active ring from now on; else it is given up
-    # Who holds by now all that the target gives it, each with its start; one that has started again since refuses the end.
+    index: int  # identifies the plan
+    done: bool  # True makes the plan's target the active ring; False aborts the plan
+    # Node id and boot of each node that has all its data under the target. The command is refused if one has restarted since.
     level: tuple[tuple[int, int], ...] = ()
-    # The ring version in which all were ready, where there are stores of level quorum; another one refuses the end. Else 0.
+    # With quorum stores, the ring version in which all nodes were ready; the command is refused on a mismatch. Otherwise 0.
     view: int = 0
 
 
@@ -200,12 +199,12 @@ _decoder: msgspec.msgpack.Decoder[Command] = msgspec.msgpack.Decoder(Command)
 
 
 def encode_command(command: Command) -> bytes:
-    """Return a command as msgpack."""
+    """Encode a command as msgpack."""
     return msgspec.msgpack.encode(command)
 
 
 def decode_command(data: bytes) -> Command:
-    """Return the command that an entry holds. Raises MalformedMessageError where it holds none that this release knows."""
+    """Decode a command. Raises MalformedMessageError if it is malformed or unknown to this release."""
     try:
         return _decoder.decode(data)
     except (msgspec.MsgspecError, UnicodeDecodeError) as error:
@@ -213,16 +212,16 @@ def decode_command(data: bytes) -> Command:
 
 
 def proposal(command: Command) -> bytes:
-    """Return a command as a proposal's data, for the leader to decide on."""
+    """Encode a command as proposal data. The leader fills in the timestamp and the seed."""
     return undecided(EntryKind.CONTROL, encode_command(command))
 
 
 class Code(StrEnum):
-    """What became of a command."""
+    """Result code of a command."""
 
     OK = "ok"
     REJOIN = "rejoin"
-    """The node came without its log: it is asked again once it has left the group."""
+    """The node has lost its log, and must retry after it is removed from the Raft group."""
     EXISTS = "exists"
     UNKNOWN = "unknown"
     INVALID = "invalid"
@@ -237,26 +236,26 @@ class Code(StrEnum):
 
 
 class Outcome(msgspec.Struct, frozen=True):
-    """What a command is answered."""
+    """The result of a command."""
 
-    code: Code  # what became of it; anything but OK changed nothing that was asked for
-    text: str = ""  # why it was refused, for people; of characters that a RESP error may hold
-    index: int = 0  # the entry; it names a plan or a store that was made
-    version: int = 0  # the control plane's version behind it
+    code: Code  # with any code but OK, the requested change was not made
+    text: str = ""  # the reason for a refusal; only characters that are valid in a RESP error
+    index: int = 0  # the entry's index, which identifies a new plan or store
+    version: int = 0  # the state version after the entry
 
     @property
     def ok(self) -> bool:
-        """Whether what was asked for is so now."""
+        """Whether the command succeeded."""
         return self.code is Code.OK
 
 
 def encode_outcome(outcome: Outcome) -> bytes:
-    """Return an outcome as msgpack."""
+    """Encode an outcome as msgpack."""
     return msgspec.msgpack.encode(outcome)
 
 
 def decode_outcome(data: bytes) -> Outcome:
-    """Return the outcome that a proposal's answer holds. Raises MalformedMessageError where it holds none."""
+    """Decode a proposal's result. Raises MalformedMessageError if it is malformed."""
     try:
         return msgspec.msgpack.decode(data, type=Outcome)
     except (msgspec.MsgspecError, UnicodeDecodeError) as error:

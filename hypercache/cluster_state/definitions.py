@@ -1,4 +1,4 @@
-"""Stores and users: how each command about them changes the state."""
+"""State transitions for store definitions."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from hypercache.cluster_state.commands import AcceptLoss, CreateStore, DropStore, EmptyStore
     from hypercache.cluster_state.state import ControlState
 
-# A name begins with a letter: SELECT takes a number for an index.
+# A name begins with a letter, because SELECT treats a number as an index.
 _NAME: Final = re.compile(rf"[A-Za-z][A-Za-z0-9_.:-]{{0,{STORE_NAME_MAX_BYTES - 1}}}")
 _RESERVED: Final = re.compile(r"default|db[0-9]+")
 _POLICY: Final = re.compile(r"[a-z][a-z0-9-]{0,31}")
@@ -31,9 +31,9 @@ _LEVELS: Final = {str(level): level for level in Level}
 
 def create_store(state: ControlState, command: CreateStore, index: int) -> Effect:
     """Define a store."""
-    fault = _store_fault(command)
-    if fault is not None:
-        return refused(state, *fault)
+    error = _store_fault(command)
+    if error is not None:
+        return refused(state, *error)
     if command.name in state.stores:
         return refused(state, Code.EXISTS, f"store '{command.name}' exists already")
     if len(state.stores) >= STORES_MAX_COUNT:
@@ -52,7 +52,7 @@ def create_store(state: ControlState, command: CreateStore, index: int) -> Effec
 
 
 def drop_store(state: ControlState, command: DropStore) -> Effect:
-    """Forget a store."""
+    """Delete a store's definition."""
     if _RESERVED.fullmatch(command.name):
         return refused(state, Code.RESERVED, f"store '{command.name}' is always there")
     if command.name not in state.stores:
@@ -62,13 +62,13 @@ def drop_store(state: ControlState, command: DropStore) -> Effect:
 
 
 def accept_loss(state: ControlState, command: AcceptLoss, index: int) -> Effect:
-    """Take what is left of a store for all of it."""
+    """Accept the surviving data of a quorum store as complete."""
     known = _quorum_store(state, command.name)
     return known if isinstance(known, Effect) else _with_store(state, msgspec.structs.replace(known, accepted_index=index))
 
 
 def empty_store(state: ControlState, command: EmptyStore, index: int) -> Effect:
-    """Have a store begin anew, as if it were made by this entry."""
+    """Empty a quorum store, as if this entry had created it."""
     known = _quorum_store(state, command.name)
     return known if isinstance(known, Effect) else _with_store(state, msgspec.structs.replace(known, created_index=index))
 
@@ -87,12 +87,12 @@ def _with_store(state: ControlState, store: StoreDefinition) -> Effect:
 
 
 def is_resolver_name(name: str) -> bool:
-    """Say whether a conflict resolver may have this name: it stands in the log, and in commands."""
+    """Return True if a conflict resolver may have this name, which appears in the log and in commands."""
     return _RESOLVER.fullmatch(name) is not None
 
 
 def _store_fault(command: CreateStore) -> tuple[Code, str] | None:
-    """Return what is wrong with a definition by itself."""
+    """Validate a definition in isolation; return the error code and text, or None."""
     if not _NAME.fullmatch(command.name):
         return Code.INVALID, (
             f"a store's name has 1 to {STORE_NAME_MAX_BYTES} characters: a letter, then letters, digits, and any of _ . : -"

@@ -1,4 +1,4 @@
-"""What a command does to the control plane."""
+"""The effect of a command on the cluster state."""
 
 from __future__ import annotations
 
@@ -9,12 +9,12 @@ from hypercache.cluster_state.state import ControlState
 
 
 class Effect(msgspec.Struct, frozen=True):
-    """What came of a command."""
+    """The new state and the result of a command."""
 
-    state: ControlState  # the state behind it; the same one where nothing changed
+    state: ControlState  # the same object if nothing changed
     code: Code = Code.OK
-    text: str = ""  # why it was refused
-    forget: tuple[int, ...] = ()  # the clients whose answers are forgotten (`hypercache.raft.sessions.Sessions.forget`)
+    text: str = ""  # the reason for a refusal
+    forget: tuple[int, ...] = ()  # clients whose cached results must be dropped (`hypercache.raft.sessions.Sessions.forget`)
 
 
 def refused(state: ControlState, code: Code, text: str) -> Effect:

@@ -1,7 +1,7 @@
-"""What a proposal's data begins with: what the leader decides, and for whom the rest is.
+"""The header of proposal data: timestamp, random seed and entry kind.
 
-``when u64 ‖ chance u64 ‖ kind u8 ‖ rest``. The proposer leaves ``when`` (Unix milliseconds) and ``chance`` 0; the leader sets both
-before the entry enters the log, so that every member applies a command at the same time and with the same luck.
+``time u64 ‖ seed u64 ‖ kind u8 ‖ payload``. The proposer leaves the time (Unix milliseconds) and the seed at 0. The leader sets
+both before it appends the entry, so that every member applies it with the same time and the same random numbers.
 """
 
 from __future__ import annotations
@@ -18,27 +18,27 @@ PREFIX_BYTES: Final = _PREFIX.size
 
 
 class EntryKind(IntEnum):
-    """Who applies an entry."""
+    """The state machine that applies an entry."""
 
     CONTROL = 1
     """The control plane: a `hypercache.cluster_state` command."""
     STORES = 2
-    """The stores of level raft: commands of clients."""
+    """The stores of level raft: client commands."""
 
 
-def undecided(kind: EntryKind, rest: bytes) -> bytes:
-    """Return a proposal's data for the leader to decide on."""
-    return _PREFIX.pack(0, 0, kind) + rest
+def undecided(kind: EntryKind, payload: bytes) -> bytes:
+    """Return proposal data whose time and seed are still 0."""
+    return _PREFIX.pack(0, 0, kind) + payload
 
 
-def decided(data: bytes, when_ms: int, chance: int) -> bytes:
-    """Return a proposal's data with the leader's time, Unix milliseconds, and luck, 64 random bits."""
-    return _DECIDED.pack(when_ms, chance) + data[_DECIDED.size :]
+def decided(data: bytes, when_ms: int, seed: int) -> bytes:
+    """Return proposal data with the leader's time (Unix milliseconds) and a 64-bit random seed filled in."""
+    return _DECIDED.pack(when_ms, seed) + data[_DECIDED.size :]
 
 
 def split_entry(data: bytes) -> tuple[int, int, int, bytes]:
-    """Return ``when``, ``chance``, ``kind`` and the rest. Raises MalformedMessageError where the data is too short."""
+    """Return the time, seed, kind and payload. Raises MalformedMessageError if the data is too short."""
     if len(data) < PREFIX_BYTES:
         raise MalformedMessageError(f"an entry of {len(data)} bytes holds no command")
-    when, chance, kind = _PREFIX.unpack_from(data)
-    return when, chance, kind, data[PREFIX_BYTES:]
+    when, seed, kind = _PREFIX.unpack_from(data)
+    return when, seed, kind, data[PREFIX_BYTES:]

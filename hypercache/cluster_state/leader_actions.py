@@ -1,7 +1,7 @@
-"""What a leader does next for the group: pure decisions, from the agreed state and from what this leader sees.
+"""Pure functions that choose the leader's next action from the cluster state and the leader's view.
 
-One duty at a time; each is committed, or given up, before the next is looked for. What is done shows in the state or in the
-configuration, and so none is done twice.
+Actions run one at a time: each is committed or abandoned before the next is chosen. A finished action shows in the state or in the
+Raft configuration, so none runs twice.
 """
 
 from __future__ import annotations
@@ -25,34 +25,34 @@ _BELONGS: Final = (MemberState.JOINING, MemberState.UP, MemberState.DOWN)
 
 
 class Policy(msgspec.Struct, frozen=True):
-    """What the operator wishes of the group."""
+    """The operator's settings for the Raft group."""
 
-    voters: int = RAFT_VOTERS_MAX_COUNT  # how many voters there may be, at most 7
-    # How long a voter may be down before another takes its place, and a node before others take its slots.
+    voters: int = RAFT_VOTERS_MAX_COUNT  # maximum number of voters, at most 7
+    # How long a node may be down before it loses its vote and its slots to other nodes.
     out_after_seconds: float = RAFT_OUT_AFTER_SECONDS
-    level_entries: int = RAFT_LEVEL_ENTRIES_COUNT  # a follower that lacks no more of what is committed is in sync
+    level_entries: int = RAFT_LEVEL_ENTRIES_COUNT  # a follower at most this many entries short of the commit index is in sync
 
 
 class GroupView(msgspec.Struct, frozen=True):
-    """What a leader sees of its group."""
+    """The leader's view of its Raft group."""
 
     node_id: int  # the leader
     # `voters`, `learners`: the latest configuration in its log.
     voters: tuple[int, ...]
     learners: tuple[int, ...] = ()
-    changing: bool = False  # whether that is joint, or not applied here yet: it cannot be changed now
-    configured: int = 0  # the entry of that configuration; a follower that lacks it may know of none, and then grants no vote
+    changing: bool = False  # that configuration is joint or not applied yet, so it cannot be changed now
+    configured: int = 0  # that configuration's index; a follower without it may know no configuration, and then grants no vote
     commit: int = 0
-    match: Mapping[int, int] = {}  # how far each follower has the log; 0 for one that is sent a snapshot
-    heard: Collection[int] = frozenset()  # the members that this leader hears
-    suspects: Mapping[int, Collection[int]] = {}  # who is suspected, and by which voters
-    down_seconds: Mapping[int, float] = {}  # for how long this leader has seen each member down, or waiting to join anew
-    progress: Mapping[int, PlanProgress] = {}  # how far nodes are with the plan that is under way, as they reported of late
-    draining: Collection[int] = frozenset()  # members that leave, have no slots any more, and still answer clients
+    match: Mapping[int, int] = {}  # each follower's match index; 0 while it receives a snapshot
+    heard: Collection[int] = frozenset()  # the members that are linked and not suspected
+    suspects: Mapping[int, Collection[int]] = {}  # each suspected node, with the nodes that suspect it
+    down_seconds: Mapping[int, float] = {}  # how long this leader has seen each member down or rejoining
+    progress: Mapping[int, PlanProgress] = {}  # recent progress reports on the current plan
+    draining: Collection[int] = frozenset()  # leaving members that own no slots but still serve clients
 
 
 class ChangeGroup(msgspec.Struct, frozen=True):
-    """The group should consist of these."""
+    """Action that changes the Raft configuration to these voters and learners."""
 
     voters: tuple[int, ...]
     learners: tuple[int, ...]
@@ -62,10 +62,10 @@ Duty = SetMemberState | RemoveMember | ChangeGroup | BeginPlan | EndPlan
 
 
 def next_duty(state: ControlState, view: GroupView, policy: Policy) -> Duty | None:
-    """Return what the leader should do next; None where all is as it should be."""
+    """Return the leader's next action, or None if there is nothing to do."""
     if view.node_id not in state.members:
-        # The founder is no member before its own entry is applied; of a leader that was removed proposals count for nothing, and
-        # all that is left to it is to hand over.
+        # The founder is not a member until its own entry is applied. A removed leader's proposals are ignored, so it can only leave
+        # the Raft configuration.
         return _change_group(state, view, policy) if view.node_id in state.removed else None
     seen = RingView(view.heard, view.down_seconds, policy.out_after_seconds, view.progress)
     return (
@@ -73,7 +73,7 @@ def next_duty(state: ControlState, view: GroupView, policy: Policy) -> Duty | No
     )
 
 
-# Who is up, who is down
+# Member states
 
 
 def _judge_members(state: ControlState, view: GroupView, policy: Policy) -> SetMemberState | None:
@@ -84,9 +84,9 @@ def _judge_members(state: ControlState, view: GroupView, policy: Policy) -> SetM
             continue
         suspected = node_id != view.node_id and _majority_suspects(state, view, node_id)
         if suspected and member.lives:
-            doubters = state.shown(*sorted(view.suspects[node_id]))
+            reporters = state.shown(*sorted(view.suspects[node_id]))
             becomes = MemberState.LEAVING if leaves else MemberState.DOWN
-            return SetMemberState(node_id, becomes, f"not heard by {doubters}", member.state, gone=leaves)
+            return SetMemberState(node_id, becomes, f"not heard by {reporters}", member.state, gone=leaves)
         if leaves:
             continue
         if not suspected and member.state is not MemberState.UP and _serves(view, policy, member):
@@ -95,14 +95,14 @@ def _judge_members(state: ControlState, view: GroupView, policy: Policy) -> SetM
 
 
 def _majority_suspects(state: ControlState, view: GroupView, node_id: int) -> bool:
-    """Whether a majority of the voters that are up, without the node itself, suspects it."""
+    """Return True if a majority of the other voters that are up suspects the node."""
     judges = [voter for voter in view.voters if voter != node_id and not _is_down(state, voter)]
-    doubters = view.suspects.get(node_id, ())
-    return sum(judge in doubters for judge in judges) > len(judges) // 2
+    reporters = view.suspects.get(node_id, ())
+    return sum(judge in reporters for judge in judges) > len(judges) // 2
 
 
 def _serves(view: GroupView, policy: Policy, member: Member) -> bool:
-    """Whether a member can be held to be up: it is heard, and has the log where it should have it."""
+    """Return True if a member can be marked up: it is reachable and, if it is a cache node, its log is in sync."""
     if member.node_id == view.node_id:
         return True
     return member.node_id in view.heard and (not member.may_vote or _is_in_sync(view, policy, member.node_id))
@@ -120,15 +120,16 @@ def _is_down(state: ControlState, node_id: int) -> bool:
     return member is None or member.state is MemberState.DOWN
 
 
-# Who is in the group
+# Raft configuration
 
 
 def _change_group(state: ControlState, view: GroupView, policy: Policy) -> ChangeGroup | None:
     if view.changing:
         return None
     belongs = {node_id for node_id, member in state.members.items() if member.may_vote and _belongs(state, view, member)}
-    # Learners come and go by themselves, in one step; only who is a learner already becomes a voter. So no configuration that is
-    # joint has a newcomer, and `ControlState.learners` names all who may have acknowledged something (consistency.md, rule 14).
+    # Learners are added and removed in a step of their own, and only a learner can become a voter. A joint configuration thus never
+    # has a new node, and `ControlState.learners` names all non-voters that may have acknowledged an entry (consistency.md, rule
+    # 14).
     learners = {each for each in view.learners if each in belongs}
     learners |= {each for each in belongs if each in view.heard and each not in view.voters}
     if learners != set(view.learners):
@@ -141,7 +142,7 @@ def _change_group(state: ControlState, view: GroupView, policy: Policy) -> Chang
 
 
 def _belongs(state: ControlState, view: GroupView, member: Member) -> bool:
-    """Whether a cache node has a part in the group; one that leaves follows the log as long as it has slots or clients."""
+    """Return True if a cache node belongs in the Raft group. A leaving node stays while it has slots or clients."""
     if member.state is not MemberState.LEAVING:
         return member.state in _BELONGS
     needed = state.in_ring(member.node_id) or member.node_id in view.draining
@@ -149,7 +150,7 @@ def _belongs(state: ControlState, view: GroupView, member: Member) -> bool:
 
 
 def _wanted_voters(state: ControlState, view: GroupView, policy: Policy, belongs: Collection[int]) -> set[int]:
-    """Return who should vote: an odd number, those that do already where they can stay."""
+    """Return the desired voters: an odd number, with preference for the current voters."""
     present = [voter for voter in view.voters if voter in belongs]
     out = {voter for voter in present if view.down_seconds.get(voter, -1.0) >= policy.out_after_seconds}
     stay = _worthiest(state, view, (voter for voter in present if voter not in out))
@@ -159,19 +160,19 @@ def _wanted_voters(state: ControlState, view: GroupView, policy: Policy, belongs
     limit = min(policy.voters, RAFT_VOTERS_MAX_COUNT)
     wanted = [*stay, *ready][: _odd(min(limit, len(stay) + len(ready)))]
     if out and _deaths_survived(state, view, wanted) <= _deaths_survived(state, view, present):
-        # Nobody could take the places of those that are out: they keep them.
+        # No node can replace the voters that are out, so they stay.
         wanted = present
-    # A change that the new voters have no majority for would hold up everything until they have.
+    # A change to voters without a live majority would block the log until they have one.
     return set(wanted) if _deaths_survived(state, view, wanted) >= 0 else set()
 
 
 def _worthiest(state: ControlState, view: GroupView, nodes: Iterable[int]) -> list[int]:
-    """Return nodes in the order in which they should vote: the leader, who is up, who has most of the log."""
+    """Sort nodes by preference as voters: the leader, then nodes that are up, then the longest log."""
     return sorted(nodes, key=lambda node: (node != view.node_id, _is_down(state, node), -view.match.get(node, 0), node))
 
 
 def _odd(count: int) -> int:
-    """Return how many of so many should vote: an even number survives no more deaths than one less, but two are better than one."""
+    """Round a voter count down to odd, which tolerates as many failures. Two voters are kept, as better than one."""
     return count if count <= 2 else count - 1 + count % 2
 
 
@@ -180,12 +181,12 @@ def _lives(state: ControlState, view: GroupView, node_id: int) -> bool:
 
 
 def _deaths_survived(state: ControlState, view: GroupView, voters: Collection[int]) -> int:
-    """Return how many more voters can die before a majority is lost; below 0 it is lost already."""
+    """Return how many more voters can fail without losing the majority; negative if it is lost already."""
     return sum(_lives(state, view, voter) for voter in voters) - (len(voters) // 2 + 1)
 
 
 def _let_go(state: ControlState, view: GroupView) -> RemoveMember | None:
-    """Remove who wanted to leave, and has no slots, no clients and no part in the group any more."""
+    """Remove a leaving member once it has no slots and no clients and is out of the Raft group."""
     if state.plan is not None or view.changing:
         return None
     for node_id in sorted(state.members):

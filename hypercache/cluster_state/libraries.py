@@ -1,4 +1,4 @@
-"""Libraries of functions: how they change the state."""
+"""State transitions for function libraries."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 
 def change_libraries(state: ControlState, command: ChangeLibraries) -> Effect:
-    """Have libraries come and go."""
+    """Add and delete libraries atomically."""
     libraries = {} if command.clear else dict(state.libraries)
     for name in command.drop:
         if libraries.pop(name, None) is None:
@@ -26,9 +26,9 @@ def change_libraries(state: ControlState, command: ChangeLibraries) -> Effect:
         if library.name in libraries and not command.replace:
             return refused(state, Code.EXISTS, f"Library '{library.name}' already exists")
         libraries[library.name] = library
-    twin = duplicate_function(libraries.values())
-    if twin:
-        return refused(state, Code.EXISTS, f"Function {twin} already exists")
+    duplicate = duplicate_function(libraries.values())
+    if duplicate:
+        return refused(state, Code.EXISTS, f"Function {duplicate} already exists")
     if sum(len(library.code) for library in libraries.values()) > LIBRARIES_MAX_BYTES:
         return refused(state, Code.FULL, f"the code of all libraries has at most {LIBRARIES_MAX_BYTES} bytes")
     return Effect(state if libraries == state.libraries else msgspec.structs.replace(state, libraries=libraries))

@@ -1,4 +1,4 @@
-"""The control plane of one node: the state as of the last entry that it applied."""
+"""The control plane's state machine."""
 
 from __future__ import annotations
 
@@ -13,50 +13,50 @@ if TYPE_CHECKING:
 
 
 class ControlMachine:
-    """Holds the control plane's state; it changes by entries and by snapshots alone."""
+    """Holds the cluster state, which only log entries and snapshots change."""
 
     __slots__ = ("_forgotten", "changed", "state")
 
     def __init__(self, state: ControlState | None = None) -> None:
         self.state = state or ControlState()
-        # Called with the state before and the one behind each change.
+        # Called with the old and the new state after each change.
         self.changed: Callable[[ControlState, ControlState], None] = _nobody
         self._forgotten: list[int] = []
 
     def apply(self, index: int, when_ms: int, command: bytes) -> bytes:
-        """Apply an entry, without its prefix (`hypercache.cluster_state.entries`), proposed at ``when_ms``. Returns its answer."""
+        """Apply an entry's payload (`hypercache.cluster_state.entries`), proposed at ``when_ms``. Returns the encoded result."""
         applied = apply_encoded(self.state, command, index, when_ms)
         self._forgotten.extend(applied.forget)
         self._become(applied.state)
         return encode_outcome(applied.outcome)
 
     def membership_changed(self, voters: tuple[int, ...], learners: tuple[int, ...]) -> None:
-        """Take note of a committed configuration that is not joint."""
+        """Record a committed, non-joint Raft configuration."""
         self._become(apply_configuration(self.state, voters, learners))
 
     def knows(self, client_id: int) -> bool:
-        """Whether a node's proposals are applied: it is a member, or nobody is one yet."""
+        """Return True if a node's proposals are applied: it is a member, or there are no members yet."""
         members = self.state.members
         return client_id in members or not members
 
     def take_forgotten(self) -> tuple[int, ...]:
-        """Return the clients whose answers must be forgotten since the last call, behind the entry that was applied last."""
+        """Return and clear the list of clients whose cached results must be dropped after the last applied entry."""
         forgotten = tuple(self._forgotten)
         self._forgotten.clear()
         return forgotten
 
     def freeze(self) -> bytes:
-        """Return the state for a snapshot."""
+        """Serialize the state for a snapshot."""
         return encode_state(self.state)
 
     def adopt(self, state: ControlState) -> None:
-        """Become what a snapshot says (`hypercache.cluster_state.state.decode_state`)."""
+        """Replace the state with one from a snapshot (`hypercache.cluster_state.state.decode_state`)."""
         self._forgotten.clear()
         self._become(state)
 
     @staticmethod
     def load(data: bytes) -> ControlState:
-        """Return the state that a snapshot holds, for `adopt`. Raises MalformedMessageError where it is damaged."""
+        """Decode a snapshot's state for `adopt`. Raises MalformedMessageError if it is corrupt."""
         return decode_state(data)
 
     def _become(self, state: ControlState) -> None:
@@ -65,5 +65,5 @@ class ControlMachine:
             self.changed(before, state)
 
 
-def _nobody(before: ControlState, behind: ControlState) -> None:
-    """Nobody wants to know."""
+def _nobody(before: ControlState, after: ControlState) -> None:
+    """Default for ``changed``: do nothing."""

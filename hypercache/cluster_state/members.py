@@ -1,4 +1,4 @@
-"""Who is a member: how each command about members changes the state (docs/internals/control-plane.md)."""
+"""State transitions for members (docs/internals/control-plane.md)."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ _TEXTS: Final = ("address", "client_address", "cluster_client_address", "name")
 
 
 def found(state: ControlState, command: FoundCluster, index: int, when_ms: int) -> Effect:
-    """Found the cluster, once; the same founding again is a start of its founder."""
+    """Found the cluster. Repeating the command counts as a restart of the founder."""
     if not 0 < command.cluster_id < _ID_END:
         return refused(state, Code.INVALID, f"{command.cluster_id} is no id of a cluster")
     if state.cluster_id not in (0, command.cluster_id):
@@ -45,26 +45,26 @@ def found(state: ControlState, command: FoundCluster, index: int, when_ms: int) 
     effect = add(state, founder, index, when_ms)
     if effect.code is not Code.OK or state.cluster_id:
         return effect
-    # There is nothing yet that it could lack.
-    level = msgspec.structs.replace(effect.state.members[founder.node_id], level_boot=founder.boot)
-    begun = msgspec.structs.replace(
-        _with(effect.state, level),
+    # The cluster has no data yet, so the founder is in sync.
+    synced = msgspec.structs.replace(effect.state.members[founder.node_id], level_boot=founder.boot)
+    founded = msgspec.structs.replace(
+        _with(effect.state, synced),
         cluster_id=command.cluster_id,
-        # The group begins with its founder, by a configuration that no entry holds.
+        # The initial configuration, with the founder as the only voter, is in no log entry.
         voters=state.voters or (founder.node_id,),
-        ring=(RingMember(founder.node_id, level.vnodes),),
+        ring=(RingMember(founder.node_id, synced.vnodes),),
         replicas=command.replicas,
         placement=command.placement,
         history=xxhash.xxh64_intdigest(f"{when_ms} {founder.node_id} {founder.address}".encode()) or 1,
     )
-    return Effect(begun, forget=effect.forget)
+    return Effect(founded, forget=effect.forget)
 
 
 def add(state: ControlState, command: AddMember, index: int, when_ms: int) -> Effect:
-    """Take a node for a member, or take note that one has started again (consistency.md, rules 13 and 14)."""
-    fault = _fault(command)
-    if fault:
-        return refused(state, Code.INVALID, fault)
+    """Add a member, or record its restart (consistency.md, rules 13 and 14)."""
+    error = _fault(command)
+    if error:
+        return refused(state, Code.INVALID, error)
     if state.placement != Placement.SCATTERED and command.extended and not command.capabilities & ORDERED_SLOTS:
         return refused(
             state, Code.INVALID, f"node {command.node_id} runs an older release, which does not know this cluster's ring"
@@ -78,16 +78,16 @@ def add(state: ControlState, command: AddMember, index: int, when_ms: int) -> Ef
     if not lost_its_log:
         return _restarted(state, known, command)
     if state.in_group(command.node_id):
-        # What it acknowledged counts until the group has let go of it: under that id it may not begin from nothing before.
+        # Its acknowledgements count until it is removed from the Raft group. Before that it must not start empty under the same id.
         rejoining = _in_state(known, MemberState.REJOINING, "it came back without its log", when_ms)
         return Effect(_with(state, rejoining), Code.REJOIN, f"node {command.node_id} must leave the group first; ask again")
-    vnodes, said = _weights(known, command)
-    taken = msgspec.structs.replace(_member(command, index, when_ms), vnodes=vnodes, said_vnodes=said)
-    return Effect(_with(state, taken), forget=(command.node_id,))
+    vnodes, configured = _weights(known, command)
+    member = msgspec.structs.replace(_member(command, index, when_ms), vnodes=vnodes, said_vnodes=configured)
+    return Effect(_with(state, member), forget=(command.node_id,))
 
 
 def update(state: ControlState, command: UpdateMember) -> Effect:
-    """Take note of where a member is reached."""
+    """Update a member's addresses or name."""
     known = state.members.get(command.node_id)
     if known is None:
         return _unknown(state, command.node_id)
@@ -98,7 +98,7 @@ def update(state: ControlState, command: UpdateMember) -> Effect:
 
 
 def set_state(state: ControlState, command: SetMemberState, when_ms: int) -> Effect:
-    """Hold something else of a member."""
+    """Change a member's state."""
     known = state.members.get(command.node_id)
     if known is None:
         return _unknown(state, command.node_id)
@@ -118,7 +118,7 @@ def set_state(state: ControlState, command: SetMemberState, when_ms: int) -> Eff
 
 
 def remove(state: ControlState, command: RemoveMember) -> Effect:
-    """Let a member go for good; what was answered to it is forgotten. Slots that it holds are its own until a plan moves them."""
+    """Remove a member permanently and drop its cached results. It keeps its slots until a plan moves them."""
     node_id = command.node_id
     known = state.members.get(node_id)
     if known is None:
@@ -139,16 +139,16 @@ def _newcomer(state: ControlState, command: AddMember, index: int, when_ms: int)
     if len(state.members) >= min(command.max_nodes, MAX_NODES_COUNT):
         return refused(state, Code.FULL, f"the cluster is full: it has {len(state.members)} members")
     removed = tuple(each for each in state.removed if each != node_id)
-    taken = _with(state, _member(command, index, when_ms))
-    return Effect(msgspec.structs.replace(taken, removed=removed))
+    updated = _with(state, _member(command, index, when_ms))
+    return Effect(msgspec.structs.replace(updated, removed=removed))
 
 
 def _restarted(state: ControlState, known: Member, command: AddMember) -> Effect:
-    """Take what a member says of itself; its place and its state stay."""
-    vnodes, said = _weights(known, command)
+    """Update a restarted member's record. Its ring position and its state stay unchanged."""
+    vnodes, configured = _weights(known, command)
     cluster_client_address = command.cluster_client_address
     if cluster_client_address is None:
-        # One that has moved says it anew.
+        # A member whose client address changed must report this address again.
         cluster_client_address = known.cluster_client_address if command.client_address == known.client_address else ""
     return Effect(
         _with(
@@ -164,7 +164,7 @@ def _restarted(state: ControlState, known: Member, command: AddMember) -> Effect
                 boot=command.boot,
                 extended=command.extended,
                 vnodes=vnodes,
-                said_vnodes=said,
+                said_vnodes=configured,
                 gone=False,
             ),
         )
@@ -172,7 +172,7 @@ def _restarted(state: ControlState, known: Member, command: AddMember) -> Effect
 
 
 def _weights(known: Member, command: AddMember) -> tuple[int, int]:
-    """Return a member's weight, and the one that it said; what its settings say counts where it is news."""
+    """Return a member's effective weight and its configured weight. A changed configured weight becomes effective."""
     if command.vnodes in (0, known.said_vnodes):
         return known.vnodes, known.said_vnodes
     return command.vnodes, command.vnodes
@@ -203,14 +203,14 @@ def _in_state(member: Member, state: MemberState, reason: str, when_ms: int) -> 
 
 
 def _with(state: ControlState, member: Member) -> ControlState:
-    """Return the state with a member; the same one where that changes nothing."""
+    """Return the state with a member added or replaced; the same object if nothing changes."""
     if state.members.get(member.node_id) == member:
         return state
     return msgspec.structs.replace(state, members={**state.members, member.node_id: member})
 
 
 def _is_last(state: ControlState, leaving: Member) -> bool:
-    """Whether nobody who could vote stays behind."""
+    """Return True if no other member could vote after this one leaves."""
     stay = (MemberState.JOINING, MemberState.UP, MemberState.DOWN)
     others = (member for member in state.members.values() if member.node_id != leaving.node_id)
     return leaving.may_vote and not any(member.may_vote and member.state in stay for member in others)
@@ -229,7 +229,7 @@ def _too_long(text: str) -> bool:
 
 
 def _fault(command: AddMember) -> str:
-    """Return what is wrong with a node's account of itself; empty where nothing is."""
+    """Validate a node's description; return the error text, or an empty string."""
     if not 0 < command.node_id < _ID_END:
         return f"{command.node_id} is no id of a node"
     if command.node_type not in _KINDS:

@@ -1,4 +1,4 @@
-"""What a rebalancing plan holds: the ring that is to be the active one (consistency.md, rule 12)."""
+"""Rebalancing plans. A plan holds the target ring that will become the active ring (consistency.md, rule 12)."""
 
 from __future__ import annotations
 
@@ -15,18 +15,18 @@ if TYPE_CHECKING:
 
 
 class PlanData(msgspec.Struct, frozen=True):
-    """A plan."""
+    """The payload of a rebalancing plan."""
 
-    target: tuple[RingMember, ...]  # the ring that it leads to, by id; never empty
+    target: tuple[RingMember, ...]  # the target ring, sorted by id; never empty
 
 
 def encode_plan(plan: PlanData) -> bytes:
-    """Return a plan as msgpack."""
+    """Encode a plan as msgpack."""
     return msgspec.msgpack.encode(plan)
 
 
 def decode_plan(data: bytes) -> PlanData:
-    """Return the plan in `hypercache.cluster_state.state.Plan.data`. Raises MalformedMessageError if it is damaged or no ring."""
+    """Decode `hypercache.cluster_state.state.Plan.data`. Raises MalformedMessageError if it is corrupt or its ring is invalid."""
     try:
         plan = msgspec.msgpack.decode(data, type=PlanData)
     except (msgspec.MsgspecError, UnicodeDecodeError) as error:
@@ -38,5 +38,5 @@ def decode_plan(data: bytes) -> PlanData:
 
 
 def target_of(state: ControlState) -> tuple[RingMember, ...] | None:
-    """Return the ring that the plan which is under way leads to; None where none is."""
+    """Return the target ring of the current plan, or None if there is no plan."""
     return None if state.plan is None else decode_plan(state.plan.data).target

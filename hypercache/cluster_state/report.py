@@ -1,4 +1,4 @@
-"""What `hypercache status` shows, as data for JSON."""
+"""The JSON report of `hypercache status`."""
 
 from __future__ import annotations
 
@@ -21,26 +21,26 @@ _PHI_MAX: Final = 1000.0
 
 
 class GroupStatus(msgspec.Struct, frozen=True):
-    """One node's part in the Raft group, as of now."""
+    """One node's current Raft status."""
 
     node_id: int
     name: str = ""
-    role: str = "follower"  # what it is in its term: follower, pre-candidate, candidate or leader
-    leader: int = 0  # the leader as far as it knows; 0 for none
-    # `term`, `commit`, `applied`: of its log.
+    role: str = "follower"  # follower, pre-candidate, candidate or leader
+    leader: int = 0  # the leader known to the node; 0 for none
+    # `term`, `commit`, `applied`: the node's own values.
     term: int = 0
     commit: int = 0
     applied: int = 0
-    # `voters`, `outgoing`, `learners`: the latest configuration in it.
+    # `voters`, `outgoing`, `learners`: the latest configuration in its log.
     voters: tuple[int, ...] = ()
     outgoing: tuple[int, ...] = ()
     learners: tuple[int, ...] = ()
-    match: Mapping[int, int] = {}  # on a leader, how far each follower has the log
-    suspects: Mapping[int, Collection[int]] = {}  # who is suspected, and by whom, as far as the node was told
-    phi: Mapping[int, float] = {}  # how suspicious each member's silence is to the node
-    disk_full: bool = False  # whether its disk takes nothing more
-    progress: Mapping[int, PlanProgress] = {}  # how far each node is with the plan that is under way, as far as the node was told
-    slots: Mapping[int, int] = {}  # how many slots each node holds by the active ring; empty where that is not known here
+    match: Mapping[int, int] = {}  # on a leader, each follower's match index
+    suspects: Mapping[int, Collection[int]] = {}  # each suspected node, with the nodes known to suspect it
+    phi: Mapping[int, float] = {}  # the failure detector's phi for each member
+    disk_full: bool = False  # whether the node's disk is full
+    progress: Mapping[int, PlanProgress] = {}  # the known progress of each node on the current plan
+    slots: Mapping[int, int] = {}  # slot count per node in the active ring; empty if unknown
     unreachable: Collection[int] = ()  # the members to which the node has no link, or that it suspects
 
     @property
@@ -51,7 +51,7 @@ class GroupStatus(msgspec.Struct, frozen=True):
 
 
 def status_report(state: ControlState, status: GroupStatus) -> dict[str, Any]:
-    """Return what is known of the cluster here; in the same order whenever it is the same."""
+    """Return this node's report on the cluster, in a deterministic order."""
     return {
         "cluster_id": state.cluster_id,
         "node": {
@@ -130,7 +130,7 @@ def _member(member: Member, status: GroupStatus) -> dict[str, Any]:
 
 
 def _role(node_id: int, status: GroupStatus) -> str:
-    """Return a member's part in the group; "none" for one that has none."""
+    """Return a member's Raft role; "none" if it is outside the group."""
     if node_id == status.leader:
         return "leader"
     if node_id in status.voters or node_id in status.outgoing:

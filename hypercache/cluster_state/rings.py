@@ -1,4 +1,4 @@
-"""The ring, and the plans that change it: how each command about them changes the state (consistency.md, rules 6 and 12)."""
+"""State transitions for the ring and for rebalancing plans (consistency.md, rules 6 and 12)."""
 
 from __future__ import annotations
 
@@ -21,20 +21,20 @@ if TYPE_CHECKING:
 
 
 def member_level(state: ControlState, command: MemberLevel) -> Effect:
-    """Take note that a start of a member holds all that it should, or asks to be passed over."""
+    """Mark a boot of a member as in sync, or clear the mark."""
     known = state.members.get(command.node_id)
     if known is None:
         return refused(state, Code.UNKNOWN, f"node {command.node_id} is no member")
     if command.boot != known.boot or known.state is MemberState.REJOINING:
         return refused(state, Code.STALE, f"node {known.node_id} was in sync in its start {command.boot}, and has started again")
     if not command.level:
-        passed_over = msgspec.structs.replace(known, level_boot=0)
-        return Effect(msgspec.structs.replace(state, members={**state.members, known.node_id: passed_over}))
+        demoted = msgspec.structs.replace(known, level_boot=0)
+        return Effect(msgspec.structs.replace(state, members={**state.members, known.node_id: demoted}))
     return Effect(_with_level(state, [(known.node_id, command.boot)]))
 
 
 def set_weight(state: ControlState, command: SetWeight) -> Effect:
-    """Give a member a weight; a plan follows from it."""
+    """Set a member's weight. The leader then starts a plan."""
     known = state.members.get(command.node_id)
     if known is None:
         return refused(state, Code.UNKNOWN, f"node {command.node_id} is no member")
@@ -44,17 +44,17 @@ def set_weight(state: ControlState, command: SetWeight) -> Effect:
         return refused(state, Code.INVALID, f"node {known.node_id} is no cache node, and holds no slots")
     if not command.vnodes and is_last_holder(state, known):
         return refused(state, Code.LAST, f"node {known.node_id} is the last one that can hold data, and cannot be drained")
-    said = command.vnodes if command.said else known.said_vnodes
+    configured = command.vnodes if command.said else known.said_vnodes
     if command.said and known.said_vnodes == command.vnodes:
         return Effect(state)
-    weighed = msgspec.structs.replace(known, vnodes=command.vnodes, said_vnodes=said)
-    if weighed == known:
+    updated = msgspec.structs.replace(known, vnodes=command.vnodes, said_vnodes=configured)
+    if updated == known:
         return Effect(state)
-    return Effect(msgspec.structs.replace(state, members={**state.members, known.node_id: weighed}))
+    return Effect(msgspec.structs.replace(state, members={**state.members, known.node_id: updated}))
 
 
 def begin_plan(state: ControlState, command: BeginPlan, index: int) -> Effect:
-    """Begin a plan; one at a time is pending."""
+    """Start a plan. Only one can be in progress at a time."""
     if state.plan is not None:
         return refused(state, Code.PENDING, f"plan {state.plan.index} is under way")
     if len(command.data) > PLAN_MAX_BYTES or len(command.reason.encode()) > MEMBER_TEXT_MAX_BYTES:
@@ -63,37 +63,37 @@ def begin_plan(state: ControlState, command: BeginPlan, index: int) -> Effect:
         target = decode_plan(command.data).target
     except MalformedMessageError as error:
         return refused(state, Code.INVALID, str(error))
-    stranger = _stranger(state, target)
-    if stranger:
-        return refused(state, Code.UNKNOWN, f"node {stranger} is no member that could hold slots")
+    non_member = _stranger(state, target)
+    if non_member:
+        return refused(state, Code.UNKNOWN, f"node {non_member} is no member that could hold slots")
     return Effect(msgspec.structs.replace(state, plan=Plan(index, command.reason, command.data)))
 
 
 def end_plan(state: ControlState, command: EndPlan) -> Effect:
-    """End the plan that is pending; where it was carried out, its target is the ring."""
+    """End the current plan. If it completed, its target becomes the active ring."""
     plan = state.plan
     if plan is None or plan.index != command.index:
         return refused(state, Code.UNKNOWN, f"plan {command.index} is not under way")
     if not command.done:
         return Effect(msgspec.structs.replace(state, plan=None))
     if command.view not in (0, state.ring_version):
-        # Who was ready was so in that view alone.
+        # The nodes' readiness was valid only in that ring version.
         return refused(state, Code.STALE, f"version {command.view} of the ring is over")
     target = decode_plan(plan.data).target
-    stranger = _stranger(state, target)
-    if stranger:
-        return refused(state, Code.STALE, f"node {stranger}, which plan {plan.index} gives slots to, is no member any more")
+    non_member = _stranger(state, target)
+    if non_member:
+        return refused(state, Code.STALE, f"node {non_member}, which plan {plan.index} gives slots to, is no member any more")
     members = state.members
-    again = next((node_id for node_id, boot in command.level if node_id not in members or members[node_id].boot != boot), 0)
-    if again:
-        # What it gained it may have lost again, and who had it before is about to drop it.
-        return refused(state, Code.STALE, f"node {again} has started again since it held all that plan {plan.index} gives it")
+    restarted = next((node_id for node_id, boot in command.level if node_id not in members or members[node_id].boot != boot), 0)
+    if restarted:
+        # The node may have lost the slots that it gained, and their previous owners are about to drop them.
+        return refused(state, Code.STALE, f"node {restarted} has started again since it held all that plan {plan.index} gives it")
     synced = _with_level(state, command.level)
     return Effect(msgspec.structs.replace(synced, plan=None, ring=target))
 
 
 def is_last_holder(state: ControlState, leaving: Member) -> bool:
-    """Whether nobody who could hold slots stays behind."""
+    """Return True if no other member could own slots after this one leaves."""
     others = (member for member in state.members.values() if member.node_id != leaving.node_id)
     return _may_hold(leaving) and not any(_may_hold(member) for member in others)
 
@@ -103,15 +103,15 @@ def _may_hold(member: Member) -> bool:
 
 
 def _stranger(state: ControlState, target: Iterable[RingMember]) -> int:
-    """Return one of a target that is no cache node among the members; 0 where all are."""
+    """Return a node of the target ring that is not a cache member, or 0 if there is none."""
     members = state.members
     return next((each.node_id for each in target if each.node_id not in members or not members[each.node_id].may_vote), 0)
 
 
-def _with_level(state: ControlState, level: Iterable[tuple[int, int]]) -> ControlState:
-    """Return the state with members in sync whose start is still the one that is named."""
+def _with_level(state: ControlState, boots: Iterable[tuple[int, int]]) -> ControlState:
+    """Return the state with the given members marked in sync, except those that have restarted since."""
     members = dict(state.members)
-    for node_id, boot in level:
+    for node_id, boot in boots:
         known = members.get(node_id)
         if known is not None and boot == known.boot != known.level_boot:
             members[node_id] = msgspec.structs.replace(known, level_boot=boot)

@@ -1,4 +1,4 @@
-"""What all members agree on, besides the data of `raft` stores: frozen values, and the bytes that stand for them in a snapshot."""
+"""The replicated cluster state as immutable values, and its snapshot encoding. The data of `raft` stores is kept separately."""
 
 from __future__ import annotations
 
@@ -15,26 +15,26 @@ from hypercache.scripting.libraries import Library
 from hypercache.slots import Placement
 
 ORDERED_SLOTS: Final = 1 << 10
-"""The capability without which nobody is a member of a cluster whose slots lie in their order."""
+"""The capability that every member needs if the cluster uses ordered slot placement."""
 
 
 class MemberState(StrEnum):
-    """What the cluster holds of a member."""
+    """The committed state of a member."""
 
     JOINING = "joining"
-    """It is a member, and not in sync yet."""
+    """Admitted, but not in sync yet."""
     UP = "up"
-    """It serves."""
+    """In service."""
     DOWN = "down"
-    """A majority of the voters does not hear it; it keeps its data and its place."""
+    """Suspected by a majority of the voters. It keeps its data and its ring position."""
     LEAVING = "leaving"
-    """It gives up its part in the group, and what it holds; then it is removed."""
+    """Handing over its slots and its Raft role, before it is removed."""
     REJOINING = "rejoining"
-    """It came back without its log: it must leave the group before it is taken anew."""
+    """Restarted without its log. It must leave the Raft group before it is admitted again."""
 
 
 class NodeKind:
-    """The types of nodes (wire-protocol.md, section 1)."""
+    """The node types (wire-protocol.md, section 1)."""
 
     CACHE = 1
     PROXY = 2
@@ -42,7 +42,7 @@ class NodeKind:
 
 
 class Level(StrEnum):
-    """What a store promises of a write (docs/guide/stores.md)."""
+    """A store's consistency level (docs/guide/stores.md)."""
 
     ASYNC = levels.ASYNC
     QUORUM = levels.QUORUM
@@ -52,123 +52,122 @@ class Level(StrEnum):
 class Member(msgspec.Struct, frozen=True):
     """A node of the cluster."""
 
-    node_id: int  # its id, which never changes
-    address: str  # where other nodes reach it; empty where they cannot
+    node_id: int  # never changes
+    address: str  # its cluster address; empty if it cannot be dialled
     node_type: int = NodeKind.CACHE  # its role (`NodeKind`)
-    state: MemberState = MemberState.JOINING  # what the cluster holds of it
-    capabilities: int = 0  # what it can do, as it says in Hello
+    state: MemberState = MemberState.JOINING
+    capabilities: int = 0  # as announced in Hello
     name: str = ""
     client_address: str = ""
-    boot: int = 0  # the start of it that was last taken; 0 for a base peer
-    extended: bool = True  # False for a base peer, which speaks no Raft
-    since_index: int = 0  # the entry with which it became a member
+    boot: int = 0  # its last committed boot number; 0 for a base peer
+    extended: bool = True  # False for a base peer, which does not support Raft
+    since_index: int = 0  # index of the entry that admitted it
     changed_ms: int = 0  # when its state last changed, Unix milliseconds by the leader's clock
-    reason: str = ""  # why it is in that state, for people
-    vnodes: int = VNODES_COUNT  # its weight, in virtual nodes of the ring; 0 for one that is to hold nothing
-    said_vnodes: int = 0  # the weight that its own settings gave it last; 0 before it said any
-    level_boot: int = 0  # the start of it whose data is known to be in sync; 0 for none
-    gone: bool = False  # it leaves, and is dead: nobody waits for what it holds
-    cluster_client_address: str = ""  # where clients of Redis Cluster reach it; empty for the same
+    reason: str = ""  # human-readable reason for its state
+    vnodes: int = VNODES_COUNT  # its weight in virtual nodes; 0 if it should own no slots
+    said_vnodes: int = 0  # the last configured weight that it reported; 0 before the first report
+    level_boot: int = 0  # the boot whose data is known to be in sync; 0 for none
+    gone: bool = False  # it is leaving and dead, so no node waits for its data
+    cluster_client_address: str = ""  # address for Redis Cluster clients; empty to use `client_address`
 
     @property
     def may_vote(self) -> bool:
-        """Whether it may belong to the Raft group, and hold slots."""
+        """Whether it may join the Raft group and own slots."""
         return self.extended and self.node_type == NodeKind.CACHE
 
     @property
     def wants_slots(self) -> bool:
-        """Whether it should hold slots: it is a cache node that is neither drained nor leaving."""
+        """Whether it should own slots: it is a cache node that is neither drained nor leaving."""
         return self.may_vote and self.state is not MemberState.LEAVING and bool(self.vnodes or not self.said_vnodes)
 
     @property
     def lives(self) -> bool:
-        """Whether the cluster holds it for alive, and for one that may have kept what it held."""
+        """Whether the cluster considers it alive and not known to have lost its data."""
         return self.state not in (MemberState.DOWN, MemberState.REJOINING) and not self.gone
 
     @property
     def is_in_sync(self) -> bool:
-        """Whether its present start is known to hold all that it should (consistency.md, rule 6)."""
+        """Whether its current boot is known to have all its data (consistency.md, rule 6)."""
         return self.level_boot == self.boot != 0
 
     @property
     def may_be_primary(self) -> bool:
-        """Whether a slot's primary may be here, though other replicas live; who leaves serves until a plan has moved its slots."""
+        """Whether it may be a primary while other replicas are alive. A leaving member serves until a plan moves its slots."""
         return self.state in (MemberState.UP, MemberState.LEAVING) and self.lives and self.is_in_sync
 
 
 class RingMember(msgspec.Struct, frozen=True, order=True):
-    """A node that holds slots."""
+    """A node that owns slots."""
 
     node_id: int
-    vnodes: int  # how many places it has in the ring
+    vnodes: int  # its number of ring positions
 
 
 class StoreDefinition(msgspec.Struct, frozen=True):
     """A named store."""
 
     name: str
-    level: Level  # what it promises of a write
-    replicas: int = 0  # how many nodes hold each key; 0 for as many as the cluster's stores have (`ControlState.replicas`)
-    maxmemory: int = 0  # its bound in bytes; 0 for none of its own
+    level: Level  # its consistency level
+    replicas: int = 0  # copies of each key; 0 for the cluster's default (`ControlState.replicas`)
+    maxmemory: int = 0  # memory limit in bytes; 0 for no limit of its own
     eviction: str = "none"
-    ttl_ms: int = 0  # how long a key lives that is written without a deadline; 0 for ever
-    created_index: int = 0  # the entry that made it: another store of that name has another
-    accepted_index: int = 0  # the entry with which an operator last took what was left of it for all of it; 0 for none
-    # What decides between writes that knew nothing of each other: such a store keeps version vectors. Empty where the later stamp
-    # wins.
+    ttl_ms: int = 0  # default TTL for keys written without one; 0 for no expiry
+    created_index: int = 0  # index of the entry that created it; distinguishes stores with the same name
+    accepted_index: int = 0  # index of the last `AcceptLoss` entry; 0 for none
+    # The resolver for concurrent writes. If set, the store keeps version vectors; if empty, the later stamp wins.
     resolver: str = ""
 
 
 class Plan(msgspec.Struct, frozen=True):
-    """A rebalancing plan that is under way."""
+    """A rebalancing plan in progress."""
 
-    index: int  # the entry that began it, which names it
-    reason: str  # what it is for
-    data: bytes  # the plan itself (`hypercache.cluster_state.plans`)
+    index: int  # index of the entry that started it; identifies the plan
+    reason: str  # its purpose, for operators
+    data: bytes  # the encoded plan (`hypercache.cluster_state.plans`)
 
 
 class ControlState(msgspec.Struct, frozen=True):
-    """The control plane as of one entry. Nothing in it is ever changed: a change makes another one."""
+    """The cluster state after one entry. It is immutable: each change creates a new object."""
 
-    cluster_id: int = 0  # which cluster this is; 0 before it is founded
-    version: int = 0  # grows with every change
-    # Grows with every change of the ring, of the plan that is under way, of who is a member, where, and in which state, and of
-    # whose data is in sync: it numbers the views of slots (consistency.md, rule 2).
+    cluster_id: int = 0  # 0 before the cluster is founded
+    version: int = 0  # increases with every change
+    # Numbers the slot views (consistency.md, rule 2). Increases with every change to the ring, the current plan, the member set, or
+    # a member's address, state or in-sync mark.
     ring_version: int = 0
     members: Mapping[int, Member] = {}  # by id
     stores: Mapping[str, StoreDefinition] = {}  # by name
     users: Mapping[str, bytes] = {}  # the rules of each ACL user, opaque here
     plan: Plan | None = None
-    removed: tuple[int, ...] = ()  # the ids that left last, oldest first
-    voters: tuple[int, ...] = ()  # who votes, by the last committed configuration that was not joint
-    learners: tuple[int, ...] = ()  # who learns, likewise
-    # The active ring, by id. One that was removed is in it until a plan has given its slots to others.
+    removed: tuple[int, ...] = ()  # ids of recently removed members, oldest first
+    voters: tuple[int, ...] = ()  # from the last committed non-joint configuration
+    learners: tuple[int, ...] = ()  # from the same configuration
+    # The active ring, sorted by id. A removed member stays in it until a plan has moved its slots.
     ring: tuple[RingMember, ...] = ()
-    replicas: int = REPLICAS_COUNT  # how many nodes hold each key of a store that does not say otherwise; fixed at the founding
+    replicas: int = REPLICAS_COUNT  # the default replica count of stores; fixed when the cluster is founded
     libraries: Mapping[str, Library] = {}  # by name
-    placement: int = Placement.SCATTERED  # how the slots lie in the ring (`hypercache.slots.Placement`); fixed at the founding
+    placement: int = Placement.SCATTERED  # how slots map to the ring (`hypercache.slots.Placement`); fixed likewise
     # Identifies the founding, which a configured cluster id does not; 0 if the state comes from a snapshot of an earlier release.
     history: int = 0
 
     def name_of(self, node_id: int) -> str:
-        """Return what people call a node."""
+        """Return a node's name, or "node <id>" if it has none."""
         member = self.members.get(node_id)
         return (member.name if member is not None else "") or f"node {node_id}"
 
     def shown(self, *nodes: int) -> str:
-        """Return nodes for a log line, each with its name and its id."""
+        """Format nodes for a log line, each with its name and id."""
         return ", ".join(shown_node(node_id, self.members[node_id].name if node_id in self.members else "") for node_id in nodes)
 
     def in_group(self, node_id: int) -> bool:
-        """Whether a node is sent the log."""
+        """Return True if a node is a voter or a learner."""
         return node_id in self.voters or node_id in self.learners
 
     def in_ring(self, node_id: int) -> bool:
-        """Whether a node holds slots by the active ring."""
+        """Return True if a node owns slots in the active ring."""
         return any(each.node_id == node_id for each in self.ring)
 
     def has_capability(self, capability: int) -> bool:
-        """Say whether every member that takes part in the log can do something."""
+        """Return True if all members except base peers have a capability."""
         return all(each.capabilities & capability for each in self.members.values() if each.extended)
 
     @property
@@ -177,22 +176,22 @@ class ControlState(msgspec.Struct, frozen=True):
         return any(store.level is Level.QUORUM for store in self.stores.values())
 
     def replicas_of(self, store: str) -> int:
-        """Return how many nodes hold each key of a store."""
+        """Return a store's replica count."""
         definition = self.stores.get(store)
         return (definition.replicas if definition is not None else 0) or self.replicas
 
     def longest_list(self) -> int:
-        """Return how many nodes the list of a slot names: as many as the store with the most replicas needs."""
+        """Return the length of each slot's replica list: the highest replica count of any store."""
         return max((self.replicas, *(store.replicas for store in self.stores.values() if store.level is not Level.RAFT)))
 
 
 def shown_node(node_id: int, name: str) -> str:
-    """Return a node for a log line: by its name, where it has one, people know it, and by its id settings and commands do."""
+    """Format a node for a log line: its name, if any, for the reader, and its id for use in settings and commands."""
     return f"{name} ({node_id})" if name else str(node_id)
 
 
 class _Stored(msgspec.Struct, frozen=True):
-    """A state as it is written: tables as ordered rows, so that equal states have equal bytes."""
+    """The serialized form of a state. Mappings become sorted lists, so that equal states have equal bytes."""
 
     cluster_id: int
     version: int
@@ -212,7 +211,7 @@ class _Stored(msgspec.Struct, frozen=True):
 
 
 def encode_state(state: ControlState) -> bytes:
-    """Return a state as msgpack; the same state gives the same bytes, in whichever order it came about."""
+    """Encode a state as msgpack. Equal states give equal bytes, regardless of insertion order."""
     return msgspec.msgpack.encode(
         _Stored(
             state.cluster_id,
@@ -235,7 +234,7 @@ def encode_state(state: ControlState) -> bytes:
 
 
 def decode_state(data: bytes) -> ControlState:
-    """Return the state that a snapshot or a ClusterState holds. Raises MalformedMessageError where the bytes are damaged."""
+    """Decode the state in a snapshot or a ClusterState message. Raises MalformedMessageError if it is corrupt."""
     try:
         stored = msgspec.msgpack.decode(data, type=_Stored)
     except (msgspec.MsgspecError, UnicodeDecodeError) as error:

@@ -1,4 +1,4 @@
-"""ACL users: how they change the state. Their rules are opaque here."""
+"""State transitions for ACL users. Their rules are opaque here."""
 
 from __future__ import annotations
 
@@ -16,19 +16,19 @@ if TYPE_CHECKING:
 
 
 def set_user(state: ControlState, command: SetUser) -> Effect:
-    """Give a user rules."""
+    """Set a user's rules."""
     return _put(state, {command.name: command.rules})
 
 
 def drop_user(state: ControlState, command: DropUser) -> Effect:
-    """Forget a user."""
+    """Delete a user."""
     if command.name not in state.users:
         return refused(state, Code.UNKNOWN, f"no such user: {command.name[:USER_NAME_MAX_BYTES]!r}")
     return _with(state, {name: rules for name, rules in state.users.items() if name != command.name})
 
 
 def change_users(state: ControlState, command: ChangeUsers) -> Effect:
-    """Have users come, change and go, if those that change are as the proposer saw them."""
+    """Create, change and delete users, if the changed users still have the rules that the proposer saw."""
     if any(state.users.get(each.name) != each.was for each in command.put):
         return refused(state, Code.STALE, "another change of that user came before; try again")
     kept = {name: rules for name, rules in state.users.items() if name not in command.drop}
@@ -36,16 +36,16 @@ def change_users(state: ControlState, command: ChangeUsers) -> Effect:
 
 
 def _put(state: ControlState, users: dict[str, bytes], kept: dict[str, bytes] | None = None) -> Effect:
-    """Return what becomes of the state by users that come to those that are kept, or take their place."""
+    """Add or replace ``users`` on top of ``kept``, which defaults to the current users."""
     for name, rules in users.items():
         if not 0 < len(name.encode()) <= USER_NAME_MAX_BYTES or len(rules) > USER_RULES_MAX_BYTES:
             return refused(
                 state, Code.INVALID, f"a user's name has 1 to {USER_NAME_MAX_BYTES} bytes, its rules at most {USER_RULES_MAX_BYTES}"
             )
-    behind = {**(state.users if kept is None else kept), **users}
-    if len(behind) > max(USERS_MAX_COUNT, len(state.users)):
+    merged = {**(state.users if kept is None else kept), **users}
+    if len(merged) > max(USERS_MAX_COUNT, len(state.users)):
         return refused(state, Code.FULL, f"there are {USERS_MAX_COUNT} users already, and there cannot be more")
-    return _with(state, behind)
+    return _with(state, merged)
 
 
 def _with(state: ControlState, users: dict[str, bytes]) -> Effect:

@@ -1,1 +1,1 @@
-"""Stores of level `raft` at a node, and the way of commands into the log."""
+"""Stores of level `raft`: their state machine, and the path of client commands into the log."""

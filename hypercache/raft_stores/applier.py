@@ -1,4 +1,4 @@
-"""Commands as the log has them run: with the entry's time and luck, and with nothing that only one node knows."""
+"""Deterministic execution of logged commands, with the entry's time and random seed and no node-local state."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ _OTHER_STORES: Final = "ERR a store of level raft exchanges no keys with others"
 
 
 class _Server:
-    """What commands may know of the server: the same on every node."""
+    """The server context of logged commands, identical on every node."""
 
     packing = Packing()
     redis_version = ServerContext.redis_version
@@ -47,8 +47,8 @@ class _Server:
         self.chance = 0
         self._rng: random.Random | None = None
 
-    def draw(self, chance: int) -> None:
-        self.chance = chance
+    def draw(self, seed: int) -> None:
+        self.chance = seed
         self._rng = None
 
     def output_max(self) -> int:
@@ -57,14 +57,14 @@ class _Server:
 
     @property
     def rng(self) -> random.Random:
-        """Luck, the same for everybody who applies the entry."""
+        """A random generator seeded by the entry, and so identical on every node."""
         if self._rng is None:
             self._rng = random.Random(self.chance)
         return self._rng
 
 
 class _Session:
-    """What commands need of a session; it is its keyspace as well, for there is one store alone."""
+    """The session of logged commands. It doubles as the keyspace, because a command sees only one store."""
 
     maxmemory = 0
     no_touch = False
@@ -85,28 +85,28 @@ class _Session:
         return now_ms
 
     def by_index(self, index: int) -> Any:
-        """Refuse: what other stores hold is no part of the log."""
+        """Raise CommandError: the contents of other stores are not in the log."""
         raise CommandError(_OTHER_STORES)
 
     def all_stores(self) -> list[Any]:
         return [self.store]
 
     def has_room(self, store: Any) -> bool:
-        """Say yes: what memory a node has must not decide what an entry does."""
+        """Return True: a node's free memory must not affect the result of an entry."""
         return True
 
     def empty_aside(self, stamp: int = 0) -> None:
-        """Leave all other stores as they are."""
+        """Do nothing: other stores stay unchanged."""
 
 
 @cache
 def _commands() -> CommandTable:
-    """Return what entries may call; nothing is counted there, so that one table does for all."""
+    """Return the command table for log entries. It keeps no statistics, so all appliers share it."""
     return built_in_commands().extended([run_at.at])
 
 
 class Applier:
-    """Runs the writes of entries."""
+    """Executes the commands in log entries."""
 
     def __init__(self, report_failure: Callable[[str, Exception], None], *, value_max_bytes: int = RAFT_VALUE_MAX_BYTES) -> None:
         self._table = _commands()
@@ -115,13 +115,13 @@ class Applier:
         self._session: Any = _Session(self._server)
         self._answer_bytes = 0
 
-    def begin(self, chance: int) -> None:
-        """Begin an entry with 64 random bits of the leader's."""
-        self._server.draw(chance)
+    def begin(self, seed: int) -> None:
+        """Start an entry with the leader's 64-bit random seed."""
+        self._server.draw(seed)
         self._answer_bytes = 0
 
     def run(self, store: Store, resp: int, requests: list[list[bytes]]) -> list[bytes]:
-        """Run the commands of a unit; return a reply to each."""
+        """Run the commands of a unit and return their replies."""
         session = self._session
         session.store = store
         session.resp = resp
@@ -148,17 +148,17 @@ class Applier:
             return _REFUSED
         store = self._session.store
         if store.lapsed is not None:
-            places = key_places(entry, request)
-            store.lapsed.update(dict.fromkeys([request[at] for at in places], 0))
-            if not places:
-                # It is for all keys, or says nowhere which they are.
+            key_indexes = key_places(entry, request)
+            store.lapsed.update(dict.fromkeys([request[i] for i in key_indexes], 0))
+            if not key_indexes:
+                # The command affects all keys, or does not declare its keys.
                 store.lapsed = None
         try:
             reply = entry.function(self._session, request)
         except CommandError as refusal:
             return error(refusal.line)
         except MemoryError:
-            # Other members may have had enough: this one must not go on with another state.
+            # Other members may have succeeded, so this one must stop rather than diverge.
             raise
         except Exception as failure:  # noqa: BLE001 - one command's bug must not stop every member
             self._report_failure(entry.name, failure)

@@ -1,7 +1,7 @@
-"""What an entry of the stores of level raft holds: the commands of clients, and what they were answered.
+"""Encoding of the log entries of raft stores (batches of client commands) and of their results.
 
-A batch is a msgpack array of units, a unit ``[store, protocol, [[name, argument …] …]]``: commands that are applied directly after
-each other, of one connection or several. An answer has an array of replies a unit, or how many there are where all of them are OK.
+A batch is a msgpack array of units. A unit is ``[store, protocol, [[name, argument …] …]]``: commands from one or more connections
+that are applied consecutively. The result has, per unit, an array of replies, or just their count if all are OK.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from hypercache.errors import MalformedMessageError
 from hypercache.resp.replies import OK
 
 Unit = tuple[int, int, list[list[bytes]]]
-"""The store's number (the index of the entry that made it), the protocol version of the replies, the commands."""
+"""The store's number (the index of the entry that created it), the RESP version of the replies, and the commands."""
 
 _ARRAY: Final = struct.Struct(">BI")
 _ARRAY_32: Final = 0xDD
@@ -27,17 +27,17 @@ _answer: Final = msgspec.msgpack.Decoder(list[int | list[bytes]])
 
 
 def encode_unit(store: int, resp: int, requests: list[list[bytes]]) -> bytes:
-    """Return a unit."""
+    """Encode a unit."""
     return _encode((store, resp, requests))
 
 
 def batch_entry(units: Sequence[bytes]) -> bytes:
-    """Return a proposal's data with these units; without any it lets time pass."""
+    """Return proposal data for these units. An empty batch only advances the log time."""
     return undecided(EntryKind.STORES, _ARRAY.pack(_ARRAY_32, len(units)) + b"".join(units))
 
 
 def decode_batch(data: bytes) -> list[Unit]:
-    """Return the units of an entry. Raises MalformedMessageError where there is something else in it."""
+    """Decode the units of an entry. Raises MalformedMessageError if it is not a batch."""
     try:
         return _units.decode(data)
     except msgspec.MsgspecError as error:
@@ -45,12 +45,12 @@ def decode_batch(data: bytes) -> list[Unit]:
 
 
 def encode_answer(replies: list[list[bytes]]) -> bytes:
-    """Return what a batch is answered."""
+    """Encode the replies to a batch."""
     return _encode([len(unit) if unit.count(OK) == len(unit) else unit for unit in replies])
 
 
 def decode_answer(data: bytes) -> list[list[bytes]]:
-    """Return the replies to each unit. Raises MalformedMessageError where there is something else in it."""
+    """Decode the replies to each unit. Raises MalformedMessageError if they are malformed."""
     try:
         return [[OK] * unit if isinstance(unit, int) else unit for unit in _answer.decode(data)]
     except msgspec.MsgspecError as error:

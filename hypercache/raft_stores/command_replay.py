@@ -1,4 +1,4 @@
-"""Commands of other nodes, run on a copy of one value: what they make of it there they make of it here."""
+"""Replays another node's commands on a local copy of one value, with the same result as on that node."""
 
 from __future__ import annotations
 
@@ -15,16 +15,16 @@ _ERROR: Final = b"-"
 
 
 class Replayer:
-    """Runs commands of one key on a store of its own, in which there is nothing else, no time and no luck."""
+    """Runs single-key commands on a private, otherwise empty store with a fixed time and seed."""
 
     def __init__(self, report_failure: Callable[[str, Exception], None]) -> None:
         self._applier = Applier(report_failure, value_max_bytes=TRANSFER_MAX_BYTES)
         self._store = Store("", origin=0, rng=random.Random(0))
 
     def replay(self, key: bytes, value: Any, commands: bytes) -> Any:
-        """Return what commands make of a value.
+        """Return the value after the commands.
 
-        Returns None where one of them is refused here, or leaves nothing: the whole must be had then.
+        Returns None if a command fails or the key is deleted. The caller then needs the full value.
         """
         parser = RequestParser(value_max_bytes=TRANSFER_MAX_BYTES)
         requests = parser.take(commands)

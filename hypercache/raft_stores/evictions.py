@@ -1,4 +1,4 @@
-"""What a log deletes for want of memory: no member evicts by itself."""
+"""Eviction in raft stores. Keys are deleted through the log, never by one member alone."""
 
 from __future__ import annotations
 
@@ -11,12 +11,12 @@ if TYPE_CHECKING:
     from hypercache.store import Store
 
 
-def eviction(number: int, store: Store, most: int) -> bytes:
-    """Return the unit that brings a store back to its bound, about; empty where nothing may go. At most ``most`` keys go."""
+def eviction(number: int, store: Store, max_keys: int) -> bytes:
+    """Return a DEL unit of at most ``max_keys`` keys that brings a store to about its memory limit; empty if none is evictable."""
     used = store.used_bytes()
     share = (used - store.maxmemory) * len(store) // used
     request, size = [b"DEL"], 0
-    for key in store.victims(min(most, share + 1)):
+    for key in store.victims(min(max_keys, share + 1)):
         size += len(key)
         if size > RAFT_APPEND_MAX_BYTES and len(request) > 1:
             break

@@ -1,4 +1,4 @@
-"""The way of clients' commands into the log: what comes in one turn of the reactor is one proposal, and one read round."""
+"""Gateway from client commands to the Raft log. One reactor iteration's commands form one proposal and one read round."""
 
 from __future__ import annotations
 
@@ -35,10 +35,10 @@ UNKNOWN: Final = "UNKNOWN the write found no majority in time; it may or may not
 _BROKEN: Final = "ERR internal error, see the node's log"
 
 _Writer = tuple[int, "Callable[[Sequence[bytes] | str], None]"]
-"""How many replies it waits for, and what takes them."""
+"""The number of replies that a writer expects, and its callback."""
 
 _NOBODY: Final[_Writer] = (1, lambda replies: None)
-"""Who waits for an eviction."""
+"""The placeholder writer of an eviction unit."""
 
 _FIRST_WRITES: Final = frozenset(
     (
@@ -47,49 +47,49 @@ _FIRST_WRITES: Final = frozenset(
         "rename", "renamenx", "set", "setbit", "setex", "setnx", "setrange", "unlink",
     )
 )  # fmt: skip
-"""The writes that every version runs that keeps stores of level raft; others need the feature ``RAFT_COMMANDS``."""
+"""The writes that every release with raft stores supports. Others need the feature ``RAFT_COMMANDS``."""
 
 
 class Log(Protocol):
-    """What the gateway needs of `hypercache.raft_driver.driver.Consensus`."""
+    """The part of `hypercache.raft_driver.driver.Consensus` that the gateway uses."""
 
     def propose(self, data: bytes) -> Deferred[bytes]:
-        """Propose an entry; fires with its answer."""
+        """Propose an entry. The Deferred fires with its result."""
 
     def read(self) -> Deferred[None]:
-        """Fire when what this node has applied may be read."""
+        """Fire when the applied state is safe for a linearizable read."""
 
     def turn(self) -> None:
-        """Do what is to be done for all that was proposed and is to be read: no more comes in this turn of the reactor."""
+        """Process the pending proposals and reads now: no more follow in this reactor iteration."""
 
 
 class Gateway:
-    """Takes commands on stores of level raft to the log, and their answers back.
+    """Proposes commands on raft stores to the log, and returns their replies.
 
-    What waits for the log is bounded there (`BusyError`), and a connection has one run of commands out at most. While much is under
-    way already, a few small writes wait for more, `RAFT_GATHER_SECONDS` at most: a proposal costs every member as much as twenty
-    writes in one do, and clients that fall into small groups would stay there.
+    The log limits pending proposals (`BusyError`), and each connection has at most one batch of commands in flight. While many
+    batches are in flight, a few small writes wait up to `RAFT_GATHER_SECONDS` for more. A proposal costs each member as much as 20
+    writes within one, and clients that split into small groups would otherwise stay split.
 
-    Writes to a store that has more than its bound take along what evicts as much. While such an entry is under way the next one
-    takes nothing along: it could not tell what is too much.
+    A proposal that writes to a store over its memory limit includes a matching eviction. Only one eviction per store is in flight,
+    because a second could not know the remaining excess.
     """
 
     def __init__(self, log: Log, stores: RaftStores, clock: Any) -> None:
         self._log = log
         # Returns the error reply for each feature that some member lacks: a member that cannot apply a write would diverge.
         self.unsupported: Callable[[], Mapping[str, str]] = dict
-        self.write_refusal: Callable[[], str] = str  # returns the error line to all writes; empty where they are taken
+        self.write_refusal: Callable[[], str] = str  # returns the error for all writes; empty if writes are accepted
         self._clock = clock
         self._call: Any = None
         self._units: list[bytes] = []
         self._writers: list[_Writer] = []
         self._size = self._runs = 0
-        # How many runs of commands are in the log and not answered; the end of the time for which others wait for more.
+        # The number of command batches in flight, and the timer that ends the wait for more writes.
         self._under_way = 0
         self._held: Any = None
         self._readers: list[Callable[[str | None], None]] = []
         self._stores = stores
-        # By store: how many commands wait. Those for which something is about to go.
+        # The number of queued commands per store, and the stores with an eviction in flight.
         self._counts: dict[int, int] = {}
         self._evicting: set[int] = set()
         stores.open(lambda number: _StoreLog(self, number))
@@ -97,7 +97,7 @@ class Gateway:
     def write(
         self, store: int, resp: int, requests: list[list[bytes]], done: Callable[[Sequence[bytes] | str], None], runs: int = 1
     ) -> None:
-        """Apply commands in this order, with nothing in between (`hypercache.resp.contracts.StoreLog.write`)."""
+        """Queue commands to be applied in order, without interleaving (`hypercache.resp.contracts.StoreLog.write`)."""
         unit = encode_unit(store, resp, requests)
         if self._size and self._size + len(unit) > RAFT_APPEND_MAX_BYTES:
             self._propose()
@@ -110,7 +110,7 @@ class Gateway:
             self._call = self._clock.callLater(0, self._flush)
 
     def read(self, done: Callable[[str | None], None]) -> None:
-        """Call ``done`` later: with None when this node may be read, else with the error line."""
+        """Call ``done`` later, with None once a read is linearizable, or with an error line."""
         self._readers.append(done)
         if self._call is None:
             self._call = self._clock.callLater(0, self._flush)
@@ -129,7 +129,7 @@ class Gateway:
 
     @property
     def _suffices(self) -> bool:
-        """Whether what waits is worth a proposal, given what is under way."""
+        """Whether the queued writes justify a proposal, relative to those in flight."""
         return 2 * self._runs >= self._under_way or self._size >= RAFT_GATHER_BYTES
 
     def _let_go(self) -> None:
@@ -147,35 +147,35 @@ class Gateway:
             self._held.cancel()
             self._held = None
         evicted = self._evictions(counts)
-        answer = self._log.propose(batch_entry([*evicted.values(), *units]))
-        answer.addBoth(self._returned, runs, evicted, [_NOBODY] * len(evicted) + writers)
+        result = self._log.propose(batch_entry([*evicted.values(), *units]))
+        result.addBoth(self._returned, runs, evicted, [_NOBODY] * len(evicted) + writers)
 
     def _evictions(self, counts: Mapping[int, int]) -> dict[int, bytes]:
-        """Return by store what has to go before so many commands run."""
+        """Return, by store, the eviction unit to apply before this many commands."""
         evicted = {}
         for number, store in self._stores.over_bound():
             if number in counts and number not in self._evicting:
-                # Two for each that comes: what was too much before goes as well.
+                # Up to two keys per incoming command, so that the existing excess shrinks too.
                 unit = eviction(number, store, max(RAFT_EVICTION_BATCH_COUNT, 2 * counts[number]))
                 if unit:
                     evicted[number] = unit
         self._evicting.update(evicted)
         return evicted
 
-    def _returned(self, answer: bytes | Failure, count: int, evicted: Collection[int], writers: list[_Writer]) -> None:
+    def _returned(self, result: bytes | Failure, count: int, evicted: Collection[int], writers: list[_Writer]) -> None:
         self._under_way -= count
         self._evicting.difference_update(evicted)
         if self._held is not None and self._suffices:
-            # Not at once: who gets an answer now is likely to send the next write.
+            # Wait briefly: the clients that get a reply now are likely to send their next write.
             self._held.reset(RAFT_GATHER_AGAIN_SECONDS)
-        if isinstance(answer, bytes):
-            _answer(answer, writers)
+        if isinstance(result, bytes):
+            _answer(result, writers)
         else:
-            _tell(refusal_line(answer, UNKNOWN), [done for _, done in writers])
+            _tell(refusal_line(result, UNKNOWN), [done for _, done in writers])
 
 
 class _StoreLog:
-    """One store's way into the log (`hypercache.resp.contracts.StoreLog`)."""
+    """One store's interface to the log (`hypercache.resp.contracts.StoreLog`)."""
 
     __slots__ = ("_gateway", "_number", "read")
 
@@ -185,7 +185,7 @@ class _StoreLog:
         self.read = gateway.read
 
     def refuses(self, entry: Command, request: list[bytes]) -> str | None:
-        """Refuse what is too large for an entry, and writes that other members may not know."""
+        """Refuse commands that are too large for an entry, and writes that other members may not support."""
         writes = "write" in entry.flags
         if writes and (refusal := self._gateway.write_refusal()):
             return refusal
@@ -203,11 +203,11 @@ class _StoreLog:
         self._gateway.write(self._number, resp, requests, done, runs)
 
 
-def _answer(answer: bytes, writers: list[_Writer]) -> None:
+def _answer(result: bytes, writers: list[_Writer]) -> None:
     try:
-        replies = decode_answer(answer)
-    except MalformedMessageError as fault:
-        _log.error("{fault}", fault=fault)
+        replies = decode_answer(result)
+    except MalformedMessageError as exc:
+        _log.error("{fault}", fault=exc)
         replies = []
     if [len(each) for each in replies] != [count for count, _ in writers]:
         _tell(_BROKEN, [done for _, done in writers])
@@ -228,7 +228,7 @@ def _refuse_reads(failure: Failure, readers: list[Callable[[str | None], None]])
 
 
 def refusal_line(failure: Failure, otherwise: str) -> str:
-    """Return the error line for a proposal or a read that failed; ``otherwise`` where it is not known whether it happened."""
+    """Return the error line for a failed proposal or read; ``otherwise`` if the outcome is unknown."""
     if failure.check(NotLeaderError):
         return NO_LEADER
     if failure.check(BusyError):
@@ -238,8 +238,8 @@ def refusal_line(failure: Failure, otherwise: str) -> str:
     return otherwise
 
 
-def _tell(outcome: str | None, everybody: Sequence[Callable[[Any], None]]) -> None:
-    for done in everybody:
+def _tell(outcome: str | None, callbacks: Sequence[Callable[[Any], None]]) -> None:
+    for done in callbacks:
         try:
             done(outcome)
         except Exception:  # noqa: BLE001 - one connection's bug must not leave the others without replies

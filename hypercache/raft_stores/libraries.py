@@ -1,4 +1,4 @@
-"""The libraries of functions that the members agree on (`hypercache.resp.contracts.Libraries`)."""
+"""Function libraries replicated through the cluster state (`hypercache.resp.contracts.Libraries`)."""
 
 from __future__ import annotations
 
@@ -20,18 +20,19 @@ if TYPE_CHECKING:
 
 
 class ClusterLibraries:
-    """What there is of libraries, by the entries that this node has applied."""
+    """The function libraries as of the last applied entry."""
 
     def __init__(self, log: Log, machine: ClusterMachine, clock: Any) -> None:
         self._log = log
         self._machine = machine
         self._clock = clock
-        # By name, until when a change that clients of this node did not ask for may be one that they ask all nodes for.
+        # Recently changed libraries by name, each with the time until which the same change from a client that sends it to all
+        # nodes counts as a success.
         self._news: dict[str, float] = {}
 
-    def changed(self, before: ControlState, behind: ControlState) -> None:
-        """Take note of the libraries that came or went (`ClusterMachine.on_control`)."""
-        old, new = before.libraries, behind.libraries
+    def changed(self, before: ControlState, after: ControlState) -> None:
+        """Record which libraries were added or deleted (`ClusterMachine.on_control`)."""
+        old, new = before.libraries, after.libraries
         if old is new:
             return
         now = self._clock.seconds()
@@ -40,7 +41,7 @@ class ClusterLibraries:
         self._news.update(dict.fromkeys(changed, now + ASKED_OF_ALL_SECONDS))
 
     def all(self) -> Mapping[str, Library]:
-        """Return the libraries by name: the same object for as long as none has changed."""
+        """Return the libraries by name; the same object until one changes."""
         return self._machine.control.state.libraries
 
     def change(
@@ -53,16 +54,16 @@ class ClusterLibraries:
         replace: bool = False,
         of_all: bool = False,
     ) -> None:
-        """Have libraries come and go (`hypercache.resp.contracts.Libraries`); ``done`` is called later, with the reply."""
+        """Add and delete libraries (`hypercache.resp.contracts.Libraries`). ``done`` is called later with the reply."""
         self._clock.callLater(0, self._propose, ChangeLibraries(tuple(add), tuple(drop), clear, replace), of_all, done)
 
     def _propose(self, command: ChangeLibraries, of_all: bool, done: Callable[[bytes], None]) -> None:
-        def answered(answer: bytes) -> None:
-            outcome = decode_outcome(answer)
-            heard = self._was_heard(command)
+        def answered(result: bytes) -> None:
+            outcome = decode_outcome(result)
+            just_applied = self._was_heard(command)
             if command.clear and outcome.ok:
                 self._news.clear()
-            done(OK if outcome.ok or (of_all and heard) else error(f"ERR {outcome.text}"))
+            done(OK if outcome.ok or (of_all and just_applied) else error(f"ERR {outcome.text}"))
 
         def failed(failure: Failure) -> None:
             done(error(refusal_line(failure, UNKNOWN)))
@@ -70,7 +71,7 @@ class ClusterLibraries:
         self._log.propose(proposal(command)).addCallbacks(answered, failed)
 
     def _was_heard(self, command: ChangeLibraries) -> bool:
-        """Say whether all is as a command wants it since a moment ago; of each change that is said once."""
+        """Return True if the same change was applied a moment ago. Each change matches only once."""
         wanted = {**dict.fromkeys(command.drop), **{library.name: library for library in command.add}}
         libraries, now = self.all(), self._clock.seconds()
         known = {name for name in wanted if self._news.pop(name, 0.0) > now}

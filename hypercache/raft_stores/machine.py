@@ -1,4 +1,4 @@
-"""What the log is applied to: the control plane, and the stores of level raft."""
+"""The Raft state machine, which combines the control plane and the stores of level raft."""
 
 from __future__ import annotations
 
@@ -24,22 +24,22 @@ _log = Logger()
 
 
 class LoadedMachine(msgspec.Struct):
-    """A snapshot that was read."""
+    """A decoded snapshot."""
 
     control: ControlState
     stores: LoadedStores
 
 
 class ClusterMachine:
-    """The state machine of a node (`hypercache.raft_driver.contracts.StateMachine`)."""
+    """A node's state machine (`hypercache.raft_driver.contracts.StateMachine`)."""
 
     def __init__(self, control: ControlMachine, stores: RaftStores, wall: Callable[[], float], rng: random.Random) -> None:
         self.control = control
         self.stores = stores
-        # `applying_index`: the entry of the control plane that is being applied; 0 for none.
-        # `control_index`: the last entry of the control plane that was applied; a snapshot does not tell it.
+        # `applying_index`: the control plane entry being applied; 0 for none. `control_index`: the last applied control plane
+        # entry; snapshots do not record it.
         self.applying_index = self.control_index = 0
-        # Called with the control plane's state before and the one behind each change.
+        # Called with the old and the new cluster state after each change.
         self.on_control: Callable[[ControlState, ControlState], None] = lambda *_: None
         self._wall = wall
         self._rng = rng
@@ -47,57 +47,57 @@ class ClusterMachine:
         stores.define(control.state.stores)
 
     def prepare(self, data: bytes) -> bytes:
-        """Set time and luck; the leader alone calls it."""
+        """Fill in a proposal's timestamp and random seed. Only the leader calls this."""
         return decided(data, max(int(self._wall() * 1000), self.stores.now_ms), self._rng.getrandbits(64))
 
     def apply(self, index: int, client_id: int, data: bytes) -> bytes:
-        """Apply a committed proposal; return its answer, empty for one that cannot be read."""
+        """Apply a committed proposal and return its result, which is empty if the entry is malformed."""
         try:
-            when_ms, chance, kind, rest = split_entry(data)
-        except MalformedMessageError as fault:
-            _log.error("entry {index}: {fault}", index=index, fault=fault)
+            when_ms, seed, kind, payload = split_entry(data)
+        except MalformedMessageError as exc:
+            _log.error("entry {index}: {fault}", index=index, fault=exc)
             return b""
         if kind == EntryKind.STORES:
-            return self.stores.apply(when_ms, chance, rest)
+            return self.stores.apply(when_ms, seed, payload)
         self.stores.advance(when_ms)
         if kind == EntryKind.CONTROL:
             self.applying_index = self.control_index = index
-            answer = self.control.apply(index, self.stores.now_ms, rest)
+            result = self.control.apply(index, self.stores.now_ms, payload)
             self.applying_index = 0
-            return answer
+            return result
         _log.error("entry {index} is of kind {kind}, which this release does not know", index=index, kind=kind)
         return b""
 
     def membership_changed(self, index: int, voters: tuple[int, ...], learners: tuple[int, ...]) -> None:
-        """Take note of a committed configuration that is not joint."""
+        """Record a committed, non-joint Raft configuration."""
         self.control.membership_changed(voters, learners)
 
     def knows(self, client_id: int) -> bool:
-        """Whether a client's proposals are applied: it is a member, or nobody is one yet."""
+        """Return True if a client's proposals are applied: it is a member, or there are no members yet."""
         return self.control.knows(client_id)
 
     def take_forgotten(self) -> tuple[int, ...]:
-        """Return the clients whose answers are to be forgotten since the last call."""
+        """Return and clear the list of clients whose cached results must be dropped."""
         return self.control.take_forgotten()
 
     # Snapshots
 
     def freeze(self) -> Iterable[bytes]:
-        """Return the state as of now in pieces, to be read later and elsewhere."""
+        """Return a point-in-time snapshot as chunks, which may be consumed later or on another thread."""
         return chain((frame(self.control.freeze()),), self.stores.freeze())
 
     def load(self, stream: Iterable[bytes]) -> LoadedMachine:
-        """Return what a snapshot's pieces say, for `adopt`. Nothing in use changes. Raises MalformedMessageError if damaged."""
+        """Decode a snapshot for `adopt` without changing live state. Raises MalformedMessageError if it is corrupt."""
         payloads = frames(stream)
         control = ControlMachine.load(next(payloads, b""))
         return LoadedMachine(control, self.stores.load_frames(payloads, control.stores))
 
     def adopt(self, loaded: LoadedMachine) -> None:
-        """Become what was loaded."""
+        """Replace the state with a loaded snapshot."""
         self.stores.adopt(loaded.stores)
         self.control.adopt(loaded.control)
 
-    def _changed(self, before: ControlState, behind: ControlState) -> None:
-        if before.stores is not behind.stores:
-            self.stores.define(behind.stores)
-        self.on_control(before, behind)
+    def _changed(self, before: ControlState, after: ControlState) -> None:
+        if before.stores is not after.stores:
+            self.stores.define(after.stores)
+        self.on_control(before, after)

@@ -1,4 +1,4 @@
-"""What the leader sees to in stores of level raft: it lets time pass where keys are due, and proposes what is evicted."""
+"""The leader's maintenance of raft stores: entries that advance the log time to expire keys, and evictions."""
 
 from __future__ import annotations
 
@@ -20,18 +20,18 @@ if TYPE_CHECKING:
 
 
 class LeadingLog(Protocol):
-    """What this needs of `hypercache.raft_driver.driver.Consensus`."""
+    """The part of `hypercache.raft_driver.driver.Consensus` that maintenance uses."""
 
     @property
     def leads(self) -> bool:
-        """Whether this node leads."""
+        """Whether this node is the leader."""
 
     def propose(self, data: bytes) -> Deferred[bytes]:
-        """Propose an entry; fires with its answer."""
+        """Propose an entry. The Deferred fires with its result."""
 
 
 class RaftUpkeep:
-    """Proposes on the leader what no client asks for; one entry at a time."""
+    """Proposes expiry and eviction entries on the leader, one at a time."""
 
     def __init__(self, log: LeadingLog, stores: RaftStores, clock: Any, wall: Callable[[], float]) -> None:
         self._log = log
@@ -41,15 +41,15 @@ class RaftUpkeep:
         self._loop = PeriodicTask(self.look, clock, rests=True)
 
     def start(self) -> None:
-        """Begin to look."""
+        """Start the periodic check."""
         self._loop.start(EXPIRY_TICK_SECONDS, now=False)
 
     def stop(self) -> None:
-        """Look no more."""
+        """Stop the periodic check."""
         self._loop.stop()
 
     def look(self) -> None:
-        """Propose what is due, where this node leads and has no answer to wait for."""
+        """Propose any due expiry or eviction, if this node leads and has no proposal in flight."""
         if self._proposed or not self._log.leads:
             return
         over = self._stores.over_bound()

@@ -1,4 +1,4 @@
-"""The stores that the cluster has defined: made and dropped by entries, kept by this node's keyspace and by the log."""
+"""Named stores. Log entries create and drop them, and their data lives in this node's keyspace or in the Raft log."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 _log = Logger()
 _UNKNOWN: Final = "UNKNOWN the change found no majority in time; it may or may not have happened"
 _STAMP_OF_MS_BITS: Final = 80
-"""From milliseconds to a stamp (`hypercache.store.replica`)."""
+"""The left shift that turns milliseconds into a stamp (`hypercache.store.replica`)."""
 
 
 class ClusterStores:
@@ -53,22 +53,24 @@ class ClusterStores:
         self._machine = machine
         self._keyspace = keyspace
         self._policies = policies
-        # Fires when a store of level quorum may be made: the log knows of the nodes that have just started.
+        # Fires when a quorum store may be created: the boots of recently started nodes are committed.
         self.starts_known: Callable[[], Deferred[None]] = lambda: deferLater(clock, 0)
         keyspace.logged = machine.stores.stores
 
-    # What clients ask
+    # Client commands
 
     def create(self, request: StoreRequest, done: Callable[[bytes], None]) -> None:
-        """Have a store made; ``done`` is called later, with the reply."""
+        """Create a store. ``done`` is called later with the reply."""
         try:
             eviction = policy_named(request.eviction, self._policies).name
-        except ConfigurationError as fault:
-            known = str(fault).partition("; ")[2]
+        except ConfigurationError as exc:
+            known = str(exc).partition("; ")[2]
             self._clock.callLater(0, done, error(f"ERR unknown eviction policy {request.eviction!r}; {known}"))
             return
-        if 0 < request.maxmemory < (least := _least_bytes()):
-            refusal = f"MAXMEMORY is {request.maxmemory} bytes, and a store with a single key takes {least}; it may be written 64mb"
+        if 0 < request.maxmemory < (minimum := _least_bytes()):
+            refusal = (
+                f"MAXMEMORY is {request.maxmemory} bytes, and a store with a single key takes {minimum}; it may be written 64mb"
+            )
             self._clock.callLater(0, done, error(f"ERR {refusal}"))
             return
         resolver = ""
@@ -85,18 +87,18 @@ class ClusterStores:
             self._clock.callLater(0, self._propose, command, done)
 
     def drop(self, name: str, done: Callable[[bytes], None]) -> None:
-        """Have a store dropped; ``done`` is called later, with the reply."""
+        """Drop a store. ``done`` is called later with the reply."""
         self._clock.callLater(0, self._propose, DropStore(name), done)
 
     def find(self, name: str, done: Callable[[bytes | None], None]) -> None:
-        """Bring this node in sync with the cluster; ``done`` is called later, with None, or an error reply where that failed."""
+        """Catch up with the log. ``done`` is called later with None, or with an error reply on failure."""
         self._clock.callLater(0, self._read, done)
 
     def _read(self, done: Callable[[bytes | None], None]) -> None:
         self._log.read().addCallbacks(done, lambda failure: done(error(refusal_line(failure, NO_LEADER))))
 
     def all(self) -> list[StoreFacts]:
-        """Return what is defined, by name."""
+        """Return the defined stores, sorted by name."""
         definitions = self._machine.control.state.stores
         return [self._facts(definitions[name]) for name in sorted(definitions)]
 
@@ -117,29 +119,29 @@ class ClusterStores:
         def refused(failure: Failure) -> None:
             done(error(refusal_line(failure, _UNKNOWN)))
 
-        self._log.propose(proposal(command)).addCallbacks(lambda answer: done(_reply(answer)), refused)
+        self._log.propose(proposal(command)).addCallbacks(lambda result: done(_reply(result)), refused)
 
     def _propose_for_quorum(self, command: Command, done: Callable[[bytes], None]) -> None:
         self.starts_known().addCallbacks(lambda _: self._propose(command, done), lambda _: done(error(NO_LEADER)))
 
     def recover(self, name: str, done: Callable[[bytes], None]) -> None:
-        """Have what is left of a store taken for all of it; ``done`` is called later, with the reply."""
+        """Accept a store's surviving data as complete. ``done`` is called later with the reply."""
         self._propose_for_quorum(AcceptLoss(name), done)
 
     def empty(self, name: str, done: Callable[[bytes], None]) -> None:
-        """Have a store of level quorum begin anew; ``done`` is called later, with the reply."""
+        """Empty a quorum store. ``done`` is called later with the reply."""
         self._propose_for_quorum(EmptyStore(name), done)
 
-    # What the log says
+    # Applying the log
 
-    def changed(self, before: ControlState, behind: ControlState) -> None:
-        """Have the stores that are not kept in the log as they are defined (`ClusterMachine.on_control`)."""
-        if before.stores is behind.stores:
+    def changed(self, before: ControlState, after: ControlState) -> None:
+        """Create and drop the stores other than raft stores to match their definitions (`ClusterMachine.on_control`)."""
+        if before.stores is after.stores:
             return
         for name, definition in before.stores.items():
-            if definition.level != Level.RAFT and not _is_same(behind.stores.get(name), definition):
+            if definition.level != Level.RAFT and not _is_same(after.stores.get(name), definition):
                 self._keyspace.drop(name, dropped_log(name), created=definition.created_index)
-        for name, definition in behind.stores.items():
+        for name, definition in after.stores.items():
             if definition.level != Level.RAFT and not _is_same(before.stores.get(name), definition):
                 self._define(definition)
 
@@ -148,11 +150,11 @@ class ClusterStores:
             policy = policy_named(definition.eviction, self._policies)
         except ConfigurationError:
             policy = self._keyspace.policy
-        # Every member applies the entry at the same time, and so has the same floor; a snapshot does not tell it.
-        made_now = definition.created_index == self._machine.applying_index
-        floor = self._machine.stores.now_ms << _STAMP_OF_MS_BITS if made_now else 0
+        # Every member applies the entry at the same log time, and so gets the same floor. Snapshots do not record it.
+        created_now = definition.created_index == self._machine.applying_index
+        floor = self._machine.stores.now_ms << _STAMP_OF_MS_BITS if created_now else 0
         name = definition.name
-        kept = self._keyspace.define(
+        defined = self._keyspace.define(
             name,
             maxmemory=definition.maxmemory,
             policy=policy,
@@ -163,12 +165,12 @@ class ClusterStores:
             conflict_resolver=self._resolvers.of(name, definition.resolver) if definition.resolver else None,
             created=definition.created_index,
         )
-        if not kept:
+        if not defined:
             _log.error("there are too many stores for {name}; a restart frees those that were dropped", name=name)
 
 
 def request_of(definition: StoreDefinition) -> StoreRequest:
-    """Return what CREATE was asked for."""
+    """Return the CREATE request that corresponds to a definition."""
     return StoreRequest(
         definition.name,
         definition.level,
@@ -183,20 +185,20 @@ def request_of(definition: StoreDefinition) -> StoreRequest:
 
 @cache
 def _least_bytes() -> int:
-    """Return what the shortest record takes here, with its store."""
+    """Return the memory use of a store with one minimal record."""
     store = Store("", origin=0, rng=random.Random(0))
     store.put(b"k", b"")
     return store.used_bytes()
 
 
 def _is_same(one: StoreDefinition | None, other: StoreDefinition) -> bool:
-    """Say whether two definitions are of one store; a loss that was accepted makes no other one."""
+    """Return True if two definitions describe the same store. Accepting a loss does not create a new store."""
     return one is not None and one.created_index == other.created_index
 
 
-def _reply(answer: bytes) -> bytes:
+def _reply(result: bytes) -> bytes:
     try:
-        outcome = decode_outcome(answer)
-    except MalformedMessageError as fault:
-        return error(f"ERR {fault}")
+        outcome = decode_outcome(result)
+    except MalformedMessageError as exc:
+        return error(f"ERR {exc}")
     return OK if outcome.ok else error(f"ERR {outcome.text}")

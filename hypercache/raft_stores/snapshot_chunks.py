@@ -1,4 +1,4 @@
-"""Frames of a snapshot: u32 length, payload; whoever reads them does not know where the pieces of the stream were cut."""
+"""Snapshot framing: a u32 length, then the payload. Frames may span the chunks of the stream."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from hypercache.limits import MAX_FRAME_BYTES
 
 _LENGTH: Final = struct.Struct(">I")
 END: Final = _LENGTH.pack(0)
-"""What ends a part of a stream: a frame that holds nothing."""
+"""The empty frame that ends a section of the stream."""
 
 
 def frame(payload: bytes) -> bytes:
@@ -20,25 +20,25 @@ def frame(payload: bytes) -> bytes:
 
 
 def frames(stream: Iterable[bytes]) -> Iterator[bytes]:
-    """Yield the payloads of frames, including `END`. Raises MalformedMessageError if one is cut off or too long."""
-    held = bytearray()
-    wanted = _LENGTH.size
-    for piece in stream:
-        held += piece
-        if len(held) < wanted:
+    """Yield the payloads of frames, including `END`. Raises MalformedMessageError if one is truncated or too long."""
+    buffer = bytearray()
+    needed = _LENGTH.size
+    for chunk in stream:
+        buffer += chunk
+        if len(buffer) < needed:
             continue
-        at = 0
+        offset = 0
         while True:
-            wanted = _LENGTH.size
-            if len(held) - at >= wanted:
-                (length,) = _LENGTH.unpack_from(held, at)
+            needed = _LENGTH.size
+            if len(buffer) - offset >= needed:
+                (length,) = _LENGTH.unpack_from(buffer, offset)
                 if length > MAX_FRAME_BYTES:
                     raise MalformedMessageError(f"a snapshot has a frame of {length} bytes")
-                wanted += length
-            if len(held) - at < wanted:
+                needed += length
+            if len(buffer) - offset < needed:
                 break
-            yield bytes(held[at + _LENGTH.size : at + wanted])
-            at += wanted
-        del held[:at]
-    if held:
+            yield bytes(buffer[offset + _LENGTH.size : offset + needed])
+            offset += needed
+        del buffer[:offset]
+    if buffer:
         raise MalformedMessageError("a snapshot ends within a frame")

@@ -1,7 +1,7 @@
-"""The stores of level raft, as the log makes them: the same entries give every member the same records.
+"""The state machine of raft stores. The same entries give every member the same records.
 
-Time passes by entries alone: a key expires when an entry's time has come to its deadline, and is gone for everybody from that entry
-on. What reads do here, when memory is full, and which hash seed a process has changes nothing.
+Only entries advance the time: a key expires on all members at the first entry whose timestamp reaches its deadline. Local reads,
+memory pressure and a process's hash seed do not affect the state.
 """
 
 from __future__ import annotations
@@ -34,10 +34,10 @@ if TYPE_CHECKING:
 _log = Logger()
 _NO_STORE: Final = error("ERR no such store")
 _RECORD_BYTES: Final = 16
-"""What a record takes in a snapshot besides its key and value, at most."""
+"""The maximum overhead of a record in a snapshot, besides its key and value."""
 
 _TYPED: Final = 1
-"""The kind of extension of MessagePack that a value is that is no string."""
+"""The MessagePack extension type for values other than strings."""
 
 _Row = tuple[bytes, bytes | Ext, int]
 _encode: Final = msgspec.msgpack.Encoder().encode
@@ -46,26 +46,26 @@ _rows: Final = msgspec.msgpack.Decoder(tuple[int, list[_Row]])
 
 
 class RefusingLog:
-    """Stands for the log of a store that is not to be had: every command on data is refused."""
+    """Stand-in log of an unavailable store, which refuses every data command."""
 
     def __init__(self, line: str) -> None:
         self._line = line
 
     def refuses(self, entry: Any, request: Any) -> str:
-        """Refuse."""
+        """Return the error line."""
         return self._line
 
     def write(self, resp: int, requests: Any, done: Any, runs: int = 1) -> None:
-        """Never called: all was refused."""
+        """Never called, because every command is refused."""
         raise AssertionError("a write was refused before")
 
     def read(self, done: Any) -> None:
-        """Never called: all was refused."""
+        """Never called, because every command is refused."""
         raise AssertionError("a read was refused before")
 
 
 def dropped_log(name: str) -> RefusingLog:
-    """Return what answers those who still have a dropped store selected."""
+    """Return the stand-in log for clients that still have a dropped store selected."""
     return RefusingLog(f"ERR no such store '{name}': it was dropped")
 
 
@@ -73,7 +73,7 @@ _NO_GATEWAY: Final = RefusingLog("CLUSTERDOWN this node takes no part in the Raf
 
 
 class LoadedStores(msgspec.Struct):
-    """What a snapshot says of the stores: log time, and the stores by number."""
+    """The raft stores in a decoded snapshot: the log time, and the stores by number."""
 
     now_ms: int
     stores: dict[int, Store]
@@ -87,9 +87,9 @@ class RaftStores:
         policies: Mapping[str, EvictionPolicy] | None = None,
         report_failure: Callable[[str, Exception], None] = lambda _, failure: None,
     ) -> None:
-        self.stores: dict[str, Store] = {}  # by name; the `Keyspace` has this very mapping as `logged`
+        self.stores: dict[str, Store] = {}  # by name; `Keyspace.logged` is the same object
         self.now_ms = 0  # log time, Unix milliseconds
-        # Returns who hears what entries do to keys: one member of all tells it; None for nobody.
+        # Returns the receiver of keyspace events, or None. Only one member publishes them.
         self.events: Callable[[], Events | None] = lambda: None
         self.touched: Callable[[], None] = lambda: None  # called when entries may have changed keys that clients have read here
         self._by_number: dict[int, Store] = {}
@@ -98,16 +98,16 @@ class RaftStores:
         self._events: Events | None = None
         self._open: Callable[[int], StoreLog] | None = None
 
-    # Which stores there are
+    # Store definitions
 
     def open(self, log_of: Callable[[int], StoreLog]) -> None:
-        """Let clients in; ``log_of`` returns what their commands go through, by a store's number."""
+        """Start serving clients. ``log_of`` takes a store's number and returns the log for its commands."""
         self._open = log_of
         for number, store in self._by_number.items():
             store.log = log_of(number)
 
     def define(self, definitions: Mapping[str, StoreDefinition]) -> None:
-        """Have the stores that are defined, and no others; called with what an entry made of the control plane."""
+        """Create and drop stores to match the definitions in the cluster state."""
         wanted = {each.created_index: each for each in definitions.values() if each.level == Level.RAFT}
         for number in self._by_number.keys() - wanted.keys():
             self._drop(number)
@@ -120,7 +120,7 @@ class RaftStores:
         except ConfigurationError:
             _log.warn("store {name}: {eviction} is no policy here", name=definition.name, eviction=definition.eviction)
             policy = self._policies["none"]
-        # Samples are this node's own affair; nothing else of a store draws.
+        # The generator serves only for sampling, which is local to this node.
         rng = random.Random(definition.created_index)
         store = Store(definition.name, origin=0, rng=rng, policy=policy, maxmemory=definition.maxmemory, ttl_ms=definition.ttl_ms)
         store.advance(self.now_ms)
@@ -143,7 +143,7 @@ class RaftStores:
     # Entries
 
     def advance(self, when_ms: int) -> None:
-        """Let the time of an entry come, Unix milliseconds, which never goes back; every key that is due by then is gone."""
+        """Advance the log time to ``when_ms`` (Unix milliseconds), never backwards, and expire the keys that are due."""
         events = self.events()
         if events is not self._events:
             self._events = events
@@ -157,40 +157,40 @@ class RaftStores:
                     store.expire_due()
                     self.touched()
 
-    def apply(self, when_ms: int, chance: int, batch: bytes) -> bytes:
-        """Apply an entry, with the leader's time and 64 random bits. Returns its answer, empty if the entry holds no batch."""
+    def apply(self, when_ms: int, seed: int, batch: bytes) -> bytes:
+        """Apply an entry with the leader's time and seed. Returns its result, which is empty if the entry is malformed."""
         self.advance(when_ms)
         now = self.now_ms
         try:
             units = decode_batch(batch)
-        except MalformedMessageError as fault:
-            _log.error("{fault}", fault=fault)
+        except MalformedMessageError as exc:
+            _log.error("{fault}", fault=exc)
             return b""
         applier = self._applier
-        applier.begin(chance)
-        answers = []
+        applier.begin(seed)
+        replies = []
         for number, resp, requests in units:
             store = self._by_number.get(number)
             if store is None:
-                answers.append([_NO_STORE] * len(requests))
+                replies.append([_NO_STORE] * len(requests))
                 continue
             if store.now_ms != now:
                 store.advance(now)
-            answers.append(applier.run(store, resp, requests))
+            replies.append(applier.run(store, resp, requests))
             if store.soonest <= now:
-                # A deadline that lay in the past already.
+                # A command set a deadline in the past.
                 store.expire_due()
         self.touched()
-        return encode_answer(answers)
+        return encode_answer(replies)
 
-    # What the leader sees to
+    # Queries for the leader's maintenance
 
     def due(self, now_ms: int) -> bool:
-        """Whether a key would expire if an entry of that time, Unix milliseconds, came now."""
+        """Return True if an entry with this time, in Unix milliseconds, would expire a key."""
         return any(store.soonest <= now_ms for store in self._by_number.values())
 
     def over_bound(self) -> list[tuple[int, Store]]:
-        """Return the stores, with their numbers, that exceed their bound by this node's measure and may evict."""
+        """Return the stores, with their numbers, that exceed their memory limit on this node and allow eviction."""
         return [
             (number, store)
             for number, store in self._by_number.items()
@@ -200,48 +200,51 @@ class RaftStores:
     # Snapshots
 
     def freeze(self) -> Iterator[bytes]:
-        """Return the state as of now in pieces, to be read later and elsewhere."""
+        """Return a point-in-time snapshot as chunks, which may be consumed later or on another thread."""
         frozen = [(number, store.freeze()) for number, store in sorted(self._by_number.items())]
         return _pieces(self.now_ms, frozen)
 
     def load(self, stream: Iterable[bytes], definitions: Mapping[str, StoreDefinition]) -> LoadedStores:
-        """Return what the pieces of `freeze` say. Nothing in use changes. Raises MalformedMessageError if they are damaged."""
+        """Decode the chunks of `freeze` without changing live state. Raises MalformedMessageError if they are corrupt."""
         return self.load_frames(frames(stream), definitions)
 
     def load_frames(self, payloads: Iterator[bytes], definitions: Mapping[str, StoreDefinition]) -> LoadedStores:
-        """Do as `load`, with the payloads of the frames (`hypercache.raft_stores.snapshot_chunks`)."""
-        made = {each.created_index: self._make(each) for each in definitions.values() if each.level == Level.RAFT}
+        """Like `load`, but take frame payloads (`hypercache.raft_stores.snapshot_chunks`)."""
+        stores = {each.created_index: self._make(each) for each in definitions.values() if each.level == Level.RAFT}
         try:
             now_ms = _head.decode(next(payloads, b""))
             for payload in payloads:
                 if not payload:
                     break
-                number, rows = _rows.decode(payload)
-                load = made[number].load
-                for key, value, deadline in rows:
+                number, records = _rows.decode(payload)
+                load = stores[number].load
+                for key, value, deadline in records:
                     load(key, _value_in(value) if isinstance(value, Ext) else value, deadline)
             else:
                 raise MalformedMessageError("a snapshot ends within the stores")
-        except (msgspec.MsgspecError, KeyError) as fault:
-            raise MalformedMessageError(f"the stores of a snapshot are damaged: {fault}") from None
-        for store in made.values():
+        except (msgspec.MsgspecError, KeyError) as exc:
+            raise MalformedMessageError(f"the stores of a snapshot are damaged: {exc}") from None
+        for store in stores.values():
             store.advance(now_ms)
-        return LoadedStores(now_ms, made)
+        return LoadedStores(now_ms, stores)
 
     def adopt(self, loaded: LoadedStores) -> None:
-        """Become what was loaded; who has a store selected that is still there keeps it. `define` drops the others."""
+        """Install a loaded snapshot.
+
+        Existing store objects are reused, as clients may have them selected. `define` drops the rest.
+        """
         self.now_ms = loaded.now_ms
         for number, store in loaded.stores.items():
-            held = self._by_number.get(number)
-            if held is None:
+            existing = self._by_number.get(number)
+            if existing is None:
                 self._add(number, store)
             else:
-                held.become(store)
-                held.advance(loaded.now_ms)
-                held.lapsed = None
+                existing.become(store)
+                existing.advance(loaded.now_ms)
+                existing.lapsed = None
 
     def digest(self) -> int:
-        """Return a number that is the same where time and records are: a sum over all of them."""
+        """Return an order-independent checksum of the log time and all records."""
         total = self.now_ms
         for number, store in self._by_number.items():
             for key, value, deadline in store.freeze().records():
@@ -251,7 +254,7 @@ class RaftStores:
 
 
 def _written(value: bytes) -> bytes | Ext:
-    """Return a value as a snapshot has it; a release that knows none but strings refuses the others."""
+    """Return a value in snapshot form. A release that supports only strings rejects the other types."""
     return value if type(value) is bytes else Ext(_TYPED, bytes(value))
 
 
@@ -265,16 +268,16 @@ def _pieces(now_ms: int, stores: list[tuple[int, Frozen]]) -> Iterator[bytes]:
     yield frame(_encode(now_ms))
     while stores:
         number, frozen = stores.pop(0)
-        rows: list[_Row] = []
+        records: list[_Row] = []
         size = 0
-        for key, held, deadline in frozen.records():
-            value = encoded(held)
-            taken = len(key) + len(value) + _RECORD_BYTES
-            size += taken
-            if size > RAFT_SNAPSHOT_PIECE_BYTES and rows:
-                yield frame(_encode((number, rows)))
-                rows, size = [], taken
-            rows.append((key, _written(value), deadline))
-        if rows:
-            yield frame(_encode((number, rows)))
+        for key, stored, deadline in frozen.records():
+            value = encoded(stored)
+            record_bytes = len(key) + len(value) + _RECORD_BYTES
+            size += record_bytes
+            if size > RAFT_SNAPSHOT_PIECE_BYTES and records:
+                yield frame(_encode((number, records)))
+                records, size = [], record_bytes
+            records.append((key, _written(value), deadline))
+        if records:
+            yield frame(_encode((number, records)))
     yield END

@@ -1,4 +1,4 @@
-"""The users that the members agree on (`hypercache.resp.contracts.UserKeeper`)."""
+"""ACL users replicated through the cluster state (`hypercache.resp.contracts.UserKeeper`)."""
 
 from __future__ import annotations
 
@@ -26,14 +26,14 @@ _RETRY_SECONDS: Final = 0.2
 
 
 class ClusterUsers:
-    """Has users changed by entries, and tells the doors of this node of what has changed."""
+    """Proposes user changes, and passes committed changes to this node's client ports."""
 
     def __init__(self, log: Log, machine: ClusterMachine, clock: Any, known: Mapping[str, bytes] | None = None) -> None:
         self._log = log
         self._machine = machine
         self._clock = clock
-        # The users as this node's log had them at its start, committed or not; None where it has none. A restart goes over earlier
-        # states before it knows the last: until it is in sync, these are the users.
+        # The users in this node's log at startup, committed or not; None without a log. Replay passes through older states, so
+        # these users apply until the node has caught up.
         self._known = known
         self._users: Users | None = None
         self._file: Mapping[str, bytes] = {}
@@ -41,7 +41,7 @@ class ClusterUsers:
         self._stopped = False
 
     def serve(self, users: Users) -> None:
-        """Keep the users of the node's doors. Raises ConfigurationError where the file of users that the settings name is none."""
+        """Manage the users of the node's client ports. Raises ConfigurationError if the configured users file is invalid."""
         self._users = users
         users.keeper = self
         users.settled = False
@@ -51,12 +51,12 @@ class ClusterUsers:
         self._tell(users.agreed)
 
     def start(self) -> None:
-        """Find out when this node is in sync: from then on it follows each change."""
+        """Wait until this node has caught up with the log, then follow each change."""
         if not self._stopped:
             self._log.read().addCallbacks(self._settle, lambda _: self._clock.callLater(_RETRY_SECONDS, self.start))
 
     def stop(self) -> None:
-        """Find out nothing more."""
+        """Stop retrying."""
         self._stopped = True
 
     def _settle(self, _: None) -> None:
@@ -73,20 +73,20 @@ class ClusterUsers:
             self._add()
 
     def _tell(self, users: Mapping[str, bytes]) -> None:
-        """Tell the doors of the users; those of the file are there until all nodes have them."""
+        """Pass the users to the client ports, adding those from the users file until they are committed."""
         if self._users is not None:
             self._users.take({**self._file, **users} if self._file else users)
 
     def _add(self) -> None:
-        """Have all nodes know the users of the file, but for those that they know already."""
+        """Propose the users from the file that the cluster does not have yet."""
         state = self._machine.control.state
         missing = [UserChange(name, None, rules) for name, rules in self._file.items() if name not in state.users]
         if missing and not state.has_capability(Capability.USERS):
             _log.warn("the users of the file are those of this node alone: other nodes have a version that knows none")
             return
 
-        def answered(answer: bytes) -> None:
-            if decode_outcome(answer).code is Code.STALE:
+        def answered(result: bytes) -> None:
+            if decode_outcome(result).code is Code.STALE:
                 self._add()
                 return
             self._file = {}
@@ -98,22 +98,22 @@ class ClusterUsers:
         else:
             self._file = {}
 
-    def changed(self, before: ControlState, behind: ControlState) -> None:
-        """Take note of users that came, changed or went (`ClusterMachine.on_control`)."""
-        if before.users is not behind.users and self._known is None:
-            self._tell(behind.users)
+    def changed(self, before: ControlState, after: ControlState) -> None:
+        """Apply a change to the users (`ClusterMachine.on_control`)."""
+        if before.users is not after.users and self._known is None:
+            self._tell(after.users)
 
     def change(self, change: Change, again: Callable[[], Change], done: Callable[[bytes], None]) -> None:
-        """Have users changed (`hypercache.resp.contracts.UserKeeper`); ``done`` is called later, with the reply."""
+        """Change users (`hypercache.resp.contracts.UserKeeper`). ``done`` is called later with the reply."""
         self._clock.callLater(0, self._propose, change, again, done)
 
     def _propose(self, change: Change, again: Callable[[], Change], done: Callable[[bytes], None]) -> None:
-        def answered(answer: bytes) -> None:
-            outcome = decode_outcome(answer)
+        def answered(result: bytes) -> None:
+            outcome = decode_outcome(result)
             if outcome.code is not Code.STALE:
                 done(OK if outcome.ok else error(f"ERR {outcome.text}"))
                 return
-            # Each time somebody else has got on.
+            # A concurrent change won, so every retry means that another proposer made progress.
             self._tell(self._machine.control.state.users)
             try:
                 self._propose(again(), again, done)
