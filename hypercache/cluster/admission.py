@@ -8,7 +8,7 @@ from twisted.internet.defer import Deferred, succeed
 from twisted.logger import Logger
 
 from hypercache.cluster_state.commands import AddMember, Code, Outcome, SetMemberState, decode_outcome, proposal
-from hypercache.cluster_state.state import ControlState, MemberState, shown_node
+from hypercache.cluster_state.state import ControlState, MemberState, format_node
 from hypercache.errors import HyperCacheError, MalformedMessageError
 from hypercache.wire import ErrorCode, Status
 from hypercache.wire.messages import Hello, HelloReply, NodeJoinRequest, NodeJoinResponse, NodeLeaveResponse
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 _log = Logger()
 
 
-class Agreeing(Protocol):
+class AdmissionPlane(Protocol):
     """The part of `hypercache.cluster.control_plane.ControlPlane` that admission control uses."""
 
     @property
@@ -43,9 +43,9 @@ class Agreeing(Protocol):
 
 
 class Admission:
-    """Adds and removes members. Implements `hypercache.cluster.members.Agreement`."""
+    """Adds and removes members. Implements `hypercache.cluster.members.MembershipAuthority`."""
 
-    def __init__(self, plane: Agreeing, max_nodes: int) -> None:
+    def __init__(self, plane: AdmissionPlane, max_nodes: int) -> None:
         self._plane = plane
         self._max_nodes = max_nodes
         # Pending leave requests, by node id.
@@ -83,7 +83,7 @@ class Admission:
             return succeed(NodeJoinResponse(Status.RETRY_LATER, 0, 0))
         command = self._command(link, request.node_id, address, request.node_type, request.capabilities)
         response = self._plane.propose(proposal(command))
-        return response.addCallbacks(self._joined, _try_later, (shown_node(command.node_id, command.name),))
+        return response.addCallbacks(self._joined, _try_later, (format_node(command.node_id, command.name),))
 
     def leave(self, node_id: int) -> Deferred[NodeLeaveResponse]:
         """Remove a member permanently. The Deferred fires once the member is removed, or with the refusal."""

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from hypercache.persistence.identity import Identity
 
 
-class Starts:
+class BootBarrier:
     """Holds callers until the current boots are committed."""
 
     def __init__(

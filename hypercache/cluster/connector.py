@@ -6,8 +6,8 @@ from typing import TYPE_CHECKING, Any, Final
 
 from twisted.logger import Logger
 
-from hypercache.cluster.dialer import Dialer, Reach
-from hypercache.cluster.duplicate_nodes import is_told
+from hypercache.cluster.dialer import Dialer, Reconnector
+from hypercache.cluster.duplicate_nodes import handle_duplicate_response
 from hypercache.errors import LinkLostError, PassingError
 from hypercache.limits import JOIN_TIMEOUT_SECONDS
 from hypercache.net.addresses import format_address, parse_address
@@ -26,7 +26,7 @@ _log = Logger()
 _TEND_SECONDS: Final = 0.1
 
 
-class Joining:
+class Connector:
     """The outbound side of `Membership`. Raises ConfigurationError if a seed address is invalid."""
 
     def __init__(self, membership: Membership, join: Iterable[str], *, dialer: Dialer, clock: Any) -> None:
@@ -34,7 +34,7 @@ class Joining:
         self.seeds = {format_address(*parse_address(address)): 0 for address in join}
         self._membership = membership
         self._dialer = dialer
-        self._reaches: dict[str, Reach] = {}
+        self._reaches: dict[str, Reconnector] = {}
         self._stopped = False
         # The link on which this node has a pending join request, while it has no cluster id.
         self._asked: PeerLink | None = None
@@ -104,7 +104,7 @@ class Joining:
                     busy.add(node_id)
                 # Any node is accepted at a seed address.
                 expected_id = 0 if address in self.seeds else node_id
-                reconnector = self._reaches[address] = Reach(address, expected_id, self._dialer, self._introduce)
+                reconnector = self._reaches[address] = Reconnector(address, expected_id, self._dialer, self._introduce)
                 member = self._membership.member(node_id)
                 reconnector.spoke_hello = member is not None and member.extended
                 reconnector.start()
@@ -116,7 +116,7 @@ class Joining:
         membership = self._membership
         identity = membership.identity
         response = await self._ask(link)
-        if is_told(identity, link, response):
+        if handle_duplicate_response(identity, link, response):
             raise LinkLostError("another process runs as this node")
         if response.status != Status.SUCCESS:
             peer_cluster_id = link.greeting.cluster_id if link.greeting is not None else 0
@@ -169,7 +169,7 @@ def _refusal(response: NodeJoinResponse) -> str:
     return f"it refused: {response}"
 
 
-def request_to_join(node_id: int, address: str, capabilities: int, node_type: int) -> NodeJoinRequest:
+def build_join_request(node_id: int, address: str, capabilities: int, node_type: int) -> NodeJoinRequest:
     """Build the join request of a node. ``address`` may be empty."""
     host, port = parse_address(address) if address else ("", 0)
     return NodeJoinRequest(node_id, port, node_type, capabilities, host)

@@ -12,20 +12,20 @@ from twisted.internet.defer import Deferred, fail
 from twisted.logger import Logger
 
 from hypercache.cluster.admission import Admission
-from hypercache.cluster.boot_barrier import Starts
-from hypercache.cluster.failure_detector import Detector
+from hypercache.cluster.boot_barrier import BootBarrier
+from hypercache.cluster.failure_detector import FailureDetector
 from hypercache.cluster.handlers import leave_handler, plan_handler
 from hypercache.cluster.history import founding_wait
 from hypercache.cluster.leader_log import LeaderLog
-from hypercache.cluster.plan_reports import nothing_gained
+from hypercache.cluster.plan_reports import empty_plan_stats
 from hypercache.cluster.raft_stats import group_status
-from hypercache.cluster.reconciler import Reconciler, at_once, holds_nothing, suspects_nobody
+from hypercache.cluster.reconciler import Reconciler, always_true, ignore_suspects, propose_now
 from hypercache.cluster.recovered_users import last_users
-from hypercache.cluster.state_push import StateTelling
+from hypercache.cluster.state_push import StatePusher
 from hypercache.cluster_state.commands import AddMember, FoundCluster
 from hypercache.cluster_state.leader_actions import Policy
 from hypercache.cluster_state.report import GroupStatus, status_report
-from hypercache.cluster_state.state import MemberState, shown_node
+from hypercache.cluster_state.state import MemberState, format_node
 from hypercache.errors import ConfigurationError, HyperCacheError, NotLeaderError
 from hypercache.limits import PARTING_SECONDS, RAFT_ANSWER_SECONDS, RAFT_RESIGN_SECONDS
 from hypercache.net.peers.handlers import OneWayHandler
@@ -46,7 +46,7 @@ if TYPE_CHECKING:
     from twisted.python.failure import Failure
 
     from hypercache.cluster.membership import Membership
-    from hypercache.cluster.plan_reports import PlanFigures
+    from hypercache.cluster.plan_reports import PlanStats
     from hypercache.cluster.reconciler import HandOver
     from hypercache.cluster_state.state import ControlState
     from hypercache.config import Settings
@@ -85,11 +85,11 @@ class ControlPlane:
         self.left: Callable[[], None] = lambda: None  # called when this node is removed from the cluster
         # Takes a rebalancing plan's index and returns this node's progress: slots done, slots gained, records and bytes received.
         # Returns None if the progress is not known yet.
-        self.plan_figures: Callable[[int], PlanFigures | None] = nothing_gained
+        self.plan_figures: Callable[[int], PlanStats | None] = empty_plan_stats
         # Returns whether this boot of the node has all the data that the active ring assigns to it.
-        self.is_in_sync: Callable[[], bool] = holds_nothing
-        self.is_fit: Callable[[], bool] = holds_nothing  # returns whether the node is eligible to be a primary
-        self.hand_over: HandOver = at_once  # see `Reconciler.hand_over`
+        self.is_in_sync: Callable[[], bool] = always_true
+        self.is_fit: Callable[[], bool] = always_true  # returns whether the node is eligible to be a primary
+        self.hand_over: HandOver = propose_now  # see `Reconciler.hand_over`
         # Closes this node's clients after their last replies. Called when the node is leaving and owns no more slots.
         self.drain_clients: Callable[[], Deferred[None]] = lambda: defer.succeed(None)
         self._draining = self._drained = False
@@ -97,7 +97,7 @@ class ControlPlane:
         self.stepped_back_in: ControlState | None = None  # the state that the entry of `step_back` produced
         self.slots_held: Callable[[], Mapping[int, int]] = dict  # returns the slot count per node in the active ring
         # Called with the suspected members while this node is cut off from the majority, and with an empty set otherwise.
-        self.suspects_changed: Callable[[frozenset[int]], None] = suspects_nobody
+        self.suspects_changed: Callable[[frozenset[int]], None] = ignore_suspects
         self._settings = settings
         self._options = raft_options(settings)
         self._identity = identity
@@ -117,8 +117,8 @@ class ControlPlane:
         self._journals = journals  # write queues for the log and for snapshots
         self._links = Links(self._link_to, self._step, RAFT_ANSWER_SECONDS)
         self.admission = Admission(self, settings.cluster.max_nodes)
-        self._telling = StateTelling(lambda: self.state, self._member_links, clock)
-        self.starts = Starts(identity, lambda: self.state, self._member_links, clock)
+        self._telling = StatePusher(lambda: self.state, self._member_links, clock)
+        self.starts = BootBarrier(identity, lambda: self.state, self._member_links, clock)
         # Fires when this node has decided whether to found its cluster (`founding_wait`).
         self.founding_decided: Deferred[None] = Deferred()
         self._founding: Any = None
@@ -248,7 +248,7 @@ class ControlPlane:
             heard_at=self._heard_at,
             tell=self._tell,
             policy=Policy(settings.raft.voters, settings.raft.out_after),
-            detector=Detector(interval=settings.cluster.heartbeat),
+            detector=FailureDetector(interval=settings.cluster.heartbeat),
             interval=settings.cluster.heartbeat,
         )
         reconciler.plans.figures = lambda plan: self.plan_figures(plan)
@@ -505,9 +505,9 @@ class ControlPlane:
         """Return a node's name and id. A node that has just joined knows the name only from the handshake."""
         link = self._link_to(node_id)
         if link is not None and link.greeting is not None:
-            return shown_node(node_id, link.greeting.name)
+            return format_node(node_id, link.greeting.name)
         if node_id == self._identity.node_id and self._membership is not None:
-            return shown_node(node_id, self._membership.facts.name)
+            return format_node(node_id, self._membership.facts.name)
         return self.state.shown(node_id)
 
     def _suspects_changed(self, suspects: frozenset[int]) -> None:

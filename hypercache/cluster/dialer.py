@@ -114,7 +114,7 @@ class Dialer:
         return HostnameEndpoint(self.reactor, host, port, timeout=self._connect_timeout)
 
 
-class Reach:
+class Reconnector:
     """Maintains a link to one address, reconnecting until stopped."""
 
     def __init__(

@@ -21,20 +21,20 @@ if TYPE_CHECKING:
 _REPLACED: Final = NodeJoinResponse(Status.ERROR, ErrorCode.REPLACED & 0xFF, 0)
 
 
-def are_two(link: PeerLink, other: PeerLink) -> bool:
+def are_duplicates(link: PeerLink, other: PeerLink) -> bool:
     """Return True if two links with one node id have different cluster addresses. A restart keeps the address."""
     one, two = _greeting(link), _greeting(other)
     return one is not None and two is not None and one.cluster_address != two.cluster_address
 
 
-def answer_second(incumbent: PeerLink, heartbeat: Heartbeat) -> Deferred[NodeJoinResponse]:
+def probe_incumbent(incumbent: PeerLink, heartbeat: Heartbeat) -> Deferred[NodeJoinResponse]:
     """Probe the incumbent with a heartbeat. The Deferred fires with the join response for the duplicate."""
     return incumbent.request(heartbeat, timeout=INCUMBENT_SILENCE_SECONDS).addCallbacks(
         lambda _: _REPLACED, lambda _: NodeJoinResponse(Status.RETRY_LATER, 0, 0)
     )
 
 
-def is_told(identity: Identity, link: PeerLink, response: NodeJoinResponse) -> bool:
+def handle_duplicate_response(identity: Identity, link: PeerLink, response: NodeJoinResponse) -> bool:
     """Return True if a join response says that another process has this node's id, and record that in ``identity``."""
     if (response.status, response.error_code) != (_REPLACED.status, _REPLACED.error_code):
         return False
@@ -42,7 +42,7 @@ def is_told(identity: Identity, link: PeerLink, response: NodeJoinResponse) -> b
     return True
 
 
-def meet_itself(identity: Identity, address: str, link: PeerLink) -> str:
+def reject_own_id(identity: Identity, address: str, link: PeerLink) -> str:
     """Return the reason for dropping a link to this node's own id.
 
     Without other members, the process with the later boot is the duplicate. Otherwise the members decide.

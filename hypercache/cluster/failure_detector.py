@@ -56,7 +56,7 @@ class _Arrivals:
         self.squares += interval * interval
 
 
-class Detector:
+class FailureDetector:
     """Phi-accrual failure detector for a set of nodes."""
 
     def __init__(

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 
 @implementer(IMessageHandler)
-class NamedHandler:
+class SenderCheckedHandler:
     """Calls a function for one message type whose ``node_id`` field names the sender."""
 
     requires_auth = True
@@ -38,21 +38,21 @@ class NamedHandler:
 def membership_handlers(membership: Membership) -> list[object]:
     """Return the handlers for join requests, ring queries and ring updates."""
     return [
-        NamedHandler(NodeJoinRequest, lambda context, message: membership.join_requested(context.link, message)),
-        NamedHandler(HashRingQuery, lambda *_: membership.ring()),
+        SenderCheckedHandler(NodeJoinRequest, lambda context, message: membership.join_requested(context.link, message)),
+        SenderCheckedHandler(HashRingQuery, lambda *_: membership.ring()),
         OneWayHandler(HashRingUpdate, membership.ring_updated),
     ]
 
 
-def plan_handler(reported: Callable[[int, PlanReport], None]) -> NamedHandler:
+def plan_handler(reported: Callable[[int, PlanReport], None]) -> SenderCheckedHandler:
     """Return the handler for members' rebalancing progress reports."""
-    return NamedHandler(PlanReport, lambda context, message: reported(context.node_id, message) if context.member else None)
+    return SenderCheckedHandler(PlanReport, lambda context, message: reported(context.node_id, message) if context.member else None)
 
 
-def leave_handler(admission: Admission) -> NamedHandler:
+def leave_handler(admission: Admission) -> SenderCheckedHandler:
     """Return the handler for leave requests, which only members may send."""
 
     def leave(context: PeerContext, message: NodeLeaveRequest) -> Any:
         return admission.leave(message.leaving) if context.member else NodeLeaveResponse(Status.ERROR, ErrorCode.NOT_AUTHORIZED)
 
-    return NamedHandler(NodeLeaveRequest, leave)
+    return SenderCheckedHandler(NodeLeaveRequest, leave)

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from hypercache.wire.messages import NodeLeaveResponse
 
 
-class NamedMembers:
+class MemberCommands:
     """Runs the membership commands of clients against the control plane."""
 
     def __init__(self, plane: ControlPlane, clock: Any) -> None:

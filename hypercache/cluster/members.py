@@ -66,7 +66,7 @@ def node_hash(node_id: int) -> int:
     return xxhash.xxh64_intdigest(node_id.to_bytes(8, "big"))
 
 
-class Agreement(Protocol):
+class MembershipAuthority(Protocol):
     """The authority on membership, backed by the committed cluster state (see `hypercache.cluster.admission`)."""
 
     @property

@@ -13,11 +13,11 @@ import xxhash
 from twisted.internet.defer import Deferred, DeferredList
 from twisted.logger import Logger
 
-from hypercache.cluster.connector import Joining, request_to_join
-from hypercache.cluster.duplicate_nodes import answer_second, are_two, meet_itself
+from hypercache.cluster.connector import Connector, build_join_request
+from hypercache.cluster.duplicate_nodes import are_duplicates, probe_incumbent, reject_own_id
 from hypercache.cluster.history import History
-from hypercache.cluster.members import Agreement, Member, NodeFacts, node_hash
-from hypercache.cluster_state.state import ControlState, shown_node
+from hypercache.cluster.members import Member, MembershipAuthority, NodeFacts, node_hash
+from hypercache.cluster_state.state import ControlState, format_node
 from hypercache.errors import ConfigurationError
 from hypercache.limits import AUTH_FAILURE_DELAY_SECONDS, INCUMBENT_SILENCE_SECONDS, MAX_NODES_COUNT, VNODES_COUNT
 from hypercache.net.addresses import ANYWHERE, format_address, parse_address
@@ -82,13 +82,13 @@ class Membership:
         self.expects_members: Callable[[], None] = lambda: None
         self.adopted: Callable[[], None] = lambda: None  # called when this node has joined a cluster that uses consensus
         self.found_member: Callable[[], None] = lambda: None  # called if the cluster that this node would found exists already
-        self.agreement: Agreement | None = None  # decides membership; None without consensus
+        self.agreement: MembershipAuthority | None = None  # decides membership; None without consensus
         self.has_met_peer = False  # whether another node has completed a handshake since the start
         self._members: dict[int, Member] = {}
         # Weights in the active ring; None without consensus.
         self._weights: dict[int, int] | None = None
         self._stopped = False
-        self._joining = Joining(self, join, dialer=dialer, clock=clock)
+        self._joining = Connector(self, join, dialer=dialer, clock=clock)
         self._clock = clock
         self._rng = rng
         self._max_nodes = max_nodes  # member limit, including this node
@@ -163,7 +163,7 @@ class Membership:
     def join_request(self) -> NodeJoinRequest:
         """Build this node's join request."""
         facts = self.facts
-        return request_to_join(self.identity.node_id, facts.cluster_address, int(facts.capabilities), facts.node_type)
+        return build_join_request(self.identity.node_id, facts.cluster_address, int(facts.capabilities), facts.node_type)
 
     def stand_in_id(self, address: str) -> int:
         """Derive an id for a base peer, which sends none. All nodes that dial the address derive the same id."""
@@ -206,7 +206,7 @@ class Membership:
         if expected is not None:
             self._joining.identified(expected.address, link.node_id)
         if link.node_id == self.identity.node_id:
-            return meet_itself(self.identity, self.facts.cluster_address, link)
+            return reject_own_id(self.identity, self.facts.cluster_address, link)
         self.has_met_peer = True
         if expected is not None and expected.node_id not in (0, link.node_id):
             return f"node {link.node_id} is there, not {expected.node_id}"
@@ -217,7 +217,7 @@ class Membership:
         if incumbent is None or incumbent.link is None or incumbent.link is link or self._replaces(link, incumbent.link):
             return None
         # Keep a duplicate process's inbound link, so that the response to its join request can notify it.
-        return None if are_two(link, incumbent.link) and not link.dialled else _DUPLICATE
+        return None if are_duplicates(link, incumbent.link) and not link.dialled else _DUPLICATE
 
     def join_requested(self, link: PeerLink, request: NodeJoinRequest) -> NodeJoinResponse | Deferred[NodeJoinResponse]:
         """Handle a join request. If it is granted, the other members are notified."""
@@ -228,8 +228,13 @@ class Membership:
         if self._stopped or not self.identity.cluster_id:
             return NodeJoinResponse(Status.RETRY_LATER, 0, 0)
         incumbent = known.link if known is not None else None
-        if incumbent is not None and incumbent is not link and are_two(link, incumbent) and not self._replaces(link, incumbent):
-            return answer_second(incumbent, Heartbeat(self.identity.node_id, int(self.wall() * 1e9), 0))
+        if (
+            incumbent is not None
+            and incumbent is not link
+            and are_duplicates(link, incumbent)
+            and not self._replaces(link, incumbent)
+        ):
+            return probe_incumbent(incumbent, Heartbeat(self.identity.node_id, int(self.wall() * 1e9), 0))
         if not link.extended:
             if request.capabilities & Capability.STAMPS:
                 # A HyperCache node that fell back to the base protocol after a slow response. Without stamps it would lose the
@@ -418,7 +423,7 @@ class Membership:
 
     def _replaces(self, link: PeerLink, incumbent: PeerLink) -> bool:
         """Return True if ``link`` wins over another link to the same node. Both nodes reach the same result."""
-        if are_two(link, incumbent):
+        if are_duplicates(link, incumbent):
             return self._is_silent(incumbent)
         if link.boot != incumbent.boot:
             return link.boot > incumbent.boot
@@ -448,7 +453,7 @@ def _dialable(host: str) -> str:
 
 
 def _shown(link: PeerLink) -> str:
-    return shown_node(link.node_id, link.greeting.name if link.greeting is not None else "")
+    return format_node(link.node_id, link.greeting.name if link.greeting is not None else "")
 
 
 def _host_of(link: PeerLink) -> str:

@@ -27,8 +27,8 @@ if TYPE_CHECKING:
 _log = Logger()
 
 
-class Follower:
-    """Tracks the cluster state from outside the Raft group. Implements `hypercache.cluster.members.Agreement`."""
+class ClusterObserver:
+    """Tracks the cluster state from outside the Raft group. Implements `hypercache.cluster.members.MembershipAuthority`."""
 
     def __init__(self, identity: Identity) -> None:
         self.state = ControlState()  # the latest state received; empty at first

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from hypercache.cluster_state.state import ControlState
     from hypercache.wire.schema import Message
 
-    PlanFigures = tuple[int, int, int, int]
+    PlanStats = tuple[int, int, int, int]
     """Slots done, slots gained, records received for them, and the bytes of those records."""
 
 
@@ -32,7 +32,7 @@ class PlanReports:
         interval: float,  # seconds between reports; the heartbeat interval
     ) -> None:
         # Takes a plan's index and returns this node's progress, or None if it is not known yet.
-        self.figures: Callable[[int], PlanFigures | None] = nothing_gained
+        self.figures: Callable[[int], PlanStats | None] = empty_plan_stats
         self._node_id = node_id
         self._state = state
         self._clock = clock
@@ -95,6 +95,6 @@ class PlanReports:
         return None if stats is None else PlanProgress(state.plan.index, member.boot, *stats, view)
 
 
-def nothing_gained(plan: int) -> PlanFigures | None:
+def empty_plan_stats(plan: int) -> PlanStats | None:
     """Return the progress of a node that stores no data, and so has nothing to wait for."""
     return 0, 0, 0, 0

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from hypercache.net.peers.protocol import PeerLink
 
 
-class Publishing:
+class ClusterPubSub:
     """Exchanges subscriptions and published messages with other nodes."""
 
     def __init__(self, channels: Channels, clock: Any) -> None:

@@ -62,7 +62,7 @@ def group_status(
     )
 
 
-def group_figures(consensus: Consensus | None) -> dict[str, int]:
+def raft_metrics(consensus: Consensus | None) -> dict[str, int]:
     """Return a node's Raft metrics; all zero if it is in no Raft group."""
     if consensus is None:
         return dict.fromkeys(_FIGURES, 0)

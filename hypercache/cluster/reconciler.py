@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from twisted.logger import Logger
 
-from hypercache.cluster.failure_detector import Detector
+from hypercache.cluster.failure_detector import FailureDetector
 from hypercache.cluster.plan_reports import PlanReports
 from hypercache.cluster_state.commands import (
     AddMember,
@@ -28,8 +28,8 @@ from hypercache.cluster_state.commands import (
     decode_outcome,
     proposal,
 )
-from hypercache.cluster_state.leader_actions import ChangeGroup, GroupView, Policy, next_duty
-from hypercache.cluster_state.state import ControlState, Member, MemberState, NodeKind, shown_node
+from hypercache.cluster_state.leader_actions import ChangeGroup, GroupView, Policy, next_action
+from hypercache.cluster_state.state import ControlState, Member, MemberState, NodeKind, format_node
 from hypercache.errors import HyperCacheError
 from hypercache.limits import HEARTBEAT_INTERVAL_SECONDS, LEAVE_DRAIN_SECONDS, SUSPICION_REPORT_SECONDS
 from hypercache.net.reactor.periodic import PeriodicTask
@@ -80,22 +80,22 @@ class Reconciler:
         heard_at: Callable[[int], float | None],
         tell: Callable[[int, Message], None],
         policy: Policy | None = None,
-        detector: Detector | None = None,
+        detector: FailureDetector | None = None,
         interval: float = HEARTBEAT_INTERVAL_SECONDS,
     ) -> None:
         self.suspects: frozenset[int] = frozenset()
         # The nodes' progress on the current rebalancing plan.
         self.plans = PlanReports(group.raft.node_id, state, clock=clock, tell=tell, interval=interval)
         # Returns whether this boot of the node has all the data that the active ring assigns to it (consistency.md, rule 6).
-        self.is_in_sync: Callable[[], bool] = holds_nothing
+        self.is_in_sync: Callable[[], bool] = always_true
         # Returns whether the node is eligible to be a primary: False if it is about to stop or is cut off from other nodes.
-        self.is_fit: Callable[[], bool] = holds_nothing
+        self.is_fit: Callable[[], bool] = always_true
         # Returns whether this node, while leaving the cluster, has closed its clients.
-        self.is_drained: Callable[[], bool] = holds_nothing
+        self.is_drained: Callable[[], bool] = always_true
         # Calls a function that proposes a planned change of primaries, at a suitable moment, and returns its result.
-        self.hand_over: HandOver = at_once
+        self.hand_over: HandOver = propose_now
         # Called with the set of suspects whenever it changes.
-        self.suspects_changed: Callable[[frozenset[int]], None] = suspects_nobody
+        self.suspects_changed: Callable[[frozenset[int]], None] = ignore_suspects
         self._group = group
         self._state = state
         self._own = own  # describes this node and its cluster: id, address, boot
@@ -104,7 +104,7 @@ class Reconciler:
         self._heard_at = heard_at  # returns the clock time of a member's last traffic; None if it is not linked
         self._tell = tell  # sends a message to a member, best effort
         self._policy = policy or Policy()
-        self._detector = detector or Detector(interval=interval)
+        self._detector = detector or FailureDetector(interval=interval)
         self._interval = interval  # seconds between checks; the heartbeat interval
         self._looked = 0.0
         self._told: tuple[int, frozenset[int]] = (0, frozenset())
@@ -289,7 +289,7 @@ class Reconciler:
         if update is not None:
             self._propose(update)
             return
-        action = next_duty(state, self.view(), self._policy)
+        action = next_action(state, self.view(), self._policy)
         if isinstance(action, ChangeGroup):
             self._change(action)
         elif action is not None:
@@ -365,16 +365,16 @@ def _may_move_primaries(command: Command) -> bool:
     return isinstance(command, MemberLevel) or (isinstance(command, EndPlan) and command.done)
 
 
-def at_once(propose: Callable[[], Deferred[bytes]]) -> Deferred[bytes]:
+def propose_now(propose: Callable[[], Deferred[bytes]]) -> Deferred[bytes]:
     """Propose without preparation."""
     return propose()
 
 
-def suspects_nobody(suspects: frozenset[int]) -> None:
+def ignore_suspects(suspects: frozenset[int]) -> None:
     """Default for ``suspects_changed``: do nothing."""
 
 
-def holds_nothing() -> bool:
+def always_true() -> bool:
     """Return True: a node that stores no data is always in sync."""
     return True
 
@@ -382,11 +382,10 @@ def holds_nothing() -> bool:
 def _in_words(command: Command, state: ControlState) -> str:
     """Describe a command's effect for the log."""
     if isinstance(command, FoundCluster):
-        return f"node {shown_node(command.founder.node_id, command.founder.name)} founds cluster {command.cluster_id}"
+        return f"node {format_node(command.founder.node_id, command.founder.name)} founds cluster {command.cluster_id}"
     if isinstance(command, AddMember):
-        return (
-            f"node {shown_node(command.node_id, command.name)} is at {command.address or 'no address'}, in its start {command.boot}"
-        )
+        node = format_node(command.node_id, command.name)
+        return f"node {node} is at {command.address or 'no address'}, in its start {command.boot}"
     if isinstance(command, SetMemberState):
         return f"node {state.shown(command.node_id)} is {command.state} ({command.reason})"
     if isinstance(command, RemoveMember):

@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from hypercache.net.peers.protocol import PeerLink
 
 
-class StateTelling:
+class StatePusher:
     """Sends ClusterState over each new link, and after each change to the members outside the Raft group."""
 
     def __init__(self, state: Callable[[], ControlState], links: Callable[[], Iterable[PeerLink]], clock: Any) -> None:

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from hypercache.net.peers.protocol import PeerLink
     from hypercache.replication.ring_view import RingView
 
-    Reached = tuple[str, str]
+    ClientAddresses = tuple[str, str]
 
 _UNKNOWN: Final = ("", 0)
 _NOWHERE: Final = ("", "")
@@ -33,7 +33,7 @@ class ClusterTopology:
         ring: RingView,
         state: Callable[[], ControlState],
         links: Callable[[], Sequence[PeerLink]],
-        reached_at: Callable[[], Reached] | None = None,
+        reached_at: Callable[[], ClientAddresses] | None = None,
     ) -> None:
         self.own_id = ring.own_id
         self._ring = ring
@@ -89,7 +89,7 @@ class ClusterTopology:
         host, port = _UNKNOWN if member is None else _address_of(member, self._moved())
         return (host, port) if host and port else None
 
-    def _moved(self) -> dict[int, Reached]:
+    def _moved(self) -> dict[int, ClientAddresses]:
         """Return the advertised addresses that override the state: this node's, and those of peers that have moved."""
         members = self._state().members
         moved = {} if self._reached_at is None else {self.own_id: self._reached_at()}
@@ -105,7 +105,7 @@ class ClusterTopology:
         client_address, cluster_client_address = _NOWHERE if self._reached_at is None else self._reached_at()
         return _parsed(client_address)[1] if cluster_client_address else 0
 
-    def _node(self, member: Member, linked: set[int], moved: Mapping[int, Reached]) -> TopologyNode:
+    def _node(self, member: Member, linked: set[int], moved: Mapping[int, ClientAddresses]) -> TopologyNode:
         is_self = member.node_id == self.own_id
         host, port = _address_of(member, moved)
         return TopologyNode(
@@ -121,11 +121,11 @@ class ClusterTopology:
         )
 
 
-def _address_of(member: Member, moved: Mapping[int, Reached]) -> tuple[str, int]:
+def _address_of(member: Member, moved: Mapping[int, ClientAddresses]) -> tuple[str, int]:
     return _address(moved.get(member.node_id, (member.client_address, member.cluster_client_address)), member.address)
 
 
-def _address(reached: Reached, address: str) -> tuple[str, int]:
+def _address(reached: ClientAddresses, address: str) -> tuple[str, int]:
     """Return the host and port to advertise. A wildcard host is replaced with the host of the cluster address."""
     client_address, cluster_client_address = reached
     host, port = _parsed(cluster_client_address or client_address)

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 _WHOLE_STORE: Final = 0xFFFF
 
 
-class TrackedElsewhere:
+class RemoteTracking:
     """Passes invalidations from other nodes to this node's tracking clients."""
 
     def __init__(self, trackers: Trackers) -> None:

@@ -6,7 +6,7 @@ from enum import StrEnum
 
 import msgspec
 
-from hypercache.cluster_state.entries import EntryKind, undecided
+from hypercache.cluster_state.entries import EntryKind, with_blank_header
 from hypercache.cluster_state.state import MemberState, NodeKind
 from hypercache.errors import MalformedMessageError
 from hypercache.limits import MAX_NODES_COUNT, REPLICAS_COUNT, VNODES_COUNT
@@ -213,7 +213,7 @@ def decode_command(data: bytes) -> Command:
 
 def proposal(command: Command) -> bytes:
     """Encode a command as proposal data. The leader fills in the timestamp and the seed."""
-    return undecided(EntryKind.CONTROL, encode_command(command))
+    return with_blank_header(EntryKind.CONTROL, encode_command(command))
 
 
 class Code(StrEnum):

@@ -26,12 +26,12 @@ class EntryKind(IntEnum):
     """The stores of level raft: client commands."""
 
 
-def undecided(kind: EntryKind, payload: bytes) -> bytes:
+def with_blank_header(kind: EntryKind, payload: bytes) -> bytes:
     """Return proposal data whose time and seed are still 0."""
     return _PREFIX.pack(0, 0, kind) + payload
 
 
-def decided(data: bytes, when_ms: int, seed: int) -> bytes:
+def with_time_and_seed(data: bytes, when_ms: int, seed: int) -> bytes:
     """Return proposal data with the leader's time (Unix milliseconds) and a 64-bit random seed filled in."""
     return _DECIDED.pack(when_ms, seed) + data[_DECIDED.size :]
 

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from hypercache.cluster_state.commands import BeginPlan, EndPlan, RemoveMember, SetMemberState
-from hypercache.cluster_state.ring_actions import PlanProgress, RingView, ring_duty
+from hypercache.cluster_state.ring_actions import PlanProgress, RingView, next_ring_action
 from hypercache.cluster_state.state import MemberState
 from hypercache.limits import RAFT_LEVEL_ENTRIES_COUNT, RAFT_OUT_AFTER_SECONDS, RAFT_VOTERS_MAX_COUNT
 
@@ -58,10 +58,10 @@ class ChangeGroup(msgspec.Struct, frozen=True):
     learners: tuple[int, ...]
 
 
-Duty = SetMemberState | RemoveMember | ChangeGroup | BeginPlan | EndPlan
+LeaderAction = SetMemberState | RemoveMember | ChangeGroup | BeginPlan | EndPlan
 
 
-def next_duty(state: ControlState, view: GroupView, policy: Policy) -> Duty | None:
+def next_action(state: ControlState, view: GroupView, policy: Policy) -> LeaderAction | None:
     """Return the leader's next action, or None if there is nothing to do."""
     if view.node_id not in state.members:
         # The founder is not a member until its own entry is applied. A removed leader's proposals are ignored, so it can only leave
@@ -69,7 +69,10 @@ def next_duty(state: ControlState, view: GroupView, policy: Policy) -> Duty | No
         return _change_group(state, view, policy) if view.node_id in state.removed else None
     seen = RingView(view.heard, view.down_seconds, policy.out_after_seconds, view.progress)
     return (
-        _judge_members(state, view, policy) or _change_group(state, view, policy) or ring_duty(state, seen) or _let_go(state, view)
+        _judge_members(state, view, policy)
+        or _change_group(state, view, policy)
+        or next_ring_action(state, seen)
+        or _let_go(state, view)
     )
 
 

@@ -49,7 +49,7 @@ class RingView(msgspec.Struct, frozen=True):
     progress: Mapping[int, PlanProgress]  # recent progress reports
 
 
-def ring_duty(state: ControlState, view: RingView) -> BeginPlan | EndPlan | None:
+def next_ring_action(state: ControlState, view: RingView) -> BeginPlan | EndPlan | None:
     """Return the next action for the ring, or None if there is nothing to do yet."""
     target = target_of(state)
     if target is None:
@@ -60,7 +60,7 @@ def ring_duty(state: ControlState, view: RingView) -> BeginPlan | EndPlan | None
     return _end(state, view, target)
 
 
-def wanted_ring(state: ControlState, view: RingView) -> tuple[RingMember, ...]:
+def desired_ring(state: ControlState, view: RingView) -> tuple[RingMember, ...]:
     """Return the desired ring: the current nodes that may stay, plus those ready to join. It is never empty."""
     wanted = tuple(
         RingMember(node_id, member.vnodes)
@@ -85,7 +85,7 @@ def _may_come(view: RingView, member: Member) -> bool:
 
 
 def _begin(state: ControlState, view: RingView) -> BeginPlan | None:
-    wanted = wanted_ring(state, view)
+    wanted = desired_ring(state, view)
     if wanted == state.ring:
         return None
     # Wait until an unavailable node returns or is out. A plan with it would be aborted, and one without it may move data
@@ -104,7 +104,7 @@ def _is_lost(state: ControlState, view: RingView, target: Sequence[RingMember]) 
             return True
     kept = {each.node_id for each in target}
     # Each new leader restarts the down timers, so a node counts as back only if it is alive.
-    back = (each.node_id for each in wanted_ring(state, view) if each.node_id in members and members[each.node_id].lives)
+    back = (each.node_id for each in desired_ring(state, view) if each.node_id in members and members[each.node_id].lives)
     return any(state.in_ring(node_id) and node_id not in kept for node_id in back)
 
 

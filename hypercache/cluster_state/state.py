@@ -156,7 +156,7 @@ class ControlState(msgspec.Struct, frozen=True):
 
     def shown(self, *nodes: int) -> str:
         """Format nodes for a log line, each with its name and id."""
-        return ", ".join(shown_node(node_id, self.members[node_id].name if node_id in self.members else "") for node_id in nodes)
+        return ", ".join(format_node(node_id, self.members[node_id].name if node_id in self.members else "") for node_id in nodes)
 
     def in_group(self, node_id: int) -> bool:
         """Return True if a node is a voter or a learner."""
@@ -185,7 +185,7 @@ class ControlState(msgspec.Struct, frozen=True):
         return max((self.replicas, *(store.replicas for store in self.stores.values() if store.level is not Level.RAFT)))
 
 
-def shown_node(node_id: int, name: str) -> str:
+def format_node(node_id: int, name: str) -> str:
     """Format a node for a log line: its name, if any, for the reader, and its id for use in settings and commands."""
     return f"{name} ({node_id})" if name else str(node_id)
 

@@ -17,7 +17,7 @@ from hypercache.store.eviction import NO_EVICTION
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
-    from hypercache.cluster.observer import Follower
+    from hypercache.cluster.observer import ClusterObserver
     from hypercache.cluster_state.state import ControlState
     from hypercache.proxy.any_node import AnyNode
     from hypercache.resp.table import Command, CommandTable
@@ -42,7 +42,7 @@ class ClusterClient:
     """Sends cluster-wide commands to cache nodes. Waits up to ``timeout`` seconds for a change to reach the proxy."""
 
     def __init__(
-        self, anywhere: AnyNode, table: CommandTable, keyspace: Keyspace, follower: Follower, *, clock: Any, timeout: float
+        self, anywhere: AnyNode, table: CommandTable, keyspace: Keyspace, follower: ClusterObserver, *, clock: Any, timeout: float
     ) -> None:
         self._anywhere = anywhere
         self._table = table

@@ -12,7 +12,7 @@ from typing import Final
 
 import msgspec
 
-from hypercache.cluster_state.entries import EntryKind, undecided
+from hypercache.cluster_state.entries import EntryKind, with_blank_header
 from hypercache.errors import MalformedMessageError
 from hypercache.resp.replies import OK
 
@@ -33,7 +33,7 @@ def encode_unit(store: int, resp: int, requests: list[list[bytes]]) -> bytes:
 
 def batch_entry(units: Sequence[bytes]) -> bytes:
     """Return proposal data for these units. An empty batch only advances the log time."""
-    return undecided(EntryKind.STORES, _ARRAY.pack(_ARRAY_32, len(units)) + b"".join(units))
+    return with_blank_header(EntryKind.STORES, _ARRAY.pack(_ARRAY_32, len(units)) + b"".join(units))
 
 
 def decode_batch(data: bytes) -> list[Unit]:

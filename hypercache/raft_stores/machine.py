@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 import msgspec
 from twisted.logger import Logger
 
-from hypercache.cluster_state.entries import EntryKind, decided, split_entry
+from hypercache.cluster_state.entries import EntryKind, split_entry, with_time_and_seed
 from hypercache.cluster_state.machine import ControlMachine
 from hypercache.cluster_state.state import ControlState
 from hypercache.errors import MalformedMessageError
@@ -48,7 +48,7 @@ class ClusterMachine:
 
     def prepare(self, data: bytes) -> bytes:
         """Fill in a proposal's timestamp and random seed. Only the leader calls this."""
-        return decided(data, max(int(self._wall() * 1000), self.stores.now_ms), self._rng.getrandbits(64))
+        return with_time_and_seed(data, max(int(self._wall() * 1000), self.stores.now_ms), self._rng.getrandbits(64))
 
     def apply(self, index: int, client_id: int, data: bytes) -> bytes:
         """Apply a committed proposal and return its result, which is empty if the entry is malformed."""

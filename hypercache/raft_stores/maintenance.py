@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from hypercache.raft_stores.stores import RaftStores
 
 
-class LeadingLog(Protocol):
+class MaintenanceLog(Protocol):
     """The part of `hypercache.raft_driver.driver.Consensus` that maintenance uses."""
 
     @property
@@ -30,10 +30,10 @@ class LeadingLog(Protocol):
         """Propose an entry. The Deferred fires with its result."""
 
 
-class RaftUpkeep:
+class RaftMaintenance:
     """Proposes expiry and eviction entries on the leader, one at a time."""
 
-    def __init__(self, log: LeadingLog, stores: RaftStores, clock: Any, wall: Callable[[], float]) -> None:
+    def __init__(self, log: MaintenanceLog, stores: RaftStores, clock: Any, wall: Callable[[], float]) -> None:
         self._log = log
         self._stores = stores
         self._wall = wall

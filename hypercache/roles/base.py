@@ -25,7 +25,7 @@ from hypercache.roles.wiring.ports import Ports
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from hypercache.cluster.observer import Follower
+    from hypercache.cluster.observer import ClusterObserver
     from hypercache.config import Settings
     from hypercache.store import Keyspace
 
@@ -77,7 +77,7 @@ class Basis:
             **parts,
         )
 
-    def status(self, follower: Follower, peering: Peering) -> dict[str, Any] | None:
+    def status(self, follower: ClusterObserver, peering: Peering) -> dict[str, Any] | None:
         """Return the cluster status as JSON data, for a role outside the Raft group; None until it has the cluster state."""
         state = follower.state
         # These roles have links to cache nodes only.

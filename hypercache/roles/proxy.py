@@ -11,7 +11,7 @@ from twisted.logger import Logger
 
 from hypercache.admin.http import AdminResource, admin_site
 from hypercache.admin.prometheus import Exposition
-from hypercache.cluster.observer import Follower
+from hypercache.cluster.observer import ClusterObserver
 from hypercache.errors import ConfigurationError
 from hypercache.limits import EXPIRY_TICK_SECONDS
 from hypercache.net.reactor.periodic import PeriodicTask
@@ -59,7 +59,7 @@ class ProxyService(Role):
         self.keyspace.advance(int(time.time() * 1000))
 
         # Cluster state and routing.
-        self.follower = Follower(self.identity)
+        self.follower = ClusterObserver(self.identity)
         self.follower.left = self._let_go
         self.proxying = Proxying(
             settings, self.identity, self.keyspace, self.follower, reactor=reactor, rng=basis.rng, tracer=basis.tracer

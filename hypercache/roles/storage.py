@@ -13,7 +13,7 @@ from twisted.logger import Logger, LogLevel
 
 from hypercache.admin.http import AdminResource, admin_site
 from hypercache.admin.prometheus import Exposition
-from hypercache.cluster.observer import Follower
+from hypercache.cluster.observer import ClusterObserver
 from hypercache.errors import BackendError
 from hypercache.limits import DRAIN_SECONDS, STORAGE_COLLECT_COUNT, STORAGE_COLLECT_SECONDS, STORAGE_RETRY_SECONDS
 from hypercache.net.outage_log import Outage
@@ -69,7 +69,7 @@ class StorageService(Role):
         )
 
         # Cluster state.
-        self.following = Follower(self.identity)
+        self.following = ClusterObserver(self.identity)
         self.following.left = self._let_go
 
         # The cluster port.

@@ -18,7 +18,7 @@ from hypercache.cluster.handlers import membership_handlers
 from hypercache.cluster.heartbeats import Heartbeats
 from hypercache.cluster.members import NodeFacts
 from hypercache.cluster.membership import Membership
-from hypercache.cluster.observer import Follower
+from hypercache.cluster.observer import ClusterObserver
 from hypercache.cluster_state.commands import decode_outcome, proposal
 from hypercache.cluster_state.machine import ControlMachine
 from hypercache.config import ReplicationSettings, load_settings
@@ -371,7 +371,7 @@ class Node:
             except HyperCacheError:
                 self.identity.close()
                 raise
-        self.follower = Follower(self.identity) if follows else None
+        self.follower = ClusterObserver(self.identity) if follows else None
         self.membership = Membership(
             self.identity,
             facts,

@@ -7,10 +7,10 @@ from typing import TYPE_CHECKING, Any
 
 from twisted.internet.task import Clock
 
-from hypercache.cluster.plan_reports import nothing_gained
-from hypercache.cluster.reconciler import Reconciler, holds_nothing
+from hypercache.cluster.plan_reports import empty_plan_stats
+from hypercache.cluster.reconciler import Reconciler, always_true
 from hypercache.cluster_state.commands import AddMember, FoundCluster, Outcome, decode_outcome, proposal
-from hypercache.cluster_state.entries import decided, split_entry
+from hypercache.cluster_state.entries import split_entry, with_time_and_seed
 from hypercache.cluster_state.leader_actions import Policy
 from hypercache.cluster_state.machine import ControlMachine
 from hypercache.limits import VNODES_COUNT
@@ -42,7 +42,7 @@ class Machine:
         self._clock = clock
 
     def prepare(self, data: bytes) -> bytes:
-        return decided(data, int(self._clock.seconds() * 1000), 0)
+        return with_time_and_seed(data, int(self._clock.seconds() * 1000), 0)
 
     def apply(self, index: int, client_id: int, data: bytes) -> bytes:
         when_ms, _, _, rest = split_entry(data)
@@ -80,8 +80,8 @@ class Node:
         self.vnodes = VNODES_COUNT
         self.cluster_client_address: str | None = None
         # Stubs for the data plane.
-        self.figures: Callable[[int], tuple[int, int, int, int] | None] = nothing_gained
-        self.is_in_sync: Callable[[], bool] = holds_nothing
+        self.figures: Callable[[int], tuple[int, int, int, int] | None] = empty_plan_stats
+        self.is_in_sync: Callable[[], bool] = always_true
         self.told: list[tuple[int, Suspicion]] = []
         self.wipe(voters)
 

@@ -11,27 +11,27 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from hypercache.cluster.failure_detector import Detector, phi_of
+from hypercache.cluster.failure_detector import FailureDetector, phi_of
 from hypercache.limits import SUSPICION_WINDOW_COUNT
 
 NODE = 7
 
 
-def detector(**settings: float) -> Detector:
+def detector(**settings: float) -> FailureDetector:
     """Return a detector that has watched one node since time 0."""
-    made = Detector(interval=0.5, **settings)  # type: ignore[arg-type]
+    made = FailureDetector(interval=0.5, **settings)  # type: ignore[arg-type]
     made.watch([NODE], 0.0)
     return made
 
 
-def beat(made: Detector, count: int, *, start: float = 0.0, interval: float = 0.5) -> float:
+def beat(made: FailureDetector, count: int, *, start: float = 0.0, interval: float = 0.5) -> float:
     """Record `count` heartbeats and return the time of the last one."""
     for number in range(1, count + 1):
         made.heard(NODE, start + number * interval)
     return start + count * interval
 
 
-def detection_seconds(made: Detector, last: float) -> float:
+def detection_seconds(made: FailureDetector, last: float) -> float:
     """Return the seconds of silence after which the node is suspected."""
     silence = 0.0
     while not made.suspects(last + silence):

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from hypercache.cluster.member_commands import NamedMembers
+from hypercache.cluster.member_commands import MemberCommands
 from hypercache.resp.definitions import MemberFacts
 from hypercache.wire import NodeType
 from hypercache.wire.messages import NodeJoinRequest, NodeJoinResponse
@@ -18,8 +18,8 @@ if TYPE_CHECKING:
     from tests.cluster.network import Network, Node
 
 
-def members_of(node: Node) -> NamedMembers:
-    return NamedMembers(node.control, node.clock)
+def members_of(node: Node) -> MemberCommands:
+    return MemberCommands(node.control, node.clock)
 
 
 def reply_to(net: Network, start: Any, *arguments: Any) -> bytes:

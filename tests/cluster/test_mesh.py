@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 import xxhash
 
-from hypercache.cluster.dialer import Reach
+from hypercache.cluster.dialer import Reconnector
 from hypercache.limits import HEARTBEAT_INTERVAL_SECONDS, LINK_SILENCE_SECONDS, VNODES_COUNT
 from hypercache.wire import ErrorCode, Status
 from hypercache.wire.messages import HashRingUpdate, Heartbeat, Hello, NodeJoinRequest, NodeJoinResponse, RingNode
@@ -76,7 +76,7 @@ def test_both_ends_keep_the_link_dialled_by_the_smaller_id(net: Network, first: 
     net.until(lambda: is_mesh(one, two))
     nodes = (one, two) if first else (two, one)
     for node, other in (nodes, nodes[::-1]):
-        Reach(other.address, 0, node.dialer, node.membership._joining._introduce).start()
+        Reconnector(other.address, 0, node.dialer, node.membership._joining._introduce).start()
     net.reset(one, two)
     net.until(lambda: is_mesh(one, two))
     net.run(1)

@@ -11,7 +11,7 @@ from twisted.logger import LogLevel, globalLogPublisher
 
 from hypercache.cluster.members import NodeFacts
 from hypercache.cluster.membership import Membership
-from hypercache.cluster.observer import Follower
+from hypercache.cluster.observer import ClusterObserver
 from hypercache.cluster_state.commands import CreateStore, SetUser, SetWeight
 from hypercache.cluster_state.state import ControlState, Member, MemberState, NodeKind, encode_state
 from hypercache.errors import ConfigurationError
@@ -188,12 +188,12 @@ def state(version: int, **fields: Any) -> ControlState:
     return ControlState(cluster_id=CLUSTER, version=version, ring_version=version, **fields)
 
 
-def told(follower: Follower, state: ControlState) -> None:
+def told(follower: ClusterObserver, state: ControlState) -> None:
     follower.told(1, ClusterState(state.version, encode_state(state)))
 
 
-def alone() -> tuple[Follower, list[tuple[int, int]]]:
-    follower = Follower(Identity())  # type: ignore[arg-type]
+def alone() -> tuple[ClusterObserver, list[tuple[int, int]]]:
+    follower = ClusterObserver(Identity())  # type: ignore[arg-type]
     seen: list[tuple[int, int]] = []
     follower.applied = lambda before, behind: seen.append((before.version, behind.version))
     return follower, seen

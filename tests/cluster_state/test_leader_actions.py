@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from hypercache.cluster_state.commands import EndPlan, RemoveMember, SetMemberState
-from hypercache.cluster_state.leader_actions import ChangeGroup, Duty, GroupView, Policy, next_duty
+from hypercache.cluster_state.leader_actions import ChangeGroup, GroupView, LeaderAction, Policy, next_action
 from hypercache.cluster_state.plans import PlanData, encode_plan
 from hypercache.cluster_state.state import ControlState, Member, MemberState, NodeKind, Plan, RingMember
 
@@ -50,9 +50,9 @@ def cluster(states: str, voters: str, learners: str = "", **seen: Any) -> tuple[
     return state, GroupView(1, voting, learning, **given)
 
 
-def duty(states: str, voters: str, learners: str = "", policy: Policy | None = None, **seen: Any) -> Duty | None:
+def duty(states: str, voters: str, learners: str = "", policy: Policy | None = None, **seen: Any) -> LeaderAction | None:
     state, view = cluster(states, voters, learners, **seen)
-    return next_duty(state, view, policy or Policy())
+    return next_action(state, view, policy or Policy())
 
 
 def group(states: str, voters: str, learners: str = "", policy: Policy | None = None, **seen: Any) -> str | None:
@@ -89,7 +89,7 @@ def test_only_cluster_members_become_learners(states: str, voters: str, learners
 def test_proxies_and_storage_nodes_do_not_become_learners(kind: int) -> None:
     state, view = cluster("uu", "1")
     members = {**state.members, 2: msgspec.structs.replace(state.members[2], node_type=kind)}
-    assert next_duty(msgspec.structs.replace(state, members=members), view, Policy()) is None
+    assert next_action(msgspec.structs.replace(state, members=members), view, Policy()) is None
 
 
 def test_unreachable_member_does_not_become_a_learner() -> None:
@@ -239,7 +239,7 @@ def test_leaving_member_is_removed_once_outside_the_group() -> None:
     assert duty("uul", "12", plan=Plan(1, "", encode_plan(PlanData((RingMember(1, 128),))))) == EndPlan(1, done=False)
     state, view = cluster("uul", "12")
     # The removal from the group is in the leader's log, but not applied here.
-    assert next_duty(msgspec.structs.replace(state, voters=(1, 2, 3)), view, Policy()) is None
+    assert next_action(msgspec.structs.replace(state, voters=(1, 2, 3)), view, Policy()) is None
 
 
 # Down and up
@@ -351,7 +351,7 @@ def test_group_changes_are_always_valid_and_converge(seen: tuple[ControlState, G
     state, view = seen
     policy = Policy(voters=limit)
     for _ in range(40):
-        found = next_duty(state, view, policy)
+        found = next_action(state, view, policy)
         if found is None:
             break
         if isinstance(found, SetMemberState):

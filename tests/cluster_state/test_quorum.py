@@ -8,7 +8,7 @@ import msgspec
 import pytest
 
 from hypercache.cluster_state.commands import AcceptLoss, Code, CreateStore, DropStore, EmptyStore, EndPlan, MemberLevel
-from hypercache.cluster_state.ring_actions import PlanProgress, ring_duty
+from hypercache.cluster_state.ring_actions import PlanProgress, next_ring_action
 from hypercache.cluster_state.state import Level, StoreDefinition, decode_state, encode_state
 from tests.cluster_state.plane import founded, node
 from tests.cluster_state.test_ring_actions import PLAN, cluster
@@ -32,7 +32,7 @@ def sure(states: str, ring: str, plan: str, ready: dict[int, int]) -> tuple[Cont
 
 
 def end_of(*arguments: object) -> EndPlan | None:
-    duty = ring_duty(*sure(*arguments))  # type: ignore[arg-type]
+    duty = next_ring_action(*sure(*arguments))  # type: ignore[arg-type]
     assert duty is None or isinstance(duty, EndPlan)
     return duty
 
@@ -59,7 +59,7 @@ def test_end_of_a_plan_is_stale_in_another_version() -> None:
     state, view = sure("uuu", "12", "123", dict.fromkeys((1, 2, 3), VERSION))
     plane = founded()
     plane.state = state
-    duty = ring_duty(state, view)
+    duty = next_ring_action(state, view)
     assert isinstance(duty, EndPlan)
     assert plane.code(msgspec.structs.replace(duty, view=VERSION - 1)) is Code.STALE
     assert plane.code(duty) is Code.OK

@@ -11,9 +11,9 @@ from hypothesis import strategies as st
 
 from hypercache.cluster_state.apply import apply
 from hypercache.cluster_state.commands import AddMember, BeginPlan, EndPlan, MemberLevel, RemoveMember, SetMemberState, SetWeight
-from hypercache.cluster_state.leader_actions import GroupView, Policy, next_duty
+from hypercache.cluster_state.leader_actions import GroupView, Policy, next_action
 from hypercache.cluster_state.plans import PlanData, decode_plan, encode_plan
-from hypercache.cluster_state.ring_actions import PlanProgress, RingView, ring_duty, wanted_ring
+from hypercache.cluster_state.ring_actions import PlanProgress, RingView, desired_ring, next_ring_action
 from hypercache.cluster_state.state import ControlState, Member, MemberState, NodeKind, Plan, RingMember
 
 WEIGHT = 128
@@ -74,7 +74,7 @@ def ring_of(digits: str, weights: dict[int, int] | None = None) -> tuple[RingMem
 def wanted(*args: Any, **seen: Any) -> str | None:
     """Return the next action: the digits of a new plan's target, "abort", "active", or None."""
     state, view = cluster(*args, **seen)
-    duty = ring_duty(state, view)
+    duty = next_ring_action(state, view)
     if duty is None:
         return None
     if isinstance(duty, BeginPlan):
@@ -143,7 +143,7 @@ def test_a_dead_node_that_is_drained_or_leaves_is_not_waited_for() -> None:
 
 def test_weight_change_begins_a_plan() -> None:
     state, view = cluster("uu", "12", weights={2: 64})
-    duty = ring_duty(state, view)
+    duty = next_ring_action(state, view)
     assert isinstance(duty, BeginPlan)
     assert decode_plan(duty.data).target == ring_of("12", {2: 64})
     assert duty.reason == "node 2 weighs 64 instead of 128"
@@ -158,17 +158,17 @@ def test_no_plan_begins_for_an_empty_ring() -> None:
 def test_proxies_storage_nodes_and_base_peers_hold_no_slots(change: dict[str, Any]) -> None:
     state, view = cluster("uu", "1")
     other = msgspec.structs.replace(state.members[2], **change)
-    assert ring_duty(msgspec.structs.replace(state, members={1: state.members[1], 2: other}), view) is None
+    assert next_ring_action(msgspec.structs.replace(state, members={1: state.members[1], 2: other}), view) is None
     # A node that was a cache node before its last restart gives up its slots.
     state, view = cluster("uu", "12")
-    duty = ring_duty(msgspec.structs.replace(state, members={1: state.members[1], 2: other}), view)
+    duty = next_ring_action(msgspec.structs.replace(state, members={1: state.members[1], 2: other}), view)
     assert isinstance(duty, BeginPlan)
     assert decode_plan(duty.data).target == ring_of("1")
 
 
 def test_plan_states_its_reason() -> None:
     state, view = cluster("u-ludu", "12345", drained="4", away_seconds={5: 99.0})
-    duty = ring_duty(state, view)
+    duty = next_ring_action(state, view)
     assert isinstance(duty, BeginPlan)
     assert duty.reason == "node 6 joins, node 2 was removed, node 3 leaves, node 4 is drained, node 5 is out"
 
@@ -178,7 +178,7 @@ def test_a_long_reason_is_cut_between_characters() -> None:
     named = msgspec.structs.replace(state.members[2], name="ö" * 127)
     crowd = {each: msgspec.structs.replace(named, node_id=each) for each in range(2, 9)}
     view = msgspec.structs.replace(view, heard=range(1, 9))
-    duty = ring_duty(msgspec.structs.replace(state, members={1: state.members[1], **crowd}), view)
+    duty = next_ring_action(msgspec.structs.replace(state, members={1: state.members[1], **crowd}), view)
     assert isinstance(duty, BeginPlan)
     assert 250 < len(duty.reason.encode()) <= 255
 
@@ -232,11 +232,11 @@ def test_draining_a_new_node_aborts_its_plan() -> None:
 
 def test_plan_after_an_abort_begins_from_the_active_ring() -> None:
     state, view = cluster("uudu", "12", "1234", away_seconds={3: 0.0})
-    duty = ring_duty(state, view)
+    duty = next_ring_action(state, view)
     assert duty == EndPlan(PLAN, done=False)
     state = apply(state, duty, 41, 0).state
     assert state.ring == ring_of("12")
-    duty = ring_duty(state, view)
+    duty = next_ring_action(state, view)
     assert isinstance(duty, BeginPlan)
     assert decode_plan(duty.data).target == ring_of("124")
 
@@ -253,7 +253,7 @@ def test_plan_completes_when_all_target_members_are_backfilled(done: str, what: 
 
 def test_end_plan_lists_the_boots_that_are_in_sync() -> None:
     state, view = cluster("uuu", "12", "123", "123")
-    assert ring_duty(state, view) == EndPlan(PLAN, done=True, level=((1, 5), (2, 5), (3, 5)))
+    assert next_ring_action(state, view) == EndPlan(PLAN, done=True, level=((1, 5), (2, 5), (3, 5)))
 
 
 @pytest.mark.parametrize(
@@ -268,7 +268,7 @@ def test_end_plan_lists_the_boots_that_are_in_sync() -> None:
 def test_incomplete_or_stale_report_does_not_count(progress: PlanProgress) -> None:
     state, view = cluster("uuu", "12", "123", "123")
     late = msgspec.structs.replace(view, progress={**view.progress, 3: progress})
-    assert ring_duty(state, late) is None
+    assert next_ring_action(state, late) is None
 
 
 def test_node_that_gains_no_slots_reports_too() -> None:
@@ -276,7 +276,7 @@ def test_node_that_gains_no_slots_reports_too() -> None:
     nothing = msgspec.structs.replace(view, progress={1: PlanProgress(PLAN, 5)})
     drained = msgspec.structs.replace(state.members[2], vnodes=0)
     state = msgspec.structs.replace(state, members={**state.members, 2: drained})
-    assert ring_duty(state, nothing) == EndPlan(PLAN, done=True, level=((1, 5),))
+    assert next_ring_action(state, nothing) == EndPlan(PLAN, done=True, level=((1, 5),))
 
 
 def test_plan_waits_for_a_syncing_ring_member() -> None:
@@ -301,29 +301,29 @@ def group_view(state: ControlState, **seen: Any) -> GroupView:
 def test_leaving_member_stays_in_the_group_until_its_slots_are_handed_over() -> None:
     state, _ = cluster("uul", "123", "12")
     state = msgspec.structs.replace(state, voters=(1, 2, 3))
-    assert next_duty(state, group_view(state), Policy()) is None
+    assert next_action(state, group_view(state), Policy()) is None
     # A dead member cannot hand over its slots.
-    found = next_duty(state, group_view(state, heard={1, 2}), Policy())
+    found = next_action(state, group_view(state, heard={1, 2}), Policy())
     assert getattr(found, "voters", None) == (1, 2)
     # Once out of the ring, it leaves the group and then the cluster.
     state = msgspec.structs.replace(state, plan=None, ring=ring_of("12"))
-    found = next_duty(state, group_view(state), Policy())
+    found = next_action(state, group_view(state), Policy())
     assert getattr(found, "voters", None) == (1, 2)
     state = msgspec.structs.replace(state, voters=(1, 2))
-    assert next_duty(state, group_view(state), Policy()) == RemoveMember(3)
+    assert next_action(state, group_view(state), Policy()) == RemoveMember(3)
 
 
 def test_leaving_member_is_not_removed_while_in_the_ring_or_during_a_plan() -> None:
     state, _ = cluster("ul", "12")
     state = msgspec.structs.replace(state, voters=(1,))
-    assert isinstance(next_duty(state, group_view(state, heard={1}), Policy()), BeginPlan)
+    assert isinstance(next_action(state, group_view(state, heard={1}), Policy()), BeginPlan)
     # It also stays while an offline member blocks the plan.
     state, _ = cluster("udl", "123")
     state = msgspec.structs.replace(state, voters=(1,))
-    assert next_duty(state, group_view(state, heard={1}), Policy()) is None
+    assert next_action(state, group_view(state, heard={1}), Policy()) is None
     state, _ = cluster("ull", "12", "1")
     state = msgspec.structs.replace(state, voters=(1,))
-    assert next_duty(state, group_view(state, heard={1}), Policy()) is None
+    assert next_action(state, group_view(state, heard={1}), Policy()) is None
 
 
 # Property test
@@ -396,7 +396,7 @@ class Story:
             out_after_seconds=OUT,
             progress={each: PlanProgress(plan, member.boot) for each, member in state.members.items() if member.lives},
         )
-        duty = ring_duty(state, view)
+        duty = next_ring_action(state, view)
         if duty is not None:
             self.apply(duty)
             assert self.state is not state, "what is decided is never refused"
@@ -426,4 +426,4 @@ def test_ring_changes_only_through_plans_and_converges(story: list[tuple[str, in
 
 def test_the_wanted_ring_is_never_empty() -> None:
     state, view = cluster("l", "1", drained="1")
-    assert wanted_ring(state, view) == ring_of("1")
+    assert desired_ring(state, view) == ring_of("1")

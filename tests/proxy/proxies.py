@@ -6,7 +6,7 @@ import random
 from typing import TYPE_CHECKING, Any
 
 from hypercache.changes.dispatcher import Changes
-from hypercache.cluster.tracking import TrackedElsewhere
+from hypercache.cluster.tracking import RemoteTracking
 from hypercache.limits import MAX_FRAME_BYTES
 from hypercache.proxy.any_node import AnyNode
 from hypercache.proxy.circuit_breaker import CircuitBreakers
@@ -168,7 +168,7 @@ class Proxy:
         )
         self.server.table = table = built_in_commands()
         self.server.trackers.clock = net.clock
-        self.tracked = TrackedElsewhere(self.server.trackers)
+        self.tracked = RemoteTracking(self.server.trackers)
         self.breakers = CircuitBreakers(net.clock, failures=failures)
         self.near = NearCache(budget=near, max_age=max_age, clock=net.clock)
         self.speeds = LatencyTracker(percentile, rng)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from hypercache.cluster.observer import Follower
+from hypercache.cluster.observer import ClusterObserver
 from hypercache.cluster_state.state import ControlState, Level, Member, MemberState, NodeKind, StoreDefinition
 from hypercache.errors import DeadlineError, LinkLostError
 from hypercache.limits import FORWARD_TIMEOUT_SECONDS
@@ -101,7 +101,7 @@ class Whole:
         self.proxy = Proxy(net)
         self.link = Answering(net.clock, *answers)
         identity: Any = None
-        self.follower = Follower(identity)
+        self.follower = ClusterObserver(identity)
         anywhere = AnyNode(lambda: [1], lambda node: self.link, clock=net.clock)  # type: ignore[arg-type,return-value]
         self.questions = ClusterClient(
             anywhere, self.proxy.server.table, self.proxy.keyspace, self.follower, clock=net.clock, timeout=5.0

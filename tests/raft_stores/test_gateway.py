@@ -12,7 +12,7 @@ from hypercache.errors import BusyError, NotLeaderError, OutcomeUnknownError, St
 from hypercache.limits import EXPIRY_TICK_SECONDS, RAFT_APPEND_MAX_BYTES, RAFT_COMMAND_MAX_BYTES
 from hypercache.raft_stores.batches import batch_entry, decode_batch, encode_unit
 from hypercache.raft_stores.gateway import BUSY, NO_LEADER, UNKNOWN
-from hypercache.raft_stores.maintenance import RaftUpkeep
+from hypercache.raft_stores.maintenance import RaftMaintenance
 from hypercache.resp import RequestParser, Session, engine_for
 from hypercache.resp.replies import OK
 from hypercache.resp.table import command
@@ -181,7 +181,7 @@ def test_maxmemory_refuses_writes_before_they_are_proposed() -> None:
 
 def test_leader_proposes_a_tick_only_if_keys_are_due() -> None:
     one = node()
-    upkeep = RaftUpkeep(one.log, one.machine.stores, one.clock, lambda: one.client.now_ms / 1000)
+    upkeep = RaftMaintenance(one.log, one.machine.stores, one.clock, lambda: one.client.now_ms / 1000)
     upkeep.start()
     one.run("set", "a", 1, "px", 150)
     entries = len(one.log.entries)
@@ -215,7 +215,7 @@ def test_ttl_uses_the_clock_of_the_queried_node() -> None:
 
 def test_a_tick_that_finds_no_leader_is_tried_again() -> None:
     one = node()
-    upkeep = RaftUpkeep(one.log, one.machine.stores, one.clock, lambda: one.client.now_ms / 1000)
+    upkeep = RaftMaintenance(one.log, one.machine.stores, one.clock, lambda: one.client.now_ms / 1000)
     one.run("set", "a", 1, "px", 150)
     one.client.now_ms += 150
     upkeep.look()
@@ -229,7 +229,7 @@ def test_evictions_are_proposed_by_the_leader_and_applied_everywhere() -> None:
     one = RaftNode(others=2)
     one.create(maxmemory=400_000, eviction="lru")
     one.run("select", "accounts")
-    upkeep = RaftUpkeep(one.log, one.machine.stores, one.clock, lambda: one.client.now_ms / 1000)
+    upkeep = RaftMaintenance(one.log, one.machine.stores, one.clock, lambda: one.client.now_ms / 1000)
     refused = 0
     for number in range(400):
         refused += one.run("set", f"k{number}", "v" * 3000) != OK
@@ -286,7 +286,7 @@ def test_nothing_is_proposed_if_nothing_is_evictable() -> None:
     one = RaftNode()
     one.create(maxmemory=10, eviction="volatile-lru")
     one.log.commit(batch_entry([encode_unit(1, 2, [[b"SET", b"a", b"1"]])]))
-    upkeep = RaftUpkeep(one.log, one.machine.stores, one.clock, lambda: one.client.now_ms / 1000)
+    upkeep = RaftMaintenance(one.log, one.machine.stores, one.clock, lambda: one.client.now_ms / 1000)
     assert one.machine.stores.over_bound()
     upkeep.look()
     assert one.log.waiting == []

@@ -14,7 +14,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from hypercache.cluster_state.commands import CreateStore, DropStore, proposal
-from hypercache.cluster_state.entries import EntryKind, decided, split_entry, undecided
+from hypercache.cluster_state.entries import EntryKind, split_entry, with_blank_header, with_time_and_seed
 from hypercache.errors import MalformedMessageError
 from hypercache.limits import RAFT_ANSWER_MAX_BYTES, RAFT_SNAPSHOT_PIECE_BYTES, RAFT_VALUE_MAX_BYTES
 from hypercache.raft_stores import applier
@@ -210,7 +210,7 @@ def test_time_never_goes_back_whatever_the_leaders_clock_does() -> None:
     assert replicas.store().deadline(b"b") == NOW_MS + 600
     assert split_entry(replicas.machines[0].prepare(batch_entry([])))[0] == NOW_MS + 500
     # An entry from an earlier leader has an older time, which is ignored.
-    late = decided(undecided(EntryKind.STORES, b"\xdd\0\0\0\0"), NOW_MS, 1)
+    late = with_time_and_seed(with_blank_header(EntryKind.STORES, b"\xdd\0\0\0\0"), NOW_MS, 1)
     for machine in replicas.machines:
         machine.apply(99, NODE_ID, late)
         assert machine.stores.now_ms == NOW_MS + 500
@@ -368,7 +368,13 @@ def test_writes_to_a_dropped_store_fail_even_if_its_name_is_reused() -> None:
 def test_malformed_entry_is_ignored() -> None:
     replicas = Replicas()
     before = replicas.digests()
-    for data in (b"", b"short", undecided(EntryKind.STORES, b"\xff"), bytes(16) + b"\x09", undecided(EntryKind.STORES, b"")):
+    for data in (
+        b"",
+        b"short",
+        with_blank_header(EntryKind.STORES, b"\xff"),
+        bytes(16) + b"\x09",
+        with_blank_header(EntryKind.STORES, b""),
+    ):
         for machine in replicas.machines:
             assert machine.apply(9, NODE_ID, data) == b""
     assert replicas.digests() == before

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from hypercache.changes.dispatcher import Changes
-from hypercache.cluster.tracking import TrackedElsewhere
+from hypercache.cluster.tracking import RemoteTracking
 from hypercache.proxy.near_cache.invalidator import Invalidator
 from hypercache.replication.tracking import TrackingSink
 from hypercache.resp.replies import NIL3, OK, bulk
@@ -45,7 +45,7 @@ class Told:
     def __init__(self) -> None:
         self.net = Net(2)
         self.changes: dict[int, Changes] = {}
-        self.elsewhere: dict[int, TrackedElsewhere] = {}
+        self.elsewhere: dict[int, RemoteTracking] = {}
         self.tracked: dict[int, TrackingSink] = {}
         for number, node in self.net.nodes.items():
             self._equip(number, node)
@@ -63,7 +63,7 @@ class Told:
         changes = self.changes[number] = Changes(node.keyspace, clock)
         server.trackers.clock = clock
         server.near = Invalidator(changes, clock=clock, view_of=lambda slot: 1)
-        self.elsewhere[number] = TrackedElsewhere(server.trackers)
+        self.elsewhere[number] = RemoteTracking(server.trackers)
         self.tracked[number] = TrackingSink(server.trackers, changes)
         node.handler = CommandHandler(server, server.table, clock=clock, wall=self.net.wall, after=changes.poke)
 

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 from hypercache.cluster.control_plane import ControlPlane
 from hypercache.cluster.features import FeatureGate
-from hypercache.cluster.member_commands import NamedMembers
+from hypercache.cluster.member_commands import MemberCommands
 from hypercache.cluster_state.machine import ControlMachine
 from hypercache.errors import StorageError
 from hypercache.persistence.directory_probe import LOG_DIRECTORY
@@ -19,7 +19,7 @@ from hypercache.persistence.raft.records import ADVICE
 from hypercache.raft_stores.gateway import Gateway
 from hypercache.raft_stores.libraries import ClusterLibraries
 from hypercache.raft_stores.machine import ClusterMachine
-from hypercache.raft_stores.maintenance import RaftUpkeep
+from hypercache.raft_stores.maintenance import RaftMaintenance
 from hypercache.raft_stores.named_stores import ClusterStores
 from hypercache.raft_stores.stores import RaftStores
 from hypercache.raft_stores.users import ClusterUsers
@@ -84,7 +84,7 @@ class Agreement:
         resolver_registry = ConflictResolvers(resolvers, reactor, tiered=settings.persistence.mode == "storage")
         self.stores = ClusterStores(self.control, machine, keyspace, policies, reactor, resolver_registry)
         self.stores.starts_known = self.control.starts.known
-        self.members = NamedMembers(self.control, reactor)
+        self.members = MemberCommands(self.control, reactor)
         self.libraries = ClusterLibraries(self.control, machine, reactor)
         self.users = ClusterUsers(self.control, machine, reactor, self.control.last_users())
         machine.on_control = self._agreed
@@ -93,7 +93,7 @@ class Agreement:
         gateway = Gateway(self.control, raft_stores, reactor)
         gateway.unsupported = lambda: self.features.unsupported
         gateway.write_refusal = lambda: identity.write_refusal
-        self._upkeep = RaftUpkeep(self.control, raft_stores, reactor, time.time)
+        self._upkeep = RaftMaintenance(self.control, raft_stores, reactor, time.time)
 
     def start(self) -> None:
         """Start the maintenance of stores and users."""

@@ -4,19 +4,19 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from hypercache.cluster.pubsub import Publishing
-from hypercache.cluster.tracking import TrackedElsewhere
+from hypercache.cluster.pubsub import ClusterPubSub
+from hypercache.cluster.tracking import RemoteTracking
 
 if TYPE_CHECKING:
     from hypercache.resp import ServerContext
     from hypercache.roles.wiring.cluster_port import Peering
 
 
-def tell_clients(server: ServerContext, peering: Peering, clock: Any) -> tuple[Publishing, TrackedElsewhere]:
+def tell_clients(server: ServerContext, peering: Peering, clock: Any) -> tuple[ClusterPubSub, RemoteTracking]:
     """Connect the clients to pub/sub messages and invalidations from other nodes. Return the two components."""
-    publishing = Publishing(server.channels, clock)
+    publishing = ClusterPubSub(server.channels, clock)
     server.trackers.clock = server.channels.clock = clock
-    tracked = TrackedElsewhere(server.trackers)
+    tracked = RemoteTracking(server.trackers)
     publishing.heard = tracked.heard
     peering.watch_links(publishing)
     peering.watch_links(tracked)

@@ -25,8 +25,8 @@ if TYPE_CHECKING:
     import random
     from collections.abc import Mapping
 
-    from hypercache.cluster.observer import Follower
-    from hypercache.cluster.tracking import TrackedElsewhere
+    from hypercache.cluster.observer import ClusterObserver
+    from hypercache.cluster.tracking import RemoteTracking
     from hypercache.config import Settings
     from hypercache.net.peers.protocol import PeerLink
     from hypercache.net.tracing import Tracer
@@ -40,14 +40,14 @@ class Proxying:
     """A proxy's data path. It also implements the replication interface that `Peering` requires. Raises ConfigurationError."""
 
     router: ProxyRouter
-    _tracked: TrackedElsewhere
+    _tracked: RemoteTracking
 
     def __init__(
         self,
         settings: Settings,
         identity: Identity,
         keyspace: Keyspace,
-        follower: Follower,
+        follower: ClusterObserver,
         *,
         reactor: Any,
         rng: random.Random,

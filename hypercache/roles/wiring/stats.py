@@ -8,7 +8,7 @@ import resource
 import sys
 from typing import TYPE_CHECKING, Any
 
-from hypercache.cluster.raft_stats import group_figures
+from hypercache.cluster.raft_stats import raft_metrics
 from hypercache.limits import EXPIRY_TICK_SECONDS
 from hypercache.net.metrics import links_by_state
 from hypercache.net.reactor.idle import idle_detector_of
@@ -56,7 +56,7 @@ class NodeFigures:
 
     def raft(self) -> Mapping[str, str | int | float]:
         """Return the raft section of INFO."""
-        figures = {f"raft_{name}": value for name, value in group_figures(self._control.consensus).items()}
+        figures = {f"raft_{name}": value for name, value in raft_metrics(self._control.consensus).items()}
         return figures | {"raft_log_fault": self._control.log_fault}
 
     def all(self) -> dict[str, Any]:
@@ -81,7 +81,7 @@ class NodeFigures:
                 for store in self._keyspace.all_stores()
             },
             "replication": dict(self.replication()),
-            "raft": group_figures(self._control.consensus),
+            "raft": raft_metrics(self._control.consensus),
             "quorum": dict(self.quorum()),
             "plugins": dict(self.plugins()),
             "links": link_figures(self._peering),

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, Final
 import hiredis
 
 from hypercache.changes.apply import Applier
-from hypercache.cluster.member_commands import NamedMembers
+from hypercache.cluster.member_commands import MemberCommands
 from hypercache.net.reactor.periodic import PeriodicTask
 from hypercache.net.tracing import Tracer
 from hypercache.plugin_loader import Plugins
@@ -111,7 +111,7 @@ class SimulatedNode:
         )
         server.table = _TABLE
         server.waiting = WaitQueues(server, clock)
-        server.members = NamedMembers(control, clock)
+        server.members = MemberCommands(control, clock)
         self.sharing.serve(server, self.peering, control)
         self._tending = PeriodicTask(self._tend, clock)
 

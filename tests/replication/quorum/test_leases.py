@@ -8,7 +8,7 @@ import pytest
 from twisted.internet.defer import Deferred
 from twisted.internet.task import Clock
 
-from hypercache.cluster_state.entries import EntryKind, undecided
+from hypercache.cluster_state.entries import EntryKind, with_blank_header
 from hypercache.cluster_state.state import ControlState, Member
 from hypercache.errors import NotLeaderError
 from hypercache.raft import EntryType, RaftLog, SnapshotMeta
@@ -101,7 +101,7 @@ def test_non_leader_grants_no_lease(desk: Desk, when: str) -> None:
 
 
 def entry(kind: int, *, of: int = EntryType.DATA) -> LogEntry:
-    return LogEntry(1, of, Propose(1, 1, 1, undecided(EntryKind(kind), b"x")).encode_payload())
+    return LogEntry(1, of, Propose(1, 1, 1, with_blank_header(EntryKind(kind), b"x")).encode_payload())
 
 
 def test_the_last_entry_of_the_control_plane_counts_though_it_is_not_committed() -> None:

@@ -13,7 +13,7 @@ from twisted.internet.testing import MemoryReactorClock
 from twisted.logger import capturedLogs
 from twisted.python.failure import Failure
 
-from hypercache.cluster.dialer import Dialer, Reach
+from hypercache.cluster.dialer import Dialer, Reconnector
 from tests.net.peers.stubs import peer_factory
 
 
@@ -29,14 +29,14 @@ class Nameless:
         return Deferred(lambda lookup: lookup.errback(DNSLookupError("Couldn't find the hostname")))
 
 
-def reach(reactor: Any, endpoint: Any = None) -> Reach:
+def reach(reactor: Any, endpoint: Any = None) -> Reconnector:
     dialer = Dialer(
         peer_factory(clock=reactor),
         reactor,
         random.Random(1),
         endpoint_for=lambda host, port: endpoint or TCP4ClientEndpoint(reactor, host, port),
     )
-    return Reach("127.0.0.1:7379", 0, dialer, _never)
+    return Reconnector("127.0.0.1:7379", 0, dialer, _never)
 
 
 def test_error_is_logged_only_after_two_failed_attempts() -> None:

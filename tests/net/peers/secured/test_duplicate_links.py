@@ -10,7 +10,7 @@ from twisted.internet import reactor
 from twisted.internet.defer import Deferred
 from twisted.internet.task import LoopingCall
 
-from hypercache.cluster.dialer import Reach
+from hypercache.cluster.dialer import Reconnector
 from hypercache.errors import LinkLostError
 from hypercache.limits import INCUMBENT_SILENCE_SECONDS, LINK_LINGER_SECONDS
 from hypercache.net.peers.lifecycle import LinkState
@@ -131,7 +131,7 @@ async def test_silent_link_is_replaced_by_a_new_one_after_two_seconds(nodes: Nod
     incumbent = two.link_to(one)
     assert not incumbent.dialled
     joins = two.membership._joining
-    reach = Reach(one.address, 1, joins._dialer, joins._introduce)
+    reach = Reconnector(one.address, 1, joins._dialer, joins._introduce)
     reach.start()
     clock: Any = reactor
     # The existing link stays as long as it receives traffic.
