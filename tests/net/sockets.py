@@ -1,4 +1,4 @@
-"""What the tests of the doors share: real sockets on this reactor, conditions with deadlines, self-signed certificates."""
+"""Socket test helpers: ports and connections, polling with deadlines, and self-signed certificates."""
 
 from __future__ import annotations
 
@@ -32,13 +32,13 @@ async def until(condition: Callable[[], object], seconds: float = SECONDS) -> No
 
 
 async def turns(count: int = 3) -> None:
-    """Let the reactor turn a few times."""
+    """Let the reactor run a few iterations."""
     for _ in range(count):
         await deferLater(reactor, 0.001)
 
 
 class Remote(Protocol):
-    """The far side of a connection: keeps what comes, and may be told not to read."""
+    """Remote end of a connection that buffers the data it receives."""
 
     transport: Any
 
@@ -65,7 +65,7 @@ class Remote(Protocol):
 
 
 class Doors:
-    """Ports and connections of one test; `close` ends them."""
+    """The ports and connections of one test; `close` closes them all."""
 
     def __init__(self) -> None:
         self._ports: list[Any] = []
@@ -91,7 +91,7 @@ class Doors:
         return await self.connect(f"{family}:port={host.port}")
 
     def forget(self, port: Any) -> None:
-        """Leave a port alone: the test has closed it."""
+        """Stop tracking a port that the test has closed."""
         self._ports.remove(port)
 
     async def close(self) -> None:

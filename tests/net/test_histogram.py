@@ -30,7 +30,7 @@ def test_buckets_grow_by_less_than_a_third_from_100_ns_to_100_s() -> None:
 
 
 @given(runs)
-def test_a_percentile_is_in_the_bucket_of_the_exact_one_and_not_below_it(each: list[tuple[float, int]]) -> None:
+def test_percentile_is_an_upper_bound_within_the_exact_values_bucket(each: list[tuple[float, int]]) -> None:
     latency = recorded(each)
     everything = sorted(seconds for seconds, count in each for _ in range(count))
     for thousandths in PERCENTILES.values():
@@ -42,7 +42,7 @@ def test_a_percentile_is_in_the_bucket_of_the_exact_one_and_not_below_it(each: l
 
 
 @given(runs)
-def test_a_run_counts_as_often_as_it_has_messages(each: list[tuple[float, int]]) -> None:
+def test_batch_counts_once_per_message(each: list[tuple[float, int]]) -> None:
     alone = recorded([(seconds, 1) for seconds, count in each for _ in range(count)])
     together = recorded(each)
     assert together.counts == alone.counts
@@ -53,7 +53,7 @@ def test_a_run_counts_as_often_as_it_has_messages(each: list[tuple[float, int]])
 
 
 @given(st.lists(durations, min_size=1, max_size=50))
-def test_the_running_average_is_the_seeds(each: list[float]) -> None:
+def test_running_average_weights_the_latest_sample_by_half(each: list[float]) -> None:
     average = 0.0
     for seconds in each:
         average = (average + seconds) / 2
@@ -75,11 +75,11 @@ def test_the_size_does_not_grow() -> None:
     assert latency.count == 20_000 + (1 << 41)
 
 
-def test_what_is_beyond_the_last_bound_is_told_as_the_slowest() -> None:
+def test_overflow_bucket_reports_the_maximum() -> None:
     assert recorded([(1.0, 1), (150.0, 3), (130.0, 1)]).percentile(500) == 150.0
 
 
-def test_without_durations_all_figures_are_zero() -> None:
+def test_empty_histogram_reports_zeros() -> None:
     latency = Latency()
     assert [latency.percentile(each) for each in PERCENTILES.values()] == [0.0] * len(PERCENTILES)
     assert (latency.count, latency.average_seconds, latency.slowest_seconds) == (0, 0.0, 0.0)
@@ -95,14 +95,14 @@ def test_cumulative_counts_are_those_up_to_each_bound(each: list[tuple[float, in
 
 
 @pytest.mark.parametrize("count", [1, 3])
-def test_a_clock_that_is_set_back_does_not_spoil_the_figures(count: int) -> None:
+def test_negative_duration_counts_as_zero(count: int) -> None:
     latency = recorded([(1.0, 1), (-3600.0, count), (1.0, 1)])
     assert (latency.count, latency.total_seconds, latency.slowest_seconds) == (2 + count, 2.0, 1.0)
     assert latency.average_seconds == (0.5 * 0.5**count + 1.0) / 2
 
 
 @given(st.lists(st.tuples(durations | st.just(-1.0), st.integers(1, 50) | st.just(1 << 40)), max_size=50))
-def test_compiled_code_keeps_what_python_does(each: list[tuple[float, int]]) -> None:
+def test_compiled_histogram_matches_python(each: list[tuple[float, int]]) -> None:
     latency, plain = recorded(each), PyHistogram()
     for seconds, count in each:
         plain.record(seconds, count)

@@ -1,4 +1,4 @@
-"""Browsers at the doors for clients and nodes: a web page may have them send anything, and nothing of it is run."""
+"""Cross-protocol protection: the client and cluster ports execute nothing sent in an HTTP request."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ PAGES = {
 
 @pytest.mark.parametrize("secure", [False, True], ids=["plain", "TLS"])
 @pytest_twisted.ensureDeferred
-async def test_the_door_for_clients_runs_nothing_that_a_browser_sends(
+async def test_client_port_runs_no_command_from_an_http_request(
     doors: Doors, lean: EpollReactor, tmp_path: Path, secure: bool
 ) -> None:
     factory = client_factory()
@@ -59,7 +59,7 @@ async def test_the_door_for_clients_runs_nothing_that_a_browser_sends(
     assert await client.take(4) == b":0\r\n"
 
 
-def test_of_many_browsers_the_log_gets_one_a_minute() -> None:
+def test_http_requests_are_logged_once_a_minute() -> None:
     clock = Clock()
     factory = client_factory(clock)
     with logged("HTTP") as lines:
@@ -73,7 +73,7 @@ def test_of_many_browsers_the_log_gets_one_a_minute() -> None:
     assert len(lines) == 2
 
 
-def test_the_door_for_nodes_handles_no_frame_that_a_browser_sends() -> None:
+def test_cluster_port_handles_no_frame_from_an_http_request() -> None:
     handled: list[Any] = []
     handler = Handler(Heartbeat.TYPE, lambda _, message: handled.append(message))
     with logged() as lines:

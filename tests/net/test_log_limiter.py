@@ -1,4 +1,4 @@
-"""What strangers can cause does not fill the log."""
+"""Rate limiting of log lines that untrusted peers can trigger."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from hypercache.limits import REPORTS_MAX_COUNT, REPORTS_SECONDS
 from hypercache.net.log_limiter import LogLimiter
 
 
-def test_a_flood_of_reports_is_cut_off_with_a_word_and_begins_anew_later() -> None:
+def test_log_flood_is_suppressed_with_a_notice_and_logging_resumes_later() -> None:
     seen: list[dict[str, Any]] = []
     clock = Clock()
     observer: Any = seen.append

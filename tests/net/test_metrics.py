@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 # Names
 
 
-def test_the_figures_have_the_seeds_names() -> None:
+def test_metric_names_are_stable() -> None:
     metrics = MessageMetrics(SCHEMA)
     vote = metrics.meter(VoteRequest.TYPE)
     vote.sent, vote.received, vote.errors = 2, 3, 4
@@ -48,7 +48,7 @@ def test_percentiles_have_keys_of_their_own_for_both_latencies() -> None:
     assert handling == pytest.approx([0.1, 0.1, 0.1, 4000, 4000])
 
 
-def test_every_counter_is_declared_once_and_told() -> None:
+def test_every_counter_is_declared_once_and_reported() -> None:
     metrics = MessageMetrics(SCHEMA)
     names = [name for name in vars(LinkCounters) if not name.startswith("_")]
     assert list(LINK_COUNTERS) == names
@@ -60,14 +60,14 @@ def test_every_counter_is_declared_once_and_told() -> None:
     assert all(text.endswith(".") for text in LINK_COUNTERS.values())
 
 
-# What is counted
+# Counting
 
 
-def test_a_run_counts_with_its_average_for_each_of_its_messages() -> None:
+def test_batch_records_its_average_for_each_message() -> None:
     meter = Meter()
     meter.handled(4, 0.4)
     assert meter.handling.count == meter.received == 4
-    # The seed's average after four times 0.1.
+    # The running average after four samples of 0.1.
     assert meter.handling.average_seconds == pytest.approx(0.09375)
     meter.handled(1, 0.3)
     assert meter.handling.average_seconds == pytest.approx(0.196875)
@@ -77,7 +77,7 @@ def test_a_run_counts_with_its_average_for_each_of_its_messages() -> None:
     assert meter.handling.slowest_seconds == pytest.approx(0.3)
 
 
-def test_a_message_whose_answer_comes_later_is_timed_once() -> None:
+def test_deferred_response_is_timed_once() -> None:
     meter = Meter()
     meter.handled(3, 0.3, 2)
     meter.took(1.0)
@@ -88,7 +88,7 @@ def test_a_message_whose_answer_comes_later_is_timed_once() -> None:
     assert (meter.received, meter.handling.count) == (4, 3)
 
 
-def test_handling_and_round_trips_are_measured_apart() -> None:
+def test_handling_and_round_trips_are_measured_separately() -> None:
     meter = Meter()
     meter.round_trips.record(0.25, 2)
     assert (meter.round_trips.count, meter.handling.count, meter.received) == (2, 0, 0)
@@ -119,7 +119,7 @@ def test_every_message_and_answer_is_counted_once() -> None:
     assert stats["Heartbeat_handling_ms"] > 0
 
 
-def test_answers_of_two_handlers_in_turn_are_counted_by_their_types() -> None:
+def test_responses_of_alternating_handlers_are_counted_by_type() -> None:
     factory = peer_factory(clock=Clock())
     link, _ = linked(factory)
     link.dataReceived((write(b"v") * 3 + beat(1) * 2) * 4)
@@ -162,7 +162,7 @@ def test_requests_sent_together_are_timed_until_the_last_is_answered(in_order: b
 
 
 @pytest.mark.parametrize("in_order", [True, False])
-def test_requests_that_nobody_answers_have_no_round_trip(in_order: bool) -> None:
+def test_unanswered_requests_record_no_round_trip(in_order: bool) -> None:
     exchanges, round_trips = PendingRequests(), Latency()
     exchanges.in_order = in_order
     exchanges.expect(1, 0x33, lambda number, answer: None, 11.0, 2, round_trips=round_trips, started=10.0)
@@ -174,7 +174,7 @@ def test_requests_that_nobody_answers_have_no_round_trip(in_order: bool) -> None
 
 
 @pytest.mark.parametrize("extended", [False, True])
-def test_a_request_over_a_link_is_timed_from_sending_it_until_its_answer_is_read(extended: bool) -> None:
+def test_round_trip_is_measured_from_send_to_response(extended: bool) -> None:
     clock = Clock()
     factory = peer_factory(clock=clock)
     link, _ = linked(factory)
@@ -202,7 +202,7 @@ def test_a_request_over_a_link_is_timed_from_sending_it_until_its_answer_is_read
 
 
 @pytest.mark.parametrize("extended", [False, True])
-def test_a_message_whose_answer_comes_later_is_timed_when_it_is_ready(extended: bool) -> None:
+def test_deferred_response_is_timed_when_it_is_ready(extended: bool) -> None:
     later: Deferred[Any] = Deferred()
     answers: list[Any] = [HeartbeatResponse(0, 0), later]
     factory = peer_factory(Handler(0x32, lambda context, message: answers[message.timestamp]), clock=Clock())

@@ -1,4 +1,4 @@
-"""What fails all the time, or every other time, does not fill the log; that it begins, and that it is over, is told at once."""
+"""Outage logging: start and recovery are logged immediately, repeated failures at a limited rate."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def watched() -> Watched:
     return Watched()
 
 
-def test_an_outage_has_a_line_at_its_beginning_one_now_and_then_and_one_at_its_end(watched: Watched) -> None:
+def test_outage_is_logged_at_start_periodically_and_at_recovery(watched: Watched) -> None:
     watched.outage.worked()
     for _ in range(3000):
         watched.outage.failed("the server\n\tis away")
@@ -46,7 +46,7 @@ def test_an_outage_has_a_line_at_its_beginning_one_now_and_then_and_one_at_its_e
     assert watched.lines[3:] == ["it fails: the server is away"]
 
 
-def test_another_reason_is_told_sooner_than_the_same(watched: Watched) -> None:
+def test_changed_reason_is_logged_sooner_than_a_repeat(watched: Watched) -> None:
     watched.outage.failed("away")
     watched.outage.failed("no rights")
     watched.clock.advance(OUTAGE_CHANGED_SECONDS)
@@ -57,7 +57,7 @@ def test_another_reason_is_told_sooner_than_the_same(watched: Watched) -> None:
     assert watched.events[-1]["log_level"] is LogLevel.error
 
 
-def test_what_fails_every_other_time_has_few_lines(watched: Watched) -> None:
+def test_flapping_logs_few_lines(watched: Watched) -> None:
     for _ in range(1000):
         watched.outage.failed("away")
         watched.outage.worked()

@@ -1,4 +1,4 @@
-"""The lean reactor as one that connects: Twisted's behaviour, with lean connections."""
+"""Outgoing connections of `EpollReactor` behave like Twisted's."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ BIG = bytes(range(256)) * (32 * 1024)  # 8 MiB
 
 
 class Dialler:
-    """A door of the real reactor, and lean connections to it."""
+    """A listener on the real reactor, and `EpollReactor` connections to it."""
 
     def __init__(self, doors: Doors, lean: EpollReactor) -> None:
         self.doors = doors
@@ -69,7 +69,7 @@ async def dialler(doors: Doors, lean: EpollReactor) -> AsyncIterator[Dialler]:
 
 
 class Failing(ClientFactory):
-    """Keeps why a connection was not made."""
+    """Client factory that records the connection error."""
 
     noisy = False
 
@@ -81,7 +81,7 @@ class Failing(ClientFactory):
 
 
 @pytest_twisted.ensureDeferred
-async def test_a_dialled_connection_is_lean_and_sends_within_the_call(dialler: Dialler) -> None:
+async def test_dialed_connection_is_direct_and_sends_synchronously(dialler: Dialler) -> None:
     near = await dialler.connect()
     assert isinstance(near.transport, DirectClient)
     assert near.transport in dialler.lean.getReaders()
@@ -97,7 +97,7 @@ async def test_a_dialled_connection_is_lean_and_sends_within_the_call(dialler: D
 
 
 @pytest_twisted.ensureDeferred
-async def test_what_is_written_when_it_is_made_arrives(dialler: Dialler) -> None:
+async def test_write_from_connection_made_arrives(dialler: Dialler) -> None:
     class Hasty(Remote):
         def connectionMade(self) -> None:
             self.transport.write(b"at once")
@@ -107,7 +107,7 @@ async def test_what_is_written_when_it_is_made_arrives(dialler: Dialler) -> None
 
 
 @pytest_twisted.ensureDeferred
-async def test_a_name_and_ipv6_are_dialled_too(dialler: Dialler) -> None:
+async def test_hostname_endpoint_dials_ipv6(dialler: Dialler) -> None:
     port = await dialler.listen("tcp6:0:interface=\\:\\:1")
     near = Remote()
     await connectProtocol(HostnameEndpoint(dialler.lean, "::1", port.getHost().port), near)
@@ -118,7 +118,7 @@ async def test_a_name_and_ipv6_are_dialled_too(dialler: Dialler) -> None:
 
 
 @pytest_twisted.ensureDeferred
-async def test_a_refused_connection_is_reported_and_leaves_nothing_behind(dialler: Dialler) -> None:
+async def test_refused_connection_is_reported_and_unregistered(dialler: Dialler) -> None:
     port = await dialler.listen()
     number = port.getHost().port
     dialler.doors.forget(port)
@@ -130,9 +130,9 @@ async def test_a_refused_connection_is_reported_and_leaves_nothing_behind(dialle
 
 
 @pytest_twisted.ensureDeferred
-async def test_a_connection_that_is_not_made_in_time_is_given_up(dialler: Dialler) -> None:
+async def test_connect_times_out(dialler: Dialler) -> None:
     with ExitStack() as opened:
-        # Nobody accepts here, and the few that the kernel lets in are in: it answers no other.
+        # Fill the listen backlog, so that the kernel ignores further connection attempts.
         listening = opened.enter_context(socket.socket())
         listening.bind(("127.0.0.1", 0))
         listening.listen(0)
@@ -211,7 +211,7 @@ async def test_a_reset_is_noticed(dialler: Dialler) -> None:
             super().connectionLost(reason)
 
     near = await dialler.connect(Asking())
-    # Nothing that waits to be read may make an orderly end of it.
+    # Unread data at the peer makes the close a reset.
     near.transport.write(b"unread")
     dialler.doors_side.transport.abortConnection()
     await until(lambda: near.lost)

@@ -1,4 +1,4 @@
-"""What the lean reactor does at the end of a turn: calls that were put off for no time, and what other threads hand over."""
+"""End of an `EpollReactor` iteration: zero-delay calls and calls from other threads."""
 
 from __future__ import annotations
 
@@ -21,14 +21,14 @@ if TYPE_CHECKING:
 
 
 class Turns:
-    """A lean reactor whose turns are the test's."""
+    """An `EpollReactor` whose iterations the test runs."""
 
     def __init__(self, lean: EpollReactor) -> None:
         self.lean = lean
         self.seen: list[Any] = []
 
     def run(self, work: Callable[[], object]) -> None:
-        """Have a turn with this work in it."""
+        """Run one iteration that calls `work`."""
         self.lean.callFromThread(work)
         self.lean.doRead()
 
@@ -42,13 +42,13 @@ class Turns:
 @pytest.fixture
 def a_turn(lean: EpollReactor) -> Iterator[Turns]:
     real: Any = reactor
-    # Else the real reactor has turns of it, too.
+    # Otherwise the real reactor would also run its iterations.
     real.removeReader(lean)
     yield Turns(lean)
     lean.connectionLost(Failure(ConnectionError()))
 
 
-def test_what_is_put_off_within_a_turn_runs_in_order_at_its_end(a_turn: Turns) -> None:
+def test_zero_delay_calls_run_in_order_at_the_end_of_the_iteration(a_turn: Turns) -> None:
     def work() -> None:
         a_turn.later(1)
         a_turn.later(2)
@@ -58,13 +58,13 @@ def test_what_is_put_off_within_a_turn_runs_in_order_at_its_end(a_turn: Turns) -
     assert a_turn.seen == [0, 1, 2]
 
 
-def test_what_is_put_off_by_that_runs_in_the_same_turn(a_turn: Turns) -> None:
+def test_nested_zero_delay_call_runs_in_the_same_iteration(a_turn: Turns) -> None:
     a_turn.run(lambda: a_turn.lean.callLater(0, a_turn.later, "by another"))
     assert a_turn.seen == ["by another"]
 
 
 @pytest_twisted.ensureDeferred
-async def test_a_chain_without_end_goes_on_in_later_turns_of_the_real_reactor(a_turn: Turns) -> None:
+async def test_endless_call_chain_continues_in_the_real_reactor(a_turn: Turns) -> None:
     def again() -> None:
         a_turn.note(1)
         a_turn.lean.callLater(0, again)
@@ -76,7 +76,7 @@ async def test_a_chain_without_end_goes_on_in_later_turns_of_the_real_reactor(a_
 
 
 @pytest_twisted.ensureDeferred
-async def test_outside_of_a_turn_and_with_a_delay_the_real_reactor_sees_to_it(a_turn: Turns) -> None:
+async def test_delayed_calls_and_calls_outside_an_iteration_use_the_real_reactor(a_turn: Turns) -> None:
     a_turn.later("outside")
     a_turn.run(lambda: a_turn.later("delayed", 0.001))
     a_turn.lean.doRead()
@@ -99,7 +99,7 @@ async def test_a_call_that_is_cancelled_does_not_run(a_turn: Turns) -> None:
     assert a_turn.seen == []
 
 
-def test_a_call_that_has_run_is_active_no_more(a_turn: Turns) -> None:
+def test_completed_call_is_inactive(a_turn: Turns) -> None:
     calls: list[Any] = []
     a_turn.run(lambda: calls.append(a_turn.later("run")))
     assert not calls[0].active()
@@ -108,7 +108,7 @@ def test_a_call_that_has_run_is_active_no_more(a_turn: Turns) -> None:
 
 
 @pytest_twisted.ensureDeferred
-async def test_a_call_can_be_given_another_time(a_turn: Turns) -> None:
+async def test_call_can_be_rescheduled(a_turn: Turns) -> None:
     calls: list[Any] = []
 
     def work() -> None:
@@ -129,7 +129,7 @@ async def test_a_call_can_be_given_another_time(a_turn: Turns) -> None:
     assert sorted(a_turn.seen) == ["brought forward", "delayed"]
 
 
-def test_a_call_that_raises_ends_alone(a_turn: Turns) -> None:
+def test_failing_call_does_not_affect_others(a_turn: Turns) -> None:
     def work() -> None:
         a_turn.lean.callLater(0, int, "none")
         a_turn.later("the next")
@@ -142,7 +142,7 @@ def test_a_call_that_raises_ends_alone(a_turn: Turns) -> None:
 
 
 @pytest_twisted.ensureDeferred
-async def test_what_threads_hand_over_runs_once_and_in_their_order_on_the_loop(lean: EpollReactor) -> None:
+async def test_calls_from_threads_run_once_in_order_on_the_loop_thread(lean: EpollReactor) -> None:
     seen: list[tuple[int, int]] = []
     loop = threading.get_ident()
     strange: list[int] = []
@@ -169,7 +169,7 @@ async def test_what_threads_hand_over_runs_once_and_in_their_order_on_the_loop(l
 
 
 @pytest_twisted.ensureDeferred
-async def test_when_it_is_closed_the_real_reactor_takes_what_threads_hand_over(lean: EpollReactor) -> None:
+async def test_calls_from_threads_go_to_the_real_reactor_after_close(lean: EpollReactor) -> None:
     real: Any = reactor
     real.removeReader(lean)
     seen: list[int] = []
@@ -180,12 +180,12 @@ async def test_when_it_is_closed_the_real_reactor_takes_what_threads_hand_over(l
     assert seen == [1, 2]
 
 
-def test_what_a_thread_hands_over_while_its_waking_is_read_is_not_lost(a_turn: Turns, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_call_from_a_thread_during_wakeup_is_not_lost(a_turn: Turns, monkeypatch: pytest.MonkeyPatch) -> None:
     read = os.eventfd_read
     handed: list[int] = []
 
     def read_late(descriptor: int) -> int:
-        # The thread comes between the two steps of waking up.
+        # The thread runs between the two steps of the wakeup.
         if not handed:
             handed.append(1)
             a_turn.lean.callFromThread(a_turn.note, "during")
@@ -198,7 +198,7 @@ def test_what_a_thread_hands_over_while_its_waking_is_read_is_not_lost(a_turn: T
     assert a_turn.seen == ["before", "during", "after"]
 
 
-def test_a_turn_that_follows_another_at_once_ends_a_rest_too(a_turn: Turns) -> None:
+def test_back_to_back_iteration_ends_idle_mode(a_turn: Turns) -> None:
     lean = a_turn.lean
     lean.rest.activity = lambda: len(a_turn.seen)
     lean.rest.look()

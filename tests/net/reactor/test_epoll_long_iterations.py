@@ -1,4 +1,4 @@
-"""A process that is a node alone stays in compiled code while requests come; nothing else that is due waits for that."""
+"""Long iterations: a dedicated node process stays in the compiled loop under load without delaying other work."""
 
 from __future__ import annotations
 
@@ -26,11 +26,11 @@ if TYPE_CHECKING:
 pytestmark = pytest.mark.skipif(not COMPILED, reason=REASON or "it is there")
 
 LONG_SECONDS = 60.0
-"""A turn that nothing ends lasts so long here: one that ends in half the time was ended."""
+"""Length of an uninterrupted iteration. One that takes less than half of this was interrupted."""
 
 
 class Alone(Served):
-    """A client of such a process, which has asked often enough to be waited for."""
+    """A dedicated node process with one client that is busy enough for long iterations."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -41,10 +41,10 @@ class Alone(Served):
         self.client = self.connect()
 
     def is_ended_by(self, act: Callable[[], object], asked: bytes = b"") -> bool:
-        """Say whether the real reactor gets a turn once something is done, and asked, in the midst of a long one."""
+        """Return whether calling `act` and sending `asked` during a long iteration returns control to the real reactor."""
         acts = [lambda: self.client.sendall(asked + ACT), act]
         self.when_published(lambda: acts.pop(0)())
-        # The first turn, which is short, has nothing to do.
+        # The first, short iteration has nothing to do.
         timeout = self.real.timeout
         self.real.timeout = lambda: (acts and self.client.sendall(ACT)) or timeout()
         self.door.lively = True
@@ -60,7 +60,7 @@ class Alone(Served):
 @pytest.fixture
 def alone(monkeypatch: pytest.MonkeyPatch) -> Iterator[Alone]:
     monkeypatch.setattr(lean_module, "LONG_TURN_SECONDS", LONG_SECONDS)
-    # However busy the machine is, requests count as following one another.
+    # Count requests as back-to-back even on a busy machine.
     monkeypatch.setattr(lean_module, "JOINED_SECONDS", 1.0)
     made = Alone()
     yield made
@@ -68,21 +68,21 @@ def alone(monkeypatch: pytest.MonkeyPatch) -> Iterator[Alone]:
 
 
 @pytest.mark.parametrize("delay", [0.001, 0.02])
-def test_a_timer_that_is_set_meanwhile_ends_it(alone: Alone, delay: float) -> None:
+def test_new_timer_ends_a_long_iteration(alone: Alone, delay: float) -> None:
     assert alone.is_ended_by(lambda: alone.lean.callLater(delay, tuple))
     assert alone.real.timeout() == 0
 
 
-def test_what_a_thread_hands_to_the_real_reactor_ends_it(alone: Alone) -> None:
+def test_call_from_thread_on_the_real_reactor_ends_a_long_iteration(alone: Alone) -> None:
     assert alone.is_ended_by(threading.Thread(target=alone.real.callFromThread, args=(tuple,)).start)
 
 
-def test_a_command_that_python_runs_may_have_used_the_real_reactor(alone: Alone) -> None:
+def test_timer_on_the_real_reactor_ends_a_long_iteration_after_a_python_command(alone: Alone) -> None:
     assert alone.is_ended_by(lambda: alone.real.callLater(0, tuple), request("INFO"))
 
 
 def waits_of(lean: EpollReactor) -> list[float]:
-    """Return for how long each turn of two iterations may keep the thread while requests keep coming."""
+    """Return the time limits passed to the event loop during two reactor iterations under load."""
     waits: list[float] = []
 
     def serve(seconds: float = 0.001, **_: object) -> tuple[()]:
@@ -97,19 +97,19 @@ def waits_of(lean: EpollReactor) -> list[float]:
     return waits
 
 
-def test_turns_are_long_if_the_real_reactor_has_nothing_else(alone: Alone) -> None:
+def test_iterations_are_long_if_the_real_reactor_has_no_other_work(alone: Alone) -> None:
     assert waits_of(alone.lean) == [0.001, LONG_SECONDS] * 2
 
 
 @pytest.mark.parametrize("watch", ["addReader", "addWriter"])
-def test_turns_are_short_if_the_real_reactor_has_sockets_of_its_own(alone: Alone, watch: str) -> None:
+def test_iterations_are_short_if_the_real_reactor_has_its_own_sockets(alone: Alone, watch: str) -> None:
     with socket.socket() as other:
         getattr(alone.real, watch)(other)
         assert waits_of(alone.lean) == [0.001, SHARED_TURN_SECONDS]
 
 
 @pytest.mark.usefixtures("alone")
-def test_turns_are_short_on_asyncio_whose_timers_and_sockets_twisted_cannot_see() -> None:
+def test_iterations_are_short_on_the_asyncio_reactor() -> None:
     with closing(asyncio.new_event_loop()) as loop:
         lean = EpollReactor(AsyncioSelectorReactor(loop), alone=True)
         assert waits_of(lean) == [SHARED_TURN_SECONDS] * 2
@@ -117,7 +117,7 @@ def test_turns_are_short_on_asyncio_whose_timers_and_sockets_twisted_cannot_see(
 
 
 @pytest.mark.usefixtures("alone")
-def test_turns_are_short_and_a_warning_is_logged_if_twisted_hides_its_own_readers(logged: Sequence[dict[str, Any]]) -> None:
+def test_iterations_are_short_with_a_warning_if_internal_readers_is_missing(logged: Sequence[dict[str, Any]]) -> None:
     real: Any = EPollReactor()
     del real._internalReaders
     lean = EpollReactor(real, alone=True)
@@ -126,7 +126,7 @@ def test_turns_are_short_and_a_warning_is_logged_if_twisted_hides_its_own_reader
     lean.end()
 
 
-def test_the_real_reactor_has_its_turn_when_nothing_has_come_for_a_whole_one(alone: Alone, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_idle_iteration_returns_to_the_real_reactor(alone: Alone, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(lean_module, "LONG_TURN_SECONDS", 0.01)
     turns: list[None] = []
     alone.real.timeout = lambda: 0 if len(turns) > 9 else turns.append(None)
@@ -135,14 +135,14 @@ def test_the_real_reactor_has_its_turn_when_nothing_has_come_for_a_whole_one(alo
     assert len(turns) == 1
 
 
-def test_the_last_changes_are_told_though_no_request_follows(alone: Alone) -> None:
+def test_last_changes_are_flushed_without_a_further_request(alone: Alone) -> None:
     alone.node.keyspace.start_journals(lambda _: None)
     told: list[int] = []
 
     def changed() -> None:
         told.append(len(alone.node.session.store.dirty))
         if len(told) == 1:
-            # Right behind a telling it waits for others.
+            # A change right after a flush waits to be batched with others.
             alone.client.sendall(request("SET", "b", 1))
         else:
             alone.lean.callLater(0.001, tuple)

@@ -1,4 +1,4 @@
-"""The door: whom it serves first, what becomes of reads and replies that it holds for a round, and when its turn ends."""
+"""Compiled event loop: client fairness, buffering within a poll batch, and iteration length."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ ACT = request("publish", "act", "now")
 
 
 class Served:
-    """Clients on sockets of their own, and the door that serves them."""
+    """An event loop with clients on socket pairs."""
 
     def __init__(self) -> None:
         from hypercache.core._compiled import EventLoop
@@ -38,7 +38,7 @@ class Served:
         self.sockets: list[socket.socket] = []
         self.sessions: dict[socket.socket, Session] = {}
         self.numbers: dict[socket.socket, int] = {}
-        # What the door has left to the protocols.
+        # Data that the event loop handed back to the protocol.
         self.unsent: list[bytes] = []
         self.unrun: list[bytes] = []
         self.push, self.dataReceived = self.unsent.append, self.unrun.append
@@ -59,7 +59,7 @@ class Served:
         return far
 
     def when_published(self, act: Callable[[], object]) -> None:
-        """Have something be done in the midst of a round, by whoever publishes to the channel ``act``."""
+        """Call `act` in the middle of a poll batch, when a client publishes to the channel ``act``."""
         session = Session(-1, self.node.keyspace, self.node.server, self.node.now_ms)
         session.push = lambda message: act()
         self.node.server.channels.listen(session, (CHANNEL, b"act"))
@@ -87,11 +87,11 @@ def served() -> Iterator[Any]:
 
 
 def counted(client: socket.socket) -> int:
-    """Return how many replies have come."""
+    """Return the number of integer replies received."""
     return client.recv(ANSWERED_MAX_BYTES).count(b":")
 
 
-def test_who_asks_for_little_is_served_before_who_sends_much_and_those_in_turn(served: Served) -> None:
+def test_light_clients_are_served_first_and_heavy_clients_round_robin(served: Served) -> None:
     busy = [served.connect() for _ in range(BUSY_COUNT)]
     asking = served.connect()
     for client in busy:
@@ -113,10 +113,10 @@ def test_who_asks_for_little_is_served_before_who_sends_much_and_those_in_turn(s
         served.door.serve()
 
 
-def test_each_of_many_clients_of_a_round_gets_its_own_replies(served: Served) -> None:
+def test_each_client_in_a_poll_batch_gets_its_own_replies(served: Served) -> None:
     clients = [served.connect() for _ in range(100)]
     for number, client in enumerate(clients):
-        # More than the door holds of either, and some requests are cut.
+        # Exceed the event loop's request and reply buffers, and split some requests.
         asked = request("echo", b"%d" % number * (20 * number)) * 2
         client.sendall(asked[: -(number % 3) or None])
     served.door.serve()
@@ -129,7 +129,7 @@ def test_each_of_many_clients_of_a_round_gets_its_own_replies(served: Served) ->
         assert client.recv(ANSWERED_MAX_BYTES) == b"$%d\r\n%b\r\n" % (len(echoed), echoed) * 2
 
 
-def test_a_message_comes_behind_the_replies_to_what_was_asked_before(served: Served) -> None:
+def test_push_message_follows_earlier_replies(served: Served) -> None:
     first, second = served.connect(), served.connect()
     served.when_published(lambda: served.sessions[first].push(b"+message\r\n"))
     first.sendall(request("ping"))
@@ -138,7 +138,7 @@ def test_a_message_comes_behind_the_replies_to_what_was_asked_before(served: Ser
     assert first.recv(100) == b"+PONG\r\n+message\r\n"
 
 
-def test_a_connection_that_leaves_the_door_within_a_round_loses_neither_replies_nor_requests(served: Served) -> None:
+def test_connection_removed_mid_batch_loses_no_replies_or_requests(served: Served) -> None:
     before, acting, behind = (served.connect() for _ in range(3))
     answered = []
 
@@ -157,7 +157,7 @@ def test_a_connection_that_leaves_the_door_within_a_round_loses_neither_replies_
     assert served.node.session.store.peek(b"n") is None
 
 
-def test_replies_that_a_socket_does_not_take_are_left_to_its_protocol(served: Served) -> None:
+def test_unsent_replies_are_handed_to_the_protocol(served: Served) -> None:
     client = served.connect()
     reply = b"$1000\r\n%b\r\n" % (b"x" * 1000)
     asked = 0
@@ -171,7 +171,7 @@ def test_replies_that_a_socket_does_not_take_are_left_to_its_protocol(served: Se
 
 
 def ask_for_ever(served: Served, asked: bytes, act: Callable[[], object] = tuple) -> socket.socket:
-    """Return a client that asks again whenever it is served, which takes 2 ms."""
+    """Return a client that sends a new request each time it is served, which takes 2 ms."""
     client = served.connect()
 
     def ask_again() -> None:
@@ -184,7 +184,7 @@ def ask_for_ever(served: Served, asked: bytes, act: Callable[[], object] = tuple
     return client
 
 
-def test_a_turn_lasts_as_long_as_it_may(served: Served) -> None:
+def test_iteration_lasts_until_its_time_limit(served: Served) -> None:
     client = ask_for_ever(served, b"")
     began = time.monotonic()
     served.door.serve(0.05)
@@ -192,13 +192,13 @@ def test_a_turn_lasts_as_long_as_it_may(served: Served) -> None:
     assert counted(client) <= 26
 
 
-def test_a_turn_is_short_where_something_was_put_off_to_its_end(served: Served) -> None:
+def test_deferred_call_shortens_the_iteration(served: Served) -> None:
     client = ask_for_ever(served, b"", lambda: served.door.end_within(0))
     served.door.serve(60)
     assert counted(client) == 1
 
 
-def test_changes_are_told_once_at_the_end_of_a_turn_which_they_make_short(served: Served) -> None:
+def test_changes_shorten_the_iteration_and_are_reported_once_at_its_end(served: Served) -> None:
     served.node.keyspace.start_journals(lambda _: None)
     client = ask_for_ever(served, request("set", "a", 1))
     served.connect().sendall(request("set", "b", 1))

@@ -1,4 +1,4 @@
-"""A process that nobody asks wakes up less often, and is awake at once when somebody does."""
+"""Idle mode: an idle process wakes up less often and resumes immediately on a request."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def counted(process: Process, *, rests: bool = True) -> tuple[PeriodicTask, list
     return duty, times
 
 
-def test_rest_begins_when_nothing_has_happened_for_a_while() -> None:
+def test_idle_mode_starts_after_a_quiet_period() -> None:
     process = Process()
     process.run(REST_AFTER_SECONDS - INTERVAL_SECONDS)
     assert not process.rest.is_on
@@ -39,14 +39,14 @@ def test_rest_begins_when_nothing_has_happened_for_a_while() -> None:
     assert process.rest.is_on
 
 
-def test_a_process_that_has_something_due_does_not_rest() -> None:
+def test_process_with_pending_work_is_not_idle() -> None:
     process = Process()
     process.asked = None
     process.run(3 * REST_AFTER_SECONDS)
     assert not process.rest.is_on
 
 
-def test_duties_that_may_rest_are_done_once_in_its_tick_and_others_as_ever() -> None:
+def test_only_idle_aware_tasks_slow_down() -> None:
     process = Process()
     process.run(REST_AFTER_SECONDS)
     (_, seldom), (_, often) = counted(process), counted(process, rests=False)
@@ -55,7 +55,7 @@ def test_duties_that_may_rest_are_done_once_in_its_tick_and_others_as_ever() -> 
     assert len(often) == 2 * REST_TICK_SECONDS / INTERVAL_SECONDS
 
 
-def test_a_request_has_duties_go_on_at_their_own_pace_but_none_that_was_stopped() -> None:
+def test_request_restores_the_task_interval_but_restarts_no_stopped_task() -> None:
     process = Process()
     process.run(REST_AFTER_SECONDS)
     (_, times), (stopped, never) = counted(process), counted(process)

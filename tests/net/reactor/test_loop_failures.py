@@ -27,7 +27,7 @@ pytestmark = pytest.mark.usefixtures("logged")
 @pytest.mark.skipif(not COMPILED, reason="only the compiled loop reports changes after the replies")
 @pytest.mark.parametrize("error", [MemoryError, asyncio.CancelledError])
 @pytest_twisted.ensureDeferred
-async def test_the_loop_goes_on_and_reports_the_change_again(
+async def test_loop_continues_and_reports_the_change_again(
     doors: Doors, lean: EpollReactor, logged: Sequence[dict[str, Any]], error: type[BaseException]
 ) -> None:
     factory = client_factory()

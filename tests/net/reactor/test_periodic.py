@@ -1,4 +1,4 @@
-"""What is done again and again."""
+"""Periodic tasks."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 NO_DESCRIPTOR = OSError(errno.EMFILE, "Too many open files")
 
 
-def test_a_duty_that_fails_is_done_again(logged: Sequence[dict[str, Any]]) -> None:
+def test_task_keeps_running_after_an_exception(logged: Sequence[dict[str, Any]]) -> None:
     clock, times = Clock(), []
 
     def work() -> Deferred[None] | None:
@@ -39,7 +39,7 @@ def test_a_duty_that_fails_is_done_again(logged: Sequence[dict[str, Any]]) -> No
     assert [event["log_failure"].value for event in logged] == [NO_DESCRIPTOR]
 
 
-def test_a_fault_that_lasts_is_told_now_and_then(logged: Sequence[dict[str, Any]]) -> None:
+def test_persistent_error_is_logged_at_a_limited_rate(logged: Sequence[dict[str, Any]]) -> None:
     clock = Clock()
     duty = PeriodicTask(lambda: 1 / 0, clock)
     duty.start(0.5)
@@ -47,7 +47,7 @@ def test_a_fault_that_lasts_is_told_now_and_then(logged: Sequence[dict[str, Any]
     assert len(logged) == 2
 
 
-def test_an_answer_that_comes_later_is_waited_for() -> None:
+def test_returned_deferred_is_awaited() -> None:
     clock, answers = Clock(), []
 
     def work() -> Deferred[None]:
@@ -63,7 +63,7 @@ def test_an_answer_that_comes_later_is_waited_for() -> None:
     assert len(answers) == 2
 
 
-def test_times_that_have_passed_are_left_out() -> None:
+def test_missed_runs_are_skipped() -> None:
     clock, times = Clock(), []
     duty = PeriodicTask(lambda: times.append(clock.seconds()), clock)
     duty.start(1.0)
@@ -72,7 +72,7 @@ def test_times_that_have_passed_are_left_out() -> None:
     assert times == [0, 3.5, 4, 5]
 
 
-def test_a_duty_may_stop_itself_and_be_begun_anew() -> None:
+def test_task_can_stop_itself_and_be_restarted() -> None:
     clock, times = Clock(), []
 
     def work() -> None:
@@ -88,7 +88,7 @@ def test_a_duty_may_stop_itself_and_be_begun_anew() -> None:
     assert not clock.getDelayedCalls()
 
 
-def test_what_an_earlier_start_waits_for_begins_nothing_in_a_later_one() -> None:
+def test_deferred_from_before_a_restart_schedules_nothing() -> None:
     clock, answers = Clock(), []
 
     def work() -> Deferred[None]:
@@ -104,12 +104,12 @@ def test_what_an_earlier_start_waits_for_begins_nothing_in_a_later_one() -> None
     assert len(clock.getDelayedCalls()) == 1
 
 
-def test_every_periodic_duty_of_the_project_is_one_that_no_exception_ends() -> None:
+def test_no_source_file_uses_looping_call() -> None:
     sources = Path(hypercache.__file__).parent.rglob("*.py")
     assert not [path.name for path in sources if "import LoopingCall" in path.read_text()]
 
 
-def test_duties_of_one_interval_are_done_at_the_same_moments() -> None:
+def test_tasks_with_the_same_interval_are_aligned() -> None:
     clock: Any = Clock()
     clock.began = 7.0
     clock.advance(7.0625)

@@ -30,13 +30,13 @@ if TYPE_CHECKING:
 PLACE = "tcp:0:interface=127.0.0.1"
 
 
-def test_the_installed_twisted_has_all_that_is_needed(logged: Sequence[dict[str, Any]]) -> None:
+def test_installed_twisted_has_the_required_internals(logged: Sequence[dict[str, Any]]) -> None:
     twisted_internals.warn_of_missing_internals(reactor)
     assert not logged
 
 
 @pytest_twisted.ensureDeferred
-async def test_replies_keep_their_order_without_a_look_at_twisteds_buffers(
+async def test_replies_stay_ordered_without_reading_twisteds_private_buffers(
     doors: Doors, lean: EpollReactor, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def hidden(name: str) -> property:

@@ -1,4 +1,4 @@
-"""How a client sees its connection end, whatever the node ends it for: in order, behind the replies that were under way."""
+"""Server-initiated close of a client connection: pending replies first, then a clean EOF."""
 
 from __future__ import annotations
 
@@ -47,9 +47,7 @@ WAYS = [kill, stop, time_out, quit_]
 
 @pytest.mark.parametrize("end", WAYS)
 @pytest_twisted.ensureDeferred
-async def test_an_idle_client_reads_the_end_of_file(
-    doors: Doors, lean: EpollReactor, end: Callable[[ClientFactory, Any], None]
-) -> None:
+async def test_idle_client_reads_eof(doors: Doors, lean: EpollReactor, end: Callable[[ClientFactory, Any], None]) -> None:
     factory = client_factory()
     remote = await doors.dial(await doors.listen(PLACE, factory, lean))
     remote.transport.write(request(b"PING"))
@@ -62,11 +60,11 @@ async def test_an_idle_client_reads_the_end_of_file(
 
 @pytest.mark.parametrize("end", WAYS)
 @pytest_twisted.ensureDeferred
-async def test_replies_that_were_under_way_come_before_the_end(
+async def test_pending_replies_arrive_before_eof(
     doors: Doors, lean: EpollReactor, end: Callable[[ClientFactory, Any], None]
 ) -> None:
     factory = client_factory()
-    # So much is in the kernel's buffers, where a reset would leave it.
+    # This fits in the kernel buffers, where a reset would discard it.
     value = bytes(100_000)
     factory.server.keyspace.by_index(0).put(b"k", value)
     remote = await doors.dial(await doors.listen(PLACE, factory, lean))
@@ -81,7 +79,7 @@ async def test_replies_that_were_under_way_come_before_the_end(
 
 
 @pytest_twisted.ensureDeferred
-async def test_a_subscriber_is_told_what_was_published_before_the_node_stops(doors: Doors, lean: EpollReactor) -> None:
+async def test_subscriber_gets_published_messages_before_shutdown(doors: Doors, lean: EpollReactor) -> None:
     factory = client_factory()
     channels = factory.server.channels
     channels.clock = lean
@@ -96,7 +94,7 @@ async def test_a_subscriber_is_told_what_was_published_before_the_node_stops(doo
 
 
 @pytest_twisted.ensureDeferred
-async def test_a_client_that_is_cut_for_not_reading_finds_what_was_sent_and_the_end(doors: Doors, lean: EpollReactor) -> None:
+async def test_disconnected_slow_reader_gets_the_sent_data_and_eof(doors: Doors, lean: EpollReactor) -> None:
     factory = client_factory(output_pause=1 << 20, output_stall=0.2)
     value = bytes(64 << 20)
     factory.server.keyspace.by_index(0).put(b"k", value)
@@ -113,7 +111,7 @@ async def test_a_client_that_is_cut_for_not_reading_finds_what_was_sent_and_the_
 
 
 @pytest_twisted.ensureDeferred
-async def test_whoever_killed_a_client_is_answered_after_its_end(doors: Doors, lean: EpollReactor) -> None:
+async def test_killed_connection_closes_before_the_killer_gets_its_reply(doors: Doors, lean: EpollReactor) -> None:
     factory = client_factory()
     port = await doors.listen(PLACE, factory, lean)
     with socket.create_connection(("127.0.0.1", port.getHost().port)) as killed:
@@ -121,15 +119,13 @@ async def test_whoever_killed_a_client_is_answered_after_its_end(doors: Doors, l
         await until(lambda: len(factory))
         near = next(iter(factory))
         near.kill()
-        # Not a turn later: whoever is answered now may take this connection out of a pool.
+        # The close must be synchronous: the killer may take this connection from a pool right after its reply.
         assert killed.recv(1) == b""
 
 
 @pytest.mark.parametrize("asked", [request(b"PING"), request(b"GET", b"k"), request(b"SUBSCRIBE", b"a")])
 @pytest_twisted.ensureDeferred
-async def test_a_client_that_is_gone_leaves_nothing_to_the_garbage_collector(
-    doors: Doors, lean: EpollReactor, asked: bytes
-) -> None:
+async def test_closed_client_leaves_no_reference_cycles(doors: Doors, lean: EpollReactor, asked: bytes) -> None:
     factory = client_factory()
     factory.server.keyspace.by_index(0).put(b"k", bytes(8 << 20))
     port = await doors.listen(PLACE, factory, lean)
@@ -150,7 +146,7 @@ async def test_a_client_that_is_gone_leaves_nothing_to_the_garbage_collector(
 @pytest.mark.filterwarnings("ignore:Passing pyOpenSSL (X509|PKey) objects:DeprecationWarning")
 @pytest.mark.parametrize("end", WAYS)
 @pytest_twisted.ensureDeferred
-async def test_tls_says_goodbye(
+async def test_tls_connection_closes_cleanly(
     doors: Doors, lean: EpollReactor, tmp_path: Path, end: Callable[[ClientFactory, Any], None]
 ) -> None:
     pem = write_certificate(tmp_path)

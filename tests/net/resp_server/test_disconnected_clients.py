@@ -1,4 +1,4 @@
-"""A client that has gone is noticed, also while it is blocked or paused, and takes nothing from a list."""
+"""Disconnects of blocked or paused clients are detected, and such clients pop no list elements."""
 
 from __future__ import annotations
 
@@ -90,7 +90,7 @@ async def test_a_close_that_was_not_read_yet_leaves_the_job_to_the_next_client(d
     await until(lambda: len(factory) == 1)
 
 
-def test_what_a_blocked_client_sent_ahead_runs_in_order_one_read_at_a_time() -> None:
+def test_pipeline_behind_a_blocking_command_runs_in_order_one_read_at_a_time() -> None:
     clock = Clock()
     factory = blocking_factory(clock)
     client, wire = connected(factory)

@@ -1,4 +1,4 @@
-"""The RESP door over real sockets, and over memory where a clock must be advanced."""
+"""RESP client port, on real sockets or on an in-memory transport with a fake clock."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ old_certificates = pytest.mark.filterwarnings("ignore:Passing pyOpenSSL (X509|PK
 
 
 class Wire(StringTransport):
-    """A transport of memory that counts its writes, fills up when told to, and ends as a connection does."""
+    """In-memory transport that records write sizes and aborts, and can simulate a full buffer."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -46,7 +46,7 @@ class Wire(StringTransport):
             self.producer.pauseProducing()
 
     def drain(self) -> None:
-        """Take one piece off a full transport."""
+        """Let the producer write one more chunk."""
         assert self.producer is not None
         self.producer.resumeProducing()
 
@@ -86,7 +86,7 @@ def test_a_pipeline_is_answered_in_one_write() -> None:
     assert len(wire.writes) == 1
 
 
-def test_a_command_that_comes_by_single_bytes_is_run_once_whole() -> None:
+def test_command_sent_byte_by_byte_runs_when_complete() -> None:
     client, wire = connected(client_factory(Clock()))
     for byte in request(b"SET", b"k", b"v"):
         assert wire.value() == b""
@@ -113,7 +113,7 @@ async def test_64_mib_go_both_ways_and_others_are_served_meanwhile(doors: Doors,
 
 
 @pytest_twisted.ensureDeferred
-async def test_a_client_that_never_reads_is_paused_then_cut(doors: Doors, lean: EpollReactor) -> None:
+async def test_client_that_never_reads_is_paused_and_then_disconnected(doors: Doors, lean: EpollReactor) -> None:
     factory = client_factory(output_pause=MIB, output_max=64 * MIB, output_stall=0.3)
     store_of(factory).put(b"k", bytes(100_000))
     port = await doors.listen(PLACE, factory, lean)
@@ -130,7 +130,7 @@ async def test_a_client_that_never_reads_is_paused_then_cut(doors: Doors, lean: 
     await until(lambda: len(factory) == 1)
 
 
-def test_a_client_over_the_limit_of_replies_is_cut_at_once() -> None:
+def test_client_over_the_output_limit_is_disconnected_immediately() -> None:
     clock = Clock()
     factory = client_factory(clock, clock.seconds, output_pause=10 * MIB, output_max=2 * MIB)
     store_of(factory).put(b"k", bytes(MIB))
@@ -160,7 +160,7 @@ def test_one_large_reply_may_exceed_the_limit() -> None:
     assert not wire.aborted
 
 
-def test_a_client_is_not_read_from_while_too_much_waits_and_is_again_afterwards() -> None:
+def test_reading_pauses_on_an_output_backlog_and_resumes() -> None:
     clock = Clock()
     factory = client_factory(clock, clock.seconds, output_pause=MIB)
     store_of(factory).put(b"k", bytes(2 * MIB))
@@ -173,7 +173,7 @@ def test_a_client_is_not_read_from_while_too_much_waits_and_is_again_afterwards(
     assert wire.producerState == "producing"
 
 
-def test_a_slow_reader_that_makes_progress_is_not_cut_and_one_that_stops_is() -> None:
+def test_slow_reader_is_disconnected_only_if_it_stops_making_progress() -> None:
     clock = Clock()
     factory = client_factory(clock, clock.seconds, output_stall=60.0)
     store_of(factory).put(b"k", bytes(4 * MIB))
@@ -190,8 +190,8 @@ def test_a_slow_reader_that_makes_progress_is_not_cut_and_one_that_stops_is() ->
 
 
 @pytest_twisted.ensureDeferred
-async def test_a_reader_of_a_few_bytes_at_a_time_is_not_cut(doors: Doors, lean: EpollReactor) -> None:
-    # Slower than what the kernel reports as room: only its own count shows that anything is read.
+async def test_very_slow_reader_is_not_disconnected(doors: Doors, lean: EpollReactor) -> None:
+    # The reader is too slow to make the socket writable; only the kernel's unsent byte count shows progress.
     clock = Clock()
     factory = client_factory(clock, clock.seconds, output_stall=100.0)
     store_of(factory).put(b"k", bytes(16 * MIB))
@@ -202,7 +202,7 @@ async def test_a_reader_of_a_few_bytes_at_a_time_is_not_cut(doors: Doors, lean: 
     near = next(iter(factory))
     await until(lambda: near.describe()["omem"])
     for _ in range(50):
-        # Long replies leave a piece a turn, until the kernel is full.
+        # Large replies are sent one chunk per iteration until the socket buffer is full.
         clock.advance(0.01)
         await turns(2)
     for _ in range(3):
@@ -231,7 +231,7 @@ def test_quit_closes_after_all_replies(blocked: bool) -> None:
 
 
 @pytest_twisted.ensureDeferred
-async def test_quit_behind_a_large_reply_ends_the_connection_of_a_slow_reader(doors: Doors, lean: EpollReactor) -> None:
+async def test_quit_after_a_large_reply_closes_a_slow_readers_connection(doors: Doors, lean: EpollReactor) -> None:
     factory = client_factory()
     value = bytes(8 * MIB)
     store_of(factory).put(b"k", value)
@@ -263,7 +263,7 @@ async def test_tls_clients_are_served_and_quit(doors: Doors, lean: EpollReactor,
     await until(lambda: not len(factory))
 
 
-def test_a_closing_client_that_does_not_read_its_last_replies_is_cut() -> None:
+def test_closing_client_that_does_not_read_is_aborted() -> None:
     clock = Clock()
     factory = client_factory(clock, clock.seconds, output_stall=60.0)
     client, wire = connected(factory)
@@ -274,7 +274,7 @@ def test_a_closing_client_that_does_not_read_its_last_replies_is_cut() -> None:
 
 
 @pytest_twisted.ensureDeferred
-async def test_clients_over_the_maximum_are_told_and_closed(doors: Doors, lean: EpollReactor) -> None:
+async def test_clients_over_max_clients_get_an_error_and_are_closed(doors: Doors, lean: EpollReactor) -> None:
     factory = client_factory(max_clients=2)
     port = await doors.listen(PLACE, factory, lean)
     first, second = await doors.dial(port), await doors.dial(port)
@@ -317,7 +317,7 @@ def test_an_idle_client_is_closed_after_the_timeout_and_a_busy_one_is_not() -> N
     factory.doStop()
 
 
-def test_a_half_written_command_is_held_within_the_limit_only() -> None:
+def test_incomplete_command_is_limited_by_the_query_buffer() -> None:
     factory = client_factory(Clock(), query_buffer=10_000)
     held, wire = connected(factory)
     held.dataReceived(b"*2\r\n$4\r\nECHO\r\n$20000\r\n" + bytes(5_000))
@@ -328,14 +328,14 @@ def test_a_half_written_command_is_held_within_the_limit_only() -> None:
     assert wire.disconnecting
 
 
-def test_a_protocol_error_is_told_after_the_replies_before_it_and_closes() -> None:
+def test_protocol_error_follows_earlier_replies_and_closes() -> None:
     client, wire = connected(client_factory(Clock()))
     client.dataReceived(request(b"PING") + b"*1\r\n!\r\n")
     assert wire.value() == b"+PONG\r\n-ERR Protocol error: expected '$', got '!'\r\n"
     assert wire.disconnecting
 
 
-def test_a_killed_client_ends_at_once() -> None:
+def test_killed_client_is_closed_immediately() -> None:
     factory = client_factory(Clock())
     killer, wire = connected(factory)
     victim, other = connected(factory)
@@ -344,7 +344,7 @@ def test_a_killed_client_ends_at_once() -> None:
     assert other.aborted
 
 
-def test_at_shutdown_replies_go_out_and_everybody_is_closed() -> None:
+def test_shutdown_flushes_replies_and_closes_all_clients() -> None:
     clock = Clock()
     factory = client_factory(clock, clock.seconds)
     store_of(factory).put(b"k", bytes(MIB))
@@ -365,7 +365,7 @@ def test_at_shutdown_replies_go_out_and_everybody_is_closed() -> None:
     assert drained.called
 
 
-def test_at_shutdown_nobody_waits_for_who_does_not_read() -> None:
+def test_shutdown_does_not_wait_for_a_stalled_reader() -> None:
     clock = Clock()
     factory = client_factory(clock, clock.seconds, output_stall=60.0)
     store_of(factory).put(b"k", bytes(MIB))
@@ -382,7 +382,7 @@ def test_at_shutdown_nobody_waits_for_who_does_not_read() -> None:
     assert not slow.aborted
 
 
-def test_paused_clients_go_on_when_the_pause_ends_or_is_lifted() -> None:
+def test_paused_clients_resume_on_timeout_or_unpause() -> None:
     clock = Clock()
     factory = client_factory(clock, clock.seconds)
     admin, _ = connected(factory)
@@ -392,7 +392,7 @@ def test_paused_clients_go_on_when_the_pause_ends_or_is_lifted() -> None:
         admin.dataReceived(request(b"CLIENT", b"PAUSE", b"1000", b"WRITE"))
         client.dataReceived(request(b"PING") + request(b"SET", b"k", b"v") + request(b"GET", b"k"))
         assert wire.value() == b"+PONG\r\n"
-        # Its close must be noticed meanwhile.
+        # Reading continues, so that a disconnect is detected.
         assert wire.producerState == "producing"
         for _ in range(10):
             clock.advance(0.02)
@@ -407,7 +407,7 @@ def test_paused_clients_go_on_when_the_pause_ends_or_is_lifted() -> None:
         assert wire.producerState == "producing"
 
 
-def test_a_pause_that_becomes_one_of_writes_lets_reads_go() -> None:
+def test_downgrading_a_pause_to_write_releases_reads() -> None:
     clock = Clock()
     factory = client_factory(clock, clock.seconds)
     admin, _ = connected(factory)
@@ -420,7 +420,7 @@ def test_a_pause_that_becomes_one_of_writes_lets_reads_go() -> None:
     assert wire.value() == b"$-1\r\n"
 
 
-def test_waiting_out_a_pause_runs_no_command_again_and_again() -> None:
+def test_paused_commands_are_not_polled() -> None:
     clock = Clock()
     factory = client_factory(clock, clock.seconds)
     admin, _ = connected(factory)
@@ -468,7 +468,7 @@ async def test_2000_idle_connections_cost_next_to_nothing(doors: Doors, lean: Ep
     assert lean.getReaders() == [port]
 
 
-def test_the_counters_count() -> None:
+def test_connection_counters() -> None:
     factory = client_factory(Clock())
     client, _ = connected(factory)
     client.dataReceived(request(b"PING"))
@@ -477,7 +477,7 @@ def test_the_counters_count() -> None:
     assert (factory.accepted, factory.bytes_in, factory.bytes_out) == (0, 0, 0)
 
 
-def test_a_client_is_listed_no_more_once_another_has_killed_it() -> None:
+def test_killed_client_is_not_listed() -> None:
     factory = client_factory()
     (killed, wire), (other, answers) = connected(factory), connected(factory)
     other.dataReceived(request(b"CLIENT", b"KILL", b"ID", b"%d" % killed.session.client_id) + request(b"CLIENT", b"LIST"))

@@ -1,4 +1,4 @@
-"""Two sides of a link and a pipe of memory between them, for the streams alone."""
+"""In-memory pipe between two stream multiplexers, without a link."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def payload(stream_id: int, body: bytes) -> bytes:
 
 
 class Side:
-    """One side of a link: its streams, what it sends, and what has come, by who opened the stream and its id."""
+    """One side of the pipe: its streams, outgoing frames and received messages by stream ID."""
 
     def __init__(self, *, dialled: bool, most: int = MOST) -> None:
         self.metrics = MessageMetrics(SCHEMA)
@@ -38,7 +38,7 @@ class Side:
         self.held: list[tuple[Stream, int]] = []
         self.met: dict[int, Stream] = {}
         self.updates = 0
-        # Of which streams messages are held, not handled at once.
+        # Selects the streams whose messages are buffered instead of consumed immediately.
         self.holds: Callable[[int], bool] = lambda stream_id: False
 
     def _stir(self) -> None:
@@ -53,7 +53,7 @@ class Side:
         stream.put(TYPE, payload(stream.stream_id, body))
 
     def pump(self, most_bytes: int = STREAM_TURN_BYTES) -> list[tuple[int, bytes]]:
-        """Write what may be written; urgent frames first."""
+        """Move sendable frames to the wire, urgent frames first."""
         self.wire += self.urgent
         self.urgent.clear()
         frames = self.streams.take(most_bytes)
@@ -72,7 +72,7 @@ class Side:
                 self.other.take(extension.stream, len(data), body)
                 return
         else:
-            # It must fit its layout.
+            # Check that the message survives encoding.
             frame = type(frame).decode_payload(frame.encode_payload())
         if isinstance(frame, WindowUpdate):
             self.other.updates += 1
@@ -107,7 +107,7 @@ def pair(most: int = MOST) -> tuple[Side, Side]:
 
 
 def settle(*sides: Side) -> None:
-    """Let everything go back and forth until nothing moves any more."""
+    """Exchange frames until all sides are idle."""
     moved = True
     while moved:
         moved = False
@@ -119,12 +119,12 @@ def settle(*sides: Side) -> None:
 
 
 def resets(side: Side) -> list[tuple[int, int]]:
-    """Return stream and code of the StreamResets that wait in the urgent lane."""
+    """Return (stream, code) of the StreamResets queued in the urgent lane."""
     return [(each.stream, each.code) for each in side.urgent if isinstance(each, StreamReset)]
 
 
 class Producer:
-    """An `IPushProducer` that notes what it is told, and fills its stream when it may."""
+    """`IPushProducer` that records its calls and fills its stream when resumed."""
 
     def __init__(self, fill: Callable[[], None] = lambda: None) -> None:
         self.calls: list[str] = []

@@ -1,4 +1,4 @@
-"""Streams: how much may be under way, what that costs in memory, and how the streams share the link."""
+"""Stream flow control: credit windows, memory limits and fairness."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 # Credit
 
 
-def test_a_message_longer_than_the_window_goes() -> None:
+def test_message_larger_than_the_window_is_sent() -> None:
     dialler, listener = pair()
     stream = dialler.open()
     for number in range(3):
@@ -41,7 +41,7 @@ def test_a_message_longer_than_the_window_goes() -> None:
     assert [len(body) for body in listener.got[1]] == [STREAM_WINDOW_BYTES + 1] * 3
 
 
-def test_a_message_longer_than_the_credit_that_is_left_goes() -> None:
+def test_message_larger_than_the_remaining_credit_is_sent() -> None:
     dialler, listener = pair()
     listener.holds = lambda stream_id: True
     stream = dialler.open()
@@ -58,7 +58,7 @@ def test_a_message_longer_than_the_credit_that_is_left_goes() -> None:
     assert len(listener.got[1]) == 3
 
 
-def test_a_receiver_that_waits_for_more_than_half_a_window_gets_it() -> None:
+def test_receiver_holding_most_of_the_window_still_returns_credit() -> None:
     dialler, listener = pair()
     listener.holds = lambda stream_id: True
     stream = dialler.open()
@@ -66,7 +66,7 @@ def test_a_receiver_that_waits_for_more_than_half_a_window_gets_it() -> None:
         dialler.put(stream, b"part")
     settle(dialler, listener)
     assert len(listener.held) == STREAM_WINDOW_COUNT
-    # It handles one, and needs one more to handle any other.
+    # The receiver consumes one message and needs a new one before it can consume the next.
     for more in range(1, 6):
         dialler.put(stream, b"part")
         taken, size = listener.held.pop()
@@ -75,7 +75,7 @@ def test_a_receiver_that_waits_for_more_than_half_a_window_gets_it() -> None:
         assert len(listener.got[1]) == STREAM_WINDOW_COUNT + more
 
 
-def test_credit_that_was_kept_back_is_given_when_the_window_fills_up() -> None:
+def test_withheld_credit_is_returned_when_the_window_fills() -> None:
     dialler, listener = pair()
     stream = dialler.open()
     dialler.put(stream, b"handled at once")
@@ -89,7 +89,7 @@ def test_credit_that_was_kept_back_is_given_when_the_window_fills_up() -> None:
     assert len(listener.got[1]) == STREAM_WINDOW_COUNT + 1
 
 
-def test_credit_comes_in_few_messages() -> None:
+def test_window_updates_are_batched() -> None:
     dialler, listener = pair()
     stream = dialler.open()
     for _ in range(10):
@@ -100,7 +100,7 @@ def test_credit_comes_in_few_messages() -> None:
     assert dialler.updates == 20
 
 
-def test_a_window_that_is_never_credited_holds_the_sender_and_its_memory_bounded() -> None:
+def test_sender_without_credit_blocks_with_bounded_memory() -> None:
     dialler, listener = pair()
     listener.holds = lambda stream_id: True
     stream = dialler.open()
@@ -117,7 +117,7 @@ def test_a_window_that_is_never_credited_holds_the_sender_and_its_memory_bounded
     assert not dialler.streams.ready
 
 
-def test_large_messages_that_wait_are_bounded_by_their_bytes() -> None:
+def test_outbox_is_limited_in_bytes() -> None:
     dialler, _ = pair()
     stream = dialler.open()
     big = bytes(STREAM_WINDOW_BYTES // 2)
@@ -132,7 +132,7 @@ def test_large_messages_that_wait_are_bounded_by_their_bytes() -> None:
 @pytest.mark.parametrize(
     ("messages", "size"), [(STREAM_WINDOW_COUNT, 10), (STREAM_WINDOW_BYTES // (1 << 20), 1 << 20)], ids=["count", "bytes"]
 )
-def test_more_than_the_window_is_not_taken_and_ends_the_stream(messages: int, size: int) -> None:
+def test_window_overrun_resets_the_stream(messages: int, size: int) -> None:
     listener = Side(dialled=False)
     ends: list[int] = []
     for _ in range(messages):
@@ -145,13 +145,13 @@ def test_more_than_the_window_is_not_taken_and_ends_the_stream(messages: int, si
     assert ends == [OVERRUN]
     assert listener.metrics.refused_stream_messages == 1
     assert listener.streams.held_bytes == 0
-    # What its handlers still do gives no credit.
+    # Consuming a message after the reset returns no credit.
     assert stream is not None
     stream.consumed(size)
     assert len(listener.urgent) == 1
 
 
-def test_handling_a_message_twice_gives_no_more_credit_than_there_was() -> None:
+def test_consuming_twice_returns_no_extra_credit() -> None:
     listener = Side(dialled=False)
     stream = listener.streams.arrived(1, 10)
     assert stream is not None
@@ -161,7 +161,7 @@ def test_handling_a_message_twice_gives_no_more_credit_than_there_was() -> None:
     assert listener.streams.held_bytes == 0
 
 
-def test_who_has_sent_all_gets_no_more_credit() -> None:
+def test_finished_sender_gets_no_more_credit() -> None:
     dialler, listener = pair()
     listener.holds = lambda stream_id: True
     stream = dialler.open()
@@ -173,7 +173,7 @@ def test_who_has_sent_all_gets_no_more_credit() -> None:
     assert not listener.urgent
 
 
-def test_credit_for_more_bytes_than_its_field_can_say_comes_in_pieces() -> None:
+def test_credit_above_32_bits_is_split_across_updates() -> None:
     listener = Side(dialled=False)
     stream = listener.streams.arrived(1, 5 << 30)
     assert stream is not None
@@ -183,7 +183,7 @@ def test_credit_for_more_bytes_than_its_field_can_say_comes_in_pieces() -> None:
     assert all(update.encode_payload() for update in listener.urgent)
 
 
-def test_credit_without_end_is_taken_and_stays_a_number() -> None:
+def test_excess_credit_is_clamped() -> None:
     dialler = Side(dialled=True)
     stream = dialler.open()
     for _ in range(100):
@@ -192,7 +192,7 @@ def test_credit_without_end_is_taken_and_stays_a_number() -> None:
     dialler.streams.credited(WindowUpdate(77, 1, 1))
 
 
-def test_what_is_skipped_is_credited_too() -> None:
+def test_skipped_messages_are_credited() -> None:
     listener = Side(dialled=False)
     for _ in range(STREAM_WINDOW_COUNT // 2):
         listener.streams.skipped(1, 10, told=True)
@@ -208,7 +208,7 @@ def small_store() -> Iterator[int]:
         yield 1000
 
 
-def test_where_all_streams_hold_too_much_the_one_that_holds_most_is_given_up(small_store: int) -> None:
+def test_largest_stream_is_reset_when_the_total_limit_is_exceeded(small_store: int) -> None:
     listener = Side(dialled=False)
     ends: dict[int, list[int]] = {1: [], 3: [], 5: []}
     for stream_id, size in ((1, 300), (3, 500), (5, 250)):
@@ -222,7 +222,7 @@ def test_where_all_streams_hold_too_much_the_one_that_holds_most_is_given_up(sma
     assert listener.streams.held_bytes == 800
 
 
-def test_where_others_hold_all_of_it_and_are_over_the_newest_is_given_up(small_store: int) -> None:
+def test_new_stream_is_reset_if_closed_streams_hold_the_whole_limit(small_store: int) -> None:
     listener = Side(dialled=False)
     stream = listener.streams.arrived(1, 1000)
     assert stream is not None
@@ -260,11 +260,11 @@ def test_a_stalled_stream_stalls_no_other() -> None:
     st.sampled_from((1, 10_000, STREAM_TURN_BYTES)),
 )
 @settings(max_examples=30, deadline=None)
-def test_streams_that_always_have_something_to_send_are_served_alike(sizes: list[int], turn: int) -> None:
+def test_backlogged_streams_get_equal_shares(sizes: list[int], turn: int) -> None:
     dialler, _ = pair()
     streams = [dialler.open() for _ in sizes]
     for stream in streams:
-        # Without credit it would have nothing that it may send.
+        # Rule out credit as a limit.
         dialler.streams.credited(WindowUpdate(stream.stream_id, 1 << 30, 1 << 30))
     served = dict.fromkeys((stream.stream_id for stream in streams), 0)
     bodies = [bytes(size) for size in sizes]
@@ -285,7 +285,7 @@ def test_streams_that_always_have_something_to_send_are_served_alike(sizes: list
 
 
 def deliver_all(dialler: Side, listener: Side) -> None:
-    """Have everything handled, and the credit back, without another turn of the dialler's."""
+    """Deliver all frames and return the credit, without letting the dialer send again."""
     while dialler.wire:
         dialler.deliver()
     listener.pump()
@@ -293,7 +293,7 @@ def deliver_all(dialler: Side, listener: Side) -> None:
         listener.deliver()
 
 
-def test_one_turn_serves_many_streams() -> None:
+def test_one_iteration_serves_many_streams() -> None:
     dialler, _ = pair()
     streams = [dialler.open() for _ in range(4)]
     for stream in streams:
@@ -304,7 +304,7 @@ def test_one_turn_serves_many_streams() -> None:
     assert sum(len(data) for _, data in frames) <= STREAM_TURN_BYTES + STREAM_SHARE_BYTES
 
 
-def test_who_was_silent_saves_nothing_up_and_who_was_alone_owes_nothing() -> None:
+def test_idle_stream_accumulates_no_share_and_a_lone_stream_no_deficit() -> None:
     dialler, listener = pair()
     busy, late = dialler.open(), dialler.open()
     dialler.put(busy, bytes(3 << 20))
@@ -317,7 +317,7 @@ def test_who_was_silent_saves_nothing_up_and_who_was_alone_owes_nothing() -> Non
     assert len(turn) > 60
 
 
-def test_who_begins_later_is_served_like_the_others_from_then_on() -> None:
+def test_late_stream_gets_an_equal_share_from_its_start() -> None:
     dialler, _ = pair()
     busy, late = dialler.open(), dialler.open()
     for _ in range(100):
@@ -330,7 +330,7 @@ def test_who_begins_later_is_served_like_the_others_from_then_on() -> None:
     assert abs(turn.count(1) - turn.count(3)) <= 2 * (STREAM_SHARE_BYTES // 4000 + 1)
 
 
-def test_who_sends_one_long_message_after_another_pays_for_each() -> None:
+def test_each_large_message_is_charged_to_its_stream() -> None:
     dialler, listener = pair()
     large, small = dialler.open(), dialler.open()
     served = {1: 0, 3: 0}
@@ -345,7 +345,7 @@ def test_who_sends_one_long_message_after_another_pays_for_each() -> None:
     assert abs(served[1] - served[3]) <= 200_000 + 2 * STREAM_SHARE_BYTES
 
 
-def test_a_long_frame_costs_its_stream_as_much_of_the_others_turns() -> None:
+def test_large_frame_delays_its_stream_in_proportion() -> None:
     dialler, _ = pair()
     large, small = dialler.open(), dialler.open()
     dialler.put(large, bytes(200_000))

@@ -1,4 +1,4 @@
-"""Messages that exceed a frame, over whole links: they travel in parts, and are never half there."""
+"""Fragmentation of messages larger than a frame: they are delivered completely or not at all."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ FRAME = 2048
 
 
 class Pair:
-    """Two sides of one link, and what lies between them."""
+    """Both sides of one in-memory link."""
 
     def __init__(self, handle: Any = lambda context, message: DONE, *, capabilities: int = 0x78) -> None:
         self.clock = Clock()
@@ -58,7 +58,7 @@ class Pair:
         self.near.ask(message, lambda number, answer: self.answers.append(answer), extension=extension)
 
     def move(self) -> bool:
-        """Have one round of what was written arrive; return whether there was anything."""
+        """Deliver the pending writes once in each direction and return whether there were any."""
         self.clock.advance(0)
         moved = False
         for wire, link in ((self.near_wire, self.far), (self.far_wire, self.near)):
@@ -74,7 +74,7 @@ class Pair:
             pass
 
 
-def test_a_request_and_an_answer_that_exceed_a_frame_arrive_whole() -> None:
+def test_fragmented_request_and_response_are_reassembled() -> None:
     pair = Pair(lambda context, message: CommandReply(message.commands[::-1]))
     data = bytes(range(256)) * 200
     pair.send(Command(2, 0, "", data), Extension(stamp=5 << 64 | 1, more=More(follows=3)))
@@ -87,7 +87,7 @@ def test_a_request_and_an_answer_that_exceed_a_frame_arrive_whole() -> None:
     assert not len(pair.near.streams) + len(pair.far.streams), "their streams have ended"
 
 
-def test_what_is_sent_behind_a_long_message_does_not_wait_for_it() -> None:
+def test_short_message_overtakes_a_fragmented_one() -> None:
     pair = Pair()
     pair.ask(bytes(MIB))
     pair.ask(b"short")
@@ -99,7 +99,7 @@ def test_what_is_sent_behind_a_long_message_does_not_wait_for_it() -> None:
     assert pair.answers == [DONE, DONE]
 
 
-def test_of_a_message_that_was_not_whole_when_the_link_was_lost_nothing_is_left() -> None:
+def test_link_loss_discards_a_partial_message() -> None:
     pair = Pair()
     pair.ask(bytes(MIB))
     pair.move()
@@ -112,7 +112,7 @@ def test_of_a_message_that_was_not_whole_when_the_link_was_lost_nothing_is_left(
     assert isinstance(answer, LinkLostError)
 
 
-def test_where_all_links_hold_too_much_the_peer_is_told_to_come_again_and_stops_sending() -> None:
+def test_full_reassembly_budget_answers_retry_later_and_stops_the_sender() -> None:
     pair = Pair()
     pair.far.factory.parts = ReassemblyBudget(2 * MIB)
     pair.far.factory.parts.held = MIB + 1
@@ -127,7 +127,7 @@ def test_where_all_links_hold_too_much_the_peer_is_told_to_come_again_and_stops_
     assert len(pair.got) == 1, "the next one begins anew"
 
 
-def test_an_answer_without_room_is_no_answer_since_what_was_asked_may_have_been_done() -> None:
+def test_response_over_the_budget_fails_with_unknown_outcome() -> None:
     pair = Pair(lambda context, message: CommandReply(bytes(MIB)))
     pair.near.factory.parts = ReassemblyBudget(MIB)
     pair.near.factory.parts.held = 1
@@ -137,7 +137,7 @@ def test_an_answer_without_room_is_no_answer_since_what_was_asked_may_have_been_
     assert isinstance(answer, DeadlineError)
 
 
-def test_a_message_that_does_not_become_whole_in_time_is_dropped_and_the_link_stays() -> None:
+def test_incomplete_message_times_out_and_the_link_stays_open() -> None:
     pair = Pair()
     pair.ask(bytes(MIB))
     pair.move()
@@ -152,7 +152,7 @@ def test_a_message_that_does_not_become_whole_in_time_is_dropped_and_the_link_st
     assert len(pair.got) == 1
 
 
-def test_an_answer_that_has_begun_to_arrive_is_waited_for() -> None:
+def test_partial_response_extends_the_request_deadline() -> None:
     pair = Pair(lambda context, message: CommandReply(bytes(4 * MIB)))
     pair.command(b"v")
     for _ in range(4):
@@ -176,21 +176,21 @@ def part(stream: int, offset: int, total: int, body: bytes, message_type: int = 
         part(1, 0, 3, b"123"),
     ],
 )
-def test_parts_that_make_no_message_end_the_link(data: bytes) -> None:
+def test_invalid_fragments_close_the_link(data: bytes) -> None:
     pair = Pair()
     pair.far.dataReceived(data)
     assert pair.far_wire.disconnecting
     assert not pair.got
 
 
-def test_strangers_send_nothing_in_parts() -> None:
+def test_non_members_may_not_send_fragments() -> None:
     pair = Pair()
     pair.far.member = False
     pair.far.dataReceived(part(1, 0, 9, b"1234"))
     assert pair.far_wire.disconnecting
 
 
-def test_a_link_has_so_many_messages_under_way_at_most() -> None:
+def test_concurrent_transfers_per_link_are_limited() -> None:
     pair = Pair()
     for number in range(TRANSFERS_MAX_COUNT + 1):
         pair.far.dataReceived(part(2 * number + 1, 0, 9, b"1234"))
@@ -201,7 +201,7 @@ def test_a_link_has_so_many_messages_under_way_at_most() -> None:
     assert pair.far.factory.parts.held == 9 * TRANSFERS_MAX_COUNT
 
 
-def test_a_stream_that_the_peer_gives_up_fails_what_was_on_its_way_as_not_done() -> None:
+def test_stream_reset_fails_the_request_as_not_executed() -> None:
     pair = Pair()
     pair.ask(bytes(8 * MIB))
     pair.move()
@@ -212,13 +212,13 @@ def test_a_stream_that_the_peer_gives_up_fails_what_was_on_its_way_as_not_done()
     assert isinstance(answer, BusyError)
 
 
-def test_a_peer_without_streams_is_told_that_a_message_is_too_long() -> None:
+def test_message_too_large_for_a_peer_without_streams_raises() -> None:
     pair = Pair(capabilities=Capability.STAMPS)
     with pytest.raises(MessageTooLargeError):
         pair.ask(bytes(MIB))
 
 
-def test_what_is_long_travels_in_parts_however_long_a_frame_may_be() -> None:
+def test_large_messages_are_fragmented_regardless_of_the_frame_limit() -> None:
     factory = peer_factory(clock=Clock())
     link, _ = linked(factory)
     link.establish(Capability(0x78), None, 64 * MIB)
@@ -228,7 +228,7 @@ def test_what_is_long_travels_in_parts_however_long_a_frame_may_be() -> None:
     assert link.longest[ReplicateData.TYPE] == 64 * MIB
 
 
-def test_a_peer_that_takes_what_it_is_sent_is_not_silent() -> None:
+def test_peer_that_drains_its_socket_is_not_silent() -> None:
     clock = Clock()
     link, wire = linked(peer_factory(clock=clock))
     wire.full = True

@@ -1,4 +1,4 @@
-"""Streams under any schedule: every message comes once and in order, memory is bounded, and in the end all is over."""
+"""Streams under random schedules: ordered exactly-once delivery, bounded memory and eventual cleanup."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from tests.net.streams.pipe import MOST, Side, pair, settle
 
 
 class Schedules(RuleBasedStateMachine):
-    """Both sides open, send, end and give up streams in any order; the windows are so small that they are often used up."""
+    """Both sides open, send on, finish and reset streams in any order, with windows small enough to fill often."""
 
     COUNT = 6
     BYTES = 400
@@ -144,7 +144,7 @@ class Schedules(RuleBasedStateMachine):
         for (side, stream_id), bodies in self.sent.items():
             if stream_id not in self.broken:
                 assert side.other.got[stream_id] == bodies
-        # Nobody took the other for a cheat.
+        # Every refusal was local; neither side saw a flow control violation.
         assert sum(side.metrics.refused_stream_messages + side.metrics.refused_requests for side in self.sides) == self.busy
         for _, stream in self.opened:
             stream.finish()

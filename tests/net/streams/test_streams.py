@@ -1,4 +1,4 @@
-"""Streams: their ids, how they end, what is lost with the link, and who sends on them."""
+"""Stream IDs, half-close, reset, link loss and producers."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 # Ids, opening, ending
 
 
-def test_ids_are_odd_for_who_dialled_and_even_for_who_listens_and_never_0() -> None:
+def test_dialer_ids_are_odd_and_listener_ids_are_even_and_nonzero() -> None:
     dialler, listener = pair()
     assert [dialler.open().stream_id for _ in range(3)] == [1, 3, 5]
     assert [listener.open().stream_id for _ in range(3)] == [2, 4, 6]
@@ -56,7 +56,7 @@ def test_an_id_is_used_again_only_after_both_sides_have_ended_it(dialled: bool) 
     assert first.stream_id in used
 
 
-def test_of_65535_streams_opened_at_once_no_more_are_kept_than_allowed() -> None:
+def test_incoming_streams_are_limited() -> None:
     listener = Side(dialled=False, most=1024)
     taken = [stream_id for stream_id in range(1, 1 << 16) if listener.streams.arrived(stream_id, 10) is not None]
     assert taken == list(range(1, 2048, 2))
@@ -65,7 +65,7 @@ def test_of_65535_streams_opened_at_once_no_more_are_kept_than_allowed() -> None
     assert listener.metrics.refused_stream_messages == 65535 - 1024
 
 
-def test_this_side_opens_no_more_than_the_peer_would_take() -> None:
+def test_outgoing_streams_are_limited() -> None:
     dialler = Side(dialled=True, most=1 << 20)
     opened = 0
     for _ in range(65535):
@@ -74,12 +74,12 @@ def test_this_side_opens_no_more_than_the_peer_would_take() -> None:
             opened += 1
         except BusyError:
             pass
-    # Never more than half of its ids, so that each rests before it is used again.
+    # At most half of its IDs are in use, so that no ID is reused immediately.
     assert opened == 16384
     assert dialler.metrics.refused_requests == 65535 - opened
 
 
-def test_a_refused_stream_ends_and_gives_its_place_back() -> None:
+def test_refused_stream_ends_and_frees_its_slot() -> None:
     dialler, listener = pair()
     for _ in range(MOST):
         listener.streams.arrived(101 + 2 * len(listener.streams), 10)
@@ -96,7 +96,7 @@ def test_a_refused_stream_ends_and_gives_its_place_back() -> None:
         dialler.put(stream, b"x")
 
 
-def test_both_sides_may_send_on_a_stream_and_end_their_halves_apart() -> None:
+def test_both_sides_can_send_and_half_close_independently() -> None:
     dialler, listener = pair()
     mine = dialler.open()
     ends: list[int] = []
@@ -118,7 +118,7 @@ def test_both_sides_may_send_on_a_stream_and_end_their_halves_apart() -> None:
     assert len(dialler.streams) == len(listener.streams) == 0
 
 
-def test_the_end_of_a_half_comes_behind_its_messages() -> None:
+def test_half_close_follows_queued_messages() -> None:
     dialler, listener = pair()
     stream = dialler.open()
     for number in range(STREAM_WINDOW_COUNT):
@@ -136,7 +136,7 @@ def test_the_end_of_a_half_comes_behind_its_messages() -> None:
     assert len(dialler.streams) == len(listener.streams) == 0
 
 
-def test_a_half_that_nobody_asks_for_ends_by_itself_when_all_is_handled() -> None:
+def test_unused_half_closes_once_all_messages_are_consumed() -> None:
     dialler, listener = pair()
     listener.holds = lambda stream_id: True
     stream = dialler.open()
@@ -150,7 +150,7 @@ def test_a_half_that_nobody_asks_for_ends_by_itself_when_all_is_handled() -> Non
     assert len(dialler.streams) == len(listener.streams) == 0
 
 
-def test_a_stream_that_the_peer_never_heard_of_ends_without_a_word() -> None:
+def test_stream_unknown_to_the_peer_closes_silently() -> None:
     dialler, listener = pair()
     ends: list[int] = []
     first, second, third = (dialler.open() for _ in range(3))
@@ -167,7 +167,7 @@ def test_a_stream_that_the_peer_never_heard_of_ends_without_a_word() -> None:
     assert listener.met == {}
 
 
-def test_who_opened_a_stream_may_go_on_sending_after_the_peer_has_ended_its_half() -> None:
+def test_opener_can_send_after_the_peer_half_closes() -> None:
     dialler, listener = pair()
     stream = dialler.open()
     dialler.put(stream, b"a")
@@ -183,7 +183,7 @@ def test_who_opened_a_stream_may_go_on_sending_after_the_peer_has_ended_its_half
     assert len(dialler.streams) == len(listener.streams) == 0
 
 
-def test_giving_up_twice_is_giving_up_once() -> None:
+def test_reset_is_idempotent() -> None:
     dialler, listener = pair()
     stream = dialler.open()
     dialler.put(stream, b"a")
@@ -194,7 +194,7 @@ def test_giving_up_twice_is_giving_up_once() -> None:
     assert resets(dialler) == [(1, CANCELLED)]
 
 
-def test_giving_up_drops_what_waits_and_what_comes_and_ends_both_halves() -> None:
+def test_reset_drops_queued_and_incoming_messages_and_closes_both_halves() -> None:
     dialler, listener = pair()
     mine = dialler.open()
     ends: list[int] = []
@@ -219,7 +219,7 @@ def test_giving_up_drops_what_waits_and_what_comes_and_ends_both_halves() -> Non
     assert not dialler.urgent
 
 
-def test_a_receiver_may_give_up_after_it_has_ended_its_own_half() -> None:
+def test_receiver_can_reset_after_half_closing() -> None:
     dialler, listener = pair()
     ends: list[int] = []
     mine = dialler.open()
@@ -239,7 +239,7 @@ def test_a_receiver_may_give_up_after_it_has_ended_its_own_half() -> None:
 
 @pytest.mark.parametrize("first", [FINISHED, CANCELLED])
 @pytest.mark.parametrize("second", [FINISHED, CANCELLED])
-def test_ends_that_cross_end_the_stream_once(first: int, second: int) -> None:
+def test_simultaneous_closes_end_the_stream_once(first: int, second: int) -> None:
     dialler, listener = pair()
     mine = dialler.open()
     dialler.put(mine, b"a")
@@ -253,14 +253,14 @@ def test_ends_that_cross_end_the_stream_once(first: int, second: int) -> None:
     listener.pump()
     settle(dialler, listener)
     assert len(dialler.streams) == len(listener.streams) == 0
-    # A word about it that comes late meets nothing.
+    # A late reset is ignored.
     dialler.streams.reset_received(StreamReset(1, CANCELLED, ""))
     listener.streams.reset_received(StreamReset(1, FINISHED, ""))
     assert not dialler.urgent
     assert not listener.urgent
 
 
-def test_a_stream_that_is_over_cannot_end_the_next_of_its_id() -> None:
+def test_closed_stream_cannot_reset_its_successor_with_the_same_id() -> None:
     dialler, listener = pair()
     old = dialler.open()
     dialler.put(old, b"a")
@@ -274,7 +274,7 @@ def test_a_stream_that_is_over_cannot_end_the_next_of_its_id() -> None:
     assert len(listener.streams) == 1
 
 
-def test_the_end_of_a_half_is_told_once() -> None:
+def test_half_close_is_reported_once() -> None:
     listener = Side(dialled=False)
     ends: list[int] = []
     listener.take(1, 10, b"a")
@@ -284,7 +284,7 @@ def test_the_end_of_a_half_is_told_once() -> None:
     assert ends == [FINISHED]
 
 
-def test_streams_that_are_over_make_room_for_others() -> None:
+def test_closed_streams_free_their_slots() -> None:
     dialler, listener = pair()
     for _ in range(3 * MOST):
         stream = dialler.open()
@@ -295,7 +295,7 @@ def test_streams_that_are_over_make_room_for_others() -> None:
     assert listener.metrics.refused_stream_messages == 0
 
 
-def test_messages_behind_the_end_of_a_half_are_dropped_and_counted() -> None:
+def test_messages_after_half_close_are_dropped_and_counted() -> None:
     listener = Side(dialled=False)
     listener.holds = lambda stream_id: True
     listener.take(1, 10, b"a")
@@ -303,13 +303,13 @@ def test_messages_behind_the_end_of_a_half_are_dropped_and_counted() -> None:
     listener.take(1, 10, b"b")
     assert listener.got[1] == [b"a"]
     assert listener.metrics.refused_stream_messages == 1
-    # An even id is this side's own: nobody else opens it.
+    # Even IDs belong to this side; the peer cannot open them.
     listener.take(2, 10, b"c")
     assert listener.got[2] == []
     assert listener.metrics.refused_stream_messages == 2
 
 
-# Loss, producers, faults
+# Link loss, producers, errors
 
 
 def test_a_lost_link_ends_every_stream_once_and_opens_no_more() -> None:
@@ -350,7 +350,7 @@ def test_a_lost_link_ends_every_stream_once_and_opens_no_more() -> None:
     assert dialler.streams.arrived(2, 10) is None
 
 
-def test_a_producer_is_paused_when_the_stream_is_full_and_resumed_when_it_is_empty_each_as_often() -> None:
+def test_producer_is_paused_when_full_and_resumed_when_empty() -> None:
     dialler, listener = pair()
     stream = dialler.open()
     wanted = 1000
@@ -371,7 +371,7 @@ def test_a_producer_is_paused_when_the_stream_is_full_and_resumed_when_it_is_emp
     assert producer.calls == ["pause", "resume"] * (wanted // STREAM_OUTBOX_MAX_COUNT)
 
 
-def test_a_producer_waits_until_all_that_waited_has_credit() -> None:
+def test_producer_resumes_only_after_the_whole_outbox_is_sent() -> None:
     dialler, listener = pair()
     listener.holds = lambda stream_id: True
     stream = dialler.open()
@@ -393,7 +393,7 @@ def test_a_producer_waits_until_all_that_waited_has_credit() -> None:
     assert producer.calls == ["pause", "resume", "pause", "resume"]
 
 
-def test_a_producer_of_a_full_stream_is_paused_at_once_and_of_an_ended_one_stopped() -> None:
+def test_new_producer_is_paused_on_a_full_stream_and_stopped_on_a_closed_one() -> None:
     dialler, _ = pair()
     stream = dialler.open()
     while not stream.full:
@@ -407,7 +407,7 @@ def test_a_producer_of_a_full_stream_is_paused_at_once_and_of_an_ended_one_stopp
     assert producer.calls == ["pause", "stop", "stop"]
 
 
-def test_a_producer_that_is_let_go_or_has_finished_hears_nothing_more() -> None:
+def test_unregistered_or_finished_producer_gets_no_calls() -> None:
     dialler, listener = pair()
     for end in ("unregister_producer", "finish"):
         stream = dialler.open()
@@ -420,7 +420,7 @@ def test_a_producer_that_is_let_go_or_has_finished_hears_nothing_more() -> None:
         assert producer.calls == ["pause"]
 
 
-def test_a_producer_may_finish_its_stream_when_it_is_asked_for_more() -> None:
+def test_producer_can_finish_its_stream_from_resume() -> None:
     dialler, listener = pair()
     stream = dialler.open()
     stream.register_producer(Producer(stream.finish))
@@ -431,7 +431,7 @@ def test_a_producer_may_finish_its_stream_when_it_is_asked_for_more() -> None:
     assert len(dialler.streams) == len(listener.streams) == 0
 
 
-def test_where_the_link_closes_producers_are_not_asked_for_more() -> None:
+def test_producers_are_not_resumed_while_the_link_closes() -> None:
     dialler, _ = pair()
     stream = dialler.open()
     producer = Producer()
@@ -442,7 +442,7 @@ def test_where_the_link_closes_producers_are_not_asked_for_more() -> None:
     assert producer.calls == ["pause"]
 
 
-def test_faults_of_those_who_use_streams_stay_theirs() -> None:
+def test_callback_errors_affect_only_their_stream() -> None:
     dialler, listener = pair()
 
     def faulty(*arguments: object) -> None:
@@ -468,7 +468,7 @@ def test_faults_of_those_who_use_streams_stay_theirs() -> None:
     assert len(listener.got[5]) == STREAM_OUTBOX_MAX_COUNT
 
 
-def test_who_takes_a_streams_messages_says_when_each_is_handled() -> None:
+def test_on_message_consumer_acknowledges_each_message() -> None:
     dialler, listener = pair()
     stream = dialler.open()
     dialler.put(stream, b"first")

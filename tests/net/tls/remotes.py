@@ -1,4 +1,4 @@
-"""The far side of TLS connections: of this package's own making, or with OpenSSL as a test sets it up."""
+"""TLS test endpoints, built with `PortTLS` or with a custom OpenSSL context."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ VERSIONS = {"1.1": SSL.TLS1_1_VERSION, "1.2": SSL.TLS1_2_VERSION, "1.3": SSL.TLS
 
 
 class Near(Protocol):
-    """The listener's side: says back what it reads."""
+    """Server-side echo protocol."""
 
     transport: Any
 
@@ -46,7 +46,7 @@ class Near(Protocol):
 
 
 class Nears(Factory):
-    """Makes them, and remembers them."""
+    """Factory that records the `Near` protocols it builds."""
 
     noisy = False
 
@@ -61,7 +61,7 @@ class Nears(Factory):
 
 @implementer(IHandshakeListener)
 class TLSRemote(Remote):
-    """A remote that knows when TLS has shaken hands, and why the connection ended."""
+    """Remote that records handshake completion and the close reason."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -77,7 +77,7 @@ class TLSRemote(Remote):
 
 
 class One(Factory):
-    """Makes a connection that of one protocol."""
+    """Factory that returns one given protocol instance."""
 
     noisy = False
 
@@ -98,7 +98,7 @@ class _Creator:
 
 
 def context(trusted: Files, shown: Files | None = None, *, version: str = "1.3", ciphers: bytes | None = None) -> SSL.Context:
-    """Return what a client speaks TLS with: one version, the authority of some files, and the certificate of others, or none."""
+    """Return a client context for one TLS version that trusts the CA of `trusted` and presents `shown`, if given."""
     made = SSL.Context(SSL.TLS_METHOD)
     if ciphers is not None:
         made.set_cipher_list(ciphers)
@@ -128,14 +128,14 @@ async def dial(doors: Doors, port: Any, tls: PortTLS, remote: Any = None) -> Any
 
 
 async def dial_with(doors: Doors, port: Any, made: SSL.Context, remote: Any = None) -> Any:
-    """Connect to a port with OpenSSL as the test has set it up."""
+    """Connect to a port with a custom OpenSSL context."""
     far = remote or TLSRemote()
     return await connect(doors, port, TLSMemoryBIOFactory(_Creator(made), True, One(far)), far)
 
 
 @contextmanager
 def logged(word: str = "") -> Iterator[list[str]]:
-    """Collect the lines of the log that hold a word, as they will have been when the block ends."""
+    """Collect the log lines that contain `word`. The list is filled when the block exits."""
     lines: list[str] = []
     with capturedLogs() as events:
         yield lines

@@ -1,4 +1,4 @@
-"""The doors for clients and operators over TLS, and what they make of those who mix up TLS and plain text."""
+"""TLS on the client and admin ports, including TLS/plaintext mismatches."""
 
 from __future__ import annotations
 
@@ -98,7 +98,7 @@ async def test_redis_py_works_over_tls_with_host_names_verified_and_certificates
     with logged("resp_tls") as lines, capturedLogs() as events:
         with pytest.raises(redis.ConnectionError):
             await deferToThread(work, bare)
-        # The client's thread may hear of it before the node has said why.
+        # The client thread may see the error before the node has logged it.
         await until(lambda: any("resp_tls" in formatEvent(event) for event in events))
     assert lines
     assert all(line.endswith("failed: it shows no certificate, and must") for line in lines)
@@ -106,7 +106,7 @@ async def test_redis_py_works_over_tls_with_host_names_verified_and_certificates
 
 
 @pytest_twisted.ensureDeferred
-async def test_a_client_is_the_user_that_its_certificate_names_where_there_is_one(
+async def test_client_is_authenticated_as_its_certificates_user_if_it_exists(
     doors: Doors, lean: EpollReactor, authority: TestAuthority, files: Files
 ) -> None:
     factory = client_factory()
@@ -118,7 +118,7 @@ async def test_a_client_is_the_user_that_its_certificate_names_where_there_is_on
         remote = await dial_with(doors, port, context(files, authority.client(name)))
         remote.transport.write(request(b"ACL", b"WHOAMI"))
         assert await remote.take(len(bulk(user.encode()))) == bulk(user.encode())
-        # Who resets its connection is who it was when that was new.
+        # RESET restores the connection's initial user.
         remote.transport.write(request(b"RESET") + request(b"ACL", b"WHOAMI"))
         expected = b"+RESET\r\n" + bulk(user.encode())
         assert await remote.take(len(expected)) == expected
@@ -127,9 +127,7 @@ async def test_a_client_is_the_user_that_its_certificate_names_where_there_is_on
 
 
 @pytest_twisted.ensureDeferred
-async def test_a_slow_reader_of_a_large_reply_gets_it_over_tls_and_is_closed_behind_it(
-    doors: Doors, lean: EpollReactor, files: Files
-) -> None:
+async def test_slow_reader_gets_a_large_reply_over_tls_before_the_close(doors: Doors, lean: EpollReactor, files: Files) -> None:
     factory = client_factory()
     value = bytes(8 * MIB)
     port = await doors.listen(PLACE, resp_tls(files).server(factory), lean)
@@ -147,7 +145,7 @@ async def test_a_slow_reader_of_a_large_reply_gets_it_over_tls_and_is_closed_beh
 
 
 @pytest_twisted.ensureDeferred
-async def test_a_client_too_many_is_told_so_over_tls(doors: Doors, lean: EpollReactor, files: Files) -> None:
+async def test_max_clients_error_is_sent_over_tls(doors: Doors, lean: EpollReactor, files: Files) -> None:
     factory = client_factory(max_clients=0)
     port = await doors.listen(PLACE, resp_tls(files).server(factory), lean)
     remote = await dial_with(doors, port, context(files))
@@ -156,7 +154,7 @@ async def test_a_client_too_many_is_told_so_over_tls(doors: Doors, lean: EpollRe
 
 
 @pytest_twisted.ensureDeferred
-async def test_handshakes_that_do_not_finish_take_the_door_from_nobody(doors: Doors, lean: EpollReactor, files: Files) -> None:
+async def test_unfinished_handshakes_do_not_lock_out_other_clients(doors: Doors, lean: EpollReactor, files: Files) -> None:
     clock = Clock()
     factory = client_factory()
     tls = PortTLS(files.settings(clients="none"), "resp_tls", clock=clock, handshakes_max=50, handshake_timeout=3.0)
@@ -172,7 +170,7 @@ async def test_handshakes_that_do_not_finish_take_the_door_from_nobody(doors: Do
 
 
 @pytest_twisted.ensureDeferred
-async def test_plain_resp_and_plain_http_on_tls_doors_are_named_and_closed(doors: Doors, lean: EpollReactor, files: Files) -> None:
+async def test_plain_resp_and_http_on_tls_ports_are_logged_and_closed(doors: Doors, lean: EpollReactor, files: Files) -> None:
     resp, admin = resp_tls(files), PortTLS(files.settings(clients="none"), "admin_tls", clock=reactor)
     resp_port = await doors.listen(PLACE, resp.server(client_factory()), lean)
     admin_port = await doors.listen(PLACE, admin.server(site()))
@@ -210,7 +208,7 @@ async def test_the_admin_port_serves_https(doors: Doors, files: Files) -> None:
     assert await deferToThread(ask) == b"secure secure"
 
 
-# TLS on plain doors
+# TLS on plaintext ports
 
 KINDS: dict[str, tuple[Callable[[], Any], bytes, bytes]] = {
     "resp": (client_factory, request(b"PING"), b"+PONG\r\n"),
@@ -220,7 +218,7 @@ KINDS: dict[str, tuple[Callable[[], Any], bytes, bytes]] = {
 
 @pytest.mark.parametrize("section", KINDS)
 @pytest_twisted.ensureDeferred
-async def test_tls_on_a_plain_door_is_named_in_one_line_and_closed_and_others_are_served(
+async def test_tls_on_a_plaintext_port_is_logged_and_closed_and_others_are_served(
     doors: Doors, lean: EpollReactor, files: Files, section: str
 ) -> None:
     make, question, answer = KINDS[section]
@@ -242,7 +240,7 @@ async def test_tls_on_a_plain_door_is_named_in_one_line_and_closed_and_others_ar
 
 
 @pytest_twisted.ensureDeferred
-async def test_a_plain_door_gets_out_of_the_way_after_the_first_bytes(doors: Doors, lean: EpollReactor) -> None:
+async def test_tls_detection_is_removed_after_the_first_read(doors: Doors, lean: EpollReactor) -> None:
     nears = Nears()
     port = await doors.listen(PLACE, PlainPort(nears, "resp", reactor), lean)
     remote = await doors.dial(port)
@@ -255,7 +253,7 @@ async def test_a_plain_door_gets_out_of_the_way_after_the_first_bytes(doors: Doo
 
 
 @pytest_twisted.ensureDeferred
-async def test_a_door_over_a_tls_endpoint_of_twisted_is_no_plain_one(doors: Doors, lean: EpollReactor, files: Files) -> None:
+async def test_tls_detection_is_off_inside_a_tls_wrapper(doors: Doors, lean: EpollReactor, files: Files) -> None:
     nears = Nears()
     inner = PlainPort(nears, "resp", reactor)
     port = await doors.listen(PLACE, resp_tls(files).server(inner), lean)
@@ -265,13 +263,13 @@ async def test_a_door_over_a_tls_endpoint_of_twisted_is_no_plain_one(doors: Door
     assert inner.refused == 0
 
 
-def test_a_flood_of_them_does_not_fill_the_log() -> None:
+def test_flood_of_tls_attempts_does_not_fill_the_log() -> None:
     class Wire:
         def getPeer(self) -> str:
             return "there"
 
         def abortConnection(self) -> None:
-            """It is over."""
+            """Do nothing."""
 
     door = PlainPort(Nears(), "resp", Clock())
     with logged() as lines:

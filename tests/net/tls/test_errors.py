@@ -1,4 +1,4 @@
-"""How TLS failures read, and what first bytes are taken for."""
+"""TLS error messages, protocol detection and certificate identities."""
 
 from __future__ import annotations
 
@@ -36,11 +36,11 @@ def queue(*reasons: str) -> Failure:
         ValueError("no"),
     ],
 )
-def test_what_is_no_matter_of_tls_is_not_explained(error: Exception) -> None:
+def test_non_tls_errors_have_no_explanation(error: Exception) -> None:
     assert explain(Failure(error)) is None
 
 
-def test_a_reason_of_this_sides_own_is_the_explanation() -> None:
+def test_local_refusal_is_its_own_explanation() -> None:
     assert explain(Failure(TLSRefusedError("it is late"))) == "it is late"
     assert str(TLSRefusedError("it is late")) == "it is late"
 
@@ -51,7 +51,7 @@ def test_alerts_read_the_same_in_each_version_of_openssl(prefix: str) -> None:
     assert explain(queue(f"{prefix} alert user cancelled")) == "it ended TLS with the alert: user cancelled"
 
 
-def test_the_first_reason_that_is_known_counts_and_unknown_ones_are_quoted() -> None:
+def test_first_known_reason_is_used_and_unknown_ones_are_quoted() -> None:
     known = "it speaks plain HTTP, and this port speaks TLS"
     assert explain(queue("http request", "record layer failure")) == known
     assert explain(queue("record layer failure", "http request")) == known
@@ -69,7 +69,7 @@ def test_the_first_reason_that_is_known_counts_and_unknown_ones_are_quoted() -> 
         (b"\x15\x03", False),
     ],
 )
-def test_a_handshake_is_known_by_its_first_bytes(data: bytes, is_tls: bool) -> None:
+def test_tls_handshake_is_detected_by_its_first_bytes(data: bytes, is_tls: bool) -> None:
     assert looks_like_tls(data) is is_tls
 
 
@@ -83,7 +83,7 @@ def test_a_handshake_is_known_by_its_first_bytes(data: bytes, is_tls: bool) -> N
         (b"\0", "no TLS"),
     ],
 )
-def test_plain_text_is_named(data: bytes, what: str) -> None:
+def test_plaintext_protocol_is_identified(data: bytes, what: str) -> None:
     assert plain_text(data, dialled=False) == f"it speaks {what}, and this port speaks TLS"
     assert plain_text(data, dialled=True) == f"it answers with {what}: its port is not one for TLS"
 
@@ -115,7 +115,7 @@ def certificate(*uris: str, name: str = "x") -> x509.Certificate:
     return builder.sign(key, hashes.SHA256())
 
 
-def test_what_a_stranger_calls_itself_does_not_break_the_log() -> None:
+def test_certificate_subject_is_escaped_in_the_log() -> None:
     text = verdict(certificate(name="evil\nline \x1b[31m" + "x" * 40), Codes.ERR_CERT_HAS_EXPIRED, 0, "resp_tls.ca")
     assert text.isascii()
     assert text.isprintable()
@@ -131,7 +131,7 @@ def test_what_a_stranger_calls_itself_does_not_break_the_log() -> None:
         (123456, 0, "its certificate (CN=x) is not valid: OpenSSL's verdict 123456"),
     ],
 )
-def test_verdicts_are_sentences(code: int, depth: int, text: str) -> None:
+def test_verification_errors_are_readable(code: int, depth: int, text: str) -> None:
     assert verdict(certificate(), code, depth, "resp_tls.ca") == text
 
 
@@ -164,5 +164,5 @@ def test_a_certificate_names_the_node_of_its_uri() -> None:
         ("hypercache://1/2\n",),
     ],
 )
-def test_a_certificate_that_names_no_one_node_names_none(uris: tuple[str, ...]) -> None:
+def test_missing_malformed_or_ambiguous_uri_gives_no_identity(uris: tuple[str, ...]) -> None:
     assert identity_in(certificate(*uris)) is None

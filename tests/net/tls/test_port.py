@@ -1,4 +1,4 @@
-"""TLS of a port, over real sockets with real certificates: who gets in, who does not, and what the log says of it."""
+"""TLS ports on real sockets: accepted and refused peers, and the log lines."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ async def is_served(doors: Doors, port: Any, tls: PortTLS) -> bool:
 
 @pytest.mark.parametrize("version", ["1.2", "1.3"])
 @pytest_twisted.ensureDeferred
-async def test_two_nodes_talk_and_each_knows_the_other_by_its_certificate(
+async def test_two_nodes_identify_each_other_by_certificate(
     doors: Doors, lean: EpollReactor, authority: TestAuthority, version: str
 ) -> None:
     files = authority.node(1)
@@ -69,7 +69,7 @@ async def test_two_nodes_talk_and_each_knows_the_other_by_its_certificate(
 
 @pytest.mark.parametrize("version", ["1.2", "1.3"])
 @pytest_twisted.ensureDeferred
-async def test_both_ends_are_bound_to_the_same_channel_and_each_connection_to_another(
+async def test_channel_binding_matches_at_both_ends_and_is_unique_per_connection(
     doors: Doors, lean: EpollReactor, authority: TestAuthority, version: str
 ) -> None:
     files = authority.node(1)
@@ -87,7 +87,7 @@ async def test_both_ends_are_bound_to_the_same_channel_and_each_connection_to_an
 
 
 @pytest_twisted.ensureDeferred
-async def test_without_tls_nothing_is_bound_and_nobody_named(doors: Doors, lean: EpollReactor) -> None:
+async def test_plaintext_connection_has_no_binding_or_identity(doors: Doors, lean: EpollReactor) -> None:
     port = await doors.listen(PLACE, Nears(), lean)
     remote = await doors.dial(port)
     for transport in (remote.transport, Wire()):
@@ -146,7 +146,7 @@ REFUSALS = [
 
 @pytest.mark.parametrize(("make", "reason"), REFUSALS, ids=lambda each: getattr(each, "__name__", ""))
 @pytest_twisted.ensureDeferred
-async def test_who_may_not_get_in_is_refused_with_one_line_and_the_port_serves_on(
+async def test_refused_peer_logs_one_line_and_the_port_keeps_serving(
     doors: Doors,
     lean: EpollReactor,
     authority: TestAuthority,
@@ -181,7 +181,7 @@ async def test_minimum_1_3_refuses_1_2(doors: Doors, lean: EpollReactor, authori
 
 @pytest.mark.parametrize("clients", ["none", "optional"])
 @pytest_twisted.ensureDeferred
-async def test_where_certificates_are_not_required_a_client_without_one_is_served(
+async def test_client_without_a_certificate_is_served_if_none_is_required(
     doors: Doors, lean: EpollReactor, authority: TestAuthority, clients: str
 ) -> None:
     nears = Nears()
@@ -193,7 +193,7 @@ async def test_where_certificates_are_not_required_a_client_without_one_is_serve
 
 
 @pytest_twisted.ensureDeferred
-async def test_where_certificates_are_optional_one_that_is_shown_must_be_good(
+async def test_optional_certificate_must_be_valid_if_presented(
     doors: Doors, lean: EpollReactor, authority: TestAuthority, tmp_path: Path
 ) -> None:
     nears = Nears()
@@ -219,20 +219,20 @@ async def test_a_clients_certificate_names_no_node(doors: Doors, lean: EpollReac
     assert peer_identity(nears.made[0].transport) is None
 
 
-# Who dials
+# Dialing
 
 
 async def dial_fails(doors: Doors, port: Any, tls: PortTLS) -> str:
-    """Return why, as the dialler sees it."""
+    """Return the reason for the failure, as the dialer sees it."""
     remote = await dial(doors, port, tls)
     await until(lambda: remote.lost)
-    # A protocol that looks after its handshake counts that itself.
+    # A protocol that manages its own handshake counts its own failures.
     assert tls.failures == 0
     return str(remote.reason.value)
 
 
 @pytest_twisted.ensureDeferred
-async def test_a_dialler_refuses_a_listener_whose_certificate_is_not_good(
+async def test_dialer_refuses_an_invalid_listener_certificate(
     doors: Doors, lean: EpollReactor, authority: TestAuthority, tmp_path: Path
 ) -> None:
     dialler = node_tls(authority, 2)
@@ -293,7 +293,7 @@ PLAIN = {
 
 @pytest.mark.parametrize("what", PLAIN)
 @pytest_twisted.ensureDeferred
-async def test_plain_text_on_a_tls_port_is_named_in_one_line_and_closed(
+async def test_plaintext_on_a_tls_port_is_logged_once_and_closed(
     doors: Doors, lean: EpollReactor, authority: TestAuthority, what: str
 ) -> None:
     data, reason = PLAIN[what]
@@ -311,7 +311,7 @@ async def test_plain_text_on_a_tls_port_is_named_in_one_line_and_closed(
 
 
 @pytest_twisted.ensureDeferred
-async def test_a_scanner_that_sends_nothing_leaves_no_line(doors: Doors, lean: EpollReactor, authority: TestAuthority) -> None:
+async def test_port_scan_logs_nothing(doors: Doors, lean: EpollReactor, authority: TestAuthority) -> None:
     listener = node_tls(authority, 1)
     nears = Nears()
     port = await doors.listen(PLACE, listener.server(nears), lean)
@@ -324,7 +324,7 @@ async def test_a_scanner_that_sends_nothing_leaves_no_line(doors: Doors, lean: E
     assert (listener.failures, len(listener.handshakes)) == (0, 0)
 
 
-# The cluster's links say it themselves
+# Cluster links report their own TLS failures
 
 
 @pytest.mark.parametrize(("data", "what"), [(beat(1), "plain HyperCache frames"), (PLAIN["HTTP"][0], "plain HTTP")])

@@ -1,4 +1,4 @@
-"""Certificates that change while the port serves: new connections see the new ones, open ones stay, broken files hurt nobody."""
+"""Certificate reload: new connections use the new files, open connections stay, and broken files are ignored."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ TOOK = "cluster_tls: took new certificates: CN=node 1, until "
 
 
 class Reloading:
-    """A port whose certificates are node 1's, and a clock that is advanced."""
+    """A TLS port with node 1's certificate and a fake clock."""
 
     def __init__(self, directory: Path) -> None:
         self.clock = Clock()
@@ -41,14 +41,14 @@ class Reloading:
         self.port = await doors.listen(PLACE, self.tls.server(self.nears), lean)
 
     def look(self, count: int = 2) -> list[str]:
-        """Let the port look at its files so often; return what it logs."""
+        """Advance through `count` file checks and return the logged lines."""
         with logged("certificate") as lines:
             for _ in range(count):
                 self.clock.advance(TLS_CHECK_SECONDS)
         return lines
 
     async def serial(self, doors: Doors, trusted: Files | None = None) -> int:
-        """Return the number of the certificate that a new connection is shown, once that has been served."""
+        """Open a connection, check that it is served, and return the serial number of the server's certificate."""
         remote = await dial_with(doors, self.port, context(trusted or self.files, self.authority.node(2)))
         remote.transport.write(b"x")
         await remote.take(1)
@@ -83,7 +83,7 @@ async def test_new_connections_see_the_new_certificate_and_the_old_ones_stay_ope
 
 
 @pytest_twisted.ensureDeferred
-async def test_who_dials_shows_the_new_certificate(doors: Doors, lean: EpollReactor, reloading: Reloading) -> None:
+async def test_dialer_presents_the_new_certificate(doors: Doors, lean: EpollReactor, reloading: Reloading) -> None:
     await reloading.listen(doors, lean)
     factory = reloading.tls.client(Nears(), "127.0.0.1")
     serials = []
@@ -108,7 +108,7 @@ BROKEN = {
 
 @pytest.mark.parametrize("fault", BROKEN)
 @pytest_twisted.ensureDeferred
-async def test_broken_files_are_reported_once_and_the_old_certificates_stay_until_they_are_mended(
+async def test_broken_files_are_logged_once_and_the_old_certificates_stay_until_repaired(
     doors: Doors, lean: EpollReactor, reloading: Reloading, tmp_path: Path, fault: str
 ) -> None:
     await reloading.listen(doors, lean)
@@ -129,14 +129,14 @@ async def test_broken_files_are_reported_once_and_the_old_certificates_stay_unti
     assert await reloading.serial(doors, trusted) != before
 
 
-def test_another_fault_is_another_line(reloading: Reloading) -> None:
+def test_different_error_is_logged_again(reloading: Reloading) -> None:
     reloading.files.certificate.write_bytes(b"nothing")
     assert len(reloading.look(4)) == 1
     reloading.files.certificate.unlink()
     assert len(reloading.look(4)) == 1
 
 
-def test_a_fault_that_passes_without_a_change_of_the_files_is_noticed(reloading: Reloading) -> None:
+def test_repair_without_a_size_or_mtime_change_is_detected(reloading: Reloading) -> None:
     reloading.authority.node(1, name="own")
     key = reloading.files.key.read_bytes()
     reloading.files.key.write_bytes(b"x" * len(key))
@@ -148,7 +148,7 @@ def test_a_fault_that_passes_without_a_change_of_the_files_is_noticed(reloading:
     assert line.startswith(TOOK)
 
 
-def test_a_certificate_of_another_node_is_not_taken(reloading: Reloading) -> None:
+def test_certificate_of_another_node_is_not_loaded(reloading: Reloading) -> None:
     reloading.authority.node(9, name="own")
     (line,) = reloading.look(4)
     assert line.endswith(
@@ -158,7 +158,7 @@ def test_a_certificate_of_another_node_is_not_taken(reloading: Reloading) -> Non
 
 
 async def gets_in(doors: Doors, reloading: Reloading, shown: Files, trusted: Files) -> bool:
-    """Say whether a peer that shows a certificate is served."""
+    """Return whether a peer that presents the certificate is served."""
     remote = await dial_with(doors, reloading.port, context(trusted, shown))
     remote.transport.write(b"x")
     await until(lambda: remote.lost or remote.data)
@@ -166,7 +166,7 @@ async def gets_in(doors: Doors, reloading: Reloading, shown: Files, trusted: Fil
 
 
 @pytest_twisted.ensureDeferred
-async def test_a_new_authority_decides_about_new_connections_and_both_may_stand_in_one_file(
+async def test_new_ca_applies_to_new_connections_and_the_file_may_hold_both_cas(
     doors: Doors, lean: EpollReactor, reloading: Reloading, tmp_path: Path
 ) -> None:
     await reloading.listen(doors, lean)
@@ -188,7 +188,7 @@ async def test_a_new_authority_decides_about_new_connections_and_both_may_stand_
     assert peer_identity(open_one.transport) == CertificateIdentity(CLUSTER, 1)
 
 
-def test_after_stop_nothing_is_looked_at(reloading: Reloading) -> None:
+def test_stop_ends_file_polling(reloading: Reloading) -> None:
     reloading.tls.stop()
     reloading.authority.node(1, name="own")
     assert reloading.look(5) == []
@@ -218,11 +218,11 @@ class Watched:
         return self.calls
 
 
-def test_files_that_stay_as_they_are_call_nobody(tmp_path: Path) -> None:
+def test_unchanged_files_trigger_no_callback(tmp_path: Path) -> None:
     assert Watched(tmp_path).look(10) == 0
 
 
-def test_files_are_left_alone_while_they_change_and_taken_once_when_they_rest(tmp_path: Path) -> None:
+def test_callback_fires_once_after_the_files_stop_changing(tmp_path: Path) -> None:
     watched = Watched(tmp_path)
     for size in range(2, 6):
         watched.paths[size % 2].write_bytes(b"x" * size)
@@ -231,7 +231,7 @@ def test_files_are_left_alone_while_they_change_and_taken_once_when_they_rest(tm
     assert watched.look(5) == 1
 
 
-def test_what_was_not_taken_is_offered_again_at_each_look(tmp_path: Path) -> None:
+def test_rejected_change_is_retried_at_each_poll(tmp_path: Path) -> None:
     watched = Watched(tmp_path)
     watched.takes = False
     watched.paths[0].write_bytes(b"22")
@@ -240,7 +240,7 @@ def test_what_was_not_taken_is_offered_again_at_each_look(tmp_path: Path) -> Non
     assert watched.look(4) == 4
 
 
-def test_a_link_that_points_elsewhere_is_a_change_though_size_and_time_are_the_same(tmp_path: Path) -> None:
+def test_retargeted_symlink_is_a_change_despite_equal_size_and_mtime(tmp_path: Path) -> None:
     watched = Watched(tmp_path)
     other = tmp_path / "other"
     other.write_bytes(b"2")

@@ -1,4 +1,4 @@
-"""What the settings and files of a port may be, and what the operator is told where they may not."""
+"""Validation of TLS settings and files, and the resulting error messages."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def test_without_a_certificate_there_is_no_tls() -> None:
     assert port_tls(TLSSettings(clients="require"), "cluster_tls", clock=Clock(), dials=True) is None
 
 
-def test_a_certificate_with_its_key_is_enough_for_a_port_that_asks_for_no_others(files: Files) -> None:
+def test_certificate_and_key_suffice_without_client_verification(files: Files) -> None:
     assert port_tls(TLSSettings(str(files.certificate), str(files.key)), "resp_tls", clock=Clock()) is not None
 
 
@@ -56,13 +56,13 @@ def test_a_certificate_needs_a_key() -> None:
 
 
 @pytest.mark.parametrize("clients", ["optional", "require"])
-def test_certificates_cannot_be_asked_for_without_an_authority(clients: str) -> None:
+def test_client_verification_needs_a_ca(clients: str) -> None:
     assert refusal(TLSSettings("c.pem", "k.pem", clients=clients)).startswith(
         f"resp_tls.ca: is missing, and resp_tls.clients is '{clients}'; name the file"
     )
 
 
-def test_who_dials_needs_an_authority() -> None:
+def test_dialing_needs_a_ca() -> None:
     assert refusal(TLSSettings("c.pem", "k.pem"), dials=True) == (
         "resp_tls.ca: is missing; name the file with the CAs that sign the nodes' certificates"
     )
@@ -101,7 +101,7 @@ FAULTS: dict[str, tuple[Callable[[Files], object], str, str]] = {
 
 
 @pytest.mark.parametrize("fault", FAULTS)
-def test_files_that_will_not_do_are_named_with_their_setting(files: Files, fault: str) -> None:
+def test_unusable_file_error_names_the_setting(files: Files, fault: str) -> None:
     spoil, setting, text = FAULTS[fault]
     spoil(files)
     said = refusal(files.settings())
@@ -113,7 +113,7 @@ def test_a_key_of_another_certificate_is_refused(authority: TestAuthority, files
     assert refusal(files.settings()).startswith(f"resp_tls.key: {files.key} is not the key of the first certificate in ")
 
 
-def test_a_key_that_everybody_can_read_is_warned_of(files: Files) -> None:
+def test_world_readable_key_logs_a_warning(files: Files) -> None:
     with logged("can read") as lines:
         port_tls(files.settings(), "resp_tls", clock=Clock())
     assert lines == []
@@ -123,7 +123,7 @@ def test_a_key_that_everybody_can_read_is_warned_of(files: Files) -> None:
     assert lines == [f"resp_tls.key: every user of this machine can read {files.key}"]
 
 
-def test_a_certificate_that_ends_soon_is_warned_of_each_day(files: Files) -> None:
+def test_expiring_certificate_logs_a_daily_warning(files: Files) -> None:
     clock = Clock()
     begin = time.time() + DAY_SECONDS / 2
     tls = PortTLS(files.settings(), "resp_tls", clock=clock, wall=lambda: begin + clock.seconds())

@@ -1,4 +1,4 @@
-"""The TLS of one connection: one piece a read, one write an answer, and handshakes that never finish."""
+"""TLS transport: batching of reads and writes, and limits on unfinished handshakes."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def files(tmp_path: Path) -> Files:
 
 
 class Sink(StringTransport):
-    """Keeps what is written, write by write."""
+    """Transport that records each write."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -50,14 +50,14 @@ class Sink(StringTransport):
 
 
 class Quiet(Near):
-    """Reads, and says nothing."""
+    """Protocol that records reads and sends nothing."""
 
     def dataReceived(self, data: bytes) -> None:
         self.reads.append(data)
 
 
 class Pair:
-    """Both ends in memory: what goes between them goes when the test says so."""
+    """Both ends of an in-memory TLS connection; the test moves the bytes."""
 
     def __init__(self, files: Files, near: Near) -> None:
         tls = PortTLS(files.settings(), "cluster_tls", clock=Clock(), dials=True)
@@ -77,7 +77,7 @@ class Pair:
         return self
 
 
-def test_the_records_of_one_read_arrive_as_one_piece_and_are_answered_with_one_write(files: Files) -> None:
+def test_records_of_one_read_are_delivered_together_and_answered_in_one_write(files: Files) -> None:
     pair = Pair(files, Near()).shake_hands()
     for _ in range(10):
         pair.far.transport.write(b"0123456789" * 1000)
@@ -88,7 +88,7 @@ def test_the_records_of_one_read_arrive_as_one_piece_and_are_answered_with_one_w
     assert pair.far.reads == pair.near.reads
 
 
-def test_a_record_in_pieces_arrives_when_it_is_whole(files: Files) -> None:
+def test_split_record_is_delivered_when_complete(files: Files) -> None:
     pair = Pair(files, Near()).shake_hands()
     pair.far.transport.writeSequence([b"ab", b"cd"])
     for byte in pair.far_wire.take():
@@ -96,7 +96,7 @@ def test_a_record_in_pieces_arrives_when_it_is_whole(files: Files) -> None:
     assert pair.near.reads == [b"abcd"]
 
 
-def test_a_long_write_leaves_in_steps_that_bound_its_memory(files: Files) -> None:
+def test_large_write_is_encrypted_in_bounded_chunks(files: Files) -> None:
     pair = Pair(files, Near()).shake_hands()
     value = hashlib.sha256(b"seed").digest() * (4 * TLS_WRITE_BYTES // 32) + b"tail"
     pair.near.transport.write(value)
@@ -106,7 +106,7 @@ def test_a_long_write_leaves_in_steps_that_bound_its_memory(files: Files) -> Non
     assert b"".join(pair.far.reads) == value
 
 
-def test_what_is_written_before_the_handshake_leaves_behind_it_in_order(files: Files) -> None:
+def test_writes_before_the_handshake_are_sent_after_it_in_order(files: Files) -> None:
     pair = Pair(files, Near())
     value = bytes(range(256)) * 256
     pair.near.transport.write(b"first")
@@ -116,10 +116,10 @@ def test_what_is_written_before_the_handshake_leaves_behind_it_in_order(files: F
     assert b"".join(pair.far.reads) == b"first" + value + b"last"
 
 
-def test_data_behind_the_end_of_the_handshake_in_one_read_is_not_lost_nor_is_the_listeners_own_part_held_back(
+def test_read_with_handshake_end_and_data_delivers_the_data_and_flushes_tickets(
     files: Files, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    # Without tickets newer releases of OpenSSL have the listener say nothing at the end of a handshake.
+    # Without tickets, newer OpenSSL servers send nothing at the end of the handshake.
     monkeypatch.setattr(tls_context, "_OPTIONS", tls_context._OPTIONS & ~SSL.OP_NO_TICKET)
     pair = Pair(files, Quiet())
     pair.near_end.dataReceived(pair.far_wire.take())
@@ -130,7 +130,7 @@ def test_data_behind_the_end_of_the_handshake_in_one_read_is_not_lost_nor_is_the
     assert pair.near_wire.writes, "the tickets of TLS 1.3 have left"
 
 
-def test_nothing_is_handed_over_after_an_abort(files: Files) -> None:
+def test_nothing_is_delivered_after_an_abort(files: Files) -> None:
     class Aborting(Near):
         def dataReceived(self, data: bytes) -> None:
             super().dataReceived(data)
@@ -144,7 +144,7 @@ def test_nothing_is_handed_over_after_an_abort(files: Files) -> None:
     assert pair.near.reads == [b"one"]
 
 
-def test_a_record_that_was_changed_on_the_way_ends_the_connection_behind_what_was_sound(files: Files) -> None:
+def test_tampered_record_closes_the_connection_after_the_valid_ones(files: Files) -> None:
     pair = Pair(files, Near()).shake_hands()
     pair.far.transport.write(b"sound")
     sound = pair.far_wire.take()
@@ -162,7 +162,7 @@ def test_a_record_that_was_changed_on_the_way_ends_the_connection_behind_what_wa
 
 
 @pytest_twisted.ensureDeferred
-async def test_megabytes_go_both_ways_over_lean_connections(doors: Doors, lean: EpollReactor, files: Files) -> None:
+async def test_megabytes_go_both_ways_over_epoll_connections(doors: Doors, lean: EpollReactor, files: Files) -> None:
     tls = PortTLS(files.settings(), "cluster_tls", clock=reactor, dials=True)
     port = await doors.listen(PLACE, tls.server(Nears()), lean)
     remote = await dial(doors, port, tls)
@@ -172,7 +172,7 @@ async def test_megabytes_go_both_ways_over_lean_connections(doors: Doors, lean: 
 
 
 @pytest_twisted.ensureDeferred
-async def test_how_much_is_read_at_once_is_the_sockets_own(doors: Doors, lean: EpollReactor, files: Files) -> None:
+async def test_buffer_size_is_forwarded_to_the_socket_transport(doors: Doors, lean: EpollReactor, files: Files) -> None:
     tls = PortTLS(files.settings(), "cluster_tls", clock=reactor, dials=True)
     nears = Nears()
     port = await doors.listen(PLACE, tls.server(nears), lean)
@@ -184,7 +184,7 @@ async def test_how_much_is_read_at_once_is_the_sockets_own(doors: Doors, lean: E
     assert near.transport.transport.bufferSize == near.transport.bufferSize == 4096
     remote.transport.write(bytes(100_000))
     await remote.take(100_000)
-    # A record is handed over when its last piece has come.
+    # A record is delivered when its last bytes arrive.
     assert 4096 < max(map(len, near.reads)) <= 4096 + (1 << 14)
 
 
@@ -192,7 +192,7 @@ async def test_how_much_is_read_at_once_is_the_sockets_own(doors: Doors, lean: E
 
 
 @pytest_twisted.ensureDeferred
-async def test_a_handshake_that_takes_too_long_ends_with_one_line(doors: Doors, lean: EpollReactor, files: Files) -> None:
+async def test_handshake_timeout_closes_and_logs_one_line(doors: Doors, lean: EpollReactor, files: Files) -> None:
     clock = Clock()
     tls = PortTLS(files.settings(), "resp_tls", clock=clock)
     port = await doors.listen(PLACE, tls.server(Nears()), lean)
@@ -212,7 +212,7 @@ async def test_a_handshake_that_takes_too_long_ends_with_one_line(doors: Doors, 
 
 
 @pytest_twisted.ensureDeferred
-async def test_a_handshake_that_finishes_is_left_alone(doors: Doors, lean: EpollReactor, files: Files) -> None:
+async def test_completed_handshake_does_not_time_out(doors: Doors, lean: EpollReactor, files: Files) -> None:
     clock = Clock()
     tls = PortTLS(files.settings(), "resp_tls", clock=clock)
     port = await doors.listen(PLACE, tls.server(Nears()), lean)
@@ -226,7 +226,7 @@ async def test_a_handshake_that_finishes_is_left_alone(doors: Doors, lean: Epoll
 
 
 @pytest_twisted.ensureDeferred
-async def test_of_too_many_handshakes_the_oldest_ends_and_others_are_served(doors: Doors, lean: EpollReactor, files: Files) -> None:
+async def test_oldest_handshake_is_dropped_at_the_limit(doors: Doors, lean: EpollReactor, files: Files) -> None:
     tls = PortTLS(files.settings(), "resp_tls", clock=reactor, handshakes_max=10)
     port = await doors.listen(PLACE, tls.server(Nears()), lean)
     halves: list[Remote] = []
@@ -244,7 +244,7 @@ async def test_of_too_many_handshakes_the_oldest_ends_and_others_are_served(door
 
 
 @pytest_twisted.ensureDeferred
-async def test_the_clusters_links_bound_their_handshakes_themselves(doors: Doors, lean: EpollReactor, files: Files) -> None:
+async def test_cluster_links_limit_their_own_handshakes(doors: Doors, lean: EpollReactor, files: Files) -> None:
     tls = PortTLS(files.settings(), "cluster_tls", clock=reactor)
     peers = peer_factory()
     port = await doors.listen(PLACE, tls.server(peers), lean)
@@ -253,7 +253,7 @@ async def test_the_clusters_links_bound_their_handshakes_themselves(doors: Doors
     assert len(tls.handshakes) == 0
 
 
-def test_of_a_flood_of_failures_the_log_has_the_beginning_and_the_count_all(files: Files) -> None:
+def test_failure_flood_is_rate_limited_in_the_log_but_fully_counted(files: Files) -> None:
     clock = Clock()
     tls = PortTLS(files.settings(), "resp_tls", clock=clock)
     factory: Any = tls.server(Nears())

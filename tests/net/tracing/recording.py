@@ -1,4 +1,4 @@
-"""Tracers whose spans are kept, and a clock of their own."""
+"""Tracer that records its spans, with a fake clock."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ TRACEPARENT = f"00-{TRACE_ID}-{SPAN_ID}-01"
 
 
 class Recorder:
-    """An exporter that keeps what it is given."""
+    """Exporter that stores spans in a list."""
 
     def __init__(self) -> None:
         self.spans: list[Span] = []
@@ -36,7 +36,7 @@ class Recorder:
 
 
 class RecordingTracer(Tracer):
-    """A tracer with such an exporter, and a wall clock that is set."""
+    """Tracer with a `Recorder` and a manually set wall clock."""
 
     def __init__(self, sample: float = 0.0, *, node_id: int = NODE_ID, seed: int = 1) -> None:
         self.recorder = Recorder()

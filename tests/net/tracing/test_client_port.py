@@ -1,4 +1,4 @@
-"""Which commands at the door are traced, and what is recorded of them."""
+"""Tracing of client commands: sampling, HYPERCACHE.TRACE and span contents."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def names(tracer: RecordingTracer) -> list[str]:
 
 
 @pytest.mark.parametrize("share", [0.001, 0.01, 0.25, 0.9])
-def test_the_sample_is_the_share_however_commands_are_batched(share: float) -> None:
+def test_sample_rate_is_independent_of_batching(share: float) -> None:
     rng = random.Random(11)
     sampler = Sampler(share, rng)
     commands = picked = 0
@@ -43,7 +43,7 @@ def test_the_sample_is_the_share_however_commands_are_batched(share: float) -> N
     assert abs(picked - commands * share) < 4 * deviation
 
 
-def test_each_command_of_a_batch_is_as_likely_to_be_picked() -> None:
+def test_sampling_is_uniform_within_a_batch() -> None:
     sampler = Sampler(0.05, random.Random(12))
     places = [0] * 8
     for _ in range(20_000):
@@ -53,7 +53,7 @@ def test_each_command_of_a_batch_is_as_likely_to_be_picked() -> None:
     assert max(places) - min(places) < 6 * (20_000 * 0.05) ** 0.5
 
 
-def test_a_share_of_one_picks_all_and_the_smallest_is_no_trouble() -> None:
+def test_rate_1_samples_everything_and_the_smallest_rate_works() -> None:
     every = Sampler(1.0, random.Random(1))
     assert all(every.due(1) and every.pick() for _ in range(100))
     rare = Sampler(5e-324, random.Random(1))
@@ -61,7 +61,7 @@ def test_a_share_of_one_picks_all_and_the_smallest_is_no_trouble() -> None:
 
 
 @pytest.mark.parametrize("share", [-0.1, 1.1, float("nan")])
-def test_a_share_beyond_zero_and_one_is_refused(share: float) -> None:
+def test_rate_outside_0_to_1_is_refused(share: float) -> None:
     with pytest.raises(ConfigurationError, match=r"tracing\.sample"):
         RecordingTracer(share)
 
@@ -78,7 +78,7 @@ def test_the_same_seed_samples_the_same_commands() -> None:
     assert run(1) != run(2)
 
 
-def test_sampled_commands_answer_as_the_others_do() -> None:
+def test_sampling_does_not_change_replies() -> None:
     traced, plain = door(RecordingTracer(0.5)), door(None)
     script = (
         request("SET", "k", "v"),
@@ -96,7 +96,7 @@ def test_sampled_commands_answer_as_the_others_do() -> None:
     assert traced.server.commands_processed == plain.server.commands_processed
 
 
-def test_without_a_sample_nothing_is_recorded() -> None:
+def test_rate_0_records_nothing() -> None:
     tracer = RecordingTracer(0)
     client = door(tracer)
     for number in range(200):
@@ -105,7 +105,7 @@ def test_without_a_sample_nothing_is_recorded() -> None:
     assert tracer.spans == []
 
 
-def test_with_all_sampled_each_command_has_a_span_and_a_trace_of_its_own() -> None:
+def test_rate_1_gives_each_command_its_own_span_and_trace() -> None:
     tracer = RecordingTracer(1)
     client = door(tracer)
     client.raw(request("SET", "k", "v") + request("GET", "k") * 3 + request("CLIENT", "ID"))
@@ -117,7 +117,7 @@ def test_with_all_sampled_each_command_has_a_span_and_a_trace_of_its_own() -> No
 # HYPERCACHE.TRACE
 
 
-def test_a_clients_traceparent_is_taken_for_its_next_command_alone() -> None:
+def test_traceparent_applies_only_to_the_next_command() -> None:
     tracer = RecordingTracer()
     client = door(tracer)
     assert client.run("HYPERCACHE.TRACE", TRACEPARENT) == b"+OK\r\n"
@@ -129,7 +129,7 @@ def test_a_clients_traceparent_is_taken_for_its_next_command_alone() -> None:
     assert span.trace.path == ()
 
 
-def test_it_works_within_a_pipeline_and_the_rest_runs_untraced() -> None:
+def test_traceparent_works_within_a_pipeline() -> None:
     tracer = RecordingTracer()
     client = door(tracer)
     reply = client.raw(
@@ -139,7 +139,7 @@ def test_it_works_within_a_pipeline_and_the_rest_runs_untraced() -> None:
     assert names(tracer) == ["set"]
 
 
-def test_a_clients_traceparent_goes_before_the_sample() -> None:
+def test_traceparent_takes_precedence_over_sampling() -> None:
     tracer = RecordingTracer(1)
     client = door(tracer)
     client.raw(request("HYPERCACHE.TRACE", TRACEPARENT) + request("PING") + request("PING"))
@@ -147,7 +147,7 @@ def test_a_clients_traceparent_goes_before_the_sample() -> None:
     assert [trace_id(span.trace).hex() == TRACE_ID for span in tracer.spans] == [True, False]
 
 
-def test_what_a_client_does_not_sample_is_not_traced_here_either() -> None:
+def test_unsampled_traceparent_suppresses_tracing() -> None:
     tracer = RecordingTracer(1)
     client = door(tracer)
     client.run("HYPERCACHE.TRACE", f"00-{TRACE_ID}-{SPAN_ID}-00")
@@ -158,13 +158,13 @@ def test_what_a_client_does_not_sample_is_not_traced_here_either() -> None:
 
 
 @pytest.mark.parametrize("way", [("HYPERCACHE.TRACE", "off"), ("RESET",)])
-def test_off_and_reset_take_it_back(way: tuple[str, ...]) -> None:
+def test_off_and_reset_clear_the_traceparent(way: tuple[str, ...]) -> None:
     tracer = RecordingTracer()
     client = door(tracer)
     client.run("HYPERCACHE.TRACE", TRACEPARENT)
     client.run(*way)
     client.run("PING")
-    # RESET is a command that was traced itself.
+    # RESET itself is the traced command.
     assert names(tracer) == ["reset"] * (way == ("RESET",))
 
 
@@ -186,7 +186,7 @@ def test_an_invalid_traceparent_is_an_error_and_leaves_the_connection_as_it_was(
     assert tracer.spans == []
 
 
-def test_one_connections_traceparent_is_not_anothers() -> None:
+def test_traceparent_is_per_connection() -> None:
     tracer = RecordingTracer()
     client = door(tracer)
     client.run("HYPERCACHE.TRACE", TRACEPARENT)
@@ -195,14 +195,14 @@ def test_one_connections_traceparent_is_not_anothers() -> None:
     assert tracer.spans == []
 
 
-def test_where_nothing_traces_the_command_says_so() -> None:
+def test_trace_command_fails_without_a_tracer() -> None:
     client = door(None)
     assert client.run("HYPERCACHE.TRACE", TRACEPARENT).startswith(b"-ERR tracing is not available")
     assert client.run("HYPERCACHE.TRACE", "OFF") == b"+OK\r\n"
     assert client.run("PING") == b"+PONG\r\n"
 
 
-def test_only_who_has_authenticated_may_trace() -> None:
+def test_trace_command_requires_authentication() -> None:
     tracer = RecordingTracer()
     client = door(tracer, password=b"secret")
     assert client.run("HYPERCACHE.TRACE", TRACEPARENT).startswith(b"-NOAUTH")
@@ -210,7 +210,7 @@ def test_only_who_has_authenticated_may_trace() -> None:
     assert tracer.spans == []
 
 
-def test_a_command_that_a_pause_holds_back_is_traced_once_when_it_runs() -> None:
+def test_paused_command_is_traced_once_when_it_runs() -> None:
     tracer = RecordingTracer()
     client = door(tracer)
     client.run("CLIENT", "PAUSE", 100)
@@ -225,10 +225,10 @@ def test_a_command_that_a_pause_holds_back_is_traced_once_when_it_runs() -> None
     assert trace_id(tracer.spans[0].trace).hex() == TRACE_ID
 
 
-# What a span says
+# Span contents
 
 
-def test_a_span_says_what_and_where_but_no_key_and_no_value() -> None:
+def test_span_has_command_and_store_but_no_key_or_value() -> None:
     tracer = RecordingTracer(1)
     client = door(tracer)
     client.run("SET", "the-key", "the-value")
@@ -243,7 +243,7 @@ def test_a_span_says_what_and_where_but_no_key_and_no_value() -> None:
     assert "LPOP" not in repr(tracer.spans)
 
 
-def test_a_span_lasts_as_the_command_does_and_never_ends_before_it_starts() -> None:
+def test_span_duration_matches_the_command_and_is_never_negative() -> None:
     tracer = RecordingTracer()
     client = door(tracer)
     echo = client.server.table.commands["echo"]
@@ -274,7 +274,7 @@ def test_a_bug_in_a_traced_command_is_answered_with_the_trace() -> None:
         raise RuntimeError("the-secret")
 
     client.server.table.commands["echo"].function = broken
-    # Compiled code has looked the function up already.
+    # The compiled core has already cached the function.
     client.server.core = None
     client.connect()
     assert client.run("ECHO", "x") == b"-ERR internal error, see the node's log\r\n"
@@ -287,7 +287,7 @@ def test_a_bug_in_a_traced_command_is_answered_with_the_trace() -> None:
     assert current_trace() is None
 
 
-def test_without_an_exporter_traces_still_mark_what_goes_wrong() -> None:
+def test_errors_carry_the_trace_id_without_an_exporter() -> None:
     tracer = Tracer(TracingSettings(), rng=random.Random(1), wall=lambda: 0.0, node_id=1)
     client = door(tracer)
     client.server.table.commands["echo"].function = lambda session, args: 1 // 0  # type: ignore[assignment, return-value]
@@ -295,10 +295,10 @@ def test_without_an_exporter_traces_still_mark_what_goes_wrong() -> None:
     assert b" [trace " in client.run("ECHO", "x")
 
 
-# What is remembered
+# Keys recorded for replication
 
 
-def test_the_keys_of_traced_writes_are_remembered_where_there_are_peers() -> None:
+def test_traced_write_keys_are_recorded_only_with_replicas() -> None:
     tracer = RecordingTracer(1)
     client = door(tracer)
     client.run("SET", "early", "v")
@@ -312,7 +312,7 @@ def test_the_keys_of_traced_writes_are_remembered_where_there_are_peers() -> Non
     assert len({trace.request_id for trace in tracer.changed.held.values()}) == 1
 
 
-def test_what_is_remembered_is_bounded_in_number_and_size() -> None:
+def test_recorded_keys_are_limited_in_number_and_size() -> None:
     tracer = RecordingTracer(1)
     tracer.replicates = True
     client = door(tracer)

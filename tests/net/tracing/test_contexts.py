@@ -1,4 +1,4 @@
-"""Contexts: roots, children, loops, and W3C's traceparent."""
+"""Trace contexts: roots, children, loop detection and W3C traceparent."""
 
 from __future__ import annotations
 
@@ -32,11 +32,11 @@ NOW_NS = 1_800_000_000_123_456_789
     [
         (TRACEPARENT, True),
         (f"00-{TRACE_ID}-{SPAN_ID}-00", False),
-        # Of the flags only the lowest bit says that it is sampled.
+        # Only the lowest flag bit means sampled.
         (f"00-{TRACE_ID}-{SPAN_ID}-ff", True),
         (f"00-{TRACE_ID}-{SPAN_ID}-fe", False),
         (f"00-{TRACE_ID}-{SPAN_ID}-03", True),
-        # A later version is read as this one, with or without more.
+        # A later version is parsed like version 00, with or without extra fields.
         (f"01-{TRACE_ID}-{SPAN_ID}-01", True),
         (f"cc-{TRACE_ID}-{SPAN_ID}-00", False),
         (f"cc-{TRACE_ID}-{SPAN_ID}-01-what-the-future-brings", True),
@@ -68,7 +68,7 @@ def test_valid_traceparents_are_read(text: str, sampled: bool) -> None:
         f"000-{TRACE_ID}-{SPAN_ID}-01",
         f"00-{TRACE_ID}-{SPAN_ID}-1",
         f"00-{TRACE_ID}-{SPAN_ID}-011",
-        # Version 00 has nothing behind the flags, and a later one a dash first.
+        # Version 00 allows nothing after the flags; later versions require a dash first.
         f"00-{TRACE_ID}-{SPAN_ID}-01-more",
         f"00-{TRACE_ID}-{SPAN_ID}-01-",
         f"01-{TRACE_ID}-{SPAN_ID}-01.more",
@@ -77,7 +77,7 @@ def test_valid_traceparents_are_read(text: str, sampled: bool) -> None:
         f"{TRACEPARENT} ",
         f"{TRACEPARENT}\n",
         f"00-{TRACE_ID[:-1]}g-{SPAN_ID}-01",
-        # Digits of another script are digits to Python.
+        # Python treats non-ASCII digits as digits.
         f"00-{TRACE_ID[:-1]}٣-{SPAN_ID}-01",
         f"01-{TRACE_ID}-{SPAN_ID}-01-{'x' * TRACEPARENT_MAX_BYTES}",
     ],
@@ -102,7 +102,7 @@ def test_the_trace_id_is_the_callers_on_every_hop(whole: bytes, span: bytes, see
     assert trace_id(trace) == whole
 
 
-def test_a_trace_that_begins_here_has_no_parent_and_keeps_its_id() -> None:
+def test_local_root_has_no_parent_and_a_stable_trace_id() -> None:
     rng = random.Random(1)
     trace = root(rng, NOW_NS)
     assert parent_span_id(trace) == bytes(8)
@@ -111,7 +111,7 @@ def test_a_trace_that_begins_here_has_no_parent_and_keeps_its_id() -> None:
     assert trace_id(root(rng, NOW_NS)) != trace_id(trace)
 
 
-def test_a_child_has_an_id_of_its_own_the_requests_as_its_parent_and_one_node_more() -> None:
+def test_child_has_a_new_id_its_parents_id_and_one_more_hop() -> None:
     rng = random.Random(2)
     trace = root(rng, NOW_NS)
     first, second = child(trace, 5, rng, NOW_NS + 1), child(trace, 5, rng, NOW_NS + 2)
@@ -122,7 +122,7 @@ def test_a_child_has_an_id_of_its_own_the_requests_as_its_parent_and_one_node_mo
     assert child(first, 6, rng, NOW_NS).path == (5, 6)
 
 
-def test_a_seventeenth_hop_and_a_node_for_the_second_time_are_refused() -> None:
+def test_17th_hop_and_repeated_node_are_refused() -> None:
     rng = random.Random(3)
     trace = root(rng, NOW_NS)
     for node in range(TRACE_MAX_HOPS):
@@ -138,7 +138,7 @@ def test_a_seventeenth_hop_and_a_node_for_the_second_time_are_refused() -> None:
     check_path(short, 6)
 
 
-def test_the_longest_path_travels() -> None:
+def test_longest_path_round_trips() -> None:
     rng = random.Random(4)
     trace = root(rng, NOW_NS)
     for node in range(TRACE_MAX_HOPS):
@@ -147,8 +147,8 @@ def test_the_longest_path_travels() -> None:
     assert (extension.trace, body) == (trace, b"body")
 
 
-def test_a_request_that_others_made_up_gets_a_trace_id_that_holds_from_there() -> None:
-    # The ids of a peer that knows nothing of the halves.
+def test_foreign_request_id_yields_a_stable_trace_id() -> None:
+    # IDs from a peer that does not split them into trace and span halves.
     foreign = Trace(bytes.fromhex("00112233445566778899aabbccddeeff"), bytes(16), NOW_NS)
     rng = random.Random(5)
     first = child(foreign, 1, rng, NOW_NS)

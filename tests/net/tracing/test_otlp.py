@@ -1,4 +1,4 @@
-"""Spans by OpenTelemetry's SDK, and what happens without it."""
+"""OTLP export with the OpenTelemetry SDK, and the error if it is not installed."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
 
 class ThreadedClock(Clock):
-    """A reactor whose time is set by hand, and that other threads may call."""
+    """Fake clock with `callFromThread`."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -94,7 +94,7 @@ def test_spans_keep_their_ids_times_attributes_and_errors(sdk: Any) -> None:
     assert one.resource.attributes["service.instance.id"] == str(NODE_ID)
 
 
-def test_an_application_span_around_the_reactor_is_nobodys_parent(sdk: Any) -> None:
+def test_ambient_application_span_is_not_used_as_parent(sdk: Any) -> None:
     from opentelemetry.sdk.trace import TracerProvider
 
     clock, memory = ThreadedClock(), sdk.InMemorySpanExporter()
@@ -107,7 +107,7 @@ def test_an_application_span_around_the_reactor_is_nobodys_parent(sdk: Any) -> N
 
 
 @pytest.mark.parametrize("ids", [(bytes(8) + b"\1" * 8, bytes(16)), (b"\1" * 8 + bytes(8), bytes(16))])
-def test_ids_that_w3c_does_not_allow_are_left_out(sdk: Any, ids: tuple[bytes, bytes]) -> None:
+def test_spans_with_invalid_w3c_ids_are_dropped(sdk: Any, ids: tuple[bytes, bytes]) -> None:
     clock, memory = ThreadedClock(), sdk.InMemorySpanExporter()
     exporter = exporter_to(memory, clock)
     exporter.export(a_span(trace=Trace(*ids, 1)))
@@ -117,7 +117,7 @@ def test_ids_that_w3c_does_not_allow_are_left_out(sdk: Any, ids: tuple[bytes, by
 
 
 class Stuck:
-    """A collector that takes nothing until it is let go."""
+    """Collector that blocks until released."""
 
     def __init__(self) -> None:
         self.entered = threading.Event()
@@ -146,10 +146,10 @@ def stuck() -> Iterator[Stuck]:
     collector.release.set()
 
 
-def test_a_collector_that_is_stuck_holds_up_nothing_and_what_waits_is_bounded(sdk: Any, stuck: Stuck) -> None:
+def test_stuck_collector_blocks_nothing_and_the_queue_is_bounded(sdk: Any, stuck: Stuck) -> None:
     clock = ThreadedClock()
     exporter = exporter_to(stuck, clock)
-    # Enough for a batch, which is then under way and stuck; were any of these calls to wait for it, it would never be let go.
+    # Enough for a batch, which then blocks. If any of these calls waited for it, it would never be released.
     for _ in range(2 * TRACE_SPANS_MAX_COUNT):
         exporter.export(a_span())
     assert stuck.entered.wait(10)
@@ -160,7 +160,7 @@ def test_a_collector_that_is_stuck_holds_up_nothing_and_what_waits_is_bounded(sd
     assert TRACE_SPANS_MAX_COUNT <= sum(stuck.sizes) <= 2 * TRACE_SPANS_MAX_COUNT
 
 
-def test_the_end_waits_for_a_stuck_collector_for_a_bounded_time(sdk: Any, stuck: Stuck) -> None:
+def test_close_stops_waiting_for_a_stuck_collector(sdk: Any, stuck: Stuck) -> None:
     clock = ThreadedClock()
     exporter = exporter_to(stuck, clock)
     exporter.export(a_span())
@@ -175,7 +175,7 @@ def test_the_end_waits_for_a_stuck_collector_for_a_bounded_time(sdk: Any, stuck:
     assert results == [None]
     stuck.release.set()
     clock.take()
-    # What comes later is dropped, and closing again is no more work.
+    # Later spans are dropped, and a second close returns immediately.
     exporter.export(a_span())
     assert exporter.close().called
 
@@ -189,7 +189,7 @@ def test_a_node_that_traced_nothing_starts_no_thread(sdk: Any) -> None:
 
 
 class Collector(BaseHTTPRequestHandler):
-    """Keeps what is posted."""
+    """HTTP handler that records POST bodies."""
 
     bodies: list[tuple[str, bytes]]
 

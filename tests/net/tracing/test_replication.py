@@ -1,4 +1,4 @@
-"""From the door to the replicas: the changes that traced commands make carry a child of their trace."""
+"""Trace propagation to replicas: a traced command's changes carry a child of its trace."""
 
 from __future__ import annotations
 
@@ -26,10 +26,10 @@ if TYPE_CHECKING:
 
 
 def trace_node(node: Node) -> RecordingTracer:
-    """Have a node trace: what it sends, and what it is sent."""
+    """Enable tracing of a node's outgoing and incoming messages."""
     tracer = RecordingTracer(node_id=node.identity.node_id, seed=node.number)
     node.replicator.tracer, tracer.changed = tracer, node.replicator.traced
-    # Who is about to join replicates already; who founds a cluster, from its first member on.
+    # A joining node already replicates; a founder starts when its first member joins.
     tracer.replicates = node.store().dirty is not None
     node.peers.tracer = tracer
     return tracer
@@ -56,7 +56,7 @@ def traced_changes(tracer: RecordingTracer) -> list[Any]:
 
 
 class Cluster:
-    """Two or three nodes that trace."""
+    """Two or three nodes with tracing enabled."""
 
     def __init__(self, net: Network, count: int) -> None:
         self.net = net
@@ -102,7 +102,7 @@ def test_untraced_changes_carry_nothing_and_a_trace_is_used_once(net: Network) -
     assert len(traced_changes(cluster.tracers[1])) == 1
 
 
-def test_deadlines_deletions_and_several_keys_travel_traced(net: Network) -> None:
+def test_expiry_deletion_and_multi_key_changes_are_traced(net: Network) -> None:
     cluster = Cluster(net, 2)
     cluster.run("MSET", "a", 1, "b", 2, traced=True)
     cluster.run("EXPIRE", "a", 100, traced=True)
@@ -125,7 +125,7 @@ def test_a_traced_command_that_changes_nothing_leaves_no_trace_for_a_later_chang
     assert cluster.tracers[0].changed.held == {}
 
 
-def test_the_same_key_of_another_store_is_not_taken_for_the_traced_one(net: Network) -> None:
+def test_same_key_in_another_store_is_not_traced(net: Network) -> None:
     cluster = Cluster(net, 2)
     cluster.run("SELECT", 2)
     cluster.run("SET", "k", "v")
@@ -140,7 +140,7 @@ def test_the_same_key_of_another_store_is_not_taken_for_the_traced_one(net: Netw
     assert cluster.nodes[1].contents("db2") == {b"k": (b"y", 0)}
 
 
-def test_what_comes_from_a_member_is_not_traced_on(net: Network) -> None:
+def test_change_from_a_member_is_not_propagated(net: Network) -> None:
     cluster = Cluster(net, 2)
     sent = cluster.nodes[1].metrics.meter(ReplicateData.TYPE).sent
     cluster.run("SET", "k", "v", traced=True)
@@ -162,7 +162,7 @@ def test_a_base_peer_gets_its_change_without_a_trace(net: Network) -> None:
     assert tracer.changed.held == {}
 
 
-def test_a_peer_that_knows_no_traces_gets_none(net: Network) -> None:
+def test_peer_without_the_tracing_capability_gets_no_trace(net: Network) -> None:
     one = net.node(1)
     two = net.node(2, join=(one,))
     two.membership.facts = msgspec.structs.replace(
@@ -179,7 +179,7 @@ def test_a_peer_that_knows_no_traces_gets_none(net: Network) -> None:
     assert (len(tracers[0].spans), tracers[1].spans) == (1, [])
 
 
-def test_a_change_from_outside_of_the_cluster_is_traced_on_to_the_members(net: Network) -> None:
+def test_trace_from_a_non_member_is_propagated_to_members(net: Network) -> None:
     cluster = Cluster(net, 2)
     tracer, node = cluster.tracers[0], cluster.nodes[0]
     outside = RecordingTracer(node_id=999, seed=9)
@@ -199,7 +199,7 @@ def test_a_change_from_outside_of_the_cluster_is_traced_on_to_the_members(net: N
     assert tracer.changed.held == {}
 
 
-def test_a_trace_that_may_go_no_further_ends_and_the_change_goes_on(net: Network) -> None:
+def test_trace_at_the_hop_limit_is_dropped_and_the_change_replicates(net: Network) -> None:
     cluster = Cluster(net, 2)
     node, tracer = cluster.nodes[0], cluster.tracers[0]
     node.store().put(b"k", b"v")
@@ -209,7 +209,7 @@ def test_a_trace_that_may_go_no_further_ends_and_the_change_goes_on(net: Network
     assert traced_changes(cluster.tracers[1]) == []
 
 
-# The feed alone
+# Feed only
 
 
 class Source:
@@ -263,7 +263,7 @@ def test_each_kind_of_change_can_carry_a_trace_beside_its_stamp() -> None:
     assert (operation, extension.exchange, extension.trace) == (Operation.DELETE, 3, trace)
 
 
-def test_a_flush_takes_the_traces_of_its_store_along() -> None:
+def test_flush_discards_the_stores_traces() -> None:
     source = Source()
     source.store.put(b"k", b"v")
     source.feed.traced("default", b"k", some_trace())
@@ -272,7 +272,7 @@ def test_a_flush_takes_the_traces_of_its_store_along() -> None:
     assert [extension.trace for _, _, extension in source.produce()] == [None, None]
 
 
-def test_a_record_that_fits_a_frame_without_its_trace_goes_without() -> None:
+def test_trace_is_omitted_if_the_record_only_fits_without_it() -> None:
     trace = some_trace(16)
     body = b"v" * 3900
     roomy, tight = Source(4200), Source(4100)
