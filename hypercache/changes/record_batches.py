@@ -49,10 +49,7 @@ def tell_records(
     """
     table: Any = getattr(store, "table", None)
     if COMPILED and type(table) is _compiled.Table:
-        result: tuple[bytes, Keys, Keys, int] = _compiled.tell_records(
-            store, keys, start, REPLICATION_RUN_BYTES, AMENDED_VALUE_MIN_BYTES, acknowledged, deletion_of
-        )
-        return result
+        return _compiled.tell_records(store, keys, start, REPLICATION_RUN_BYTES, AMENDED_VALUE_MIN_BYTES, acknowledged, deletion_of)
     return encode_batch_in_python(store, keys, start, acknowledged)
 
 
@@ -70,10 +67,7 @@ def tell_keys(store: SourceStore, keys: list[bytes], start: int, change: Change)
     """
     table: Any = getattr(store, "table", None)
     if COMPILED and type(table) is _compiled.Table:
-        result: tuple[bytes, list[bytes], list[bytes], int] = _compiled.tell_keys(
-            store, keys, start, REPLICATION_RUN_BYTES, AMENDED_VALUE_MIN_BYTES, change, deletion_of
-        )
-        return result
+        return _compiled.tell_keys(store, keys, start, REPLICATION_RUN_BYTES, AMENDED_VALUE_MIN_BYTES, change, deletion_of)
     payload, batch, individual, end = encode_batch_in_python(store, [(key, change) for key in keys[start:]], 0, ())
     return payload, [key for key, _ in batch], [key for key, _ in individual], start + end
 
@@ -122,13 +116,12 @@ def take_records(store: Any, data: bytes, latest_ms: int, has_room: Callable[[An
     """
     if not COMPILED:
         return 0
-    applied: int = _compiled.take_records(store, data, latest_ms, has_room)
-    return applied
+    return _compiled.take_records(store, data, latest_ms, has_room)
 
 
 def apply_newer_records(store: Any, records: tuple[QuorumRecord, ...], latest_ms: int) -> int:
     """Apply the leading records while each is simply newer than the local one. Returns how many were applied."""
     if not COMPILED or max([len(each.value) for each in records], default=0) >= AMENDED_VALUE_MIN_BYTES:
         return 0
-    applied: int = _compiled.take_records(store, SlotRecords("", records).encode_payload(), latest_ms, None, True)
+    applied = _compiled.take_records(store, SlotRecords("", records).encode_payload(), latest_ms, None, True)
     return len(records) if applied < 0 else applied

@@ -125,7 +125,8 @@ class Applier:
         session = self._session
         session.store = store
         session.resp = resp
-        is_bare = COMPILED and store.is_bare and type(store.table) is _compiled.Table
+        table: Any = store.table
+        is_bare = COMPILED and store.is_bare and type(table) is _compiled.Table
         replies: list[bytes] = []
         while len(replies) < len(requests):
             request = requests[len(replies)]
@@ -133,7 +134,7 @@ class Applier:
                 reply = self._run_one(request) if self._answer_bytes <= RAFT_ANSWER_MAX_BYTES else _ANSWER_FULL
                 self._answer_bytes += len(reply)
                 replies.append(reply)
-            elif is_bare and (count := _compiled.run_plain_sets(store.table, requests, len(replies)) - len(replies)):
+            elif is_bare and (count := _compiled.run_plain_sets(table, requests, len(replies)) - len(replies)):
                 replies += [OK] * count
             else:
                 store.put(request[1], request[2])

@@ -12,7 +12,7 @@ import msgspec
 
 from hypercache.core import COMPILED
 from hypercache.slots import slot_of
-from hypercache.store.table import ORIGIN_BITS, ORIGIN_MASK, STAMP_STEP
+from hypercache.store.table import ORIGIN_BITS, ORIGIN_MASK, STAMP_STEP, Table
 from hypercache.values import Encoded, encoded, measured
 
 if TYPE_CHECKING:
@@ -21,7 +21,6 @@ if TYPE_CHECKING:
 
     from hypercache.store.histories import Histories
     from hypercache.store.missing_keys import MissingKeys
-    from hypercache.store.table import Table
     from hypercache.store.tombstones import Tombstones
 
 __all__ = [
@@ -50,9 +49,9 @@ MS_SHIFT: Final = 80
 def new_table(origin: int, rng: random.Random, memory: Any = None) -> Any:
     """Return an empty table, compiled if the core is available."""
     if COMPILED:
-        from hypercache.core._compiled import Table
-    else:
-        from hypercache.store.table import Table
+        from hypercache.core._compiled import Table as CompiledTable
+
+        return CompiledTable(origin, rng, memory)
     return Table(origin, rng, memory)
 
 

@@ -38,8 +38,6 @@ if TYPE_CHECKING:
 
 if COMPILED:
     from hypercache.core._compiled import frames_of_copy, frames_of_keys
-else:
-    frames_of_copy = frames_of_keys = None
 
 FORMAT: Final = 1
 SEGMENT: Final = 1
@@ -104,7 +102,7 @@ class Batch:
 
         Returns the records that the caller must add individually, or None at the end.
         """
-        if frames_of_copy is None:
+        if not COMPILED:
             return copy.take(limit) or None
         # Ask for at least one byte, because an empty result means the end.
         frames, count, rows = frames_of_copy(copy, store, self.count, max(1, PERSIST_BATCH_BYTES - self.size), limit)
@@ -116,10 +114,10 @@ class Batch:
 
         Returns the first key that the caller must handle itself, with its change, or None.
         """
-        if frames_of_keys is None or store.has_vectors:
+        if not COMPILED or store.has_vectors:
             return next(changes, None)
-        left: tuple[bytes, Change] | None
-        frames, count, left = frames_of_keys(store.table, name, self.count, PERSIST_BATCH_BYTES - self.size, changes)
+        table: Any = store.table  # the compiled table, which stores declare as its Python equivalent
+        frames, count, left = frames_of_keys(table, name, self.count, PERSIST_BATCH_BYTES - self.size, changes)
         self._add_frames(frames, count)
         return left
 

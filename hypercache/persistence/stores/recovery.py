@@ -44,8 +44,6 @@ if TYPE_CHECKING:
 
 if COMPILED:
     from hypercache.core._compiled import load_records, whole_batches
-else:
-    load_records = whole_batches = None
 
 _STEP_COUNT: Final = 1024
 _COMPILED_STEP_COUNT: Final = 8192
@@ -356,7 +354,7 @@ class StoreRecovery:
         ``base`` is the total size of the preceding files. ``durable`` and the return value are the durable offset according to the
         last batch.
         """
-        while whole_batches is not None:
+        while COMPILED:
             stop, durable = whole_batches(reader.data, reader.at, reader.offset - reader.at, durable)
             if stop == reader.at:
                 if len(reader.data) - reader.at < PERSIST_WHOLE_BYTES and reader.read_on(PERSIST_WHOLE_BYTES):

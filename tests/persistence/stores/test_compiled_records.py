@@ -149,7 +149,7 @@ def in_python(monkeypatch: pytest.MonkeyPatch) -> Callable[[SimulatedDisk], Any]
 
     def found(disk: SimulatedDisk) -> Any:
         with monkeypatch.context() as patched:
-            patched.setattr(store_recovery, "whole_batches", None)
+            patched.setattr(store_recovery, "COMPILED", False)
             return found_on(disk)
 
     return found
