@@ -1,4 +1,4 @@
-"""A record is told and written down as ever, and so that no release takes a value of another type for a string."""
+"""Record encoding: compatible with earlier releases, which must never mistake a typed value for a string."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ COUNTER = Counter(7, 5)
 
 
 @given(st.binary(), st.binary(), st.integers(0, 1 << 63), STAMPS)
-def test_a_string_is_told_as_the_first_release_did(key: bytes, value: bytes, deadline: int, stamp: int) -> None:
+def test_string_encoding_matches_the_first_release(key: bytes, value: bytes, deadline: int, stamp: int) -> None:
     assert set_message("s", key, value, 9) == ReplicateData(Operation.SET, 9, "s", key, value)
     assert entry(RECORD, key, stamp, deadline, value) == QuorumRecord(0, stamp >> 64, stamp & (1 << 64) - 1, deadline, key, value)
     record = StoredRecord("s", key, value, deadline, stamp)
@@ -37,7 +37,7 @@ def test_a_string_is_told_as_the_first_release_did(key: bytes, value: bytes, dea
 
 
 @given(st.binary() | st.just(COUNTER), STAMPS)
-def test_a_value_comes_back_whatever_its_type(value: object, stamp: int) -> None:
+def test_value_of_any_type_round_trips(value: object, stamp: int) -> None:
     written = encoded(value)
     row = entry(RECORD, b"k", stamp, 5, written)
     for back in (
@@ -50,8 +50,8 @@ def test_a_value_comes_back_whatever_its_type(value: object, stamp: int) -> None
     assert stamp_in(row) == stamp
 
 
-def test_a_release_that_knows_strings_alone_refuses_what_is_none() -> None:
-    """What that release does: it refuses operations that it does not know, and puts off clocks that are too far ahead."""
+def test_string_only_release_rejects_typed_values() -> None:
+    """That release rejects unknown operations and defers stamps that are too far ahead."""
     written = encoded(COUNTER)
     assert set_message("s", b"k", written, 0).operation not in range(1, 7)
     row = entry(RECORD, b"k", NOW_MS << 80 | 9, 0, written)
@@ -59,12 +59,12 @@ def test_a_release_that_knows_strings_alone_refuses_what_is_none() -> None:
     assert is_too_far_ahead(row.hlc << 64 | row.origin, NOW_MS, 3_600_000)
 
 
-def test_a_deletion_says_no_value() -> None:
+def test_tombstone_has_no_value() -> None:
     assert value_in(entry(TOMBSTONE, b"k", 5)) is None
 
 
 @pytest.mark.parametrize("value", [Encoded(), Encoded(b"\x4dvalue")])
-def test_a_value_of_a_type_that_nobody_knows_is_refused_and_changes_nothing(value: bytes) -> None:
+def test_value_of_an_unknown_type_is_rejected_without_changes(value: bytes) -> None:
     store = Store("s", origin=1, rng=random.Random(1))
     with pytest.raises(MalformedMessageError):
         store.apply_put(b"k", value, 0, NOW_MS << 80)

@@ -31,14 +31,14 @@ def test_the_counters_overflow_carries_into_the_milliseconds() -> None:
 
 
 @given(st.integers(1, (1 << 42) - 1), st.integers(1, (1 << 42) - 1))
-def test_a_deadline_is_the_same_at_all_replicas_though_it_lies_before_the_stamp(deadline: int, stamp_ms: int) -> None:
+def test_deadline_round_trips_even_if_it_precedes_the_stamp(deadline: int, stamp_ms: int) -> None:
     stamp = stamps.make_stamp(stamp_ms, 5)
     ttl = stamps.ttl_of(deadline, stamp)
     assert 0 < ttl < 1 << 64
     assert stamps.deadline_of(ttl, stamp) == deadline
 
 
-def test_a_deadline_beyond_what_a_message_can_tell_is_the_latest_that_it_can() -> None:
+def test_deadline_is_capped_at_the_largest_encodable_ttl() -> None:
     stamp = stamps.make_stamp(1_000, 5)
     assert stamps.deadline_of(stamps.ttl_of(1 << 63, stamp), stamp) == 1_000 + -(-((1 << 63) - 1) // 1_000_000)
 
@@ -50,7 +50,7 @@ def test_a_stamp_is_refused_only_beyond_the_allowed_skew() -> None:
 
 
 @given(st.integers(1, (1 << 128) - 1))
-def test_a_stamp_travels_whole(stamp: int) -> None:
+def test_stamp_round_trips_in_the_extension(stamp: int) -> None:
     message = ReplicateData(1, 0, "", b"k", b"v")
     payload = encode_extension(Extension(stamp=stamp), message.encode_payload())
     extension, body = decode_extended(payload, len(payload))

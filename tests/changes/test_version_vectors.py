@@ -1,4 +1,4 @@
-"""Version vectors tell writes apart that knew nothing of each other."""
+"""Version vectors: detection and resolution of concurrent writes."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ A, B, C = 1 << 40, 2 << 40, 3 << 40
 
 
 def written(node: int, clock: int, *, seen: Version | None = None, value: bytes | None = None) -> Version:
-    """Return what a node writes that has seen another version."""
+    """Return a version written by ``node`` on top of ``seen``."""
     vector = {**(seen.vector if seen is not None else {}), node: clock}
     return Version(b"%d@%d" % (clock, node) if value is None else value, 0, clock << 64 | node, vector)
 
@@ -40,7 +40,7 @@ def unasked(earlier: Version, later: Version) -> Version:
     raise AssertionError("these are in no conflict")
 
 
-def test_a_write_replaces_what_it_has_seen_and_nobody_is_asked() -> None:
+def test_write_replaces_its_ancestors_without_the_resolver() -> None:
     first = written(A, 1)
     second = written(B, 2, seen=first)
     third = written(A, 3, seen=second)
@@ -48,14 +48,14 @@ def test_a_write_replaces_what_it_has_seen_and_nobody_is_asked() -> None:
         assert decide(held, told, unasked) is max(held, told, key=lambda version: version.stamp)
 
 
-def test_a_write_is_known_as_seen_though_the_vector_has_left_out_what_it_had_seen_itself() -> None:
+def test_ancestor_is_recognized_even_with_a_pruned_vector() -> None:
     old = written(B, 2, seen=written(C, 1))
     assert written(B, 3).has_seen(old)
     assert not written(A, 3).has_seen(old)
 
 
 @pytest.mark.parametrize("resolve", [later, joined])
-def test_both_nodes_make_the_same_of_two_writes_whichever_each_held(resolve: Callable[[Version, Version], Version | None]) -> None:
+def test_both_nodes_merge_concurrent_writes_identically(resolve: Callable[[Version, Version], Version | None]) -> None:
     one, other = written(A, 5), written(B, 9)
     here, there = decide(one, other, resolve), decide(other, one, resolve)
     assert here == there
@@ -66,27 +66,27 @@ def test_both_nodes_make_the_same_of_two_writes_whichever_each_held(resolve: Cal
         assert decide(each, here, unasked) is here
 
 
-def test_what_was_made_of_two_writes_gives_way_to_a_write_that_has_seen_it_and_is_in_conflict_with_others() -> None:
+def test_merged_version_loses_to_a_descendant_and_conflicts_with_concurrent_writes() -> None:
     made = decide(written(A, 5), written(B, 9), joined)
     assert decide(made, written(A, 10, seen=made), unasked).value == b"10@%d" % A
     third = written(C, 7)
     assert set((decide(made, third, joined).value or b"").split(b"+")) == {b"5@%d" % A, b"9@%d" % B, b"7@%d" % C}
 
 
-def test_of_two_versions_made_of_the_same_writes_the_later_is_kept_and_nobody_is_asked() -> None:
+def test_later_of_two_merges_of_the_same_writes_wins_without_the_resolver() -> None:
     one, other = written(A, 5), written(B, 9)
     here, there = decide(one, other, lambda *_: Version(b"x")), decide(one, other, lambda *_: Version(b"y"))
     assert decide(here, there, unasked) == decide(there, here, unasked) == max(here, there, key=lambda version: version.stamp)
 
 
-def test_where_the_resolver_cannot_say_the_later_write_stays_as_it_is_for_a_node_that_can() -> None:
+def test_unresolved_conflict_keeps_the_later_write_unchanged() -> None:
     one, other = written(A, 5), written(B, 9)
     assert decide(one, other, lambda *_: None) is decide(other, one, lambda *_: None) is other
     assert decide(one, other, joined).value == b"5@%d+9@%d" % (A, B)
 
 
-def test_what_has_seen_more_is_kept_though_its_stamp_is_earlier_and_gets_a_later_one() -> None:
-    # Three writes merged in different orders: the stamps differ by what was made, not by how much was seen.
+def test_dominating_vector_wins_despite_an_earlier_stamp_and_is_restamped() -> None:
+    # A merged version's stamp depends on its value, not on how many writes it covers.
     one, other, third = written(A, 5), written(B, 9), written(C, 7)
     wide = decide(decide(one, third, joined), other, joined)
     for number in range(40):
@@ -108,10 +108,10 @@ def test_a_vector_travels_in_the_extension(vector: dict[int, int]) -> None:
     assert received_vector(stamp, extension.more.version_vector) == vector
 
 
-def test_a_change_without_a_vector_has_seen_nothing_but_itself() -> None:
+def test_change_without_a_vector_covers_only_itself() -> None:
     assert received_vector(7 << 64 | A, None) == {A: 7}
 
 
 @pytest.mark.parametrize("vector", [{}, {A: 8}, {A: 7, B: 8}, {A: 6}, dict.fromkeys(range(VECTOR_NODES_MAX_COUNT + 1), 7)])
-def test_a_vector_that_claims_what_cannot_be_is_refused(vector: dict[int, int]) -> None:
+def test_impossible_vector_is_rejected(vector: dict[int, int]) -> None:
     assert received_vector(7 << 64 | A, vector) is None

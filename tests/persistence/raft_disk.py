@@ -1,4 +1,4 @@
-"""What the tests of the Raft log share: readies, and a model of what a directory must give back."""
+"""Helpers for Raft storage tests: Ready builders and a model of the recoverable state."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def entry(term: int, data: bytes | str) -> LogEntry:
 def ready(
     first: int = 0, *entries: LogEntry, state: tuple[int, int, int] | None = None, snapshot: SnapshotMeta | None = None
 ) -> Ready:
-    """Return a Ready that must be synced; with ``snapshot`` one that carries it whole."""
+    """Return a Ready that must be synced. With ``snapshot``, it carries all chunks of that snapshot."""
     chunks = chunks_of(snapshot, b"state") if snapshot else ()
     hard_state = HardState(*state) if state else None
     return Ready(number=1, hard_state=hard_state, chunks=chunks, snapshot=snapshot, first_index=first, entries=entries)
@@ -45,7 +45,7 @@ def reopen(disk: Disk, segment_bytes: int = 4096) -> tuple[RaftStorage, Recovere
 
 
 def copied(disk: SimulatedDisk) -> SimulatedDisk:
-    """Return a disk that holds the same, all of it durable."""
+    """Return a fully durable copy of a disk."""
     other = SimulatedDisk()
     for name in disk.names():
         file = other.create(name)
@@ -56,7 +56,7 @@ def copied(disk: SimulatedDisk) -> SimulatedDisk:
 
 
 def put(disk: SimulatedDisk, name: str, data: bytes) -> None:
-    """Make a file hold just that."""
+    """Durably replace a file's contents with ``data``."""
     file = disk.create(name)
     file.append(data)
     file.sync()
@@ -64,12 +64,12 @@ def put(disk: SimulatedDisk, name: str, data: bytes) -> None:
 
 
 class Kept(msgspec.Struct, frozen=True):
-    """What a restart must find.
+    """State that a restart must recover.
 
     Attributes:
-        term, vote: of the hard state.
-        snapshot: the newest one.
-        entries: those behind it.
+        term, vote: from the hard state.
+        snapshot: the newest snapshot.
+        entries: the entries after the snapshot.
     """
 
     term: int = 0
@@ -78,7 +78,7 @@ class Kept(msgspec.Struct, frozen=True):
     entries: tuple[LogEntry, ...] = ()
 
     def after(self, readies: list[Ready]) -> Iterator[Kept]:
-        """Yield each state that a crash may leave on the way, the last of them at the end."""
+        """Yield each state that a crash during these writes may leave, ending with the final state."""
         kept = self
         for one in readies:
             if one.snapshot is not None:
@@ -94,7 +94,7 @@ class Kept(msgspec.Struct, frozen=True):
                 kept = Kept(kept.term, kept.vote, kept.snapshot, before + one.entries)
 
     def saved(self, snapshot: SnapshotMeta) -> Kept:
-        """Return the state with a snapshot of its own."""
+        """Return the state after saving a local snapshot."""
         return Kept(self.term, self.vote, snapshot, self.entries[snapshot.index - self.snapshot.index :])
 
 

@@ -1,4 +1,4 @@
-"""A node and storage nodes without sockets between them: what one sends the other takes in the next turn."""
+"""Socketless cache node and storage nodes. Messages are delivered in the next reactor iteration."""
 
 from __future__ import annotations
 
@@ -40,18 +40,18 @@ COMMANDS = built_in_commands().commands
 
 
 class MemoryBackend:
-    """A backend in memory; it fails while it is told to, and waits while it is held."""
+    """In-memory backend. Fails while ``fault`` is set and blocks while ``held`` is set."""
 
     def __init__(self) -> None:
         self.records: dict[tuple[str, bytes], StoredRecord] = {}
         self.known_floors: dict[str, int] = {}
         self.fault: Exception | None = None
-        # By key: why a write with it fails.
+        # Error raised by any write that contains the key.
         self.fault_of: dict[bytes, Exception] = {}
         self.held: list[Callable[[], None]] | None = None
         self.writes: list[int] = []
         self.reads: list[list[bytes]] = []
-        # The keys of each slot, as of when there were so many records.
+        # Keys by slot, rebuilt whenever the record count differs from `_listed`.
         self._slots: dict[tuple[str, int], list[bytes]] = {}
         self._listed = 0
 
@@ -123,7 +123,7 @@ class MemoryBackend:
 
 
 class Context:
-    """Where a message came from."""
+    """Fake message context."""
 
     def __init__(self, member: bool = True) -> None:
         self.member = member
@@ -208,7 +208,7 @@ def _too_late(result: Any, timeout: float) -> None:
 
 
 class ThreadlessReactor(Clock):
-    """A clock that takes what threads tell when it is told to: however slow the disk is, to those that go by it it is fast."""
+    """Fake reactor that runs callbacks from threads only on request, so that disk latency takes no simulated time."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -223,7 +223,7 @@ class ThreadlessReactor(Clock):
         self.advance(seconds)
 
     def settle(self, thread: JournalThread | None) -> None:
-        """Wait until a thread has done its work, and has told of it; time stands still meanwhile."""
+        """Wait until a thread is idle and its callbacks have run, without advancing the clock."""
         while thread is not None and not thread.idle:
             self._take()
 
@@ -233,7 +233,7 @@ class ThreadlessReactor(Clock):
 
 
 class Node:
-    """A cache node whose store the storage tier has."""
+    """Cache node whose store is backed by the storage tier."""
 
     def __init__(self, directory: Path, reactor: ThreadlessReactor, *storage: StorageNode, queue: int = 1000) -> None:
         self.reactor = reactor
@@ -264,7 +264,7 @@ class Node:
         return store
 
     def put(self, key: bytes, value: bytes, deadline: int = 0) -> list[str | None]:
-        """Set a key; return what its client is told: nothing yet, None for its reply, or an error line."""
+        """Set a key. Return the list that receives the outcome: None for success, or an error line."""
         self.store.put(key, value, deadline)
         return self.held("set", key, value)
 
@@ -286,7 +286,7 @@ class Node:
         return self.prepared("mget" if len(keys) > 1 else "get", *keys)
 
     def prepared(self, name: str, *keys: bytes) -> list[str | None]:
-        """Have keys fetched as a command would; return what it is told."""
+        """Fetch keys as a command would. Return the list that receives the outcome."""
         answers: list[str | None] = []
         if not self.reading.prepare(self.store, [COMMANDS[name]], [[name.encode(), *keys]], answers.append):
             answers.append(None)
@@ -304,7 +304,7 @@ class Node:
         self.until(lambda: not self.queue.pending and not self.queue._buffered)
 
     def kill(self) -> None:
-        """Die: nothing more is written or sent, and the file is another process' to open."""
+        """Simulate a crash: stop writing and sending, and release the queue file."""
         thread, self.queue._thread = self.queue._thread, None
         assert thread is not None
         thread.stop()

@@ -1,4 +1,4 @@
-"""Real servers for the storage tier: Redis or Valkey alone and as a cluster, PostgreSQL."""
+"""Real servers for storage tier tests: Redis or Valkey (standalone and cluster) and PostgreSQL."""
 
 from __future__ import annotations
 
@@ -23,13 +23,13 @@ if TYPE_CHECKING:
 
 
 class Server:
-    """A process that listens on a port of this machine.
+    """Server process that listens on a local port.
 
     Args:
-        command: starts it.
-        port: where it will listen.
-        directory: where it runs and logs to.
-        user: whose rights it has; None for those of the tests.
+        command: command line.
+        port: port that it listens on.
+        directory: working and log directory.
+        user: user to run as; None for the current user.
     """
 
     def __init__(self, command: list[str], port: int, directory: Path, user: str | None = None) -> None:
@@ -64,7 +64,7 @@ class Server:
         self.process.wait()
 
     def stop(self) -> None:
-        # PostgreSQL waits for its clients to go at a SIGTERM.
+        # Use SIGINT: on SIGTERM, PostgreSQL waits for its clients to disconnect.
         self.process.send_signal(signal.SIGINT)
         try:
             self.process.wait(PATIENCE_SECONDS)
@@ -107,7 +107,7 @@ def redis_cluster(directory: Path) -> Iterator[str]:
 
 
 class Postgres(Server):
-    """A PostgreSQL server with a database of its own."""
+    """PostgreSQL server with its own data directory."""
 
     def __init__(self) -> None:
         self._binaries = binaries = _postgres_binaries()
@@ -120,23 +120,23 @@ class Postgres(Server):
         )  # fmt: skip
         assert made.returncode == 0, made.stderr
         port = free_port()
-        # A killed process loses nothing for want of a sync.
+        # fsync can be off, because killing a process loses no written data.
         options = [f"unix_socket_directories={directory}", "listen_addresses=127.0.0.1", "max_connections=20", "fsync=off"]
         command = [str(binaries / "postgres"), "-D", str(data), "-p", str(port)]
         super().__init__([*command, *(part for option in options for part in ("-c", option))], port, directory, user)
         self.url = f"postgresql://hypercache@127.0.0.1:{port}/postgres"
 
     def _answers(self) -> bool:
-        # It listens before it serves.
+        # The server accepts connections before it is ready.
         asked = [str(self._binaries / "pg_isready"), "-q", "-h", "127.0.0.1", "-p", str(self.port)]
         return subprocess.run(asked, check=False).returncode == 0
 
     def children(self) -> list[int]:
-        """Return the processes that it has started: one serves each connection."""
+        """Return the PIDs of the child processes, which include one per connection."""
         return [child.pid for child in psutil.Process(self.process.pid).children()]
 
     def kill(self) -> None:
-        """Kill it with those processes: they would serve their connections a moment longer."""
+        """Kill the server and its children, which would otherwise keep serving their connections briefly."""
         children = psutil.Process(self.process.pid).children()
         super().kill()
         for child in children:
@@ -151,7 +151,7 @@ class Postgres(Server):
 
 @contextlib.contextmanager
 def pgbouncer(url: str) -> Iterator[str]:
-    """Run a pooler before a database, in transaction mode; yield the database's URL there."""
+    """Run PgBouncer in transaction mode in front of a database. Yield the pooled URL."""
     user, _, place = url.removeprefix("postgresql://").partition("@")
     address, _, name = place.partition("/")
     port = free_port()
@@ -171,9 +171,9 @@ def pgbouncer(url: str) -> Iterator[str]:
 
 @contextlib.contextmanager
 def _directory_of_postgres() -> Iterator[tuple[Path, str | None]]:
-    """Make a directory for what refuses to run as root; yield it and whom it belongs to, None for who runs the tests.
+    """Create a directory for a server that refuses to run as root. Yield it and its owner (None for the current user).
 
-    It is not below that of the tests, which is root's alone.
+    The directory is outside pytest's temporary directory, which only root can access.
     """
     directory = Path(tempfile.mkdtemp(prefix="hypercache-postgres-"))
     user = "postgres" if os.getuid() == 0 else None

@@ -1,4 +1,4 @@
-"""Nothing acknowledged is lost, whichever of the cache nodes, the storage nodes and the servers behind them dies."""
+"""No acknowledged write is lost when cache nodes, storage nodes or backend servers die."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def fill(client: redis.Redis, count: int, value: bytes = b"") -> None:
 
 
 def wrong(client: redis.Redis, count: int, value: bytes = b"") -> set[str]:
-    """Return what is read that is not what was written."""
+    """Read the keys and return the results that differ from the written values."""
     found: list[object] = []
     for first in range(0, count, 500):
         with client.pipeline(transaction=False) as pipe:
@@ -63,7 +63,7 @@ def id_of(node: NodeProcess) -> bytes:
     return own
 
 
-def test_slots_without_any_replica_are_refused_and_come_back_from_storage(tier: Tier) -> None:
+def test_slots_without_a_live_replica_fail_and_are_restored_from_storage(tier: Tier) -> None:
     nodes = [tier.node(f"node{number}", "replication.replicas=1", "raft.out_after=5") for number in range(3)]
     tier.storage()
     wait_for_members(nodes[0], 3)
@@ -74,11 +74,11 @@ def test_slots_without_any_replica_are_refused_and_come_back_from_storage(tier: 
         wait_for_tier(*nodes)
         victim.kill()
         wait_until(lambda: any("not served" in line for line in wrong(client, 100)), what="slots that are refused")
-        # It returns without anything but its name.
+        # The node restarts with only its identity.
         forget(victim)
         restarted(victim)
         wait_until(lambda: not wrong(client, COUNT), what="all keys after the node's return")
-        # Then it is gone for good, and others take its slots over.
+        # The node dies permanently, and other nodes take over its slots.
         victim.kill()
         wait_until(lambda: not wrong(client, COUNT), what="all keys at other nodes")
         wait_for_members(nodes[0], 2)
@@ -87,7 +87,7 @@ def test_slots_without_any_replica_are_refused_and_come_back_from_storage(tier: 
         assert client.get("k0") == b"again"
 
 
-def test_what_a_lost_disk_had_not_brought_is_brought_by_the_replicas(tier: Tier) -> None:
+def test_replicas_deliver_writes_lost_with_a_node_queue(tier: Tier) -> None:
     nodes = [tier.node(f"node{number}") for number in range(3)]
     storage = tier.storage()
     wait_for_members(nodes[0], 3)
@@ -97,7 +97,7 @@ def test_what_a_lost_disk_had_not_brought_is_brought_by_the_replicas(tier: Tier)
         storage.kill()
         fill(client, COUNT)
         assert client.delete("k7") == 1
-        # The writes reach the replicas within moments.
+        # Wait for the writes to reach the replicas.
         with client_of(nodes[2]) as victim:
             wait_until(lambda: not victim.info("replication")["hypercache_outbox_keys"], what="level replicas")
         victim_id = id_of(nodes[2])
@@ -107,7 +107,7 @@ def test_what_a_lost_disk_had_not_brought_is_brought_by_the_replicas(tier: Tier)
         restarted(storage)
         wait_for_members(nodes[1], 2)
         wait_for_tier(*nodes[:2])
-    # Storage alone has all of it now.
+    # After this restart, only the storage tier has the data.
     for node in nodes[:2]:
         node.kill()
         forget(node)
@@ -120,8 +120,8 @@ def test_what_a_lost_disk_had_not_brought_is_brought_by_the_replicas(tier: Tier)
         assert client.get("k7") is None
 
 
-def test_more_than_fits_into_memory_can_be_read_at_any_node_and_after_a_death(tier: Tier) -> None:
-    # However slow the machine is: only a tier that takes nothing for a minute has writes refused.
+def test_data_larger_than_memory_is_readable_on_any_node_and_after_a_failure(tier: Tier) -> None:
+    # Tolerate slow machines: writes are rejected only if the tier makes no progress for a minute.
     patience = ("storage.timeout=60", "cluster.forward_timeout=60")
     options = ("memory.maxmemory=3000000", "memory.policy=lru", "replication.replicas=2", *patience)
     nodes = [tier.node(f"node{number}", *options) for number in range(3)]
@@ -140,7 +140,7 @@ def test_more_than_fits_into_memory_can_be_read_at_any_node_and_after_a_death(ti
 
 
 class Load:
-    """Clients that write rising numbers, and know what was acknowledged."""
+    """Clients that write increasing numbers and track which were acknowledged."""
 
     def __init__(self, node: NodeProcess, keys: int = 40) -> None:
         self._node = node
@@ -172,7 +172,7 @@ class Load:
             thread.join()
 
     def lost(self, client: redis.Redis) -> list[tuple[int, object, int, int]]:
-        """Return the keys that are not as they may be: from what was acknowledged to what was tried."""
+        """Return the keys whose value is not between the last acknowledged and the last attempted write."""
         found = [client.get(f"load{key}") for key in self.tried]
         return [
             (key, value, self.acknowledged[key], self.tried[key])
@@ -195,7 +195,7 @@ def test_kills_under_load_lose_nothing_that_was_acknowledged(victims: str, tier:
     try:
         for round_number in range(3):
             wait_for_load.wait(0.5 + rng.random())
-            # By turns with a queue that has no chance to be empty.
+            # Kill the storage node first, so that the queue is not empty when the cache node dies.
             if victims != "node":
                 storage.kill()
                 wait_for_load.wait(0.5)
@@ -219,7 +219,7 @@ def test_kills_under_load_lose_nothing_that_was_acknowledged(victims: str, tier:
 
 
 @pytest.mark.parametrize("kind", [pytest.param("redis", marks=pytest.mark.long), "postgres"])
-def test_a_server_that_is_down_for_a_while_loses_nothing(kind: str, tier: Tier, tmp_path: Path) -> None:
+def test_backend_server_outage_loses_nothing(kind: str, tier: Tier, tmp_path: Path) -> None:
     if kind == "redis":
         (tmp_path / "server").mkdir()
         server = redis_server("redis-server", free_port(), tmp_path / "server", "--appendonly", "yes", "--appendfsync", "always")
@@ -252,7 +252,7 @@ def test_a_server_that_is_down_for_a_while_loses_nothing(kind: str, tier: Tier, 
         server.stop()
 
 
-def test_a_full_disk_is_told_to_who_writes_and_loses_nothing(tier: Tier) -> None:
+def test_full_disk_fails_writes_and_loses_nothing(tier: Tier) -> None:
     node = tier.node()
     storage = tier.storage()
     wait_for_tier(node)
@@ -260,7 +260,7 @@ def test_a_full_disk_is_told_to_who_writes_and_loses_nothing(tier: Tier) -> None
     unlimited = resource.RLIM_INFINITY
     kept, refused = set(), set()
     with client_of(node) as client:
-        # No file of the process may become longer: that is what a full disk is to it.
+        # Simulate a full disk with a file size limit.
         resource.prlimit(node.process.pid, resource.RLIMIT_FSIZE, (4 << 20, unlimited))
         for number in range(1000):
             try:
@@ -271,7 +271,7 @@ def test_a_full_disk_is_told_to_who_writes_and_loses_nothing(tier: Tier) -> None
                 break
         assert 20 < len(kept) < 200
         assert refused == {NOT_DURABLE}
-        # What is in memory can be read.
+        # Keys in memory are still readable.
         assert client.get("k0") == b"0" + LARGE * 30
         resource.prlimit(node.process.pid, resource.RLIMIT_FSIZE, (unlimited, unlimited))
         wait_until(lambda: client.set("late", "v") if not refusing(client) else None, what="a disk with room")

@@ -52,7 +52,7 @@ def all_there(client: redis.Redis, prefix: str) -> bool:
 
 
 @pytest.mark.trial
-def test_what_one_node_wrote_another_start_finds_in_storage(tier: Tier, backend: tuple[str, ...]) -> None:
+def test_writes_are_read_back_from_storage_after_a_restart(tier: Tier, backend: tuple[str, ...]) -> None:
     node = tier.node()
     tier.storage("storage", *backend)
     prefix = f"{backend[0] if backend else 'lmdb'}:"
@@ -66,13 +66,13 @@ def test_what_one_node_wrote_another_start_finds_in_storage(tier: Tier, backend:
         wait_until(lambda: reads(client, f"{prefix}1") == b"v1", what="a key that is read through")
         assert 0 < client.ttl(f"{prefix}1") <= 1000
         assert all_there(client, prefix)
-        # What was deleted stays deleted, and can be written again.
+        # A deleted key stays deleted and can be written again.
         assert client.set(f"{prefix}0", "again", nx=True)
         assert client.incrby(f"{prefix}n", 5) == 5
 
 
 @pytest.mark.trial
-def test_storage_that_is_down_loses_nothing_that_was_acknowledged(tier: Tier) -> None:
+def test_storage_outage_loses_no_acknowledged_write(tier: Tier) -> None:
     node = tier.node()
     storage = tier.storage()
     with client_of(node) as client:
@@ -80,7 +80,7 @@ def test_storage_that_is_down_loses_nothing_that_was_acknowledged(tier: Tier) ->
         wait_until(is_brought(node), what="the first write in the storage tier")
         storage.kill()
         written(client, "k")
-    # The node dies as well, with everything in its queue.
+    # The cache node dies too, with all writes still in its queue.
     node.kill()
     with client_of(restarted(node)) as client:
         assert all_there(client, "k")
@@ -94,7 +94,7 @@ def test_storage_that_is_down_loses_nothing_that_was_acknowledged(tier: Tier) ->
 
 
 @pytest.mark.trial
-def test_a_node_that_starts_empty_is_filled(tier: Tier) -> None:
+def test_empty_node_is_warmed_up_from_storage(tier: Tier) -> None:
     node = tier.node()
     tier.storage()
     with client_of(node) as client:
@@ -104,19 +104,19 @@ def test_a_node_that_starts_empty_is_filled(tier: Tier) -> None:
     node.kill()
     forget(node)
     with client_of(restarted(node)) as client:
-        # Nobody asks for them.
+        # The keys are loaded without being read.
         wait_until(lambda: client.dbsize() == COUNT, what="a store that is filled")
         assert all_there(client, "k")
 
 
 def storage_alone(directory: Path, *overrides: str) -> tuple[StorageProcess, int]:
-    """Start a storage node that knows no other node; return it and its port for operators."""
+    """Start a storage node without reachable peers. Return it and its admin port."""
     admin = free_port()
     options = [part for override in overrides for part in ("--set", override)]
     return StorageProcess(directory, "--listen", "0", "--admin", str(admin), "--join", f"127.0.0.1:{free_port()}", *options), admin
 
 
-def test_a_storage_node_whose_server_is_away_says_so_and_begins_when_it_comes(tmp_path: Path) -> None:
+def test_storage_node_reports_an_unreachable_server_and_starts_when_it_appears(tmp_path: Path) -> None:
     port = free_port()
     node, admin = storage_alone(tmp_path / "node", "storage.backend=redis", f"storage.url=redis://127.0.0.1:{port}")
 
@@ -143,7 +143,7 @@ def test_a_storage_node_whose_server_is_away_says_so_and_begins_when_it_comes(tm
         node.kill()
 
 
-def test_a_storage_node_with_a_wrong_database_ends_and_says_why(tmp_path: Path, postgres_url: str) -> None:
+def test_storage_node_with_a_wrong_database_exits_with_the_reason(tmp_path: Path, postgres_url: str) -> None:
     node, _ = storage_alone(tmp_path / "node", "storage.backend=postgres", f"storage.url={postgres_url}x")
     assert node.process.wait(PATIENCE_SECONDS) == 1
     assert "cannot start: postgres: connection failed" in node.log.read_text()

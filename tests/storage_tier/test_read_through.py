@@ -1,4 +1,4 @@
-"""From storage nodes into a node's stores: coalesced, never beating what is there, refused where nobody can say."""
+"""Read-through from storage nodes: coalescing, races with local writes, and errors."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ def keep(storage: StorageNode, key: bytes, value: bytes | None, stamp: int = OLD
 
 
 def know_floors(node: Node) -> None:
-    """Have a node ask for the floors of its default store, as it does once over each link."""
+    """Fetch the default store's floor from each storage node, as a node does once per link."""
     told: list[Any] = []
     for link in node.links.values():
         asking = node.reading._floor_of(link, node.store)
@@ -76,15 +76,15 @@ def test_a_missing_key_is_fetched_under_its_own_stamp_and_deadline(node: Node, o
     record = node.store.record(b"k")
     assert record is not None
     assert (record.value, record.deadline, record.stamp) == (b"v", NOW_MS + 5000, OLD)
-    # Now it is here, and nobody is asked any more.
+    # The key is now local, so it is not fetched again.
     assert node.get(b"k") == [None]
     assert len(one.backend.reads) == 1
-    # What came from there is not brought there.
+    # A fetched record is not written back.
     node.changes.drain()
     assert not node.queue.is_pending("default", b"k")
 
 
-def test_of_two_storage_nodes_the_later_stamp_counts(node: Node, one: StorageNode, other: StorageNode) -> None:
+def test_later_stamp_wins_between_two_storage_nodes(node: Node, one: StorageNode, other: StorageNode) -> None:
     keep(one, b"k", b"old")
     keep(other, b"k", b"new", OLD + 1)
     keep(one, b"d", b"old")
@@ -95,7 +95,7 @@ def test_of_two_storage_nodes_the_later_stamp_counts(node: Node, one: StorageNod
     assert node.store.tombstone(b"d") == OLD + 1
 
 
-def test_one_request_is_under_way_for_a_key_at_a_time(node: Node, one: StorageNode, other: StorageNode) -> None:
+def test_concurrent_reads_of_a_key_share_one_request(node: Node, one: StorageNode, other: StorageNode) -> None:
     keep(one, b"k", b"v")
     one.backend.held = []
     told = [node.get(b"k") for _ in range(20)] + [node.get(b"k", b"l")]
@@ -106,11 +106,11 @@ def test_one_request_is_under_way_for_a_key_at_a_time(node: Node, one: StorageNo
     one.backend.release()
     node.until(lambda: all(told))
     assert told == [[None]] * 23
-    # What is missing in one turn is asked for at once.
+    # Keys missed in the same iteration are fetched in one request.
     assert one.backend.reads == [[b"k", b"l"], [b"m"]]
 
 
-def test_what_is_fetched_never_beats_what_came_meanwhile(node: Node, one: StorageNode) -> None:
+def test_fetched_record_never_overrides_a_concurrent_change(node: Node, one: StorageNode) -> None:
     for key in (b"written", b"deleted", b"flushed"):
         keep(one, key, b"old")
     one.backend.held = []
@@ -127,7 +127,7 @@ def test_what_is_fetched_never_beats_what_came_meanwhile(node: Node, one: Storag
     assert node.store.get(b"flushed") is None
 
 
-def test_what_was_deleted_meanwhile_stays_deleted_in_a_node_that_keeps_no_tombstones(node: Node, one: StorageNode) -> None:
+def test_concurrent_deletion_wins_even_without_tombstones(node: Node, one: StorageNode) -> None:
     node.keyspace.alone = True
     keep(one, b"k", b"old")
     one.backend.held = []
@@ -140,7 +140,7 @@ def test_what_was_deleted_meanwhile_stays_deleted_in_a_node_that_keeps_no_tombst
     assert node.store.get(b"k") is None
 
 
-def test_a_deletion_on_its_way_to_storage_is_not_asked_for(node: Node, one: StorageNode, other: StorageNode) -> None:
+def test_key_with_a_queued_deletion_is_not_fetched(node: Node, one: StorageNode, other: StorageNode) -> None:
     for storage in (one, other):
         storage.backend.fault = BackendUnavailableError("down")
     node.put(b"k", b"v")
@@ -149,13 +149,13 @@ def test_a_deletion_on_its_way_to_storage_is_not_asked_for(node: Node, one: Stor
     assert one.backend.reads == other.backend.reads == []
 
 
-def test_what_has_expired_there_is_not_brought_back(node: Node, one: StorageNode) -> None:
+def test_expired_record_is_not_restored(node: Node, one: StorageNode) -> None:
     keep(one, b"k", b"v", deadline=NOW_MS)
     assert got(node, b"k") == [None]
     assert node.store.get(b"k") is None
 
 
-def test_one_storage_node_suffices_and_without_any_nobody_knows(node: Node, one: StorageNode, other: StorageNode) -> None:
+def test_read_succeeds_with_one_storage_node_and_fails_with_none(node: Node, one: StorageNode, other: StorageNode) -> None:
     keep(one, b"k", b"v")
     other.backend.fault = BackendUnavailableError("down")
     assert got(node, b"k") == [None]
@@ -165,15 +165,15 @@ def test_one_storage_node_suffices_and_without_any_nobody_knows(node: Node, one:
     node.links[100].cut()
     node.links[101].cut()
     assert got(node, b"m") == [UNREADABLE]
-    # A key that is here needs nobody.
+    # A local key needs no storage node.
     assert node.get(b"k") == [None]
-    # And one that was not to be had is asked for again.
+    # A key whose fetch failed is fetched again.
     one.backend.fault = None
     node.links[100] = one.link()
     assert got(node, b"m") == [None]
 
 
-def test_an_answer_that_fits_no_frame_is_asked_for_in_parts(tmp_path: Path, reactor: ThreadlessReactor) -> None:
+def test_response_larger_than_a_frame_is_fetched_in_batches(tmp_path: Path, reactor: ThreadlessReactor) -> None:
     small = StorageNode(reactor, max_frame=10_000)
     node = Node(tmp_path / "small", reactor, small)
     keys = [b"%d" % number for number in range(20)]
@@ -184,7 +184,7 @@ def test_an_answer_that_fits_no_frame_is_asked_for_in_parts(tmp_path: Path, reac
     node.kill()
 
 
-def test_a_value_that_no_frame_takes_is_read_and_brought_by_itself(tmp_path: Path, reactor: ThreadlessReactor) -> None:
+def test_value_larger_than_a_frame_is_fetched_and_scanned_separately(tmp_path: Path, reactor: ThreadlessReactor) -> None:
     small = StorageNode(reactor, max_frame=10_000)
     node = Node(tmp_path / "small", reactor, small)
     value = b"0123456789" * 100_000
@@ -221,7 +221,7 @@ def test_one_value_may_take_longer_than_the_timeout(
 
 
 def brought(node: Node, tags: list[bytes], count: int) -> int:
-    """Bring slots; return how many times a storage node was asked."""
+    """Load slots from storage and return the number of scan rounds."""
     places = [(slot_of(tag), b"") for tag in tags]
     for times in range(1, 100):
         told: list[Any] = []
@@ -233,7 +233,7 @@ def brought(node: Node, tags: list[bytes], count: int) -> int:
     raise AssertionError("there is always more")
 
 
-def test_slots_whose_records_fit_no_frame_together_are_brought_in_parts(tmp_path: Path, reactor: ThreadlessReactor) -> None:
+def test_slots_larger_than_a_frame_are_scanned_in_pages(tmp_path: Path, reactor: ThreadlessReactor) -> None:
     small = StorageNode(reactor, max_frame=10_000)
     node = Node(tmp_path / "small", reactor, small)
     keys = [b"{%d}%d" % (slot, number) for slot in range(5) for number in range(7)]
@@ -244,12 +244,12 @@ def test_slots_whose_records_fit_no_frame_together_are_brought_in_parts(tmp_path
     node.kill()
 
 
-def test_a_slot_is_brought_whole_with_its_deletions_behind_the_floor(node: Node, one: StorageNode, other: StorageNode) -> None:
+def test_scan_loads_records_and_tombstones_above_the_floor(node: Node, one: StorageNode, other: StorageNode) -> None:
     for number in range(25):
         for storage in (one, other):
             keep(storage, b"{t}%d" % number, None if number % 5 == 0 else b"v", OLD + number)
             storage.backend.known_floors["default"] = OLD + 2
-    # Over new links floors are asked for anew.
+    # Floors are fetched again over new links.
     node.links = {node_id: storage.link(node_id) for node_id, storage in node.storage.items()}
     brought(node, [b"{t}"], 7)
     assert node.store.floor == OLD + 2
@@ -268,7 +268,7 @@ def serve(storage: StorageNode, commands: bytes, *, member: bool = True) -> Any:
     return answers[0]
 
 
-def test_a_storage_node_answers_what_it_was_asked_and_nothing_else(one: StorageNode) -> None:
+def test_storage_node_serves_fetches_and_rejects_other_requests(one: StorageNode) -> None:
     keep(one, b"k", b"v")
     answer = serve(one, b"*3\r\n$16\r\nHYPERCACHE.FETCH\r\n$1\r\nk\r\n$1\r\nx\r\n*2\r\n$3\r\nGET\r\n$1\r\nk\r\n")
     head = OLD.to_bytes(16, "big") + bytes(8) + b"\0"
@@ -280,7 +280,7 @@ def test_a_storage_node_answers_what_it_was_asked_and_nothing_else(one: StorageN
     assert isinstance(one.serving, ReadHandler)
 
 
-def test_a_backend_that_cannot_be_read_says_whether_to_ask_again(one: StorageNode) -> None:
+def test_backend_read_error_says_whether_to_retry(one: StorageNode) -> None:
     fetch = b"*2\r\n$16\r\nHYPERCACHE.FETCH\r\n$1\r\nk\r\n"
     one.backend.fault = BackendUnavailableError("down")
     assert serve(one, fetch).replies == b"-" + UNAVAILABLE.encode() + b"\r\n"
@@ -288,13 +288,13 @@ def test_a_backend_that_cannot_be_read_says_whether_to_ask_again(one: StorageNod
     assert serve(one, fetch).replies.startswith(b"-ERR")
 
 
-def test_a_quorum_store_takes_only_what_it_knows_nothing_of(node: Node, one: StorageNode, other: StorageNode) -> None:
+def test_quorum_store_accepts_only_keys_it_has_no_state_for(node: Node, one: StorageNode, other: StorageNode) -> None:
     store = node.store
     held = [node.put(b"held", b"acknowledged"), node.put(b"gone", b"v")]
     node.until(lambda: all(held))
     node.delete(b"gone")
     node.level()
-    # A primary that had a fast clock told the storage tier alone, and died.
+    # A primary with a fast clock wrote only to the storage tier and then died.
     late = store.next_stamp() + 1000 * MS
     store.level, store.owned = "quorum", bytearray(b"\1" * SLOTS)
     store.owned[slot_of(b"theirs")] = 0
@@ -308,7 +308,7 @@ def test_a_quorum_store_takes_only_what_it_knows_nothing_of(node: Node, one: Sto
     node.reading.fetch(store, [b"held", b"gone", b"lost", b"theirs"]).addCallback(fetched.append)
     node.until(lambda: fetched)
     assert [store.get(key) for key in (b"held", b"gone", b"lost", b"theirs")] == [b"acknowledged", None, b"from the tier", None]
-    # The storage tier hears of what counts.
+    # The storage tier is updated with the authoritative versions.
     node.changes.drain()
     node.level()
     for storage in (one, other):
@@ -316,7 +316,7 @@ def test_a_quorum_store_takes_only_what_it_knows_nothing_of(node: Node, one: Sto
 
 
 @pytest.mark.parametrize("fault", [BackendUnavailableError("away"), BackendRefusedError("no rights")])
-def test_a_tier_that_is_away_for_long_is_told_in_few_lines(
+def test_long_tier_outage_logs_few_lines(
     node: Node, one: StorageNode, other: StorageNode, reactor: ThreadlessReactor, fault: Exception
 ) -> None:
     one.backend.fault = other.backend.fault = fault
@@ -329,7 +329,8 @@ def test_a_tier_that_is_away_for_long_is_told_in_few_lines(
         one.backend.fault = other.backend.fault = None
         node.level()
         assert got(node, b"k") == [None]
-    # Of the node: reading, and writing to each of two; of each of these: reading and writing. A line as it begins, one as it ends.
+    # The cache node logs its reads and its writes to each of 2 storage nodes; each storage node logs reads and writes. Each of the
+    # 7 logs one line at the start of the outage and one at the end.
     lines = [formatEvent(event) for event in events]
     assert len(lines) == 14, "\n".join(lines)
     assert sum("again" in line for line in lines) == 7

@@ -1,4 +1,4 @@
-"""What a storage node takes, what it refuses, and when it answers."""
+"""Write handler of a storage node: accepted and rejected changes, and when it acks."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def storage() -> StorageNode:
 
 
 def tell(storage: StorageNode, operation: int, key: bytes, value: bytes = b"", ttl: int = 0, stamp: int = STAMP) -> list[Any]:
-    """Have a member tell a change; return its answer when there is one."""
+    """Send a change as a member. Return the list that receives the response status."""
     message = ReplicateData(operation, ttl, "", key, value)
     answer = storage.intake.apply(message, Extension(1, stamp=stamp), NOW_MS, member=True)
     answers: list[Any] = []
@@ -39,16 +39,16 @@ def tell(storage: StorageNode, operation: int, key: bytes, value: bytes = b"", t
     return answers
 
 
-def test_they_are_what_links_expect(storage: StorageNode) -> None:
+def test_handlers_provide_their_interfaces(storage: StorageNode) -> None:
     assert verifyObject(IReplicator, storage.intake)
     assert verifyObject(IMessageHandler, storage.serving)
 
 
-def test_compiled_code_is_given_no_store_for_a_base_peers_sets(storage: StorageNode) -> None:
+def test_fast_path_gets_no_store_for_base_peer_sets(storage: StorageNode) -> None:
     assert ReplicateHandler(storage.intake).store_of_stranger(SimpleNamespace(member=False), b"default", NOW_MS) is None
 
 
-def test_the_changes_of_one_read_are_one_write_and_answered_when_the_backend_has_them(storage: StorageNode) -> None:
+def test_changes_of_one_read_are_written_together_and_acked_once_stored(storage: StorageNode) -> None:
     storage.backend.held = []
     answers = [tell(storage, Operation.SET, b"%d" % number, b"v") for number in range(50)]
     answers.append(tell(storage, Operation.DELETE, b"0", stamp=STAMP + 1))
@@ -78,14 +78,14 @@ def test_deadlines_count_from_the_stamp(storage: StorageNode) -> None:
     assert storage.backend.records["default", b"k"].deadline == NOW_MS - 1000 + 5001
 
 
-def test_a_flush_is_a_floor_behind_what_came_before_it(storage: StorageNode) -> None:
+def test_flush_sets_a_floor_after_earlier_changes(storage: StorageNode) -> None:
     told = tell(storage, Operation.SET, b"k", b"v")
     assert tell(storage, Operation.APPLY, b"", FLUSH_COMMAND, stamp=STAMP + 5) == [Status.SUCCESS]
     assert told == [Status.SUCCESS]
     assert storage.backend.known_floors == {"default": STAMP + 5}
 
 
-def test_an_eviction_is_no_deletion(storage: StorageNode) -> None:
+def test_eviction_is_not_stored_as_a_deletion(storage: StorageNode) -> None:
     message = ReplicateData(Operation.DELETE, 0, "", b"k", b"")
     extension = Extension(1, stamp=STAMP + 1, more=More(follows=STAMP))
     answer: Any = storage.intake.apply(message, extension, NOW_MS, member=True)
@@ -94,13 +94,13 @@ def test_an_eviction_is_no_deletion(storage: StorageNode) -> None:
     assert storage.backend.records == {}
 
 
-def test_what_cannot_stand_alone_is_asked_for_whole(storage: StorageNode) -> None:
+def test_partial_changes_are_not_accepted(storage: StorageNode) -> None:
     assert tell(storage, Operation.EXPIRE, b"k", ttl=SECOND) == [Status.RETRY_LATER]
     assert tell(storage, Operation.APPLY, b"k", b"*1\r\n$4\r\nINCR\r\n") == [Status.ERROR]
     assert tell(storage, 9, b"k") == [Status.ERROR]
 
 
-def test_strangers_and_changes_without_a_stamp_are_refused(storage: StorageNode) -> None:
+def test_non_members_and_unstamped_changes_are_rejected(storage: StorageNode) -> None:
     message = ReplicateData(Operation.SET, 0, "", b"k", b"v")
     for extension, member in ((None, True), (Extension(1), True), (Extension(1, stamp=STAMP), False)):
         answer: Any = storage.intake.apply(message, extension, NOW_MS, member=member)
@@ -109,7 +109,7 @@ def test_strangers_and_changes_without_a_stamp_are_refused(storage: StorageNode)
     assert storage.backend.writes == []
 
 
-def test_a_stamp_too_far_ahead_is_put_off_and_counted(storage: StorageNode) -> None:
+def test_stamp_too_far_ahead_is_deferred_and_counted(storage: StorageNode) -> None:
     assert tell(storage, Operation.SET, b"k", b"v", stamp=(NOW_MS + 60_001) << 80) == [Status.RETRY_LATER]
     assert storage.intake.skewed == 1
 
@@ -117,7 +117,7 @@ def test_a_stamp_too_far_ahead_is_put_off_and_counted(storage: StorageNode) -> N
 @pytest.mark.parametrize(
     ("fault", "status"), [(BackendUnavailableError("away"), Status.RETRY_LATER), (BackendRefusedError("no rights"), Status.ERROR)]
 )
-def test_what_the_backend_cannot_take_is_said(storage: StorageNode, fault: Exception, status: Status) -> None:
+def test_backend_errors_are_reported_to_the_sender(storage: StorageNode, fault: Exception, status: Status) -> None:
     storage.backend.fault = fault
     told = tell(storage, Operation.SET, b"k", b"v")
     storage.intake.poke()

@@ -1,4 +1,4 @@
-"""A cache node with all of its side of the storage tier, over storage nodes without sockets."""
+"""Cache node with its full storage tier wiring, connected to socketless storage nodes."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
 
 class TierNode:
-    """A node that holds all slots, and serves those that it is given."""
+    """Cache node that stores all slots and serves those assigned to it."""
 
     def __init__(self, directory: Path, reactor: ThreadlessReactor, *overrides: str, origin: int = 1 << 60) -> None:
         self.reactor = reactor
@@ -63,12 +63,12 @@ class TierNode:
         self.tier.owned_changed()
 
     def know(self, node_id: int, storage: StorageNode, since: int = 1) -> None:
-        """Have a storage node be a member that can be reached."""
+        """Add a reachable storage node to the membership."""
         self.state.members[node_id] = SimpleNamespace(node_id=node_id, node_type=NodeType.STORAGE, since_index=since)
         self.links[node_id] = storage.link(node_id)
 
     def run(self, *requests: list[bytes], until: float = 0.0) -> list[bytes]:
-        """Run commands as one read of a client, SET and GET alone; their replies are in what is returned, now or later."""
+        """Run a pipeline of SETs and GETs. Return the list that receives the replies, now or later."""
         answers: list[bytes] = []
         entries = [COMMANDS[request[0].decode()] for request in requests]
         replies = run_here(self.store, entries, requests, self._call, answers.extend, until=until)
@@ -76,7 +76,7 @@ class TierNode:
         return answers
 
     def replies(self, *requests: list[bytes]) -> list[bytes]:
-        """Run commands as one read of a client, and wait for their replies."""
+        """Run a pipeline of commands and wait for the replies."""
         told = self.run(*requests)
         self.until(lambda: told)
         return told
@@ -90,7 +90,7 @@ class TierNode:
         return OK
 
     def put(self, key: bytes, value: bytes) -> list[bytes]:
-        """Set a key; return what its client is told, now or later."""
+        """Set a key. Return the list that receives the reply, now or later."""
         return self.run([b"set", key, value])
 
     def delete(self, key: bytes) -> None:
@@ -98,7 +98,7 @@ class TierNode:
         self.tier.queue.catch_up()
 
     def get(self, key: bytes) -> bytes | str | None:
-        """Return what a client reads, or the error line that it is told."""
+        """Return the value that a client would read, or its error line."""
         answers: list[str | None] = []
         self.store.pin([key])
         if not self.tier.reading.prepare(self.store, [COMMANDS["get"]], [[b"get", key]], answers.append):
@@ -120,7 +120,7 @@ class TierNode:
         return not (queue.pending or queue._buffered or filling.unsettled or filling.unfilled or self.tier.warm_up.running)
 
     def level(self) -> None:
-        # Who is a member is looked up every now and then.
+        # Membership is polled periodically.
         self.reactor.turn(0.6)
         self.until(self.is_in_sync)
 

@@ -29,7 +29,7 @@ class StorageProcess(NodeProcess):
 
 
 class Tier:
-    """A cluster whose nodes keep their stores in the storage tier."""
+    """Cluster whose stores are backed by the storage tier."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
@@ -37,7 +37,7 @@ class Tier:
         self._join = ""
 
     def node(self, name: str = "node", *overrides: str) -> NodeProcess:
-        """Start a cache node; the first one founds the cluster."""
+        """Start a cache node. The first one bootstraps the cluster."""
         listen = str(free_port())
         options = ["--resp", "0", "--listen", listen, "--admin", "off", "--set", "persistence.mode=storage"]
         if self._join:
@@ -66,23 +66,23 @@ class Tier:
 
 
 def client_of(node: NodeProcess) -> redis.Redis:
-    # A command that is not answered is a fault, not one to be sent again.
+    # Do not retry: an unanswered command is a test failure.
     return redis.Redis(port=node.resp_port, socket_timeout=PATIENCE_SECONDS, retry=Retry(NoBackoff(), 0))
 
 
 def forget(node: NodeProcess) -> None:
-    """Take a dead node's disk away, but for who it is: the queue for the storage tier."""
+    """Delete a dead node's write-behind queue, keeping its identity."""
     shutil.rmtree(node.directory / "data" / "queue")
 
 
 def figure(node: NodeProcess, name: str) -> int:
-    """Return a figure of INFO's section on the storage tier."""
+    """Return a field of `INFO storage`."""
     with client_of(node) as client:
         return int(client.info("storage")[name])
 
 
 def is_brought(node: NodeProcess) -> Callable[[], bool]:
-    """Return a function that says whether every storage node has all that a node wrote."""
+    """Return a predicate that is true once every storage node has all writes of ``node``."""
 
     def brought() -> bool:
         with client_of(node) as client:
@@ -93,7 +93,7 @@ def is_brought(node: NodeProcess) -> Callable[[], bool]:
 
 
 def reads(client: redis.Redis, key: str) -> bytes | None:
-    """Return a value; None also while the storage tier cannot be read."""
+    """Return a key's value, or None if it is missing or the storage tier is unreadable."""
     try:
         found = client.get(key)
     except redis.ResponseError:
@@ -108,7 +108,7 @@ def restarted(node: NodeProcess) -> NodeProcess:
 
 
 def wait_for_members(node: NodeProcess, count: int) -> None:
-    """Wait until so many members hold slots or take writes, and no plan is under way."""
+    """Wait until the cluster state is ok and ``count`` nodes own slots."""
     with client_of(node) as client:
 
         def settled() -> bool:

@@ -1,4 +1,4 @@
-"""A crash at each operation on the disk, whatever the disk keeps of what was not synced: what was acknowledged is found again."""
+"""Raft storage recovers all acknowledged writes after a crash at any disk operation, whatever unsynced data survives."""
 
 from __future__ import annotations
 
@@ -26,16 +26,16 @@ SEGMENT_BYTES = 700
 
 
 def reopen(disk: SimulatedDisk) -> tuple[RaftStorage, Recovered]:
-    """Open what a disk holds; its manifest is there, too, and must never say more than a crash leaves."""
+    """Open the storage with its manifest, which must never claim more than survives a crash."""
     return open_raft_storage(disk, CLUSTER, NODE, segment_bytes=SEGMENT_BYTES, manifest=Manifest(disk, "raft.json"))
 
 
 class Node:
-    """A storage and what it must give back.
+    """Raft storage with a model of its expected contents.
 
     Attributes:
-        kept: what was acknowledged.
-        allowed: what a crash now may leave.
+        kept: the acknowledged state.
+        allowed: the states that a crash at this point may leave.
     """
 
     def __init__(self, disk: SimulatedDisk) -> None:
@@ -82,7 +82,7 @@ class Node:
         self.storage.compact(index)
 
     def receive(self, index: int, term: int, content: bytes) -> None:
-        """Take a snapshot in three writes; the log behind it is the leader's."""
+        """Receive a snapshot in three writes, followed by an entry from the leader."""
         meta = SnapshotMeta(index, term, MEMBERS)
         first, second, *rest = chunks_of(meta, content, size=len(content) // 3)
         self.write(Ready(number=1, hard_state=HardState(term, 0, 0), chunks=(first,)))
@@ -95,7 +95,7 @@ class Node:
 
 
 def life(node: Node) -> Iterator[Callable[[], None]]:
-    """Yield what a node does, step by step; each may be cut off by a crash."""
+    """Yield the steps of a node's workload. A crash may interrupt any of them."""
     yield node.open
     yield node.found
     yield lambda: node.add(1, "one")
@@ -131,7 +131,7 @@ def operations() -> int:
     return sum(passed.values())
 
 
-def test_the_life_ends_as_it_should() -> None:
+def test_workload_without_a_crash_ends_in_the_expected_state() -> None:
     node = Node(SimulatedDisk())
     live(node)
     assert kept_in(reopen(copied(node.disk))[1]) == node.kept
@@ -139,7 +139,7 @@ def test_the_life_ends_as_it_should() -> None:
 
 
 def crash_at(operation: int, seed: int) -> Node:
-    """Return a node that crashed, with what its disk kept."""
+    """Return a node that crashed at ``operation``, with the data that survived on its disk."""
     node = Node(SimulatedDisk())
     node.disk.points.strike(operation)
     with pytest.raises(SimulatedCrash):
@@ -163,20 +163,20 @@ def test_a_crash_at_any_operation_loses_nothing_acknowledged(seed: int) -> None:
         node.open()
 
 
-def test_a_node_that_was_killed_and_started_again_survives_that_the_power_goes() -> None:
+def test_restarted_node_survives_a_subsequent_power_loss() -> None:
     for operation in range(1, operations() + 1):
         node = Node(SimulatedDisk())
         node.disk.points.strike(operation)
         with pytest.raises(SimulatedCrash):
             live(node)
         node.disk.points.spare()
-        # What the process had written is there, though the disk does not have it yet.
+        # The killed process's writes are visible but not yet durable.
         node.open()
         node.disk = node.disk.crash(random.Random(operation), keep=0.0)
         node.open()
 
 
-def test_a_crash_in_a_recovery_from_a_crash_loses_nothing_either() -> None:
+def test_crash_during_recovery_loses_nothing() -> None:
     rng = random.Random(4)
     for operation in range(1, operations() + 1, 3):
         node = crash_at(operation, operation)
@@ -190,8 +190,8 @@ def test_a_crash_in_a_recovery_from_a_crash_loses_nothing_either() -> None:
 
 
 @pytest.mark.parametrize("kind", ["append", "create", "any"])
-def test_a_full_disk_leaves_what_was_there_and_may_be_emptied(kind: str) -> None:
-    """Wherever it gets full, the same is done again once there is room."""
+def test_full_disk_keeps_existing_data_and_allows_a_retry(kind: str) -> None:
+    """Whichever step fills the disk, it succeeds when retried with free space."""
     total = sum(1 for _ in life(Node(SimulatedDisk())))
     for step_number in range(1, total):
         for fill in range(4):
@@ -218,7 +218,7 @@ def test_a_full_disk_leaves_what_was_there_and_may_be_emptied(kind: str) -> None
 
 
 def reach_full(disk: SimulatedDisk, kind: str, after: int) -> None:
-    """Let the disk be full from some operation of a kind on."""
+    """Make the disk full once ``after`` operations of ``kind`` have succeeded."""
     reach = disk.points.reach
     seen = 0
 
@@ -233,7 +233,7 @@ def reach_full(disk: SimulatedDisk, kind: str, after: int) -> None:
     disk.points = type("Watched", (), {"reach": staticmethod(watched)})()
 
 
-def test_a_failed_sync_ends_the_storage_for_good() -> None:
+def test_failed_sync_permanently_fails_the_storage() -> None:
     total = sum(1 for _ in life(Node(SimulatedDisk())))
     for step_number in range(1, total):
         node = Node(SimulatedDisk())

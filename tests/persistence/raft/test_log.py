@@ -38,14 +38,14 @@ def some(term: int, first: int, last: int) -> list[LogEntry]:
     return [entry(term, f"{index} of {term}") for index in range(first, last + 1)]
 
 
-def test_an_empty_directory_gives_nothing_and_is_empty(disk: SimulatedDisk) -> None:
+def test_empty_directory_recovers_an_empty_state(disk: SimulatedDisk) -> None:
     storage, recovered = reopen(disk)
     assert kept_in(recovered) == Kept()
     assert storage.is_empty
     assert list(storage.load_snapshot()) == []
 
 
-def test_what_was_written_is_found_again(disk: SimulatedDisk) -> None:
+def test_written_state_and_entries_are_recovered(disk: SimulatedDisk) -> None:
     storage, _ = reopen(disk)
     storage.write([ready(1, *some(2, 1, 3), state=(2, 8, 0)), ready(4, entry(2, "four"), state=(2, 8, 3))])
     assert not storage.is_empty
@@ -61,14 +61,14 @@ def test_one_write_is_one_append_and_one_sync(disk: SimulatedDisk) -> None:
     assert (disk.writes - writes, disk.syncs - syncs) == (1, 1)
 
 
-def test_a_vote_without_entries_is_found_again(disk: SimulatedDisk) -> None:
+def test_vote_without_entries_is_recovered(disk: SimulatedDisk) -> None:
     storage, _ = reopen(disk)
     storage.write([ready(state=(4, 9, 0))])
     _, recovered = reopen(copied(disk))
     assert kept_in(recovered) == Kept(4, 9)
 
 
-def test_what_changes_nothing_writes_nothing(disk: SimulatedDisk) -> None:
+def test_commit_only_or_empty_write_does_not_sync(disk: SimulatedDisk) -> None:
     storage, _ = reopen(disk)
     storage.write([ready(1, entry(1, "a"), state=(1, 7, 0))])
     syncs = disk.syncs
@@ -102,7 +102,7 @@ def test_a_conflict_is_resolved_across_segments(disk: SimulatedDisk) -> None:
     assert reopen(copied(disk))[1].entries == some(1, 1, 4) + some(2, 5, 6)
 
 
-def test_a_new_segment_begins_where_the_old_one_is_full_and_carries_the_state(disk: SimulatedDisk) -> None:
+def test_full_segment_rolls_over_and_carries_the_hard_state(disk: SimulatedDisk) -> None:
     storage, _ = reopen(disk, 512)
     storage.write([ready(state=(3, 9, 0))])
     for index in range(1, 40):
@@ -119,7 +119,7 @@ def test_a_new_segment_begins_where_the_old_one_is_full_and_carries_the_state(di
     assert kept_in(reopen(copied(survivor))[1]) == Kept(3, 9, SnapshotMeta(39, 3, MEMBERS))
 
 
-def test_long_batches_are_split_and_an_entry_over_the_bound_stands_alone(disk: SimulatedDisk) -> None:
+def test_large_batches_are_split_and_an_oversized_entry_is_stored_alone(disk: SimulatedDisk) -> None:
     storage, _ = reopen(disk, 1 << 24)
     large = [entry(1, bytes([number]) * (RAFT_RECORD_BYTES // 3)) for number in range(1, 6)]
     huge = entry(2, b"h" * (2 * RAFT_RECORD_BYTES))
@@ -127,7 +127,7 @@ def test_long_batches_are_split_and_an_entry_over_the_bound_stands_alone(disk: S
     assert reopen(copied(disk))[1].entries == [*large, huge, entry(2, "small")]
 
 
-def test_only_what_a_snapshot_covers_is_compacted(disk: SimulatedDisk) -> None:
+def test_only_entries_covered_by_a_snapshot_are_compacted(disk: SimulatedDisk) -> None:
     storage, _ = reopen(disk, 512)
     for index in range(1, 60):
         storage.write([ready(index, *some(1, index, index), state=(1, 7, 0))])
@@ -145,7 +145,7 @@ def test_only_what_a_snapshot_covers_is_compacted(disk: SimulatedDisk) -> None:
     assert recovered.snapshot == SnapshotMeta(30, 1, MEMBERS)
 
 
-def test_compaction_keeps_what_is_behind_the_snapshot_wherever_segments_begin(disk: SimulatedDisk) -> None:
+def test_compaction_keeps_entries_after_the_snapshot_at_any_segment_boundary(disk: SimulatedDisk) -> None:
     storage, _ = reopen(disk, 512)
     for index in range(1, 30):
         storage.write([ready(index, *some(1, index, index), state=(1, 7, 0))])
@@ -159,7 +159,7 @@ def test_compaction_keeps_what_is_behind_the_snapshot_wherever_segments_begin(di
         assert reopen(survivor, 512)[1].entries == []
 
 
-def test_a_restart_goes_on_where_it_was(disk: SimulatedDisk) -> None:
+def test_log_continues_after_each_restart(disk: SimulatedDisk) -> None:
     survivor = disk
     for index in range(1, 30):
         storage, recovered = reopen(survivor, 512)
@@ -175,7 +175,7 @@ def test_a_restart_that_writes_nothing_adds_no_segment(disk: SimulatedDisk) -> N
     assert segments(disk) == [1]
 
 
-def test_a_group_is_founded_once(disk: SimulatedDisk) -> None:
+def test_group_is_bootstrapped_only_once(disk: SimulatedDisk) -> None:
     storage, _ = reopen(disk)
     assert storage.found(MEMBERS) == SnapshotMeta(0, 0, MEMBERS)
     assert not storage.is_empty
@@ -189,7 +189,7 @@ def test_a_group_is_founded_once(disk: SimulatedDisk) -> None:
 
 
 @pytest.mark.parametrize("what", ["vote", "entries"])
-def test_a_group_is_not_founded_where_a_node_has_taken_part_in_one(disk: SimulatedDisk, what: str) -> None:
+def test_group_cannot_be_bootstrapped_on_a_node_with_raft_state(disk: SimulatedDisk, what: str) -> None:
     storage, _ = reopen(disk)
     storage.write([ready(state=(1, 8, 0)) if what == "vote" else ready(1, entry(1, "a"), state=(1, 0, 0))])
     with pytest.raises(ConfigurationError, match="founded once"):
@@ -203,7 +203,7 @@ def test_another_nodes_log_is_refused(disk: SimulatedDisk, cluster: int, node: i
         open_raft_storage(copied(disk), cluster, node)
 
 
-def test_a_missing_segment_is_damage(disk: SimulatedDisk) -> None:
+def test_missing_segment_is_reported_as_corruption(disk: SimulatedDisk) -> None:
     storage, _ = reopen(disk, 512)
     for index in range(1, 60):
         storage.write([ready(index, *some(1, index, index), state=(1, 7, 0))])
@@ -221,7 +221,7 @@ def test_a_snapshot_without_its_log_is_refused(disk: SimulatedDisk) -> None:
         reopen(copied(disk))
 
 
-def test_segments_in_front_of_a_gap_that_compaction_left_are_removed(disk: SimulatedDisk) -> None:
+def test_segments_before_a_compaction_gap_are_removed(disk: SimulatedDisk) -> None:
     storage, _ = reopen(disk, 512)
     for index in range(1, 60):
         storage.write([ready(index, *some(1, index, index), state=(1, 7, 0))])
@@ -233,7 +233,7 @@ def test_segments_in_front_of_a_gap_that_compaction_left_are_removed(disk: Simul
     assert 1 not in segments(survivor)
 
 
-def test_a_closed_storage_takes_nothing_more(disk: SimulatedDisk) -> None:
+def test_closed_storage_rejects_writes(disk: SimulatedDisk) -> None:
     storage, _ = reopen(disk)
     storage.close()
     storage.close()
@@ -241,7 +241,7 @@ def test_a_closed_storage_takes_nothing_more(disk: SimulatedDisk) -> None:
         storage.write([ready(state=(1, 0, 0))])
 
 
-def test_the_core_starts_from_what_is_found(disk: SimulatedDisk) -> None:
+def test_raft_starts_from_the_recovered_state(disk: SimulatedDisk) -> None:
     from random import Random
 
     from hypercache.raft import Options
@@ -280,7 +280,7 @@ def test_the_log_in_a_real_directory(tmp_path: Path) -> None:
             storage.close()
 
 
-def test_a_batch_that_fits_in_part_is_cut_off_a_real_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_partially_written_batch_is_truncated_from_a_real_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     storage, _ = open_raft_storage(DirectoryDisk(tmp_path), CLUSTER, NODE)
     storage.write([ready(1, *some(1, 1, 3), state=(1, 7, 0))])
     pwrite = os.pwrite

@@ -57,7 +57,7 @@ def test_a_snapshot_is_read_back_and_sent_as_it_was_saved(disk: SimulatedDisk) -
         assert streamed(one, 10, 100_000) == snapshot_header(MEMBERS) + content
 
 
-def test_the_first_piece_holds_the_whole_header(disk: SimulatedDisk) -> None:
+def test_first_chunk_contains_the_whole_header(disk: SimulatedDisk) -> None:
     storage = with_log(disk)
     storage.save_snapshot(TEN, [b"state"])
     piece, last = storage.read(10, 0, RAFT_CHUNK_BYTES) or (b"", False)
@@ -65,7 +65,7 @@ def test_the_first_piece_holds_the_whole_header(disk: SimulatedDisk) -> None:
     assert split_stream(piece)[0] == MEMBERS
 
 
-def test_there_is_nothing_to_read_of_another_snapshot_or_behind_its_end(disk: SimulatedDisk) -> None:
+def test_read_returns_none_for_another_snapshot_or_past_the_end(disk: SimulatedDisk) -> None:
     storage = with_log(disk)
     assert storage.read(10, 0, 100) is None
     storage.save_snapshot(TEN, [b"state"])
@@ -73,7 +73,7 @@ def test_there_is_nothing_to_read_of_another_snapshot_or_behind_its_end(disk: Si
     assert storage.read(10, 10_000, 100) is None
 
 
-def test_a_newer_snapshot_takes_the_place_of_older_ones(disk: SimulatedDisk) -> None:
+def test_newer_snapshot_replaces_older_ones(disk: SimulatedDisk) -> None:
     storage = with_log(disk)
     storage.save_snapshot(SnapshotMeta(5, 1, MEMBERS), [b"five"])
     storage.save_snapshot(TEN, [b"ten"])
@@ -89,7 +89,7 @@ def test_an_older_snapshot_is_not_saved(disk: SimulatedDisk) -> None:
     assert b"".join(storage.load_snapshot()) == b"ten"
 
 
-def test_a_snapshot_that_is_overtaken_while_it_is_written_is_dropped(disk: SimulatedDisk) -> None:
+def test_snapshot_superseded_while_being_written_is_dropped(disk: SimulatedDisk) -> None:
     storage = with_log(disk)
 
     def stream() -> Iterator[bytes]:
@@ -101,7 +101,7 @@ def test_a_snapshot_that_is_overtaken_while_it_is_written_is_dropped(disk: Simul
     assert b"".join(storage.load_snapshot()) == b"state"
 
 
-def test_a_snapshot_stays_while_it_is_loaded(disk: SimulatedDisk) -> None:
+def test_snapshot_file_is_kept_while_being_loaded(disk: SimulatedDisk) -> None:
     storage = with_log(disk)
     storage.save_snapshot(TEN, [b"x" * 3 * RAFT_CHUNK_BYTES])
     pieces = storage.load_snapshot()
@@ -136,7 +136,7 @@ def test_a_full_disk_leaves_the_older_snapshot(disk: SimulatedDisk) -> None:
     assert b"".join(storage.load_snapshot()) == b"ten"
 
 
-def test_a_snapshot_from_the_leader_takes_the_place_of_the_log(disk: SimulatedDisk) -> None:
+def test_snapshot_from_the_leader_replaces_the_log(disk: SimulatedDisk) -> None:
     storage = with_log(disk)
     content = b"0123456789" * 300_000
     *most, last = chunks_of(TWENTY, content)
@@ -159,7 +159,7 @@ def test_the_vote_that_comes_with_a_snapshot_is_kept_with_it(disk: SimulatedDisk
     assert (recovered.hard_state.term, recovered.hard_state.vote, recovered.hard_state.commit) == (4, 9, 20)
 
 
-def test_a_chunk_at_offset_0_begins_anew(disk: SimulatedDisk) -> None:
+def test_chunk_at_offset_0_restarts_the_transfer(disk: SimulatedDisk) -> None:
     storage = with_log(disk)
     other = chunks_of(SnapshotMeta(30, 2, MEMBERS), b"never whole" * 100, size=400)
     storage.write([Ready(number=1, chunks=other[:2])])
@@ -177,7 +177,7 @@ def test_chunks_longer_than_records_are_split(disk: SimulatedDisk) -> None:
     assert streamed(storage, 20, 1 << 30) == snapshot_header(MEMBERS) + content
 
 
-def test_a_full_disk_takes_back_the_chunks_of_a_write(disk: SimulatedDisk) -> None:
+def test_full_disk_rolls_back_the_chunks_of_a_write(disk: SimulatedDisk) -> None:
     storage = with_log(disk)
     chunks = chunks_of(TWENTY, b"0123456789" * 1000, size=2000)
     storage.write([Ready(number=1, chunks=chunks[:1])])
@@ -190,7 +190,7 @@ def test_a_full_disk_takes_back_the_chunks_of_a_write(disk: SimulatedDisk) -> No
     assert b"".join(reopen(copied(disk))[0].load_snapshot()) == b"0123456789" * 1000
 
 
-def test_what_a_full_disk_refused_is_written_again_as_a_whole() -> None:
+def test_write_rejected_by_a_full_disk_can_be_retried_in_full() -> None:
     chunks = chunks_of(TWENTY, b"0123456789" * 1000, size=2000)
     other = chunks_of(SnapshotMeta(18, 2, MEMBERS), b"never whole" * 1000, size=2000)
     readies = [Ready(number=2, chunks=other[1:2]), Ready(number=3, chunks=chunks[:2]), ready(16, entry(1, "x" * 9000))]
@@ -212,7 +212,7 @@ def test_what_a_full_disk_refused_is_written_again_as_a_whole() -> None:
     assert 10 < refused < 40
 
 
-def test_parts_and_older_snapshots_are_removed_at_the_next_start(disk: SimulatedDisk) -> None:
+def test_partial_and_older_snapshots_are_removed_at_startup(disk: SimulatedDisk) -> None:
     storage = with_log(disk)
     storage.save_snapshot(SnapshotMeta(5, 1, MEMBERS), [b"five"])
     older = disk.read("snapshot-5-1.hc", 0, 10_000)
@@ -227,7 +227,7 @@ def test_parts_and_older_snapshots_are_removed_at_the_next_start(disk: Simulated
     assert len(recovered.entries) == 5
 
 
-def test_a_log_that_does_not_reach_the_snapshot_is_begun_anew_behind_it(disk: SimulatedDisk) -> None:
+def test_log_that_ends_before_the_snapshot_restarts_after_it(disk: SimulatedDisk) -> None:
     with_log(disk)
     other = SimulatedDisk()
     reopen(other)[0].save_snapshot(TWENTY, [b"twenty"])
@@ -235,14 +235,14 @@ def test_a_log_that_does_not_reach_the_snapshot_is_begun_anew_behind_it(disk: Si
     put(survivor, "snapshot-20-2.hc", other.read("snapshot-20-2.hc", 0, 10_000))
     storage, recovered = reopen(survivor)
     assert (recovered.snapshot, recovered.entries) == (TWENTY, [])
-    # The vote of an earlier term does not count in the snapshot's.
+    # A vote from an earlier term is not valid in the snapshot's term.
     assert (recovered.hard_state.term, recovered.hard_state.vote) == (2, 0)
     storage.write([ready(21, entry(2, "next"))])
     assert kept_in(reopen(copied(survivor))[1]).entries == (entry(2, "next"),)
 
 
 @pytest.mark.parametrize("change", ["cut", "longer", "renamed"])
-def test_a_snapshot_that_is_not_whole_is_refused(disk: SimulatedDisk, change: str) -> None:
+def test_truncated_extended_or_renamed_snapshot_is_rejected(disk: SimulatedDisk, change: str) -> None:
     storage = with_log(disk)
     storage.save_snapshot(TEN, [b"x" * 3 * RAFT_CHUNK_BYTES])
     survivor = copied(disk)
@@ -257,7 +257,7 @@ def test_a_snapshot_that_is_not_whole_is_refused(disk: SimulatedDisk, change: st
         list(reopen(survivor)[0].load_snapshot())
 
 
-def test_damage_is_named_by_who_sends_a_snapshot(disk: SimulatedDisk) -> None:
+def test_sender_detects_a_corrupt_snapshot(disk: SimulatedDisk) -> None:
     storage = with_log(disk)
     storage.save_snapshot(TEN, [b"x" * 3 * RAFT_CHUNK_BYTES])
     disk.damage("snapshot-10-1.hc", RAFT_CHUNK_BYTES + 1000)

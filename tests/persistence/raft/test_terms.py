@@ -19,7 +19,7 @@ def of(*terms: int) -> list[LogEntry]:
 @given(
     st.integers(0, 20), st.lists(st.tuples(st.integers(0, 30), st.lists(st.integers(0, 2), min_size=1, max_size=6)), max_size=12)
 )
-def test_it_says_what_a_list_would(base: int, changes: list[tuple[int, list[int]]]) -> None:
+def test_terms_match_a_list_model(base: int, changes: list[tuple[int, list[int]]]) -> None:
     terms, plain = Terms(base, 1), [1]
     for back, steps in changes:
         keep = max(len(plain) - back, 1)
@@ -35,7 +35,7 @@ def test_it_says_what_a_list_would(base: int, changes: list[tuple[int, list[int]
         assert terms.at(base - 1) == terms.at(terms.last + 1) == -1
 
 
-def test_what_is_forgotten_is_not_known() -> None:
+def test_forgotten_indexes_have_no_term() -> None:
     terms = Terms(0, 0)
     terms.replace(1, of(1, 1, 2, 2, 3))
     terms.forget(4)
@@ -43,7 +43,7 @@ def test_what_is_forgotten_is_not_known() -> None:
     assert terms.first == 4
 
 
-def test_a_copy_changes_by_itself() -> None:
+def test_copy_is_independent() -> None:
     terms = Terms(0, 0)
     other = terms.copy()
     other.replace(1, of(1))

@@ -1,4 +1,4 @@
-"""What the tests of local persistence share: a node's stores on a simulated disk, whose waiting is done by hand."""
+"""Helpers for local persistence tests: a node's stores on a simulated disk, with manually stepped I/O."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ Held = dict[bytes, tuple[bytes, int, int]]
 
 
 class Jobs:
-    """A journal that does nothing until it is told to."""
+    """Fake journal thread that runs jobs only when the test steps it."""
 
     def __init__(self) -> None:
         self.waiting: deque[tuple[Callable[[], Any], Callable[[Any, BaseException | None], None]]] = deque()
@@ -50,7 +50,7 @@ class Jobs:
         self.waiting.clear()
 
     def work(self) -> bool:
-        """Do one thing; False where there is nothing to do."""
+        """Run one job. Return False if none is queued."""
         if not self.waiting:
             return False
         work, done = self.waiting.popleft()
@@ -72,15 +72,15 @@ class Identity:
 
 
 class StoreNode:
-    """The stores of one start of a node.
+    """The stores of one boot of a node.
 
     Args:
-        disk: its disk.
-        settings: ``persistence.…`` without the section's name.
-        boot: the number of the start.
-        clock: the time.
-        node_id: who it is.
-        tick: how much time each look at the timer takes, in seconds.
+        disk: the node's disk.
+        settings: ``persistence.…`` settings without the section name.
+        boot: boot number.
+        clock: fake clock.
+        node_id: the node's ID.
+        tick: seconds by which the timer advances on each read.
     """
 
     def __init__(
@@ -139,7 +139,7 @@ class StoreNode:
         return store
 
     def start(self) -> None:
-        """Read what there is, to the end; raise why that failed."""
+        """Load the stored data to completion, and raise if that fails."""
         self.begin()
         while not self.loaded:
             self.clock.advance(0)
@@ -150,14 +150,14 @@ class StoreNode:
         self.kept.start().addBoth(self.loaded.append)
 
     def turn(self) -> None:
-        """End a turn of the reactor, and wait for no disk."""
+        """End a reactor iteration without running disk jobs."""
         self.keyspace.advance(self.now_ms)
         self.changes.poke()
         self.clock.advance(0)
         self.clock.advance(0)
 
     def work(self) -> None:
-        """Do all that waits for the disk."""
+        """Run all queued disk jobs."""
         self.clock.advance(0)
         while self.journal.work() or self.own_journal.work():
             self.clock.advance(0)
@@ -167,7 +167,7 @@ class StoreNode:
         self.work()
 
     def pass_time(self, seconds: float) -> None:
-        """Let time pass, a little at a time, and the disk keep up."""
+        """Advance time in small steps, running disk jobs after each."""
         for _ in range(int(seconds * 10)):
             self.clock.advance(0.1)
             self.keyspace.advance(self.now_ms)
@@ -189,7 +189,7 @@ class StoreNode:
             self.work()
 
     def again(self, *settings: str, boot: int = 2, disk: Disk | None = None) -> StoreNode:
-        """Return the next start on what the disk has."""
+        """Return the next boot of this node on the same disk, or on ``disk``."""
         return StoreNode(disk or self.disk, *settings, boot=boot, clock=self.clock)
 
     def held(self, name: str = "default") -> Held:
@@ -199,7 +199,7 @@ class StoreNode:
 
 
 def client_of(node: StoreNode) -> EngineClient:
-    """Return a client of a node's stores; a write ends no turn by itself."""
+    """Return a client of a node's stores. Its writes do not end the reactor iteration."""
     client = EngineClient()
     client.keyspace = client.server.keyspace = node.keyspace
     client.server.saving = node.kept
@@ -218,7 +218,7 @@ def held_by(store: Store) -> Held:
 
 
 def copied(disk: Disk) -> SimulatedDisk:
-    """Return a disk that holds the same, all of it durable."""
+    """Return a fully durable copy of a disk."""
     other = SimulatedDisk()
     for name in disk.names():
         file = other.create(name)
@@ -229,7 +229,7 @@ def copied(disk: Disk) -> SimulatedDisk:
 
 
 def records_in(disk: Disk, name: str) -> list[ReplicateData]:
-    """Return the records of a file, which is sound up to its reserved zeros."""
+    """Return the records of a file that is valid up to its preallocated zeros."""
     size = len(disk.read(name, 0, disk.size(name)).rstrip(b"\0"))
     found: list[ReplicateData] = []
     for offset, run in StoreReader(disk, name):

@@ -1,4 +1,4 @@
-"""What every backend must do, held against the real servers."""
+"""Contract tests for every storage backend, run against real servers."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def stamp(ms: int, counter: int = 0, origin: int = 7) -> int:
 
 
 def backend_at(*overrides: str) -> Any:
-    """Return the backend that these settings of the section ``storage`` describe."""
+    """Return the backend configured by these ``storage`` settings."""
     return backend_named(load_settings("", [f"storage.{override}" for override in overrides]), {}, reactor)
 
 
@@ -53,7 +53,7 @@ def backend_of(kind: str, request: pytest.FixtureRequest, path: Path) -> Any:
 
 @pytest.fixture
 def store() -> str:
-    """A store of the test's own: the servers are shared."""
+    """Unique store name, because the servers are shared between tests."""
     return f"store{next(_names)}"
 
 
@@ -62,7 +62,7 @@ async def backend(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterat
     made = backend_of(request.param, request, tmp_path)
     await made.open()
     if "redis" in made.name:
-        # Servers are shared, and collecting goes through all that is there.
+        # Servers are shared between tests, and garbage collection scans all their data.
         made._engine._client.flushall()
     yield made
     await made.close()
@@ -89,13 +89,13 @@ async def collect_all(backend: Any, before_ms: int, count: int = 100) -> int:
     return rounds
 
 
-def test_they_provide_what_the_interfaces_say() -> None:
+def test_built_in_factories_provide_the_interface() -> None:
     for factory in built_in_backends():
         assert verifyObject(IStorageBackendFactory, factory)
 
 
 @pytest_twisted.ensureDeferred
-async def test_what_was_written_is_read_back_as_it_was(backend: Any, store: str) -> None:
+async def test_records_round_trip(backend: Any, store: str) -> None:
     assert verifyObject(IStorageBackend, backend)
     records = [
         StoredRecord(store, b"plain", b"value", 0, stamp(NOW_MS)),
@@ -116,7 +116,7 @@ async def test_what_was_written_is_read_back_as_it_was(backend: Any, store: str)
 
 
 @pytest_twisted.ensureDeferred
-async def test_the_later_stamp_wins_in_any_order_and_a_second_time_changes_nothing(backend: Any, store: str) -> None:
+async def test_later_stamp_wins_in_any_order_and_writes_are_idempotent(backend: Any, store: str) -> None:
     rng = random.Random(5)
     for attempt in range(8):
         key = b"k%d" % attempt
@@ -145,14 +145,14 @@ async def test_stamps_are_compared_as_numbers_in_every_byte(backend: Any, store:
 
 
 @pytest_twisted.ensureDeferred
-async def test_of_one_key_twice_in_a_batch_the_later_stays(backend: Any, store: str) -> None:
+async def test_later_record_wins_for_a_duplicate_key_in_a_batch(backend: Any, store: str) -> None:
     later, earlier = StoredRecord(store, b"k", b"2", 0, stamp(2)), StoredRecord(store, b"k", b"1", 0, stamp(1))
     await backend.write([later, earlier])
     assert await backend.read(store, [b"k"]) == [later]
 
 
 @pytest_twisted.ensureDeferred
-async def test_what_is_at_or_under_the_floor_does_not_exist(backend: Any, store: str) -> None:
+async def test_records_at_or_below_the_floor_are_hidden(backend: Any, store: str) -> None:
     floor = stamp(NOW_MS, 5)
     under = [StoredRecord(store, b"u%d" % number, b"v", 0, floor - number * MS) for number in range(300)]
     above = StoredRecord(store, b"above", b"v", 0, floor + 1)
@@ -166,7 +166,7 @@ async def test_what_is_at_or_under_the_floor_does_not_exist(backend: Any, store:
         assert await backend.read(store, [b"u0", b"u299", b"late", b"above"]) == [None, None, None, above]
         assert await whole_slot(backend, store, slot_of(b"u5"), 10) == []
         assert await whole_slot(backend, store, slot_of(b"above"), 10) == [above]
-        # With what is under it dropped for good, it is as it was.
+        # Results are the same after garbage collection removes those records.
         await collect_all(backend, 0)
     again = StoredRecord(store, b"u5", b"new", 0, floor + 2)
     await backend.write([again])
@@ -174,7 +174,7 @@ async def test_what_is_at_or_under_the_floor_does_not_exist(backend: Any, store:
 
 
 @pytest_twisted.ensureDeferred
-async def test_a_slot_is_listed_whole_in_parts_with_its_tombstones_and_nothing_else(backend: Any, store: str) -> None:
+async def test_paged_scan_returns_exactly_the_records_and_tombstones_of_a_slot(backend: Any, store: str) -> None:
     tag = b"{tag}"
     inside = [
         StoredRecord(store, tag + b"%d" % number + b"x" * (number * 7 % 1500), None if number % 10 == 0 else b"v", 0, stamp(NOW_MS))
@@ -192,7 +192,7 @@ async def test_a_slot_is_listed_whole_in_parts_with_its_tombstones_and_nothing_e
 
 
 @pytest_twisted.ensureDeferred
-async def test_a_value_that_is_no_string_comes_back_as_such(backend: Any, store: str) -> None:
+async def test_typed_value_keeps_its_type(backend: Any, store: str) -> None:
     records = [StoredRecord(store, key, Encoded(b"\5" + key), deadline, stamp(5)) for key, deadline in ((b"a", 0), (b"b", NOW_MS))]
     await backend.write(records)
     found = await backend.read(store, [b"a", b"b"])
@@ -202,7 +202,7 @@ async def test_a_value_that_is_no_string_comes_back_as_such(backend: Any, store:
 
 @pytest_twisted.ensureDeferred
 async def test_tombstones_and_expired_records_stay_until_they_are_collected(backend: Any, store: str) -> None:
-    # The servers' own clocks run in the present; records expire by themselves long after their deadline alone.
+    # Use far-future deadlines: servers run on the real clock and drop records themselves long after the deadline.
     base_ms = AGES_MS
     records = [
         StoredRecord(store, b"old tombstone", None, 0, stamp(base_ms)),
@@ -225,7 +225,7 @@ async def test_tombstones_and_expired_records_stay_until_they_are_collected(back
 
 
 @pytest_twisted.ensureDeferred
-async def test_the_last_one_that_is_due_is_collected_like_any_other(backend: Any, store: str) -> None:
+async def test_last_due_record_is_collected(backend: Any, store: str) -> None:
     await backend.write([StoredRecord(store, b"k", None, 0, stamp(NOW_MS))])
     await collect_all(backend, NOW_MS + 1)
     assert await backend.read(store, [b"k"]) == [None]
@@ -246,7 +246,7 @@ async def test_large_batches_and_small_ones_write_the_same(backend: Any, store: 
 
 
 @pytest_twisted.ensureDeferred
-async def test_a_value_of_any_length_is_kept_replaced_and_dropped_like_a_short_one(backend: Any, store: str) -> None:
+async def test_large_values_are_stored_replaced_and_dropped(backend: Any, store: str) -> None:
     long = [
         StoredRecord(store, b"just", b"j" * STORAGE_PART_BYTES, 0, stamp(NOW_MS)),
         StoredRecord(store, b"more", b"m" * (STORAGE_PART_BYTES + 1), 0, stamp(NOW_MS)),
@@ -274,7 +274,7 @@ async def test_a_value_of_any_length_is_kept_replaced_and_dropped_like_a_short_o
 
 
 @pytest_twisted.ensureDeferred
-async def test_what_is_handed_in_during_a_write_becomes_one_and_all_of_it_is_kept(backend: Any, store: str) -> None:
+async def test_writes_submitted_during_a_write_are_merged_and_all_stored(backend: Any, store: str) -> None:
     runs: list[int] = []
     engine_write = backend._engine.write
 
@@ -292,14 +292,12 @@ async def test_what_is_handed_in_during_a_write_becomes_one_and_all_of_it_is_kep
 
 @pytest_twisted.ensureDeferred
 @pytest.mark.parametrize("kind", KINDS)
-async def test_it_is_there_after_the_backend_was_closed_and_opened(
-    kind: str, request: pytest.FixtureRequest, tmp_path: Path, store: str
-) -> None:
+async def test_data_survives_close_and_reopen(kind: str, request: pytest.FixtureRequest, tmp_path: Path, store: str) -> None:
     record = StoredRecord(store, b"k", b"v", 0, stamp(NOW_MS + 1))
     first = backend_of(kind, request, tmp_path)
     await first.open()
     written, floor = first.write([record]), first.set_floor(store, stamp(NOW_MS))
-    # Closing finishes what was asked.
+    # Closing completes pending requests.
     closing = first.close()
     await gatherResults([written, floor, closing])
     with pytest.raises(BackendUnavailableError):
@@ -313,7 +311,7 @@ async def test_it_is_there_after_the_backend_was_closed_and_opened(
 
 
 @pytest_twisted.ensureDeferred
-async def test_a_backend_that_cannot_be_opened_says_whether_it_may_be_later(tmp_path: Path, postgres_url: str) -> None:
+async def test_open_error_distinguishes_temporary_from_permanent_failures(tmp_path: Path, postgres_url: str) -> None:
     for overrides in (
         ("backend=redis", f"url=redis://127.0.0.1:{free_port()}"),
         ("backend=postgres", f"url=postgresql://127.0.0.1:{free_port()}/d"),
@@ -324,7 +322,7 @@ async def test_a_backend_that_cannot_be_opened_says_whether_it_may_be_later(tmp_
     for overrides in (("backend=lmdb", f"path={tmp_path / 'file'}"), ("backend=lmdb", "path=/proc/none")):
         with pytest.raises(BackendRefusedError):
             await backend_at(*overrides).open()
-    # A database that does not exist may yet be made; nobody who waits for it does harm.
+    # A missing database may be created later, so either error is acceptable.
     with pytest.raises((BackendUnavailableError, BackendRefusedError)):
         await backend_at("backend=postgres", f"url={postgres_url}x").open()
 
@@ -338,12 +336,12 @@ async def test_a_backend_that_cannot_be_opened_says_whether_it_may_be_later(tmp_
         (("backend=postgres",), "postgresql://USER@HOST/DATABASE"),
     ],
 )
-def test_a_setting_that_does_not_suffice_is_refused_in_words(overrides: tuple[str, ...], words: str) -> None:
+def test_invalid_settings_are_rejected_with_a_clear_message(overrides: tuple[str, ...], words: str) -> None:
     with pytest.raises(ConfigurationError, match=words):
         backend_named(load_settings("", [f"storage.{override}" for override in overrides]), {}, reactor)
 
 
-def test_a_plug_in_brings_a_backend_under_a_name_of_its_own() -> None:
+def test_plugin_registers_a_backend_by_name() -> None:
     class Factory:
         name = "floppy"
 
@@ -355,7 +353,7 @@ def test_a_plug_in_brings_a_backend_under_a_name_of_its_own() -> None:
 
 
 @pytest_twisted.ensureDeferred
-async def test_parts_of_several_slots_are_listed_at_once_each_from_its_own_cursor(backend: Any, store: str) -> None:
+async def test_several_slots_are_scanned_at_once_with_separate_cursors(backend: Any, store: str) -> None:
     near, empty, far = (slot_of(tag) for tag in (b"near", b"empty", b"far"))
     keys = {slot: [b"{%b}%d" % (tag, number) for number in range(400)] for slot, tag in ((near, b"near"), (far, b"far"))}
     await backend.write([StoredRecord(store, key, key, 0, stamp(NOW_MS)) for some in keys.values() for key in some])

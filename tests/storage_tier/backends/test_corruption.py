@@ -1,4 +1,4 @@
-"""Files that are missing, cut off or changed: nothing false is read from them, and who must see to it is told which and how."""
+"""Missing, truncated or corrupt LMDB files: no wrong data is read, and the error names the file and the remedy."""
 
 from __future__ import annotations
 
@@ -60,7 +60,7 @@ def open_tier(path: Path) -> None:
 
 
 def flip(data: Path, there: bytes, at: int = 0) -> None:
-    """Flip a bit of what stands at the only place that holds these bytes."""
+    """Flip one bit in the only occurrence of ``there`` in the file."""
     content = bytearray(data.read_bytes())
     place = content.index(there)
     assert content.find(there, place + 1) < 0
@@ -79,7 +79,7 @@ HARM: dict[str, tuple[Callable[[Path], object], str]] = {
 
 @pytest.mark.parametrize("harm", HARM)
 @pytest.mark.parametrize(("fill", "read"), [(fill_tier, open_tier), (fill_queue, open_queue)], ids=["tier", "queue"])
-def test_a_file_that_is_not_whole_is_refused_by_its_name_with_the_way_out(
+def test_damaged_file_is_rejected_with_its_name_and_a_remedy(
     tmp_path: Path, harm: str, fill: Callable[[Path], None], read: Callable[[Path], None]
 ) -> None:
     path = tmp_path / "kept"
@@ -93,7 +93,7 @@ def test_a_file_that_is_not_whole_is_refused_by_its_name_with_the_way_out(
             read(path)
         assert f"{path / 'data.mdb'} {words}" in str(refused.value)
         assert f"remove the folder {path}" in str(refused.value)
-    # Either way out is one.
+    # Both remedies work: restoring the file and removing the folder.
     (path / "data.mdb").write_bytes(whole)
     read(path)
     for file in path.iterdir():
@@ -119,7 +119,7 @@ def opened(tmp_path: Path) -> Callable[[], LMDBEngine]:
     return again
 
 
-def test_what_is_damaged_is_not_served_and_keeps_back_nothing_else(tmp_path: Path, opened: Callable[[], LMDBEngine]) -> None:
+def test_corrupt_record_is_not_served_and_blocks_no_others(tmp_path: Path, opened: Callable[[], LMDBEngine]) -> None:
     flip(tmp_path / "data.mdb", record(77).value or b"", at=100)
     engine = opened()
     for _ in range(2):
@@ -130,7 +130,7 @@ def test_what_is_damaged_is_not_served_and_keeps_back_nothing_else(tmp_path: Pat
     assert not cursor
     assert record(77) not in found
     assert "1 records or more" in str(engine.health()["warning"])
-    # Whoever writes it anew heals it, whatever stamp it seems to have.
+    # Rewriting the record repairs it, whatever stamp the corrupt copy has.
     engine.write([record(77, stamp=4)])
     assert engine.read("default", [record(77).key]) == [record(77, stamp=4)]
     assert "warning" not in engine.health()
@@ -138,7 +138,9 @@ def test_what_is_damaged_is_not_served_and_keeps_back_nothing_else(tmp_path: Pat
 
 
 @pytest.mark.parametrize("what", ["stamp", "key", "store"])
-def test_a_record_is_not_taken_for_missing_or_for_another_one(tmp_path: Path, opened: Callable[[], LMDBEngine], what: str) -> None:
+def test_corrupt_record_is_not_mistaken_for_a_missing_or_different_one(
+    tmp_path: Path, opened: Callable[[], LMDBEngine], what: str
+) -> None:
     engine = opened()
     engine.write([StoredRecord("other", b"alone", b"v", 0, 0x1234 << 80)])
     engine.close()
@@ -148,18 +150,18 @@ def test_a_record_is_not_taken_for_missing_or_for_another_one(tmp_path: Path, op
     elif what == "key":
         flip(data, b"alone", at=1)
     else:
-        # A table that is changed leaves its former page behind.
+        # LMDB keeps the old copy of a modified page, so the name occurs more than once.
         data.write_bytes(data.read_bytes().replace(b"other", b"othor"))
     with pytest.raises(BackendRefusedError, match=r"data\.mdb is damaged"):
         opened().read("other", [b"alone"])
 
 
-def test_a_file_whose_last_pages_are_free_may_lack_them(tmp_path: Path, opened: Callable[[], LMDBEngine]) -> None:
+def test_file_may_lack_trailing_free_pages(tmp_path: Path, opened: Callable[[], LMDBEngine]) -> None:
     engine = opened()
     engine.write([StoredRecord("default", b"long", bytes(1 << 20), 1, 5)])
     while engine.collect(100, 100):
         pass
-    # What is written now finds room further in front.
+    # These writes reuse free pages earlier in the file.
     for stamp in range(50):
         engine.write([StoredRecord("default", b"k", b"v", 0, stamp + 5)])
     engine.close()
@@ -170,7 +172,7 @@ def test_a_file_whose_last_pages_are_free_may_lack_them(tmp_path: Path, opened: 
     assert data.stat().st_size == length
 
 
-def test_records_of_the_first_release_stay_readable_and_it_refuses_those_of_this_one(tmp_path: Path) -> None:
+def test_first_release_format_is_readable_and_that_release_rejects_the_new_one(tmp_path: Path) -> None:
     options: dict[str, Any] = {"map_size": 1 << 24, "max_dbs": 3}
     records = [record(1), StoredRecord("default", b"k" * 600, None, 0, 7), StoredRecord("default", b"l" * 600, b"v" * 9, 9, 7)]
     with lmdb.open(str(tmp_path), **options) as env, env.begin(write=True) as transaction:

@@ -1,4 +1,4 @@
-"""Backends whose servers die, whose disk is small, whose process is killed."""
+"""Backends under server crashes, full disks and killed processes."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ async def dies_and_returns(backend: Any, server: Any) -> None:
     server.start()
     deadline = time.monotonic() + 30
     while True:
-        # It listens before it serves.
+        # The server accepts connections before it is ready.
         try:
             await backend.write([StoredRecord("s", b"k2", b"v", 0, 5 << 80)])
             break
@@ -68,7 +68,7 @@ async def dies_and_returns(backend: Any, server: Any) -> None:
 
 @pytest.mark.trial
 @pytest_twisted.ensureDeferred
-async def test_a_redis_that_dies_is_unavailable_and_is_used_again_when_it_returns(tmp_path: Path) -> None:
+async def test_redis_backend_recovers_after_a_server_crash(tmp_path: Path) -> None:
     server = redis_server("redis-server", free_port(), tmp_path, "--appendonly", "yes", "--appendfsync", "always")
     backend = backend_at("backend=redis", f"url=redis://127.0.0.1:{server.port}", "timeout=2")
     try:
@@ -79,7 +79,7 @@ async def test_a_redis_that_dies_is_unavailable_and_is_used_again_when_it_return
 
 @pytest.mark.trial
 @pytest_twisted.ensureDeferred
-async def test_a_postgres_that_dies_is_unavailable_and_is_used_again_when_it_returns() -> None:
+async def test_postgres_backend_recovers_after_a_server_crash() -> None:
     server = Postgres()
     backend = backend_at("backend=postgres", f"url={server.url}", "timeout=2")
     try:
@@ -89,7 +89,7 @@ async def test_a_postgres_that_dies_is_unavailable_and_is_used_again_when_it_ret
 
 
 @pytest_twisted.ensureDeferred
-async def test_a_foreign_value_in_redis_is_refused_for_good(redis_url: str) -> None:
+async def test_foreign_value_in_redis_is_a_permanent_error(redis_url: str) -> None:
     import redis
 
     backend = backend_at("backend=redis", f"url={redis_url}")
@@ -108,7 +108,7 @@ async def test_a_foreign_value_in_redis_is_refused_for_good(redis_url: str) -> N
 
 
 @pytest_twisted.ensureDeferred
-async def test_redis_drops_a_record_by_itself_once_no_older_change_can_come(redis_url: str) -> None:
+async def test_redis_expires_a_record_after_its_deadline_plus_the_tombstone_ttl(redis_url: str) -> None:
     import redis
 
     backend = backend_named(
@@ -131,7 +131,7 @@ async def test_redis_drops_a_record_by_itself_once_no_older_change_can_come(redi
 
 
 @pytest_twisted.ensureDeferred
-async def test_lmdb_grows_when_its_map_is_full_and_takes_nothing_beyond_its_bound(tmp_path: Path) -> None:
+async def test_lmdb_map_grows_up_to_its_limit(tmp_path: Path) -> None:
     backend = ThreadedBackend(LMDBEngine(tmp_path, map_bytes=1 << 16, map_max_bytes=1 << 21), reactor)
     await backend.open()
     kept = 0
@@ -143,7 +143,7 @@ async def test_lmdb_grows_when_its_map_is_full_and_takes_nothing_beyond_its_boun
     assert all(record is not None and record.value == VALUE for record in found[:kept])
     assert found[kept:] == [None] * 100
     assert (await backend.health())["map_bytes"] == 1 << 21
-    # What is deleted makes room.
+    # Deleting records frees space.
     await backend.set_floor("s", 1)
     while await backend.collect(0, 100):
         pass

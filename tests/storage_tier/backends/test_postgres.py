@@ -1,4 +1,4 @@
-"""PostgreSQL as people run it: behind a pooler, with standbys, restarts, rights that are few and encodings that are old."""
+"""PostgreSQL backend with poolers, standbys, restarts, restricted roles and legacy encodings."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ def database(postgres_url: str, request: pytest.FixtureRequest) -> str:
     return postgres_url.replace("/postgres", f"/{name}")
 
 
-def test_it_works_behind_a_pooler_that_gives_each_transaction_another_connection(database: str) -> None:
+def test_backend_works_through_a_transaction_mode_pooler(database: str) -> None:
     with pgbouncer(database) as url, engine_at(url) as one, engine_at(url) as other:
         for number in range(20):
             for engine in (one, other):
@@ -65,12 +65,12 @@ def test_it_works_behind_a_pooler_that_gives_each_transaction_another_connection
                 engine.collect(0, 100)
         one.write([record(b"%d" % number) for number in range(5000)])
         assert other.read("s", [b"4999"]) == [record(b"4999")]
-    # Nothing is left behind for others of the same pool.
+    # No temporary tables remain for other users of the pool.
     with psycopg.connect(database) as connection:
         assert connection.execute("SELECT count(*) FROM pg_class WHERE relpersistence = 't'").fetchone() == (0,)
 
 
-def test_a_server_that_has_become_read_only_is_left_for_the_one_that_takes_writes(database: str) -> None:
+def test_backend_fails_over_from_a_read_only_server(database: str) -> None:
     new = Postgres()
     try:
         host, _, name = database.partition("@")[2].partition("/")
@@ -79,7 +79,7 @@ def test_a_server_that_has_become_read_only_is_left_for_the_one_that_takes_write
         with engine_at(new.url.replace("/postgres", f"/{name}")), engine_at(url) as engine:
             engine.write([record(b"k", b"before")])
             assert engine.read("s", [b"k"]) == [record(b"k", b"before")]
-            # Connections that are there already follow it.
+            # Make the existing connections read-only too.
             administer(database, f"ALTER DATABASE {name} SET default_transaction_read_only = on")
             for session in (engine._writing, engine._reading):
                 session.execute("SET default_transaction_read_only = on")
@@ -93,18 +93,18 @@ def test_a_server_that_has_become_read_only_is_left_for_the_one_that_takes_write
         new.stop()
 
 
-def test_connections_that_were_lost_are_made_anew_without_a_failure(database: str) -> None:
+def test_lost_connections_reconnect_without_an_error(database: str) -> None:
     with engine_at(database) as engine:
         engine.write([record(b"k")])
         assert engine.read("s", [b"k"]) == [record(b"k")]
-        # As a restart does.
+        # Drop the connections, as a restart would.
         administer(database, "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE pid <> pg_backend_pid()")
         engine.write([record(b"k", b"again", 6)])
         assert engine.read("s", [b"k"]) == [record(b"k", b"again", 6)]
 
 
 @pytest.mark.parametrize("database", ["ENCODING 'SQL_ASCII' TEMPLATE template0 LC_COLLATE 'C' LC_CTYPE 'C'"], indirect=True)
-def test_a_database_without_an_encoding_keeps_and_collects_like_any_other(database: str) -> None:
+def test_sql_ascii_database_stores_and_collects_records(database: str) -> None:
     with engine_at(database) as engine:
         engine.write([record(b"old", store="caf\xe9"), record(b"new", stamp=9, store="caf\xe9")])
         engine.set_floor("caf\xe9", 7)
@@ -116,7 +116,7 @@ def test_a_database_without_an_encoding_keeps_and_collects_like_any_other(databa
         assert connection.execute("SELECT count(*) FROM hypercache_records").fetchone() == (1,)
 
 
-def test_a_role_that_may_not_make_tables_uses_those_that_are_there(database: str) -> None:
+def test_role_without_create_privilege_uses_existing_tables(database: str) -> None:
     role = f"r{free_port()}"
     administer(database, "REVOKE CREATE ON SCHEMA public FROM PUBLIC", f"CREATE ROLE {role} LOGIN")
     url = database.replace("hypercache@", f"{role}@")
@@ -129,14 +129,14 @@ def test_a_role_that_may_not_make_tables_uses_those_that_are_there(database: str
     with engine_at(url) as engine:
         engine.write([long])
         assert engine.read("s", [b"long"]) == [long]
-    # Those of an earlier release: a long value lies in one piece, as it did.
+    # With the schema of an earlier release, a large value is stored in one row.
     administer(database, "DROP TABLE hypercache_parts")
     with engine_at(url) as engine:
         engine.write([record(b"long", bytes(3_000_000), 6)])
         assert engine.read("s", [b"long"]) == [record(b"long", bytes(3_000_000), 6)]
 
 
-def test_a_database_or_role_that_does_not_exist_is_refused_for_good(postgres_url: str) -> None:
+def test_missing_database_or_role_is_a_permanent_error(postgres_url: str) -> None:
     for url, words in (
         (postgres_url + "x", 'database "postgresx" does not exist'),
         (postgres_url.replace("hypercache@", "nobody@"), 'role "nobody" does not exist'),
@@ -145,7 +145,7 @@ def test_a_database_or_role_that_does_not_exist_is_refused_for_good(postgres_url
             pass
 
 
-def test_values_of_any_length_are_written_in_statements_that_take_no_longer_than_others(database: str) -> None:
+def test_large_values_are_written_in_chunks(database: str) -> None:
     with engine_at(database) as engine:
         values = [os.urandom(size) for size in (1 << 19, (1 << 19) + 1, 3 << 20)]
         records = [record(b"%d" % number, value) for number, value in enumerate(values)]
@@ -153,14 +153,14 @@ def test_values_of_any_length_are_written_in_statements_that_take_no_longer_than
         assert engine.read("s", [b"0", b"1", b"2"]) == records
         engine.write([record(b"2", b"short", 6), record(b"1", None, 6)])
         assert engine.read("s", [b"0", b"1", b"2"]) == [records[0], record(b"1", None, 6), record(b"2", b"short", 6)]
-        # What was written again, later, changes nothing.
+        # Rewriting an older version changes nothing.
         engine.write([records[2]])
         while engine.collect(0, 10):
             pass
         assert engine._writing.run(lambda: engine._writing.execute("SELECT count(*) FROM hypercache_parts").fetchone()) == (0,)
 
 
-def test_a_sweep_looks_at_a_bounded_number_of_records_each_time(database: str) -> None:
+def test_sweep_scans_a_limited_number_of_records_per_call(database: str) -> None:
     with engine_at(database) as engine:
         engine.write([record(b"%d" % number, stamp=9 if number % 500 else 5) for number in range(3000)])
         engine.set_floor("s", 7)
@@ -178,7 +178,7 @@ def test_a_sweep_looks_at_a_bounded_number_of_records_each_time(database: str) -
 
 
 @pytest.mark.long
-def test_a_sweep_of_four_million_records_keeps_nobody_waiting(database: str) -> None:
+def test_sweep_of_four_million_records_has_no_slow_step(database: str) -> None:
     with engine_at(database, 300.0) as engine:
         fill = """
             INSERT INTO hypercache_records SELECT 's', n / 250, decode('00' || lpad(to_hex(n), 8, '0'), 'hex'), NULL, 'v', 0,
@@ -196,7 +196,7 @@ def test_a_sweep_of_four_million_records_keeps_nobody_waiting(database: str) -> 
 
 
 @pytest.mark.trial
-def test_a_server_that_has_stopped_is_given_up_in_time_and_used_again_when_it_goes_on() -> None:
+def test_paused_server_times_out_and_is_used_again_when_resumed() -> None:
     server = Postgres()
     try:
         with engine_at(server.url, 1.0) as engine:
@@ -212,7 +212,7 @@ def test_a_server_that_has_stopped_is_given_up_in_time_and_used_again_when_it_go
                         assert time.monotonic() - begin < 10.0
 
             def goes_on() -> bool:
-                # A busy machine may take a second for anything.
+                # On a busy machine any request may hit the 1 s timeout.
                 with contextlib.suppress(BackendUnavailableError):
                     engine.write([record(b"k", b"again", 6)])
                     return engine.read("s", [b"k"]) == [record(b"k", b"again", 6)]
@@ -225,7 +225,7 @@ def test_a_server_that_has_stopped_is_given_up_in_time_and_used_again_when_it_go
 
 @contextlib.contextmanager
 def stopped(server: Postgres) -> Iterator[None]:
-    """Stop a server and the processes that serve its connections."""
+    """Pause a server and its connection processes with SIGSTOP."""
     processes = [server.process.pid, *server.children()]
     for process in processes:
         os.kill(process, signal.SIGSTOP)
@@ -237,7 +237,7 @@ def stopped(server: Postgres) -> Iterator[None]:
 
 
 @pytest.mark.trial
-def test_a_value_of_128_mib_fits_into_the_time_for_one_answer(database: str) -> None:
+def test_128_mib_value_fits_within_the_default_timeout(database: str) -> None:
     value = os.urandom(1 << 20) * 128
     with engine_at(database, load_settings().storage.timeout) as engine:
         engine.write([record(b"before"), record(b"large", value), record(b"next")])

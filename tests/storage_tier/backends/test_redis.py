@@ -1,4 +1,4 @@
-"""Redis as people run it: with a bound for what it takes at once, and as a cache that drops what is old."""
+"""Redis backend with a bulk length limit, eviction policies and lost connections."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ MIB = 1 << 20
 
 @pytest.fixture
 def small_url(tmp_path: Path) -> Iterator[str]:
-    """Return the URL of a server that takes 1 MiB at once, the least that can be set."""
+    """Return the URL of a server with the minimum `proto-max-bulk-len`, 1 MiB."""
     server = redis_server("redis-server", free_port(), tmp_path, "--proto-max-bulk-len", "1mb")
     yield f"redis://127.0.0.1:{server.port}"
     server.stop()
@@ -42,13 +42,13 @@ def record(key: bytes, value: bytes | None = b"v", stamp: int = 5) -> StoredReco
     return StoredRecord("s", key, value, 0, stamp)
 
 
-def test_values_longer_than_the_server_takes_at_once_fit_and_leave_nothing_behind(small_url: str) -> None:
+def test_values_above_the_bulk_limit_are_chunked_and_cleaned_up(small_url: str) -> None:
     with engine_at(small_url) as engine, redis.Redis.from_url(small_url) as client:
         records = [record(b"%d" % number, bytes(size)) for number, size in enumerate((MIB - 1, MIB, MIB + 1, 9 * MIB))]
         engine.write(records)
         keys = [each.key for each in records]
         assert engine.read("s", keys) == records
-        # Parts whose writer has died go by themselves.
+        # No upload chunks remain. Those of a crashed writer expire by themselves.
         assert client.keys("hcu*") == []
         assert len(client.keys("hcp:*")) == 4
         engine.write(
@@ -70,7 +70,7 @@ def test_values_longer_than_the_server_takes_at_once_fit_and_leave_nothing_behin
 @pytest.mark.parametrize(
     ("policy", "memory", "warns"), [("allkeys-lru", "50mb", True), ("noeviction", "50mb", False), ("volatile-ttl", "0", False)]
 )
-def test_a_server_that_drops_what_is_old_is_warned_of(small_url: str, policy: str, memory: str, *, warns: bool) -> None:
+def test_evicting_server_causes_a_warning(small_url: str, policy: str, memory: str, *, warns: bool) -> None:
     with engine_at(small_url) as engine, redis.Redis.from_url(small_url) as client:
         client.config_set("maxmemory", memory)
         client.config_set("maxmemory-policy", policy)
@@ -79,7 +79,7 @@ def test_a_server_that_drops_what_is_old_is_warned_of(small_url: str, policy: st
         assert bool(warning) == warns
 
 
-def test_a_cluster_is_looked_at_on_every_server(redis_cluster_url: str) -> None:
+def test_health_checks_every_cluster_primary(redis_cluster_url: str) -> None:
     with engine_at(redis_cluster_url) as engine:
         assert "warning" not in engine.health()
         last = engine._client.get_primaries()[-1]
@@ -91,10 +91,10 @@ def test_a_cluster_is_looked_at_on_every_server(redis_cluster_url: str) -> None:
             engine._client.config_set("maxmemory", "0", target_nodes=last)
 
 
-def test_a_connection_that_was_lost_is_made_anew_without_a_failure(small_url: str) -> None:
+def test_lost_connection_reconnects_without_an_error(small_url: str) -> None:
     with engine_at(small_url) as engine, redis.Redis.from_url(small_url) as client:
         engine.write([record(b"k")])
-        # As a restart does.
+        # Drop the connections, as a restart would.
         client.client_kill_filter(skipme=True, _type="normal")
         engine.write([record(b"k", b"again", 6)])
         client.client_kill_filter(skipme=True, _type="normal")

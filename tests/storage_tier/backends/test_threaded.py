@@ -1,4 +1,4 @@
-"""What stands before a library that blocks: gathering, bounds, faults, the end."""
+"""Threaded wrapper for blocking storage engines: batching, limits, errors and shutdown."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 
 class Held:
-    """An engine whose writes wait until they are let go; so do its reads where there is something to wait for."""
+    """Fake engine whose writes block until released. Reads block too if ``reading`` is set."""
 
     name = "held"
 
@@ -92,7 +92,7 @@ async def opened() -> tuple[Held, ThreadedBackend]:
 async def test_batches_that_come_during_a_write_share_the_next_one() -> None:
     engine, backend = await opened()
     writes = [backend.write(one(b"%d" % number)) for number in range(5)]
-    # Reads do not wait for them.
+    # Reads do not wait for writes.
     assert await backend.read("s", [b"missing"]) == [None]
     assert not any(write.called for write in writes)
     engine.log.clear()
@@ -106,7 +106,7 @@ async def test_batches_that_come_during_a_write_share_the_next_one() -> None:
 
 
 @pytest_twisted.ensureDeferred
-async def test_a_batch_that_is_refused_takes_no_other_down_with_it() -> None:
+async def test_rejected_batch_does_not_fail_other_batches() -> None:
     engine, backend = await opened()
     engine.refused = {b"bad"}
     writes = [backend.write(one(key)) for key in (b"0", b"1", b"bad", b"2")]
@@ -121,7 +121,7 @@ async def test_a_batch_that_is_refused_takes_no_other_down_with_it() -> None:
 
 
 @pytest_twisted.ensureDeferred
-async def test_what_is_asked_for_during_a_read_shares_the_next_one() -> None:
+async def test_reads_submitted_during_a_read_share_the_next_one() -> None:
     engine, backend = await opened()
     engine.reading = threading.Semaphore(0)
     asked = [("s", [b"0"]), ("s", [b"1", b"missing"]), ("s", [b"2"]), ("other", [b"3"]), ("s", [b"4"])]
@@ -139,7 +139,7 @@ async def test_what_is_asked_for_during_a_read_shares_the_next_one() -> None:
 
 
 @pytest_twisted.ensureDeferred
-async def test_a_key_that_cannot_be_read_takes_no_other_down_with_it() -> None:
+async def test_unreadable_key_does_not_fail_other_reads() -> None:
     engine, backend = await opened()
     engine.refused = {b"bad"}
     engine.reading = threading.Semaphore(0)
@@ -151,7 +151,7 @@ async def test_a_key_that_cannot_be_read_takes_no_other_down_with_it() -> None:
     assert engine.log == [("s", b"0"), ("s", b"1"), ("s", b"2")]
     engine.reading.release()
     await backend.read("s", [b"later"])
-    # At the end there is no time for that: all hear of it.
+    # During shutdown the merged read is not split, so all its callers get the error.
     reads = [backend.read("s", [key]) for key in (b"3", b"bad", b"4")]
     closing = backend.close()
     engine.reading.release(2)
@@ -163,7 +163,7 @@ async def test_a_key_that_cannot_be_read_takes_no_other_down_with_it() -> None:
 
 
 @pytest_twisted.ensureDeferred
-async def test_what_is_to_be_read_is_bounded_and_read_in_parts() -> None:
+async def test_pending_reads_are_limited_and_run_in_batches() -> None:
     engine, backend = await opened()
     engine.reading = threading.Semaphore(0)
     many = [b"k"] * STORAGE_FETCH_MAX_COUNT
@@ -179,7 +179,7 @@ async def test_what_is_to_be_read_is_bounded_and_read_in_parts() -> None:
 
 
 @pytest_twisted.ensureDeferred
-async def test_a_fault_that_passes_is_told_to_all_at_once() -> None:
+async def test_temporary_error_fails_all_merged_writes_at_once() -> None:
     engine, backend = await opened()
     engine.fault = BackendUnavailableError("away")
     writes: list[Deferred[None]] = [backend.write(one(b"%d" % number)) for number in range(3)]
@@ -195,7 +195,7 @@ async def test_a_fault_that_passes_is_told_to_all_at_once() -> None:
 
 
 @pytest_twisted.ensureDeferred
-async def test_what_waits_is_bounded_by_count_and_by_bytes() -> None:
+async def test_pending_writes_are_limited_by_count_and_bytes() -> None:
     engine, backend = await opened()
     many = backend.write([*one(b"k")] * STORAGE_WRITES_MAX_COUNT)
     with pytest.raises(BackendUnavailableError, match="wait"):
@@ -213,7 +213,7 @@ async def test_what_waits_is_bounded_by_count_and_by_bytes() -> None:
 
 
 @pytest_twisted.ensureDeferred
-async def test_closing_finishes_what_was_handed_in() -> None:
+async def test_close_completes_pending_requests() -> None:
     engine, backend = await opened()
     engine.reading = threading.Semaphore(0)
     reads = [backend.read("s", [b"r%d" % number]) for number in range(3)]
@@ -231,7 +231,7 @@ async def test_closing_finishes_what_was_handed_in() -> None:
 
 
 @pytest_twisted.ensureDeferred
-async def test_one_that_was_not_opened_can_be_opened_again() -> None:
+async def test_failed_open_can_be_retried() -> None:
     engine = Held()
     backend = ThreadedBackend(engine, reactor)
     engine.fault = BackendUnavailableError("away")

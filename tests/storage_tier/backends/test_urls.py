@@ -1,4 +1,4 @@
-"""URLs of servers whose passwords have characters that URLs know."""
+"""Server URLs whose passwords contain reserved characters."""
 
 from __future__ import annotations
 
@@ -38,12 +38,12 @@ def test_a_password_may_have_any_characters(written: str, meant: str) -> None:
         "postgresql://ann:secret@one:5432,two:5432/db",
     ],
 )
-def test_a_url_that_is_right_stays_as_it_is(url: str) -> None:
+def test_valid_url_is_unchanged(url: str) -> None:
     assert server_url(url, SCHEMES, "redis://HOST") == url
 
 
 @pytest.mark.parametrize("url", ["", "http://ann:secret@host", "redis://ann:secret@host:port", "host:6379"])
-def test_what_is_no_url_of_a_server_is_refused_without_its_password(url: str) -> None:
+def test_invalid_url_is_rejected_without_revealing_its_password(url: str) -> None:
     with pytest.raises(ConfigurationError, match=r"^storage\.url .*redis://HOST") as caught:
         server_url(url, SCHEMES, "redis://HOST")
     assert "secret" not in str(caught.value)

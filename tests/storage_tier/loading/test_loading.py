@@ -1,4 +1,4 @@
-"""Read-through from an origin: one call a key, what it says is kept for as long as it should, and faults are told."""
+"""Read-through from an origin: request coalescing, TTLs, refresh and errors."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ TABLE = built_in_commands()
 
 @implementer(ILoader)
 class Origin:
-    """An origin: it answers when the test says so, or at once by ``answer``."""
+    """Fake origin. Responds when the test fires its Deferred, or immediately if ``answer`` is set."""
 
     def __init__(self) -> None:
         self.calls: list[tuple[str, bytes]] = []
@@ -53,7 +53,7 @@ class Origin:
 
 
 class Cache:
-    """A store with an origin, and clients of it."""
+    """Store with an origin."""
 
     def __init__(self, **settings: Any) -> None:
         self.clock = Clock()
@@ -78,7 +78,7 @@ class Cache:
         self.changes += 1
 
     def ask(self, line: str) -> list[str | None]:
-        """Prepare one command; return where its outcome appears, at once where nothing is to be waited for."""
+        """Prepare one command. Return the list that receives its outcome, immediately if nothing must be loaded."""
         self.keyspace.advance(NOW + int(self.clock.seconds() * 1000))
         request = line.encode().split()
         entry = TABLE.resolve(request)
@@ -100,7 +100,7 @@ class Cache:
         self.keyspace.advance(NOW + int(self.clock.seconds() * 1000))
 
 
-def test_a_missing_key_is_asked_for_once_by_all_who_wait_for_it() -> None:
+def test_concurrent_reads_of_a_missing_key_share_one_load() -> None:
     cache = Cache()
     waiting = [cache.ask("get a"), cache.ask("mget a b"), cache.ask("strlen a")]
     assert cache.origin.calls == [("default", b"a"), ("default", b"b")]
@@ -115,14 +115,14 @@ def test_a_missing_key_is_asked_for_once_by_all_who_wait_for_it() -> None:
     assert len(cache.origin.calls) == 2
 
 
-def test_commands_that_need_no_value_ask_nobody() -> None:
+def test_commands_that_need_no_value_do_not_load() -> None:
     cache = Cache()
     for line in ("set a v", "exists b", "del c", "setnx d v", "ttl e", "ping"):
         assert cache.ask(line) == [None]
     assert cache.origin.calls == []
 
 
-def test_an_origin_that_answers_at_once_keeps_nobody_waiting() -> None:
+def test_synchronous_loader_does_not_block_the_command() -> None:
     cache = Cache()
     cache.origin.answer = lambda key: b"now"
     assert cache.ask("mget a b") == [None]
@@ -142,7 +142,7 @@ def test_a_coroutine_may_be_a_loader() -> None:
     assert cache.store.get(b"a") == b"awaited"
 
 
-def test_a_value_lives_for_its_ttl_and_is_then_asked_for_again() -> None:
+def test_value_is_reloaded_after_its_ttl() -> None:
     cache = Cache()
     cache.origin.answer = lambda key: b"value" if key == b"a" else Loaded(b"value", 2.0) if key == b"b" else Loaded(b"value", 0)
     cache.ask("mget a b c")
@@ -154,7 +154,7 @@ def test_a_value_lives_for_its_ttl_and_is_then_asked_for_again() -> None:
     assert cache.origin.keys == [b"a", b"b", b"c", b"a"]
 
 
-def test_what_the_origin_lacks_is_not_asked_for_again_for_a_while() -> None:
+def test_misses_are_cached_for_the_negative_ttl() -> None:
     cache = Cache(negative_ttl=5.0)
     cache.origin.answer = lambda key: None
     assert cache.ask("get a") == cache.ask("get a") == [None]
@@ -167,7 +167,7 @@ def test_what_the_origin_lacks_is_not_asked_for_again_for_a_while() -> None:
     assert len(cache.origin.calls) == 2
 
 
-def test_a_deletion_makes_a_lack_forgotten() -> None:
+def test_deletion_clears_a_cached_miss() -> None:
     cache = Cache()
     cache.origin.answer = lambda key: None
     cache.ask("get a")
@@ -177,7 +177,7 @@ def test_a_deletion_makes_a_lack_forgotten() -> None:
 
 
 @pytest.mark.parametrize("deferred", [False, True])
-def test_a_fault_of_the_origin_is_told_in_one_line(deferred: bool) -> None:
+def test_origin_error_is_reported_in_one_line(deferred: bool) -> None:
     cache = Cache()
 
     def answer(key: bytes) -> Any:
@@ -198,7 +198,7 @@ def test_a_fault_of_the_origin_is_told_in_one_line(deferred: bool) -> None:
     assert cache.ask("get a") == [None]
 
 
-def test_an_origin_that_is_away_for_long_is_told_in_few_lines() -> None:
+def test_long_origin_outage_logs_few_lines() -> None:
     cache = Cache()
     cache.origin.answer = lambda key: fail(OSError("away"))
     with capturedLogs() as events:
@@ -212,7 +212,7 @@ def test_an_origin_that_is_away_for_long_is_told_in_few_lines() -> None:
     assert lines == ["the origin is failing: for a key of default: OSError: away", "the origin has recovered"]
 
 
-def test_one_fault_among_many_keys_is_told_when_all_have_come() -> None:
+def test_multi_key_error_is_reported_after_all_loads_finish() -> None:
     cache = Cache()
     outcome = cache.ask("mget a b")
     cache.origin.open[b"a"].errback(ValueError("no"))
@@ -222,7 +222,7 @@ def test_one_fault_among_many_keys_is_told_when_all_have_come() -> None:
     assert cache.store.get(b"b") == b"value"
 
 
-def test_an_origin_that_is_too_slow_is_given_up() -> None:
+def test_slow_origin_times_out() -> None:
     cache = Cache(timeout=2.0)
     outcome = cache.ask("get a")
     cache.advance(1.9)
@@ -237,7 +237,7 @@ def test_an_origin_that_is_too_slow_is_given_up() -> None:
     assert again == [None]
 
 
-def test_no_more_than_so_many_calls_are_under_way_and_the_others_follow() -> None:
+def test_concurrent_loads_are_limited_and_the_rest_are_queued() -> None:
     cache = Cache(concurrency=2, timeout=2.0)
     waiting = [cache.ask(f"get {key}") for key in "abcd"]
     assert cache.origin.keys == [b"a", b"b"]
@@ -250,7 +250,7 @@ def test_no_more_than_so_many_calls_are_under_way_and_the_others_follow() -> Non
     assert cache.loading.figures()["loading_running"] == 0
 
 
-def test_many_keys_that_wait_for_an_origin_that_answers_at_once_are_all_served(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_long_queue_drains_through_a_synchronous_loader(monkeypatch: pytest.MonkeyPatch) -> None:
     cache = Cache(concurrency=1)
     first = cache.ask("get a")
     others = [cache.ask(f"get {number}") for number in range(3000)]
@@ -265,7 +265,7 @@ def test_many_keys_that_wait_for_an_origin_that_answers_at_once_are_all_served(m
     assert outcomes == [[], [], [], ["LOADERR too many keys are being loaded, try again later"]]
 
 
-def test_a_value_that_a_client_wrote_meanwhile_stays() -> None:
+def test_load_does_not_overwrite_a_concurrent_write() -> None:
     cache = Cache()
     outcome = cache.ask("get a")
     cache.store.put(b"a", b"written")
@@ -274,7 +274,7 @@ def test_a_value_that_a_client_wrote_meanwhile_stays() -> None:
     assert cache.store.get(b"a") == b"written"
 
 
-def test_after_a_deletion_meanwhile_the_origin_is_asked_again() -> None:
+def test_deletion_during_a_load_causes_a_reload() -> None:
     cache = Cache()
     outcome = cache.ask("get a")
     cache.ask("del a")
@@ -286,7 +286,7 @@ def test_after_a_deletion_meanwhile_the_origin_is_asked_again() -> None:
     assert len(cache.origin.calls) == 2
 
 
-def test_a_stale_value_is_served_while_one_call_fetches_it_anew() -> None:
+def test_stale_value_is_served_during_a_single_refresh() -> None:
     cache = Cache(stale=30.0)
     cache.origin.answer = lambda key: b"old"
     cache.ask("get a")
@@ -306,7 +306,7 @@ def test_a_stale_value_is_served_while_one_call_fetches_it_anew() -> None:
     assert cache.store.deadline(b"a") == NOW + 50_000
 
 
-def test_while_the_origin_is_down_a_stale_value_is_served_until_it_is_gone() -> None:
+def test_stale_value_is_served_until_it_expires_while_the_origin_is_down() -> None:
     cache = Cache(stale=30.0)
     cache.origin.answer = lambda key: b"old"
     cache.ask("get a")
@@ -327,7 +327,7 @@ def test_while_the_origin_is_down_a_stale_value_is_served_until_it_is_gone() -> 
     assert outcome == ["LOADERR the origin failed: ConnectionError: down"]
 
 
-def test_a_refresh_replaces_no_value_that_a_client_wrote_and_drops_what_the_origin_dropped() -> None:
+def test_refresh_keeps_client_writes_and_drops_keys_removed_at_the_origin() -> None:
     cache = Cache(stale=30.0)
     cache.origin.answer = lambda key: b"old"
     cache.ask("mget a b")
@@ -344,7 +344,7 @@ def test_a_refresh_replaces_no_value_that_a_client_wrote_and_drops_what_the_orig
     assert len(cache.origin.calls) == 4
 
 
-def test_a_value_that_took_long_is_fetched_a_little_early() -> None:
+def test_slow_loading_value_is_refreshed_early() -> None:
     cache = Cache(beta=1.0, stale=30.0, ttl=100.0, timeout=60.0)
     cache.ask("get a")
     cache.advance(10.0)
@@ -359,7 +359,7 @@ def test_a_value_that_took_long_is_fetched_a_little_early() -> None:
     assert 40 < asked < 99
 
 
-def test_what_a_loader_returns_must_be_bytes() -> None:
+def test_loader_must_return_bytes() -> None:
     cache = Cache()
     cache.origin.answer = lambda key: "text"
     outcome = cache.ask("get a")
@@ -367,7 +367,7 @@ def test_what_a_loader_returns_must_be_bytes() -> None:
     assert outcome == ["LOADERR the loader returned str, and must return bytes"]
 
 
-def test_what_is_remembered_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_negative_cache_is_limited(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("hypercache.storage_tier.loading.read_through.LOADING_NEGATIVES_MAX_COUNT", 3)
     cache = Cache()
     cache.origin.answer = lambda key: None
@@ -379,7 +379,7 @@ def test_what_is_remembered_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     assert len(cache.origin.calls) == 5
 
 
-def test_stopping_answers_all_who_wait_and_closes_the_loader() -> None:
+def test_stop_fails_all_waiters_and_closes_the_loader() -> None:
     cache = Cache(concurrency=1)
     waiting = [cache.ask("get a"), cache.ask("get b")]
     cache.loading.stop()
@@ -407,7 +407,7 @@ def test_the_settings_name_the_loader() -> None:
         loader_named(load_settings("", ["loading.loader=broken"]), factories, None)
 
 
-def test_clients_wait_for_their_key_alone_and_hear_of_faults_in_the_place_of_their_command() -> None:
+def test_pipelined_clients_get_loaded_values_and_errors_in_command_order() -> None:
     client = EngineClient()
     origin, clock = Origin(), Clock()
     settings = LoadingSettings(ttl=10.0)

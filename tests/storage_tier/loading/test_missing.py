@@ -1,4 +1,4 @@
-"""Which keys a run of commands needs and its store lacks."""
+"""Detection of the missing keys that a batch of commands needs."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ TABLE = built_in_commands()
 
 
 def missing(*lines: str, least: Needs = Needs.KEY) -> list[bytes]:
-    """Return what is missing in a store that has the keys ``held`` and ``late``, the latter expired."""
+    """Return the missing keys for a store that has the key ``held`` and the expired key ``late``."""
     store = make()
     store.put(b"held", b"value")
     store.put(b"late", b"value", NOW + 1)
@@ -24,14 +24,14 @@ def missing(*lines: str, least: Needs = Needs.KEY) -> list[bytes]:
     return missing_keys(store, entries, requests, least)  # type: ignore[arg-type]
 
 
-def test_keys_that_are_not_live_are_missing_each_once_in_their_order() -> None:
+def test_missing_and_expired_keys_are_listed_once_in_order() -> None:
     assert missing("get b", "mget held a late b", "get held") == [b"b", b"a", b"late"]
 
 
 @pytest.mark.parametrize(
     "line", ["set a v", "set a v ex 5", "setex a 5 v", "psetex a 5 v", "mset a v b v", "ping", "dbsize", "scan 0"]
 )
-def test_a_write_that_is_the_same_whatever_was_there_needs_nothing(line: str) -> None:
+def test_blind_writes_and_keyless_commands_need_no_keys(line: str) -> None:
     assert missing(line) == []
 
 
@@ -39,11 +39,11 @@ def test_a_write_that_is_the_same_whatever_was_there_needs_nothing(line: str) ->
     "line",
     ["set a v nx", "set a v XX", "set a v get", "set a v keepttl", "set a v ex 5 nx", "incr a", "append a v", "del a", "exists a"],
 )
-def test_what_depends_on_what_was_there_needs_it(line: str) -> None:
+def test_commands_that_depend_on_the_old_value_need_the_key(line: str) -> None:
     assert missing(line) == [b"a"]
 
 
-def test_where_values_alone_are_wanted_existence_and_deletion_need_nothing() -> None:
+def test_value_only_mode_skips_existence_checks_and_deletions() -> None:
     assert missing("exists a", "del b", "ttl c", "setnx d v", "touch e", "persist f", least=Needs.VALUE) == []
     assert missing("get a", "strlen b", "incr c", "set d v get", "move e 1", "object encoding f", least=Needs.VALUE) == [
         b"a",
@@ -54,7 +54,7 @@ def test_where_values_alone_are_wanted_existence_and_deletion_need_nothing() -> 
     ]
 
 
-def test_what_the_run_itself_has_written_before_is_not_missing() -> None:
+def test_keys_written_earlier_in_the_batch_are_not_missing() -> None:
     assert missing("set a v", "get a", "mset b v c v", "mget b c d") == [b"d"]
     assert missing("get a", "set a v") == [b"a"]
     assert missing("set a v nx", "get a") == [b"a"]

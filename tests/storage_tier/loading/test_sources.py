@@ -1,4 +1,4 @@
-"""Two sources of one store's missing keys: the second is asked for what the first did not have."""
+"""Chained sources of missing keys: the second is queried for keys that the first does not have."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 
 class Source:
-    """Has some keys; it answers when the test says so."""
+    """Fake source with fixed keys. The test completes its fetches explicitly."""
 
     def __init__(self, **has: str) -> None:
         self.has = has
@@ -41,14 +41,14 @@ class Source:
 
 
 def ask(source: SourceChain, store: Store, *keys: bytes) -> list[str | None]:
-    """Return where the outcome appears; at once where nothing is to be waited for."""
+    """Prepare a read. Return the list that receives its outcome, immediately if nothing must be fetched."""
     outcome: list[str | None] = []
     if not source.prepare(store, [], [[b"get", *keys]], outcome.append):
         outcome.append(None)
     return outcome
 
 
-def test_the_second_is_asked_for_what_the_first_did_not_have() -> None:
+def test_second_source_is_queried_for_the_remaining_keys() -> None:
     store, first, second = make(), Source(a="1"), Source(b="2")
     outcome = ask(SourceChain(first, second), store, b"a", b"b", b"c")
     assert (outcome, second.asked) == ([], [])
@@ -59,7 +59,7 @@ def test_the_second_is_asked_for_what_the_first_did_not_have() -> None:
     assert (store.get(b"a"), store.get(b"b"), store.get(b"c")) == (b"1", b"2", None)
 
 
-def test_the_second_is_not_asked_where_the_first_had_everything() -> None:
+def test_second_source_is_skipped_if_the_first_has_all_keys() -> None:
     store, first, second = make(), Source(a="1"), Source(a="2")
     outcome = ask(SourceChain(first, second), store, b"a")
     first.open.pop()(None)
@@ -68,7 +68,7 @@ def test_the_second_is_not_asked_where_the_first_had_everything() -> None:
     assert store.get(b"a") == b"1"
 
 
-def test_where_the_first_fails_nobody_is_asked_instead() -> None:
+def test_error_of_the_first_source_does_not_fall_through() -> None:
     store, first, second = make(), Source(), Source(a="2")
     outcome = ask(SourceChain(first, second), store, b"a")
     first.open.pop()("TRYAGAIN")
@@ -76,7 +76,7 @@ def test_where_the_first_fails_nobody_is_asked_instead() -> None:
     assert second.asked == []
 
 
-def test_a_fault_of_the_second_is_told() -> None:
+def test_error_of_the_second_source_is_reported() -> None:
     store, first, second = make(), Source(), Source()
     outcome = ask(SourceChain(first, second), store, b"a")
     first.open.pop()(None)
@@ -84,9 +84,9 @@ def test_a_fault_of_the_second_is_told() -> None:
     assert outcome == ["LOADERR"]
 
 
-def test_nobody_waits_for_what_is_here_and_the_second_alone_may_have_to_be_asked() -> None:
+def test_present_keys_do_not_wait_and_the_first_source_may_pass() -> None:
     class Content(Source):
-        """A source for which nothing is ever missing."""
+        """Source that never has anything to fetch."""
 
         def prepare(self, *arguments: Any) -> bool:
             return False

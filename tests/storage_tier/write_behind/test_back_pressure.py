@@ -1,4 +1,4 @@
-"""Who writes faster than the storage tier takes it waits; he is refused only where it takes nothing, and told why."""
+"""Back pressure: writes wait for a slow storage tier, and fail with a reason only if it makes no progress."""
 
 from __future__ import annotations
 
@@ -54,18 +54,18 @@ def start(tmp_path: Path, reactor: ThreadlessReactor, storage: StorageNode) -> I
 
 
 def sets(count: int, name: bytes = b"k") -> list[list[bytes]]:
-    # Of one slot: each takes memory of its own.
+    # Use one slot, because each slot has its own memory overhead.
     return [[b"set", b"{slot}%b%d" % (name, number), VALUE] for number in range(count)]
 
 
-def test_one_run_may_write_more_than_memory_holds(start: Callable[..., TierNode], storage: StorageNode) -> None:
+def test_one_pipeline_may_write_more_than_fits_in_memory(start: Callable[..., TierNode], storage: StorageNode) -> None:
     node = start(*MEMORY)
     told = node.run(*sets(1500))
     assert told == []
     assert len(node.tier.queue.room) == 1
     node.until(lambda: told)
     assert told == [OK] * 1500
-    # The bound, the share for a node's own writes, and what one turn brings.
+    # The limit, plus the headroom for local writes, plus the writes of one iteration.
     assert node.keyspace.peak_bytes < 680_000
     node.level()
     assert len(storage.backend.records) > 1500
@@ -73,36 +73,38 @@ def test_one_run_may_write_more_than_memory_holds(start: Callable[..., TierNode]
 
 
 @pytest.mark.parametrize("max_frame", [1 << 20, 50_000], ids=["in one frame", "in many"])
-def test_one_run_may_read_more_than_memory_holds(start: Callable[..., TierNode], storage: StorageNode, max_frame: int) -> None:
+def test_one_pipeline_may_read_more_than_fits_in_memory(
+    start: Callable[..., TierNode], storage: StorageNode, max_frame: int
+) -> None:
     node = start(*MEMORY)
     node.replies(*sets(1500))
     node.level()
     storage.serving._max_frame = max_frame
-    # As the second one begins, memory is full of what the first has left.
+    # The second pass starts with memory full from the first.
     for _ in range(2):
         assert node.replies(*([b"get", key] for _, key, _ in sets(1500))) == [VALUE] * 1500
     assert node.keyspace.peak_bytes < 680_000
     assert not node.store._pinned
 
 
-def test_what_is_read_next_gives_way_to_what_is_read_now(start: Callable[..., TierNode]) -> None:
+def test_keys_of_later_reads_are_evicted_for_the_current_read(start: Callable[..., TierNode]) -> None:
     node = start(*MEMORY)
     value, names = VALUE * 95, [b"{slot}%d" % number for number in range(8)]
     node.replies(*([b"set", name, value] for name in names))
     node.level()
     for name in names:
         node.replies([b"get", name])
-    # What the first one lacks memory for is what the others are about to read.
+    # The first read needs memory that is occupied by the keys of the following reads.
     names.sort(key=lambda name: node.store.peek(name) is not None)
     assert node.keyspace.used_bytes() > 7 * 95_000
     assert node.replies(*([b"get", name] for name in names)) == [value] * 8
 
 
-def test_what_no_client_waits_for_is_read_though_clients_fill_memory(start: Callable[..., TierNode], storage: StorageNode) -> None:
+def test_background_fetch_proceeds_while_clients_fill_memory(start: Callable[..., TierNode], storage: StorageNode) -> None:
     node = start("memory.maxmemory=600000")
     names = [b"{slot}%d" % number for number in range(4)]
     storage.backend.write([StoredRecord("default", name, VALUE * 250, 0, NOW_MS << 80) for name in names])
-    # Nothing may be evicted: behind the first three there is no room.
+    # Eviction is off, so memory is full after the first three keys.
     told = node.run(*([b"get", name] for name in names[:3]))
     fetched: list[None] = []
     node.tier.reading.fetch(node.store, names[3:]).addCallback(fetched.append)
@@ -111,7 +113,7 @@ def test_what_no_client_waits_for_is_read_though_clients_fill_memory(start: Call
     assert node.store.get(names[3]) == VALUE * 250
 
 
-def test_nobody_is_refused_while_a_slow_tier_takes_something(
+def test_writes_are_not_rejected_while_a_slow_tier_makes_progress(
     start: Callable[..., TierNode], storage: StorageNode, reactor: ThreadlessReactor
 ) -> None:
     node = start(*MEMORY, "storage.timeout=5")
@@ -119,7 +121,7 @@ def test_nobody_is_refused_while_a_slow_tier_takes_something(
     told = [node.run(*sets(100, b"%d:" % client)) for client in range(20)]
 
     def release_one() -> bool:
-        # A batch takes three turns: more than half of the time for which the tier may take nothing.
+        # A batch takes three iterations, which is more than half of the timeout.
         reactor.advance(1)
         held = storage.backend.held
         if held:
@@ -133,7 +135,7 @@ def test_nobody_is_refused_while_a_slow_tier_takes_something(
     storage.backend.release()
 
 
-def test_a_tier_that_takes_nothing_has_writes_refused_with_the_reason(
+def test_stalled_tier_rejects_writes_with_the_reason(
     start: Callable[..., TierNode], storage: StorageNode, reactor: ThreadlessReactor
 ) -> None:
     node = start(*MEMORY, "storage.timeout=10")
@@ -147,12 +149,12 @@ def test_a_tier_that_takes_nothing_has_writes_refused_with_the_reason(
     assert set(told[kept:]) == {
         error("OOM there is no room, and the storage tier has taken nothing for 10 seconds: storage node 100 says: retry later")
     }
-    # Now everybody hears it at once.
+    # Further writes fail immediately.
     began = reactor.seconds()
     told = node.run(*sets(2, b"l"))
     node.until(lambda: told)
     assert reactor.seconds() - began < 0.1
-    # What takes no memory goes on, and what was written before is there.
+    # Reads still work and return the earlier writes.
     assert node.run([b"get", b"{slot}k0"]) == [VALUE]
     storage.backend.fault = None
     node.level()
@@ -169,14 +171,14 @@ def test_a_tier_that_cannot_be_reached_is_named_as_the_reason(start: Callable[..
     assert told[-1].endswith(b": storage node 100 cannot be reached\r\n")
 
 
-def test_writes_wait_for_a_queue_that_is_full(
+def test_writes_wait_while_the_queue_is_full(
     start: Callable[..., TierNode], storage: StorageNode, reactor: ThreadlessReactor
 ) -> None:
     node = start("storage.queue=10", "storage.timeout=3")
     storage.backend.held = []
     first = node.run(*sets(10))
     node.until(lambda: first)
-    # Reads go on.
+    # Reads still work.
     assert node.run([b"get", b"{slot}k1"]) == [VALUE]
     told = node.run([b"set", b"l", b"v"])
     reactor.advance(1)
@@ -187,7 +189,7 @@ def test_writes_wait_for_a_queue_that_is_full(
     assert told == [OK]
 
 
-def test_what_is_asked_for_by_another_node_is_given_back_before_that_gives_up(
+def test_forwarded_commands_are_returned_unrun_before_the_sender_times_out(
     start: Callable[..., TierNode], storage: StorageNode, reactor: ThreadlessReactor
 ) -> None:
     node = start(*MEMORY, "storage.timeout=30")
@@ -198,7 +200,7 @@ def test_what_is_asked_for_by_another_node_is_given_back_before_that_gives_up(
     node.until(lambda: told)
     kept = told.count(OK)
     assert 100 < kept < 600
-    # A read behind a write that has not run must not run either.
+    # A read after a write that has not run must not run either.
     assert told[kept:] == [error(NOT_YET)] * (901 - kept)
     assert not node.store._pinned
     storage.backend.release()
@@ -216,7 +218,7 @@ def test_without_eviction_a_full_memory_refuses_at_once(start: Callable[..., Tie
     storage.backend.release()
 
 
-def test_copies_of_other_nodes_records_leave_room_for_a_nodes_own(start: Callable[..., TierNode]) -> None:
+def test_replica_data_leaves_memory_for_primary_writes(start: Callable[..., TierNode]) -> None:
     node = start(*MEMORY)
     owned = bytearray(SLOTS)
     owned[slot_of(b"{slot}")] = 1
@@ -236,7 +238,7 @@ def test_copies_of_other_nodes_records_leave_room_for_a_nodes_own(start: Callabl
     assert node.store.count_in_slot(slot_of(b"{copy}")) == copies
 
 
-def test_while_the_disk_of_the_queue_fails_writes_are_refused_before_they_run(
+def test_writes_are_rejected_before_running_while_the_queue_disk_fails(
     start: Callable[..., TierNode], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     node = start()
@@ -260,7 +262,7 @@ def test_while_the_disk_of_the_queue_fails_writes_are_refused_before_they_run(
 
 
 class Waiters:
-    """Who waits for room, which there is when the test says so."""
+    """Blocked writes, with free capacity controlled by the test."""
 
     def __init__(self, reactor: ThreadlessReactor, timeout: float = 5.0) -> None:
         self.reactor = reactor
@@ -279,7 +281,7 @@ class Waiters:
         self.room.wait(self.has_room, done, size=size)
 
 
-def test_so_many_wait_and_no_more(reactor: ThreadlessReactor) -> None:
+def test_blocked_writes_are_limited_by_count(reactor: ThreadlessReactor) -> None:
     waiters = Waiters(reactor)
     for _ in range(STORAGE_WAITING_MAX_COUNT + 1):
         waiters.wait()
@@ -291,7 +293,7 @@ def test_so_many_wait_and_no_more(reactor: ThreadlessReactor) -> None:
     assert len(waiters.room) == STORAGE_WAITING_MAX_COUNT - 3
 
 
-def test_so_many_bytes_wait_and_one_run_however_long(reactor: ThreadlessReactor) -> None:
+def test_blocked_writes_are_limited_by_bytes_but_one_batch_always_fits(reactor: ThreadlessReactor) -> None:
     waiters = Waiters(reactor)
     waiters.wait(STORAGE_WAITING_MAX_BYTES + 1)
     waiters.wait(1)
@@ -305,7 +307,7 @@ def test_so_many_bytes_wait_and_one_run_however_long(reactor: ThreadlessReactor)
     assert len(waiters.room) == 2
 
 
-def test_nobody_waits_for_ever_for_a_tier_that_makes_no_room(reactor: ThreadlessReactor) -> None:
+def test_blocked_write_times_out_if_no_memory_is_freed(reactor: ThreadlessReactor) -> None:
     waiters = Waiters(reactor)
     waiters.wait()
     for _ in range(int(STORAGE_WAITING_MAX_SECONDS)):
@@ -316,7 +318,7 @@ def test_nobody_waits_for_ever_for_a_tier_that_makes_no_room(reactor: Threadless
     assert waiters.told == ["OOM the storage tier is too slow: 60 seconds have made no room"]
 
 
-def test_room_that_something_else_makes_is_seen_soon(reactor: ThreadlessReactor) -> None:
+def test_memory_freed_elsewhere_is_noticed_soon(reactor: ThreadlessReactor) -> None:
     waiters = Waiters(reactor)
     waiters.wait()
     waiters.open = 1

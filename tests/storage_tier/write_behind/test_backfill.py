@@ -1,4 +1,4 @@
-"""Every storage node has what a node serves: what it took over from another, and what was there before a storage node was."""
+"""Backfill of storage nodes after a slot takeover or when a storage node joins."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
 MS = 1 << 80
 OTHER = 1 << 50
-"""Another node."""
+"""Origin ID of another node."""
 
 
 @pytest.fixture
@@ -56,7 +56,7 @@ def values(storage: StorageNode) -> dict[bytes, bytes | None]:
     return {key: record.value for (name, key), record in storage.backend.records.items() if name == "default"}
 
 
-def test_what_died_with_another_nodes_queue_is_brought_by_who_takes_its_slots_over(
+def test_new_primary_backfills_changes_lost_with_the_old_primary_queue(
     start: Callable[..., TierNode], reactor: ThreadlessReactor
 ) -> None:
     storage = StorageNode(reactor)
@@ -69,7 +69,7 @@ def test_what_died_with_another_nodes_queue_is_brought_by_who_takes_its_slots_ov
             keep(storage, key, b"old", stamp(-9))
     node.store.apply_put(b"1", b"new", 0, stamp(-5))
     node.store.apply_delete(b"2", stamp(-5))
-    # Evicted by who served them: one was there, the other is another storage node's alone.
+    # Both were evicted by their primary. This storage node has key 4; only another one has key 3.
     for key in (b"3", b"4"):
         node.store.apply_delete(key, stamp(-9) + 1, evicted=True)
     for _ in range(100):
@@ -87,7 +87,7 @@ def test_what_died_with_another_nodes_queue_is_brought_by_who_takes_its_slots_ov
     assert node.store.evict_one()
 
 
-def test_a_later_version_that_a_storage_node_has_is_taken(start: Callable[..., TierNode], reactor: ThreadlessReactor) -> None:
+def test_newer_version_from_a_storage_node_is_applied(start: Callable[..., TierNode], reactor: ThreadlessReactor) -> None:
     storage = StorageNode(reactor)
     node = start()
     node.know(100, storage)
@@ -101,7 +101,7 @@ def test_a_later_version_that_a_storage_node_has_is_taken(start: Callable[..., T
     assert values(storage) == {b"a": b"new", b"b": None}
 
 
-def test_a_slot_that_went_and_came_back_is_compared_again(start: Callable[..., TierNode], reactor: ThreadlessReactor) -> None:
+def test_regained_slot_is_compared_again(start: Callable[..., TierNode], reactor: ThreadlessReactor) -> None:
     storage = StorageNode(reactor)
     node = start()
     node.know(100, storage)
@@ -114,9 +114,7 @@ def test_a_slot_that_went_and_came_back_is_compared_again(start: Callable[..., T
     assert values(storage) == {b"k": b"v"}
 
 
-def test_a_storage_node_that_comes_later_gets_what_no_memory_has(
-    start: Callable[..., TierNode], reactor: ThreadlessReactor
-) -> None:
+def test_new_storage_node_gets_records_that_are_not_in_memory(start: Callable[..., TierNode], reactor: ThreadlessReactor) -> None:
     first, second = StorageNode(reactor), StorageNode(reactor)
     node = start()
     node.know(100, first)
@@ -131,20 +129,18 @@ def test_a_storage_node_that_comes_later_gets_what_no_memory_has(
     assert values(second) == values(first)
     assert len(values(second)) == 320
     assert len(node.store) == 20
-    # What it has it is not asked for again.
+    # A reconnect does not repeat the backfill.
     added = node.tier.filling.added
     node.links[101] = second.link(101)
     for _ in range(300):
         reactor.turn(0.5)
     assert node.tier.filling.added == added
-    # By itself it can be read from.
+    # The new storage node can serve reads alone.
     node.links[100].usable = False
     assert node.get(b"{t}1") == b"cold"
 
 
-def test_what_is_on_its_way_from_one_storage_node_to_another_is_read_all_the_same(
-    start: Callable[..., TierNode], reactor: ThreadlessReactor
-) -> None:
+def test_record_being_copied_between_storage_nodes_is_readable(start: Callable[..., TierNode], reactor: ThreadlessReactor) -> None:
     first, second = StorageNode(reactor), StorageNode(reactor)
     node = start()
     node.know(100, first)
@@ -155,7 +151,7 @@ def test_what_is_on_its_way_from_one_storage_node_to_another_is_read_all_the_sam
     node.know(101, second)
     node.until(lambda: node.tier.queue.is_pending("default", b"k"))
     assert node.get(b"k") == b"cold"
-    # A deletion meanwhile is one.
+    # A deletion during the copy takes effect.
     node.delete(b"k")
     assert node.get(b"k") is None
     second.backend.fault_of = {}
@@ -163,9 +159,7 @@ def test_what_is_on_its_way_from_one_storage_node_to_another_is_read_all_the_sam
     assert values(first) == values(second) == {b"k": None}
 
 
-def test_a_storage_node_over_a_server_that_has_everything_needs_nothing(
-    start: Callable[..., TierNode], reactor: ThreadlessReactor
-) -> None:
+def test_storage_node_on_a_complete_backend_needs_no_backfill(start: Callable[..., TierNode], reactor: ThreadlessReactor) -> None:
     storage = StorageNode(reactor)
     node = start()
     node.know(100, storage)
@@ -178,9 +172,7 @@ def test_a_storage_node_over_a_server_that_has_everything_needs_nothing(
     assert node.tier.filling.added == 0
 
 
-def test_a_storage_node_that_is_being_filled_is_not_believed_alone(
-    start: Callable[..., TierNode], reactor: ThreadlessReactor
-) -> None:
+def test_storage_node_being_backfilled_is_not_trusted_alone(start: Callable[..., TierNode], reactor: ThreadlessReactor) -> None:
     first, second = StorageNode(reactor), StorageNode(reactor)
     node = start()
     node.know(100, first)
@@ -195,7 +187,7 @@ def test_a_storage_node_that_is_being_filled_is_not_believed_alone(
         reactor.turn(0.5)
     assert node.tier.filling.unfilled > 0, "what the other one alone may have is not known"
     assert node.get(b"k") == UNREADABLE
-    # What this node takes over is brought there all the same.
+    # Slots that this node takes over are still written to it.
     node.own(0)
     node.store.apply_put(b"taken over", b"v", 0, stamp(-3))
     node.own(1)
@@ -207,7 +199,7 @@ def test_a_storage_node_that_is_being_filled_is_not_believed_alone(
 
 
 @pytest.mark.parametrize("lost", ["its backend", "its membership"])
-def test_a_storage_node_that_lost_something_is_filled_again(
+def test_storage_node_that_lost_data_is_backfilled_again(
     lost: str, start: Callable[..., TierNode], reactor: ThreadlessReactor
 ) -> None:
     storage = StorageNode(reactor)
@@ -216,7 +208,7 @@ def test_a_storage_node_that_lost_something_is_filled_again(
     node.own(1)
     node.put(b"k", b"v")
     node.level()
-    # Of what it had it loses a part, which no message tells.
+    # The storage node loses data without reporting it.
     if lost == "its backend":
         storage.backend.records.clear()
         storage.backend.known_floors.clear()
@@ -228,7 +220,7 @@ def test_a_storage_node_that_lost_something_is_filled_again(
     node.level()
 
 
-def test_filling_waits_while_the_queue_is_long_and_goes_on_after_a_fault(
+def test_backfill_pauses_on_a_long_queue_and_resumes_after_an_error(
     start: Callable[..., TierNode], reactor: ThreadlessReactor
 ) -> None:
     storage = StorageNode(reactor)
@@ -255,7 +247,7 @@ def test_filling_waits_while_the_queue_is_long_and_goes_on_after_a_fault(
     assert longest < 1000
 
 
-def test_a_storage_node_is_filled_by_way_of_one_that_answers_slowly_and_fails_now_and_then(
+def test_backfill_completes_from_a_slow_and_flaky_source(
     start: Callable[..., TierNode], reactor: ThreadlessReactor, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     first, second = StorageNode(reactor), StorageNode(reactor)
@@ -279,7 +271,7 @@ def test_a_storage_node_is_filled_by_way_of_one_that_answers_slowly_and_fails_no
     node.until(lambda: node.tier.filling.unfilled == 0 and len(values(second)) == 300, seconds=2000)
 
 
-def test_what_is_brought_from_one_storage_node_to_another_leaves_room_in_the_queue(
+def test_copy_between_storage_nodes_leaves_queue_capacity_free(
     start: Callable[..., TierNode], reactor: ThreadlessReactor, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     first, second = StorageNode(reactor), StorageNode(reactor)
@@ -309,7 +301,7 @@ def test_what_is_brought_from_one_storage_node_to_another_leaves_room_in_the_que
     assert 100 < longest <= 100 + STORAGE_WARM_UP_COUNT
 
 
-def test_slots_that_come_empty_are_brought_from_storage(start: Callable[..., TierNode], reactor: ThreadlessReactor) -> None:
+def test_newly_owned_empty_slots_are_warmed_up_from_storage(start: Callable[..., TierNode], reactor: ThreadlessReactor) -> None:
     storage = StorageNode(reactor)
     for number in range(50):
         keep(storage, b"{t}%d" % number, b"v", stamp(-9))
@@ -326,7 +318,7 @@ def test_slots_that_come_empty_are_brought_from_storage(start: Callable[..., Tie
     assert node.tier.warm_up.keys == 50
 
 
-def test_a_slot_that_comes_empty_is_not_brought_from_a_storage_node_that_may_lack_some_of_it(
+def test_empty_slot_is_not_warmed_up_from_an_incomplete_storage_node(
     start: Callable[..., TierNode], reactor: ThreadlessReactor
 ) -> None:
     whole, behind = StorageNode(reactor), StorageNode(reactor)
@@ -352,7 +344,7 @@ def test_a_slot_that_comes_empty_is_not_brought_from_a_storage_node_that_may_lac
     assert [node.store.get(key) for key in keys] == [b"new"] * 20
 
 
-def test_deletions_are_remembered_until_the_tier_has_them(start: Callable[..., TierNode], reactor: ThreadlessReactor) -> None:
+def test_tombstones_are_kept_until_the_tier_has_them(start: Callable[..., TierNode], reactor: ThreadlessReactor) -> None:
     storage = StorageNode(reactor)
     node = start()
     node.know(100, storage)
@@ -380,7 +372,7 @@ def test_deletions_are_remembered_until_the_tier_has_them(start: Callable[..., T
     assert until > record.stamp
 
 
-def test_floors_and_notes_survive_with_the_backend(start: Callable[..., TierNode], reactor: ThreadlessReactor) -> None:
+def test_floors_and_backfill_markers_persist_in_the_backend(start: Callable[..., TierNode], reactor: ThreadlessReactor) -> None:
     storage = StorageNode(reactor)
     node = start()
     node.know(100, storage)
@@ -393,7 +385,7 @@ def test_floors_and_notes_survive_with_the_backend(start: Callable[..., TierNode
     other.know(100, storage)
     other.own(1)
     other.level()
-    # Before anything is read the floor is known.
+    # The floor is fetched before the first read.
     keep(storage, b"late", b"v", stamp(-1000))
     storage.backend.known_floors = dict(storage.backend.known_floors)
     assert other.get(b"k") is None
@@ -401,9 +393,7 @@ def test_floors_and_notes_survive_with_the_backend(start: Callable[..., TierNode
     assert storage.backend.records["hypercache tier", b"filled:%016x" % 100].value is not None
 
 
-def test_a_node_that_holds_more_than_its_memory_reads_all_of_it_back(
-    start: Callable[..., TierNode], reactor: ThreadlessReactor
-) -> None:
+def test_node_reads_back_more_data_than_fits_in_memory(start: Callable[..., TierNode], reactor: ThreadlessReactor) -> None:
     storage = StorageNode(reactor)
     node = start("memory.maxmemory=600000", "memory.policy=lru", "storage.queue=200")
     node.know(100, storage)
@@ -424,11 +414,11 @@ def test_a_node_that_holds_more_than_its_memory_reads_all_of_it_back(
     for number in range(0, 2000, 7):
         found = node.get(b"%d" % number)
         assert found == b"%d" % number + b"x" * 1000
-    # Reading is no change.
+    # Reads queue no changes.
     assert not node.tier.queue.pending
 
 
-def test_of_a_quorum_store_nothing_is_evicted(start: Callable[..., TierNode], reactor: ThreadlessReactor) -> None:
+def test_quorum_store_evicts_nothing(start: Callable[..., TierNode], reactor: ThreadlessReactor) -> None:
     storage = StorageNode(reactor)
     node = start("memory.policy=lru")
     node.know(100, storage)

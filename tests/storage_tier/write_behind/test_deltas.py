@@ -1,4 +1,4 @@
-"""Long values that change in small steps: little is written for each, and nothing that was acknowledged is lost."""
+"""Write-behind of small changes to large values: little is written per change, and no acknowledged write is lost."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ APPLIER = Applier(broken)
 
 
 def run(node: Node, *request: object) -> list[str | None]:
-    """Run a command that changes a value, as a client's; return what the client is told (`Node.put`)."""
+    """Run a write command as a client would. Return the list that receives its outcome (see `Node.put`)."""
     arguments = [each if isinstance(each, bytes) else str(each).encode() for each in request]
     node.keyspace.advance(NOW_MS + int(node.reactor.seconds() * 1000))
     APPLIER.begin(1)
@@ -40,7 +40,7 @@ def run(node: Node, *request: object) -> list[str | None]:
 
 
 def fill(node: Node) -> None:
-    """Have a long list, which storage nodes have as it is, and were brought just now."""
+    """Create a large list that has just been delivered to the storage nodes."""
     wait_for(node, run(node, "rpush", "list", *range(LONG)))
     wait_for(node, run(node, "rpush", "list", LONG))
     node.level()
@@ -57,7 +57,7 @@ def kept_by(storage: StorageNode, key: bytes = b"list") -> bytes | None:
 
 
 def written_to(storage: StorageNode) -> list[int]:
-    """Return a list that grows by the size of each value that a backend is to write."""
+    """Return a list that receives the size of each value written to the backend."""
     sizes: list[int] = []
     write = storage.backend.write
 
@@ -69,7 +69,7 @@ def written_to(storage: StorageNode) -> list[int]:
     return sizes
 
 
-def test_a_long_list_that_is_pushed_to_is_written_once_a_while(start: Callable[..., Node], reactor: ThreadlessReactor) -> None:
+def test_frequently_changed_large_list_is_written_at_intervals(start: Callable[..., Node], reactor: ThreadlessReactor) -> None:
     storage = StorageNode(reactor)
     node = start(storage)
     fill(node)
@@ -83,16 +83,16 @@ def test_a_long_list_that_is_pushed_to_is_written_once_a_while(start: Callable[.
         reactor.turn(0.005)
     seconds = 5 / STORAGE_LONG_MIN_SECONDS
     assert len(sizes) <= seconds + 2
-    # A whole value for each time that it is brought, at most one beside it, and steps of some 100 bytes.
+    # One full value per delivery, at most one more for each, and deltas of about 100 bytes.
     assert sum(len(queued.record.value or b"") for queued in added) < (2 * seconds + 3) * max(sizes) + 1000 * 100
     node.level()
     assert kept_by(storage) == held_by(node)
-    # And nothing of it is left in the queue.
+    # Nothing remains in the queue.
     reactor.settle(node.queue._thread)
     assert not node.queue._file.find(range(node.queue._index.number + 1))
 
 
-def test_what_changes_seldom_is_brought_at_once(start: Callable[..., Node], reactor: ThreadlessReactor) -> None:
+def test_rarely_changed_value_is_delivered_immediately(start: Callable[..., Node], reactor: ThreadlessReactor) -> None:
     storage = StorageNode(reactor)
     node = start(storage)
     fill(node)
@@ -106,7 +106,7 @@ def test_what_changes_seldom_is_brought_at_once(start: Callable[..., Node], reac
 
 
 @pytest.mark.parametrize("seed", range(12))
-def test_whatever_dies_and_returns_storage_ends_with_what_was_acknowledged(
+def test_storage_converges_to_acknowledged_writes_after_random_failures(
     seed: int, start: Callable[..., Node], reactor: ThreadlessReactor
 ) -> None:
     rng = random.Random(seed)
@@ -122,7 +122,7 @@ def test_whatever_dies_and_returns_storage_ends_with_what_was_acknowledged(
             storage.backend.fault = None
             node.keyspace.advance(NOW_MS + int(reactor.seconds() * 1000))
             for name in keys:
-                # What only the storage node has is read from there.
+                # Read through the keys that only the storage node has.
                 wait_for(node, node.get(name.encode()))
             assert {name: held_by(node, name.encode()) for name in keys} == expected
         elif choice < 0.1:
@@ -148,7 +148,7 @@ def test_whatever_dies_and_returns_storage_ends_with_what_was_acknowledged(
     assert {key: kept_by(storage, key.encode()) for key in keys} == {key: held_by(node, key.encode()) for key in keys}
 
 
-def test_what_has_expired_before_it_was_brought_does_not_come_back(start: Callable[..., Node], reactor: ThreadlessReactor) -> None:
+def test_value_that_expired_before_delivery_is_not_resurrected(start: Callable[..., Node], reactor: ThreadlessReactor) -> None:
     storage = StorageNode(reactor)
     node = start(storage)
     fill(node)
@@ -166,7 +166,7 @@ def test_what_has_expired_before_it_was_brought_does_not_come_back(start: Callab
     assert len(decoded(record.value)) == LONG + 2
 
 
-def test_a_disk_that_fails_for_a_while_loses_no_step(start: Callable[..., Node], reactor: ThreadlessReactor) -> None:
+def test_temporary_disk_failure_loses_no_delta(start: Callable[..., Node], reactor: ThreadlessReactor) -> None:
     storage = StorageNode(reactor)
     node = start(storage)
     fill(node)
@@ -189,7 +189,7 @@ def test_a_disk_that_fails_for_a_while_loses_no_step(start: Callable[..., Node],
     assert kept_by(storage) == expected
 
 
-def test_a_storage_node_that_is_filled_gets_what_is_to_come_later(start: Callable[..., Node], reactor: ThreadlessReactor) -> None:
+def test_waiting_for_delivery_flushes_delayed_values(start: Callable[..., Node], reactor: ThreadlessReactor) -> None:
     storage = StorageNode(reactor)
     node = start(storage)
     fill(node)
@@ -203,7 +203,7 @@ def test_a_storage_node_that_is_filled_gets_what_is_to_come_later(start: Callabl
     assert kept_by(storage) == held_by(node)
 
 
-def test_what_is_to_come_later_keeps_nobody_waiting_for_room(start: Callable[..., Node], reactor: ThreadlessReactor) -> None:
+def test_delayed_value_does_not_block_writes_on_a_full_queue(start: Callable[..., Node], reactor: ThreadlessReactor) -> None:
     storage = StorageNode(reactor)
     node = start(storage, queue=1)
     fill(node)
@@ -217,7 +217,7 @@ def test_what_is_to_come_later_keeps_nobody_waiting_for_room(start: Callable[...
     assert reactor.seconds() - began < STORAGE_LONG_MIN_SECONDS / 2
 
 
-def test_what_steps_add_to_stays_though_it_is_taken_meanwhile(start: Callable[..., Node], reactor: ThreadlessReactor) -> None:
+def test_delta_base_stays_queued_even_if_delivered_meanwhile(start: Callable[..., Node], reactor: ThreadlessReactor) -> None:
     storage = StorageNode(reactor)
     node = start(storage)
     fill(node)

@@ -1,4 +1,4 @@
-"""When changes that a storage node refuses are brought again."""
+"""Retry schedule for changes that a storage node rejected."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from hypercache.storage_tier.write_behind.rejected import RejectedChanges
 
 
 class Tier:
-    """Takes what is brought again, or refuses it after some seconds."""
+    """Fake tier that accepts retries, or rejects them after a delay."""
 
     def __init__(self, refusal_seconds=0.0):
         self.clock = Clock()
@@ -31,7 +31,7 @@ class Tier:
         self.clock.pump([1.0] * int(seconds))
 
 
-def test_a_record_that_is_refused_for_good_is_tried_ever_more_seldom():
+def test_permanently_rejected_record_is_retried_with_backoff():
     for refusal_seconds in (0, 5):
         tier = Tier(refusal_seconds)
         tier.rejected.add(1, 1)
@@ -42,7 +42,7 @@ def test_a_record_that_is_refused_for_good_is_tried_ever_more_seldom():
         assert pauses[-1] == STORAGE_REFUSED_SECONDS + refusal_seconds
 
 
-def test_many_that_were_refused_for_a_while_are_all_taken_soon_after():
+def test_many_rejected_records_are_delivered_soon_after_recovery():
     tier = Tier()
     for number in range(20 * STORAGE_REFUSED_COUNT):
         tier.rejected.add(number, 1)
@@ -52,7 +52,7 @@ def test_many_that_were_refused_for_a_while_are_all_taken_soon_after():
     assert not tier.rejected
 
 
-def test_a_refusal_long_after_the_last_one_is_tried_again_soon():
+def test_backoff_resets_after_a_long_time_without_rejections():
     tier = Tier()
     tier.rejected.add(1, 1)
     tier.run(2000)

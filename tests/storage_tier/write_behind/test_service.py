@@ -1,4 +1,4 @@
-"""From a node's stores to storage nodes: what is promised when nodes die, storage is down, the queue is full."""
+"""Write-behind guarantees under node crashes, storage outages and rejected records."""
 
 from __future__ import annotations
 
@@ -45,9 +45,7 @@ def values(storage: StorageNode) -> dict[bytes, bytes | None]:
     return {key: record.value for (store, key), record in storage.backend.records.items() if store == "default"}
 
 
-def test_what_is_written_reaches_every_storage_node_and_leaves_the_queue(
-    start: Callable[..., Node], reactor: ThreadlessReactor
-) -> None:
+def test_writes_reach_every_storage_node_and_leave_the_queue(start: Callable[..., Node], reactor: ThreadlessReactor) -> None:
     one, other = StorageNode(reactor), StorageNode(reactor)
     node = start(one, other)
     node.put(b"a", b"1", NOW_MS + 50_000)
@@ -67,7 +65,7 @@ def test_what_is_written_reaches_every_storage_node_and_leaves_the_queue(
     node.queue._file.close()
 
 
-def test_a_reply_to_a_write_waits_for_the_disk_and_no_longer(start: Callable[..., Node], reactor: ThreadlessReactor) -> None:
+def test_write_reply_waits_only_for_the_local_disk(start: Callable[..., Node], reactor: ThreadlessReactor) -> None:
     storage = StorageNode(reactor)
     node = start(storage)
     node.links[100].cut()
@@ -76,11 +74,11 @@ def test_a_reply_to_a_write_waits_for_the_disk_and_no_longer(start: Callable[...
     node.until(lambda: told)
     assert told == [None]
     assert node.queue.is_pending("default", b"a")
-    # Reads wait for nothing.
+    # Reads do not wait.
     assert node.held("get", b"a") == [None]
 
 
-def test_what_was_acknowledged_survives_the_node_and_reaches_storage_that_was_down(
+def test_acknowledged_writes_survive_a_crash_during_a_storage_outage(
     start: Callable[..., Node], reactor: ThreadlessReactor
 ) -> None:
     storage = StorageNode(reactor)
@@ -94,7 +92,7 @@ def test_what_was_acknowledged_survives_the_node_and_reaches_storage_that_was_do
     node.kill()
     assert storage.backend.records == {}
     again = start(storage)
-    # Before anybody asks it is where it was.
+    # The queued records are restored to the store at startup.
     assert again.store.get(b"k49") == b"v49"
     assert again.store.get(b"k0") is None
     assert again.store.tombstone(b"k0") == deleted
@@ -103,7 +101,7 @@ def test_what_was_acknowledged_survives_the_node_and_reaches_storage_that_was_do
     assert values(storage) == {b"k0": None, **{b"k%d" % number: b"v%d" % number for number in range(1, 50)}}
 
 
-def test_a_key_that_changes_often_waits_once(start: Callable[..., Node], reactor: ThreadlessReactor) -> None:
+def test_frequently_changed_key_is_queued_once(start: Callable[..., Node], reactor: ThreadlessReactor) -> None:
     storage = StorageNode(reactor)
     node = start(storage)
     node.links[100].cut()
@@ -118,9 +116,7 @@ def test_a_key_that_changes_often_waits_once(start: Callable[..., Node], reactor
     node.queue._file.close()
 
 
-def test_a_storage_node_that_is_away_gets_what_it_missed_and_others_do_not_wait(
-    start: Callable[..., Node], reactor: ThreadlessReactor
-) -> None:
+def test_offline_storage_node_catches_up_without_delaying_others(start: Callable[..., Node], reactor: ThreadlessReactor) -> None:
     here, away = StorageNode(reactor), StorageNode(reactor)
     node = start(here, away)
     node.links[101].cut()
@@ -134,7 +130,7 @@ def test_a_storage_node_that_is_away_gets_what_it_missed_and_others_do_not_wait(
     assert len(values(away)) == 30
 
 
-def test_a_storage_node_that_left_for_good_is_not_waited_for(start: Callable[..., Node], reactor: ThreadlessReactor) -> None:
+def test_queue_stops_waiting_for_a_removed_storage_node(start: Callable[..., Node], reactor: ThreadlessReactor) -> None:
     here, gone = StorageNode(reactor), StorageNode(reactor)
     node = start(here, gone)
     node.links[101].cut()
@@ -152,7 +148,7 @@ def test_without_any_storage_node_everything_waits(start: Callable[..., Node]) -
     assert node.queue.is_pending("default", b"k")
 
 
-def test_a_flush_reaches_storage_behind_what_it_empties(start: Callable[..., Node], reactor: ThreadlessReactor) -> None:
+def test_flush_reaches_storage_in_order_with_writes(start: Callable[..., Node], reactor: ThreadlessReactor) -> None:
     storage = StorageNode(reactor)
     node = start(storage)
     node.put(b"before", b"v")
@@ -166,7 +162,7 @@ def test_a_flush_reaches_storage_behind_what_it_empties(start: Callable[..., Nod
     assert (
         storage.backend.records["default", b"before"].stamp < floors["default"] < storage.backend.records["default", b"after"].stamp
     )
-    # A node that died with a flush in its queue has it again.
+    # A queued flush survives a crash.
     storage.backend.fault = BackendUnavailableError("down")
     node.store.flush()
     told = node.held("flushall")
@@ -176,7 +172,7 @@ def test_a_flush_reaches_storage_behind_what_it_empties(start: Callable[..., Nod
     assert start(storage).store.floor == floor
 
 
-def test_a_disk_that_fails_is_told_to_the_client_and_tried_again(
+def test_disk_error_is_reported_to_the_client_and_retried(
     start: Callable[..., Node], reactor: ThreadlessReactor, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     storage = StorageNode(reactor)
@@ -196,7 +192,7 @@ def test_a_disk_that_fails_is_told_to_the_client_and_tried_again(
 
 
 @pytest.mark.parametrize("seed", range(6))
-def test_whatever_dies_and_returns_storage_ends_with_what_was_acknowledged(
+def test_storage_converges_to_acknowledged_writes_after_random_failures(
     seed: int, start: Callable[..., Node], reactor: ThreadlessReactor
 ) -> None:
     rng = random.Random(seed)
@@ -238,7 +234,7 @@ def test_whatever_dies_and_returns_storage_ends_with_what_was_acknowledged(
 @pytest.mark.parametrize(
     "fault", [BackendRefusedError("too long"), BackendUnavailableError("no answer"), ValueError("a plug-in's")]
 )
-def test_what_a_backend_refuses_stays_here_alone_and_is_brought_when_it_is_taken(
+def test_rejected_record_is_isolated_and_delivered_once_accepted(
     start: Callable[..., Node], reactor: ThreadlessReactor, fault: Exception
 ) -> None:
     storage, other = StorageNode(reactor), StorageNode(reactor)
@@ -253,11 +249,11 @@ def test_what_a_backend_refuses_stays_here_alone_and_is_brought_when_it_is_taken
     lines = [formatEvent(event) for event in events]
     assert [line for line in lines if "rejected a record" in line] == [f"the backend rejected a record: b'7' in default: {fault}"]
     assert len(node.queue.rejected) == storage.intake.refused == 2
-    # It is nowhere else: it must not go from memory.
+    # A rejected record must not be evicted from memory.
     assert node.queue.is_pending("default", b"7")
     assert not node.queue.is_pending("default", b"8")
     assert node.queue.oldest_stamp() == min(node.store.record(key).stamp for key in (b"7", b"31"))
-    # What takes its place is brought at once, the other after a while.
+    # A newer version is sent immediately; the other record is retried later.
     storage.backend.fault_of = {b"7": fault}
     node.put(b"7", b"later")
     node.until(lambda: not node.queue._index.names)
@@ -270,7 +266,7 @@ def test_what_a_backend_refuses_stays_here_alone_and_is_brought_when_it_is_taken
     assert not node.queue.rejected
 
 
-def test_a_write_that_fails_in_the_last_moment_of_an_outage_is_no_refusal(
+def test_write_failing_at_the_end_of_an_outage_is_not_a_rejection(
     start: Callable[..., Node], reactor: ThreadlessReactor, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     storage = StorageNode(reactor)
@@ -290,7 +286,7 @@ def test_a_write_that_fails_in_the_last_moment_of_an_outage_is_no_refusal(
     assert storage.intake.refused == 0
 
 
-def test_what_was_refused_is_there_after_the_node_has_died(start: Callable[..., Node], reactor: ThreadlessReactor) -> None:
+def test_rejected_record_survives_a_crash(start: Callable[..., Node], reactor: ThreadlessReactor) -> None:
     storage = StorageNode(reactor)
     node = start(storage)
     storage.backend.fault_of = {b"bad": BackendRefusedError("too long")}
@@ -306,7 +302,7 @@ def test_what_was_refused_is_there_after_the_node_has_died(start: Callable[..., 
     assert values(storage)[b"bad"] == b"v"
 
 
-def test_a_backend_that_refuses_everything_is_waited_for(start: Callable[..., Node], reactor: ThreadlessReactor) -> None:
+def test_backend_that_rejects_everything_is_treated_as_unavailable(start: Callable[..., Node], reactor: ThreadlessReactor) -> None:
     storage = StorageNode(reactor)
     node = start(storage)
     storage.backend.fault = BackendRefusedError("no rights")
