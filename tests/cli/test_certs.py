@@ -1,4 +1,4 @@
-"""``hypercache certs``: certificates that a second implementation of the rules accepts, keys that nobody else can read."""
+"""``hypercache certs``: certificates pass an independent verifier, and keys are private."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ YEAR_2030 = datetime.datetime(2030, 1, 1, tzinfo=datetime.UTC).timestamp()
 
 @pytest.fixture
 def certs(tmp_path: Path) -> Path:
-    """Return a directory with an authority."""
+    """Return a directory with a certificate authority."""
     directory = tmp_path / "certs"
     assert run("ca", directory).exit_code == 0
     return directory
@@ -56,7 +56,7 @@ def lifetime(certificate: x509.Certificate) -> datetime.timedelta:
     return certificate.not_valid_after_utc - datetime.datetime.now(datetime.UTC)
 
 
-def test_a_nodes_certificate_is_good_for_a_server_and_for_a_client_and_names_the_node(certs: Path) -> None:
+def test_node_certificate_is_valid_for_server_and_client_and_names_the_node(certs: Path) -> None:
     result = node(certs)
     assert result.exit_code == 0
     made = load(certs / "node-5.pem")
@@ -78,7 +78,7 @@ def test_a_nodes_hosts_are_those_given(certs: Path) -> None:
     assert names.get_values_for_type(x509.IPAddress) == [ipaddress.ip_address("10.0.0.5")]
 
 
-def test_a_clients_certificate_is_good_for_a_client_alone_and_names_no_node(certs: Path) -> None:
+def test_client_certificate_is_client_only_and_names_no_node(certs: Path) -> None:
     assert run("client", certs, "--name", "billing app").exit_code == 0
     made = load(certs / "client-billing_app.pem")
     assert made.subject.rfc4514_string() == "CN=billing app"
@@ -90,7 +90,7 @@ def test_a_clients_certificate_is_good_for_a_client_alone_and_names_no_node(cert
     )
 
 
-def test_the_extensions_are_those_of_an_authority_and_of_those_that_it_vouches_for(certs: Path) -> None:
+def test_ca_and_leaf_extensions(certs: Path) -> None:
     node(certs)
     authority, leaf = load(certs / "ca.pem").extensions, load(certs / "node-5.pem").extensions
     assert authority.get_extension_for_class(x509.BasicConstraints).value == x509.BasicConstraints(ca=True, path_length=0)
@@ -123,7 +123,7 @@ def test_keys_are_p_256_and_readable_by_their_owner_alone(certs: Path) -> None:
     assert len(list(certs.iterdir())) == 6, "nothing is left beside"
 
 
-def test_each_certificate_has_a_key_and_a_number_of_its_own(certs: Path) -> None:
+def test_each_certificate_has_its_own_key_and_serial_number(certs: Path) -> None:
     node(certs)
     first = load(certs / "node-5.pem")
     assert node(certs, "--force").exit_code == 0
@@ -133,7 +133,7 @@ def test_each_certificate_has_a_key_and_a_number_of_its_own(certs: Path) -> None
 
 
 @pytest.mark.parametrize("kept", ["node-5.pem", "node-5.key"])
-def test_what_is_there_stays_without_force(certs: Path, kept: str) -> None:
+def test_existing_files_are_kept_without_force(certs: Path, kept: str) -> None:
     node(certs)
     other = certs / ("node-5.key" if kept == "node-5.pem" else "node-5.pem")
     other.unlink()
@@ -146,7 +146,7 @@ def test_what_is_there_stays_without_force(certs: Path, kept: str) -> None:
     assert run("ca", certs).exit_code == 1
 
 
-def test_days_are_those_asked_for_and_never_more_than_the_authoritys(certs: Path) -> None:
+def test_lifetime_is_as_requested_but_limited_by_the_ca(certs: Path) -> None:
     node(certs, "--days", "10")
     assert 9.9 * DAY < lifetime(load(certs / "node-5.pem")) <= 10 * DAY
     assert run("ca", certs, "--force", "--days", "20", "--name", "Short CA").exit_code == 0
@@ -157,7 +157,7 @@ def test_days_are_those_asked_for_and_never_more_than_the_authoritys(certs: Path
     assert 0.9 * DAY / 24 < datetime.datetime.now(datetime.UTC) - made.not_valid_before_utc < 1.1 * DAY / 24, "clocks differ"
 
 
-def test_what_is_printed_are_settings_that_a_port_takes(certs: Path) -> None:
+def test_printed_settings_are_valid(certs: Path) -> None:
     output = node(certs).output
     settings = load_settings(output[output.index("[node]") :])
     assert (settings.node.id, settings.cluster.id, settings.cluster_tls.clients) == (5, 77, "require")
@@ -185,9 +185,7 @@ def test_without_an_authority_the_next_step_is_named(tmp_path: Path) -> None:
         ("client", ("--name", "x" * 65), "is no name for a certificate"),
     ],
 )
-def test_names_that_cannot_be_are_refused_and_nothing_is_written(
-    certs: Path, command: str, options: tuple[str, ...], text: str
-) -> None:
+def test_invalid_names_are_refused_and_nothing_is_written(certs: Path, command: str, options: tuple[str, ...], text: str) -> None:
     before = sorted(certs.iterdir())
     result = run(command, certs, *options)
     assert result.exit_code == 1
@@ -196,19 +194,19 @@ def test_names_that_cannot_be_are_refused_and_nothing_is_written(
 
 
 @pytest.mark.parametrize("value", ["0", "-1", str(1 << 64), "x"])
-def test_ids_are_those_that_nodes_and_clusters_may_have(certs: Path, value: str) -> None:
+def test_invalid_node_and_cluster_ids_are_refused(certs: Path, value: str) -> None:
     assert run("node", certs, "--cluster", "1", "--node", value).exit_code == 2
     assert run("node", certs, "--cluster", value, "--node", "1").exit_code == 2
 
 
-def test_a_place_that_cannot_be_written_is_named(tmp_path: Path) -> None:
+def test_unwritable_directory_is_reported(tmp_path: Path) -> None:
     (tmp_path / "file").write_bytes(b"")
     result = run("ca", tmp_path / "file" / "certs")
     assert result.exit_code == 1
     assert "cannot be written: Not a directory" in result.output
 
 
-def test_an_authority_that_is_none_is_refused(certs: Path) -> None:
+def test_invalid_ca_is_refused(certs: Path) -> None:
     node(certs)
     leaf = Issued((certs / "node-5.pem").read_bytes(), (certs / "node-5.key").read_bytes())
     own = Issued((certs / "ca.pem").read_bytes(), (certs / "ca.key").read_bytes())
@@ -222,7 +220,7 @@ def test_an_authority_that_is_none_is_refused(certs: Path) -> None:
             Authority(issued)
 
 
-def test_an_authority_that_has_ended_signs_no_more() -> None:
+def test_expired_ca_cannot_sign() -> None:
     authority = Authority(make_authority("old", YEAR_2030, days=10))
     with pytest.raises(ConfigurationError, match=r"ended at 2030-01-11; make a new authority"):
         authority.issue_client("late", YEAR_2030 + 11 * 86400)

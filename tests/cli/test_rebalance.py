@@ -1,4 +1,4 @@
-"""``hypercache rebalance``: a plan shown, and watched until it is over."""
+"""``hypercache rebalance``: showing and watching a plan."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ TARGET = (RingMember(1, 128), RingMember(2, 64))
 
 
 class Told:
-    """A port that tells a plan's story, one page a look; the last page stays."""
+    """Feeds the port one status page per poll. The last page repeats."""
 
     def __init__(self, port: Port) -> None:
         self.plane = founded(2)
@@ -55,7 +55,7 @@ def run(port: Port, *options: str) -> Result:
 
 
 def watched(port: Port, told: Told, monkeypatch: pytest.MonkeyPatch) -> Result:
-    """Watch, with a page more at each look."""
+    """Run with --watch, advancing one page per poll."""
     pauses: list[float] = []
 
     def pause(seconds: float) -> None:
@@ -85,7 +85,7 @@ def test_a_plan_is_shown_once_with_its_progress(port: Port) -> None:
     assert "10/99 slots 30 records, 3000 bytes" in result.output
 
 
-def test_a_plan_is_watched_until_it_is_carried_out(port: Port, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_plan_is_watched_until_it_completes(port: Port, monkeypatch: pytest.MonkeyPatch) -> None:
     told = Told(port)
     told.plane.apply(EndPlan(told.index, done=True, level=((2, 1),)))
     told.add({})
@@ -95,7 +95,7 @@ def test_a_plan_is_watched_until_it_is_carried_out(port: Port, monkeypatch: pyte
     assert result.output.endswith(f"plan {told.index} finished; ring version 4: n1 (128), n2 (64)\n")
 
 
-def test_a_plan_that_is_given_up_is_not_taken_for_one_that_is_carried_out(port: Port, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_aborted_plan_is_not_reported_as_finished(port: Port, monkeypatch: pytest.MonkeyPatch) -> None:
     told = Told(port)
     told.plane.apply(EndPlan(told.index, done=False))
     told.plane.apply(BeginPlan("another", encode_plan(PlanData(TARGET))))
@@ -105,7 +105,7 @@ def test_a_plan_that_is_given_up_is_not_taken_for_one_that_is_carried_out(port: 
     assert f"plan {told.index} was abandoned; ring version" in result.output
 
 
-def test_a_node_that_goes_away_in_between_ends_the_watching_in_words(port: Port, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_watch_ends_with_an_error_if_the_node_stops_serving(port: Port, monkeypatch: pytest.MonkeyPatch) -> None:
     told = Told(port)
     told.turn()
     monkeypatch.setattr("hypercache.cli.rebalance.time.sleep", lambda seconds: port.tell(json.loads("{}"), 503))

@@ -1,4 +1,4 @@
-"""``hypercache status``: asked of a port that answers as a node's does, and of such as do not."""
+"""``hypercache status`` against a fake admin port."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
 
 class Port:
-    """A port for operators, as plain HTTP."""
+    """A fake admin port."""
 
     def __init__(self, context: ssl.SSLContext | None = None) -> None:
         self.status = 200
@@ -39,7 +39,7 @@ class Port:
         port = self
 
         class Handler(BaseHTTPRequestHandler):
-            """Answers what the test set."""
+            """Returns the response that the test set."""
 
             def do_GET(self) -> None:
                 port.asked.append(self.path)
@@ -49,12 +49,12 @@ class Port:
                 self.wfile.write(port.body)
 
             def handle(self) -> None:
-                """Leave it to the test whether a client that breaks off is a fault."""
+                """Ignore client disconnects. The test decides whether they are errors."""
                 with suppress(OSError):
                     super().handle()
 
             def log_message(self, *args: Any, **kwargs: Any) -> None:
-                """Say nothing."""
+                """Suppress logging."""
 
         self.server = HTTPServer(("127.0.0.1", 0), Handler)
         if context is not None:
@@ -144,7 +144,7 @@ def test_tables_show_members_states_the_leader_and_the_stores(port: Port) -> Non
     assert "disk is full" not in result.output
 
 
-def test_json_is_what_the_node_says(port: Port) -> None:
+def test_json_output_is_the_report_of_the_node(port: Port) -> None:
     port.tell(report())
     result = run("--admin", port.address, "--json")
     assert result.exit_code == 0
@@ -199,14 +199,14 @@ def test_a_node_that_knows_no_cluster_says_so(port: Port) -> None:
 
 
 @pytest.mark.parametrize("body", [b"", b"<html>", b"[]", b'{"status": "serving"}', b"\xff"])
-def test_what_is_no_port_of_a_node_is_named(port: Port, body: bytes) -> None:
+def test_response_from_another_service_is_reported(port: Port, body: bytes) -> None:
     port.body = body
     result = run("--admin", port.address)
     assert result.exit_code == 1
     assert "not the admin port" in result.output
 
 
-def test_where_nobody_answers_the_error_says_how_to_go_on() -> None:
+def test_connection_error_suggests_options() -> None:
     address = f"127.0.0.1:{free_port()}"
     result = run("--admin", address)
     assert result.exit_code == 1
@@ -222,7 +222,7 @@ def test_options_that_cannot_be_used_are_named(options: tuple[str, str]) -> None
     assert "Traceback" not in result.output
 
 
-def test_a_port_with_tls_is_asked_under_the_authority_that_is_given(tmp_path: Path) -> None:
+def test_tls_port_is_queried_with_the_given_ca_and_certificate(tmp_path: Path) -> None:
     made = make_authority("ca", time.time())
     authority = Authority(made)
     ca = file(tmp_path, "ca.pem", made.certificate)
@@ -242,7 +242,7 @@ def test_a_port_with_tls_is_asked_under_the_authority_that_is_given(tmp_path: Pa
             assert result.output.startswith("Error: ")
 
 
-def test_ids_and_addresses_are_shown_whole_however_many_suspect_a_member(port: Port) -> None:
+def test_ids_and_addresses_are_never_truncated(port: Port) -> None:
     told = report()
     long = told["members"][0] | {
         "id": (1 << 64) - 1,

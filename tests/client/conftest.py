@@ -11,7 +11,7 @@ def world(monkeypatch):
 
 @pytest.fixture
 def make(world):
-    """Return a function that makes clients of the servers of memory."""
+    """Return a function that creates clients of the in-memory servers."""
 
     def make(*servers, **options):
         return Client(*(servers or ("a", "b", "c")), reactor=world.clock, **options)

@@ -1,4 +1,4 @@
-"""What a client makes of what a server tells of its commands is what the server does."""
+"""The client's reading of COMMAND output agrees with the server's command table."""
 
 import pytest
 from hiredis import Reader
@@ -84,7 +84,7 @@ def test_the_only_key_of_every_command_is_known(rules):
         ("LPOP a", None),
     ],
 )
-def test_how_long_a_command_waits(rules, line, seconds):
+def test_blocking_timeouts(rules, line, seconds):
     request = line.encode().split()
     assert rules.find(request).blocking_seconds(request) == seconds
 
@@ -104,13 +104,13 @@ def test_how_long_a_command_waits(rules, line, seconds):
         ("MODULE.OWN a", False),
     ],
 )
-def test_what_may_run_twice(rules, line, may):
+def test_retryable_commands(rules, line, may):
     request = line.encode().split()
     assert rules.find(request).is_retryable(request, writes=True) == may
     assert rules.find(request).is_retryable(request, writes=False) == (may and request[0] == b"GET")
 
 
-def test_commands_of_redis_6_are_told_without_specifications():
+def test_redis_6_commands_without_key_specs():
     rules = CommandTable()
     rules.load([[b"xread", -4, [b"movablekeys"], 1, 1, 1, [b"@read"]], [b"lrange", 4, [b"readonly"], 1, 1, 1, [b"@read"]]])
     assert rules.find([b"XREAD", b"STREAMS", b"a", b"0"]).slot_of([b"XREAD", b"STREAMS", b"a", b"0"]) == -1

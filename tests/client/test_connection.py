@@ -1,4 +1,4 @@
-"""One connection: replies find their requests, whatever comes between them."""
+"""A single client connection: matching replies to requests."""
 
 import pytest
 from twisted.internet.error import ConnectionDone
@@ -23,7 +23,7 @@ def failure_of(deferred):
     return failures[0].value if failures else None
 
 
-def test_replies_come_in_order_however_they_are_cut(connection):
+def test_replies_are_matched_in_order_at_any_chunk_size(connection):
     outcomes = []
     for number in range(3):
         connection.request("GET", number).addCallback(outcomes.append)
@@ -34,7 +34,7 @@ def test_replies_come_in_order_however_they_are_cut(connection):
     assert len(connection) == 0
 
 
-def test_a_refusal_fails_its_request_alone(connection):
+def test_error_reply_fails_only_its_request(connection):
     refused, answered = connection.request("INCR", "text"), connection.request("PING")
     connection.dataReceived(b"-ERR value is not an integer or out of range\r\n+PONG\r\n")
     error = failure_of(refused)
@@ -43,7 +43,7 @@ def test_a_refusal_fails_its_request_alone(connection):
     assert answered.result == b"PONG"
 
 
-def test_pushes_are_no_replies(connection):
+def test_pushes_are_not_replies(connection):
     pushed = []
     connection.on_push = pushed.append
     answered = connection.request("PING")
@@ -52,7 +52,7 @@ def test_pushes_are_no_replies(connection):
     assert pushed == [[b"invalidate", [b"a"]]]
 
 
-def test_a_lost_connection_fails_what_waits_and_all_that_comes(connection):
+def test_lost_connection_fails_pending_and_new_requests(connection):
     lost = []
     connection.lost = lost.append
     waiting = connection.request("GET", "a")
@@ -62,14 +62,14 @@ def test_a_lost_connection_fails_what_waits_and_all_that_comes(connection):
     assert len(lost) == 1
 
 
-def test_what_is_no_resp_ends_the_connection(connection):
+def test_non_resp_data_closes_the_connection(connection):
     waiting = connection.request("GET", "a")
     connection.dataReceived(b"HTTP/1.1 400 Bad Request\r\n")
     assert "does not speak RESP" in str(failure_of(waiting))
     assert connection.transport.disconnected
 
 
-def test_no_more_wait_than_may(connection, monkeypatch):
+def test_pending_requests_are_limited(connection, monkeypatch):
     monkeypatch.setattr(module, "CLIENT_REQUESTS_MAX_COUNT", 1)
     connection.request("PING")
     sent = connection.transport.value()
@@ -77,7 +77,7 @@ def test_no_more_wait_than_may(connection, monkeypatch):
     assert connection.transport.value() == sent
 
 
-def test_who_cancels_gets_no_reply_and_nobody_elses_is_lost(connection):
+def test_cancelled_request_does_not_shift_replies(connection):
     given_up, answered = connection.request("GET", "a"), connection.request("GET", "b")
     given_up.addErrback(lambda _: None)
     given_up.cancel()

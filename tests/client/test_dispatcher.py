@@ -1,4 +1,4 @@
-"""The ways of requests: to the right server, to another where one has died, and to an end in time."""
+"""Request dispatch in the client: routing, failover, retries and timeouts."""
 
 import pytest
 
@@ -9,15 +9,15 @@ from hypercache.slots import slot_of
 from tests.client.world import outcome
 
 MIDDLE = 8191
-LOW, HIGH = "b", "a"  # keys on either side of it
+LOW, HIGH = "b", "a"  # keys on either side of MIDDLE
 HALVES = (0, MIDDLE, "a"), (MIDDLE + 1, 16383, "b")
 
 
-def test_the_keys_that_tests_use_are_where_they_are_to_be():
+def test_fixture_keys_are_in_the_expected_halves():
     assert slot_of(b"b") <= MIDDLE < slot_of(b"a")
 
 
-def test_requests_of_one_turn_leave_in_one_write_and_in_order(world, make):
+def test_requests_of_one_iteration_are_sent_in_one_write_and_in_order(world, make):
     client = make()
     client.get("x")
     world.turn()
@@ -31,7 +31,7 @@ def test_requests_of_one_turn_leave_in_one_write_and_in_order(world, make):
     assert world.a.names() == [b"GET", *[b"ECHO"] * 3]
 
 
-def test_a_request_goes_where_its_key_is_and_what_has_none_to_the_door(world, make):
+def test_requests_are_routed_by_key_or_else_to_the_seed_server(world, make):
     world.divide(*HALVES)
     client = make("c")
     asked = [client.get(LOW), client.get(HIGH), client.execute("DBSIZE"), client.execute("MGET", LOW, HIGH)]
@@ -62,7 +62,7 @@ def test_ask_is_followed_once(world, make):
 
 
 @pytest.mark.parametrize("line", ["TRYAGAIN x", "CLUSTERDOWN x", "LOADING x"])
-def test_a_server_that_asks_for_patience_is_asked_again(world, make, line):
+def test_temporary_errors_are_retried(world, make, line):
     client = make()
     replies = iter([error(line), error(line), integer(1)])
     world.a.replies[b"INCR"] = lambda _: next(replies)
@@ -72,7 +72,7 @@ def test_a_server_that_asks_for_patience_is_asked_again(world, make, line):
     assert outcome(asked) == 1
 
 
-def test_patience_ends_with_what_the_server_said(world, make):
+def test_retry_timeout_reports_the_last_server_error(world, make):
     client = make(timeout=1)
     world.a.replies[b"GET"] = lambda _: error("CLUSTERDOWN nobody there")
     asked = client.get("x")
@@ -83,13 +83,13 @@ def test_patience_ends_with_what_the_server_said(world, make):
     assert "nobody there" in str(error_)
 
 
-def test_any_other_error_is_the_answer(world, make):
+def test_other_errors_are_not_retried(world, make):
     world.a.replies[b"INCR"] = lambda _: error("ERR value is not an integer or out of range")
     assert isinstance(outcome_after(world, make().execute("INCR", "n")), CommandError)
 
 
 @pytest.mark.parametrize("is_sharded", [False, True])
-def test_what_may_run_twice_goes_elsewhere_when_a_server_dies_and_the_rest_is_unknown(world, make, is_sharded):
+def test_only_retryable_requests_fail_over_and_the_rest_are_unknown(world, make, is_sharded):
     if is_sharded:
         world.divide((0, 16383, "a"))
     client = make()
@@ -105,11 +105,11 @@ def test_what_may_run_twice_goes_elsewhere_when_a_server_dies_and_the_rest_is_un
         assert isinstance(lost, LinkLostError)
         assert "unknown" in str(lost)
     assert world.b.names() == [b"GET", b"SET"]
-    # What was not sent is, whatever it is.
+    # A request that was not sent yet always fails over.
     assert outcome_after(world, client.execute("INCR", "x")) == b"b"
 
 
-def test_writes_are_sent_once_where_that_is_wished(world, make):
+def test_writes_are_not_retried_if_repeat_writes_is_off(world, make):
     client = make(repeat_writes=False)
     world.a.replies[b"SET"] = lambda _: None
     asked = client.set("x", 1)
@@ -119,7 +119,7 @@ def test_writes_are_sent_once_where_that_is_wished(world, make):
     assert isinstance(outcome(asked), LinkLostError)
 
 
-def test_who_gives_up_a_request_has_it_sent_no_more(world, make):
+def test_cancelled_request_is_not_retried(world, make):
     client = make()
     world.a.replies[b"GET"] = lambda _: None
     asked = client.get("x")
@@ -131,7 +131,7 @@ def test_who_gives_up_a_request_has_it_sent_no_more(world, make):
     assert world.b.names() == []
 
 
-def test_an_answer_that_comes_too_late_is_nobody_elses(world, make):
+def test_late_reply_is_not_matched_to_another_request(world, make):
     client = make(timeout=1)
     client.execute("ECHO", "first")
     world.turn()
@@ -148,7 +148,7 @@ def test_an_answer_that_comes_too_late_is_nobody_elses(world, make):
     assert outcome(later) == b"PONG"
 
 
-def test_a_server_that_says_nothing_is_left(world, make):
+def test_client_fails_over_from_a_silent_server(world, make):
     client = make(timeout=1)
     client.get("x")
     world.turn()
@@ -188,14 +188,14 @@ def test_a_short_outage_is_waited_out_and_a_long_one_is_not(world, make):
     assert isinstance(outcome(client.get("x")), UnreachableError)
 
 
-def test_a_wrong_password_is_told_at_once(world, make, monkeypatch):
+def test_wrong_password_fails_at_once(world, make, monkeypatch):
     from twisted.internet.defer import fail
 
     monkeypatch.setattr(world, "open_first", lambda *_, **__: fail(CommandError("WRONGPASS invalid")))
     assert isinstance(outcome_after(world, make().get("x")), CommandError)
 
 
-def test_a_user_with_hardly_any_rights_has_them(world, make):
+def test_client_works_without_permission_for_discovery_commands(world, make):
     world.a.replies |= dict.fromkeys([b"PING", b"CLUSTER", b"COMMAND", b"HYPERCACHE.NODE"], lambda _: error("NOPERM x"))
     world.a.replies[b"BLPOP"] = lambda _: None
     client = make(near_cache=10)
@@ -204,7 +204,7 @@ def test_a_user_with_hardly_any_rights_has_them(world, make):
     assert sorted(world.a.names()) == [b"BLPOP", b"GET"]
 
 
-def test_no_more_wait_for_a_server_than_may(world, make, monkeypatch):
+def test_requests_waiting_for_a_server_are_limited(world, make, monkeypatch):
     monkeypatch.setattr(dispatcher, "CLIENT_REQUESTS_MAX_COUNT", 2)
     client = make()
     client.get("x")
@@ -215,7 +215,7 @@ def test_no_more_wait_for_a_server_than_may(world, make, monkeypatch):
     assert [type(outcome(each)) for each in waiting] == [type(None), type(None), BusyError]
 
 
-def test_what_waits_at_the_server_holds_nobody_up(world, make):
+def test_blocking_command_uses_its_own_connection(world, make):
     client = make()
     world.a.replies[b"BLPOP"] = lambda _: None
     waiting = client.execute("BLPOP", "q", 0)
@@ -224,14 +224,14 @@ def test_what_waits_at_the_server_holds_nobody_up(world, make):
     world.turn(100)
     second.connection.dataReceived(b"*2\r\n$1\r\nq\r\n$1\r\n1\r\n")
     assert outcome(waiting) == [b"q", b"1"]
-    # The next takes the same connection.
+    # The next blocking command reuses the connection.
     client.execute("BLPOP", "q", 0)
     world.turn()
     assert len(world.a.wires) == 2
     assert not first.ended
 
 
-def test_who_waits_no_more_ends_the_connection(world, make):
+def test_cancelling_a_blocking_command_closes_its_connection(world, make):
     client = make()
     world.a.replies[b"BLPOP"] = lambda _: None
     waiting = client.execute("BLPOP", "q", 0)
@@ -251,12 +251,12 @@ def test_who_waits_no_more_ends_the_connection(world, make):
         ("CLIENT SETNAME x", "name="),
     ],
 )
-def test_what_would_change_everybodys_connection_is_refused_with_the_way_out(make, command, way):
+def test_connection_state_commands_are_refused_with_the_alternative(make, command, way):
     with pytest.raises(HyperCacheError, match=way):
         make().execute(*command.split())
 
 
-def test_nothing_is_lost_when_a_client_is_closed(world, make):
+def test_close_completes_pending_requests(world, make):
     client = make()
     written = client.set("x", 1)
     closed = client.close()
@@ -269,7 +269,7 @@ def test_nothing_is_lost_when_a_client_is_closed(world, make):
     assert world.clock.getDelayedCalls() == []
 
 
-def test_a_node_that_left_is_left(world, make):
+def test_connection_to_a_node_without_slots_is_closed(world, make):
     world.divide(*HALVES)
     client = make("c")
     client.get(HIGH)
@@ -281,7 +281,7 @@ def test_a_node_that_left_is_left(world, make):
     assert [wire.ended for wire in world.b.wires] == [True]
 
 
-def test_a_node_of_hypercache_tells_who_else_answers_of_all_keys(world, make):
+def test_hypercache_node_list_supplies_fallback_servers(world, make):
     world.divide((0, 16383, "b"))
     told = b"%%2\r\n$14\r\nclient-address\r\n$6\r\nc:6379\r\n$7\r\naddress\r\n$6\r\nc:7379\r\n"
     world.a.replies[b"HYPERCACHE.NODE"] = lambda _: array([told.replace(b"%%", b"%")])

@@ -1,4 +1,4 @@
-"""Values kept near the program: never older than what it has been told, or has written itself."""
+"""The client's near cache: never older than a received invalidation or the client's own write."""
 
 import pytest
 
@@ -29,9 +29,9 @@ def test_a_value_is_read_once_until_it_changes(world, client):
 
 
 @pytest.mark.parametrize("command", ["SET x new", "DEL x", "FLUSHALL", "EVAL return 1 x"])
-def test_a_program_reads_what_it_has_written_itself(world, client, command):
+def test_client_reads_its_own_writes(world, client, command):
     read(world, client)
-    # An answer to what was read before the write comes together with the write's.
+    # The reply to an earlier read arrives together with the write's reply.
     client.get("x")
     name, *rest = command.split()
     rest = ["return", 1, "x"] if name == "EVAL" else rest
@@ -42,7 +42,7 @@ def test_a_program_reads_what_it_has_written_itself(world, client, command):
     assert seen == [b"new"]
 
 
-def test_an_answer_older_than_a_change_is_not_kept(world, client):
+def test_reply_older_than_an_invalidation_is_not_cached(world, client):
     read(world, client, "other")
     world.a.replies[b"GET"] = lambda _: None
     asked = client.get("x")
@@ -55,7 +55,7 @@ def test_an_answer_older_than_a_change_is_not_kept(world, client):
     assert read(world, client) == b"new"
 
 
-def test_nothing_is_kept_of_a_connection_that_is_lost(world, client):
+def test_lost_connection_clears_the_cache(world, client):
     read(world, client)
     world.value = b"new"
     [wire] = world.a.wires
@@ -63,7 +63,7 @@ def test_nothing_is_kept_of_a_connection_that_is_lost(world, client):
     assert read(world, client) == b"new"
 
 
-def test_it_keeps_so_many_keys_those_that_were_read_last(world, client):
+def test_least_recently_read_keys_are_evicted(world, client):
     for key in ("x", "y", "x", "z", "x"):
         read(world, client, key)
     assert [request[1] for request in world.a.asked if request[0] == b"GET"] == [b"x", b"y", b"z"]
@@ -71,7 +71,7 @@ def test_it_keeps_so_many_keys_those_that_were_read_last(world, client):
     assert world.a.names() == [b"GET"] * 4
 
 
-def test_what_was_read_while_a_write_had_to_wait_is_not_kept(world, client):
+def test_read_during_a_write_retry_is_not_cached(world, client):
     read(world, client, "other")
     replies = iter([error("TRYAGAIN x"), OK])
     world.a.replies[b"SET"] = lambda _: next(replies)

@@ -1,4 +1,4 @@
-"""Where servers are, as people write it."""
+"""Parsing of server addresses and URLs."""
 
 import pytest
 
@@ -24,14 +24,14 @@ def test_forms_of_one_address(text, address):
     assert parse_servers(text).addresses == (address,)
 
 
-def test_a_url_says_who_and_what():
+def test_url_gives_tls_credentials_and_database():
     said = parse_servers("rediss://ada:a%40b@cache:7000/3")
     assert (said.is_secure, said.user, said.password, said.database) == (True, "ada", "a@b", 3)
     assert parse_servers("redis://:secret@cache/accounts").database == "accounts"
     assert parse_servers("redis://cache?db=2").database == 2
 
 
-def test_several_stand_in_one_text():
+def test_comma_separated_addresses():
     assert parse_servers("a:1, b:2", "a:1").addresses == (("a", 1), ("b", 2))
 
 
@@ -47,7 +47,7 @@ def test_several_stand_in_one_text():
         (["redis://a", "rediss://b"], "use TLS"),
     ],
 )
-def test_what_is_no_address_is_refused_without_a_word_of_passwords(texts, cause):
+def test_invalid_address_is_refused_without_leaking_the_password(texts, cause):
     with pytest.raises(ConfigurationError, match=cause) as caught:
         parse_servers(*texts)
     assert "secret" not in str(caught.value)

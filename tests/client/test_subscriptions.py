@@ -1,4 +1,4 @@
-"""Channels are listened to, whatever becomes of the connection."""
+"""Client subscriptions, including reconnects."""
 
 import pytest
 
@@ -22,7 +22,7 @@ def publish(server, channel=b"news", data=b"1", pattern=None):
     server.wires[-1].connection.dataReceived(push(3, [*map(bulk, parts)]))
 
 
-def test_each_message_reaches_all_who_listen(world, listening):
+def test_each_message_reaches_all_handlers(world, listening):
     heard = []
     done = [
         listening.subscribe("news", lambda *message: heard.append(message)),
@@ -36,7 +36,7 @@ def test_each_message_reaches_all_who_listen(world, listening):
     assert heard == [("news", b"1"), ("news", b"1"), ("nuts", b"2")]
 
 
-def test_it_is_listened_again_when_the_connection_is_lost(world, listening):
+def test_client_resubscribes_after_a_lost_connection(world, listening):
     heard = []
     listening.subscribe("news", lambda _, data: heard.append(data))
     world.turn()
@@ -46,7 +46,7 @@ def test_it_is_listened_again_when_the_connection_is_lost(world, listening):
     assert heard == [b"1"]
 
 
-def test_a_handler_that_fails_harms_nobody(world, listening, log_lines):
+def test_failing_handler_does_not_affect_others(world, listening, log_lines):
     heard = []
 
     async def fail(_, __):
@@ -61,7 +61,7 @@ def test_a_handler_that_fails_harms_nobody(world, listening, log_lines):
     assert len([line for line in log_lines if "a handler of" in line]) == 2
 
 
-def test_who_listens_no_more_hears_nothing(world, listening):
+def test_no_messages_after_unsubscribe(world, listening):
     heard = []
     listening.subscribe("news", lambda *message: heard.append(message))
     world.turn()
@@ -72,7 +72,7 @@ def test_who_listens_no_more_hears_nothing(world, listening):
     assert world.a.asked[-2] == [b"UNSUBSCRIBE", b"news"]
 
 
-def test_a_refusal_is_told_and_the_others_are_listened_to(world, listening):
+def test_refused_subscription_fails_and_others_continue(world, listening):
     heard = []
     listening.subscribe("news", lambda *message: heard.append(message))
     world.turn()
@@ -86,7 +86,7 @@ def test_a_refusal_is_told_and_the_others_are_listened_to(world, listening):
     assert heard == [("news", b"1")]
 
 
-def test_without_a_server_it_fails_in_time(world, make):
+def test_subscribe_times_out_without_a_server(world, make):
     world.a.is_up = False
     client = make("a", timeout=1)
     subscribed = client.subscribe("news", print)

@@ -1,4 +1,4 @@
-"""Commands that run together, or not at all."""
+"""Client transactions."""
 
 import pytest
 from twisted.internet.defer import Deferred
@@ -29,7 +29,7 @@ async def transact(client, *watched):
     return await was_set, await number
 
 
-def test_it_leaves_in_one_piece_and_each_command_has_its_reply(world, client):
+def test_transaction_is_sent_at_once_and_each_command_gets_its_reply(world, client):
     client.get("x")
     world.turn()
     world.a.replies[b"EXEC"] = lambda _: array([OK, integer(2)])
@@ -43,7 +43,7 @@ def test_a_command_that_fails_is_raised_when_the_block_ends(world, client):
     assert str(run(world, transact(client))) == "ERR no integer"
 
 
-def test_what_refuses_it_is_named_and_not_that_it_was_refused(world, client):
+def test_aborted_transaction_raises_the_cause_instead_of_execabort(world, client):
     world.a.replies[b"INCR"] = lambda _: error("NOPERM of old")
     world.a.replies[b"EXEC"] = lambda _: error("EXECABORT because of previous errors")
     refusal = run(world, transact(client))
@@ -51,7 +51,7 @@ def test_what_refuses_it_is_named_and_not_that_it_was_refused(world, client):
     assert refusal.line == "NOPERM of old"
 
 
-def test_it_goes_where_its_keys_have_gone(world, client):
+def test_transaction_follows_moved(world, client):
     world.a.replies[b"SET"] = lambda _: error("MOVED 1 b:6379")
     world.a.replies[b"EXEC"] = lambda _: error("EXECABORT because of previous errors")
     world.b.replies[b"EXEC"] = lambda _: array([OK, integer(2)])
@@ -59,7 +59,7 @@ def test_it_goes_where_its_keys_have_gone(world, client):
     assert run(world, transact(client)) == (True, 2)
 
 
-def test_whether_it_ran_is_unknown_when_the_connection_is_lost(world, client):
+def test_outcome_is_unknown_if_the_connection_is_lost(world, client):
     world.a.replies[b"EXEC"] = lambda _: None
     done = Deferred.fromCoroutine(transact(client))
     world.turn()
@@ -96,7 +96,7 @@ def test_a_block_that_fails_sends_nothing(world, client):
     assert [wire.ended for wire in world.a.wires] == [False, True]
 
 
-def test_to_wait_within_the_block_is_an_error_and_no_standstill(world, client):
+def test_awaiting_a_reply_inside_the_block_raises_instead_of_hanging(world, client):
     async def wait():
         async with client.transaction() as transaction:
             await transaction.execute("INCR", "x")

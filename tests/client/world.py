@@ -1,4 +1,4 @@
-"""Servers of memory for a client, which say what a test has them say, when it lets them."""
+"""Scripted in-memory servers for client tests."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ _ASKED_FIRST = {b"CLUSTER", b"HYPERCACHE.NODE", b"COMMAND", b"PING"}
 
 
 class Wire(StringTransport):
-    """What a client writes, write by write."""
+    """A transport that records each write of the client."""
 
     def __init__(self, connection: Connection, clock: Clock) -> None:
         super().__init__()
@@ -52,12 +52,12 @@ class Wire(StringTransport):
 
 
 class Server:
-    """One server.
+    """A scripted server.
 
     Attributes:
-        asked: the commands that it has heard.
-        replies: by command's name, what it answers: RESP, or None to say nothing any more; else it says who it is.
-        is_up: whether it takes connections.
+        asked: the received commands.
+        replies: handlers by command name. Each returns RESP, or None to go silent. Other commands get the server's name.
+        is_up: whether it accepts connections.
     """
 
     def __init__(self, name: str) -> None:
@@ -73,7 +73,7 @@ class Server:
         return bulk(self.name.encode()) if found is None else found(request)
 
     def names(self) -> list[bytes]:
-        """What it was asked, without what each client asks first."""
+        """Return the received command names, without the discovery commands."""
         return [request[0] for request in self.asked if request[0] not in _ASKED_FIRST]
 
     def die(self) -> None:
@@ -83,7 +83,7 @@ class Server:
 
 
 class World:
-    """Servers ``a``, ``b`` and ``c``, and the way there; it takes the place of a client's dialler."""
+    """Servers ``a``, ``b`` and ``c``. Replaces the client's connector."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         self.clock = Clock()
@@ -97,7 +97,7 @@ class World:
             server.replies[b"CLUSTER"] = lambda _: error("ERR This instance has cluster support disabled")
 
     def divide(self, *shares: tuple[int, int, str]) -> None:
-        """Have all servers say that slots lie so."""
+        """Make all servers report these slot ranges."""
         nodes = {name: array([bulk(name.encode()), integer(6379)]) for _, _, name in shares}
         told = array([array([integer(first), integer(last), nodes[name]]) for first, last, name in shares])
         for server in self.servers.values():
@@ -123,7 +123,7 @@ class World:
         return self.open(up[0] if up else addresses[0], tracks=tracks)
 
     def turn(self, seconds: float = 0.0) -> None:
-        """Let time pass, and everybody read and answer what there is."""
+        """Advance the clock, and exchange requests and replies until idle."""
         self.clock.advance(seconds)
         while self._goes_on():
             for server in self.servers.values():
@@ -149,7 +149,7 @@ class World:
 
 
 def outcome(deferred: Deferred[Any]) -> Any:
-    """Return what a Deferred has by now: its result, or its error; None for neither."""
+    """Return a Deferred's result or exception, or None if it has not fired."""
     if not deferred.called:
         return None
     found: list[Any] = []

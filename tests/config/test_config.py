@@ -1,4 +1,4 @@
-"""The settings: defaults, files, overrides, and errors that say what to do."""
+"""Settings: defaults, files, overrides and error messages."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ def test_overrides_win_over_the_file_and_are_typed_by_the_schema() -> None:
         ("listen = 5\n", "is outside of any section"),
     ],
 )
-def test_a_wrong_setting_is_named_with_what_is_wanted(text: str, said: str) -> None:
+def test_invalid_setting_error_says_what_is_expected(text: str, said: str) -> None:
     with pytest.raises(ConfigurationError) as caught:
         load_settings(text)
     assert said in str(caught.value)
@@ -67,7 +67,7 @@ def test_all_problems_are_named_at_once() -> None:
     assert len(str(caught.value).splitlines()) == 3
 
 
-def test_places_to_listen() -> None:
+def test_listen_addresses() -> None:
     assert endpoint_string("6379", "x") == "tcp:6379:interface=127.0.0.1"
     assert endpoint_string("Off", "x") is None
     assert endpoint_string("*:5", "x") == endpoint_string(":5", "x") == "tcp:5:interface=0.0.0.0"
@@ -80,7 +80,7 @@ def test_places_to_listen() -> None:
     assert not any(map(is_loopback, ("tcp:1", "tcp:1:interface=0.0.0.0", "tcp6:1:interface=\\:\\:", "tcp:1:interface=example")))
 
 
-def test_reaching_beyond_loopback_without_protection_is_refused_with_the_way_on() -> None:
+def test_unprotected_non_loopback_port_is_refused_with_a_remedy() -> None:
     for overrides in (["resp.listen=0.0.0.0:1"], ["cluster.listen=tcp:1"], ["admin.listen=0.0.0.0:1"]):
         with pytest.raises(ConfigurationError, match=r"security\.insecure = true"):
             check_exposure(load_settings("", overrides))

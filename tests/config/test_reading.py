@@ -1,4 +1,4 @@
-"""Where settings come from: the file, the environment, options; and what is said of those that are wrong."""
+"""Reading settings from the file, the environment and options, and reporting errors."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ def refusal(text: str = "", *overrides: str) -> str:
     return str(caught.value)
 
 
-# What people write
+# Syntax
 
 
 @pytest.mark.parametrize(
@@ -42,7 +42,7 @@ def refusal(text: str = "", *overrides: str) -> str:
         ('memory.policy = "lru"\r\n[resp]\r\nlisten = 5\r\n', "memory.policy", "lru"),
     ],
 )
-def test_what_can_be_meant_in_one_way_only_is_taken(text: str, name: str, value: object) -> None:
+def test_unambiguous_spellings_are_accepted(text: str, name: str, value: object) -> None:
     section, _, key = name.partition(".")
     assert getattr(getattr(load_settings(text), section), key) == value
 
@@ -71,11 +71,11 @@ def test_what_can_be_meant_in_one_way_only_is_taken(text: str, name: str, value:
         ("[replication]\ntombstone_ttl = 1e300\n", "must be at most 100000000000.0"),
     ],
 )
-def test_what_is_wrong_is_told_with_its_line_and_what_was_meant(text: str, said: str) -> None:
+def test_errors_have_a_line_and_a_suggestion(text: str, said: str) -> None:
     assert said in refusal(text)
 
 
-def test_all_that_is_wrong_with_a_text_is_told_at_once() -> None:
+def test_all_errors_are_reported_at_once() -> None:
     text = "[memory]\npolicy = lru\nsamples = 0\n[rsep]\nlisten = 5\n[resp]\ndatabases = 'x'\nvalue_max = 1\n"
     lines = refusal(text, "memory.maxmemry=1").splitlines()
     assert [line.partition(": ")[0] for line in lines] == [
@@ -93,7 +93,7 @@ def test_all_that_is_wrong_with_a_text_is_told_at_once() -> None:
     [("é" * 128, "has 256 bytes in UTF-8, and may have 255"), ("caf\udce9", "is not UTF-8")],
     ids=["256 bytes", "latin"],
 )
-def test_a_name_that_no_node_could_be_told_is_refused(name: str, why: str) -> None:
+def test_overlong_or_non_utf8_node_name_is_refused(name: str, why: str) -> None:
     assert why in refusal("", f"node.name={name}")
     assert load_settings("", [f"node.name={'é' * 127}"]).node.name == "é" * 127
 
@@ -105,9 +105,7 @@ def test_secrets_are_in_no_error() -> None:
         assert "7777777" not in said
 
 
-def test_the_home_directory_is_meant_by_a_tilde_unless_something_is_called_so(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_tilde_expands_to_home_unless_such_a_path_exists(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("HOME", "/home/ann")
     monkeypatch.chdir(tmp_path)
     settings = load_settings('[security]\nkey_file = "~/keys"\n[resp_tls]\ncertificate = "~/a.pem"\n[node]\nname = "~/n"\n')
@@ -117,7 +115,7 @@ def test_the_home_directory_is_meant_by_a_tilde_unless_something_is_called_so(
     assert load_settings('node.data_dir = "~/data"').node.data_dir == "~/data"
 
 
-def test_tools_know_the_home_directory_too(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_cli_tools_expand_tilde_too(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("HOME", str(tmp_path))
     (tmp_path / "node.toml").write_text("[resp]\ndatabases = 3\n")
     runner = CliRunner()
@@ -127,7 +125,7 @@ def test_tools_know_the_home_directory_too(tmp_path: Path, monkeypatch: pytest.M
     assert "databases = 3" in runner.invoke(main, ["config", "show", "--config=~/node.toml"]).stdout
 
 
-# Where they are written
+# Sources
 
 
 def variable(name: str) -> str:
@@ -142,7 +140,7 @@ def test_every_setting_has_a_variable_of_its_own() -> None:
         assert variable(name) in (*reading.origins.values(), *(fault.partition(":")[0] for fault in reading.faults))
 
 
-def test_options_win_over_the_environment_and_that_over_the_file(tmp_path: Path) -> None:
+def test_precedence_is_options_then_environment_then_file(tmp_path: Path) -> None:
     file = tmp_path / "node.toml"
     file.write_text('[node]\nname = "file"\n[resp]\ndatabases = 1\nmax_clients = 1\n[memory]\nsamples = 7\n')
     environment = {"HYPERCACHE_NODE_NAME": "environment", "HYPERCACHE_RESP_DATABASES": "2", "HYPERCACHE_RESP_MAX_CLIENTS": "2"}
@@ -168,7 +166,7 @@ def test_the_environment_names_the_file(tmp_path: Path) -> None:
     assert fault.endswith("nod.toml cannot be read: No such file or directory; did you mean node.toml?")
 
 
-def test_a_variable_that_is_no_setting_is_told_and_those_of_kubernetes_are_not() -> None:
+def test_unknown_variables_are_reported_except_those_of_kubernetes() -> None:
     environment = {
         "HYPERCACHE_MEMORY_POLICE": "lru",
         "HYPERCACHE_PURE": "1",
@@ -184,7 +182,7 @@ def test_a_variable_that_is_no_setting_is_told_and_those_of_kubernetes_are_not()
     assert reading == Reading(load_settings(), remarks=(told,))
 
 
-def test_a_fault_that_is_found_later_is_told_with_the_place_of_its_setting(tmp_path: Path) -> None:
+def test_later_error_gets_the_location_of_its_setting(tmp_path: Path) -> None:
     (tmp_path / "node.toml").write_text('[security]\nauth = "hmac"\n')
     reading = read_settings(str(tmp_path / "node.toml"))
     fault = "security.key_file is missing, and security.auth wants it"
@@ -202,7 +200,7 @@ def secret(tmp_path: Path) -> str:
     return str(path)
 
 
-def test_a_secret_may_stand_in_a_file_of_its_own(secret: str) -> None:
+def test_secret_can_be_read_from_a_file(secret: str) -> None:
     environment = {"HYPERCACHE_RESP_PASSWORD_FILE": secret, "HYPERCACHE_STORAGE_URL_FILE": secret}
     reading = read_settings(None, environment=environment)
     assert (reading.settings.resp.password, reading.settings.storage.url) == ("gehéim", "gehéim")
@@ -212,7 +210,7 @@ def test_a_secret_may_stand_in_a_file_of_its_own(secret: str) -> None:
     assert load_settings(shown) == reading.settings
 
 
-def test_of_a_secret_and_its_file_what_counts_more_is_taken(tmp_path: Path, secret: str) -> None:
+def test_source_precedence_decides_between_a_secret_and_its_file(tmp_path: Path, secret: str) -> None:
     file = tmp_path / "node.toml"
     file.write_text('[resp]\npassword = "plain"\n')
     reading = read_settings(str(file), environment={"HYPERCACHE_RESP_PASSWORD_FILE": secret})

@@ -1,4 +1,4 @@
-"""Files as Windows, spreadsheets and old editors save them."""
+"""Text encodings and line endings of input files."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ def test_json_lines_and_hex_are_read_however_they_were_saved(tmp_path: Path, enc
     assert "Heartbeat" in runner.invoke(main, ["inspect", "--hex", str(saved)]).stdout
 
 
-def test_an_encoding_that_cannot_be_told_is_named_in_one_line(tmp_path: Path) -> None:
+def test_undetectable_encoding_is_reported_in_one_line(tmp_path: Path) -> None:
     said = "line 2: byte 0xe9 is not UTF-8 ('é' in cp1252, Windows' own); save the file as UTF-8"
     file = tmp_path / "saved"
     file.write_bytes('# settings\nname = "né"\n'.encode("cp1252"))

@@ -1,4 +1,4 @@
-"""Plug-in packages of a test's own, and the example distribution."""
+"""Fixtures for temporary plug-in modules and the example distribution."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 ROOT = Path(__file__).parents[2]
 EXAMPLE = ROOT / "examples" / "hypercache-echo"
 
-# The package's path is made already: the example can be imported from here on, and is no plug-in of this process.
+# The plug-in path is already computed, so this makes the example importable without loading it as a plug-in.
 sys.path.append(str(EXAMPLE / "src"))
 
 HEAD = """
@@ -37,7 +37,7 @@ from hypercache.wire.kinds import *
 
 @pytest.fixture
 def plugin_module(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable[..., Path]]:
-    """Return a function that puts a module into a directory of plug-ins, which are then the only ones there are."""
+    """Return a function that adds a module to a temporary plug-in directory. No other plug-ins are visible."""
     monkeypatch.setattr(hypercache.plugins, "__path__", [])
 
     def add(name: str, text: str, directory: str = "first") -> Path:
@@ -56,7 +56,7 @@ def plugin_module(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[C
 
 @pytest.fixture
 def example(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
-    """Have the plug-ins of the example, and no others."""
+    """Make only the example's plug-ins visible."""
     monkeypatch.setattr(hypercache.plugins, "__path__", [str(EXAMPLE / "src" / "hypercache" / "plugins")])
     yield
     forget_plugins()

@@ -1,4 +1,4 @@
-"""Which plug-ins are found, which are refused and why."""
+"""Plug-in discovery and validation."""
 
 from __future__ import annotations
 
@@ -162,7 +162,7 @@ def test_a_plugin_of_each_kind_is_found_and_ready_to_be_used(plugin_module: Call
     assert table.find(b"get") is not None
 
 
-def test_the_schema_of_hypercache_itself_stays_as_it_is(plugin_module: Callable[..., Path]) -> None:
+def test_plugin_messages_do_not_modify_the_built_in_schema(plugin_module: Callable[..., Path]) -> None:
     before = SCHEMA.hash()
     plugin_module("good", messages("Weather", 0x90))
     extended = load_plugins(PluginSettings()).schema
@@ -170,7 +170,7 @@ def test_the_schema_of_hypercache_itself_stays_as_it_is(plugin_module: Callable[
     assert SCHEMA.hash() == before != extended.hash()
 
 
-def test_what_twisted_plugin_finds_is_found(plugin_module: Callable[..., Path]) -> None:
+def test_discovery_agrees_with_twisted_get_plugins(plugin_module: Callable[..., Path]) -> None:
     plugin_module("one", policy("one") + policy("two", "other"))
     plugin_module("two", command("test.reverse"))
     ours = load_plugins(PluginSettings())
@@ -178,7 +178,7 @@ def test_what_twisted_plugin_finds_is_found(plugin_module: Callable[..., Path]) 
     assert [each.name for each in getPlugins(IRESPCommand, hypercache.plugins)] == [each.name for each in ours.commands]
 
 
-def test_a_cache_of_twisted_plugin_is_neither_believed_nor_made(plugin_module: Callable[..., Path]) -> None:
+def test_dropin_cache_is_neither_read_nor_written(plugin_module: Callable[..., Path]) -> None:
     file = plugin_module("one", policy("one"))
     assert len(load_plugins(PluginSettings()).found) == 1
     assert [each.name for each in file.parent.iterdir() if each.name != "__pycache__"] == ["one.py"]
@@ -259,9 +259,7 @@ def test_a_broken_plugin_is_named_with_the_reason_and_others_are_used(
         (messages("One", factory="x"), messages("One", 0x91, factory="y"), "One: the type 0x91 or the name is taken"),
     ],
 )
-def test_of_two_that_contradict_each_other_the_first_is_taken(
-    plugin_module: Callable[..., Path], first: str, second: str, reason: str
-) -> None:
+def test_first_of_two_conflicting_plugins_wins(plugin_module: Callable[..., Path], first: str, second: str, reason: str) -> None:
     plugin_module("b", second, "first")
     plugin_module("a", first, "second")
     plugins = load_plugins(PluginSettings())
@@ -270,14 +268,14 @@ def test_of_two_that_contradict_each_other_the_first_is_taken(
     assert len(list(plugins.schema)) - len(list(SCHEMA)) == len(plugins.messages)
 
 
-def test_names_of_different_kinds_do_not_meet(plugin_module: Callable[..., Path]) -> None:
+def test_names_of_different_kinds_do_not_conflict(plugin_module: Callable[..., Path]) -> None:
     plugin_module("a", policy("echo"))
     plugin_module("b", command("echo.x"))
     plugin_module("c", layer("echo") + AUTH.format(name="echo").replace("factory =", "other ="))
     assert not load_plugins(PluginSettings()).failed
 
 
-def test_the_second_module_of_one_name_is_named(plugin_module: Callable[..., Path]) -> None:
+def test_shadowed_module_is_reported(plugin_module: Callable[..., Path]) -> None:
     first = plugin_module("same", policy("one"), "first")
     second = plugin_module("same", policy("two"), "second")
     plugins = load_plugins(PluginSettings())
@@ -328,7 +326,7 @@ def test_a_message_may_hold_lists_of_lists(plugin_module: Callable[..., Path]) -
     assert decoded.encode_payload() == bytes((2, 1, 7, 2, 8, 9))
 
 
-def test_what_is_disabled_is_left_out_by_the_name_of_the_plugin_or_of_the_module(plugin_module: Callable[..., Path]) -> None:
+def test_plugins_are_disabled_by_plugin_or_module_name(plugin_module: Callable[..., Path]) -> None:
     plugin_module("two", policy("one") + policy("other", "other"))
     plugin_module("broken", "1 / 0")
     settings = PluginSettings(strict=True, disabled=("one", "broken"))
@@ -338,7 +336,7 @@ def test_what_is_disabled_is_left_out_by_the_name_of_the_plugin_or_of_the_module
     assert [each.name for each in plugins.found] == ["other"]
 
 
-def test_what_is_disabled_gives_way_to_another_of_its_name(plugin_module: Callable[..., Path]) -> None:
+def test_disabled_plugin_frees_its_name(plugin_module: Callable[..., Path]) -> None:
     plugin_module("a", policy("one"))
     plugin_module("b", policy("one"))
     plugins = load_plugins(PluginSettings(disabled=("a",)))
@@ -402,7 +400,7 @@ def test_no_directory_of_plugins_needs_to_exist(monkeypatch: pytest.MonkeyPatch,
 
 
 def distribution(site: Path, name: str, version: str, *record: str) -> None:
-    """Have a directory on the path say what was installed into it."""
+    """Write the metadata of an installed distribution."""
     info = site / f"{name}-{version}.dist-info"
     info.mkdir(parents=True)
     (info / "METADATA").write_text(f"Metadata-Version: 2.1\nName: {name}\nVersion: {version}\n")

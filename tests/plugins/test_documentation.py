@@ -1,4 +1,4 @@
-"""docs/guide/plugins.md builds the example: file by file."""
+"""docs/guide/plugins.md shows every file of the example."""
 
 from __future__ import annotations
 

@@ -53,7 +53,7 @@ def log() -> Iterator[list[Any]]:
 
 
 @pytest.mark.usefixtures("example")
-def test_the_example_is_found_whole() -> None:
+def test_all_example_plugins_are_found() -> None:
     plugins = load_plugins(PluginSettings(strict=True))
     assert {(each.name, each.interface) for each in plugins.found} == {
         ("echo", "IMessageHandlerFactory"),
@@ -70,7 +70,7 @@ def test_the_example_is_found_whole() -> None:
 
 @pytest.mark.usefixtures("example")
 @pytest_twisted.ensureDeferred
-async def test_values_of_its_own_type_have_all_that_others_have(tmp_path: Path) -> None:
+async def test_custom_type_supports_generic_commands_and_persistence(tmp_path: Path) -> None:
     node = Node({"node.data_dir": tmp_path, "persistence.mode": "log", "resp.listen": "off"})
     await node.start()
     assert [await node.execute("BOUNDED.ADD", "key", 5, 7) for _ in range(2)] == [5, 7]
@@ -109,14 +109,14 @@ def test_an_echo_comes_back_at_once_or_after_its_delay() -> None:
     assert answers == [EchoReply(7, b"later")]
 
 
-def test_keys_with_the_prefix_go_first_and_then_the_longest_unused() -> None:
+def test_policy_evicts_prefixed_keys_first_and_then_least_recently_used() -> None:
     policy = TmpFirst()
     keys = [Candidate(b"a", 5, 0, 0, 0.1), Candidate(b"tmp:a", 1, 0, 0, 0.2), Candidate(b"tmp:b", 3, 0, 0, 0.3)]
     keys.append(Candidate(b"b", 1 << 30, 0, 0, 0.4))
     assert [each.key for each in sorted(keys, key=policy.score, reverse=True)] == [b"tmp:b", b"tmp:a", b"b", b"a"]
 
 
-def test_all_lines_of_both_sides_are_kept_and_a_deletion_gives_way_to_a_write() -> None:
+def test_resolver_merges_lines_and_prefers_a_write_to_a_delete() -> None:
     resolver = AllLines()
     assert verifyObject(IConflictResolver, resolver)
     one, other, gone = Version(b"b\na", 5), Version(b"c\na", 9), Version(None)
@@ -163,7 +163,7 @@ def handshakes(certificate: CertificateIdentity | None = None) -> tuple[Handshak
     return Handshake(True, *shared), Handshake(False, *shared)
 
 
-def test_nodes_that_know_the_passphrase_believe_each_other_and_have_keys() -> None:
+def test_same_passphrase_authenticates_and_derives_keys() -> None:
     dialler_sees, listener_sees = handshakes()
     provider = PassphraseProvider(b"correct horse battery")
     assert verifyObject(IAuthProvider, provider)
@@ -175,7 +175,7 @@ def test_nodes_that_know_the_passphrase_believe_each_other_and_have_keys() -> No
     assert dialler.expires == inf
 
 
-def test_whoever_knows_another_passphrase_or_sends_a_proof_back_is_not_believed() -> None:
+def test_wrong_passphrase_and_reflected_proof_are_rejected() -> None:
     dialler_sees, listener_sees = handshakes()
     listener = PassphraseProvider(b"correct horse battery").authenticate(listener_sees)
     assert not listener.verify(PassphraseProvider(b"correct horse cattery").authenticate(dialler_sees).proof)
@@ -193,7 +193,7 @@ def test_a_certificate_must_name_the_node() -> None:
     ("content", "complaint"),
     [(None, "cannot be read"), ("short\n", "must have 16 characters"), ("", "must have 16 characters")],
 )
-def test_a_passphrase_that_is_no_good_is_refused(tmp_path: Path, content: str | None, complaint: str) -> None:
+def test_missing_or_short_passphrase_is_refused(tmp_path: Path, content: str | None, complaint: str) -> None:
     file = tmp_path / "passphrase"
     if content is not None:
         file.write_text(content)

@@ -1,4 +1,4 @@
-"""Subscribers of a real node: the order of what they read, and what becomes of those who read nothing."""
+"""Pub/Sub on a real node: message order and stalled subscribers."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ SOME = 300
 
 
 class Talk:
-    """A connection whose replies are read as bytes."""
+    """A raw client connection."""
 
     def __init__(self, port: int) -> None:
         self.socket = socket.create_connection(("127.0.0.1", port), PATIENCE_SECONDS)
@@ -58,14 +58,14 @@ def message(channel: str, text: str) -> bytes:
     return b">3\r\n" + b"".join(b"$%d\r\n%b\r\n" % (len(each), each.encode()) for each in ("message", channel, text))
 
 
-def test_subscribers_read_everything_in_its_order(start_node: Callable[..., NodeProcess]) -> None:
+def test_subscribers_receive_all_messages_in_order(start_node: Callable[..., NodeProcess]) -> None:
     node = start_node()
     with (
         redis.Redis(port=node.resp_port, socket_timeout=PATIENCE_SECONDS) as client,
         Talk(node.resp_port) as own,
         Talk(node.resp_port) as other,
     ):
-        # What a client tells itself comes behind the replies to what it asked before, and before that to what has told it.
+        # A client's own message comes after earlier replies, and before the reply to its PUBLISH.
         own.send("HELLO 3", "SUBSCRIBE a", "PING ready")
         own.read_until(b"ready\r\n")
         own.send("SET key v", "PUBLISH a 1", "GET key", "PUBLISH a 2", "EVAL return{redis.call('PUBLISH','a','3')} 0", "PING end")
@@ -73,13 +73,13 @@ def test_subscribers_read_everything_in_its_order(start_node: Callable[..., Node
         expected = b"+OK\r\n" + told[0] + b":1\r\n$1\r\nv\r\n" + told[1] + b":1\r\n" + told[2] + b"*1\r\n:1\r\n$3\r\nend\r\n"
         assert own.read_until(b"end\r\n") == expected
 
-        # What was published before a client asks comes before the reply.
+        # A message published before a request arrives before that request's reply.
         for number in range(SOME):
             assert client.publish("a", number) == 1
             own.send("GET key")
             assert own.read_until(b"$1\r\nv\r\n") == message("a", str(number)) + b"$1\r\nv\r\n"
 
-        # Many at once, over channels and patterns, to clients of both protocols.
+        # A burst over channels and patterns, to RESP2 and RESP3 clients.
         other.send("SUBSCRIBE a b", "PSUBSCRIBE b*")
         other.read_until(b":3\r\n")
         pipeline = client.pipeline(transaction=False)
@@ -96,7 +96,7 @@ def test_subscribers_read_everything_in_its_order(start_node: Callable[..., Node
         assert own.read(len(expected)) == expected
 
 
-def test_who_does_not_read_is_cut_and_holds_up_nobody(start_node: Callable[..., NodeProcess]) -> None:
+def test_stalled_subscriber_is_disconnected_and_delays_no_other(start_node: Callable[..., NodeProcess]) -> None:
     node = start_node()
     text = "x" * 200_000
     expected = message("a", text).replace(b">", b"*", 1)
@@ -110,7 +110,7 @@ def test_who_does_not_read_is_cut_and_holds_up_nobody(start_node: Callable[..., 
         for each in (deaf, slow, reading):
             each.send("SUBSCRIBE a")
             each.read_until(b":1\r\n")
-        # So much is in no kernel's buffers; what waits goes on when it is read.
+        # More than the kernel buffers hold. Queued messages are sent when the client reads again.
         for _ in range(100):
             assert client.publish("a", text) == 3
             assert reading.read(len(expected)) == expected
@@ -126,7 +126,7 @@ def test_who_does_not_read_is_cut_and_holds_up_nobody(start_node: Callable[..., 
         assert client.info("clients")["connected_clients"] == 3
 
 
-def test_messages_and_replies_stay_whole_when_the_socket_is_full(start_node: Callable[..., NodeProcess]) -> None:
+def test_messages_and_replies_do_not_interleave_when_the_socket_is_full(start_node: Callable[..., NodeProcess]) -> None:
     node = start_node()
     text = "x" * 100_000
     with redis.Redis(port=node.resp_port, socket_timeout=PATIENCE_SECONDS) as client, Talk(node.resp_port) as slow:
@@ -135,7 +135,7 @@ def test_messages_and_replies_stay_whole_when_the_socket_is_full(start_node: Cal
         for _ in range(200):
             assert client.publish("a", text) == 1
             slow.send("PING")
-        # The node has room for the replies: they are there, behind whole messages.
+        # The node buffers the replies, and sends each after a complete message.
         told, replies = hiredis.Reader(), []
         while len(replies) < 400:
             told.feed(slow.socket.recv(1 << 16))

@@ -1,4 +1,4 @@
-"""Users in a cluster of real nodes and a proxy: the same wherever a client connects, and behind restarts."""
+"""ACL users on real nodes and a proxy: the same at every endpoint, and after restarts."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ def start_proxy(tmp_path: Path) -> Iterator[Callable[..., NodeProcess]]:
 
 
 @pytest.mark.trial
-def test_a_user_made_anywhere_is_known_everywhere_and_stays(
+def test_user_created_anywhere_applies_everywhere_and_persists(
     start_node: Callable[..., NodeProcess], start_proxy: Callable[..., NodeProcess]
 ) -> None:
     first = start_node()
@@ -59,7 +59,7 @@ def test_a_user_made_anywhere_is_known_everywhere_and_stays(
         with redis.Redis(port=node.resp_port) as client, pytest.raises(redis.AuthenticationError):
             client.ping()
 
-    # A change at the proxy, and scripts wherever their keys are.
+    # Change a user through the proxy, and run scripts on keys of every node.
     with client_of(proxy) as client:
         wait_until(lambda: b"cluster_size:2" in client_of(first).execute_command("CLUSTER", "INFO"), what="slots for both")
         client.execute_command("ACL", "SETUSER", "app", "on", ">app", "~app:*", "+@all", "-flushall")
@@ -81,7 +81,7 @@ def test_a_user_made_anywhere_is_known_everywhere_and_stays(
             with pytest.raises(redis.exceptions.NoPermissionError):
                 client.flushall()
 
-    # From its first answer on a node that starts again knows who may come in.
+    # A restarted node enforces the ACLs from its first reply.
     second.kill()
     second.start()
     second.wait_ready()

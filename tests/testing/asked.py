@@ -1,4 +1,4 @@
-"""A simulated cluster with nothing wrong, and somebody who asks its nodes."""
+"""A simulated cluster without faults, with helpers that send commands to its nodes."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ if TYPE_CHECKING:
 
 
 class Asked:
-    """Nodes, by numbers from 1, a second after their start."""
+    """Nodes numbered from 1, one second after their start."""
 
     def __init__(self, nodes: int, *settings: str) -> None:
         self.world = World(1, [128] * nodes, [0.0] * nodes, ("resp.databases=1", *settings))
@@ -19,17 +19,17 @@ class Asked:
         self.world.clock.advance(1.0)
 
     def ask(self, number: int, *command: bytes) -> Any:
-        """Return a node's reply, a second later."""
+        """Send a command, advance one second and return the reply."""
         replies = self.begin(number, *command)
         self.world.clock.advance(1.0)
         return replies[0]
 
     def begin(self, number: int, *command: bytes) -> list[Any]:
-        """Ask a node; return where its reply will be."""
+        """Send a command, and return the list that receives its reply."""
         return self.client(number)(*command)
 
     def client(self, number: int) -> Callable[..., list[Any]]:
-        """Return one that stays: it takes commands, and returns where all its replies will be."""
+        """Return a persistent client: a function that sends a command and returns the list of all replies."""
         replies: list[Any] = []
         host = self.world.hosts[number]
         assert host.node is not None

@@ -1,4 +1,4 @@
-"""Bugs planted on purpose in what keeps the replicas of `async` stores level, and moves slots."""
+"""Mutants of async replication and rebalancing."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def a_new_primary_does_not_wait_for_the_old_one() -> list[Any]:
 
 @mutant
 def a_returned_node_is_primary_before_it_is_level() -> list[Any]:
-    # It is so at once, and says that it lacks nothing.
+    # The node claims to be in sync at once.
     return [patch.object(CatchUp, "is_in_sync", True), patch.object(CatchUp, "_refresh", lambda self, view: None)]
 
 
@@ -77,5 +77,5 @@ def what_a_member_missed_is_forgotten() -> list[Any]:
         self.outbox.clear()
         real(self, restarted=restarted)
 
-    # Else the comparison in the background makes up for it.
+    # Otherwise background anti-entropy hides the bug.
     return [patch.object(Feed, "linked", linked), patch.object(Repair, "_compare", lambda *given: None)]

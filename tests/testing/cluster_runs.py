@@ -1,4 +1,4 @@
-"""Plants bugs in simulated clusters with few slots, in a process of its own; prints how many runs it took to find each."""
+"""Script that runs cluster mutants with few slots, and prints the number of runs needed to find each."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import sys
 from functools import partial
 from typing import Final
 
-import hypercache.testing.few_slots  # noqa: F401 - before all that counts slots
+import hypercache.testing.few_slots  # noqa: F401 - must precede any import that uses the slot count
 from hypercache.testing.cluster import scenarios
 from hypercache.testing.cluster.simulation import simulate_cluster
 from hypercache.testing.sim.seeds import discard_logs
@@ -34,7 +34,7 @@ SCENARIOS: Final = {
 
 
 def main() -> None:
-    """Look for the bugs that are named."""
+    """Search for the mutants named on the command line."""
     chosen = {name: scenario for scenario, names in SCENARIOS.items() for name in names}
     found = {}
     for name in sys.argv[1:]:

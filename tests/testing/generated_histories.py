@@ -1,4 +1,4 @@
-"""Histories for the tests of the checker: written out, and made by a register that clients share."""
+"""Hand-written and generated histories for testing the linearizability checker."""
 
 from __future__ import annotations
 
@@ -20,11 +20,11 @@ MODEL = RegisterModel()
 
 
 def written(*lines: str) -> list[Operation]:
-    """Return the history that is drawn, one line a client or more.
+    """Parse a history drawn as text, with one line per client.
 
-    A column is a moment; ``[`` is the asking, ``]`` the answer and ``~`` an end of which nothing is known. Between them stands the
-    call, arguments behind ``:``, the answer behind ``=``: ``[set:1=ok ]``, ``[get=1 ]``, ``[incr:1=7]``, ``[cas:1:2=yes]``,
-    ``[get=-]`` for no value. Answers come before askings of the same column.
+    Each column is a point in time. ``[`` is the invocation, ``]`` the response and ``~`` an unknown outcome. Between them is the
+    call, with arguments after ``:`` and the result after ``=``: ``[set:1=ok ]``, ``[get=1 ]``, ``[incr:1=7]``, ``[cas:1:2=yes]``,
+    ``[get=-]`` for no value. Within a column, responses precede invocations.
     """
     operations = []
     for client, line in enumerate(lines):
@@ -80,19 +80,19 @@ def made(
     calls: Sequence[Call] = CALLS,
     unique: bool = False,
 ) -> list[Operation]:
-    """Return a linearizable history: each operation takes effect on a register at a moment between asking and answer.
+    """Return a linearizable history: each operation takes effect between its invocation and its response.
 
     Args:
-        rng: decides what happens when.
-        count: operations.
-        clients: at most so many operations are under way.
-        unknown: the share of operations whose answer is lost; half of them take effect, some of those long after.
-        calls: what clients ask.
-        unique: each value that is set is another.
+        rng: chooses the calls and their timing.
+        count: the number of operations.
+        clients: the maximum number of concurrent operations.
+        unknown: the fraction of lost responses. Half of these operations take effect, some much later.
+        calls: the calls to choose from.
+        unique: make every written value distinct.
     """
     history = History(lambda: 0.0)
     state: Any = MODEL.initial
-    # By client: the number, the call, whether it took effect, the answer.
+    # Per client: operation number, call, whether it took effect, result.
     under_way: dict[int, list[Any]] = {}
     lost: list[Call] = []
     numbers = itertools.count(100)
@@ -129,16 +129,16 @@ def made(
 
 
 def changed(operations: Sequence[Operation], at: int, result: Any) -> list[Operation]:
-    """Return a history with another answer at one place."""
+    """Return a copy of a history with one result replaced."""
     found = list(operations)
     found[at] = msgspec.structs.replace(found[at], result=result)
     return found
 
 
 def linearizable_by_trying_all(operations: Sequence[Operation], until: int = NEVER) -> bool:
-    """Return whether any order fits of what was asked until an event: slow, and as the definition says it.
+    """Check the history up to event `until` by brute force, as linearizability is defined.
 
-    What is unknown may be left out, and so may what was answered later.
+    Operations with an unknown outcome or a later response may be omitted.
     """
     begun = [each for each in operations if each.start < until]
     required = [each for each in begun if each.outcome is Outcome.OK and each.end <= until]

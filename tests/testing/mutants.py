@@ -1,4 +1,4 @@
-"""Bugs planted on purpose: each replaces one function while it is applied, and the simulator must find it."""
+"""Raft mutants: deliberate bugs, patched in one at a time, that the simulator must find."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ def _handler(message: type[Any], handler: Callable[..., None]) -> Any:
 
 
 def _at_once(*types: type[Any]) -> Any:
-    """Let promises of some types leave before the disk has what they promise."""
+    """Send responses of the given types before the state they confirm is durable."""
     original = Outbox.promise
 
     def promise(self: Outbox, to: int, message: Any, exchange: int) -> None:
@@ -330,7 +330,7 @@ def counts_a_truncated_batch_as_durable() -> list[Any]:
     return [patch.object(RaftLog, "made_durable", made_durable)]
 
 
-# Members
+# Membership
 
 
 @mutant
@@ -502,7 +502,7 @@ def reads_before_the_term_has_a_commit() -> list[Any]:
     original = Leader.read_index
 
     def read_index(self: Leader, read: Any) -> None:
-        # A read index of 0 stands for a refusal.
+        # A read index of 0 means a refusal.
         if self._raft.log.committed:
             self._start_read(read)
         else:

@@ -1,4 +1,4 @@
-"""Bugs planted on purpose: each replaces some functions while it is applied, and a simulator must find it."""
+"""Registry of mutants: deliberate bugs that a simulator must find."""
 
 from __future__ import annotations
 
@@ -14,10 +14,10 @@ if TYPE_CHECKING:
 
 
 class Mutants(dict[str, Any]):
-    """What applies each of several bugs, by name: a function that returns a context manager."""
+    """Maps each mutant's name to a function that returns a context manager, which applies it."""
 
     def __call__(self, plant: Plant) -> Plant:
-        """Enter a function that returns patches, as a decorator of it."""
+        """Register a function that returns patches. Use as a decorator."""
 
         @contextmanager
         def applied() -> Iterator[None]:
@@ -30,12 +30,12 @@ class Mutants(dict[str, Any]):
         return plant
 
     def runs_until_found(self, name: str, runs: int, run: Callable[[int], object]) -> int:
-        """Return how many runs it takes to find a bug; 0 where it is not found.
+        """Return the number of runs needed to find a mutant, or 0 if it is not found.
 
         Args:
-            name: the bug.
-            runs: how many there may be.
-            run: makes the one of a seed.
+            name: the mutant.
+            runs: the maximum number of runs.
+            run: runs the simulation for a seed.
         """
         with self[name]():
             for seed in range(runs):

@@ -1,4 +1,4 @@
-"""Bugs planted on purpose in stores of level `quorum`: each replaces one function while it is applied."""
+"""Mutants of quorum stores: deliberate bugs, patched in one at a time."""
 
 from __future__ import annotations
 
@@ -89,7 +89,7 @@ def takes_nothing_over() -> list[Any]:
 
 @mutant
 def takes_back_a_write_that_found_no_majority() -> list[Any]:
-    """The keys answer again once a writer was told that nothing is known."""
+    """Keys are served again after a writer got an unknown outcome."""
     real = PendingWrites.overdue
 
     def overdue(self: PendingWrites, now: float) -> Any:
@@ -102,7 +102,7 @@ def takes_back_a_write_that_found_no_majority() -> list[Any]:
     return [patch.object(PendingWrites, "overdue", overdue)]
 
 
-# Rule 2: versions of the ring, and levels
+# Rule 2: ring versions and synced epochs
 
 
 @mutant
@@ -118,13 +118,13 @@ def listens_to_former_primaries() -> list[Any]:
 
 @mutant
 def answers_by_a_version_of_the_ring_that_it_has_not_applied() -> list[Any]:
-    """A message that names a later version of the ring is answered by the one that the node goes by."""
+    """A message with a later ring version is answered under the node's current version."""
     return [patch.object(QuorumStores, "_is_early", lambda self, _message: not self.registered)]
 
 
 @mutant
 def the_latest_stamp_of_any_replica_wins() -> list[Any]:
-    """As if all who have answered had the same synced epoch."""
+    """Treats all responding replicas as if they had the same synced epoch."""
     real = Epoch.answered
 
     def answered(self: Epoch, node: int, attempt: int, level: int, now: float, *, equal: bool) -> Any:
@@ -142,12 +142,12 @@ def the_latest_stamp_of_any_replica_wins() -> list[Any]:
     return [patch.object(Epoch, "answered", answered), patch.object(QuorumReplica, "copy", copied)]
 
 
-# Rule 3: who has forgotten
+# Rule 3: replicas that lost data
 
 
 @mutant
 def counts_who_has_forgotten() -> list[Any]:
-    """What a start finds is taken for as level as what was there before."""
+    """A restarted node keeps the synced epochs that it had before the crash."""
     real = DataDisk.crash
 
     def crash(self: DataDisk, *, durable: bool, stale: bool) -> None:
@@ -348,7 +348,7 @@ def a_plan_becomes_active_by_the_word_of_a_former_view() -> list[Any]:
 
 @mutant
 def what_is_older_here_does_not_yield() -> list[Any]:
-    """Who was not in sync takes over with what it made up itself."""
+    """An out-of-sync replica takes over with its own divergent records."""
     real = Epoch._take_next
 
     def take_next(self: Epoch) -> Any:

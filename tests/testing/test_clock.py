@@ -20,12 +20,12 @@ def advance(clock: HeapClock | NodeClock, seconds: float) -> None:
     (clock if isinstance(clock, HeapClock) else clock._clock).advance(seconds)
 
 
-def test_clocks_and_timers_are_what_twisted_takes_them_for(clock: HeapClock | NodeClock) -> None:
+def test_clocks_and_timers_provide_the_twisted_interfaces(clock: HeapClock | NodeClock) -> None:
     verifyObject(IReactorTime, clock)
     verifyObject(IDelayedCall, clock.callLater(1, print))
 
 
-def test_what_is_due_happens_in_order_and_ties_in_the_order_of_asking(clock: HeapClock | NodeClock) -> None:
+def test_timers_fire_in_time_order_and_ties_in_scheduling_order(clock: HeapClock | NodeClock) -> None:
     happened: list[str] = []
     clock.callLater(2, happened.append, "c")
     clock.callLater(1, happened.append, "a")
@@ -37,14 +37,14 @@ def test_what_is_due_happens_in_order_and_ties_in_the_order_of_asking(clock: Hea
     assert happened == ["a", "b", "c"]
 
 
-def test_what_a_call_asks_for_at_once_happens_in_the_same_instant(clock: HeapClock | NodeClock) -> None:
+def test_zero_delay_timer_fires_at_the_same_time(clock: HeapClock | NodeClock) -> None:
     happened: list[float] = []
     clock.callLater(1, lambda: clock.callLater(0, lambda: happened.append(clock.seconds())))
     advance(clock, 1)
     assert happened == [1]
 
 
-def test_a_cancelled_timer_does_not_come_and_says_so(clock: HeapClock | NodeClock) -> None:
+def test_cancelled_timer_does_not_fire_and_cannot_be_changed(clock: HeapClock | NodeClock) -> None:
     timer = clock.callLater(1, pytest.fail)
     timer.cancel()
     advance(clock, 2)
@@ -54,7 +54,7 @@ def test_a_cancelled_timer_does_not_come_and_says_so(clock: HeapClock | NodeCloc
             change()
 
 
-def test_a_timer_that_came_cannot_be_moved(clock: HeapClock | NodeClock) -> None:
+def test_fired_timer_cannot_be_reset(clock: HeapClock | NodeClock) -> None:
     timer = clock.callLater(1, int)
     advance(clock, 1)
     with pytest.raises(AlreadyCalled):
@@ -64,7 +64,7 @@ def test_a_timer_that_came_cannot_be_moved(clock: HeapClock | NodeClock) -> None
 @pytest.mark.parametrize(
     ("moves", "due"), [([("reset", 5.0)], 5), ([("reset", 0.5)], 0.5), ([("delay", 1)], 3), ([("delay", -1)], 1)]
 )
-def test_a_moved_timer_comes_once_and_at_its_new_time(
+def test_rescheduled_timer_fires_once_at_its_new_time(
     clock: HeapClock | NodeClock, moves: list[tuple[str, float]], due: float
 ) -> None:
     happened: list[float] = []
@@ -76,7 +76,7 @@ def test_a_moved_timer_comes_once_and_at_its_new_time(
     assert happened == [due]
 
 
-def test_a_timer_moved_forth_and_back_comes_once(clock: HeapClock | NodeClock) -> None:
+def test_timer_rescheduled_repeatedly_fires_once(clock: HeapClock | NodeClock) -> None:
     happened: list[float] = []
     timer = clock.callLater(10, lambda: happened.append(clock.seconds()))
     timer.reset(1)
@@ -86,7 +86,7 @@ def test_a_timer_moved_forth_and_back_comes_once(clock: HeapClock | NodeClock) -
     assert happened == [2]
 
 
-def test_pending_timers_are_listed_without_those_that_came_or_were_cancelled(clock: HeapClock | NodeClock) -> None:
+def test_delayed_calls_exclude_fired_and_cancelled_timers(clock: HeapClock | NodeClock) -> None:
     came, waits, cancelled = clock.callLater(1, int), clock.callLater(3, int), clock.callLater(3, int)
     cancelled.cancel()
     waits.reset(2)
@@ -95,7 +95,7 @@ def test_pending_timers_are_listed_without_those_that_came_or_were_cancelled(clo
     assert list(clock.getDelayedCalls()) == [waits]
 
 
-def test_a_delay_in_the_past_is_refused(clock: HeapClock | NodeClock) -> None:
+def test_negative_delay_is_refused(clock: HeapClock | NodeClock) -> None:
     with pytest.raises(ValueError, match="past"):
         clock.callLater(-1, int)
 
@@ -117,13 +117,13 @@ def test_steps_go_from_event_to_event() -> None:
 
 
 @pytest.mark.trial
-def test_a_hundred_thousand_timers_a_second_with_as_many_pending() -> None:
+def test_clock_scales_to_many_pending_timers() -> None:
     clock = HeapClock()
     started = process_time()
     for number in range(50_000):
         clock.callLater(number % 997 / 100, int)
     clock.advance(10)
-    # The machine may be slow: a task.Clock takes minutes for this.
+    # The limit allows for a slow machine. A task.Clock takes minutes.
     assert process_time() - started < 5
 
 
@@ -140,7 +140,7 @@ def test_a_node_clock_runs_at_its_own_rate() -> None:
     assert node.seconds() == 145
 
 
-def test_a_node_clock_that_jumps_ahead_brings_all_that_is_due_and_one_that_jumps_back_delays_it() -> None:
+def test_node_clock_jumps_advance_or_delay_timers() -> None:
     true = HeapClock()
     node = NodeClock(true)
     happened: list[str] = []
@@ -157,7 +157,7 @@ def test_a_node_clock_that_jumps_ahead_brings_all_that_is_due_and_one_that_jumps
 
 
 @pytest.mark.parametrize("rate", [0.7, 0.95, 1.0, 1 / 3, 1.05])
-def test_a_node_clock_never_calls_early_by_a_rounding(rate: float) -> None:
+def test_rounding_never_fires_a_node_timer_early(rate: float) -> None:
     true = HeapClock(0.1)
     node = NodeClock(true, offset=0.3, rate=rate)
     for _ in range(2000):
@@ -170,7 +170,7 @@ def test_a_node_clock_never_calls_early_by_a_rounding(rate: float) -> None:
         assert early[0] <= 0
 
 
-def test_a_stopped_node_clock_calls_nobody() -> None:
+def test_stopped_node_clock_fires_no_timers() -> None:
     true = HeapClock()
     node = NodeClock(true)
     node.callLater(1, pytest.fail)

@@ -1,6 +1,6 @@
-"""Whole simulated clusters: many seeds break no promise, and bugs that are planted are found.
+"""The cluster simulator: invariants hold for many seeds, and mutants are found.
 
-Runs are made by processes of their own, whose nodes divide the keys into few slots.
+The runs use subprocesses, whose nodes have few slots.
 """
 
 from __future__ import annotations
@@ -33,24 +33,24 @@ QUICK = (
     "shares_are_counted_by_different_rings",
     "stamps_do_not_grow_with_those_that_are_seen",
 )
-"""Those that one or two runs find."""
+"""Mutants that are found within two runs."""
 
 
 def run(*arguments: str, seed_of_hashes: str = "0") -> str:
-    """Run a module of Python; return what it printed."""
+    """Run a Python module and return its output."""
     environment = {**os.environ, "PYTHONHASHSEED": seed_of_hashes}
     done = subprocess.run([sys.executable, "-m", *arguments], env=environment, cwd=ROOT, capture_output=True, text=True)
     assert done.returncode == 0, f"{done.stdout}\n{done.stderr}"
     return done.stdout
 
 
-def test_many_seeds_break_no_promise() -> None:
+def test_invariants_hold_for_many_seeds() -> None:
     told = run("hypercache.testing", "--cluster", "--seeds", f"0-{SEEDS - 1}", "--seconds", "15", "--jobs", "1")
     assert told.startswith(f"{SEEDS} runs, ")
 
 
 @pytest.mark.long
-def test_very_many_seeds_break_no_promise() -> None:
+def test_invariants_hold_for_very_many_seeds() -> None:
     run("hypercache.testing", "--cluster", "--seeds", f"{SEEDS}-{SEEDS_LONG}")
 
 
@@ -65,12 +65,12 @@ def find(*names: str) -> None:
 
 
 @pytest.mark.trial
-def test_planted_bugs_are_found() -> None:
+def test_quick_mutants_are_found() -> None:
     find(*QUICK)
 
 
 @pytest.mark.long
-def test_all_planted_bugs_are_found() -> None:
+def test_remaining_mutants_are_found() -> None:
     find(*(name for name in MUTANTS if name not in QUICK))
 
 
@@ -78,10 +78,10 @@ def test_every_kind_of_fault_has_a_weight() -> None:
     assert set(CLUSTER_FAULT_KINDS) <= set(ClusterFaults.__struct_fields__)
 
 
-# What it takes for a broken promise
+# The simulator's checks
 
 
-def test_no_start_of_a_node_knows_less_of_the_log_than_the_one_before() -> None:
+def test_restart_never_lowers_the_applied_index() -> None:
     host = Asked(3).world.hosts[1]
     known = [host.applied]
     for _ in range(8):
@@ -91,14 +91,14 @@ def test_no_start_of_a_node_knows_less_of_the_log_than_the_one_before() -> None:
     assert known == sorted(known)
 
 
-def test_what_only_the_dead_had_is_owed_to_no_reader() -> None:
+def test_write_held_only_by_dead_nodes_may_be_lost() -> None:
     world = Asked(3).world
     replicated, broken = [1], []
     load = ClusterLoad(world, deaths(1), broken.append, lambda _: replicated[0])
     for key in load.keys:
         key.begin(Write(world.clock.seconds()))
     load.look(lambda: None)
-    replicated[0] = 0  # they died before the answer came
+    replicated[0] = 0  # the replicas died before the reply arrived
     world.clock.advance(1.0)
     assert broken == []
     replicated[0] = 1
@@ -107,7 +107,7 @@ def test_what_only_the_dead_had_is_owed_to_no_reader() -> None:
     assert "is gone" in broken[0]
 
 
-def test_who_has_given_a_slot_up_answers_for_nothing_in_it() -> None:
+def test_copy_on_a_node_that_gave_up_the_slot_does_not_count() -> None:
     asked = Asked(3)
     world = asked.world
     holdings = ObservedData(world, [b"key"])
@@ -123,7 +123,7 @@ def test_who_has_given_a_slot_up_answers_for_nothing_in_it() -> None:
     assert holdings.replicated(b"key") == 0
 
 
-def test_a_new_time_to_live_may_be_that_of_a_write_before_one_that_failed() -> None:
+def test_expire_may_apply_to_the_write_before_a_failed_one() -> None:
     key = WrittenKey(b"key", [], 0.5)
     key.end(key.begin(Write(0.0, expires_from=8.0, expires_until=8.0)), 0.0)
     key.begin(Write(1.0, deletes=True))
@@ -132,10 +132,10 @@ def test_a_new_time_to_live_may_be_that_of_a_write_before_one_that_failed() -> N
     assert not key.wrong(1, 1, 10.0, 10.0)
 
 
-# What the simulator has found
+# Regressions found by the simulator
 
 
-def test_who_is_alone_in_the_ring_remembers_deletions_while_others_may_have_copies() -> None:
+def test_sole_ring_member_keeps_tombstones_while_others_may_have_copies() -> None:
     asked = Asked(2, "replication.repair_interval=3600")
     assert asked.ask(1, b"SET", b"key", b"old") == b"OK"
     assert asked.ask(1, b"HYPERCACHE.NODE", b"DRAIN", b"2") == b"OK"
@@ -149,7 +149,7 @@ def test_who_is_alone_in_the_ring_remembers_deletions_while_others_may_have_copi
     assert asked.ask(2, b"GET", b"key") is None
 
 
-def test_a_node_that_was_away_until_others_had_its_place_brings_no_deleted_key_back(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_node_that_returns_after_being_out_resurrects_no_deleted_key(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("hypercache.replication.sync.repair._SETTLE_MS", 4000)
     monkeypatch.setattr("hypercache.roles.wiring.sharding.TOMBSTONE_SETTLE_SECONDS", 4.0)
     asked = Asked(3, "replication.repair_interval=3", "replication.replicas=2", "raft.out_after=4")
@@ -166,7 +166,7 @@ def test_a_node_that_was_away_until_others_had_its_place_brings_no_deleted_key_b
     assert asked.ask(1, b"MGET", *keys) == [None] * len(keys)
 
 
-def test_who_waits_for_a_key_hears_at_once_of_what_comes_to_the_node_that_has_it_now() -> None:
+def test_blocked_client_is_woken_at_once_by_the_new_primary() -> None:
     asked = Asked(3)
     world = asked.world
     assert world.hosts[2].node is not None
@@ -178,6 +178,6 @@ def test_who_waits_for_a_key_hears_at_once_of_what_comes_to_the_node_that_has_it
     assert ring.view.primaries[slot_of(key)] in (2, 3)
     asked.begin(3, b"RPUSH", key, b"v", b"v")
     world.clock.advance(0.1)
-    # By itself it looks again later than this.
+    # The periodic recheck would come later than this.
     assert BLOCKED_SLICE_SECONDS > 1.7
     assert waits == [[[key, b"v"]], [[key, b"v"]]]

@@ -1,4 +1,4 @@
-"""Whole nodes whose clocks are wrong, and are set right: nothing that was acknowledged is left without copies."""
+"""Clock skew and its correction on simulated nodes: every acknowledged write gets replicated."""
 
 from __future__ import annotations
 
@@ -14,10 +14,10 @@ KEYS = [b"key:%d" % number for number in range(200)]
 
 
 class Clocked:
-    """Nodes with clocks of their own; the first ones found the cluster.
+    """Nodes with individual clocks. The initial nodes found the cluster.
 
     Args:
-        ahead: by how many seconds the clock of each is ahead.
+        ahead: the offset of each node's clock, in seconds.
     """
 
     def __init__(self, *ahead: float) -> None:
@@ -42,13 +42,13 @@ class Clocked:
         self.run(10.0)
 
     def primary_of(self, key: bytes) -> int:
-        """Return the node that serves a key."""
+        """Return the primary of a key."""
         node = self.world.hosts[1].node
         assert node is not None
         return int(node.sharing.ring.view.primaries[slot_of(key)])
 
     def held(self, number: int) -> dict[bytes, bytes]:
-        """Return what a node has in memory."""
+        """Return a node's local keys and values."""
         node = self.world.hosts[number].node
         assert node is not None
         store = node.keyspace.stores["default"]
@@ -60,7 +60,7 @@ def values(value: bytes) -> list[bytes]:
 
 
 @pytest.mark.parametrize("joins", ["behind", "before"])
-def test_what_was_written_while_the_clock_was_ahead_has_copies_once_it_is_right(joins: str) -> None:
+def test_writes_under_a_fast_clock_replicate_after_it_is_corrected(joins: str) -> None:
     cluster = Clocked(HOUR)
     first = cluster.world.hosts[1]
     assert cluster.ask(1, b"MSET", *values(b"v")) == b"OK"
@@ -73,7 +73,7 @@ def test_what_was_written_while_the_clock_was_ahead_has_copies_once_it_is_right(
         cluster.join()
     cluster.run(15.0)
     assert cluster.held(2) == dict.fromkeys(KEYS, b"v")
-    # What is written from now on has them at once.
+    # New writes replicate at once.
     assert cluster.ask(1, b"SET", KEYS[0], b"new") == b"OK"
     assert cluster.held(2)[KEYS[0]] == b"new"
     first.die()
@@ -81,14 +81,14 @@ def test_what_was_written_while_the_clock_was_ahead_has_copies_once_it_is_right(
     assert cluster.ask(2, b"MGET", *KEYS) == [b"new", *[b"v"] * (len(KEYS) - 1)]
 
 
-def test_while_the_clock_is_ahead_of_most_others_writes_are_refused_and_reads_are_not() -> None:
+def test_node_with_a_clock_ahead_of_the_majority_refuses_writes_but_not_reads() -> None:
     cluster = Clocked(0.0, HOUR, 0.0)
     wrong = cluster.world.hosts[2]
     own = [key for key in KEYS if cluster.primary_of(key) == 2]
     refusals = [cluster.ask(asked, b"SET", own[0], b"v") for asked in (1, 2)]
     assert all(str(refusal).startswith("CLOCKAHEAD the clock of this node is 3600 seconds ahead") for refusal in refusals)
     assert cluster.ask(2, b"GET", own[0]) is None
-    # Other nodes take theirs, whoever is asked.
+    # Writes for other primaries succeed through any node.
     other = next(key for key in KEYS if cluster.primary_of(key) == 1)
     assert cluster.ask(2, b"SET", other, b"v") == b"OK"
     wrong.ahead = 10.0
@@ -102,18 +102,18 @@ def test_one_node_whose_clock_is_behind_stops_no_other() -> None:
     assert cluster.ask(1, b"MSET", *values(b"v")) == b"OK"
 
 
-def test_a_clock_that_is_set_wrong_is_not_taken_for_one_that_is_right_again() -> None:
+def test_clock_set_back_wrongly_is_not_treated_as_a_correction() -> None:
     cluster = Clocked(0.0, 0.0, 0.0)
     own = next(key for key in KEYS if cluster.primary_of(key) == 2)
     assert cluster.ask(2, b"SET", own, b"1") == b"OK"
     cluster.world.hosts[2].ahead = -HOUR
     cluster.run(2.0)
-    # Its stamps go on from where they were, and so others take what it writes.
+    # Its stamps keep increasing, so the replicas accept its writes.
     assert cluster.ask(2, b"SET", own, b"2") == b"OK"
     assert [cluster.held(number)[own] for number in (1, 2, 3)] == [b"2"] * 3
 
 
-def test_a_flush_is_refused_whole_while_clocks_are_too_far_apart() -> None:
+def test_flush_is_refused_while_clocks_are_too_far_apart() -> None:
     cluster = Clocked(0.0, 0.0, 0.0)
     assert cluster.ask(1, b"MSET", *values(b"v")) == b"OK"
     cluster.world.hosts[2].ahead = HOUR
@@ -127,7 +127,7 @@ def test_a_flush_is_refused_whole_while_clocks_are_too_far_apart() -> None:
     assert [cluster.held(number) for number in (1, 2, 3)] == [{KEYS[0]: b"new"}] * 3
 
 
-def test_all_clocks_that_were_ahead_together_are_set_right_one_after_the_other() -> None:
+def test_replicas_converge_when_fast_clocks_are_corrected_one_by_one() -> None:
     cluster = Clocked(HOUR, HOUR, HOUR)
     assert cluster.ask(1, b"MSET", *values(b"1")) == b"OK"
     assert cluster.ask(1, b"DEL", *KEYS[:20]) == 20
@@ -140,7 +140,7 @@ def test_all_clocks_that_were_ahead_together_are_set_right_one_after_the_other()
     assert [cluster.held(number) for number in (1, 2, 3)] == [expected] * 3
 
 
-def test_what_a_node_wrote_alone_under_a_wrong_clock_gives_way_to_what_others_have_written_since() -> None:
+def test_isolated_writes_under_a_fast_clock_lose_to_later_writes() -> None:
     cluster = Clocked(0.0, 0.0)
     one, two = cluster.world.hosts[1], cluster.world.hosts[2]
     two.die(keeps=True)

@@ -1,4 +1,4 @@
-"""A long value that a replica forwards does not travel back to it, and the replica has it all the same."""
+"""Value references: a large value that a replica forwards to the primary is not replicated back to it in full."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ VALUE = random.Random(1).randbytes(KEPT_VALUE_MIN_BYTES)
 
 
 class Counted(Asked):
-    """Three nodes, and how many bytes each has written to each."""
+    """Three nodes, with a count of the bytes sent between each pair."""
 
     def __init__(self, monkeypatch):
         super().__init__(3)
@@ -40,7 +40,7 @@ class Counted(Asked):
         return self.node(at).peering.link_to(peer).kept
 
     def copies(self, key):
-        """Return what all nodes have of a key, which must be the same."""
+        """Return a key's value, deadline and stamp, which must be equal on all nodes."""
         records = [self.node(number).keyspace.by_name("default").record(key) for number in (ASKED, PRIMARY, THIRD)]
         (copy,) = {(each.value, each.deadline, each.stamp) for each in records}
         return copy
@@ -57,7 +57,7 @@ def cluster(monkeypatch):
 @pytest.mark.parametrize(
     "words", [b"SET key value", b"SET key value EX 100 GET", b"SETEX key 100 value", b"MSET other 1 key value"]
 )
-def test_the_value_travels_once_to_each_node(cluster, words):
+def test_value_is_sent_once_to_each_node(cluster, words):
     named = {b"key": cluster.key, b"other": cluster.key + b"2", b"value": VALUE}
     cluster.ask(ASKED, *(named.get(word, word) for word in words.split()))
     value, deadline, _ = cluster.copies(cluster.key)
@@ -73,20 +73,20 @@ def test_each_value_of_a_command_gets_to_its_key(cluster):
     assert cluster.values_sent(PRIMARY, ASKED) == 0
 
 
-def test_a_small_change_behind_it_may_travel_as_its_command(cluster):
+def test_referenced_value_is_recorded_as_a_base_for_deltas(cluster):
     cluster.ask(ASKED, b"SET", cluster.key, VALUE)
     feed = cluster.node(PRIMARY).sharing.replication.replicator.feeds[ASKED]
     assert feed._acknowledged.of("default", cluster.key) == cluster.copies(cluster.key)[2]
 
 
-def test_another_value_of_the_same_hash_is_not_taken_for_it(cluster, monkeypatch):
+def test_hash_collision_is_not_treated_as_a_reference(cluster, monkeypatch):
     monkeypatch.setattr(value_references, "xxh3_64_intdigest", lambda value: 7)
     cluster.ask(ASKED, b"SET", cluster.key, b"!")
     cluster.ask(ASKED, b"APPEND", cluster.key, VALUE)
     assert cluster.copies(cluster.key)[0] == b"!" + VALUE
 
 
-def test_a_value_that_is_kept_no_longer_is_sent_whole_at_once(cluster):
+def test_unresolvable_reference_is_resent_in_full_at_once(cluster):
     kept = cluster.kept(ASKED, PRIMARY)
     kept.value_at = lambda reference: None
     cluster.begin(ASKED, b"SET", cluster.key, VALUE)
@@ -95,13 +95,13 @@ def test_a_value_that_is_kept_no_longer_is_sent_whole_at_once(cluster):
     assert cluster.values_sent(PRIMARY, ASKED) == 1
 
 
-def test_commands_whose_value_was_not_stored_are_let_go(cluster):
+def test_commands_whose_value_was_not_stored_are_released(cluster):
     cluster.ask(ASKED, b"SET", cluster.key, VALUE, b"XX")
     assert not cluster.kept(ASKED, PRIMARY)._sent
     assert not cluster.kept(PRIMARY, ASKED)._received
 
 
-def test_beyond_the_bound_values_come_back(cluster, monkeypatch):
+def test_values_over_the_limit_are_replicated_in_full(cluster, monkeypatch):
     monkeypatch.setattr(value_references, "KEPT_COMMANDS_MAX_BYTES", 3 * len(VALUE))
     values = {cluster.key + b"%d" % number: VALUE + b"%d" % number for number in range(4)}
     clients = [cluster.client(ASKED) for _ in values]
@@ -113,5 +113,5 @@ def test_beyond_the_bound_values_come_back(cluster, monkeypatch):
 
 
 @pytest.mark.parametrize("reference", [b"", bytes(12), b"\xff" * 12, bytes(13)])
-def test_what_names_nothing_is_no_value(cluster, reference):
+def test_invalid_reference_resolves_to_none(cluster, reference):
     assert cluster.kept(ASKED, PRIMARY).value_at(reference) is None

@@ -1,4 +1,4 @@
-"""Whole simulated nodes that freeze or lose one link: no slot gets two primaries, and no slot stays unserved."""
+"""Simulated nodes that freeze or lose one link: every slot keeps exactly one primary."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ class Cluster:
         return next(key for each in count() if primaries[slot_of(key := b"key%d" % each)] == number)
 
     def owned_slots(self) -> list[int]:
-        """Return for how many slots each node takes itself for the primary."""
+        """Return the number of slots that each node believes it owns."""
         return [sum(self.node(number).sharing.ring.view.owned) for number in self.world.hosts]
 
     def cut(self, one: int, other: int, *, one_way: bool = False) -> None:
@@ -174,7 +174,7 @@ def test_a_single_node_serves_at_once_after_a_stall() -> None:
     assert write == [b"OK"]
 
 
-def test_a_refusing_node_that_hears_the_leader_again_first_applies_what_it_missed() -> None:
+def test_refusing_node_catches_up_before_serving_after_a_partition() -> None:
     cluster = Cluster(3, "cluster.on_partition=refuse")
     key = cluster.key_of(3)
     cluster.world.wires.separate([3], [1, 2], one_way=False)

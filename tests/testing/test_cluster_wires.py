@@ -1,4 +1,4 @@
-"""What a simulated node's former starts have asked for comes to none of its later ones."""
+"""Callbacks of a simulated node's earlier boot never reach a later one."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from hypercache.testing.cluster.world import World
 
 
 @pytest.mark.parametrize("restarts", [False, True])
-def test_a_dial_that_fails_is_told_to_the_start_that_dialled_alone(restarts: bool) -> None:
+def test_dial_failure_is_reported_only_to_the_boot_that_dialled(restarts: bool) -> None:
     world = World(1, [128, 128], [0.0, 0.0], ("resp.databases=1",))
     world.start()
     world.clock.advance(1.0)

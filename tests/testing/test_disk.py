@@ -24,7 +24,7 @@ def contents(disk: SimulatedDisk) -> dict[str, bytes]:
     return {name: disk.read(name, 0, 1 << 20) for name in disk.names()}
 
 
-def test_what_is_appended_is_read() -> None:
+def test_basic_file_operations() -> None:
     disk = SimulatedDisk()
     file = disk.create("log-1.hc")
     file.append(b"abc")
@@ -44,14 +44,14 @@ def test_what_is_appended_is_read() -> None:
             call("log-2.hc")
 
 
-def test_a_reserved_file_is_zeros_that_appending_replaces() -> None:
+def test_preallocated_file_is_zeros_that_appends_overwrite() -> None:
     disk = SimulatedDisk()
     disk.create("log-1.hc", 10).append(b"abc")
     assert disk.read("log-1.hc", 0, 99) == b"abc" + bytes(7)
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_what_was_synced_survives_every_crash(seed: int) -> None:
+def test_synced_data_survives_every_crash(seed: int) -> None:
     disk = written(SimulatedDisk())
     disk.open("log-1.hc").append(b" and more")
     left = contents(disk.crash(random.Random(seed)))["log-1.hc"]
@@ -77,7 +77,7 @@ def test_unsynced_bytes_are_lost_kept_torn_or_zeros() -> None:
     assert outcomes == {"lost", "kept", "torn", "holes"}
 
 
-def test_in_a_reserved_place_whole_sectors_are_kept_or_not() -> None:
+def test_preallocated_sectors_survive_a_crash_whole_or_not_at_all() -> None:
     kinds = set()
     for seed in SEEDS:
         disk = SimulatedDisk()
@@ -92,7 +92,7 @@ def test_in_a_reserved_place_whole_sectors_are_kept_or_not() -> None:
     assert {(0, 0, 0), (120, 0, 0), (0, 120, 0), (120, 120, 0)} <= kinds
 
 
-def test_names_are_durable_only_with_the_directory() -> None:
+def test_names_are_durable_only_after_a_directory_sync() -> None:
     found = set()
     for seed in SEEDS:
         disk = written(SimulatedDisk())
@@ -109,7 +109,7 @@ def test_names_are_durable_only_with_the_directory() -> None:
     assert disk.crash(random.Random(1)).names() == []
 
 
-def test_without_luck_a_crash_keeps_nothing_unsynced() -> None:
+def test_crash_with_keep_zero_loses_all_unsynced_data() -> None:
     for seed in SEEDS:
         disk = written(SimulatedDisk())
         disk.open("log-1.hc").append(b"more")
@@ -117,7 +117,7 @@ def test_without_luck_a_crash_keeps_nothing_unsynced() -> None:
         assert contents(disk.crash(random.Random(seed), keep=0.0)) == {"log-1.hc": b"synced"}
 
 
-def test_a_dead_disk_answers_nobody() -> None:
+def test_crashed_disk_fails_every_call() -> None:
     disk = written(SimulatedDisk())
     file = disk.open("log-1.hc")
     disk.crash(random.Random(1))
@@ -126,7 +126,7 @@ def test_a_dead_disk_answers_nobody() -> None:
             call()
 
 
-def test_a_disk_is_clean_when_all_that_is_there_is_durable() -> None:
+def test_disk_is_clean_when_everything_is_durable() -> None:
     disk = SimulatedDisk()
     assert disk.clean
     file = disk.create("log-1.hc")
@@ -142,7 +142,7 @@ def test_a_disk_is_clean_when_all_that_is_there_is_durable() -> None:
     assert not disk.clean
 
 
-def test_a_disk_without_room_takes_a_part_and_says_so() -> None:
+def test_append_beyond_capacity_is_partial_and_raises_enospc() -> None:
     disk = SimulatedDisk(capacity=10)
     file = disk.create("log-1.hc")
     file.append(b"12345678")
@@ -156,7 +156,7 @@ def test_a_disk_without_room_takes_a_part_and_says_so() -> None:
     file.append(b"ab")
 
 
-def test_a_full_disk_takes_nothing_even_where_a_place_is_reserved() -> None:
+def test_full_disk_refuses_appends_to_preallocated_files_too() -> None:
     disk = SimulatedDisk()
     file = disk.create("log-1.hc", 100)
     disk.full = True
@@ -166,7 +166,7 @@ def test_a_full_disk_takes_nothing_even_where_a_place_is_reserved() -> None:
     file.append(b"ab")
 
 
-def test_after_a_failed_sync_nothing_of_the_file_becomes_durable_any_more() -> None:
+def test_failed_sync_makes_later_syncs_of_the_file_ineffective() -> None:
     disk = written(SimulatedDisk())
     file = disk.open("log-1.hc")
     file.append(b"more")
@@ -179,19 +179,19 @@ def test_after_a_failed_sync_nothing_of_the_file_becomes_durable_any_more() -> N
     assert contents(disk.crash(random.Random(1))) == {"log-1.hc": b"synced"}
 
 
-def test_a_bad_disk_flips_bits_that_were_durable() -> None:
+def test_damage_flips_durable_bits() -> None:
     disk = written(SimulatedDisk())
     disk.damage("log-1.hc", 0, 0x20)
     assert contents(disk.crash(random.Random(1))) == {"log-1.hc": b"Synced"}
 
 
-def test_kinds_of_files_go_without_their_numbers() -> None:
+def test_file_kind_omits_numbers() -> None:
     assert kind_of("log-0000000012.hc") == "log"
     assert kind_of("snapshot-1-2.hc") == "snapshot"
     assert kind_of("snapshot-own.part") == "snapshot.part"
 
 
-def test_a_strike_kills_at_the_named_point_and_nothing_happens_behind_it() -> None:
+def test_crash_point_raises_and_blocks_later_operations() -> None:
     points = CrashPoints()
     disk = SimulatedDisk(points)
     file = disk.create("log-1.hc")
@@ -202,14 +202,14 @@ def test_a_strike_kills_at_the_named_point_and_nothing_happens_behind_it() -> No
         file.append(b"b")
     assert struck == ["append log"]
     assert disk.size("log-1.hc") == 1
-    # What catches the exception to clean up is dead as well.
+    # Cleanup code that catches the exception fails too.
     with pytest.raises(SimulatedCrash):
         disk.remove("log-1.hc")
     points.spare()
     disk.remove("log-1.hc")
 
 
-def test_a_strike_without_a_name_counts_every_point() -> None:
+def test_unnamed_crash_counts_every_point() -> None:
     points = CrashPoints()
     passed = points.count()
     disk = SimulatedDisk(points)

@@ -1,4 +1,4 @@
-"""Each promise, broken once: the invariants say so, and are silent about the same without the fault."""
+"""The Raft invariant checker: it reports each violation, and accepts the same steps without it."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def entries(*terms: int) -> list[LogEntry]:
 
 
 class Node:
-    """A core whose fields a test sets as it likes."""
+    """A Raft core whose fields the test sets directly."""
 
     def __init__(self, node_id: int, terms: Sequence[int], term: int, snapshot: SnapshotMeta) -> None:
         self.id = node_id
@@ -78,7 +78,7 @@ def broken(text: str, action: Callable[[], object]) -> None:
         action()
 
 
-def test_one_leader_a_term() -> None:
+def test_one_leader_per_term() -> None:
     group = Group([], [], [])
     group.lead(1, 6)
     group.lead(2, 7)
@@ -86,7 +86,7 @@ def test_one_leader_a_term() -> None:
     assert group.invariants.violation is not None
 
 
-def test_a_vote_is_durable_before_it_leaves() -> None:
+def test_vote_is_durable_before_it_is_sent() -> None:
     group = Group([], [], [])
     broken("votes for 2 in term 6 before", lambda: group.say(1, 2, VoteResponse(6, True)))
     broken("votes for 1 in term 6 before", lambda: group.say(1, 2, VoteRequest(6, 1, 0, 0)))
@@ -95,7 +95,7 @@ def test_a_vote_is_durable_before_it_leaves() -> None:
     group.say(1, 2, VoteResponse(6, True))
 
 
-def test_a_vote_that_is_written_but_not_synced_is_none() -> None:
+def test_unsynced_vote_is_not_durable() -> None:
     group = Group([], [], [])
     group.nodes[1].synced = False
     group.write(1, state=HardState(6, 2))
@@ -105,7 +105,7 @@ def test_a_vote_that_is_written_but_not_synced_is_none() -> None:
     group.say(1, 2, VoteResponse(6, True))
 
 
-def test_one_vote_a_term_over_restarts() -> None:
+def test_one_vote_per_term_across_restarts() -> None:
     group = Group([], [], [])
     group.write(1, state=HardState(6, 2))
     group.say(1, 2, VoteResponse(6, True))
@@ -118,7 +118,7 @@ def test_one_vote_a_term_over_restarts() -> None:
     broken("after it voted for another", lambda: group.say(1, 3, VoteResponse(6, True)))
 
 
-def test_a_node_with_a_new_disk_is_somebody_new() -> None:
+def test_node_with_a_new_disk_may_vote_again() -> None:
     group = Group([1], [1], [1])
     group.write(1, state=HardState(6, 2))
     group.say(1, 2, VoteResponse(6, True))
@@ -129,7 +129,7 @@ def test_a_node_with_a_new_disk_is_somebody_new() -> None:
     group.say(1, 3, VoteResponse(6, True))
 
 
-def test_a_success_is_durable_before_it_leaves() -> None:
+def test_entries_are_durable_before_they_are_acknowledged() -> None:
     group = Group([], [], [])
     broken("entry 1 of term 5 before", lambda: group.say(1, 2, AppendResponse(5, True, 1, 5)))
     group.say(1, 2, AppendResponse(5, False, 1, 5))
@@ -151,7 +151,7 @@ def test_a_snapshot_is_durable_before_it_is_confirmed() -> None:
     group.say(1, 2, SnapshotResponse(5, True, HAVE_ALL))
 
 
-def test_logs_that_hold_an_entry_are_the_same_up_to_it() -> None:
+def test_log_matching() -> None:
     group = Group([], [], [])
     group.write(1, 1, [1, 2])
     group.write(2, 1, [1, 2])
@@ -160,13 +160,13 @@ def test_logs_that_hold_an_entry_are_the_same_up_to_it() -> None:
     broken("log matching: entry 1 of term 1 is", lambda: group.invariants.writing(3, [other]))
 
 
-def test_what_is_committed_is_on_a_majoritys_disks() -> None:
+def test_committed_entries_are_durable_on_a_majority() -> None:
     group = Group([5, 5], [5], [])
     group.commit(1, 1)
     broken(r"which only \[1\] have durably", lambda: group.commit(1, 2))
 
 
-def test_what_is_committed_needs_both_majorities_of_a_joint_configuration() -> None:
+def test_joint_configuration_commits_need_both_majorities() -> None:
     joint = Configuration((1, 2, 3), (3, 4, 5))
     group = Group([5], [5], [], [], [], configuration=joint)
     broken(r"which only \[1, 2\] have durably", lambda: group.commit(1, 1))
@@ -179,7 +179,7 @@ def test_learners_do_not_count() -> None:
     broken(r"which only \[1, 4\] have durably", lambda: group.commit(1, 1))
 
 
-def test_nobody_can_be_elected_without_what_is_committed() -> None:
+def test_node_without_a_committed_entry_cannot_be_electable() -> None:
     """Figure 8 of the Raft paper: a majority has entry 2 of term 2, and node 5 with one of term 3 still wins."""
     five = Configuration((1, 2, 3, 4, 5))
     group = Group([1, 2, 4], [1, 2], [1, 2], [1], [1, 3], configuration=five)
@@ -188,7 +188,7 @@ def test_nobody_can_be_elected_without_what_is_committed() -> None:
     group.commit(1, 3)
 
 
-def test_two_nodes_commit_the_same() -> None:
+def test_nodes_commit_the_same_entries() -> None:
     group = Group([5], [5], [4])
     group.commit(1, 1)
     broken("commits term 4 at 1, where term 5 was committed", lambda: group.commit(3, 1))
@@ -213,7 +213,7 @@ def test_the_term_never_falls() -> None:
     broken("term falls from 6 to 5", lambda: group.check(1))
 
 
-def test_a_leader_has_what_was_committed_before() -> None:
+def test_leader_completeness() -> None:
     group = Group([5], [5], [])
     group.commit(1, 1)
     broken("leader completeness: node 3 leads term 6 without entry 1", lambda: group.lead(3, 6))
@@ -222,20 +222,20 @@ def test_a_leader_has_what_was_committed_before() -> None:
     group.lead(2, 6)
 
 
-def test_a_leader_of_an_earlier_term_that_hears_of_its_votes_late_may_lack_it() -> None:
+def test_late_elected_leader_of_an_earlier_term_may_lack_commits() -> None:
     group = Group([5], [5], [])
     group.commit(1, 1)
     group.lead(3, 4)
 
 
-def test_what_was_durable_is_found_again() -> None:
+def test_durable_entries_survive_a_restart() -> None:
     group = Group([4, 5], [], [])
     group.write(1, 3, [5])
     group.invariants.ended(1)
     broken("lost entry 3: it had term 5 durably, and found -2", lambda: group.start(1, [4, 5]))
 
 
-def test_what_was_being_replaced_may_be_there_or_not() -> None:
+def test_entries_being_overwritten_in_a_crash_may_be_old_new_or_missing() -> None:
     for found in ([4, 5], [4, 6], [4]):
         group = Group([4, 5], [], [])
         group.invariants.writing(1, [Ready(1, first_index=2, entries=tuple(entries(6)))])
@@ -247,7 +247,7 @@ def test_what_was_being_replaced_may_be_there_or_not() -> None:
     broken("lost entry 1", lambda: group.start(1, []))
 
 
-def test_what_a_full_disk_refused_counts_for_nothing() -> None:
+def test_write_refused_by_a_full_disk_does_not_count() -> None:
     group = Group([4, 5], [], [])
     refused = [Ready(1, first_index=2, entries=tuple(entries(6)))]
     group.invariants.writing(1, refused)
@@ -256,7 +256,7 @@ def test_what_a_full_disk_refused_counts_for_nothing() -> None:
     broken("lost entry 2", lambda: group.start(1, [4]))
 
 
-def test_a_snapshot_is_found_again() -> None:
+def test_snapshot_survives_a_restart() -> None:
     group = Group([], [], [])
     snapshot = SnapshotMeta(3, 2, THREE)
     group.invariants.committed += [2, 2, 2]
@@ -270,7 +270,7 @@ def test_a_snapshot_is_found_again() -> None:
     broken("lost its snapshot", lambda: group.start(1))
 
 
-def test_a_snapshot_stands_for_what_was_committed_and_has_its_configuration() -> None:
+def test_snapshot_matches_the_committed_log_and_configuration() -> None:
     group = Group([5], [5], [])
     group.commit(1, 1)
     raft = group.nodes[1].raft
@@ -293,14 +293,14 @@ def test_a_proposal_is_prepared_once_and_before_it_is_applied() -> None:
     broken("no leader prepared", lambda: group.invariants.applied(1, 1, 8, prepared=False))
 
 
-def test_a_proposal_is_applied_at_one_place() -> None:
+def test_proposal_is_applied_at_one_index() -> None:
     group = Group([5, 5], [5, 5], [])
     group.invariants.applied(1, 1, 8, prepared=True)
     group.invariants.applied(2, 1, 8, prepared=True)
     broken("proposal 8 is applied twice: at 1, and by node 2 at 2", lambda: group.invariants.applied(2, 2, 8, prepared=True))
 
 
-def test_what_was_refused_is_not_applied() -> None:
+def test_refused_proposal_is_not_applied() -> None:
     group = Group([5], [5], [])
     group.invariants.refused(8)
     broken("which was refused", lambda: group.invariants.applied(1, 1, 8, prepared=True))
@@ -322,25 +322,25 @@ class Applying(Group):
         self.check(node)
 
 
-def test_all_apply_the_same_at_the_same_place() -> None:
+def test_state_machine_safety() -> None:
     group = Applying()
     group.apply(1, 2, 8, 9)
     broken("state machine safety: node 2 applies proposal 7 at 1", lambda: group.apply(2, 1, 7))
 
 
-def test_nobody_leaves_a_proposal_out() -> None:
+def test_no_proposal_is_skipped() -> None:
     group = Applying()
     group.apply(1, 2, 8, 9)
     broken("state machine safety: node 2 applies proposal 0 at 1", lambda: group.apply(2, 2, 9))
 
 
-def test_a_proposal_is_not_applied_ahead_of_its_turn() -> None:
+def test_proposal_is_not_applied_out_of_order() -> None:
     group = Applying()
     group.invariants.applied(1, 2, 9, prepared=True)
     broken("out of turn", lambda: group.apply(1, 1, 8))
 
 
-def test_equal_places_have_equal_states() -> None:
+def test_equal_indexes_have_equal_states() -> None:
     group = Applying()
     group.apply(1, 2, 8, 9, digest=17)
     broken("state as of 2 is not that of others", lambda: group.apply(2, 2, 8, 9, digest=18))
@@ -365,7 +365,7 @@ def test_nothing_is_applied_before_it_is_committed_and_on_the_own_disk() -> None
     broken("which its disk does not have", lambda: group.apply(3, 2, 8, 9))
 
 
-def test_what_was_applied_stays_applied() -> None:
+def test_applied_index_never_falls() -> None:
     group = Applying()
     group.apply(1, 2, 8, 9)
     broken("applied 2, and then 1", lambda: group.apply(1, 1))

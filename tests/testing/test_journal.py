@@ -33,7 +33,7 @@ class Bench:
         self.journal.run(work, lambda result, fault: self.events.append(("done", result or fault, self.clock.seconds())))
 
 
-def test_work_is_done_in_order_one_at_a_time_and_told_of_later() -> None:
+def test_jobs_run_serially_and_complete_later() -> None:
     bench = Bench()
     bench.run("a")
     bench.run("b")
@@ -42,7 +42,7 @@ def test_work_is_done_in_order_one_at_a_time_and_told_of_later() -> None:
     assert bench.events == [("work", "a", 1.0), ("done", "a", 1.5), ("work", "b", 2.0), ("done", "b", 2.5)]
 
 
-def test_what_work_raises_is_told() -> None:
+def test_job_exception_is_passed_to_the_callback() -> None:
     bench = Bench()
     error = OSError()
     bench.run("a", error)
@@ -50,7 +50,7 @@ def test_what_work_raises_is_told() -> None:
     assert bench.events[-1] == ("done", error, 1.5)
 
 
-def test_a_stopped_journal_does_and_tells_nothing_more() -> None:
+def test_stopped_journal_runs_no_jobs_or_callbacks() -> None:
     bench = Bench()
     bench.run("a")
     bench.run("b")
@@ -68,7 +68,7 @@ def test_a_stopped_journal_does_and_tells_nothing_more() -> None:
         ("journal told", [("work", "a", 1.0), ("done", "a", 1.5)]),
     ],
 )
-def test_a_crash_strikes_before_work_after_it_and_after_it_was_told(point: str, left: list[Any]) -> None:
+def test_crash_points_before_the_job_after_it_and_after_its_callback(point: str, left: list[Any]) -> None:
     bench = Bench()
     bench.points.strike(1, point)
     bench.run("a")

@@ -1,4 +1,4 @@
-"""The checker on histories that are known good, and known bad."""
+"""The linearizability checker on known good and bad histories."""
 
 from __future__ import annotations
 
@@ -155,7 +155,7 @@ def test_a_bad_history_is_rejected(lines: tuple[str, ...]) -> None:
     assert find_violation(history) is not None
 
 
-def test_what_certainly_failed_took_no_effect() -> None:
+def test_failed_operation_has_no_effect() -> None:
     history = History(lambda: 0.0)
     history.failed(history.begin(1, b"k", ("set", b"1")))
     history.ok(history.begin(1, b"k", ("get",)), None)
@@ -164,7 +164,7 @@ def test_what_certainly_failed_took_no_effect() -> None:
     assert find_violation(history.operations()) is not None
 
 
-def test_what_never_ended_is_unknown() -> None:
+def test_unfinished_operation_is_unknown() -> None:
     history = History(lambda: 0.0)
     history.begin(1, b"k", ("set", b"1"))
     history.ok(history.begin(2, b"k", ("get",)), None)
@@ -173,14 +173,14 @@ def test_what_never_ended_is_unknown() -> None:
     assert find_violation(history.operations()) is None
 
 
-def test_events_are_in_the_order_of_their_recording_where_the_clock_stands_still() -> None:
+def test_events_with_equal_times_keep_their_recording_order() -> None:
     history = History(lambda: 5.0)
     history.ok(history.begin(1, b"k", ("set", b"1")), True)
     history.ok(history.begin(2, b"k", ("get",)), None)
     assert find_violation(history.operations()) is not None
 
 
-def test_keys_are_judged_apart() -> None:
+def test_keys_are_checked_independently() -> None:
     history = History(lambda: 0.0)
     for key in (b"a", b"b"):
         history.ok(history.begin(1, key, ("set", b"1")), True)
@@ -231,13 +231,13 @@ def test_a_violation_names_the_answer_that_ends_the_shortest_bad_prefix() -> Non
         assert words in told
 
 
-def test_a_search_that_takes_too_long_says_that_it_does_not_know() -> None:
+def test_search_over_the_step_limit_is_undecided() -> None:
     history = written(*["[set:1=ok] [get=1] [set:2=ok] [get=2]"])
     with pytest.raises(UndecidedError, match="4 operations on b'k' are not ordered in 3 steps"):
         find_violation(history, steps_max=3)
 
 
-def test_a_history_is_kept_and_read_back() -> None:
+def test_history_round_trips() -> None:
     history = History(iter(range(100)).__next__)
     history.ok(history.begin(1, b"k", ("set", b"\xff")), True)
     history.failed(history.begin(1, b"k", ("get",)))

@@ -1,4 +1,4 @@
-"""The checker on histories that chance made: a register's own are accepted, changed ones judged as by trying all orders."""
+"""The linearizability checker on random histories, compared with a brute-force check."""
 
 from __future__ import annotations
 
@@ -21,19 +21,19 @@ RESULTS = (None, True, False, 1, 2, 3, b"1", b"2", b"3", b"4", b"5")
 
 
 @pytest.mark.parametrize("seed", range(15))
-def test_what_a_register_did_is_accepted(seed: int) -> None:
+def test_history_of_a_real_register_is_accepted(seed: int) -> None:
     rng = random.Random(seed)
     operations = made(rng, count=300, clients=rng.choice((1, 2, 5, 10)), unknown=rng.choice((0.0, 0.02, 0.2)))
     assert find_violation(operations) is None
 
 
 @pytest.mark.parametrize("seed", range(15))
-def test_a_value_that_nobody_wrote_or_that_was_overwritten_before_the_read_is_rejected(seed: int) -> None:
+def test_read_of_an_unwritten_or_overwritten_value_is_rejected(seed: int) -> None:
     rng = random.Random(seed)
     operations = made(rng, count=300, clients=4, unknown=0.02, calls=[("get",), ("set", b"")], unique=True)
     reads = [at for at, each in enumerate(operations) if each.call == ("get",) and each.outcome is Outcome.OK]
     assert find_violation(changed(operations, rng.choice(reads), b"nobody's")) is not None
-    # A write before the read asks whose value was overwritten by a write that began after it ended and ended before the read began.
+    # Pick a write that a later write fully overwrote before the read began.
     late = operations[reads[-1]]
     writes = [each for each in operations if each.call[0] == "set" and each.end < late.start]
     stale = next(first for first in writes if any(first.end < other.start for other in writes))
@@ -42,7 +42,7 @@ def test_a_value_that_nobody_wrote_or_that_was_overwritten_before_the_read_is_re
 
 @st.composite
 def small_histories(draw: st.DrawFn) -> list[Operation]:
-    """Up to six operations anywhere, with any answers."""
+    """Generate up to six operations with arbitrary timing and results."""
     count = draw(st.integers(1, 6))
     places = draw(st.permutations(range(2 * count)))
     operations = []
@@ -58,13 +58,13 @@ def small_histories(draw: st.DrawFn) -> list[Operation]:
 
 @settings(max_examples=100, deadline=None)
 @given(small_histories())
-def test_any_small_history_is_judged_as_by_trying_all_orders(operations: list[Operation]) -> None:
+def test_small_histories_match_brute_force(operations: list[Operation]) -> None:
     assert (find_violation(operations) is None) == linearizable_by_trying_all(operations)
 
 
 @settings(max_examples=100, deadline=None)
 @given(st.integers(0, 1 << 32), st.integers(0, 5), st.sampled_from(RESULTS))
-def test_a_changed_answer_is_judged_as_by_trying_all_orders(seed: int, at: int, result: object) -> None:
+def test_histories_with_a_changed_result_match_brute_force(seed: int, at: int, result: object) -> None:
     operations = made(random.Random(seed), count=6, clients=4, unknown=0.15)
     if operations[at].outcome is Outcome.OK:
         operations = changed(operations, at, result)
@@ -72,7 +72,7 @@ def test_a_changed_answer_is_judged_as_by_trying_all_orders(seed: int, at: int, 
 
 
 def shortest_bad_prefix(operations: list[Operation]) -> int:
-    """Return the answer's place at which a history stops being linearizable."""
+    """Return the position of the response at which a history stops being linearizable."""
     ends = sorted(each.end for each in operations if each.outcome is Outcome.OK)
     return next((end for end in ends if not linearizable_by_trying_all(operations, end)), NEVER)
 

@@ -1,4 +1,4 @@
-"""The simulator finds bugs that are planted on purpose: at least 95 % of them, each within a bounded number of runs."""
+"""The Raft simulator finds at least 95% of the mutants, each within a limited number of runs."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ pytestmark = pytest.mark.trial
 
 RUNS = 60
 FOUND_SHARE = 0.95
-# Where most runs leave a kind of trouble out: who looks for the bug by hand would choose the same kind.
+# Targeted scenarios for mutants whose trigger most random runs lack. A manual search would choose the same.
 SCENARIOS = {
     "commits_entries_of_earlier_terms": simulation.elections,
     "follows_leaders_of_earlier_terms": simulation.elections,
@@ -30,21 +30,21 @@ SCENARIOS = {
     "an_old_snapshot_replaces_a_newer_log": simulation.snapshots,
 }
 HARD = frozenset({"counts_votes_of_earlier_terms"})
-"""Not found within that many runs: a vote must be late by a whole campaign, and decide the next one."""
+"""Not found within RUNS: a vote must be delayed by a whole campaign, and decide the next one."""
 
 
 def runs_until_found(name: str) -> int:
-    """Return how many runs it takes to find a mutant; 0 where it is not found."""
+    """Return the number of runs needed to find a mutant, or 0 if it is not found."""
     scenario = SCENARIOS.get(name, simulation.scenario_of)
     return MUTANTS.runs_until_found(name, RUNS, lambda seed: simulate(seed, 60.0, scenario(seed)))
 
 
 @pytest.mark.parametrize("name", [name for name in MUTANTS if name not in HARD])
-def test_a_planted_bug_is_found(name: str) -> None:
+def test_mutant_is_found(name: str) -> None:
     assert runs_until_found(name)
 
 
-def test_nearly_all_are_found_and_they_are_many() -> None:
+def test_mutant_count_and_detection_rate() -> None:
     assert len(MUTANTS) >= 30
     assert len(MUTANTS) - len(HARD) >= FOUND_SHARE * len(MUTANTS)
 

@@ -28,7 +28,7 @@ class Wire:
         return [number for _, _, number in self.came]
 
 
-def test_a_quiet_network_brings_everything_once_and_not_in_order() -> None:
+def test_network_without_faults_delivers_once_and_reorders() -> None:
     wire = Wire()
     wire.send(100)
     assert wire.came == []
@@ -37,7 +37,7 @@ def test_a_quiet_network_brings_everything_once_and_not_in_order() -> None:
     assert numbers != sorted(numbers)
 
 
-def test_a_lossy_network_loses_its_share() -> None:
+def test_loss_rate() -> None:
     wire = Wire()
     wire.network.loss = 0.3
     wire.send(2000)
@@ -46,7 +46,7 @@ def test_a_lossy_network_loses_its_share() -> None:
     assert wire.network.lost == 2000 - len(wire.came)
 
 
-def test_a_doubling_network_brings_some_twice_but_no_proposal() -> None:
+def test_duplication_applies_to_all_messages_but_proposals() -> None:
     wire = Wire()
     wire.network.doubling = 0.5
     wire.send(1000)
@@ -68,7 +68,7 @@ def test_a_stray_message_takes_ten_times_as_long() -> None:
 
 
 @pytest.mark.parametrize("one_way", [False, True])
-def test_a_cut_stops_one_direction_or_both_and_nobody_else(one_way: bool) -> None:
+def test_partition_blocks_one_or_both_directions_of_its_pairs_only(one_way: bool) -> None:
     wire = Wire()
     pairs = wire.network.separate([1], [1, 2, 3], one_way=one_way)
     for sender, to in ((1, 2), (2, 1), (3, 1), (2, 3)):
@@ -80,7 +80,7 @@ def test_a_cut_stops_one_direction_or_both_and_nobody_else(one_way: bool) -> Non
     assert (1, 2, 0) in (wire.numbers() and wire.came)
 
 
-def test_mending_one_cut_leaves_another() -> None:
+def test_healing_one_partition_leaves_another() -> None:
     wire = Wire()
     first = wire.network.separate([1], [2])
     second = wire.network.separate([1], [2, 3])
@@ -90,7 +90,7 @@ def test_mending_one_cut_leaves_another() -> None:
     assert not wire.network.cut
 
 
-def test_equal_seeds_give_equal_fates() -> None:
+def test_equal_seeds_give_equal_deliveries() -> None:
     fates = []
     for seed in (1, 1, 2):
         wire = Wire(seed)

@@ -1,4 +1,4 @@
-"""Whole simulated data planes: equal seeds give equal runs, and many seeds break no promise."""
+"""The quorum simulator: runs are deterministic, and invariants hold for many seeds."""
 
 from __future__ import annotations
 
@@ -45,24 +45,24 @@ def test_runs_are_equal_in_every_process() -> None:
     assert len(digests) == 1
 
 
-def test_with_nothing_wrong_everybody_is_answered_at_once() -> None:
+def test_without_faults_all_clients_are_answered_promptly() -> None:
     scenario = DataScenario(nodes=3, replicas=3, slots=3, faults=data_only(every=1.0, jump=0.01, naps=0.0), ttl=0.0)
     outcome = simulate_data(1, scenario=scenario)
     assert outcome.committed == 2
     assert outcome.answered > 0.9 * DATAPLANE_SECONDS * scenario.clients / (scenario.think + 0.03)
 
 
-def test_some_seeds_break_no_promise_and_clients_are_answered() -> None:
+def test_invariants_hold_for_some_seeds_and_clients_are_answered() -> None:
     hold(range(SEEDS_FEW), jobs=1)
 
 
 @pytest.mark.trial
-def test_many_seeds_break_no_promise(seed: int) -> None:
+def test_invariants_hold_for_many_seeds(seed: int) -> None:
     hold(range(seed, seed + SEEDS), jobs=1)
 
 
 @pytest.mark.long
-def test_very_many_seeds_break_no_promise(seed: int) -> None:
+def test_invariants_hold_for_very_many_seeds(seed: int) -> None:
     hold(range(seed + SEEDS, seed + SEEDS_LONG), jobs=os.cpu_count() or 1)
 
 
@@ -80,7 +80,7 @@ def test_a_failure_names_its_seed_and_how_to_run_it_again() -> None:
     assert "not linearizable" in str(caught.value)
 
 
-def test_the_command_line_runs_them(capsys: pytest.CaptureFixture[str]) -> None:
+def test_command_line_runs_the_quorum_simulator(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["--dataplane", "--seeds", "0-3", "--jobs", "1"]) == 0
     assert capsys.readouterr().out.startswith("4 runs, ")
     assert main(["--dataplane", "--seed", "3"]) == 0

@@ -1,4 +1,4 @@
-"""The simulated data plane finds bugs that are planted on purpose in the rules, each within a bounded number of runs."""
+"""The quorum simulator finds every mutant within a limited number of runs."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from .quorum_mutants import MUTANTS
 
 pytestmark = pytest.mark.trial
 
-# The rarest of them show in one run of a hundred.
+# The rarest mutants show in 1 run of 100.
 RUNS = 500
 SCENARIOS = {
     simulation.failovers: (
@@ -55,17 +55,17 @@ CHOSEN = {name: scenario for scenario, names in SCENARIOS.items() for name in na
 
 
 def runs_until_found(name: str) -> int:
-    """Return how many runs it takes to find a mutant; 0 where it is not found."""
+    """Return the number of runs needed to find a mutant, or 0 if it is not found."""
     return MUTANTS.runs_until_found(name, RUNS, lambda seed: simulate_data(seed, scenario=CHOSEN[name](seed)))
 
 
-def test_every_mutant_has_a_scenario_that_looks_for_it() -> None:
+def test_every_mutant_has_a_scenario() -> None:
     assert set(CHOSEN) == set(MUTANTS)
     assert len(MUTANTS) >= 25
 
 
 @pytest.mark.parametrize("name", list(MUTANTS))
-def test_a_planted_bug_is_found(name: str) -> None:
+def test_mutant_is_found(name: str) -> None:
     assert runs_until_found(name)
 
 

@@ -1,4 +1,4 @@
-"""Whole groups: equal seeds, crashes at every named point, and many seeds without a broken promise."""
+"""The Raft simulator: determinism, crashes at every named point, and invariants over many seeds."""
 
 from __future__ import annotations
 
@@ -72,7 +72,7 @@ def test_a_group_elects_a_leader_and_answers() -> None:
     assert read == [max(cell_answer(answer).version for answer in answers)]
 
 
-def test_who_asks_a_dead_node_hears_that_it_was_not_done_and_who_waits_for_one_that_nothing_is_known() -> None:
+def test_proposal_is_unknown_if_its_node_dies_and_refused_if_already_dead() -> None:
     group = group_of(1)
     group.start()
     assert group.run_until(lambda: group.leader is not None, 10)
@@ -88,7 +88,7 @@ def test_who_asks_a_dead_node_hears_that_it_was_not_done_and_who_waits_for_one_t
     assert errors == [OutcomeUnknownError, NotLeaderError]
 
 
-def test_a_sleeping_node_does_what_came_meanwhile_when_it_wakes() -> None:
+def test_paused_node_catches_up_when_it_wakes() -> None:
     group = group_of(1)
     group.start()
     assert group.run_until(lambda: group.leader is not None, 10)
@@ -130,7 +130,7 @@ def test_different_seeds_differ() -> None:
     assert simulate(1, 30, traced=True).digest != simulate(2, 30, scenario_of(1), traced=True).digest
 
 
-def test_a_failure_names_its_seed_and_the_last_events_and_comes_again() -> None:
+def test_failure_names_its_seed_and_last_events_and_is_reproducible() -> None:
     texts = []
     with MUTANTS["half_of_the_members_commit"]():
         for _ in range(2):
@@ -152,7 +152,7 @@ def test_the_command_runs_seeds_and_fails_with_them(capsys: pytest.CaptureFixtur
     assert "seed 2: " in capsys.readouterr().out
 
 
-def test_the_histories_of_clients_are_linearizable_for_a_checker_that_trusts_no_versions() -> None:
+def test_client_histories_pass_the_linearizability_checker() -> None:
     for seed in range(9):
         scenario = scenario_of(seed)
         group = SimulatedGroup(seed, scenario.voters, scenario.settings)
@@ -167,7 +167,7 @@ def test_the_checker_finds_the_stale_reads_too() -> None:
         for seed in range(20):
             scenario = simulation.partitions(seed)
             group = SimulatedGroup(seed, scenario.voters, scenario.settings)
-            # Here only the checker may find it.
+            # Disable the load's own check, so that only the linearizability checker can find it.
             load = CellLoad(group, scenario.clients, think_seconds=scenario.think_seconds)
             load._floors = _Forgetful([0, 0, 0])
             play(group, scenario, 60, load)
@@ -177,11 +177,11 @@ def test_the_checker_finds_the_stale_reads_too() -> None:
 
 class _Forgetful(list[int]):
     def __setitem__(self, key: object, value: object) -> None:
-        """Keep the zeros."""
+        """Ignore the assignment."""
 
 
 def _struck_at(point: str, seed: int) -> int:
-    """Kill nodes at a point again and again; return how often it struck."""
+    """Repeatedly crash nodes at a point, and return the number of crashes."""
     scenario = Scenario(
         voters=(1, 2, 3),
         settings=SETTINGS,
@@ -202,7 +202,7 @@ def _struck_at(point: str, seed: int) -> int:
             node.points.strike(luck.choice((1, 1, 2, 5)), point, struck)
 
     def died(node: SimulatedNode, _: str) -> None:
-        # Before it starts again: it may be struck while it recovers, once in a while.
+        # Sometimes arm the point before the restart, to crash during recovery.
         if luck.random() < 0.3:
             arm(node)
         else:
@@ -233,21 +233,21 @@ ONCE_BROKEN = {
 
 
 @pytest.mark.parametrize("seed", ONCE_BROKEN)
-def test_seeds_that_once_broke_a_promise_break_none(seed: int) -> None:
+def test_regression_seeds(seed: int) -> None:
     simulate(seed)
 
 
-def test_some_seeds_break_no_promise() -> None:
+def test_invariants_hold_for_some_seeds() -> None:
     hold(range(SEEDS_FEW), jobs=1)
 
 
 @pytest.mark.trial
-def test_many_seeds_break_no_promise(seed: int) -> None:
+def test_invariants_hold_for_many_seeds(seed: int) -> None:
     hold(range(seed, seed + SEEDS), jobs=1)
 
 
 @pytest.mark.long
-def test_a_hundred_thousand_seeds_break_no_promise(seed: int) -> None:
+def test_invariants_hold_for_100000_seeds(seed: int) -> None:
     hold(range(seed + SEEDS, seed + SEEDS_LONG), jobs=os.cpu_count() or 1)
 
 
