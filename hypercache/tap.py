@@ -10,8 +10,8 @@ from twisted.python import usage
 
 from hypercache.config import Settings, read_settings
 from hypercache.errors import ConfigurationError, PluginError, StorageError
-from hypercache.roles.process.signals import hold_signals
-from hypercache.roles.process.tuning import garbage_left
+from hypercache.roles.process.signals import block_signals
+from hypercache.roles.process.tuning import gc_paused
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -90,23 +90,23 @@ class Options(usage.Options):
             raise usage.UsageError("name a role: twistd hypercache node")
 
 
-@garbage_left()
+@gc_paused()
 def makeService(options: Options) -> IService:
     """Return the service of the chosen role."""
-    hold_signals()
+    block_signals()
     # Imported late: a node's modules take half a second to import, which --help should not pay.
     from twisted.internet import reactor
 
     from hypercache.net.reactor.epoll import epoll_reactor
     from hypercache.net.tracing import mark_traced
     from hypercache.roles.process.launch import Launch
-    from hypercache.roles.process.tuning import make_time_steady, stop_once
-    from hypercache.roles.settings.validation import faults_of
+    from hypercache.roles.process.tuning import stop_once, use_monotonic_clock
+    from hypercache.roles.settings.validation import validation_errors
 
     given: NodeOptions = options.subOptions
     reading: Reading = given["settings"]
     name = options.subCommand or "node"
-    errors = faults_of(reading, name, reactor)
+    errors = validation_errors(reading, name, reactor)
     if errors:
         raise SystemExit("\n".join(f"hypercache: {problem}" for problem in errors))
     for remark in reading.remarks:
@@ -115,14 +115,14 @@ def makeService(options: Options) -> IService:
 
     def read() -> Settings:
         reading = given.read()
-        errors = faults_of(reading, name, reactor)
+        errors = validation_errors(reading, name, reactor)
         if errors:
             raise ConfigurationError("; ".join(errors))
         return reading.settings
 
     # Must precede the observer with which twistd writes the log.
     globalLogPublisher.addObserver(mark_traced)
-    make_time_steady(reactor)
+    use_monotonic_clock(reactor)
     stop_once(reactor)
 
     def make(settings: Settings) -> Role:

@@ -59,15 +59,15 @@ def validate(file: str, role: str) -> None:
     # Imported late: this loads all of a node's modules, which other commands do not need.
     from twisted.internet import reactor
 
-    from hypercache.roles.settings.validation import faults_of, warnings_of
+    from hypercache.roles.settings.validation import validation_errors, validation_warnings
 
     reading = read_settings(file, environment=os.environ)
-    errors = faults_of(reading, role, reactor)
+    errors = validation_errors(reading, role, reactor)
     for line in (*reading.remarks, *errors):
         click.echo(line, err=True)
     if errors:
         raise SystemExit(1)
-    for line in warnings_of(reading, role):
+    for line in validation_warnings(reading, role):
         click.echo(f"warning: {line}", err=True)
     click.echo(f"{file}: OK")
 

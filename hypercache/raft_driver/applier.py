@@ -41,7 +41,7 @@ def opened(stream: Iterator[bytes]) -> tuple[Sessions, Iterable[bytes]]:
     return sessions, chain((head[end:],), stream)
 
 
-class Applying:
+class EntryApplier:
     """A node's state machine and the client sessions that deduplicate proposals."""
 
     def __init__(self, machine: StateMachine, node_id: int, answered: Callable[[int, bytes], None]) -> None:

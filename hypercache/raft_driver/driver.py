@@ -19,7 +19,7 @@ from hypercache.net.reactor.idle import idle_detector_of
 from hypercache.net.reactor.periodic import since_due, until_due
 from hypercache.raft import Raft, Ready
 from hypercache.raft.leader import Leader
-from hypercache.raft_driver.applier import Applying, Loaded
+from hypercache.raft_driver.applier import EntryApplier, Loaded
 from hypercache.raft_driver.proposals import Proposals
 from hypercache.raft_driver.reads import Reads
 from hypercache.raft_driver.snapshots import Snapshots
@@ -90,7 +90,7 @@ class Consensus:
         timeout_ticks = max(1, round(limits.patience / limits.tick))
         self._proposals = Proposals(raft, boot, machine.prepare, patience=timeout_ticks, resend=resend)
         self._reads = Reads(raft, boot, patience=timeout_ticks, resend=resend)
-        self.applying = Applying(machine, raft.node_id, self._proposals.answered)
+        self.applying = EntryApplier(machine, raft.node_id, self._proposals.answered)
         self._snapshots = Snapshots(raft, self.applying, storage, journal, snapshot_journal, limits, self._fail)
         # The readies being written, and those queued for the next write.
         self._writing: list[Ready] = []

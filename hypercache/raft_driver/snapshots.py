@@ -12,7 +12,7 @@ from hypercache.raft import Raft, SnapshotMeta
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from hypercache.raft_driver.applier import Applying, Loaded
+    from hypercache.raft_driver.applier import EntryApplier, Loaded
     from hypercache.raft_driver.contracts import Journal, Storage
     from hypercache.raft_driver.driver import ConsensusLimits
 
@@ -25,7 +25,7 @@ class Snapshots:
     def __init__(
         self,
         raft: Raft,
-        applying: Applying,
+        applying: EntryApplier,
         storage: Storage,
         journal: Journal,
         own_journal: Journal,

@@ -17,7 +17,7 @@ from hypercache.net.tracing import Tracer, make_exporter
 from hypercache.persistence.identity import Identity
 from hypercache.plugin_loader import load_plugins
 from hypercache.plugin_loader.stopwatch import Stopwatch
-from hypercache.roles.process.fd_limits import share_descriptors
+from hypercache.roles.process.fd_limits import fit_to_fd_limit
 from hypercache.roles.settings.exposure import enforce_exposure
 from hypercache.roles.wiring.cluster_port import Peering
 from hypercache.roles.wiring.ports import Ports
@@ -39,14 +39,14 @@ def default_name(role: str, node_id: int) -> str:
     return f"{role}-{node_id}" if node_id < _SHORT_IDS else f"{role}-{f'{node_id:016x}'[:8]}"
 
 
-class Basis:
+class RoleContext:
     """The ports, plug-ins, identity, name and tracer of a process. Raises ConfigurationError for unusable settings."""
 
     def __init__(self, role: str, settings: Settings, sections: Sequence[str], reactor: Any) -> None:
         _log.info("the core is {core}", core="compiled" if COMPILED else f"Python alone, and slower: {REASON}")
         enforce_exposure(settings, sections, uses_users_file=role == "node")
         # The settings, with connection limits reduced to fit the open-file limit.
-        self.settings = settings = share_descriptors(settings)
+        self.settings = settings = fit_to_fd_limit(settings)
         # The epoll wrapper makes client sockets cheaper.
         self.reactor = reactor = epoll_reactor(reactor)
         self.ports = Ports(settings, sections, reactor)

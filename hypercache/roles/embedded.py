@@ -16,8 +16,8 @@ from hypercache.config import given_settings
 from hypercache.errors import ConfigurationError, LinkLostError
 from hypercache.limits import CLIENT_SINGLE_IDLE_COUNT
 from hypercache.roles.node import NodeService
-from hypercache.roles.process.tuning import make_time_steady
-from hypercache.roles.settings.validation import faults_of
+from hypercache.roles.process.tuning import use_monotonic_clock
+from hypercache.roles.settings.validation import validation_errors
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -89,10 +89,10 @@ class Node(Commands):
         reading = given_settings(self._given, self._config)
         free = {name: address for name, address in _PORTS.items() if name not in reading.origins}
         reading = given_settings({**free, **self._given}, self._config)
-        errors = faults_of(reading, "node", self._reactor)
+        errors = validation_errors(reading, "node", self._reactor)
         if errors:
             raise ConfigurationError("\n".join(errors))
-        make_time_steady(self._reactor)
+        use_monotonic_clock(self._reactor)
         self._service = service = NodeService(reading.settings, self._reactor)
         service.let_go = self.stop
         service.startService()

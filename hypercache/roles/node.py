@@ -34,19 +34,19 @@ from hypercache.net.resp_server.redis_cluster_port import RedisClusterFactory
 from hypercache.plugin_loader import log_plugins
 from hypercache.raft_stores.command_replay import Replayer
 from hypercache.resp import ServerContext
-from hypercache.roles.base import Basis
+from hypercache.roles.base import RoleContext
 from hypercache.roles.process.last_copy import LastCopy
 from hypercache.roles.process.script_stop import finish_script
 from hypercache.roles.process.step_down import hand_over
-from hypercache.roles.process.tuning import log_of_scripts, report_failure, too_slow
+from hypercache.roles.process.tuning import log_script_message, log_shutdown_timeout, report_failure
 from hypercache.roles.role import Role
 from hypercache.roles.settings.exposure import enforce_exposure
-from hypercache.roles.wiring.client_port import let_replies_out, make_door, make_server
-from hypercache.roles.wiring.consensus import Agreement
+from hypercache.roles.wiring.client_port import close_clients_gracefully, make_client_factory, make_server
+from hypercache.roles.wiring.consensus import ConsensusWiring
 from hypercache.roles.wiring.persistence import LocalPersistence
 from hypercache.roles.wiring.ports import CLUSTER_CLIENTS
-from hypercache.roles.wiring.sharding import Sharing
-from hypercache.roles.wiring.stats import NodeFigures, ProcessFigures
+from hypercache.roles.wiring.sharding import ShardingWiring
+from hypercache.roles.wiring.stats import NodeStats, ProcessStats
 from hypercache.roles.wiring.storage_tier import StorageTier
 from hypercache.storage_tier.loading.loaders import loader_named
 from hypercache.storage_tier.loading.read_through import OriginSource
@@ -72,7 +72,7 @@ class NodeService(Role):
 
     def __init__(self, settings: Settings, reactor: Any) -> None:
         super().__init__()
-        self._basis = basis = Basis("node", settings, (*_SECTIONS, CLUSTER_CLIENTS), reactor)
+        self._basis = basis = RoleContext("node", settings, (*_SECTIONS, CLUSTER_CLIENTS), reactor)
         self.settings = settings = basis.settings
         self._reactor = reactor = basis.reactor
         self.ports = basis.ports
@@ -91,14 +91,14 @@ class NodeService(Role):
         control = self.agreement.control
 
         # The client port and the cluster port.
-        self.clients = self.door = make_door(basis)
+        self.clients = self.door = make_client_factory(basis)
         self.clients.after_feed = self.replication.changes.look
         self.peering = self._make_peering()
 
         # Statistics, and the context that commands run in.
-        self.figures = NodeFigures(basis.name, self.identity, self.keyspace, self.clients, self.replication, self.peering, control)
+        self.figures = NodeStats(basis.name, self.identity, self.keyspace, self.clients, self.replication, self.peering, control)
         self.figures.quorum, self.figures.plugins = self.sharing.quorum.figures, basis.stopwatch.figures
-        self.process = ProcessFigures(self.keyspace, self.clients)
+        self.process = ProcessStats(self.keyspace, self.clients)
         server = self._make_server(policies)
         server.scheduler.on_idle = self.replication.changes.poke
         self.replication.changes.script_suspended = partial(getattr, server.scheduler, "suspended")
@@ -134,8 +134,8 @@ class NodeService(Role):
         keyspace.advance(int(time.time() * 1000))
         return keyspace
 
-    def _make_sharing(self) -> Sharing:
-        return Sharing(
+    def _make_sharing(self) -> ShardingWiring:
+        return ShardingWiring(
             self.settings,
             self.identity,
             self.keyspace,
@@ -158,9 +158,9 @@ class NodeService(Role):
         self.sharing.quorum.keeping = persistence.levels
         return persistence
 
-    def _make_agreement(self, policies: Mapping[str, EvictionPolicy]) -> Agreement:
+    def _make_agreement(self, policies: Mapping[str, EvictionPolicy]) -> ConsensusWiring:
         sharing = self.sharing
-        agreement = Agreement(
+        agreement = ConsensusWiring(
             self.settings,
             self.identity,
             self.keyspace,
@@ -239,7 +239,7 @@ class NodeService(Role):
         server.scheduler.clock = self._reactor
         server.scripting.seconds = self._reactor.seconds
         server.scripting.warn = lambda text: _log.warn("{text}", text=text)
-        server.scripting.write_log = log_of_scripts
+        server.scripting.write_log = log_script_message
         server.saving = self.persistence
         if self.settings.resp.users_file:
             server.users.file = UsersFile(self.settings.resp.users_file)
@@ -334,11 +334,11 @@ class NodeService(Role):
         """Stop accepting clients, close each one after its last reply, and flush pending changes to the replicas."""
         self._begin_stop()
         await self.ports.close("resp", CLUSTER_CLIENTS)
-        await let_replies_out(self.clients, self._reactor)
+        await close_clients_gracefully(self.clients, self._reactor)
         # Another node, or a client that has gone, may have started a script.
         self.clients.server.scheduler.close()
         await self._finish_script()
-        await self.replicator.flush().addTimeout(DRAIN_SECONDS, self._reactor).addErrback(too_slow)
+        await self.replicator.flush().addTimeout(DRAIN_SECONDS, self._reactor).addErrback(log_shutdown_timeout)
 
     async def _finish_script(self) -> None:
         timeout = 0.0 if self.persistence.discards_at_stop else SCRIPT_STOP_SECONDS

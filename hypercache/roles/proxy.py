@@ -16,17 +16,17 @@ from hypercache.errors import ConfigurationError
 from hypercache.limits import EXPIRY_TICK_SECONDS
 from hypercache.net.reactor.periodic import PeriodicTask
 from hypercache.plugin_loader import log_plugins
-from hypercache.roles.base import Basis
+from hypercache.roles.base import RoleContext
 from hypercache.roles.role import Role
-from hypercache.roles.wiring.client_port import let_replies_out, make_door, make_server
-from hypercache.roles.wiring.proxy import Proxying
+from hypercache.roles.wiring.client_port import close_clients_gracefully, make_client_factory, make_server
+from hypercache.roles.wiring.proxy import ProxyWiring
 from hypercache.roles.wiring.stats import (
-    ProcessFigures,
-    client_figures,
-    command_figures,
-    identity_figures,
-    link_figures,
-    member_figures,
+    ProcessStats,
+    client_stats,
+    command_stats,
+    identity_stats,
+    membership_info,
+    peer_link_stats,
 )
 from hypercache.store import Keyspace, built_in_policies
 from hypercache.wire import Capability, NodeType
@@ -49,7 +49,7 @@ class ProxyService(Role):
         super().__init__()
         if not settings.cluster.join:
             raise ConfigurationError("a proxy has no keys of its own: name a node of the cluster, --join HOST:PORT")
-        self._basis = basis = Basis("proxy", settings, _SECTIONS, reactor)
+        self._basis = basis = RoleContext("proxy", settings, _SECTIONS, reactor)
         self.settings = settings = basis.settings
         self._reactor = reactor = basis.reactor
         self.ports = basis.ports
@@ -61,12 +61,12 @@ class ProxyService(Role):
         # Cluster state and routing.
         self.follower = ClusterObserver(self.identity)
         self.follower.left = self._let_go
-        self.proxying = Proxying(
+        self.proxying = ProxyWiring(
             settings, self.identity, self.keyspace, self.follower, reactor=reactor, rng=basis.rng, tracer=basis.tracer
         )
 
         # The client port.
-        self.clients = self.door = make_door(basis)
+        self.clients = self.door = make_client_factory(basis)
 
         # The cluster port.
         self.peering = basis.peering(
@@ -79,9 +79,9 @@ class ProxyService(Role):
         )
 
         # The context that commands run in.
-        self.process = ProcessFigures(self.keyspace, self.clients)
+        self.process = ProcessStats(self.keyspace, self.clients)
         sections = {
-            "replication": lambda: member_figures(self.identity, self.peering),
+            "replication": lambda: membership_info(self.identity, self.peering),
             "proxy": self.proxying.figures,
             # Clients see a single server that has all keys.
             "cluster": lambda: {"cluster_enabled": 0},
@@ -120,7 +120,7 @@ class ProxyService(Role):
         """Drain the clients, then leave the cluster."""
         self._begin_stop()
         yield ensureDeferred(self.ports.close("resp"))
-        yield ensureDeferred(let_replies_out(self.clients, self._reactor))
+        yield ensureDeferred(close_clients_gracefully(self.clients, self._reactor))
         yield self.peering.leave()
         yield ensureDeferred(self.ports.close("cluster", "admin"))
         yield self._basis.tracer.stop()
@@ -139,10 +139,10 @@ class ProxyService(Role):
     def _figures(self) -> dict[str, Any]:
         """Return all statistics except those per message type."""
         return {
-            "node": identity_figures(self._basis.name, self.identity),
-            "clients": client_figures(self.clients),
-            "commands": command_figures(self.clients.server),
+            "node": identity_stats(self._basis.name, self.identity),
+            "clients": client_stats(self.clients),
+            "commands": command_stats(self.clients.server),
             "proxy": dict(self.proxying.figures()),
             "plugins": self._basis.stopwatch.figures(),
-            "links": link_figures(self.peering),
+            "links": peer_link_stats(self.peering),
         }

@@ -10,7 +10,7 @@ from twisted.internet.defer import Deferred, ensureDeferred
 from hypercache.limits import READY_ALONE_SECONDS, READY_NO_LEADER_SECONDS
 from hypercache.net.reactor.epoll import EpollReactor
 from hypercache.roles.process.readiness import ReadinessWait
-from hypercache.roles.settings.reload import take_settings
+from hypercache.roles.settings.reload import apply_settings
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -85,6 +85,6 @@ class Role(Service):
 
     def reload(self, before: Settings, after: Settings) -> None:
         """Apply the settings, keys and certificates that can change at run time."""
-        take_settings(before, after, self.door)
+        apply_settings(before, after, self.door)
         self.ports.reread()
         self.peering.reread()

@@ -20,10 +20,10 @@ from hypercache.net.outage_log import Outage
 from hypercache.net.reactor.periodic import PeriodicTask
 from hypercache.plugin_loader import log_plugins
 from hypercache.replication.stream.handler import ReplicateHandler
-from hypercache.roles.base import Basis
-from hypercache.roles.process.tuning import too_slow
+from hypercache.roles.base import RoleContext
+from hypercache.roles.process.tuning import log_shutdown_timeout
 from hypercache.roles.role import Role
-from hypercache.roles.wiring.stats import identity_figures, link_figures
+from hypercache.roles.wiring.stats import identity_stats, peer_link_stats
 from hypercache.storage_tier.backends.registry import backend_named, built_in_backends
 from hypercache.storage_tier.server.reads import ReadHandler
 from hypercache.storage_tier.server.type_probe import holds_typed_values
@@ -48,7 +48,7 @@ class StorageService(Role):
         super().__init__()
         # A storage node has no client port.
         settings = replace(settings, resp=replace(settings.resp, listen="off", max_clients=1))
-        self._basis = basis = Basis("storage", settings, ("cluster", "admin"), reactor)
+        self._basis = basis = RoleContext("storage", settings, ("cluster", "admin"), reactor)
         self.settings = settings = basis.settings
         self._reactor = reactor = basis.reactor
         self.ports = basis.ports
@@ -159,12 +159,12 @@ class StorageService(Role):
         self._begin_stop()
         self._collecting.stop()
         flushed = self.intake.flush()
-        flushed.addTimeout(DRAIN_SECONDS, self._reactor).addErrback(too_slow)
+        flushed.addTimeout(DRAIN_SECONDS, self._reactor).addErrback(log_shutdown_timeout)
         yield flushed
         yield self.peering.leave()
         yield ensureDeferred(self.ports.close("cluster"))
         closed: Deferred[Any] = self.backend.close()
-        closed.addTimeout(DRAIN_SECONDS, self._reactor).addErrback(too_slow)
+        closed.addTimeout(DRAIN_SECONDS, self._reactor).addErrback(log_shutdown_timeout)
         yield closed
         yield self._basis.tracer.stop()
         yield ensureDeferred(self.ports.close("admin"))
@@ -209,7 +209,7 @@ class StorageService(Role):
     def _figures(self) -> dict[str, Any]:
         """Return all statistics except those per message type."""
         return {
-            "node": identity_figures(self._basis.name, self.identity),
+            "node": identity_stats(self._basis.name, self.identity),
             "storage": {
                 "backend": self.backend.name,
                 "written": self.intake.records,
@@ -220,7 +220,7 @@ class StorageService(Role):
                 "found": self.serving.found,
                 "health": self._health,
             },
-            "links": link_figures(self.peering),
+            "links": peer_link_stats(self.peering),
         }
 
 

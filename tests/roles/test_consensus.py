@@ -10,7 +10,7 @@ from twisted.internet.testing import MemoryReactorClock
 from hypercache.cluster_state.state import ControlState, Level, StoreDefinition
 from hypercache.config import load_settings
 from hypercache.persistence.identity import Identity
-from hypercache.roles.wiring.consensus import Agreement
+from hypercache.roles.wiring.consensus import ConsensusWiring
 from hypercache.store import Keyspace, built_in_policies
 
 if TYPE_CHECKING:
@@ -21,7 +21,7 @@ def test_stores_exist_before_ring_listeners_are_notified(tmp_path: Path) -> None
     rng = random.Random(1)
     identity = Identity(tmp_path, rng)
     keyspace = Keyspace(origin=identity.node_id, rng=rng)
-    agreement = Agreement(
+    agreement = ConsensusWiring(
         load_settings(overrides=[f"node.data_dir={tmp_path}"]),
         identity,
         keyspace,

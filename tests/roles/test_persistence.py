@@ -16,7 +16,7 @@ from hypercache.errors import ConfigurationError, LogDamagedError
 from hypercache.persistence.disk import DirectoryDisk
 from hypercache.persistence.identity import Identity
 from hypercache.persistence.raft.log import open_raft_storage
-from hypercache.roles.wiring.consensus import Agreement
+from hypercache.roles.wiring.consensus import ConsensusWiring
 from hypercache.roles.wiring.persistence import LocalPersistence
 from hypercache.store import Keyspace, built_in_policies
 from tests.persistence.raft_disk import entry, ready
@@ -98,7 +98,7 @@ class Started:
         rng = random.Random(1)
         self.identity = identity = Identity(directory, rng)
         try:
-            self.agreement = Agreement(
+            self.agreement = ConsensusWiring(
                 load_settings(overrides=[f"node.data_dir={directory}", *settings]),
                 identity,
                 Keyspace(origin=identity.node_id, rng=rng),

@@ -10,13 +10,13 @@ import pytest
 PROGRAM = """
 import os, signal
 from twisted.internet import reactor
-from hypercache.roles.process.signals import hold_signals, take_signals
+from hypercache.roles.process.signals import block_signals, install_signal_handlers
 
 # What was started in the background ignores it.
 signal.signal(signal.SIGINT, signal.default_int_handler)
-hold_signals()
+block_signals()
 os.kill(os.getpid(), signal.{name})
-take_signals(reactor, print)
+install_signal_handlers(reactor, print)
 reactor.callLater(60, os._exit, 3)
 reactor.run()
 print("stopped in good order")

@@ -15,7 +15,7 @@ from twisted.internet.epollreactor import EPollReactor
 from twisted.logger import LogLevel, capturedLogs
 
 from hypercache.roles.process import tuning
-from hypercache.roles.process.tuning import garbage_left, make_time_steady, stop_once
+from hypercache.roles.process.tuning import gc_paused, stop_once, use_monotonic_clock
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -38,7 +38,7 @@ def test_a_step_of_the_wall_clock_neither_stops_timers_nor_fires_them(
     monkeypatch.setattr(reactor, "seconds", time.time)
     fired: list[str] = []
     reactor.callLater(2, fired.append, "scheduled before")
-    make_time_steady(reactor)
+    use_monotonic_clock(reactor)
     reactor.callLater(1, fired.append, "a second")
     for step in (-86_400, 2 * 86_400):
         clocks["wall"] += step
@@ -55,7 +55,7 @@ def test_a_step_of_the_wall_clock_neither_stops_timers_nor_fires_them(
 def test_steady_time_continues_from_reactor_time_using_the_boot_clock(reactor: EPollReactor) -> None:
     reactor.seconds = lambda: 1000.0  # type: ignore[method-assign]
     before = time.clock_gettime(time.CLOCK_BOOTTIME)
-    make_time_steady(reactor)
+    use_monotonic_clock(reactor)
     first, second = reactor.seconds(), reactor.seconds()
     assert 1000.0 < first <= second <= 1000.0 + time.clock_gettime(time.CLOCK_BOOTTIME) - before
 
@@ -70,7 +70,7 @@ def test_another_signal_while_it_stops_is_no_error(reactor: EPollReactor) -> Non
 
 
 def test_garbage_is_collected_again_once_everything_is_imported() -> None:
-    with pytest.raises(SystemExit), garbage_left():
+    with pytest.raises(SystemExit), gc_paused():
         assert not gc.isenabled()
         raise SystemExit
     assert gc.isenabled()

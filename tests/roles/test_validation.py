@@ -12,7 +12,7 @@ from twisted.internet.testing import MemoryReactorClock
 
 from hypercache.cli import main
 from hypercache.config import read_settings
-from hypercache.roles.settings.validation import faults_of
+from hypercache.roles.settings.validation import validation_errors
 from hypercache.tap import Options, makeService
 
 if TYPE_CHECKING:
@@ -36,7 +36,7 @@ def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 def faults(text: str, role: str = "node") -> list[str]:
     Path("node.toml").write_text(text)
-    return faults_of(read_settings("node.toml"), role, MemoryReactorClock())
+    return validation_errors(read_settings("node.toml"), role, MemoryReactorClock())
 
 
 @pytest.mark.parametrize(

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 _log = Logger()
 
 
-def share_descriptors(settings: Settings) -> Settings:
+def fit_to_fd_limit(settings: Settings) -> Settings:
     """Raise the open-file limit. If it is still too low, lower the connection limits to leave room for peers and files."""
     resp, cluster = settings.resp, settings.cluster
     clients = clients_that_fit(resp.max_clients, cluster.handshakes_max)

@@ -19,9 +19,9 @@ from hypercache.limits import START_WATCHED_SECONDS
 from hypercache.roles.process.fatal_signals import log_fatal_signals
 from hypercache.roles.process.huge_pages import use_huge_pages
 from hypercache.roles.process.ownership import DataDirectoryOwner
-from hypercache.roles.process.signals import take_signals
+from hypercache.roles.process.signals import install_signal_handlers
 from hypercache.roles.process.systemd import ServiceManager
-from hypercache.roles.process.tuning import end_start, exit_after_failure, keep_free_memory, tune_garbage_collection
+from hypercache.roles.process.tuning import abort_start, exit_after_failure, keep_free_memory, tune_garbage_collection
 
 if TYPE_CHECKING:
     from collections.abc import Callable, MutableMapping
@@ -97,7 +97,7 @@ class Launch(Service):
             # Take over the status pipe, or twistd would report success now.
             self._waiting, self._twistd["statusPipe"] = self._twistd.get("statusPipe") or -1, None
             self._patience = self._reactor.callLater(START_WATCHED_SECONDS, self._tell, "")
-        take_signals(self._reactor, self._reload)
+        install_signal_handlers(self._reactor, self._reload)
         if self._role is not None:
             self._role.let_go = lambda: self._reactor.callLater(0, self._reactor.stop)
             self._role.on_failure = lambda: exit_after_failure(self._reactor)
@@ -129,7 +129,7 @@ class Launch(Service):
     def _cannot_start(self, failure: Failure) -> None:
         """Log the error and exit."""
         self._is_over()
-        error = end_start(self._reactor, failure)
+        error = abort_start(self._reactor, failure)
         self._manager.tell(f"STATUS={error}")
         # Report at exit, when the ports are closed and the pid file is removed.
         atexit.register(self._tell, error)

@@ -10,12 +10,12 @@ _HELD: Final = (signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2)
 _ENDS: Final = (signal.SIGINT, signal.SIGTERM)
 
 
-def hold_signals() -> None:
+def block_signals() -> None:
     """Block signals until handlers are installed. Otherwise they would kill the process, or raise in arbitrary code and be lost."""
     signal.pthread_sigmask(signal.SIG_BLOCK, (*_HELD, *_ENDS))
 
 
-def take_signals(reactor: Any, on_sighup: Callable[[], None]) -> None:
+def install_signal_handlers(reactor: Any, on_sighup: Callable[[], None]) -> None:
     """Install the handlers and unblock the signals. Do not pass the `EpollReactor`: interrupted code may hold its lock."""
     signal.signal(signal.SIGHUP, lambda number, frame: reactor.callFromThread(on_sighup))
     for number in (signal.SIGUSR1, signal.SIGUSR2):

@@ -25,7 +25,7 @@ _SCRIPT_LEVELS: Final = (LogLevel.debug, LogLevel.debug, LogLevel.info, LogLevel
 
 
 @contextmanager
-def garbage_left() -> Iterator[None]:
+def gc_paused() -> Iterator[None]:
     """Disable the garbage collector inside the block, then freeze all existing objects.
 
     Imported modules are permanent, and scanning them repeatedly costs 10 % of the start-up CPU time.
@@ -57,7 +57,7 @@ def keep_free_memory() -> None:
     bytes(_FREE_MEMORY_BYTES // 2)
 
 
-def make_time_steady(reactor: Any) -> None:
+def use_monotonic_clock(reactor: Any) -> None:
     """Make a reactor's timers follow a monotonic clock. It includes suspended time, so that a lease ends during sleep."""
     clock = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
     read = time.clock_gettime
@@ -85,7 +85,7 @@ def stop_once(reactor: Any) -> None:
     reactor.stop = stop_first
 
 
-def end_start(reactor: Any, failure: Any) -> str:
+def abort_start(reactor: Any, failure: Any) -> str:
     """Log why the start failed and stop the process with exit code 1. Return the message."""
     if failure.check(ConfigurationError, PluginError, StorageError, BackendError):
         _log.critical("cannot start: {reason}", reason=failure.getErrorMessage())
@@ -108,7 +108,7 @@ def exit_after_failure(reactor: Any) -> None:
     _log.critical("the event loop has failed and all ports are closed; exiting")
 
 
-def log_of_scripts(level: int, text: str) -> None:
+def log_script_message(level: int, text: str) -> None:
     """Log a message from a script. ``level`` ranges from 0 (debug) to 3 (warning)."""
     _log.emit(_SCRIPT_LEVELS[level], "a script says: {text}", text=text)
 
@@ -118,6 +118,6 @@ def report_failure(command: str, failure: Exception) -> None:
     _log.failure("the command {command} failed", command=command)
 
 
-def too_slow(failure: Any) -> None:
+def log_shutdown_timeout(failure: Any) -> None:
     """Log a timeout during shutdown."""
     _log.warn("gave up waiting at shutdown: {reason}", reason=failure.getErrorMessage())

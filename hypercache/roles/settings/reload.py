@@ -34,7 +34,7 @@ LIMITS: Final = {"resp.output_pause": "output_pause", "resp.output_max": "output
 """Reloadable settings and their attributes in `ClientLimits`."""
 
 
-def take_settings(before: Settings, after: Settings, clients: ClientFactory | None) -> None:
+def apply_settings(before: Settings, after: Settings, clients: ClientFactory | None) -> None:
     """Apply the changed settings. A value from CONFIG SET stays unless its setting has changed too."""
     taken, left = [], []
     for name, value in _differing(before, after):

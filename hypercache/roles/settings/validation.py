@@ -43,7 +43,7 @@ PORTS: Final = {"node": ("resp", "cluster", "admin"), "proxy": ("resp", "cluster
 _HIGHEST_PORT: Final = 65535
 
 
-def faults_of(reading: Reading, role: str, reactor: Any) -> list[str]:
+def validation_errors(reading: Reading, role: str, reactor: Any) -> list[str]:
     """Return the errors in a role's settings, one line each, prefixed with the origin of the setting.
 
     Plug-ins check their settings only when the role is built. ``role`` is a key of `PORTS`. ``reactor`` is passed on, and not run.
@@ -62,7 +62,7 @@ def faults_of(reading: Reading, role: str, reactor: Any) -> list[str]:
     return [*reading.faults, *map(reading.placed, dict.fromkeys(errors))]
 
 
-def warnings_of(reading: Reading, role: str) -> list[str]:
+def validation_warnings(reading: Reading, role: str) -> list[str]:
     """Return the warnings that a role with valid settings logs at start-up."""
     sections = (*PORTS[role], *([CLUSTER_CLIENTS] if role == "node" else []))
     return [reading.placed(each) for each in check_exposure(reading.settings, sections, uses_users_file=role == "node")]

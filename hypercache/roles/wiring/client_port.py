@@ -21,9 +21,9 @@ from hypercache.resp import ServerContext, built_in_commands
 from hypercache.resp.commands.server.debug import debug_command
 from hypercache.resp.execution.blocking import WaitQueues
 from hypercache.resp.execution.incremental import StepScheduler
-from hypercache.roles.process.tuning import report_failure, too_slow
+from hypercache.roles.process.tuning import log_shutdown_timeout, report_failure
 from hypercache.roles.settings.parameters import node_parameters
-from hypercache.roles.wiring.stats import ProcessFigures, cpu_figures, door_figures
+from hypercache.roles.wiring.stats import ProcessStats, client_info, cpu_info
 from hypercache.version import __version__
 
 if TYPE_CHECKING:
@@ -31,13 +31,13 @@ if TYPE_CHECKING:
 
     from hypercache.config import RespSettings
     from hypercache.resp.table import Command
-    from hypercache.roles.base import Basis
+    from hypercache.roles.base import RoleContext
     from hypercache.store import EvictionPolicy, Keyspace
 
 _log = Logger()
 
 
-def make_door(basis: Basis) -> ClientFactory:
+def make_client_factory(basis: RoleContext) -> ClientFactory:
     """Return the client port's factory. If configured, a client certificate determines the user."""
     settings = basis.settings.resp
     table = built_in_commands().extended([*debugging(settings), *map(checked_command, basis.plugins.commands)])
@@ -48,10 +48,10 @@ def make_door(basis: Basis) -> ClientFactory:
 
 
 def make_server(
-    basis: Basis,
+    basis: RoleContext,
     clients: ClientFactory,
     keyspace: Keyspace,
-    process: ProcessFigures,
+    process: ProcessStats,
     policies: Mapping[str, EvictionPolicy],
     sections: Mapping[str, Callable[[], Mapping[str, str | int | float]]],
 ) -> ServerContext:
@@ -68,10 +68,10 @@ def make_server(
         report_failure=report_failure,
         tracer=basis.tracer,
         sections={
-            "cpu": cpu_figures,
+            "cpu": cpu_info,
             "server": process.server,
             "memory": process.memory,
-            "clients": partial(door_figures, clients),
+            "clients": partial(client_info, clients),
             **sections,
         },
     )
@@ -87,13 +87,13 @@ def make_server(
     return server
 
 
-async def let_replies_out(clients: ClientFactory, clock: Any, *others: Deferred[Any]) -> None:
+async def close_clients_gracefully(clients: ClientFactory, clock: Any, *others: Deferred[Any]) -> None:
     """Stop reading commands, wait up to `DRAIN_SECONDS` for pending replies and for ``others``, then close the clients."""
     drained: Deferred[None] = Deferred()
     clients.drain(lambda: drained.callback(None))
     waits = [drained, *others]
     for each in waits:
-        each.addTimeout(DRAIN_SECONDS, clock).addErrback(too_slow)
+        each.addTimeout(DRAIN_SECONDS, clock).addErrback(log_shutdown_timeout)
     await DeferredList(waits)
     for client in clients:
         client.kill()

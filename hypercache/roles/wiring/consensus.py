@@ -36,7 +36,7 @@ if TYPE_CHECKING:
     from hypercache.store import EvictionPolicy, Keyspace
 
 
-class Agreement:
+class ConsensusWiring:
     """A node's Raft-based components.
 
     ``report_failure`` is called with a command's name and its unexpected exception. ``failed`` is called when the node must exit.

@@ -12,7 +12,7 @@ if TYPE_CHECKING:
     from hypercache.roles.wiring.cluster_port import Peering
 
 
-def tell_clients(server: ServerContext, peering: Peering, clock: Any) -> tuple[ClusterPubSub, RemoteTracking]:
+def connect_notifications(server: ServerContext, peering: Peering, clock: Any) -> tuple[ClusterPubSub, RemoteTracking]:
     """Connect the clients to pub/sub messages and invalidations from other nodes. Return the two components."""
     publishing = ClusterPubSub(server.channels, clock)
     server.trackers.clock = server.channels.clock = clock

@@ -18,7 +18,7 @@ from hypercache.proxy.router import ProxyRouter
 from hypercache.proxy.stores import ClusterClient, ProxyMembers, ProxyStores
 from hypercache.proxy.users import ProxyUsers
 from hypercache.replication.ring_view import RingView
-from hypercache.roles.wiring.notifications import tell_clients
+from hypercache.roles.wiring.notifications import connect_notifications
 from hypercache.wire.messages import Invalidate
 
 if TYPE_CHECKING:
@@ -36,7 +36,7 @@ if TYPE_CHECKING:
     from hypercache.store import Keyspace
 
 
-class Proxying:
+class ProxyWiring:
     """A proxy's data path. It also implements the replication interface that `Peering` requires. Raises ConfigurationError."""
 
     router: ProxyRouter
@@ -99,7 +99,7 @@ class Proxying:
     def serve(self, server: ServerContext, peering: Peering) -> None:
         """Route client commands to the nodes that hold their keys."""
         self._peering = peering
-        _, self._tracked = tell_clients(server, peering, self._reactor)
+        _, self._tracked = connect_notifications(server, peering, self._reactor)
         self.ring.changed.append(self._tracked.ring_changed)
         timeout = self._settings.cluster.forward_timeout
         server.router = self.router = ProxyRouter(

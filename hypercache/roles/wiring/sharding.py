@@ -23,7 +23,7 @@ from hypercache.replication.tracking import TrackingSink
 from hypercache.replication.wait import ReplicaAcks
 from hypercache.resp.commands.cluster.wait import WaitService
 from hypercache.ring import NOBODY, View
-from hypercache.roles.wiring.notifications import tell_clients
+from hypercache.roles.wiring.notifications import connect_notifications
 from hypercache.routing.command_handler import CommandHandler
 from hypercache.routing.router import Router
 from hypercache.slots import SLOTS
@@ -44,7 +44,7 @@ if TYPE_CHECKING:
 _NOT_JOINED: Final = "it has not joined the cluster yet"
 
 
-class Sharing:
+class ShardingWiring:
     """A node's sharding and replication components."""
 
     router: Router  # set by `serve`
@@ -149,7 +149,7 @@ class Sharing:
         server.sections["filters"] = filtering.figures
         peering.watch_links(filtering)
         peering.handle_with(filtering.handler())
-        publishing, remote_tracking = tell_clients(server, peering, self._reactor)
+        publishing, remote_tracking = connect_notifications(server, peering, self._reactor)
         peering.handle_with(OneWayHandler(Invalidate, remote_tracking.take))
         tracked = TrackingSink(server.trackers, self.replication.changes)
         peering.watch_links(tracked)

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from hypercache.store import Keyspace
 
 
-class NodeFigures:
+class NodeStats:
     """The statistics of one node."""
 
     def __init__(
@@ -52,7 +52,7 @@ class NodeFigures:
 
     def replication(self) -> Mapping[str, str | int | float]:
         """Return the replication section of INFO."""
-        return {**member_figures(self._identity, self._peering), **self._replication.figures()}
+        return {**membership_info(self._identity, self._peering), **self._replication.figures()}
 
     def raft(self) -> Mapping[str, str | int | float]:
         """Return the raft section of INFO."""
@@ -62,9 +62,9 @@ class NodeFigures:
     def all(self) -> dict[str, Any]:
         """Return all statistics except those per message type."""
         return {
-            "node": {**identity_figures(self._name, self._identity), "resting": int(idle_detector_of(self._clients.clock).is_on)},
-            "clients": client_figures(self._clients),
-            "commands": command_figures(self._clients.server),
+            "node": {**identity_stats(self._name, self._identity), "resting": int(idle_detector_of(self._clients.clock).is_on)},
+            "clients": client_stats(self._clients),
+            "commands": command_stats(self._clients.server),
             "stores": {
                 store.name: {
                     "keys": len(store),
@@ -84,16 +84,16 @@ class NodeFigures:
             "raft": raft_metrics(self._control.consensus),
             "quorum": dict(self.quorum()),
             "plugins": dict(self.plugins()),
-            "links": link_figures(self._peering),
+            "links": peer_link_stats(self._peering),
         }
 
 
-def identity_figures(name: str, identity: Identity) -> Mapping[str, Any]:
+def identity_stats(name: str, identity: Identity) -> Mapping[str, Any]:
     """Return the name, id, boot count and version of a process."""
     return {"name": name, "id": identity.node_id, "boot": identity.boot, "version": __version__}
 
 
-def client_figures(clients: ClientFactory) -> Mapping[str, int]:
+def client_stats(clients: ClientFactory) -> Mapping[str, int]:
     """Return the statistics of the client port."""
     return {
         "connected": len(clients),
@@ -105,7 +105,7 @@ def client_figures(clients: ClientFactory) -> Mapping[str, int]:
     }
 
 
-def command_figures(server: ServerContext) -> Mapping[str, Mapping[str, Any]]:
+def command_stats(server: ServerContext) -> Mapping[str, Mapping[str, Any]]:
     """Return call counts and durations per command. ``within`` is a histogram with bucket limits in seconds."""
     server.settle()
     return {
@@ -120,13 +120,13 @@ def command_figures(server: ServerContext) -> Mapping[str, Mapping[str, Any]]:
     }
 
 
-def link_figures(peering: Peering) -> Mapping[str, Any]:
+def peer_link_stats(peering: Peering) -> Mapping[str, Any]:
     """Return the statistics of the links to other nodes."""
     peers = peering.peers
     return {"states": links_by_state(peers.links), "unfinished_bytes": peers.budget.held, **peering.metrics.link_stats()}
 
 
-def member_figures(identity: Identity, peering: Peering) -> Mapping[str, str | int | float]:
+def membership_info(identity: Identity, peering: Peering) -> Mapping[str, str | int | float]:
     """Return the membership fields of INFO's replication section."""
     members = peering.membership.members if peering.membership is not None else []
     return {
@@ -147,7 +147,7 @@ def member_figures(identity: Identity, peering: Peering) -> Mapping[str, str | i
     }
 
 
-def door_figures(clients: ClientFactory) -> Mapping[str, str | int | float]:
+def client_info(clients: ClientFactory) -> Mapping[str, str | int | float]:
     """Return the buffer, pub/sub and WATCH fields of INFO's clients section."""
     buffers = clients.buffers()
     sessions = [client.session for client in clients.clients.values()]
@@ -160,7 +160,7 @@ def door_figures(clients: ClientFactory) -> Mapping[str, str | int | float]:
     }
 
 
-class ProcessFigures:
+class ProcessStats:
     """The process and memory fields of INFO."""
 
     def __init__(self, keyspace: Keyspace, clients: ClientFactory) -> None:
@@ -213,7 +213,7 @@ def resident_bytes() -> int:
         return 0
 
 
-def cpu_figures() -> Mapping[str, str | int | float]:
+def cpu_info() -> Mapping[str, str | int | float]:
     """Return the cpu section of INFO."""
     own = resource.getrusage(resource.RUSAGE_SELF)
     children = resource.getrusage(resource.RUSAGE_CHILDREN)

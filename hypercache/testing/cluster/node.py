@@ -16,7 +16,7 @@ from hypercache.resp import RequestParser, ServerContext, Session, built_in_comm
 from hypercache.resp.execution.blocking import WaitQueues
 from hypercache.resp.replies import bulks
 from hypercache.roles.wiring.cluster_port import Peering
-from hypercache.roles.wiring.sharding import Sharing
+from hypercache.roles.wiring.sharding import ShardingWiring
 from hypercache.store import Keyspace, built_in_policies, policy_named
 from hypercache.testing.cluster.control import SimulatedControl
 from hypercache.testing.cluster.wires import Endpoint
@@ -76,7 +76,7 @@ class SimulatedNode:
         self.keyspace.advance(self.now_ms())
         tracer = Tracer(settings.tracing, rng=rng, wall=host.wall, node_id=identity.node_id)
         who: Any = identity
-        self.sharing = Sharing(settings, who, self.keyspace, reactor=clock, tracer=tracer, alone=False, wall=host.wall)
+        self.sharing = ShardingWiring(settings, who, self.keyspace, reactor=clock, tracer=tracer, alone=False, wall=host.wall)
         self.control = control = SimulatedControl(settings, who, log, clock=clock, rng=rng, agreed=self._agreed, since=host.applied)
         control.plan_figures, control.is_in_sync = self.sharing.plan_figures, self.sharing.is_in_sync
         control.slots_held, control.suspects_changed = self.sharing.slots_held, self.sharing.suspects_changed
