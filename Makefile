@@ -1,6 +1,6 @@
-# Two commands do everything on a fresh Debian-like machine: `make run` and `make test`.
+# On a fresh Debian-like machine, `make run` and `make test` install everything that they need.
 .PHONY: run test build lint types pytest trial watched sanitize fmt pages bench servers fuzzer frameworks suites clean
-# Two installations at once would spoil the environment; `test` knows what may be done together.
+# Concurrent installations would corrupt the virtual environment. `test` enables parallelism where it is safe.
 ifndef TOGETHER
 .NOTPARALLEL:
 endif
@@ -11,18 +11,18 @@ PYTHON := $(shell for p in python3 python3.13 python3.12 python3.11; do \
 	command -v $$p >/dev/null 2>&1 && $$p -c 'import sys; sys.exit(sys.version_info < (3, 11))' && { echo $$p; break; }; done)
 ARGS ?=
 SEED := $(shell od -An -N3 -tu4 /dev/urandom | tr -d ' ')
-# One more than there are processors: tests of real nodes wait as much as they compute.
+# One more than the CPU count, because tests of real nodes spend half their time waiting.
 WORKERS ?= $(shell expr $$(nproc) + 1)
 
-# Compiled modules are kept, whatever the machine's settings: without them each start of a node compiles all of it anew.
+# Always write .pyc files, or every node start would recompile all modules.
 export PYTHONDONTWRITEBYTECODE :=
 
-# Without a compiled core a node runs all the same; its first line says so.
+# A node also runs without the compiled core, and says so in its first log line.
 run: BROKEN_CORE := || true
 run: $(VENV)/.installed build
 	$(BIN)/twistd -n --pidfile= hypercache node $(ARGS)
 
-# In a fresh clone most of the time before the first test goes into packages and the compiler: one processor is busy with each.
+# In a fresh clone, installing packages and compiling dominate the time before the first test, so they run in parallel.
 test: $(VENV)/bin/python
 	@$(MAKE) --no-print-directory --jobs=2 TOGETHER=1 $(VENV)/.installed-dev servers
 	@$(MAKE) --no-print-directory --jobs=2 TOGETHER=1 lint pytest types
@@ -40,7 +40,7 @@ types: $(VENV)/.installed-dev
 
 PYTEST := $(BIN)/pytest -n $(WORKERS) --dist loadfile --no-loadscope-reorder
 
-# Clusters within one process cost a third where that divides the keys into few slots (tests/__init__.py).
+# In-process clusters take a third of the time with a reduced slot count (tests/__init__.py).
 pytest: $(VENV)/.installed-dev build servers
 ifeq ($(ARGS),)
 	FEW_SLOTS=1 $(PYTEST) -m "not trial and few_slots"
@@ -49,14 +49,14 @@ else
 	$(PYTEST) -m "not trial" $(ARGS)
 endif
 
-# What kills, pauses and cuts off real processes, and what looks for planted bugs. `make trial SEED=7` has the same go wrong again.
-# Stores and commands are tried without a compiled core, too, and clusters within one process with as many slots as nodes have.
+# Fault injection with real processes, and searches for planted bugs. `make trial SEED=7` repeats the same faults.
+# Also tests the stores and commands without the compiled core, and in-process clusters with the full slot count.
 trial: $(VENV)/.installed-dev build servers fuzzer frameworks
 	$(BIN)/pytest -n $$(nproc) --dist worksteal -m trial --durations 20 --seed $(SEED) $(ARGS)
 	HYPERCACHE_PURE=1 $(BIN)/pytest -n $$(nproc) --dist loadfile -m "not trial and not process" tests/store tests/resp
 	$(BIN)/pytest -n $$(nproc) --dist loadfile -m "not trial and few_slots"
 
-# Runs tests with a core that watches its memory and its arithmetic. Leaks are not looked for: Python itself has some by design.
+# Runs tests with the core built under ASan and UBSan. Leak detection is off, because Python leaks by design.
 SANITIZED := $(CURDIR)/build/sanitized
 sanitize: $(VENV)/.installed-dev
 	@rm -f $(SANITIZED)/report.*
@@ -65,7 +65,7 @@ sanitize: $(VENV)/.installed-dev
 		ASAN_OPTIONS=detect_leaks=0:log_path=$(SANITIZED)/report UBSAN_OPTIONS=print_stacktrace=1:log_path=$(SANITIZED)/report \
 		$(BIN)/pytest $(ARGS); status=$$?; cat $(SANITIZED)/report.* 2>/dev/null && exit 1; exit $$status
 
-# What the core has tests of its own for, under sanitizers: CI does that behind `make test`. Where the compiler has none, one line says so.
+# The core's own tests under sanitizers; CI runs this after `make test`. Skipped with a message if the compiler has no sanitizers.
 WATCHED := tests/core tests/resp/execution/test_engine_parity.py tests/resp/execution/test_engine_eviction.py
 WATCHED += tests/resp/commands/types/test_large_collections.py
 WATCHED += tests/net/peers/test_fast_path.py tests/net/peers/test_fast_path_sockets.py tests/raft_driver/test_links_fast_path.py
@@ -90,8 +90,8 @@ bench: $(VENV)/.installed-dev build servers
 	@command -v memcached >/dev/null 2>&1 || ./tools/apt-install memcached || true
 	$(BIN)/python -m benchmarks $(ARGS)
 
-# With a compiler and headers for the core, where they can be installed; a node runs without, too. Only Debian's Python has its
-# headers in a package.
+# Also installs a compiler and headers for the core if possible; a node runs without them. Only Debian's own Python needs a
+# separate headers package.
 $(VENV)/bin/python:
 ifeq ($(PYTHON),)
 	@echo "HyperCache needs Python 3.11 or newer; none of python3, python3.13, python3.12, python3.11 is." >&2; exit 1
@@ -103,11 +103,11 @@ endif
 		test -z "$$missing" || ./tools/apt-install $$missing || true
 	$(PYTHON) -m venv $(VENV)
 
-# What builds the core stays in the environment, so that a change of its sources is built at once; `build` does it, so this need not.
+# The build requirements stay in the environment for fast rebuilds. `build` compiles the core, so the install hook is disabled.
 define install
 	@$(BIN)/python -c "import tomllib; print(*tomllib.load(open('pyproject.toml', 'rb'))['build-system']['requires'], sep='\n')" \
 		>$(VENV)/build-requires.txt
-	@$(BIN)/python -m pip uninstall --quiet --yes hypercache 2>/dev/null  # what hypercache-server was called: both own the same files
+	@$(BIN)/python -m pip uninstall --quiet --yes hypercache 2>/dev/null  # former name of hypercache-server; both own the same files
 	HATCH_BUILD_NO_HOOKS=true $(BIN)/python -m pip install --quiet --disable-pip-version-check -r $(VENV)/build-requires.txt -e
 endef
 
@@ -122,7 +122,7 @@ $(VENV)/.installed-dev: $(VENV)/bin/python pyproject.toml
 	@rm -f $(VENV)/lib/python3*/site-packages/pytest_twisted-*.dist-info/entry_points.txt
 	@touch $@ $(VENV)/.installed
 
-# What the tests need beyond pip; where it cannot be installed, just the tests that need it are skipped, with that reason.
+# System packages for the tests. If one cannot be installed, the tests that need it are skipped with that reason.
 servers:
 	@missing=$$(command -v redis-server >/dev/null 2>&1 || echo redis-server; \
 		command -v redis-benchmark >/dev/null 2>&1 || echo redis-tools; \
@@ -130,13 +130,13 @@ servers:
 		command -v pgbouncer >/dev/null 2>&1 || echo pgbouncer); \
 		test -z "$$missing" || ./tools/apt-install $$missing || true
 
-# What the core is fuzzed with; its trials are skipped where that cannot be installed.
+# The fuzzer for the core. Its tests are skipped if it cannot be installed.
 fuzzer: $(VENV)/.installed-dev
 	@command -v clang >/dev/null 2>&1 || ./tools/apt-install clang || true
 	@$(BIN)/python -c 'import atheris' 2>/dev/null || $(BIN)/python -m pip install --quiet --disable-pip-version-check atheris || true
 
-# What people put in front of a Redis (tests/frameworks); it has an environment of its own, as its needs are none of HyperCache's.
-# Of each package npm takes the newest that this Node.js can run.
+# Frameworks that use Redis (tests/frameworks). They get their own environment, to keep their dependencies separate.
+# npm picks the newest version of each package that the installed Node.js supports.
 FRAMEWORKS := $(VENV)/frameworks
 frameworks: $(VENV)/.installed-dev
 	@test $(FRAMEWORKS)/.installed -nt tests/frameworks/requirements.txt || { \
@@ -148,7 +148,7 @@ frameworks: $(VENV)/.installed-dev
 		&& npm install --prefix $(FRAMEWORKS)/node --engine-strict --ignore-scripts --no-package-lock --no-audit --no-fund --loglevel error >/dev/null \
 		&& touch $(FRAMEWORKS)/node/.installed; } || true
 
-# Redis' own tests, and redis-py's, against nodes: `make suites ARGS="redis unit/type/list"` (docs/internals/testing.md).
+# Runs the test suites of Redis and redis-py against nodes: `make suites ARGS="redis unit/type/list"` (docs/internals/testing.md).
 suites: $(VENV)/.installed-dev build servers
 	$(BIN)/python tools/suites.py $(ARGS)
 
