@@ -1,1 +1,1 @@
-"""Benchmarks: ratios against a peer in the same run, on the same machine."""
+"""Benchmarks. Results are ratios to a reference system measured in the same run on the same machine."""

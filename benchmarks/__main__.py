@@ -1,4 +1,4 @@
-"""``python -m benchmarks [NAME …]``: run benchmarks and print their figures."""
+"""``python -m benchmarks [NAME …]``: run benchmarks and print the results."""
 
 from __future__ import annotations
 
@@ -61,10 +61,10 @@ def main(
         raise click.UsageError(f"There is no benchmark {', '.join(parts)}, but: {', '.join(NAMES)}.")
     options: dict[str, dict[str, Any]] = {
         "consensus": {"clients": [int(count) for count in clients.split(",")], "seconds": seconds},
-        # The parts may follow one another, or have commas between them.
+        # Parts may be separated by spaces or commas.
         "peers": {"only": [part for word in (*only, *parts) for part in word.split(",") if part], "depth": int(depth or 0)},
     }
-    # So that the servers end with this process.
+    # Exit normally on SIGTERM, so that the servers are stopped too.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit("ended"))
     rows: list[Row | Figure] = []
     for name in chosen or NAMES:

@@ -1,6 +1,6 @@
-"""One side of an AMP connection, Twisted's own: it echoes, or asks for echoes.
+"""Echo server and client for Twisted's AMP.
 
-Run as ``python -m benchmarks.amp_peer`` and ``python -m benchmarks.amp_peer PORT``.
+Run ``python -m benchmarks.amp_peer`` for the server and ``python -m benchmarks.amp_peer PORT`` for the client.
 """
 
 from __future__ import annotations
@@ -19,17 +19,17 @@ CONTENT = bytes(100)
 
 
 class Echo(amp.Command):
-    """Asks for its content back."""
+    """The echo command."""
 
-    arguments = [(b"data", amp.String())]  # noqa: RUF012 - as AMP wants it
+    arguments = [(b"data", amp.String())]  # noqa: RUF012 - required by AMP
     response = [(b"data", amp.String())]  # noqa: RUF012
 
 
 class Echoing(amp.AMP):
-    """Answers."""
+    """The echo server."""
 
     def echo(self, data: bytes) -> dict[str, bytes]:
-        """Answer with what came."""
+        """Return the data."""
         return {"data": data}
 
     Echo.responder(echo)

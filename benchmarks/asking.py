@@ -1,4 +1,4 @@
-"""The asking side of a pair of processes: told line by line on its standard input what to ask, it prints what that took."""
+"""Client side of a benchmark process pair: reads one task per line from standard input and prints its timing."""
 
 from __future__ import annotations
 
@@ -16,13 +16,13 @@ if TYPE_CHECKING:
 
 
 class Task(msgspec.Struct, frozen=True):
-    """What is to be asked.
+    """A workload.
 
     Attributes:
-        count: how many requests.
-        in_flight: how many of them wait for their answers at a time.
-        kind: what is asked; what there is depends on who asks.
-        bytes_per_second: what the network would carry; 0 for as much as there is.
+        count: number of requests.
+        in_flight: number of concurrent requests.
+        kind: the request type; valid values depend on the client.
+        bytes_per_second: simulated bandwidth; 0 for no limit.
     """
 
     count: int
@@ -32,12 +32,12 @@ class Task(msgspec.Struct, frozen=True):
 
 
 class Took(msgspec.Struct, frozen=True):
-    """What it took, on the asking side.
+    """The cost of a task, measured at the client.
 
     Attributes:
-        seconds: until all was answered.
-        cpu_seconds: of this process.
-        sent_bytes: over the network; 0 where that is not known.
+        seconds: time until the last response.
+        cpu_seconds: the client's CPU time.
+        sent_bytes: bytes sent over the network; 0 if unknown.
     """
 
     seconds: float
@@ -46,7 +46,7 @@ class Took(msgspec.Struct, frozen=True):
 
 
 def keep_in_flight(ask: Callable[[], Deferred[Any]], task: Task) -> Deferred[None]:
-    """Ask so many times, with so many under way; return what fires when all is answered, and fails with the first that does."""
+    """Send the task's requests at its concurrency. The Deferred fires after the last response, or fails with the first error."""
     done: Deferred[None] = Deferred()
     unasked = task.count
     unanswered = task.count
@@ -75,11 +75,11 @@ def keep_in_flight(ask: Callable[[], Deferred[Any]], task: Task) -> Deferred[Non
 
 
 class Asking(LineOnlyReceiver):
-    """Takes a `Task` a line and answers it by a `Took`.
+    """Reads one `Task` per line and replies with a `Took`.
 
     Args:
-        ask: begins; what it returns fires at the end.
-        sent_bytes: returns how much was sent so far.
+        ask: starts a task, and returns a Deferred that fires when it is complete.
+        sent_bytes: returns the number of bytes sent so far.
     """
 
     delimiter = b"\n"
@@ -89,7 +89,7 @@ class Asking(LineOnlyReceiver):
         self._sent_bytes = sent_bytes
 
     def lineReceived(self, line: bytes) -> None:
-        """Do what a line says."""
+        """Run one task."""
         task = msgspec.json.decode(line, type=Task)
         sent, started, started_cpu = self._sent_bytes(), time.perf_counter(), time.process_time()
 
@@ -101,12 +101,12 @@ class Asking(LineOnlyReceiver):
 
 
 def say(line: str) -> None:
-    """Print a line for the process that measures."""
+    """Print a line for the parent process."""
     sys.stdout.write(line + "\n")
     sys.stdout.flush()
 
 
 def listen_to_orders(asking: Asking, reactor: Any) -> None:
-    """Take tasks from the standard input from now on."""
+    """Start reading tasks from standard input."""
     StandardIO(asking, reactor=reactor)
     say("ready")

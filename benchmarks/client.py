@@ -1,4 +1,4 @@
-"""What a GET costs the program that asks: `hypercache.client` and redis-py's client for asyncio, with the same redis-server."""
+"""Client-side CPU cost of a GET: `hypercache.client` compared with redis-py's asyncio client, on the same redis-server."""
 
 from __future__ import annotations
 
@@ -15,12 +15,7 @@ _CLIENTS: Final = ("hypercache", "redis-py")
 
 
 def run(rounds: int, quick: bool) -> list[Figure]:
-    """Return what was measured.
-
-    Args:
-        rounds: the medians of so many count.
-        quick: a tenth of the requests.
-    """
+    """Return the medians of ``rounds`` runs. ``quick`` sends 10 % of the requests."""
     figures = []
     with redis_server() as server:
         for depth, requests in _REQUESTS.items():

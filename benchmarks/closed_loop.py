@@ -1,4 +1,4 @@
-"""Clients that send their next put when the last is confirmed: one process, one epoll, every answer looked at."""
+"""Closed-loop load generator: each client sends its next put when the last is confirmed. Every response is checked."""
 
 from __future__ import annotations
 
@@ -20,13 +20,13 @@ _READ_BYTES = 1 << 16
 
 
 class Load(msgspec.Struct, frozen=True):
-    """What clients measured.
+    """The results of a run.
 
     Attributes:
-        per_second: confirmed puts a second.
-        median_ms: half of the puts took no longer than so many milliseconds.
-        p99_ms: 99 of 100 did not.
-        cpu: the share of one core that the clients took.
+        per_second: confirmed puts per second.
+        median_ms: median latency.
+        p99_ms: 99th percentile latency.
+        cpu: fraction of one core used by the clients.
     """
 
     per_second: float
@@ -36,7 +36,7 @@ class Load(msgspec.Struct, frozen=True):
 
 
 class _Client:
-    """One connection, with one or more puts under way."""
+    """One connection with one or more puts in flight."""
 
     __slots__ = ("dialect", "sent_at", "socket")
 
@@ -48,14 +48,14 @@ class _Client:
 
 
 def put_for(seconds: float, ports: Sequence[int], clients: int, dialect: Callable[[], Dialect], together: int = 1) -> Load:
-    """Put values for some seconds.
+    """Put values for a fixed time.
 
     Args:
-        seconds: how long.
-        ports: where clients connect, in turn.
-        clients: how many connections.
-        dialect: returns one connection's side of the protocol.
-        together: how many puts of a connection are under way at a time.
+        seconds: the duration.
+        ports: the servers, assigned round-robin.
+        clients: number of connections.
+        dialect: creates the protocol state of one connection.
+        together: puts in flight per connection.
 
     Raises:
         RefusedError: a put was refused.
@@ -105,7 +105,7 @@ def _read(client: _Client) -> tuple[int, bytes]:
 
 
 def _drain(poller: select.epoll, by_number: dict[int, _Client]) -> None:
-    """Wait for what is under way, so that the next to be measured finds the machine idle."""
+    """Wait for the puts in flight, so that the next measurement starts on an idle machine."""
     deadline = time.perf_counter() + _DRAIN_SECONDS
     waiting = {number: len(client.sent_at) for number, client in by_number.items()}
     while any(waiting.values()) and time.perf_counter() < deadline:

@@ -1,8 +1,7 @@
-"""Three nodes against one: what a command costs that its door sends on, and what clients that route themselves get together.
+"""Three nodes compared with one: the cost of forwarding, and the total throughput for cluster-aware clients.
 
-Where there are fewer cores than processes, requests a second say how the cores were shared, and the processors' time says what a
-command costs. `nodes with a core each` is made of that: how many commands three nodes could answer that have a core each, against
-one that has one.
+With fewer cores than processes, requests per second mostly reflect scheduling, and CPU time gives the cost of a command. The row
+`nodes with a core each` is derived from CPU time: the throughput of three nodes with one core each, relative to one node.
 """
 
 from __future__ import annotations
@@ -38,12 +37,12 @@ _ONE_COPY = ("replication.replicas=1",)
 
 
 class _Cost(msgspec.Struct, frozen=True):
-    """What a command cost in one run.
+    """The cost of a command in one run.
 
     Attributes:
-        rate: requests a second.
-        door: microseconds of CPU time a request, of the node that the clients asked.
-        others: those of the other nodes together.
+        rate: requests per second.
+        door: CPU microseconds per request at the node that the clients connect to.
+        others: the same for the other nodes together.
     """
 
     rate: float
@@ -52,16 +51,16 @@ class _Cost(msgspec.Struct, frozen=True):
 
     @property
     def both(self) -> float:
-        """Microseconds of CPU time a request, of all nodes."""
+        """CPU microseconds per request, for all nodes together."""
         return self.door + self.others
 
 
 class _Target(msgspec.Struct, frozen=True):
-    """What is measured.
+    """The system under test.
 
     Attributes:
-        nodes: all nodes; clients ask the first.
-        direct: whether they ask each for its own keys instead.
+        nodes: all nodes. Clients connect to the first.
+        direct: whether clients instead send each key to its primary.
     """
 
     nodes: Sequence[Server]
@@ -69,20 +68,14 @@ class _Target(msgspec.Struct, frozen=True):
 
 
 class _Runs:
-    """The runs of redis-benchmark, by what was measured."""
+    """Runs redis-benchmark."""
 
     def __init__(self, rounds: int, quick: bool) -> None:
         self._rounds = rounds
         self._quick = quick
 
     def compare(self, ours: _Target, peer: _Target, depth: int) -> dict[str, tuple[_Cost, _Cost]]:
-        """Measure two targets in turn, as often as there are rounds; return the medians by command.
-
-        Args:
-            ours: one.
-            peer: the other one.
-            depth: how many requests a client sends at once.
-        """
+        """Measure two targets alternately at pipeline depth ``depth``. Return the medians per command."""
         requests = _REQUESTS[depth] // (10 if self._quick else 1)
         found: dict[str, list[tuple[_Cost, _Cost]]] = {}
         for _ in range(self._rounds):
@@ -107,7 +100,7 @@ def _measure(target: _Target, command: str, depth: int, requests: int) -> _Cost:
 
 
 def _rest(nodes: Sequence[Server]) -> None:
-    """Wait until copies that lag behind are written, which is part of what requests cost."""
+    """Wait until replication has finished, because it is part of the cost."""
     deadline = time.monotonic() + _REST_MAX_SECONDS
     before = _spent(nodes)
     while time.monotonic() < deadline:
@@ -127,7 +120,7 @@ def _median(costs: Sequence[_Cost]) -> _Cost:
 
 
 def run(rounds: int, quick: bool) -> list[Row]:
-    """Return the rows."""
+    """Run the benchmark."""
     runs = _Runs(rounds, quick)
     with cluster(1) as only:
         one = _Target(only.nodes)
@@ -146,7 +139,7 @@ def run(rounds: int, quick: bool) -> list[Row]:
 
 
 def _without_ring(runs: _Runs, one: _Target, alone: _Target) -> list[Row]:
-    """Return what a node loses that is a cluster of one."""
+    """Return the overhead of a one-node cluster over a node without a cluster port."""
     return [
         _costs(f"{command} -P {_DEPTH}, cluster of one: CPU µs (no cluster/one)", ours.both, peer.both)
         for command, (ours, peer) in runs.compare(one, alone, _DEPTH).items()
@@ -154,7 +147,7 @@ def _without_ring(runs: _Runs, one: _Target, alone: _Target) -> list[Row]:
 
 
 def _forwarded(runs: _Runs, three: _Target, one: _Target, depth: int, how: str = "") -> list[Row]:
-    """Return what commands cost that one door of three takes, and of which it sends on two of three."""
+    """Return the costs when clients use one of three nodes, which forwards two thirds of the commands."""
     rows = []
     for command, (ours, peer) in runs.compare(three, one, depth).items():
         rows += [
@@ -166,7 +159,7 @@ def _forwarded(runs: _Runs, three: _Target, one: _Target, depth: int, how: str =
 
 
 def _together(runs: _Runs, three: _Target, one: _Target, how: str) -> list[Row]:
-    """Return what clients get from three nodes that send each command to its primary."""
+    """Return the throughput of three nodes when clients send each command to its primary."""
     rows = []
     for command, (ours, peer) in runs.compare(three, one, _DEPTH).items():
         share = _NODES * peer.both / ours.both
@@ -179,5 +172,5 @@ def _together(runs: _Runs, three: _Target, one: _Target, how: str) -> list[Row]:
 
 
 def _costs(what: str, ours: float, peer: float) -> Row:
-    """Return a row of which less is better."""
+    """Return a row in which lower is better."""
     return Row(what, ours, peer, peer / ours if ours else 0.0, None)

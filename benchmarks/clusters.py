@@ -1,4 +1,4 @@
-"""Clusters of nodes on loopback, each a process of its own, with a quiet ring."""
+"""Multi-process clusters on loopback."""
 
 from __future__ import annotations
 
@@ -22,14 +22,14 @@ _POLL_SECONDS = 0.25
 
 
 class Cluster:
-    """Nodes that share their keys; nothing is pinned.
+    """A cluster of nodes, not pinned to cores.
 
     Args:
-        directory: where they keep their data and their logs.
-        settings: ``section.key=value``, the same for all.
+        directory: location of their data and logs.
+        settings: ``section.key=value``, for all nodes.
 
     Attributes:
-        nodes: those that run.
+        nodes: the running nodes.
     """
 
     def __init__(self, directory: Path, *settings: str) -> None:
@@ -40,7 +40,7 @@ class Cluster:
         self._admin: dict[int, int] = {}
 
     def add(self) -> Server:
-        """Start another node, and return when it takes clients: it has joined, and its share of the keys is yet to come."""
+        """Start another node and wait until it accepts clients. It may not have its slots yet."""
         number = len(self._started)
         resp, listen, admin = free_port(), free_port(), free_port()
         command = [str(Path(sys.executable).with_name("twistd")), "-n", "--pidfile=", "hypercache", "node"]
@@ -58,21 +58,21 @@ class Cluster:
         return node
 
     def status(self, node: Server) -> dict[str, Any]:
-        """Return what a node says of the cluster; nothing where it says nothing."""
+        """Return a node's /status, or an empty dict if it does not respond."""
         found = fetched(f"http://127.0.0.1:{self._admin[node.port]}/status")
         status: dict[str, Any] = json.loads(found) if found else {}
         return status
 
     def has_settled(self, count: int, nodes: list[Server]) -> bool:
-        """Say whether nodes know a ring of ``count``, and no plan that changes it."""
+        """Return whether the nodes see a ring of ``count`` members and no rebalancing plan."""
         found = [self.status(node) for node in nodes]
         return all(len(each.get("ring", ())) == count and each.get("plan", 0) is None for each in found)
 
     def settle(self, count: int, nodes: list[Server] | None = None) -> None:
-        """Wait until nodes (all where none is named) know a ring of ``count``, and nothing moves any more."""
+        """Wait until the nodes (by default all) see a ring of ``count`` members and rebalancing has finished."""
         deadline = time.monotonic() + _PLAN_SECONDS
         watched = nodes or self.nodes
-        # To be asked costs a node some milliseconds.
+        # Poll one node first, because a status request costs a node several milliseconds.
         while not (self.has_settled(count, watched[:1]) and self.has_settled(count, watched)):
             if time.monotonic() > deadline:
                 raise SystemExit(f"the ring has not come to {count} nodes within {_PLAN_SECONDS:g} s")
@@ -83,7 +83,7 @@ class Cluster:
         return sum(node.cpu_seconds() for node in self.nodes)
 
     def end(self) -> None:
-        """Kill what runs."""
+        """Kill all nodes."""
         for process in self._started:
             process.kill()
         for process in self._started:
@@ -92,12 +92,7 @@ class Cluster:
 
 @contextmanager
 def cluster(count: int, *settings: str) -> Iterator[Cluster]:
-    """Run nodes that share their keys.
-
-    Args:
-        count: how many.
-        settings: ``section.key=value``, the same for all.
-    """
+    """Run a cluster of ``count`` nodes. ``settings`` are ``section.key=value``, for all nodes."""
     with tempfile.TemporaryDirectory() as directory:
         nodes = Cluster(Path(directory), *settings)
         try:

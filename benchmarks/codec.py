@@ -1,4 +1,4 @@
-"""Typed decode and encode alone."""
+"""Microbenchmark of message encoding and decoding."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ _BATCH = 500
 
 
 def run(rounds: int, quick: bool) -> list[Row]:
-    """Return a row a message and direction."""
+    """Return one row per message type and direction."""
     rows = []
     repeats = 40 if quick else 400
     for message in (ReplicateData(1, 0, "", b"key:%012d" % 5, bytes(66)), Heartbeat(1, 2, 3), VoteRequest(1, 2, 3, 4)):

@@ -1,7 +1,7 @@
-"""Puts that three servers agree on, each on its disk first: against etcd and PySyncObj, on the same disk in the same run.
+"""Durable Raft writes on three servers, compared with etcd and PySyncObj on the same disk in the same run.
 
-All servers and the client share the machine's cores; each round asks all of them in turn. etcd is asked in two ways, by as many
-connections as there are clients and by one connection with as many calls under way, and the better one counts.
+The servers and the client share the machine's cores, and each round measures every system. etcd is measured both with one
+connection per client and with one multiplexed connection, and the better result counts.
 """
 
 from __future__ import annotations
@@ -31,8 +31,8 @@ _OUTSTANDING = 64
 _KILLS_A_ROUND = 5
 
 
-class _Way:
-    """One way of asking one group, and what it has measured."""
+class _Pattern:
+    """One load pattern for one group, and its results."""
 
     def __init__(self, group: groups.Group, clients: int, together: int = 1, everywhere: bool = False) -> None:
         self._group = group
@@ -43,60 +43,60 @@ class _Way:
         self.cpu_us: list[float] = []
 
     def measure(self, seconds: float) -> None:
-        """Put for some seconds, at the leader or everywhere."""
+        """Put values for ``seconds``, at the leader or at all members."""
         ports = self._group.ports if self._everywhere else [self._group.ports[self._group.leader()]]
         before = self._group.cpu_seconds()
         load = put_for(seconds, ports, self._clients, self._group.dialect, self._together)
         self.loads.append(load)
-        # The time to wait for what is under way at the end is in here too; it is short.
+        # This includes the short wait for the last puts in flight.
         self.cpu_us.append((self._group.cpu_seconds() - before) / (load.per_second * seconds) * 1e6 if load.per_second else 0.0)
 
     def per_second(self) -> float:
-        """Return the median of confirmed puts a second."""
+        """Return the median of confirmed puts per second."""
         return median(load.per_second for load in self.loads)
 
 
-class _Ways:
-    """All ways of asking a group."""
+class _Patterns:
+    """All load patterns for one group."""
 
     def __init__(self, group: groups.Group, clients: Sequence[int]) -> None:
         self.group = group
-        self.connections = {count: _Way(group, count) for count in clients}
-        self.everywhere = {count: _Way(group, count, everywhere=True) for count in clients if count > 1}
-        self.one_connection = {count: _Way(group, 1, together=count) for count in {*clients, _OUTSTANDING} if count > 1}
+        self.connections = {count: _Pattern(group, count) for count in clients}
+        self.everywhere = {count: _Pattern(group, count, everywhere=True) for count in clients if count > 1}
+        self.one_connection = {count: _Pattern(group, 1, together=count) for count in {*clients, _OUTSTANDING} if count > 1}
         self.without_leader: list[float] = []
 
     def measure(self, seconds: float) -> None:
-        """Ask in each way once."""
+        """Measure each pattern once."""
         for ways in (self.connections, self.everywhere, self.one_connection):
             for way in ways.values():
                 way.measure(seconds)
 
     def kill_leaders(self, times: int) -> None:
-        """Kill leaders, and keep how long there was none."""
+        """Kill the leader repeatedly and record the failover times."""
         self.without_leader += [seconds_without_leader(self.group) for _ in range(times)]
 
-    def best(self, count: int) -> _Way:
-        """Return the better of many connections and of one."""
+    def best(self, count: int) -> _Pattern:
+        """Return the faster pattern: many connections or one."""
         ways = [ways[count] for ways in (self.connections, self.one_connection) if count in ways]
-        return max(ways, key=_Way.per_second)
+        return max(ways, key=_Pattern.per_second)
 
 
 def run(rounds: int, quick: bool, clients: Sequence[int] = CLIENTS, seconds: float = SECONDS) -> list[Row]:
-    """Return the rows: puts a second against both, failover against etcd, and what explains them.
+    """Return throughput compared with both systems, failover time compared with etcd, and supporting figures.
 
     Args:
-        rounds: whose medians count.
-        quick: whether a tenth of the time will do.
-        clients: how many of them, in turn.
-        seconds: how long they put at a time.
+        rounds: number of runs; the medians are reported.
+        quick: run for 10 % of the time.
+        clients: the client counts to measure.
+        seconds: duration of each measurement.
     """
     seconds = seconds / 10 if quick else seconds
     syncs, pysyncobj = [], {way: [0.0] * 0 for way in (pysyncobj_group.WAYS if _has_pysyncobj() else ())}
     with ExitStack() as running:
         directory = Path(running.enter_context(tempfile.TemporaryDirectory()))
-        ours = _Ways(running.enter_context(groups.own(directory)), clients)
-        etcd = _Ways(running.enter_context(groups.etcd(directory)), clients) if _has_etcd() else None
+        ours = _Patterns(running.enter_context(groups.own(directory)), clients)
+        etcd = _Patterns(running.enter_context(groups.etcd(directory)), clients) if _has_etcd() else None
         for number in range(rounds):
             syncs.append(sync_microseconds(directory))
             for ways in (ours, etcd) if number % 2 else (etcd, ours):
@@ -115,7 +115,7 @@ def run(rounds: int, quick: bool, clients: Sequence[int] = CLIENTS, seconds: flo
     return [*rows, Row("fdatasync of 100 bytes, µs; a second", sync, 1e6 / sync, 1.0, None)]
 
 
-def _etcd_rows(ours: _Ways, etcd: _Ways, clients: Sequence[int]) -> list[Row]:
+def _etcd_rows(ours: _Patterns, etcd: _Patterns, clients: Sequence[int]) -> list[Row]:
     rows = []
     for count in clients:
         own, theirs = ours.connections[count], etcd.best(count)
@@ -140,13 +140,13 @@ def _etcd_rows(ours: _Ways, etcd: _Ways, clients: Sequence[int]) -> list[Row]:
     return [*rows, Row("… the longest", own_ms, etcd_ms, own_ms / etcd_ms, None)]
 
 
-def _own_rows(ours: _Ways, clients: Sequence[int]) -> list[Row]:
+def _own_rows(ours: _Patterns, clients: Sequence[int]) -> list[Row]:
     rows = [Row(f"puts/s by {count} clients", ours.connections[count].per_second(), 0.0, 0.0, None) for count in clients]
     return [*rows, Row("no leader after its death, ms", median(ours.without_leader) * 1e3, 0.0, 0.0, None)]
 
 
-def _pysyncobj_rows(ours: _Ways, theirs: dict[str, float]) -> list[Row]:
-    """Compare with the faster of PySyncObj's ways, whose load costs no network: ours comes over one connection."""
+def _pysyncobj_rows(ours: _Patterns, theirs: dict[str, float]) -> list[Row]:
+    """Compare with PySyncObj's faster configuration. Its load is generated in-process; ours uses one connection."""
     rows = []
     for kind in ("as shipped", "durable"):
         rates = [rate for way, rate in theirs.items() if way.startswith(kind)]
@@ -159,7 +159,7 @@ def _pysyncobj_rows(ours: _Ways, theirs: dict[str, float]) -> list[Row]:
     return rows
 
 
-def _compared(what: str, own: _Way, other: _Way, wanted: float | None) -> Row:
+def _compared(what: str, own: _Pattern, other: _Pattern, wanted: float | None) -> Row:
     ours, theirs = own.per_second(), other.per_second()
     return Row(what, ours, theirs, ours / theirs, wanted)
 

@@ -1,6 +1,6 @@
-"""Putting values over RESP and over gRPC's HTTP/2: bytes in, bytes and counts out, so that one client measures both alike.
+"""Sans-I/O put clients for RESP and for gRPC over HTTP/2, so that one load generator measures both in the same way.
 
-Each is as cheap as an honest client can be: requests are encoded beforehand where that can be, every answer is looked at.
+Requests are encoded in advance if possible, and every response is checked.
 """
 
 from __future__ import annotations
@@ -20,14 +20,14 @@ _FIRST_WINDOW = 65_535
 
 
 class RefusedError(Exception):
-    """A server answered something else than that it did what was asked."""
+    """A server responded with an error."""
 
 
 class Dialect(Protocol):
-    """One connection's side of a protocol.
+    """The client side of one connection.
 
     Attributes:
-        greeting: what is sent first.
+        greeting: the bytes to send first.
     """
 
     greeting: bytes
@@ -36,10 +36,10 @@ class Dialect(Protocol):
         """Return a request that stores a value under one of the keys."""
 
     def received(self, data: bytes) -> tuple[int, bytes]:
-        """Take what a server sent; return how many puts it confirmed, and what it must be answered.
+        """Process received bytes. Return the number of confirmed puts, and the bytes to send back.
 
         Raises:
-            RefusedError: it refused one.
+            RefusedError: the server refused a put.
         """
 
 
@@ -48,7 +48,7 @@ def _key(number: int) -> bytes:
 
 
 class RespPuts:
-    """SET in a store that is selected first."""
+    """SET commands, after a SELECT of the store."""
 
     _puts = tuple(
         b"*3\r\n$3\r\nSET\r\n$16\r\n%b\r\n$%d\r\n%b\r\n" % (_key(number), len(VALUE), VALUE) for number in range(KEYS_COUNT)
@@ -65,7 +65,7 @@ class RespPuts:
         return self._puts[number % KEYS_COUNT]
 
     def received(self, data: bytes) -> tuple[int, bytes]:
-        """Count what was done; the answer to SELECT is none of them."""
+        """Count the confirmed puts, excluding the reply to SELECT."""
         data = self._rest + data
         count, left = divmod(len(data), len(self._done))
         if data != self._done * count + self._done[:left]:
@@ -83,12 +83,12 @@ def _frame(kind: int, flags: int, stream: int, payload: bytes) -> bytes:
 
 
 def _literal(name: bytes, value: bytes) -> bytes:
-    """Return a header as HPACK writes it without any table (RFC 7541, section 6.2.2)."""
+    """Encode a header as an HPACK literal without indexing (RFC 7541, section 6.2.2)."""
     return b"\0%c%b%c%b" % (len(name), name, len(value), value)
 
 
 class EtcdPuts:
-    """KV.Put, a stream each (RFC 9113), a message of two fields in it."""
+    """KV.Put calls, each on its own stream (RFC 9113) with a two-field message."""
 
     _headers = b"".join(
         _literal(name, value)
@@ -123,26 +123,26 @@ class EtcdPuts:
         return b"".join((head[:5], stream, head[9:], body[:5], stream, body[9:]))
 
     def received(self, data: bytes) -> tuple[int, bytes]:
-        """Count the calls that ended with a message: one that failed ends without (gRPC over HTTP/2, trailers only)."""
+        """Count the calls that ended with a message. A failed gRPC call has trailers only."""
         if self._rest:
             data = self._rest + data
-        at, count, reply = 0, 0, b""
-        while len(data) - at >= _FRAME.size:
-            high, low, kind, flags, stream = _FRAME.unpack_from(data, at)
-            end = at + _FRAME.size + (high << 8 | low)
+        offset, count, reply = 0, 0, b""
+        while len(data) - offset >= _FRAME.size:
+            high, low, kind, flags, stream = _FRAME.unpack_from(data, offset)
+            end = offset + _FRAME.size + (high << 8 | low)
             if end > len(data):
                 break
             if kind == _DATA:
                 self._answered.add(stream)
             elif kind == _HEADERS and flags & END_STREAM:
                 if stream not in self._answered:
-                    raise RefusedError(data[at:end].decode("latin-1"))
+                    raise RefusedError(data[offset:end].decode("latin-1"))
                 self._answered.remove(stream)
                 count += 1
             elif kind in (_SETTINGS, _PING) and not flags & _ACK:
-                reply += _frame(kind, _ACK, 0, data[at + _FRAME.size : end] if kind == _PING else b"")
+                reply += _frame(kind, _ACK, 0, data[offset + _FRAME.size : end] if kind == _PING else b"")
             elif kind in (_RST_STREAM, _GOAWAY):
                 raise RefusedError(f"frame of type {kind}")
-            at = end
-        self._rest = data[at:]
+            offset = end
+        self._rest = data[offset:]
         return count, reply

@@ -1,4 +1,4 @@
-"""What the disk takes to make a hundred bytes durable: the floor under every figure of a log that is synced."""
+"""Disk latency of a durable 100-byte append: the lower limit for any synced log."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""How long a group confirms nothing when its leader is killed: clients try all members again and again."""
+"""Failover time: how long a group confirms no writes after its leader is killed, while clients retry at all members."""
 
 from __future__ import annotations
 
@@ -20,8 +20,8 @@ _LOAD_BEFORE_SECONDS = 0.5
 _DEADLINE_SECONDS = 30.0
 
 
-class _Try:
-    """One put on a connection of its own, so that it waits for no other."""
+class _Attempt:
+    """One put on its own connection, so that no other put delays it."""
 
     def __init__(self, port: int, dialect: Dialect, number: int) -> None:
         self.sent_at = time.perf_counter()
@@ -30,10 +30,10 @@ class _Try:
         self.socket.sendall(dialect.greeting + dialect.put(number))
 
     def confirmed(self) -> bool:
-        """Take what came.
+        """Read from the socket, and return whether the put is confirmed.
 
         Raises:
-            RefusedError, OSError: the put has failed, or nobody knows.
+            RefusedError, OSError: the put failed, or its outcome is unknown.
         """
         data = self.socket.recv(4096)
         if not data:
@@ -44,9 +44,9 @@ class _Try:
 
 
 def seconds_without_leader(group: Group) -> float:
-    """Kill the leader under light load; return how long it took until a put was confirmed that was sent after that."""
+    """Kill the leader under light load. Return the time until the first put sent after the kill is confirmed."""
     leader = group.leader()
-    trying = _Trying(group)
+    trying = _Prober(group)
     try:
         trying.until(time.perf_counter() + _LOAD_BEFORE_SECONDS, None)
         killed_at = time.perf_counter()
@@ -60,18 +60,18 @@ def seconds_without_leader(group: Group) -> float:
     return confirmed_at - killed_at
 
 
-class _Trying:
+class _Prober:
     """Sends a put every few milliseconds, to each member in turn."""
 
     def __init__(self, group: Group) -> None:
         self._group = group
         self._poller = select.epoll()
-        self._tries: dict[int, _Try] = {}
+        self._tries: dict[int, _Attempt] = {}
         self._number = 0
         self._next_at = time.perf_counter()
 
     def until(self, deadline: float, sent_after: float | None) -> float | None:
-        """Try until a put that was sent after a moment is confirmed, and return when that was; None at the deadline."""
+        """Send puts until one sent after ``sent_after`` is confirmed, and return that time; None at the deadline."""
         while (now := time.perf_counter()) < deadline:
             if now >= self._next_at:
                 self._next_at = now + _TRY_EVERY_SECONDS
@@ -87,7 +87,7 @@ class _Trying:
             self._forget(number)
         self._number += 1
         with contextlib.suppress(OSError):
-            each = _Try(self._group.ports[self._number % len(self._group.ports)], self._group.dialect(), self._number)
+            each = _Attempt(self._group.ports[self._number % len(self._group.ports)], self._group.dialect(), self._number)
             self._tries[each.socket.fileno()] = each
             self._poller.register(each.socket, select.EPOLLIN)
 
@@ -107,7 +107,7 @@ class _Trying:
         each.socket.close()
 
     def end(self) -> None:
-        """Close what is open."""
+        """Close all connections."""
         for each in self._tries.values():
             each.socket.close()
         self._poller.close()

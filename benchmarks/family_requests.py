@@ -1,4 +1,4 @@
-"""What `peers` asks of streams with their groups, transactions, rarer commands on sorted sets, geo, HyperLogLog and connections."""
+"""Cases for `peers`: streams, consumer groups, transactions, rarer sorted set commands, geo, HyperLogLog and connections."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Lookups in cuckoo filters, of keys that are there and that are not, and what it costs to keep one."""
+"""Cuckoo filters: lookup speed for present and absent keys, insertion speed and size."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ _NODE = 1
 
 
 class _Link:
-    """Whence the filter comes, as far as a view needs to know."""
+    """The parts of a link that a `FilterView` uses."""
 
     node_id = _NODE
     address = "nowhere"
@@ -31,14 +31,14 @@ class _Link:
 
 
 def run(rounds: int, quick: bool) -> list[Row]:
-    """Return rows of lookups, one by one and many at once, of insertions and of bytes a key."""
+    """Return rows for single and batched lookups, insertions and bytes per key."""
     count, lookups = (_KEYS_COUNT // 10, _LOOKUPS_COUNT // 10) if quick else (_KEYS_COUNT, _LOOKUPS_COUNT)
     source = CuckooFilter(count)
     there = [b"key:%012d" % number for number in range(count)]
     filling = _rate(lambda: [source.add(hash_of(key)) for key in there], count)
     view, sent = _told(source)
-    strangers = [b"other:%012d" % number for number in range(lookups)]
-    held = there[:: count // lookups][:lookups]
+    absent = [b"other:%012d" % number for number in range(lookups)]
+    present = there[:: count // lookups][:lookups]
     contains = source.levels[0].contains
 
     def one_by_one(keys: list[bytes]) -> None:
@@ -53,13 +53,13 @@ def run(rounds: int, quick: bool) -> list[Row]:
         source.missing(map(hash_of, keys))
 
     rows = []
-    for what, keys in (("keys that are there", held), ("keys that are not", strangers)):
+    for what, keys in (("keys that are there", present), ("keys that are not", absent)):
         for name, lookup in (("filter", one_by_one), ("filter, many at once", together), ("view of another node", asked)):
             rate = median(_rate(partial(lookup, keys), len(keys)) for _ in range(rounds))
             wanted = None if lookup is asked else 1.0
             rows.append(Row(f"{what}/s, {name}", rate, WANTED_PER_SECOND, rate / WANTED_PER_SECOND, wanted))
-    wrong = len(strangers) - len(source.missing(map(hash_of, strangers)))
-    theory = source.false_positive_rate * len(strangers)
+    wrong = len(absent) - len(source.missing(map(hash_of, absent)))
+    theory = source.false_positive_rate * len(absent)
     rows.append(Row("keys added/s", filling, WANTED_PER_SECOND, filling / WANTED_PER_SECOND, None))
     rows.append(Row("wrong maybes against theory", wrong, theory, wrong / theory, 2.0, at_most=True))
     rows.append(Row("bytes a key in memory", source.used_bytes / count, 2.0, source.used_bytes / count / 2, None))
@@ -68,8 +68,8 @@ def run(rounds: int, quick: bool) -> list[Row]:
 
 
 def _told(source: CuckooFilter) -> tuple[FilterView, int]:
-    """Return a view that has the filter, and how many bytes that took."""
-    view = FilterView(_Still())
+    """Transfer the filter to a view. Return the view and the bytes transferred."""
+    view = FilterView(_FrozenClock())
     link: Any = _Link()
     cursor, size, sequence = Cursor(), 0, 0
     while not cursor.is_at_end(source):
@@ -80,8 +80,8 @@ def _told(source: CuckooFilter) -> tuple[FilterView, int]:
     return view, size
 
 
-class _Still:
-    """A clock that costs what a reactor's does, and by which no filter grows old."""
+class _FrozenClock:
+    """A frozen clock, so that filters never expire. Reading it costs as much as reading a reactor's."""
 
     def seconds(self) -> float:
         time.monotonic()

@@ -1,4 +1,4 @@
-"""Groups of three servers that agree on every put: etcd's, and ours. Both hear heartbeats every 100 ms and elect after 1,000."""
+"""Three-member Raft groups of etcd and HyperCache, both with 100 ms heartbeats and a 1,000 ms election timeout."""
 
 from __future__ import annotations
 
@@ -29,13 +29,13 @@ _ANSWER_SECONDS = 5.0
 
 
 class Group(ABC):
-    """Three servers on loopback, their data on one file system.
+    """Three servers on loopback, with their data on one file system.
 
     Args:
-        directory: where they keep it.
+        directory: location of their data.
 
     Attributes:
-        ports: where each takes clients.
+        ports: their client ports.
     """
 
     def __init__(self, directory: Path) -> None:
@@ -47,15 +47,15 @@ class Group(ABC):
 
     @abstractmethod
     def dialect(self) -> Dialect:
-        """Return what a client's connection speaks."""
+        """Return the client protocol for one connection."""
 
     @abstractmethod
     def leads(self, number: int) -> bool:
-        """Say whether a member leads."""
+        """Return whether a member is the leader."""
 
     @abstractmethod
     def _command(self, number: int) -> list[str]:
-        """Return the command that starts a member, for the first time or again."""
+        """Return the command that starts or restarts a member."""
 
     def start(self, number: int) -> None:
         """Start a member."""
@@ -63,7 +63,7 @@ class Group(ABC):
             self._running[number] = psutil.Popen(self._command(number), stdout=log, stderr=subprocess.STDOUT)
 
     def kill(self, number: int) -> None:
-        """Kill a member, which has no time for a farewell."""
+        """Kill a member with SIGKILL."""
         self._running[number].kill()
 
     def wait_until_serving(self, numbers: Sequence[int] = MEMBERS) -> None:
@@ -72,7 +72,7 @@ class Group(ABC):
             wait_for(lambda number=number: self._confirms_a_put(number), f"member {number} of {type(self).__name__}")
 
     def leader(self) -> int:
-        """Return who leads, once somebody does."""
+        """Wait for a leader and return its number."""
         leading: list[int] = []
 
         def known() -> bool:
@@ -83,17 +83,17 @@ class Group(ABC):
         return leading[0]
 
     def cpu_seconds(self) -> float:
-        """Return the processors' time that all members have used."""
+        """Return the CPU time that all members have used."""
         return float(sum(sum(process.cpu_times()[:2]) for process in self._running.values()))
 
     def end(self) -> None:
-        """Kill what runs."""
+        """Kill all members."""
         for process in self._running.values():
             process.kill()
             process.wait()
 
     def restart(self, number: int) -> None:
-        """Start a member that was killed; wait until it is back."""
+        """Restart a killed member and wait until it serves."""
         self._running[number].wait()
         self.start(number)
         self.wait_until_serving()
@@ -114,16 +114,16 @@ class Group(ABC):
 
 
 class EtcdGroup(Group):
-    """Three members of etcd with its own defaults, which are these timeouts."""
+    """Three etcd members. The timeouts are etcd's defaults."""
 
     PROGRAM = "etcd"
 
     def dialect(self) -> Dialect:
-        """Return a gRPC connection's side."""
+        """Return a gRPC client."""
         return EtcdPuts()
 
     def leads(self, number: int) -> bool:
-        """Ask its metrics."""
+        """Check the member's metrics."""
         return b"\netcd_server_is_leader 1\n" in fetched(f"http://127.0.0.1:{self.ports[number]}/metrics")
 
     def _command(self, number: int) -> list[str]:
@@ -151,15 +151,15 @@ class OwnGroup(Group):
         self._admin_ports = [free_port() for _ in MEMBERS]
 
     def dialect(self) -> Dialect:
-        """Return a RESP connection's side."""
+        """Return a RESP client."""
         return RespPuts(_STORE.encode())
 
     def leads(self, number: int) -> bool:
-        """Ask its status."""
+        """Check the member's status."""
         return bool(self._status(number).get("node", {}).get("role") == "leader")
 
     def found(self) -> None:
-        """Wait until all three vote, and make the store."""
+        """Wait until all three are voters, then create the store."""
         wait_for(lambda: len(self._status(self.leader()).get("voters", ())) == len(MEMBERS), "the three voters")
         words = [b"HYPERCACHE.STORE", b"CREATE", _STORE.encode(), b"LEVEL", b"raft"]
         with socket.create_connection(("127.0.0.1", self.ports[0]), _ANSWER_SECONDS) as connection:
@@ -197,7 +197,7 @@ def etcd(directory: Path) -> Iterator[EtcdGroup]:
 
 @contextlib.contextmanager
 def own(directory: Path) -> Iterator[OwnGroup]:
-    """Run three nodes of ours."""
+    """Run three HyperCache nodes."""
     group = OwnGroup(directory / "hypercache")
     with _ending(group):
         for number in MEMBERS:
@@ -216,7 +216,7 @@ def _ending(group: Group) -> Iterator[None]:
 
 
 def fetched(url: str) -> bytes:
-    """Return what a server answers over HTTP; nothing where it does not."""
+    """Return the body of an HTTP GET; empty on failure."""
     with contextlib.suppress(OSError), urllib.request.urlopen(url, timeout=_ANSWER_SECONDS) as answer:
         found: bytes = answer.read()
         return found

@@ -1,7 +1,7 @@
-"""One side of a gRPC connection that carries bytes as they are: it echoes, or asks for echoes.
+"""Echo server and client for gRPC, with raw bytes as messages.
 
-Run as ``python -m benchmarks.grpc_peer threads|aio`` and ``python -m benchmarks.grpc_peer futures|threads|aio PORT``: which of its
-ways gRPC takes.
+Run ``python -m benchmarks.grpc_peer threads|aio`` for the server and ``python -m benchmarks.grpc_peer futures|threads|aio PORT``
+for the client. The argument selects the gRPC API.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""What redis-server and HyperCache do besides answering, for `peers`: keep keys in memory, tidy up, start again."""
+"""Parts of `peers` that compare memory per key, latency during background work, and restart time."""
 
 from __future__ import annotations
 
@@ -28,18 +28,18 @@ _QUIET_SECONDS: Final = 1.0
 _PATIENCE_SECONDS: Final = 300.0
 _MEMCACHED_MEGABYTES: Final = 4096
 
-# By what was measured and the server's name, a figure a round.
+# Measurement name -> server name -> one value per round.
 _Measured = dict[str, dict[str, list[float]]]
 
 
 def memory(rounds: int, quick: bool) -> list[Figure]:
-    """Return what keys of 16 bytes with values of 100 take, as the system counts and as the server does, and what writing costs."""
+    """Return the memory per 16-byte key with a 100-byte value, by RSS and by INFO, and the CPU time to write the keys."""
     keys = _KEYS // (_QUICK if quick else 1)
     measured: _Measured = {}
     for _ in range(rounds):
         for each in (node(), redis_server(), *([memcached(_MEMCACHED_MEGABYTES)] if shutil.which("memcached") else [])):
             with each as server:
-                # In this order: the first client has a node set up what all share.
+                # INFO first: a node allocates shared state for its first client.
                 said, resident = _used_bytes(server), server.rss_bytes()
                 took = _write(server, keys, "SET KEY LONGER")
                 grown = {"bytes": server.rss_bytes() - resident, "bytes by INFO's used_memory": _used_bytes(server) - said}
@@ -49,7 +49,7 @@ def memory(rounds: int, quick: bool) -> list[Figure]:
 
 
 def pauses(rounds: int, quick: bool) -> list[Figure]:
-    """Return the longest wait for a PING while nothing happens, and while much does."""
+    """Return the maximum PING latency when idle and during heavy work."""
     keys = _MANY_KEYS // (_QUICK if quick else 1)
     measured: _Measured = {}
     with ExitStack() as stack:
@@ -62,7 +62,7 @@ def pauses(rounds: int, quick: bool) -> list[Figure]:
 
 
 def _work(server: Server, client: Any, keys: int) -> dict[str, Callable[[], object]]:
-    """Return what keeps a server busy, to be done in this order."""
+    """Return the workloads, which must run in this order."""
 
     def save() -> None:
         client.bgsave()
@@ -92,14 +92,14 @@ def _work(server: Server, client: Any, keys: int) -> dict[str, Callable[[], obje
 
 
 def start(rounds: int, quick: bool) -> list[Figure]:
-    """Return how long a start takes that reads a log of so many keys."""
+    """Return the time to start and replay the log."""
     keys = _KEYS // (_QUICK if quick else 1)
     ours: tuple[str, ...] = ("--set", "persistence.mode=log", "--set", "persistence.rewrite_after=0", "--data-dir")
     theirs: tuple[str, ...] = ("--appendonly", "yes", "--auto-aof-rewrite-percentage", "0", "--dir")
     measured: _Measured = {}
     with ExitStack() as stack:
         ours, theirs = ((*words, stack.enter_context(tempfile.TemporaryDirectory())) for words in (ours, theirs))
-        # What is answered is in the log then, when the server is ended.
+        # With fsync always, every acknowledged write is in the log when the server is killed.
         for server in (node(*ours, "--set", "persistence.fsync=always"), redis_server(*theirs, "--appendfsync", "always")):
             with server as filled:
                 _write(filled, keys, "SET KEY LONGER")
@@ -126,7 +126,7 @@ def _write(server: Server, keys: int, request: str) -> load.Took:
 
 
 def _used_bytes(server: Server) -> int:
-    """Return what a server says that it uses; 0 where it does not say."""
+    """Return used_memory from INFO; 0 for memcached."""
     if server.name == "memcached":
         return 0
     with redis.Redis(port=server.port) as client:

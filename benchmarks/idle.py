@@ -1,4 +1,4 @@
-"""Idle connections: what one costs, and that others are served."""
+"""Memory cost of idle connections. Also checks that other clients are still served."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from benchmarks.report import Row
 
 
 def run(rounds: int, quick: bool) -> list[Row]:
-    """Return the memory a connection."""
+    """Return the memory per connection."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     count = min(500 if quick else 10_000, hard - 200)
     resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, count + 200), hard))

@@ -1,4 +1,4 @@
-"""Values as applications cache them: records as JSON."""
+"""Realistic cache values: JSON records."""
 
 from __future__ import annotations
 
@@ -14,12 +14,7 @@ _WORDS = ("cache", "ring", "node", "log", "term", "frame", "peer", "quorum", "le
 
 
 def json_values(size: int, rng: random.Random) -> list[bytes]:
-    """Return some values, each a list of records.
-
-    Args:
-        size: how long each is, in bytes.
-        rng: makes their content.
-    """
+    """Return random values of ``size`` bytes, each a list of records."""
     return [_value(size, rng) for _ in range(_COUNT)]
 
 

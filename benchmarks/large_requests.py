@@ -1,10 +1,10 @@
-"""What `peers` asks of collections that are not small: each has as many members as there are keys."""
+"""Cases for `peers` on large collections, which have one member per key of the case."""
 
 from __future__ import annotations
 
 from benchmarks.requests import Case
 
-# Sixteen digits are a score, too.
+# A 16-digit key is also a valid score.
 _ZSET = "ZADD large KEY SAME"
 _LIST = "RPUSH large KEY"
 _HASH = "HSET large KEY VALUE"

@@ -1,4 +1,4 @@
-"""A node without clients: it answers over its links, or, told whom to join, asks.
+"""A node without a client port, for link benchmarks. It is the server, or the client if ``cluster.join`` is set.
 
 Run as ``python -m benchmarks.linked_node DIRECTORY OVERRIDE …``.
 """
@@ -45,14 +45,14 @@ _CONTENT_BYTES = 100
 _VALUE_BYTES = 64 * KIB
 _SO_MAX_PACING_RATE = 47
 _UNPACED = (1 << 64) - 1
-# Of linux/tcp.h's struct tcp_info.
+# Size of struct tcp_info (linux/tcp.h), and the offset of tcpi_bytes_acked.
 _INFO_BYTES = 192
 _BYTES_SENT_AT = 120
 _loop: Any = reactor
 
 
 class Echo(Message, frozen=True, gc=False):
-    """Asks for its content back."""
+    """An echo request."""
 
     TYPE: ClassVar[int] = 0x90
     ANSWER: ClassVar[int] = 0x91
@@ -61,7 +61,7 @@ class Echo(Message, frozen=True, gc=False):
 
 
 class EchoReply(Message, frozen=True, gc=False):
-    """The content of an Echo."""
+    """An echo response."""
 
     TYPE: ClassVar[int] = 0x91
     PARTS: ClassVar[tuple[Part, ...]] = (rest("data"),)
@@ -70,7 +70,7 @@ class EchoReply(Message, frozen=True, gc=False):
 
 @implementer(IMessageHandler, IMessageHandlerFactory)
 class Echoing:
-    """Answers Echoes, as a plug-in would."""
+    """An echo handler, written as a plug-in."""
 
     name = "echo"
     message_type = Echo.TYPE
@@ -82,7 +82,7 @@ class Echoing:
         return [self]
 
     def handle(self, context: Any, message: Echo) -> EchoReply:
-        """Answer with what came."""
+        """Return the data."""
         return EchoReply(message.data)
 
 
@@ -116,7 +116,7 @@ def _peering(settings: Settings) -> Peering:
 
 
 class _Asker:
-    """Asks over the one link."""
+    """Sends requests over the node's only link."""
 
     def __init__(self, link: PeerLink) -> None:
         self._link = link
@@ -127,7 +127,7 @@ class _Asker:
         ]
 
     def ask(self, task: Task) -> Deferred[None]:
-        """Do what a task says."""
+        """Run a task."""
         self._pace(task.bytes_per_second)
         if task.kind == "runs":
             return self._ask_in_runs(task)
@@ -138,7 +138,7 @@ class _Asker:
         return keep_in_flight(lambda: self._link.request(self._content), task)
 
     def _ask_in_runs(self, task: Task) -> Deferred[None]:
-        """Ask as replication does: encoded by the sender, many in one call, half of what is in flight at a time."""
+        """Send as replication does: pre-encoded batches, each half the size of the window."""
         done: Deferred[None] = Deferred()
         link, content = self._link, self._content
         numbers = link.factory.numbers
@@ -170,11 +170,11 @@ class _Asker:
         return done
 
     def _pace(self, bytes_per_second: int) -> None:
-        """Have the kernel send no faster, as a network would."""
+        """Limit the socket's send rate, to simulate a network."""
         self._socket.setsockopt(socket.SOL_SOCKET, _SO_MAX_PACING_RATE, struct.pack("Q", bytes_per_second or _UNPACED))
 
     def sent_bytes(self) -> int:
-        """Return how much the kernel has sent, and the peer has confirmed."""
+        """Return the bytes that TCP has sent and the peer has acknowledged."""
         info = self._socket.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _INFO_BYTES)
         acknowledged: int = struct.unpack_from("Q", info, _BYTES_SENT_AT)[0]
         return acknowledged

@@ -1,7 +1,7 @@
-"""Links between two nodes, each way of trusting them against the plain one; and the plain one against AMP and gRPC.
+"""Link throughput: signed, TLS and compressed links compared with a plain one, and the plain one with AMP and gRPC.
 
-Each pair of processes is started once, one process a core; each round asks all of them in turn. Beside the wall clock stands the
-processors' time of the side that asks, which other work on the machine disturbs less.
+Each process pair is started once, with one core per process, and each round measures every pair. The client's CPU time is reported
+besides wall time, because other load on the machine affects it less.
 """
 
 from __future__ import annotations
@@ -29,39 +29,39 @@ _RUNS_IN_FLIGHT = 4096
 _FAST_NETWORK_BYTES = 125_000_000
 _CODECS = ("zstd", "lz4")
 _TRUST = {"plain": None, "signed": 0.83, "tls": 0.7, "signed and tls": None}
-"""Ways of trusting a link, and the share of the plain one's throughput that is wanted."""
+"""Security modes, with the target throughput relative to a plain link."""
 _WAYS_OF_GRPC = (("threads", "futures"), ("aio", "aio"))
 
 
 class _Pair:
-    """Two processes, of which one asks the other."""
+    """A client process and its server."""
 
     def __init__(self, asking: subprocess.Popen[str]) -> None:
         self._asking = asking
         self.took: dict[Task, list[Took]] = {}
 
     def ask(self, task: Task) -> None:
-        """Have a task done, and keep what it took."""
+        """Run a task and record its cost."""
         assert self._asking.stdin
         self._asking.stdin.write(msgspec.json.encode(task).decode() + "\n")
         self._asking.stdin.flush()
         self.took.setdefault(task, []).append(msgspec.json.decode(_line(self._asking), type=Took))
 
     def per_second(self, task: Task) -> float:
-        """Return how many requests were answered a second."""
+        """Return the requests per second."""
         return task.count / median(took.seconds for took in self.took[task])
 
     def per_cpu_second(self, task: Task) -> float:
-        """Return how many requests were answered for a second of the asking side's processor."""
+        """Return the requests per second of client CPU time."""
         return task.count / median(took.cpu_seconds for took in self.took[task])
 
     def sent_bytes(self, task: Task) -> float:
-        """Return how many bytes a request took on the network."""
+        """Return the bytes sent per request."""
         return median(took.sent_bytes for took in self.took[task]) / task.count
 
 
 def run(rounds: int, quick: bool) -> list[Row]:
-    """Return the rows: trust, compression, other libraries."""
+    """Return the rows for security modes, compression and other libraries."""
     scale = 10 if quick else 1
     runs = Task(_RUNS_IN_FLIGHT * (100 // scale), _RUNS_IN_FLIGHT, "runs")
     values = Task(2000 // scale, 64, "values")
@@ -115,7 +115,7 @@ def _other_rows(plain: _Pair, others: dict[str, _Pair], requests: Task) -> list[
 
 
 def _others() -> dict[str, tuple[list[str], list[str]]]:
-    """Return the commands of other libraries' pairs: who answers, who asks."""
+    """Return the server and client commands for each other library."""
     commands = {"AMP": (_module("amp_peer"), _module("amp_peer"))}
     if importlib.util.find_spec("grpc"):
         for answering, asking in _WAYS_OF_GRPC:
@@ -133,7 +133,7 @@ def _compared(what: str, own: _Pair, other: _Pair, task: Task, wanted: float | N
 
 
 def _trust(directory: Path) -> dict[str, list[str]]:
-    """Make keys and certificates; return the settings of each way of trusting a link."""
+    """Create keys and certificates. Return the settings of each security mode."""
     command = str(Path(sys.executable).with_name("hypercache"))
     certificates, keys = directory / "certificates", directory / "keys"
     subprocess.run([command, "keygen", str(keys)], check=True, stdout=subprocess.DEVNULL)
@@ -141,7 +141,7 @@ def _trust(directory: Path) -> dict[str, list[str]]:
     for kind, *options in makes:
         subprocess.run([command, "certs", kind, "--dir", str(certificates), *options], check=True, stdout=subprocess.DEVNULL)
     signed = ["security.auth=hmac", f"security.key_file={keys}"]
-    # The number of each node takes the place of the sign.
+    # The # is replaced by each node's number.
     tls = [f"cluster_tls.{name}={certificates}/node-#.{end}" for name, end in (("certificate", "pem"), ("key", "key"))]
     tls.append(f"cluster_tls.ca={certificates}/ca.pem")
     return {
@@ -158,7 +158,7 @@ def _module(name: str, *arguments: str) -> list[str]:
 
 @contextlib.contextmanager
 def _nodes(directory: Path, settings: list[str]) -> Iterator[_Pair]:
-    """Run two nodes with the same settings, of which the second asks the first."""
+    """Run two nodes with the same settings. The second is the client."""
     answering, asking = (
         _module(
             "linked_node",
@@ -175,7 +175,7 @@ def _nodes(directory: Path, settings: list[str]) -> Iterator[_Pair]:
 
 @contextlib.contextmanager
 def _pair(answering: list[str], asking: list[str], joining: str = "") -> Iterator[_Pair]:
-    """Run two processes; the one that asks is told the other's port, behind ``joining``."""
+    """Run a server and a client. The client's last argument is ``joining`` followed by the server's port."""
     with _process(pinned(SERVER_CORE, answering)) as answers:
         port = _line(answers).rpartition(" ")[2]
         with _process(pinned(CLIENT_CORE, [*asking, joining + port])) as asks:
@@ -193,7 +193,7 @@ def _process(command: list[str]) -> Iterator[subprocess.Popen[str]]:
 
 
 def _line(process: subprocess.Popen[str]) -> str:
-    """Return the next line that a process says."""
+    """Return the next line of a process's output."""
     assert process.stdout
     line = process.stdout.readline().strip()
     if not line:

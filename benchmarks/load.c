@@ -1,11 +1,11 @@
-/* Asks a server on this machine the same request over and over. Prints an empty line when it begins, and at the end what it took, as
-   JSON.
+/* Load generator: sends the same request repeatedly to a server on this machine. Prints an empty line when it starts, and the
+   results as JSON at the end.
 
        load PID PORT CONNECTIONS DEPTH REQUESTS KEYS SEED PAUSE_US REPLIES
 
-   The request is what standard input has; it gets so many replies. In it sixteen # stand for a key: each of KEYS numbers comes once,
-   in a random order, before one comes again. Sixteen @ stand for the key before them. Each connection has DEPTH requests under way,
-   and is sent as many again when all are answered and PAUSE_US have passed. SIGTERM ends it earlier. */
+   The request is read from standard input, and produces REPLIES replies. A run of 16 # stands for a key: all KEYS keys are used
+   once, in random order, before any is repeated. A run of 16 @ repeats the previous key. Each connection sends a batch of DEPTH
+   requests, and the next batch when all are answered and PAUSE_US have passed. SIGTERM ends the run early. */
 
 #include <arpa/inet.h>
 #include <errno.h>
@@ -26,18 +26,18 @@ enum { TICK_MOST_US = 10 * 1000, SILENCE_MOST_MS = 300 * 1000, SECONDS_MOST = 90
 struct connection {
     int socket;
     long awaited;       /* replies */
-    long skipped;       /* bytes that belong to a value */
-    size_t begun_bytes; /* of a line whose end has not come */
+    long skipped;       /* remaining bytes of a value */
+    size_t begun_bytes; /* length of an incomplete line */
     char begun[LINE_MOST_BYTES];
     double sent_at;
 };
 
 static char *batch; /* the request, DEPTH times */
 static size_t batch_bytes;
-static char **places; /* of the keys in it */
-static char *is_same; /* whether each is the one before it */
+static char **places; /* positions of the keys in the batch */
+static char *is_same; /* whether each repeats the previous key */
 static long places_count, depth, replies_each;
-static uint32_t *order; /* of the keys */
+static uint32_t *order; /* permutation of the keys */
 static long keys_count, next_key;
 static volatile sig_atomic_t stopped;
 
@@ -57,7 +57,7 @@ static double seconds_of(clockid_t clock) {
     return (double)now.tv_sec + (double)now.tv_nsec * 1e-9;
 }
 
-/* The kernel counts what a process did when it pauses, or at the next tick at the latest. */
+/* The kernel updates a process's CPU time when it sleeps, or at the next tick at the latest. */
 static double counted_seconds_of(clockid_t server) {
     usleep(TICK_MOST_US);
     return seconds_of(server);
@@ -68,7 +68,7 @@ static int by_size(const void *a, const void *b) {
     return (left > right) - (left < right);
 }
 
-/* Counts the replies in what came, of RESP and of memcached's meta commands. */
+/* Counts the replies in the received bytes, for RESP and for memcached's meta commands. */
 static void take(struct connection *from, char *at, char *until) {
     for (;;) {
         long passed = from->skipped < until - at ? from->skipped : until - at;
@@ -94,7 +94,7 @@ static void take(struct connection *from, char *at, char *until) {
     memcpy(from->begun, at, from->begun_bytes);
 }
 
-/* Reads what came, and says whether all is answered. */
+/* Reads the available bytes. Returns whether the whole batch is answered. */
 static int answered(struct connection *from) {
     static char buffer[LINE_MOST_BYTES + READ_BYTES];
     memcpy(buffer, from->begun, from->begun_bytes);
@@ -166,7 +166,7 @@ static void meet(struct connection *each, int port, int poller) {
     if (each->socket < 0 || connect(each->socket, (void *)&address, sizeof address)) end("connect", strerror(errno));
     setsockopt(each->socket, IPPROTO_TCP, TCP_NODELAY, &yes, sizeof yes);
     epoll_ctl(poller, EPOLL_CTL_ADD, each->socket, &event);
-    /* What it costs to accept a connection does not count. */
+    /* Exclude the cost of accepting the connections. */
     const char *greeting = *batch == '*' ? "*1\r\n$4\r\nPING\r\n" : "mn\r\n";
     send_all(each, greeting, strlen(greeting), 1);
     while (!answered(each)) continue;

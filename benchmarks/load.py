@@ -1,4 +1,4 @@
-"""Asks a server one request over and over, by a program in C that costs less than any server: `load.c`."""
+"""Wrapper for the load generator `load.c`, which repeats one request and uses less CPU than any of the servers."""
 
 from __future__ import annotations
 
@@ -27,15 +27,15 @@ _seeds = itertools.count(1)
 
 
 class Took(msgspec.Struct, frozen=True):
-    """What requests took.
+    """The results of a run.
 
     Attributes:
-        requests: how many were answered.
-        seconds: until the last was.
-        cpu_seconds: of the server's processor time.
-        own_cpu_seconds: of the client's.
-        p99_seconds: 99 of 100 batches were answered whole in no more.
-        longest_seconds: all were.
+        requests: number of requests answered.
+        seconds: time until the last reply.
+        cpu_seconds: the server's CPU time.
+        own_cpu_seconds: the client's CPU time.
+        p99_seconds: 99th percentile latency of a complete batch.
+        longest_seconds: maximum latency of a complete batch.
     """
 
     requests: int
@@ -47,7 +47,7 @@ class Took(msgspec.Struct, frozen=True):
 
     @property
     def per_second(self) -> float:
-        """Requests answered a second."""
+        """Requests per second."""
         return self.requests / self.seconds
 
 
@@ -61,16 +61,16 @@ def ask(
     connections: int = 50,
     until: Callable[[], object] | None = None,
 ) -> Took:
-    """Ask so many times.
+    """Send a request repeatedly.
 
     Args:
-        server: is asked.
-        request: its words (`Case.request`).
-        count: how many times, in batches of `depth`.
-        keys: how many keys there are. Each is asked for once, in a random order, before one is again.
-        depth: how many requests a connection has under way.
-        connections: how many there are.
-        until: waits for what the requests set off: the server's processor time until then counts, too.
+        server: the server under test.
+        request: the request template (`Case.request`).
+        count: number of requests, sent in batches of `depth`.
+        keys: number of keys. All are used once, in random order, before any is repeated.
+        depth: pipeline depth per connection.
+        connections: number of connections.
+        until: waits for work that the requests trigger. The server's CPU time until then is included.
     """
     process = _begun(server, min(connections, count // depth), depth, count, keys, 0, request)
     if until is None:
@@ -82,7 +82,7 @@ def ask(
 
 
 def longest_wait(server: Server, work: Callable[[], object]) -> float:
-    """Return the most seconds that a server took to answer a PING, sent every 5 ms while some work is done."""
+    """Return the maximum latency, in seconds, of PINGs sent every 5 ms while ``work`` runs."""
     pings = _begun(server, 1, 1, _PINGS_MOST, 1, _PING_EVERY_US, "PING")
     try:
         work()
@@ -105,7 +105,7 @@ def _begun(
         file.seek(0)
         process = subprocess.Popen(command, stdin=file, stdout=subprocess.PIPE, stderr=subprocess.PIPE)
     assert process.stdout
-    # An empty line says that it asks.
+    # The program prints an empty line when it starts sending.
     process.stdout.readline()
     return process
 
@@ -122,7 +122,7 @@ def _took(process: subprocess.Popen[bytes]) -> Took:
 
 @cache
 def _program() -> Path:
-    """Compile the client into a folder that goes with this process."""
+    """Compile the client into a temporary directory that is removed at exit."""
     directory = tempfile.TemporaryDirectory()
     atexit.register(directory.cleanup)
     program = Path(directory.name) / "load"

@@ -1,6 +1,6 @@
-"""What counting and timing costs: two links over loopback TCP, with the figures and with an object that keeps none.
+"""Overhead of message metrics: links over loopback TCP, with real metrics and with no-op metrics.
 
-Both links run in this process, by the reactor as in a node, and the handler does nothing: of other traffic the share is smaller.
+Both ends run in this process on a node's reactor, and the handler does nothing. The overhead is smaller for real traffic.
 """
 
 from __future__ import annotations
@@ -30,20 +30,20 @@ if TYPE_CHECKING:
 
 WANTED_RATIO = 0.97
 _MESSAGES = {200: 60_000, 1: 6_000}
-# Each round goes back and forth between the two so often: what else the machine does meets both alike.
+# Each round alternates this often between the two, so that other load on the machine affects both equally.
 _SLICES = 20
 _loop: Any = reactor
 
 
 class _NoLatency(Latency):
-    """Keeps no duration."""
+    """A no-op latency histogram."""
 
     def record(self, seconds: float, count: int = 1) -> None:
         pass
 
 
 class _NoMeter(Meter):
-    """Counts nothing that takes a call, and times nothing."""
+    """A meter whose methods do nothing."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -57,7 +57,7 @@ class _NoMeter(Meter):
 
 
 class _NoMetrics(MessageMetrics):
-    """Has one such meter for all types."""
+    """Metrics with one no-op meter for all message types."""
 
     _nothing = _NoMeter()
 
@@ -67,7 +67,7 @@ class _NoMetrics(MessageMetrics):
 
 @implementer(IMessageHandler)
 class _Done:
-    """Answers every write by the same message."""
+    """Answers every write with a constant response."""
 
     message_type = ReplicateData.TYPE
     requires_auth = False
@@ -88,7 +88,7 @@ class _Dialling(ClientFactory):
 
 
 class _Pair:
-    """Two links, one of which asks the other."""
+    """The client and server ends of a link."""
 
     def __init__(self, metrics: MessageMetrics) -> None:
         settings = LinkSettings(MAX_FRAME_BYTES, RESYNC_MAX_BYTES, ERRORS_MAX_COUNT)
@@ -101,7 +101,7 @@ class _Pair:
         self._answers = 0
 
     def seconds(self, frames: list[bytes], repeats: int) -> float:
-        """Return the CPU time of so many exchanges: requests sent together, until all are answered."""
+        """Return the CPU time for sending a batch of requests and receiving all responses, ``repeats`` times."""
         started = time.process_time()
         for _ in range(repeats):
             self._answers = 0
@@ -124,7 +124,7 @@ def _iterate(done: Callable[[], bool]) -> None:
 
 
 def run(rounds: int, quick: bool) -> list[Row]:
-    """Return a row for requests in runs, and one for requests one by one."""
+    """Return one row for batched requests and one for single requests."""
     frame = ReplicateData(1, 0, "", b"key:%012d" % 5, bytes(66)).encode_frame()
     pairs = [_Pair(MessageMetrics(SCHEMA)), _Pair(_NoMetrics(SCHEMA))]
     rows = []
@@ -132,10 +132,10 @@ def run(rounds: int, quick: bool) -> list[Row]:
         repeats = messages // together // _SLICES // (10 if quick else 1)
         measured: list[list[float]] = [[], []]
         for number in range(rounds * _SLICES):
-            # Who is first has the colder caches.
-            for place in (0, 1) if number % 2 else (1, 0):
-                seconds = pairs[place].seconds([frame] * together, repeats)
-                measured[place].append(repeats * together / seconds)
+            # Alternate the order, because the first one runs with colder caches.
+            for index in (0, 1) if number % 2 else (1, 0):
+                seconds = pairs[index].seconds([frame] * together, repeats)
+                measured[index].append(repeats * together / seconds)
         ratio = median(ours / without for ours, without in zip(*measured, strict=True))
         what = f"answered/s, {together} together, with figures and without"
         rows.append(Row(what, median(measured[0]), median(measured[1]), ratio, WANTED_RATIO))

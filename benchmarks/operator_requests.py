@@ -1,4 +1,4 @@
-"""What `peers` asks of clients, the server and functions, and rarer options of commands on keys."""
+"""Cases for `peers`: client, server and function commands, and rarer options of key commands."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ _FEW_COUNT = 10_000
 
 
 def _cases(*requests: str, before: str = "SET KEY VALUE", once: bool = False) -> tuple[Case, ...]:
-    """Return cases that are named by all their words."""
+    """Return cases that are labelled with their full request."""
     return tuple(Case(each, before, once, each.partition(" ")[2], _FEW_COUNT) for each in requests)
 
 

@@ -1,4 +1,4 @@
-"""redis-server, memcached and HyperCache in one interleaved run: the processor's time a request, throughput, waits, memory."""
+"""HyperCache, redis-server and memcached in one interleaved run: CPU time per request, throughput, latency and memory."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
 _CASES: Final = FAMILY_CASES | CASES | OPERATOR_CASES | {"large": LARGE}
 
-# By how many are under way on a connection.
+# Request count per pipeline depth.
 _REQUESTS: Final = {1: 40_000, 16: 100_000, 100: 300_000}
 _UNBOUND_MEGABYTES: Final = 8192
 _PARTS: Final = {"publish": publishing.publish, **housekeeping.PARTS}
@@ -37,13 +37,13 @@ _MEASURES: Final[dict[str, Callable[[load.Took], float]]] = {
 
 
 def run(rounds: int, quick: bool, only: Sequence[str] = (), depth: int = 0) -> list[Figure]:
-    """Return what was measured.
+    """Run the benchmark.
 
     Args:
-        rounds: the medians of so many count.
-        quick: a tenth of the requests and keys.
-        only: the parts to be measured, in any letter case; none: all.
-        depth: with so many requests under way alone; 0: with 1, 16 and 100 in turn.
+        rounds: number of runs; the medians are reported.
+        quick: use 10 % of the requests and keys.
+        only: the parts to measure, case-insensitive; empty for all.
+        depth: the pipeline depth; 0 for 1, 16 and 100.
     """
     parts = {name.lower(): name for name in (*_CASES, *_PARTS)}
     unknown = [name for name in only if name.lower() not in parts]
@@ -54,7 +54,7 @@ def run(rounds: int, quick: bool, only: Sequence[str] = (), depth: int = 0) -> l
     _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
     chosen = [parts[name.lower()] for name in only] or [*parts.values()]
-    # Some are in several parts.
+    # Some cases are in several parts.
     cases = dict.fromkeys(case for name in chosen for case in _CASES.get(name, ()))
     figures: list[Figure] = []
     for megabytes in dict.fromkeys(case.megabytes for case in cases):
@@ -63,7 +63,7 @@ def run(rounds: int, quick: bool, only: Sequence[str] = (), depth: int = 0) -> l
             for case in cases:
                 for each in ((depth,) if depth else _REQUESTS) if case.megabytes == megabytes else ():
                     measured = _compare(case, each, peers, rounds, quick)
-                    # Of all commands at once, the throughput of two is enough to read.
+                    # In a full run, report throughput and latency only for SET and GET.
                     figures += measured[: None if only else 3 if case.command in {"SET", "GET"} else 1]
     for name in chosen:
         if name in _PARTS:
@@ -72,7 +72,7 @@ def run(rounds: int, quick: bool, only: Sequence[str] = (), depth: int = 0) -> l
 
 
 class _Peer:
-    """A server, and what its keys are."""
+    """A server and the data set that it currently holds."""
 
     def __init__(self, server: Server) -> None:
         self.server = server
@@ -80,7 +80,7 @@ class _Peer:
         self._made: tuple[str, int] | None = None
 
     def ask(self, case: Case, depth: int, quick: bool) -> load.Took:
-        """Make the keys what the case wants, and ask."""
+        """Prepare the keys for a case, then run it."""
         share = 10 if quick else 1
         keys, count = case.keys // share, _REQUESTS[depth] // share
         if self._made != (case.before, keys):
@@ -94,7 +94,7 @@ class _Peer:
 
 
 def _start(stack: ExitStack, megabytes: int) -> list[_Peer]:
-    """Start the servers, each with room for so much; 0: as much as there is."""
+    """Start the servers with a memory limit; 0 for none."""
     ours = ("--set", f"memory.maxmemory={megabytes}mb", "--set", "memory.policy=lru") if megabytes else ()
     theirs = ("--maxmemory", f"{megabytes}mb", "--maxmemory-policy", "allkeys-lru") if megabytes else ()
     servers = [node(*ours), redis_server(*theirs)]

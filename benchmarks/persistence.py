@@ -1,4 +1,4 @@
-"""What it costs SET to keep the stores on disk, against a node that keeps nothing."""
+"""SET throughput in each persistence mode, compared with no persistence."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ _REQUESTS: Final = 300_000
 
 
 def run(rounds: int, quick: bool) -> list[Row]:
-    """Return a row a way of keeping them."""
+    """Return one row per mode."""
     requests = _REQUESTS // (10 if quick else 1)
     with ExitStack() as stack:
         plain = stack.enter_context(node())

@@ -1,4 +1,4 @@
-"""Starting, pinning and watching the processes that are measured."""
+"""Starting, pinning and monitoring the processes under test."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ _READY = re.compile(r"ready: resp \S+:(\d+), cluster \S+?(?::(\d+))?,")
 
 
 class Server:
-    """A running server: its port for clients, and for a node also the one for peers."""
+    """A running server, with its client port and, for a node, its cluster port."""
 
     def __init__(self, name: str, process: subprocess.Popen[bytes], port: int, cluster_port: int = 0) -> None:
         self.name = name
@@ -36,11 +36,11 @@ class Server:
 
     def cpu_seconds(self) -> float:
         """Return the CPU time that all threads of the process have used, to the nanosecond."""
-        # What clock_getcpuclockid() makes of a process' id on Linux; /proc/PID/stat counts hundredths of a second.
+        # This is the clock id that clock_getcpuclockid() returns on Linux. /proc/PID/stat has only 10 ms resolution.
         return time.clock_gettime((~self.pid << 3) | 2)
 
     def run_on(self, core: int) -> None:
-        """Have the process run on one core from now on."""
+        """Pin the process to one core."""
         if hasattr(self._process, "cpu_affinity"):
             self._process.cpu_affinity([core])
 
@@ -67,7 +67,7 @@ def redis_server(*options: str) -> Iterator[Server]:
 
 @contextlib.contextmanager
 def memcached(megabytes: int) -> Iterator[Server]:
-    """Run a memcached that may take so much memory, with one thread, since it has one core."""
+    """Run memcached with a memory limit, and with one thread because it has one core."""
     port = free_port()
     command = ["memcached", "-l", "127.0.0.1", "-p", str(port), "-U", "0", "-u", "root", "-t", "1", "-m", str(megabytes)]
     with _running(pinned(SERVER_CORE, command), Path("/dev/null")) as process:
@@ -91,7 +91,7 @@ def node(*options: str) -> Iterator[Server]:
 
 @contextlib.contextmanager
 def proxy(behind: Server, *settings: str) -> Iterator[Server]:
-    """Run a HyperCache proxy before a node."""
+    """Run a HyperCache proxy in front of a node."""
     with tempfile.TemporaryDirectory() as directory:
         log = Path(directory) / "log"
         command = [str(Path(sys.executable).with_name("twistd")), "-n", "--pidfile=", "hypercache", "proxy", "--resp", "0"]
@@ -108,7 +108,7 @@ def proxy(behind: Server, *settings: str) -> Iterator[Server]:
 
 @contextlib.contextmanager
 def twemproxy(behind: Server, directory: Path) -> Iterator[Server]:
-    """Run twemproxy before a redis-server."""
+    """Run twemproxy in front of a redis-server."""
     port, stats = free_port(), free_port()
     pool = f"listen: 127.0.0.1:{port}\n  redis: true\n  hash: crc16\n  servers:\n   - 127.0.0.1:{behind.port}:1\n"
     configuration = directory / "nutcracker.yml"
@@ -121,7 +121,7 @@ def twemproxy(behind: Server, directory: Path) -> Iterator[Server]:
 
 @contextlib.contextmanager
 def storage_node(behind: Server, directory: Path) -> Iterator[None]:
-    """Run a HyperCache storage node behind a node, on the clients' core."""
+    """Run a storage node for a cache node, on the client's core."""
     log = directory / "log"
     command = [str(Path(sys.executable).with_name("twistd")), "-n", "--pidfile=", "hypercache", "storage", "--admin", "off"]
     command += ["--listen", str(free_port()), "--join", f"127.0.0.1:{behind.cluster_port}", "--data-dir", f"{directory}/data"]
@@ -131,7 +131,7 @@ def storage_node(behind: Server, directory: Path) -> Iterator[None]:
 
 
 def says_ok(port: int) -> bool:
-    """Say whether a server takes a SET."""
+    """Return whether a server accepts a SET."""
     with contextlib.suppress(OSError), socket.create_connection(("127.0.0.1", port), 5) as probe:
         probe.sendall(b"SET probe 1\r\n")
         return probe.recv(64).startswith(b"+OK")
@@ -153,7 +153,7 @@ _GIVEN_PORTS: set[int] = set()
 
 
 def free_port() -> int:
-    """Return a port that nobody listens on, and that was not returned before: a server is given several before it takes any."""
+    """Return a free port that was not returned before, because a server is given several before it binds any."""
     while True:
         with socket.socket() as probe:
             probe.bind(("127.0.0.1", 0))
@@ -164,14 +164,14 @@ def free_port() -> int:
 
 
 def answers(port: int) -> bool:
-    """Say whether somebody listens on a port."""
+    """Return whether a port accepts connections."""
     with contextlib.suppress(OSError), socket.create_connection(("127.0.0.1", port), 1):
         return True
     return False
 
 
 def wait_for(condition: object, what: str, seconds: float = 120) -> None:
-    """Wait until a condition is true; end the run where that takes too long."""
+    """Wait until a condition is true; exit on timeout."""
     assert callable(condition)
     deadline = time.monotonic() + seconds
     while not condition():

@@ -1,4 +1,4 @@
-"""A program that asks: ``python -m benchmarks.program NAME PORT COUNT DEPTH`` prints the processor's seconds for so many GETs."""
+"""Client program: ``python -m benchmarks.program NAME PORT COUNT DEPTH`` prints its CPU seconds for COUNT GETs."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ VALUE = b"x" * 64
 
 
 def hypercache(port: int, count: int, depth: int) -> None:
-    """Ask by `hypercache.client.Client`, with so many coroutines at a time."""
+    """Send GETs with `hypercache.client.Client` from ``depth`` concurrent coroutines."""
     from twisted.internet.defer import Deferred, gatherResults
     from twisted.internet.task import react
 
@@ -32,7 +32,7 @@ def hypercache(port: int, count: int, depth: int) -> None:
 
 
 def redis_py(port: int, count: int, depth: int) -> None:
-    """Ask by redis-py's client for asyncio; each coroutine takes a connection of its pool, as it does by itself."""
+    """Send GETs with redis-py's asyncio client. Each coroutine uses a pooled connection, which is its default."""
     import redis.asyncio
 
     async def ask(client: redis.asyncio.Redis, number: int) -> None:

@@ -1,7 +1,7 @@
-"""A node behind a proxy against the node itself, and against redis-server behind twemproxy (Debian's `nutcracker`).
+"""A node behind a proxy, compared with the node alone and with redis-server behind twemproxy (Debian's `nutcracker`).
 
-Where there are two cores the proxy has one, and the client shares the other with the server behind the proxy; the server by itself
-has a core and the client the other. So besides requests a second the processor's time a request counts, of the proxy alone.
+On two cores, the proxy gets one, and the client shares the other with the server. Without a proxy, the server and the client get
+one each. So the proxy's own CPU time per request is reported besides requests per second.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ _BEHIND = {_OURS: "node", _NEAR: "node", _THEIRS: "redis-server"}
 
 
 def run(rounds: int, quick: bool) -> list[Row]:
-    """Return a row a command and proxy."""
+    """Return rows per command and proxy."""
     requests = _REQUESTS // (10 if quick else 1)
     rates: dict[tuple[str, str], list[float]] = {}
     costs: dict[tuple[str, str], list[float]] = {}
@@ -75,7 +75,7 @@ def run(rounds: int, quick: bool) -> list[Row]:
 
 @contextmanager
 def _servers() -> Iterator[dict[str, tuple[Server, Server | None]]]:
-    """Start what is measured: by name, what clients ask, and what is behind it."""
+    """Start the servers. Yield, by name, the endpoint for clients and the server behind it, if any."""
     with ExitStack() as stack:
         ours = stack.enter_context(node())
         theirs = stack.enter_context(redis_server())

@@ -1,4 +1,4 @@
-"""What a PUBLISH costs redis-server and HyperCache, by who listens, for `peers`."""
+"""The part of `peers` that compares the cost of PUBLISH with different subscribers."""
 
 from __future__ import annotations
 
@@ -26,10 +26,10 @@ _QUICK: Final = 10
 _PATIENCE_SECONDS: Final = 60.0
 _CHANNEL: Final = "news"
 
-# By how many are under way on a connection.
+# Message count per pipeline depth.
 _MESSAGES: Final = {1: 20_000, 16: 50_000, 100: 100_000}
 
-# By who listens: what each of them has said, and what it reads of a message.
+# For each scenario: the subscribe command, and the message that each subscriber receives.
 _LISTENERS: Final = {
     "nobody listens": ("", ""),
     f"{_SUBSCRIBERS} subscribers": (f"SUBSCRIBE {_CHANNEL}", f"message {_CHANNEL} VALUE"),
@@ -37,8 +37,8 @@ _LISTENERS: Final = {
 }
 
 
-class _Audience:
-    """Subscribers that one thread reads for, on the clients' core."""
+class _Subscribers:
+    """Subscriber connections, read by one thread on the client's core."""
 
     def __init__(self, server: Server, count: int, request: str, message: str) -> None:
         self._message_bytes = len(encoded(message, server.name) or "")
@@ -66,7 +66,7 @@ class _Audience:
         self._epoll.close()
 
     def wait_for(self, messages: int) -> None:
-        """Wait until everybody has so many messages more."""
+        """Wait until every subscriber has received ``messages`` more messages."""
         expected = messages * self._message_bytes * len(self._sockets)
         deadline = time.monotonic() + _PATIENCE_SECONDS
         while self._heard_bytes < expected:
@@ -88,7 +88,7 @@ class _Audience:
 
 
 def publish(rounds: int, quick: bool) -> list[Figure]:
-    """Return the processor's time of a PUBLISH, with that of all who hear it."""
+    """Return the server's CPU time per PUBLISH, including delivery to all subscribers."""
     figures = []
     with ExitStack() as stack:
         servers = [stack.enter_context(each) for each in (node(), redis_server())]
@@ -109,5 +109,5 @@ def _seconds(server: Server, said: Sequence[str], messages: int, depth: int) -> 
     request = f"PUBLISH {_CHANNEL} VALUE"
     if not said[0]:
         return load.ask(server, request, messages, depth=depth).cpu_seconds
-    with _Audience(server, _SUBSCRIBERS, *said) as audience:
+    with _Subscribers(server, _SUBSCRIBERS, *said) as audience:
         return load.ask(server, request, messages, depth=depth, until=lambda: audience.wait_for(messages)).cpu_seconds

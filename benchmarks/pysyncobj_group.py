@@ -1,4 +1,4 @@
-"""Three processes that share a dictionary by PySyncObj, for one measurement: they are busy even when nobody asks."""
+"""A three-process PySyncObj group. It is started for each measurement, because it uses CPU even when idle."""
 
 from __future__ import annotations
 
@@ -18,18 +18,18 @@ if TYPE_CHECKING:
 
 _MEMBERS = 3
 WAYS = ("as shipped, each at once", "as shipped, together", "durable, each at once", "durable, together")
-"""How it can be set up; `benchmarks.pysyncobj_peer` knows what they mean."""
+"""The configurations, defined in `benchmarks.pysyncobj_peer`."""
 
 
 class Order(msgspec.Struct, frozen=True):
-    """How long to put values, and how many of them at a time; 0 seconds ask only who leads."""
+    """Duration and concurrency of a put run. A duration of 0 only queries leadership."""
 
     seconds: float
     in_flight: int
 
 
 class Answer(msgspec.Struct, frozen=True):
-    """How many values were committed, and what it took; whether this process leads."""
+    """The number of committed puts, their cost, and whether this process is the leader."""
 
     count: int
     took: Took
@@ -37,12 +37,12 @@ class Answer(msgspec.Struct, frozen=True):
 
 
 def puts_per_second(directory: Path, way: str, order: Order) -> float:
-    """Return how many puts a second the leader's process has confirmed.
+    """Return the puts per second that the leader confirmed.
 
     Args:
-        directory: where they keep their logs; it is made.
+        directory: location of the logs; it is created.
         way: one of `WAYS`.
-        order: what the leader is told.
+        order: the workload for the leader.
     """
     directory.mkdir()
     with _running(directory, way) as processes:

@@ -1,11 +1,11 @@
-"""One of three processes that share a dictionary by PySyncObj; its leader puts values when it is told to.
+"""One member of a PySyncObj group with a replicated dictionary. The leader puts values on request.
 
-Run as ``python -m benchmarks.pysyncobj_peer FILE WAY OWN OTHER OTHER``: its log; one of `WAYS`; its address, the others'. The load
-is made in the leader's process, which costs PySyncObj no network for it.
+Run as ``python -m benchmarks.pysyncobj_peer FILE WAY OWN OTHER OTHER``, with the log file, one of `WAYS`, and the three addresses.
+The load is generated in the leader's process, so PySyncObj has no client network cost.
 
-PySyncObj writes its log through a memory map and never has it synced: a power cut takes what it has confirmed. In the ways that are
-called durable it is made to keep what Raft promises, as the others do: followers sync before they say that they have entries,
-the leader before it counts itself, each once for all that came together. A synced vote is not asked of it.
+PySyncObj writes its log through a memory map and never syncs it, so a power failure loses confirmed writes. The durable
+configurations add the syncs that Raft requires and the other systems perform: followers sync before acknowledging entries, and the
+leader before counting itself, once per batch. Votes are not synced.
 """
 
 from __future__ import annotations
@@ -34,12 +34,12 @@ _TICK_SECONDS = 0.001
 
 
 class Way(msgspec.Struct, frozen=True):
-    """How PySyncObj is set up.
+    """A PySyncObj configuration.
 
     Attributes:
         durable: whether the log is synced.
-        together: whether entries are sent once a period; else each at once.
-        period_seconds: between heartbeats.
+        together: whether entries are batched per period instead of sent immediately.
+        period_seconds: the heartbeat interval.
     """
 
     durable: bool
@@ -50,11 +50,11 @@ class Way(msgspec.Struct, frozen=True):
 _WAYS = dict(
     zip(WAYS, (Way(False, False, 0.01), Way(False, True, 0.001), Way(True, False, 0.01), Way(True, True, 0.001)), strict=True)
 )
-"""Of the periods that were tried those by which it was fastest."""
+"""The periods are the fastest of those tried."""
 
 
 class _SyncedJournal(FileJournal):
-    """The log, which is synced before others rely on it."""
+    """A log that can be synced."""
 
     _unsynced = False
 
@@ -70,7 +70,7 @@ class _SyncedJournal(FileJournal):
 
 
 class _SyncingTransport(TCPTransport):
-    """Sends no answer to entries before they are synced."""
+    """Syncs the log before acknowledging entries."""
 
     journal: _SyncedJournal
 
@@ -81,7 +81,7 @@ class _SyncingTransport(TCPTransport):
 
 
 class _Putting:
-    """One process' part: takes PySyncObj's turns, and puts values on order."""
+    """Drives PySyncObj's ticks and generates the load."""
 
     def __init__(self, group: SyncObj, shared: ReplDict, sync: Callable[[], None]) -> None:
         self._group = group
@@ -92,12 +92,12 @@ class _Putting:
         self._until = 0.0
 
     def turn(self) -> None:
-        """Let PySyncObj do what is to be done: it begins with counting who has the entries, this process among them."""
+        """Run one tick. Sync first, because the tick begins by counting replicas, including this process."""
         self._sync()
         self._group.doTick(_TICK_SECONDS)
 
     def obey(self, order: Order) -> Answer:
-        """Put values for as long as the order says."""
+        """Put values for the requested duration."""
         leads = bool(order.seconds) and self._group._isLeader()
         started, started_cpu = time.perf_counter(), time.process_time()
         self._count, self._until = 0, started + order.seconds

@@ -1,4 +1,4 @@
-"""A fourth node joins three that hold a million keys, and leaves again, under steady traffic: how long, how slow, what is lost."""
+"""Rebalancing under steady traffic: a fourth node joins three with a million keys, then leaves. Reports time, latency and loss."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ _MIB = 1 << 20
 
 
 def run(rounds: int, quick: bool) -> list[Row]:
-    """Return the rows; it is done once, however many the rounds."""
+    """Run the benchmark once; ``rounds`` is ignored."""
     values = {b"key:%012d" % number: b"%0100d" % number for number in range(_KEYS // (10 if quick else 1))}
     with cluster(_NODES) as nodes:
         _load(nodes, values)
@@ -37,7 +37,7 @@ def run(rounds: int, quick: bool) -> list[Row]:
 
 
 class _Moves:
-    """The moves of one cluster, and what clients see of them."""
+    """The join and the leave, and their effect on clients."""
 
     def __init__(self, nodes: Cluster, values: dict[bytes, bytes], quiet_seconds: float) -> None:
         self._nodes = nodes
@@ -46,7 +46,7 @@ class _Moves:
         self._missing = 0
 
     def rows(self) -> list[Row]:
-        """Have the node join and leave; return the figures."""
+        """Add and remove the node, and return the results."""
         nodes, keys = self._nodes, len(self._values)
         stay = list(nodes.nodes)
         held = [node.rss_bytes() for node in stay]
@@ -88,26 +88,26 @@ class _Moves:
         ]
 
     def _quiet(self, traffic: Traffic) -> Waits:
-        """Return how long requests take while nothing moves."""
+        """Return the baseline latency without rebalancing."""
         time.sleep(1.0)
         traffic.waits()
         time.sleep(self._quiet_seconds)
         return traffic.waits()
 
     def _until_settled(self, count: int, nodes: list[Server]) -> float:
-        """Return how many seconds pass until a ring of ``count`` is in force."""
+        """Return the seconds until a ring of ``count`` nodes is active."""
         began = time.perf_counter()
         self._nodes.settle(count, nodes)
         return time.perf_counter() - began
 
 
 def _leave(node: Server) -> None:
-    """Have a node leave for good."""
+    """Remove a node from the cluster permanently."""
     asking = socket.create_connection(("127.0.0.1", node.port))
     asking.sendall(b"HYPERCACHE.NODE LEAVE\r\n")
 
     def read() -> None:
-        # It stops once it has left, which cuts this connection.
+        # The node stops after leaving, which closes this connection.
         with contextlib.suppress(ConnectionError), asking:
             while asking.recv(4096):
                 pass
@@ -130,7 +130,7 @@ def _waits(what: str, moving: Waits, quiet: Waits) -> list[Row]:
 
 
 def _load(nodes: Cluster, values: dict[bytes, bytes]) -> None:
-    """Write all keys, and wait until all copies are there."""
+    """Write all keys and wait until they are replicated."""
     with redis.Redis(port=nodes.nodes[0].port) as client:
         found = iter(values.items())
         for _ in range(0, len(values), _BATCH):
@@ -144,7 +144,7 @@ def _load(nodes: Cluster, values: dict[bytes, bytes]) -> None:
 
 
 def _missing(node: Server, values: dict[bytes, bytes], uncertain: set[bytes]) -> int:
-    """Return how many keys are not what they were set to."""
+    """Return the number of keys that are missing or have a wrong value."""
     missing = 0
     keys = list(values)
     with redis.Redis(port=node.port) as client:

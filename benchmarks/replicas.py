@@ -1,6 +1,6 @@
-"""Three nodes that hold three copies of each key, beside redis-server with two replicas, and beside Redis Cluster.
+"""Three nodes with three replicas per key, compared with redis-server with two replicas and with Redis Cluster.
 
-What counts is the processor's time of all processes together, from the first request until the copies are written.
+The measure is the total CPU time of all server processes, from the first request until replication has finished.
 """
 
 from __future__ import annotations
@@ -30,16 +30,16 @@ if TYPE_CHECKING:
     from benchmarks.processes import Server
 
     _Asked = tuple[Sequence[Server], Callable[..., None]]
-    """Servers, and how they are asked."""
+    """Servers, and the function that sends them load."""
 
-# So many that it is a tenth at most what fifty connections cost to begin, and what nodes take while they rest.
+# Large enough that opening 50 connections and the nodes' idle CPU use are at most 10 % of the total.
 _REQUESTS: Final = {1: 50_000, 16: 500_000, 100: 1_500_000}
-# Of stores whose replies wait, a tenth will do.
+# Levels quorum and raft are slower, so 10 % of the requests suffice.
 _LEVELS_SHARE: Final = 10
 _LEVELS: Final = {"quorum": 1, "raft": 2}
 _KEYS_COUNT: Final = 20_000
 _COPIES_COUNT: Final = 3
-# Who has used no more than that of a core for so long has nothing more to write.
+# Replication counts as finished when CPU use stays below this share of a core for this long.
 _REST_SECONDS: Final = 0.3
 _REST_CPU_SHARE: Final = 0.2
 _REST_MAX_SECONDS: Final = 20.0
@@ -48,12 +48,7 @@ _REQUESTS_OF: Final = {"SET": WITH_VALUES, "GET": "GET KEY"}
 
 
 def run(rounds: int, quick: bool) -> list[Figure]:
-    """Return what was measured.
-
-    Args:
-        rounds: the medians of so many count.
-        quick: a tenth of the requests.
-    """
+    """Return the medians of ``rounds`` runs. ``quick`` sends 10 % of the requests."""
     share = 10 if quick else 1
     stores = ",".join(f"{number}={level}" for level, number in _LEVELS.items())
     with cluster(_COPIES_COUNT, f"resp.stores={stores}") as ours, _redis_with_replicas() as replicated:
@@ -70,7 +65,7 @@ def run(rounds: int, quick: bool) -> list[Figure]:
         with _redis_cluster() as redis_cluster:
             for servers in (nodes, redis_cluster):
                 _ask_cluster(servers, "SET", 16, _KEYS_COUNT)
-            # Clients of a cluster ask a server that is none as any other.
+            # A cluster client would use a standalone server like any other client.
             figures += compared("cluster clients", (nodes, _ask_cluster), (replicated, _ask_one), ["SET"])
             figures += compared("cluster clients", (nodes, _ask_cluster), (redis_cluster, _ask_cluster), ["GET"])
             figures.append(_idle(nodes, redis_cluster, _IDLE_SECONDS / share))
@@ -78,7 +73,7 @@ def run(rounds: int, quick: bool) -> list[Figure]:
             _fill(signed)
             figures += compared("signed links against plain ones", (signed, _ask_one), (nodes, _ask_one))
         with proxy(nodes[0]) as front:
-            # Nothing else is pinned.
+            # Unpin the proxy, like the other processes here.
             os.sched_setaffinity(front.pid, os.sched_getaffinity(0))
             figures += compared("through a proxy", ([front, *nodes], _ask_one), (replicated, _ask_one))
         for level, number in _LEVELS.items():
@@ -102,7 +97,7 @@ def _figure(what: str, own: _Asked, peer: _Asked, command: str, depth: int, roun
 
 
 def _idle(nodes: Sequence[Server], peers: Sequence[Server], seconds: float) -> Figure:
-    # The first comparison in the background after writes makes all digests anew.
+    # Let the first anti-entropy round after the writes pass, because it recomputes all digests.
     time.sleep(1.5 * seconds)
     before = _spent(nodes), _spent(peers)
     time.sleep(seconds)
@@ -111,7 +106,7 @@ def _idle(nodes: Sequence[Server], peers: Sequence[Server], seconds: float) -> F
 
 
 def _cost(servers: Sequence[Server], ask: Callable[..., None], command: str, depth: int, count: int) -> float:
-    """Return microseconds of the processor's time a request, of all servers together."""
+    """Return the CPU microseconds per request, for all servers together."""
     before = _spent(servers)
     ask(servers, command, depth, count)
     _rest(servers)
@@ -136,7 +131,7 @@ def _spent(servers: Sequence[Server]) -> float:
 
 
 def _rest(servers: Sequence[Server]) -> None:
-    """Wait until all copies are written."""
+    """Wait until replication has finished."""
     deadline = time.monotonic() + _REST_MAX_SECONDS
     before = _spent(servers)
     while time.monotonic() < deadline:
@@ -149,7 +144,7 @@ def _rest(servers: Sequence[Server]) -> None:
 
 @contextmanager
 def _signed_cluster() -> Iterator[Sequence[Server]]:
-    """Run nodes that sign what they send each other."""
+    """Run a cluster with signed links."""
     with tempfile.TemporaryDirectory() as directory:
         keys = Path(directory) / "keys"
         subprocess.run([Path(sys.executable).with_name("hypercache"), "keygen", keys], check=True, stdout=subprocess.DEVNULL)

@@ -1,4 +1,4 @@
-"""ReplicateData of 100 bytes applied and acknowledged a second, beside redis-server's SET at -P 64."""
+"""100-byte ReplicateData messages applied and acknowledged per second, compared with redis-server's SET at -P 64."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ _ANSWER_BYTES = HEADER_BYTES + len(ReplicateResponse(0, 0).encode_payload())
 
 
 def run(rounds: int, quick: bool) -> list[Row]:
-    """Return the one row."""
+    """Run the benchmark."""
     messages = 40_000 if quick else 400_000
     rng = random.Random(1)
     frames = [ReplicateData(1, 0, "", b"key:%012d" % rng.randrange(100_000), bytes(66)).encode_frame() for _ in range(_WINDOW)]

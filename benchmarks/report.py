@@ -1,4 +1,4 @@
-"""The table of figures."""
+"""Result types and their output as tables."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from rich.table import Table
 
 
 class Row(msgspec.Struct):
-    """One figure: ours, the peer's, their ratio, and the ratio that is wanted (None: it is shown only)."""
+    """One result: our value, the peer's, their ratio, and the target ratio (None if there is no target)."""
 
     what: str
     ours: float
@@ -27,7 +27,7 @@ class Row(msgspec.Struct):
 
     @property
     def verdict(self) -> str:
-        """Say whether the wanted ratio is met."""
+        """Whether the target ratio is met, as text."""
         if self.wanted is None:
             return ""
         met = self.ratio <= self.wanted if self.at_most else self.ratio >= self.wanted
@@ -35,13 +35,13 @@ class Row(msgspec.Struct):
 
 
 class Figure(msgspec.Struct):
-    """One figure of several servers, ours first and then the one that it is compared with.
+    """One measurement of several servers: ours first, then the reference.
 
     Attributes:
-        what: was measured.
-        values: by the server's name.
-        at: the column: how many requests were under way.
-        more_is_better: of the values; of the ratio it always is.
+        what: the row label.
+        values: the value per server name.
+        at: the column label, which gives the pipeline depth.
+        more_is_better: whether higher values are better. A higher ratio always is.
     """
 
     what: str
@@ -51,7 +51,7 @@ class Figure(msgspec.Struct):
 
     @property
     def ratio(self) -> float:
-        """Say how many times better ours is."""
+        """The factor by which ours is better."""
         own, peer, *_ = self.values.values()
         better, worse = (own, peer) if self.more_is_better else (peer, own)
         return better / worse if worse else 0.0
@@ -62,7 +62,7 @@ class Figure(msgspec.Struct):
 
 
 def machine() -> str:
-    """Name what was measured, and on what."""
+    """Describe the machine and the software versions."""
     model = re.search(r"model name\s*: (.*)", Path("/proc/cpuinfo").read_text())
     parts = [f"{os.cpu_count()} cores of {model[1] if model else platform.machine()}", f"Linux {platform.release()}"]
     parts.append(f"Python {platform.python_version()}")
@@ -73,7 +73,7 @@ def machine() -> str:
 
 
 def print_figures(figures: list[Figure], markdown: bool) -> None:
-    """Print a line for all that was measured of one thing, ready for a Markdown file if need be."""
+    """Print one row per label, optionally as Markdown."""
     for group in ([each for each in figures if each.at], [each for each in figures if not each.at]):
         columns = dict.fromkeys(figure.at for figure in group)
         lines: dict[str, dict[str, str]] = {}

@@ -1,4 +1,4 @@
-"""What `peers` asks: each command that the compiled core runs, and SET and GET under what makes them dearer."""
+"""Cases for `peers`: each command of the compiled core, and SET and GET under more expensive conditions."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from hypercache.values.rdb import dump
 
 KEYS_COUNT = 100_000
 
-# How clients limit how often something may happen: so many times a minute, or within any sixty seconds.
+# Typical rate limiter scripts: fixed window and sliding window.
 _FIXED = """
 local count = redis.call('INCR', KEYS[1])
 if count == 1 then
@@ -36,7 +36,7 @@ _LIBRARY = f"""#!lua name=library
 redis.register_function{{function_name = 'reads', callback = function(KEYS) {_READS} end, flags = {{'no-writes'}}}}
 """
 
-# Sixteen of these are where `load.c` puts a key.
+# `load.c` replaces a run of 16 # or @ characters with a key.
 _WORDS = {
     "KEY": "#" * 16,
     "SAME": "@" * 16,
@@ -59,7 +59,7 @@ EXPIRING = "SET KEY VALUE EX 1000"
 NUMBERS = "SET KEY 1000000"
 MISSING = "DEL KEY"
 
-# The same of memcached; what is not here it lacks.
+# The memcached equivalents. Other requests have none.
 _META = {
     "GET KEY": "mg KEY v",
     "SET KEY VALUE": "ms KEY 64|VALUE",
@@ -83,17 +83,16 @@ _META = {
 
 
 class Case(msgspec.Struct, frozen=True):
-    """A request, and the circumstances.
+    """A request and the conditions under which it is measured.
 
     Attributes:
-        request: its words; KEY and VALUE stand for one of each, SAME for the key before it. Behind a ``;`` follows another command
-            that belongs to it.
-        before: the request that makes each key what it is to be.
-        once: whether that is undone by the request, so that it is made once of each key.
-        where: the circumstances, where they are others than usual.
-        keys: how many there are.
-        connections: how many there are.
-        megabytes: what a server may take, so that it evicts keys; 0: there is no bound.
+        request: the template. KEY and VALUE are placeholders, SAME repeats the previous key, and ``;`` separates commands.
+        before: the request that prepares each key.
+        once: whether the request undoes the preparation, so that it can run only once per key.
+        where: a label for unusual conditions.
+        keys: number of keys.
+        connections: number of connections.
+        megabytes: the server's memory limit, to force eviction; 0 for none.
     """
 
     request: str
@@ -106,7 +105,7 @@ class Case(msgspec.Struct, frozen=True):
 
     @property
     def command(self) -> str:
-        """The first word."""
+        """The command name."""
         return self.request.split()[0]
 
 
@@ -221,7 +220,7 @@ _INTEGERS = f"SADD KEY {' '.join(map(str, range(20)))}"
 _LIST_OF_20 = f"RPUSH KEY {_words(20)}"
 _HASH_OF_20 = f"HSET KEY {_words(40)} number 1.5"
 
-# Of all families but sorted sets, streams and scripts what is not most of what clients send, on collections of twenty.
+# Less common commands of all families except sorted sets, streams and scripts, on collections of 20 elements.
 _OTHERS = (
     Case("SINTER KEY KEY", _SET_OF_20),
     Case("SINTERCARD 2 KEY KEY", _SET_OF_20),
@@ -297,7 +296,7 @@ CASES = {case.command: (case,) for case in (*_OTHERS, *_COMMANDS, *_COLLECTIONS)
     "expiry": _set_and_get("keys that expire", EXPIRING),
     "connections": _set_and_get("one connection", connections=1) + _set_and_get("1,000 connections", connections=1000),
     "keys": _set_and_get("5,000,000 keys", keys=5_000_000),
-    # What is written is new for the most part; what is read is there.
+    # Most written keys are new, and all read keys exist.
     "eviction": (
         Case("SET KEY VALUE", where="maxmemory reached", keys=1_000_000, megabytes=8),
         Case("GET KEY", where="maxmemory reached", keys=20_000, megabytes=8),
@@ -306,7 +305,7 @@ CASES = {case.command: (case,) for case in (*_OTHERS, *_COMMANDS, *_COLLECTIONS)
 
 
 def encoded(request: str, server: str) -> str | None:
-    """Return a request as a server reads it, by its name; None where it has no such command."""
+    """Encode a request for the named server; None if it has no such command."""
     if server != "memcached":
         commands = [[_WORDS.get(word, word) for word in each.split()] for each in request.split(";")]
         return "".join(f"*{len(words)}\r\n" + "".join(f"${len(word)}\r\n{word}\r\n" for word in words) for words in commands)

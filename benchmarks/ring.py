@@ -1,4 +1,4 @@
-"""The ring: looks into a view, tables and views made; against what issue 5 wants."""
+"""Microbenchmark of the hash ring: lookups, and the construction of slot tables and views."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ _KEYS = 100_000
 
 
 def _rate(work: Callable[[], int], rounds: int, quick: bool) -> float:
-    """Return how much is done a second of CPU time, the median of the rounds; ``work`` returns how much it did."""
+    """Return the median operations per CPU second. ``work`` returns its operation count."""
     rates = []
     for _ in range(rounds):
         done, started = 0, time.process_time()
@@ -32,7 +32,7 @@ def _rate(work: Callable[[], int], rounds: int, quick: bool) -> float:
 
 
 def run(rounds: int, quick: bool) -> list[Row]:
-    """Return the rows."""
+    """Run the benchmark."""
     rng = random.Random(1)
     members = [RingMember(rng.randrange(1, 1 << 64), VNODES_COUNT) for _ in range(MAX_NODES_COUNT)]
     own = members[0].node_id

@@ -1,4 +1,4 @@
-"""Steady traffic: a request at a time, at fixed moments whatever becomes of those before; each answer is looked at."""
+"""Open-loop load generator: sends requests at a fixed rate regardless of earlier replies, and checks each reply."""
 
 from __future__ import annotations
 
@@ -21,13 +21,13 @@ _WRITES = 0.2
 
 
 class Waits(msgspec.Struct, frozen=True):
-    """How long requests took, from the moment at which they were due.
+    """Request latencies, measured from the scheduled send time.
 
     Attributes:
-        count: how many there were.
-        median_ms: half of them took no longer than so many milliseconds.
-        p99_ms: 99 of 100 did not.
-        longest_ms: the longest.
+        count: number of requests.
+        median_ms: the median.
+        p99_ms: the 99th percentile.
+        longest_ms: the maximum.
     """
 
     count: int
@@ -53,19 +53,19 @@ class _Connection:
 
 
 class Traffic:
-    """GETs and one SET in five of keys that are there, on a thread of its own.
+    """80 % GETs and 20 % SETs of existing keys, sent from a separate thread.
 
     Args:
-        ports: where clients connect.
-        values: what is stored under each key; kept up to date with what was confirmed.
-        rate: requests a second.
-        connections: how many.
+        ports: the servers' client ports.
+        values: the expected value of each key; updated on each confirmed write.
+        rate: requests per second.
+        connections: number of connections.
 
     Attributes:
-        lost: GETs that found nothing, or not what was stored.
-        refusals: how many errors came.
-        refused: the last ones.
-        uncertain: keys whose write was refused, which may have happened.
+        lost: number of GETs that returned nil or a wrong value.
+        refusals: number of error replies.
+        refused: the most recent error replies.
+        uncertain: keys whose write returned an error, and may have been applied.
     """
 
     def __init__(self, ports: Sequence[int], values: dict[bytes, bytes], *, rate: float, connections: int) -> None:
@@ -85,14 +85,14 @@ class Traffic:
         self._thread.start()
 
     def waits(self) -> Waits:
-        """Return how long requests took that were answered since this was last asked."""
+        """Return the latencies of the requests answered since the previous call."""
         took, self._took = sorted(self._took), []
         if not took:
             return Waits(0, 0.0, 0.0, 0.0)
         return Waits(len(took), took[len(took) // 2] * 1e3, took[len(took) * 99 // 100] * 1e3, took[-1] * 1e3)
 
     def end(self) -> None:
-        """Ask nothing more, and wait for what is under way."""
+        """Stop sending, and wait for the requests in flight."""
         self._ends.set()
         self._thread.join()
         for each in self._connections:
@@ -115,7 +115,7 @@ class Traffic:
                     self._answered(by_number[number])
 
     def _ask(self, connection: _Connection, due: float) -> None:
-        # One request for a key at a time: what is to be found there is certain then.
+        # At most one request per key is in flight, so the expected value is unambiguous.
         while (key := self._rng.choice(self._keys)) in self._busy:
             pass
         value = None

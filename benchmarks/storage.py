@@ -1,4 +1,4 @@
-"""What it costs SET to have the stores in the storage tier, and how many keys a second a node reads back from there."""
+"""Storage tier: its cost for SET, and the read-through rate."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ _MEMORY_BYTES: Final = 6_000_000
 
 
 def run(rounds: int, quick: bool) -> list[Row]:
-    """Return what writing costs, and what reading back brings."""
+    """Return one row for writes and one for reads."""
     share = 10 if quick else 1
     with ExitStack() as stack:
         plain = stack.enter_context(node())
@@ -64,7 +64,7 @@ def _ask(server: Server, request: str, count: int, keys: int = _KEYS) -> float:
 
 
 def _read_back(server: Server, keys: int, rounds: int) -> float:
-    """Return how many keys a second come from the storage tier to a node that has room for a few."""
+    """Return the keys per second that a node with little memory fetches from the storage tier."""
     _ask(server, "SET KEY LONGER", keys, keys)
     _wait_until_brought(server)
     rates = []

@@ -1,9 +1,9 @@
-"""Backs up a store while it is used: for each key a RESTORE, which `redis-cli --pipe` runs.
+"""Online backup of a store: writes one RESTORE command per key, for `redis-cli --pipe`.
 
     python examples/backup.py redis://localhost > backup.resp
     redis-cli --pipe < backup.resp
 
-Each key is saved as it was when it was read. For TLS, passwords and named stores, see docs/reference/python-api.md.
+Each key is saved as of the time it is read. For TLS, passwords and named stores, see docs/reference/python-api.md.
 """
 
 from __future__ import annotations
@@ -21,14 +21,14 @@ if TYPE_CHECKING:
 
 
 def request(*parts: bytes) -> bytes:
-    """Return a command as clients send it."""
+    """Encode a command in RESP."""
     return b"*%d\r\n" % len(parts) + b"".join(b"$%d\r\n%b\r\n" % (len(part), part) for part in parts)
 
 
 async def copies(client: Client, keys: Iterable[bytes]) -> bytes:
-    """Return what brings some keys back."""
-    asked = [gatherResults([client.execute("DUMP", key), client.execute("PEXPIRETIME", key)]) for key in keys]
-    read = zip(keys, await gatherResults(asked), strict=True)
+    """Return the RESTORE commands for the keys."""
+    pending = [gatherResults([client.execute("DUMP", key), client.execute("PEXPIRETIME", key)]) for key in keys]
+    read = zip(keys, await gatherResults(pending), strict=True)
     return b"".join(
         request(b"RESTORE", key, b"%d" % max(deadline, 0), value, b"REPLACE", b"ABSTTL")
         for key, (value, deadline) in read
@@ -37,7 +37,7 @@ async def copies(client: Client, keys: Iterable[bytes]) -> bytes:
 
 
 async def main(reactor: Any, url: str = "redis://localhost", ca: str = "") -> None:
-    """Write all keys of a store to the standard output."""
+    """Write all keys of a store to standard output."""
     async with Client(url, ca=ca) as client:
         cursor = b"0"
         while True:
