@@ -1,4 +1,4 @@
-"""A door with several clients, in memory."""
+"""In-memory client port with several clients."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ if TYPE_CHECKING:
 
 
 class DoorClient:
-    """One of the door's connections."""
+    """One client connection."""
 
     def __init__(self, door: Door, number: int, session: Session) -> None:
         self.session = session
@@ -32,14 +32,14 @@ class DoorClient:
         self.killed = True
 
     def look_again(self) -> None:
-        """Each request is run by what is so then."""
+        """Do nothing: this client caches no state between requests."""
 
     def run(self, *args: bytes | str | int) -> bytes:
         return self._engine.feed(request(*args), self._door.first.now_ms)
 
 
 class Door:
-    """Several connections to one server: what the commands know as its clients."""
+    """Several connections to one server, acting as its client registry."""
 
     rejected = bytes_in = bytes_out = cut = paused = 0
 
@@ -54,7 +54,7 @@ class Door:
 
     def __iter__(self) -> Iterator[DoorClient]:
         for client in self.clients:
-            # What a compiled engine has run is told to the session when somebody asks.
+            # The compiled engine updates the session's statistics only on demand.
             client._engine.note()
         return iter([client for client in self.clients if not client.killed])
 

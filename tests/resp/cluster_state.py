@@ -1,4 +1,4 @@
-"""What members agree on, for engines without a cluster."""
+"""Cluster state stubs for engines without a cluster."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 
 class AgreedLibraries:
-    """Libraries of functions by the rules of the control plane; what is asked for is agreed on at once."""
+    """Function libraries managed by the control plane's rules; every change commits immediately."""
 
     def __init__(self) -> None:
         self._plane = founded()

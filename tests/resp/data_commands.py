@@ -1,4 +1,4 @@
-"""Commands to try on a key: a table for every state of the key, and a strategy for whole sequences."""
+"""Test inputs for key and string commands: key states, a command table and a Hypothesis strategy."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ STATES: Final[dict[str, list[list[bytes]]]] = {
     "expiring": [[b"set", b"K", b"12", b"pxat", b"4102444800123"]],
     "with a neighbour": [[b"set", b"K", b"v"], [b"set", b"L", b"w", b"exat", b"4102444900"], [b"set", b"M", b"7"]],
 }
-"""How a key comes to be; K is the key that the commands are about, L and M are others."""
+"""Setup commands for each state. K is the key under test; L and M are other keys."""
 
 LIMITS: Final = "0 1 -1 9223372036854775807 -9223372036854775808 9223372036854775808 2147483648 x '' 1.0 +1 01 -0"
 LIFETIMES: Final = "100000 0 -1 9223372036854775 9223372036854776 9223372036854775807 -9223372036854775808 x '' 1.5"
@@ -161,4 +161,4 @@ COMMAND: Final = st.one_of(
     _named("mget exists touch", st.lists(_KEYS, max_size=3)),
     _named("mset msetnx", st.lists(_KEYS | _VALUES, max_size=5)),
 )
-"""One command whose answer depends on no clock."""
+"""Strategy for one command whose reply does not depend on the clock."""

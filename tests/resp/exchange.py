@@ -1,4 +1,4 @@
-"""A client that sends raw bytes and reads whole replies."""
+"""Test clients that send raw RESP to an engine or a socket and read complete replies."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 
 class NoClients:
-    """A door without clients."""
+    """Empty client registry."""
 
     accepted = rejected = bytes_in = bytes_out = cut = paused = 0
 
@@ -29,7 +29,7 @@ class NoClients:
         return 0
 
     def get(self, client_id: int) -> None:
-        """Nobody is known by a number."""
+        """Return None for every ID."""
 
     def reset_counters(self) -> None:
         """Nothing is counted."""
@@ -39,9 +39,9 @@ NOW_MS = 1_800_000_000_000
 
 
 class EngineClient:
-    """Talks to an engine directly; time stands still unless it is set.
+    """Client that feeds an engine directly, with a manually set clock.
 
-    Whoever makes thousands of them, and looks at no counter of a command, gives them one table.
+    Tests that create thousands of clients and ignore the command counters should share one `table`.
     """
 
     def __init__(self, *, password: bytes = b"", seed: int = 1, table: CommandTable | None = None) -> None:
@@ -72,7 +72,7 @@ class EngineClient:
         self.engine = engine_for(self.session, self.server.table, self.parser, lambda: self.on_ready())
 
     def on_ready(self) -> None:
-        """Hear that replies came which were waited for."""
+        """Hook called when pending replies become ready."""
 
     def raw(self, data: bytes) -> bytes:
         return self.engine.feed(data, self.now_ms)
@@ -87,7 +87,7 @@ def request(*args: bytes | str | int) -> bytes:
 
 
 class SocketClient:
-    """Talks to a server over a socket."""
+    """Blocking client for a server on a local port."""
 
     def __init__(self, port: int) -> None:
         self.socket = socket.create_connection(("127.0.0.1", port), 10)
@@ -98,7 +98,7 @@ class SocketClient:
         return self.reply()
 
     def reply(self) -> bytes:
-        """Return one whole reply as it came."""
+        """Return the raw bytes of one complete reply."""
         line = self.file.readline()
         kind = line[:1]
         if kind in (b"$", b"=") and int(line[1:]) >= 0:

@@ -1,4 +1,4 @@
-"""Spans of peers' messages, log lines that carry the request's id, and the console."""
+"""Spans for peer messages, request IDs in log lines, and the console exporter."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ BEAT = Heartbeat(PEER, 1, 1)
 
 
 def received(trace: Trace | None, *, member: bool = True) -> Any:
-    """Return the context of a message, as far as a tracer looks at it."""
+    """Return a stub message context with the fields that a tracer uses."""
     link = SimpleNamespace(address="10.0.0.3:7379", node_id=PEER, member=member)
     return SimpleNamespace(link=link, trace=trace, node_id=PEER, member=member, extension=Extension(1, trace=trace))
 
@@ -65,7 +65,7 @@ def test_a_traced_message_is_handled_within_its_trace_and_has_a_span() -> None:
     }
 
 
-def test_the_span_of_a_late_answer_ends_with_the_answer() -> None:
+def test_span_of_a_deferred_response_ends_with_the_response() -> None:
     tracer = RecordingTracer()
     answer: Deferred[Any] = Deferred()
     given = tracer.serve(lambda context, message: answer, received(sent_by_a_peer()), BEAT)
@@ -89,13 +89,13 @@ def test_the_span_of_a_late_answer_ends_with_the_answer() -> None:
         (None, ""),
     ],
 )
-def test_a_span_says_what_went_wrong(answer: Any, error: str) -> None:
+def test_span_records_the_error_status(answer: Any, error: str) -> None:
     tracer = RecordingTracer()
     tracer.serve(lambda context, message: answer, received(sent_by_a_peer()), BEAT)
     assert [span.error for span in tracer.spans] == [error]
 
 
-def test_a_handlers_failure_is_recorded_by_its_kind_and_passed_on() -> None:
+def test_handler_exception_is_recorded_by_type_and_propagated() -> None:
     tracer, trace = RecordingTracer(), sent_by_a_peer()
 
     def broken(context: Any, message: Any) -> None:
@@ -114,7 +114,7 @@ def test_a_handlers_failure_is_recorded_by_its_kind_and_passed_on() -> None:
     assert "secret" not in repr(tracer.spans)
 
 
-def test_a_request_that_has_passed_this_node_is_refused_before_it_is_handled() -> None:
+def test_looping_request_is_refused_before_it_is_handled() -> None:
     tracer = RecordingTracer()
     looped = tracer.child(tracer.root())
     handled: list[Any] = []
@@ -125,7 +125,7 @@ def test_a_request_that_has_passed_this_node_is_refused_before_it_is_handled() -
     assert tracer.loops == 1
 
 
-def test_a_handler_can_send_on_until_the_path_is_full() -> None:
+def test_trace_can_be_forwarded_up_to_the_hop_limit() -> None:
     trace = RecordingTracer(node_id=0).root()
     for node in range(TRACE_MAX_HOPS):
         trace = RecordingTracer(node_id=node, seed=node).child(trace)
@@ -134,7 +134,7 @@ def test_a_handler_can_send_on_until_the_path_is_full() -> None:
         RecordingTracer(node_id=99).child(trace)
 
 
-def test_a_change_that_enters_the_cluster_here_is_remembered_for_the_members() -> None:
+def test_traced_change_from_a_non_member_is_recorded_for_replication() -> None:
     tracer, trace = RecordingTracer(), sent_by_a_peer()
     change = ReplicateData(Operation.SET, 0, "", b"k", b"v")
 
@@ -155,14 +155,14 @@ def test_a_change_that_enters_the_cluster_here_is_remembered_for_the_members() -
 
 @pytest.fixture
 def logged() -> Any:
-    """Return a publisher that marks and then writes, and what it has written."""
+    """Return a logger that adds trace labels, and a function that returns its output."""
     publisher, written = LogPublisher(), io.StringIO()
     publisher.addObserver(mark_traced)
     publisher.addObserver(textFileLogObserver(written))
     return SimpleNamespace(log=Logger(observer=publisher), written=written.getvalue)
 
 
-def test_log_lines_carry_the_request_that_they_come_from(logged: Any) -> None:
+def test_log_lines_carry_the_current_request_id(logged: Any) -> None:
     trace = sent_by_a_peer()
     logged.log.info("before {what}", what="it")
     with handling(trace):
@@ -172,7 +172,7 @@ def test_log_lines_carry_the_request_that_they_come_from(logged: Any) -> None:
     assert [line.partition("] ")[2] for line in lines] == ["before it", f"within it {label(trace)}", "after it"]
 
 
-def test_log_lines_of_a_coroutine_carry_it_over_its_waits_and_no_others_do(logged: Any) -> None:
+def test_request_id_follows_a_coroutine_across_awaits_and_does_not_leak(logged: Any) -> None:
     tracer, trace = RecordingTracer(), sent_by_a_peer()
     wait: Deferred[None] = Deferred()
 
@@ -190,7 +190,7 @@ def test_log_lines_of_a_coroutine_carry_it_over_its_waits_and_no_others_do(logge
     assert len(tracer.spans) == 1
 
 
-def test_failures_are_marked_and_twice_is_once(logged: Any) -> None:
+def test_logged_failures_are_labelled_exactly_once(logged: Any) -> None:
     trace = sent_by_a_peer()
     events: list[dict[str, Any]] = []
     logged.log.observer.addObserver(lambda event: mark_traced(event))
@@ -204,8 +204,8 @@ def test_failures_are_marked_and_twice_is_once(logged: Any) -> None:
     assert events[0]["trace_id"] == trace_id(trace).hex()
 
 
-def test_it_marks_before_the_observers_that_are_begun_later_write() -> None:
-    # As under twistd, which begins to log once the services are made.
+def test_label_is_added_before_later_observers_write() -> None:
+    # As under twistd, which starts logging after the services are built.
     publisher, written = LogPublisher(), io.StringIO()
     beginner = LogBeginner(publisher, io.StringIO(), SimpleNamespace(stdout=sys.stdout, stderr=sys.stderr), warnings)
     publisher.addObserver(mark_traced)

@@ -1,4 +1,4 @@
-"""Users are made, told of, let in and refused as by the real redis-server, byte for byte."""
+"""ACL commands and permission checks, compared byte for byte with redis-server."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ allkeys ~* ~k ~k:* %R~k %W~k %RW~k %wr~k %X~k ~ resetkeys allchannels &* &c &c* 
 RULES = [*WORDS.split(), f"#{'0' * 64}", f"!{'0' * 64}", "( +get ~k )", "(&* &x)"]
 
 TALKS = dict(re.findall(r"^# (.*)\n((?:.+\n)+)", (Path(__file__).parent / "transcripts.txt").read_text(), re.MULTILINE))
-"""What an operator and, behind `u:`, another client say to both servers."""
+"""Transcripts sent to both servers by an operator and, after `u:`, a second client."""
 
 
 def lines_of(talk: str) -> Iterator[tuple[str, list[bytes]]]:
@@ -38,7 +38,7 @@ def lines_of(talk: str) -> Iterator[tuple[str, list[bytes]]]:
 
 
 def shown(reply: bytes) -> bytes:
-    """Return a reply without what may differ: ages, what clients are like, the order of rules on single commands."""
+    """Normalize a reply: drop ages, IDs, versions and client info, and sort the per-command rules."""
     reply = re.sub(rb"([+-]@all) ([^\r)]*)", lambda match: match[1] + b" " + b" ".join(sorted(match[2].split())), reply)
     reply = re.sub(rb"(\r\nid\r\n):\d+", rb"\1", reply)
     reply = re.sub(rb"(\r\nversion\r\n)\$\d+\r\n[^\r]*", rb"\1", reply)
@@ -47,7 +47,7 @@ def shown(reply: bytes) -> bytes:
 
 
 class Servers:
-    """Redis and ours, each with an operator and another client."""
+    """Redis and HyperCache, each with an operator and a second client."""
 
     def __init__(self, port: int) -> None:
         self.redis = {"a": SocketClient(port), "u": SocketClient(port)}
@@ -79,7 +79,7 @@ def servers(redis_port: int) -> Iterator[Servers]:
 
 
 @pytest.mark.parametrize("talk", TALKS)
-def test_users_are_answered_as_by_redis(servers: Servers, talk: str) -> None:
+def test_acl_transcripts_match_redis(servers: Servers, talk: str) -> None:
     differences = []
     for who, args in lines_of(TALKS[talk]):
         expected, got = servers.both(who, args)
@@ -90,7 +90,7 @@ def test_users_are_answered_as_by_redis(servers: Servers, talk: str) -> None:
 
 
 @pytest.mark.parametrize("before", ["", "on +@all ~* &*", ">a +get ~k (+set)"])
-def test_rules_are_taken_or_refused_as_by_redis(servers: Servers, before: str) -> None:
+def test_rule_validation_matches_redis(servers: Servers, before: str) -> None:
     differences = []
     for rule in RULES:
         for args in (["setuser", "u", "reset", *before.split()], ["setuser", "u", rule], ["getuser", "u"]):

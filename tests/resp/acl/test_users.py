@@ -1,4 +1,4 @@
-"""What a user may do, and what becomes of its connections."""
+"""ACL user permissions, and the effect of changes on open connections."""
 
 from __future__ import annotations
 
@@ -16,11 +16,11 @@ OK = b"+OK\r\n"
 
 
 def rules(door: Door, text: str) -> bytes:
-    """Have the first client of a door change users."""
+    """Run an ACL subcommand as the first client."""
     return door.clients[0].run("acl", *text.split())
 
 
-def test_a_change_holds_for_open_connections_at_once() -> None:
+def test_acl_change_applies_to_open_connections_immediately() -> None:
     door = Door(2)
     rules(door, "setuser u on nopass ~* +@all")
     other = door.clients[1]
@@ -32,7 +32,7 @@ def test_a_change_holds_for_open_connections_at_once() -> None:
     assert other.run("set", "k", "1") == OK
 
 
-def test_who_is_deleted_loses_its_connections_and_no_one_else() -> None:
+def test_deluser_closes_only_that_users_connections() -> None:
     door = Door(3)
     rules(door, "setuser u on nopass +@all")
     door.clients[1].run("auth", "u", "x")
@@ -40,7 +40,7 @@ def test_who_is_deleted_loses_its_connections_and_no_one_else() -> None:
     assert [client.killed for client in door.clients] == [False, True, False]
 
 
-def test_who_deletes_itself_is_answered_and_may_do_nothing_more() -> None:
+def test_user_deleting_itself_gets_the_reply_and_is_closed() -> None:
     door = Door(1)
     rules(door, "setuser u on nopass +@all")
     client = door.clients[0]
@@ -62,7 +62,7 @@ def test_who_deletes_itself_is_answered_and_may_do_nothing_more() -> None:
         (("subscribe", "b"), "-get", False),
     ],
 )
-def test_who_may_not_listen_any_more_is_cut_off(listens: tuple[str, ...], behind: str, ends: bool) -> None:
+def test_subscriber_is_disconnected_when_it_loses_channel_access(listens: tuple[str, ...], behind: str, ends: bool) -> None:
     door = Door(2)
     rules(door, "setuser u on nopass +@all allchannels")
     door.clients[1].run("auth", "u", "x")
@@ -71,7 +71,7 @@ def test_who_may_not_listen_any_more_is_cut_off(listens: tuple[str, ...], behind
     assert door.clients[1].killed is ends
 
 
-def test_what_nodes_ask_each_other_is_for_nobody_with_less_than_all_rights() -> None:
+def test_internal_commands_require_full_permissions() -> None:
     door = Door(1)
     rules(door, "setuser u on nopass +@all allchannels ~a")
     client = door.clients[0]
@@ -85,17 +85,17 @@ def test_what_nodes_ask_each_other_is_for_nobody_with_less_than_all_rights() -> 
         assert client.run(*asked).startswith(b"-NOPERM"), asked
 
 
-def test_a_script_for_another_nodes_client_has_its_users_rights() -> None:
+def test_forwarded_script_runs_with_its_users_permissions() -> None:
     client = EngineClient()
     script = "return redis.pcall('get','k')"
     asked = ("hypercache.as", "u", "on nopass ~a +@all", 1, "a", "eval", script, 1, "a")
     assert b"can't access at least one of the keys" in client.run(*asked)
-    # What follows is whose it was before.
+    # Later commands run as the original user again.
     assert client.run("get", "k") == b"$-1\r\n"
     assert client.run("hypercache.as", "u", "on ~* +@all", 0, "get", "k") == b"-ERR not a script command\r\n"
 
 
-def test_refusals_are_counted_and_secrets_shown_to_nobody() -> None:
+def test_denials_are_counted_and_secrets_are_redacted() -> None:
     client = EngineClient()
     client.server.monitor.slower_than = 0
     client.run("acl", "setuser", "u", "on", ">hidden", "+info", "+slowlog")
@@ -110,7 +110,7 @@ def test_refusals_are_counted_and_secrets_shown_to_nobody() -> None:
     assert b"abab" not in shown
 
 
-# The default user, whose password the settings have
+# The default user and its configured password
 
 
 def users_with(password: bytes, agreed: dict[str, bytes] | None = None) -> Users:
@@ -120,18 +120,18 @@ def users_with(password: bytes, agreed: dict[str, bytes] | None = None) -> Users
 
 
 def passwords(users: Users) -> tuple[bytes, ...] | None:
-    """Return the default user's passwords; None where it needs none."""
+    """Return the default user's password hashes, or None with nopass."""
     user = users.default.user
     return None if user.nopass else user.passwords
 
 
 def agreed_behind(password: bytes, *rules: bytes, before: dict[str, bytes] | None = None) -> dict[str, bytes]:
-    """Return what the members agree on when a node with this password in its settings has changed the default user."""
+    """Return the committed ACL state after a node configured with `password` applies `rules` to the default user."""
     name, _, text = users_with(password, before).changed("default", rules)
     return {name: text}
 
 
-def test_each_node_has_the_password_of_its_own_settings_while_nobody_has_said_otherwise() -> None:
+def test_each_node_keeps_its_configured_password_unless_acl_changes_it() -> None:
     agreed = agreed_behind(b"one", b"-flushall")
     assert hashed(b"one") not in agreed["default"]
     assert passwords(users_with(b"two", agreed)) == (hashed(b"two"),)
@@ -139,16 +139,16 @@ def test_each_node_has_the_password_of_its_own_settings_while_nobody_has_said_ot
     assert users_with(b"", agreed).default.user.root.commands == ("+@all", "-flushall")
 
 
-def test_a_password_that_was_added_is_good_at_all_nodes() -> None:
+def test_added_password_works_on_all_nodes() -> None:
     agreed = agreed_behind(b"one", b">new")
     assert passwords(users_with(b"", agreed)) == (hashed(b"new"),)
     assert set(passwords(users_with(b"two", agreed)) or ()) == {hashed(b"new"), hashed(b"two")}
 
 
-def test_a_password_that_was_taken_is_good_nowhere_though_settings_have_it() -> None:
+def test_removed_password_is_refused_even_if_still_configured() -> None:
     agreed = agreed_behind(b"one", b"resetpass", b">new")
     assert passwords(users_with(b"one", agreed)) == (hashed(b"new"),)
-    # Who has changed the settings since means it.
+    # A password configured after the removal is accepted.
     assert set(passwords(users_with(b"two", agreed)) or ()) == {hashed(b"new"), hashed(b"two")}
     users = users_with(b"", agreed)
     with pytest.raises(ValueError, match="that password was removed"):
@@ -157,23 +157,23 @@ def test_a_password_that_was_taken_is_good_nowhere_though_settings_have_it() -> 
     assert hashed(b"one") in (passwords(users_with(b"one", again)) or ())
 
 
-def test_a_default_user_without_a_password_stays_so_until_the_settings_have_another() -> None:
+def test_nopass_default_user_stays_so_until_a_new_password_is_configured() -> None:
     agreed = agreed_behind(b"one", b"nopass")
     assert passwords(users_with(b"one", agreed)) is None
     assert passwords(users_with(b"two", agreed)) == (hashed(b"two"),)
 
 
-def test_a_user_is_the_same_behind_its_rules() -> None:
+def test_user_round_trips_through_its_rules() -> None:
     catalogue = EngineClient().server.users.catalogue
     text = b"on >x skip-sanitize-payload ~a %R~b* &c -@all +@read -get +select|0 (~* &* +@all -keys) (%W~d)"
     user = changed(User(), text.split(b" "), catalogue)
     assert changed(User(), user.format().split(b" "), None) == user
 
 
-# Until a node knows the users
+# Before a node has loaded the users
 
 
-def test_nobody_stays_let_in_who_came_before_the_users_were_known() -> None:
+def test_clients_admitted_before_users_were_loaded_must_authenticate() -> None:
     door = Door(2)
     users = door.first.server.users
     users.settled = False
@@ -188,7 +188,7 @@ def test_nobody_stays_let_in_who_came_before_the_users_were_known() -> None:
 
 
 @pytest.mark.parametrize("keys", ["~*", "~a*"])
-def test_in_one_read_each_command_is_judged_by_itself(keys: str) -> None:
+def test_each_pipelined_command_is_checked_separately(keys: str) -> None:
     client = EngineClient()
     client.run("acl", "setuser", "u", "on", "nopass", keys, "+@all", "-append", "-ping", "-hset")
     client.run("auth", "u", "x")
@@ -210,7 +210,7 @@ def test_in_one_read_each_command_is_judged_by_itself(keys: str) -> None:
     assert not client.failures
 
 
-def test_rules_may_name_what_redis_has_and_hypercache_has_not() -> None:
+def test_rules_may_name_redis_commands_that_hypercache_lacks() -> None:
     client = EngineClient()
     assert client.run("acl", "setuser", "u", "+@all", "-debug", "-module", "+debug|object", "-memory|doctor") == OK
     assert b"+@all -debug -module +debug|object -memory|doctor" in client.run("acl", "getuser", "u")
@@ -230,7 +230,7 @@ RIGHTS = [
 
 
 @pytest.mark.parametrize("rules", RIGHTS)
-def test_whichever_engine_runs_a_command_rights_are_the_same(rules: str) -> None:
+def test_permissions_are_the_same_in_both_engines(rules: str) -> None:
     client, rng = EngineClient(), random.Random(rules)
     client.run("acl", "setuser", "u", "on", "nopass", *rules.split())
     client.run("auth", "u", "x")

@@ -19,7 +19,7 @@ def listed(answer: bytes) -> list[dict[str, str]]:
     return [fields(line) for line in answer.decode().splitlines()[1:] if line]
 
 
-def test_client_list_shows_what_each_connection_is_and_does() -> None:
+def test_client_list_shows_connection_state() -> None:
     door = Door(2)
     one, two = door.clients
     one.run("client", "setname", "worker")
@@ -50,7 +50,7 @@ def test_client_list_shows_what_each_connection_is_and_does() -> None:
         (("id", 2, "addr", "127.0.0.1:5003"), []),
     ],
 )
-def test_client_kill_closes_all_that_every_filter_takes_but_not_the_caller(
+def test_client_kill_closes_clients_matching_all_filters_except_the_caller(
     filters: tuple[str | int, ...], killed: list[int]
 ) -> None:
     door = Door(3)
@@ -74,7 +74,7 @@ def test_client_kill_by_an_unknown_address_is_an_error() -> None:
     assert Door(1).clients[0].run("client", "kill", "1.2.3.4:5") == b"-ERR No such client\r\n"
 
 
-def test_a_pause_of_one_client_holds_the_others_back_too() -> None:
+def test_client_pause_applies_to_all_clients() -> None:
     door = Door(2)
     one, two = door.clients
     assert one.run("client", "pause", 50) == b"+OK\r\n"
@@ -83,7 +83,7 @@ def test_a_pause_of_one_client_holds_the_others_back_too() -> None:
     assert one.run("ping") == b"+PONG\r\n"
 
 
-def test_a_pause_stays_as_long_and_as_strict_as_any_that_was_asked_for() -> None:
+def test_overlapping_pauses_use_the_longest_time_and_strictest_mode() -> None:
     door = Door(2)
     one, two = door.clients
     for command in (("pause", 100), ("pause", 50, "write")):
@@ -115,7 +115,7 @@ SILENT = "#!lua flags=no-writes\nreturn 1"
         (("strlen", "k"), False),
     ],
 )
-def test_a_pause_of_writes_holds_back_what_may_write(command: tuple[Any, ...], waits: bool) -> None:
+def test_write_pause_blocks_commands_that_may_write(command: tuple[Any, ...], waits: bool) -> None:
     client = EngineClient()
     client.run("script", "load", SILENT)
     client.run("client", "pause", 100, "write")
@@ -123,7 +123,7 @@ def test_a_pause_of_writes_holds_back_what_may_write(command: tuple[Any, ...], w
 
 
 @pytest.mark.parametrize("name", ["a b", "a\nb", "ä", "\x7f"])
-def test_a_name_that_would_break_a_line_of_the_list_is_refused(name: str) -> None:
+def test_client_name_with_special_characters_is_refused(name: str) -> None:
     client = EngineClient()
     assert client.run("client", "setname", name).startswith(b"-ERR Client names cannot contain spaces")
     assert client.run("client", "setinfo", "lib-name", name).startswith(b"-ERR lib-name cannot contain spaces")
@@ -131,7 +131,7 @@ def test_a_name_that_would_break_a_line_of_the_list_is_refused(name: str) -> Non
     assert client.run("client", "getname") == b"$-1\r\n"
 
 
-def test_while_clients_are_paused_keys_that_expire_are_not_found_and_not_removed() -> None:
+def test_expired_keys_are_hidden_but_not_deleted_during_a_pause() -> None:
     door = Door(1)
     client = door.clients[0]
     client.run("set", "key", "value", "px", 10)

@@ -42,7 +42,7 @@ def client() -> EngineClient:
     return client
 
 
-def test_slots_names_the_primary_of_each_range_and_no_range_of_slots_without_one(client: EngineClient) -> None:
+def test_cluster_slots_lists_primaries_and_omits_unassigned_slots(client: EngineClient) -> None:
     assert decode(client.run("cluster", "slots")) == [
         [0, 99, ["10.0.0.1", 6379, ONE, []]],
         [200, SLOTS - 2, ["10.0.0.2", 6380, TWO, []]],
@@ -69,7 +69,7 @@ def test_nodes_has_a_line_for_each_node(client: EngineClient) -> None:
     )
 
 
-def test_the_port_for_all_clients_is_none_of_the_masters(client: EngineClient) -> None:
+def test_plain_client_port_is_listed_as_a_replica(client: EngineClient) -> None:
     nodes = [
         TopologyNode(1, "10.0.0.1", 9379, 7379, is_self=True, plain_port=6379),
         TopologyNode(3, "10.0.0.3", 9379, 7379),
@@ -102,7 +102,7 @@ def test_info_says_that_slots_are_not_served(client: EngineClient) -> None:
     }
 
 
-def test_where_clients_do_not_know_a_way_to_a_node_it_is_left_out(client: EngineClient) -> None:
+def test_node_without_a_client_address_is_omitted(client: EngineClient) -> None:
     nodes = [TopologyNode(1, is_self=True, port=6379), TopologyNode(2, "10.0.0.2"), TopologyNode(3, port=6379)]
     client.server.topology = FixedTopology(1, nodes, [1, 2, 3] + [1] * (SLOTS - 3))
     assert decode(client.run("cluster", "slots")) == [
@@ -117,7 +117,7 @@ def test_where_clients_do_not_know_a_way_to_a_node_it_is_left_out(client: Engine
     assert [line.split()[2] for line in lines.splitlines()] == ["myself,master", "master,noaddr", "master,noaddr"]
 
 
-def test_large_replies_are_encoded_once_a_topology_and_protocol(client: EngineClient) -> None:
+def test_large_replies_are_cached_per_topology_and_protocol(client: EngineClient) -> None:
     topology = client.server.topology
     assert topology is not None
     for resp in (2, 3):
@@ -129,7 +129,7 @@ def test_large_replies_are_encoded_once_a_topology_and_protocol(client: EngineCl
             assert client.run("cluster", what) == b"+kept\r\n"
 
 
-def test_the_slots_of_cluster_nodes_are_found_once_a_topology(client: EngineClient) -> None:
+def test_cluster_nodes_slot_ranges_are_cached_per_topology(client: EngineClient) -> None:
     client.run("cluster", "nodes")
     client.server.topology.shown["ranges", 3] = b" kept"
     assert b" kept\n" in client.run("cluster", "nodes")
@@ -149,7 +149,7 @@ def test_links_shows_each_with_its_direction(client: EngineClient) -> None:
     ]
 
 
-def test_ids_are_forty_hexadecimal_digits_of_which_the_first_eight_tell_nodes_apart(client: EngineClient) -> None:
+def test_node_ids_are_40_hex_digits_with_a_distinct_8_digit_prefix(client: EngineClient) -> None:
     shown = [format_node_id(node_id, plain=plain) for node_id in (1, 2, 0xABC, (1 << 64) - 1) for plain in (False, True)]
     assert {len(each) for each in shown} == {40}
     assert len({each[:8] for each in shown}) == len(shown)
@@ -167,7 +167,7 @@ def test_every_node_is_a_primary_and_has_no_replica(client: EngineClient) -> Non
     assert client.run("cluster", "count-failure-reports", THREE) == b":0\r\n"
 
 
-def test_keys_are_counted_and_named_by_their_slot(client: EngineClient) -> None:
+def test_countkeysinslot_and_getkeysinslot(client: EngineClient) -> None:
     slot = slot_of(b"{tag}")
     assert client.run("cluster", "keyslot", "a{tag}b") == b":%d\r\n" % slot
     keys = {f"{number}{{tag}}".encode() for number in range(5)}
@@ -195,13 +195,13 @@ def test_keys_are_counted_and_named_by_their_slot(client: EngineClient) -> None:
         (("bumpepoch",), "ring version"),
     ],
 )
-def test_what_is_done_otherwise_here_says_how(client: EngineClient, args: tuple[str | int, ...], hint: str) -> None:
+def test_unsupported_subcommand_suggests_the_alternative(client: EngineClient, args: tuple[str | int, ...], hint: str) -> None:
     answer = client.run("cluster", *args).decode()
     assert answer.startswith(f"-ERR CLUSTER {str(args[0]).upper()} is not served: ")
     assert hint in answer
 
 
-def test_a_node_by_itself_is_the_primary_of_all_slots() -> None:
+def test_standalone_node_is_the_primary_of_all_slots() -> None:
     client = EngineClient()
     client.server.run_id = "00000000000000ff" + "1" * 24
     own_id = format_node_id(0xFF).decode()
@@ -220,7 +220,7 @@ def test_a_node_by_itself_is_the_primary_of_all_slots() -> None:
         ([0, 7, 7, 8, 0, 7], [(1, 2, 7), (3, 3, 8), (5, 5, 7)]),
     ],
 )
-def test_slots_with_one_primary_are_a_range(primaries: list[int], ranges: list[tuple[int, int, int]]) -> None:
+def test_adjacent_slots_with_the_same_primary_form_a_range(primaries: list[int], ranges: list[tuple[int, int, int]]) -> None:
     assert slot_ranges(primaries) == ranges
 
 
@@ -238,13 +238,13 @@ def test_readonly_and_asking_are_remembered_by_the_connection(client: EngineClie
 
 
 class Waiting:
-    """Takes what WAIT asks for."""
+    """Stub that records WAIT requests."""
 
     def __init__(self) -> None:
         self.asked: list[tuple[object, int, int, Callable[[int], None]]] = []
 
     def known(self, session: object) -> None:
-        """Say that others must be asked."""
+        """Return None, so that the replicas must be queried."""
 
     def wait(self, session: object, count: int, timeout_ms: int, done: Callable[[int], None]) -> None:
         self.asked.append((session, count, timeout_ms, done))
@@ -256,7 +256,7 @@ def wait_of(client: EngineClient) -> Waiting:
     return waiting
 
 
-def test_wait_answers_when_the_replicas_have_it(client: EngineClient) -> None:
+def test_wait_replies_when_the_replicas_acknowledge(client: EngineClient) -> None:
     waiting = wait_of(client)
     assert client.run("wait", 2, 500) == b""
     [(session, count, timeout_ms, done)] = waiting.asked
@@ -274,17 +274,17 @@ def test_wait_answers_when_the_replicas_have_it(client: EngineClient) -> None:
         ((0, -1), "timeout is negative"),
     ],
 )
-def test_wait_refuses_what_is_no_number(client: EngineClient, args: tuple[str | int, ...], line: str) -> None:
+def test_wait_refuses_invalid_numbers(client: EngineClient, args: tuple[str | int, ...], line: str) -> None:
     waiting = wait_of(client)
     assert client.run("wait", *args) == f"-ERR {line}\r\n".encode()
     assert not waiting.asked
 
 
-def test_where_there_are_no_replicas_wait_says_so_at_once(client: EngineClient) -> None:
+def test_wait_returns_0_immediately_without_replicas(client: EngineClient) -> None:
     assert client.run("wait", 5, 0) == b":0\r\n"
 
 
-def test_in_a_transaction_nobody_waits(client: EngineClient) -> None:
+def test_wait_does_not_block_in_a_transaction(client: EngineClient) -> None:
     waiting = wait_of(client)
     client.run("multi")
     client.run("wait", 2, 500)
@@ -292,7 +292,7 @@ def test_in_a_transaction_nobody_waits(client: EngineClient) -> None:
     assert not waiting.asked
 
 
-def test_where_each_answered_write_has_a_majority_wait_answers_at_once(client: EngineClient) -> None:
+def test_wait_returns_immediately_if_writes_are_majority_acknowledged(client: EngineClient) -> None:
     written: Any = SimpleNamespace(always=lambda store: 2)
     client.server.copies = WaitService(client.server, written, Clock())
     assert client.run("wait", 5, 0) == b":2\r\n"

@@ -1,4 +1,4 @@
-"""The cluster family answers as a real cluster does, and real clients of clusters work with the answers."""
+"""CLUSTER replies compared with a real Redis Cluster, and used by real cluster clients."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ OURS = (17, 23)
 
 
 class RealCluster:
-    """Two redis-servers that share the slots in a few ranges, all but one slot."""
+    """Two redis-servers that share the slots in a few ranges, leaving some unassigned."""
 
     def __init__(self, directory: Path) -> None:
         server = program("redis-server", "redis-server")
@@ -58,7 +58,7 @@ class RealCluster:
         return FixedTopology(OURS[own], nodes, primaries)
 
     def ours(self, answer: bytes) -> bytes:
-        """Return an answer with our ids in it."""
+        """Replace the Redis node IDs in a reply with ours."""
         for theirs, node_id in zip(self.ids, OURS, strict=True):
             answer = answer.replace(theirs, format_node_id(node_id))
         return answer
@@ -97,24 +97,24 @@ def pair(real: RealCluster, resp: int, own: int = 0) -> tuple[EngineClient, Sock
 
 @pytest.mark.parametrize("resp", [2, 3])
 @pytest.mark.parametrize("own", [0, 1])
-def test_slots_are_told_as_redis_tells_them(real: RealCluster, own: int, resp: int) -> None:
+def test_cluster_slots_matches_redis(real: RealCluster, own: int, resp: int) -> None:
     ours, theirs = pair(real, resp, own)
     assert ours.run("cluster", "slots") == real.ours(theirs.run("cluster", "slots"))
     assert ours.run("cluster", "myid") == real.ours(theirs.run("cluster", "myid"))
 
 
 @pytest.mark.parametrize("resp", [2, 3])
-def test_shards_are_told_as_redis_tells_them(real: RealCluster, resp: int) -> None:
+def test_cluster_shards_matches_redis(real: RealCluster, resp: int) -> None:
     ours, theirs = pair(real, resp)
     head = b"*4\r\n$5\r\nslots\r\n" if resp == 2 else b"%2\r\n$5\r\nslots\r\n"
     answers = [client.run("cluster", "shards").split(head) for client in (ours, theirs)]
     assert answers[0][0] == answers[1][0]
-    # Redis has no order among them.
+    # Redis returns the shards in no particular order.
     assert sorted(answers[0][1:]) == sorted(map(real.ours, answers[1][1:]))
 
 
 @pytest.mark.parametrize("resp", [2, 3])
-def test_nodes_are_told_as_redis_tells_them_but_for_epochs_and_pings(real: RealCluster, resp: int) -> None:
+def test_cluster_nodes_matches_redis_except_epochs_and_pings(real: RealCluster, resp: int) -> None:
     ours, theirs = pair(real, resp)
 
     def lines(client: EngineClient | SocketClient) -> tuple[bytes, list[list[bytes]]]:
@@ -127,7 +127,7 @@ def test_nodes_are_told_as_redis_tells_them_but_for_epochs_and_pings(real: RealC
 
 
 @pytest.mark.parametrize("resp", [2, 3])
-def test_info_has_the_fields_of_redis_with_their_meaning(real: RealCluster, resp: int) -> None:
+def test_cluster_info_fields_match_redis(real: RealCluster, resp: int) -> None:
     ours, theirs = pair(real, resp)
 
     def fields(client: EngineClient | SocketClient) -> dict[bytes, bytes]:
@@ -172,7 +172,7 @@ REQUESTS = (
 
 
 @pytest.mark.parametrize("resp", [2, 3])
-def test_other_requests_are_answered_as_redis_answers_them(real: RealCluster, resp: int) -> None:
+def test_other_cluster_commands_match_redis(real: RealCluster, resp: int) -> None:
     ours, theirs = pair(real, resp)
     for request in REQUESTS:
         assert ours.run(*request.split()) == real.ours(theirs.run(*request.split())), request
@@ -182,7 +182,7 @@ def test_other_requests_are_answered_as_redis_answers_them(real: RealCluster, re
 
 
 class Served(socketserver.ThreadingTCPServer):
-    """An engine behind a socket; one connection's read at a time."""
+    """TCP server for one engine; processes one read at a time."""
 
     daemon_threads = True
     block_on_close = True
@@ -218,7 +218,7 @@ class _Connection(socketserver.BaseRequestHandler):
 
 @pytest.fixture
 def three() -> Iterator[list[Served]]:
-    """Three nodes, each with its own keys, none of which sends a request on or elsewhere."""
+    """Three independent nodes that neither forward nor redirect requests."""
     servers = [Served() for _ in range(3)]
     table = SlotTable.of([RingMember(number, 128) for number in (1, 2, 3)], 3)
     primaries = [replicas[0] for replicas in table.lists]
@@ -258,7 +258,7 @@ def test_redis_py_sends_each_key_to_the_primary_of_its_slot(three: list[Served],
         client.close()
 
 
-def test_redis_cli_and_redis_benchmark_find_their_way_by_the_answers(three: list[Served]) -> None:
+def test_redis_cli_and_redis_benchmark_work_in_cluster_mode(three: list[Served]) -> None:
     cli = program("redis-cli", "redis-tools")
     port = str(three[0].port)
     told = subprocess.run([cli, "-c", "-p", port, "cluster", "nodes"], capture_output=True, text=True, check=True, timeout=30)

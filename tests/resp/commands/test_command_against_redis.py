@@ -1,4 +1,4 @@
-"""COMMAND says of the commands what the real redis-server says, but for what is named here."""
+"""COMMAND output compared with redis-server, apart from the differences listed here."""
 
 from __future__ import annotations
 
@@ -23,15 +23,15 @@ FLAGS = {
     "stale",
     "write",
 }
-"""They say when a command may run, which is a node's own business."""
+"""Flags that control when a command may run. These may differ from Redis."""
 
-# Their flags stay as they were released; no transaction has them all the same.
+# These keep their released flags. They are still refused in transactions.
 RELEASED = {"save"}
 NEWER = {"hscan", "zrank", "zrevrank", "client|kill", "command|getkeys", "command|getkeysandflags"}
-"""They take more than in Redis 7.0, or it is told of them since."""
+"""Commands whose syntax or documentation has changed since Redis 7.0."""
 
 OF_KEYS = {"set", "xgroup|create", "xgroup|createconsumer", "xgroup|delconsumer", "xgroup|destroy", "bitfield"}
-"""What becomes of their keys is told more roughly, or more exactly."""
+"""Commands whose key specs are less or more precise than in Redis."""
 
 
 def answers(client: Any, *command: str) -> Any:
@@ -78,13 +78,13 @@ def test_commands_are_described_as_redis_does(redis: SocketClient) -> None:
 
 
 def spec_of(told: list[Any]) -> dict[str, Any]:
-    """Return where keys are, without Redis' notes."""
+    """Return a key spec without Redis' notes."""
     spec = named(told)
     spec.pop("notes", None)
     return spec | {"flags": sorted(spec["flags"])}
 
 
-def test_arguments_are_told_as_redis_does_without_their_history(redis: SocketClient) -> None:
+def test_argument_docs_match_redis_except_version_history(redis: SocketClient) -> None:
     differing = []
 
     def compare(ours: dict[str, Any], theirs: dict[str, Any]) -> None:
@@ -99,7 +99,7 @@ def test_arguments_are_told_as_redis_does_without_their_history(redis: SocketCli
 
 
 def bare(argument: list[Any]) -> dict[str, Any]:
-    """Return an argument without since when there is one, and which key it is."""
+    """Return an argument without its version history and key spec index."""
     found = named(argument)
     for each in ("since", "deprecated_since", "key_spec_index"):
         found.pop(each, None)
@@ -108,7 +108,7 @@ def bare(argument: list[Any]) -> dict[str, Any]:
     return found | {"arguments": [bare(each) for each in found.get("arguments", ())]}
 
 
-def test_every_command_that_takes_something_says_what() -> None:
+def test_every_command_with_arguments_documents_its_syntax() -> None:
     table = EngineClient().server.table
     entries = [each for entry in table.commands.values() for each in (entry, *entry.subcommands.values())]
     silent = {

@@ -9,7 +9,7 @@ from tests.resp.exchange import EngineClient
 WRONGPASS = b"-WRONGPASS invalid username-password pair or user is disabled.\r\n"
 
 
-def test_hello_alone_tells_about_the_server_and_changes_nothing() -> None:
+def test_hello_without_arguments_returns_server_info_and_changes_nothing() -> None:
     client = EngineClient()
     assert client.run("hello").startswith(b"*14\r\n$6\r\nserver\r\n$5\r\nredis\r\n")
     assert client.run("hello", 3).startswith(b"%7\r\n")
@@ -43,13 +43,13 @@ def test_a_refused_hello_changes_nothing(credentials: tuple[str, str]) -> None:
         (("nobody", "secret"), False),
     ],
 )
-def test_auth_takes_the_password_of_the_default_user_alone(args: tuple[str, ...], allowed: bool) -> None:
+def test_auth_accepts_only_the_default_users_password(args: tuple[str, ...], allowed: bool) -> None:
     client = EngineClient(password=b"secret")
     assert client.run("auth", *args) == (b"+OK\r\n" if allowed else WRONGPASS)
     assert (client.run("get", "a") == b"$-1\r\n") is allowed
 
 
-def test_a_failed_auth_leaves_an_authenticated_connection_so() -> None:
+def test_failed_auth_keeps_the_connection_authenticated() -> None:
     client = EngineClient(password=b"secret")
     client.run("auth", "secret")
     assert client.run("auth", "wrong") == WRONGPASS
@@ -71,7 +71,7 @@ def test_reset_returns_to_the_state_of_a_new_connection() -> None:
     assert (session.resp, session.name, session.no_touch, session.store.name) == (2, b"", False, "default")
 
 
-def test_a_password_set_at_run_time_binds_new_connections() -> None:
+def test_password_set_at_runtime_applies_to_new_connections() -> None:
     client = EngineClient()
     client.server.password = b"secret"
     assert client.run("ping") == b"+PONG\r\n"

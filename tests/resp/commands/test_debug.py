@@ -1,4 +1,4 @@
-"""DEBUG is there where the settings say so, and harmless."""
+"""The DEBUG command: enabled by a setting, and limited to harmless subcommands."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def client() -> EngineClient:
     return client
 
 
-def test_it_is_there_where_the_settings_say_so() -> None:
+def test_debug_is_available_only_if_enabled() -> None:
     assert debugging(load_settings("", []).resp) == []
     assert EngineClient().run("DEBUG", "DIGEST").startswith(b"-ERR unknown command 'DEBUG'")
     (debug,) = debugging(load_settings("", ["resp.debug_command=LOCAL"]).resp)
@@ -42,7 +42,7 @@ def test_it_is_there_where_the_settings_say_so() -> None:
         assert client.run("DEBUG", "change-repl-id").startswith(OK if allowed else b"-ERR DEBUG command not allowed."), address
 
 
-def test_scripts_run_it_where_redis_would_let_them() -> None:
+def test_scripts_can_call_debug_only_if_redis_would_allow_it() -> None:
     (debug,) = debugging(load_settings("", ["resp.debug_command=local"]).resp)
     client = EngineClient()
     client.server.table = client.server.table.extended([debug])
@@ -72,7 +72,7 @@ def test_digests_are_those_of_redis(client: EngineClient, tmp_path: Path) -> Non
         server.stop()
 
 
-def test_values_are_made_anew_and_stay_what_they_were(client: EngineClient) -> None:
+def test_debug_reload_preserves_values(client: EngineClient) -> None:
     for place, commands in enumerate(VALUES.values()):
         for command in commands:
             client.run(*[f"key:{place}" if part == "K" else part for part in command])
@@ -82,7 +82,7 @@ def test_values_are_made_anew_and_stay_what_they_were(client: EngineClient) -> N
     assert b"only supports" in client.run("DEBUG", "RELOAD", "NOTHING")
 
 
-def test_keys_expire_when_somebody_looks_while_that_is_all_that_is_wished(client: EngineClient) -> None:
+def test_keys_expire_only_on_access_with_active_expiry_off(client: EngineClient) -> None:
     client.run("SET", "k", 1, "PX", 5)
     client.run("DEBUG", "SET-ACTIVE-EXPIRE", 0)
     client.now_ms += 10
@@ -99,14 +99,14 @@ def test_keys_expire_when_somebody_looks_while_that_is_all_that_is_wished(client
     assert len(client.keyspace.by_index(0) or ()) == 0
 
 
-def test_time_goes_by_while_it_sleeps_for_what_is_in_the_same_transaction(client: Any) -> None:
+def test_debug_sleep_advances_time_in_a_transaction(client: Any) -> None:
     for command in (("MULTI",), ("SET", "k", 1, "PX", 50), ("DEBUG", "SLEEP", "0.1"), ("GET", "k")):
         client.run(*command)
     assert client.run("EXEC") == b"*3\r\n" + OK + OK + NIL2
     assert client.slept == [0.1]
 
 
-def test_time_stands_still_in_a_script_while_it_sleeps(client: Any) -> None:
+def test_debug_sleep_does_not_advance_time_in_a_script(client: Any) -> None:
     client.run("DEBUG", "SET-DISABLE-DENY-SCRIPTS", 1)
     script = "redis.call('SET', KEYS[1], 1, 'PX', 50) redis.call('DEBUG', 'SLEEP', 0.1) return redis.call('EXISTS', KEYS[1])"
     assert client.run("EVAL", script, 1, "k") == b":1\r\n"
@@ -127,11 +127,11 @@ def test_time_stands_still_in_a_script_while_it_sleeps(client: Any) -> None:
         (("SLEEP", "long"), b"-ERR value is not a valid float\r\n"),
     ],
 )
-def test_the_rest_answers_as_redis_does(client: EngineClient, command: tuple[str, ...], answer: bytes) -> None:
+def test_other_subcommands_match_redis(client: EngineClient, command: tuple[str, ...], answer: bytes) -> None:
     assert client.run("DEBUG", *command) == answer
 
 
-def test_populated_keys_leave_alone_what_is_there(client: EngineClient) -> None:
+def test_debug_populate_keeps_existing_keys(client: EngineClient) -> None:
     client.run("SET", "p:1", "mine")
     assert client.run("DEBUG", "POPULATE", 3, "p", 10) == OK
     assert client.run("MGET", "p:0", "p:1", "p:2") == b"*3\r\n" + bulk(b"value:0\0\0\0") + bulk(b"mine") + bulk(b"value:2\0\0\0")

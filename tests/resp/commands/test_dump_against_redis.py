@@ -1,4 +1,4 @@
-"""A value moves between HyperCache and the real redis-server by DUMP and RESTORE, both ways."""
+"""DUMP and RESTORE between HyperCache and redis-server, in both directions."""
 
 from __future__ import annotations
 
@@ -119,7 +119,7 @@ def miscounted(elements: list[bytes | int]) -> bytes:
 
 
 def group(name: bytes, pending: int = 0, *consumers: tuple[bytes, int]) -> bytes:
-    """A group whose consumers have each so often the one entry that is pending so often."""
+    """Encode a consumer group with `pending` copies of one pending entry; each consumer is (name, copies held)."""
     entry, seen = struct.pack(">QQ", 1, 1), bytes(8)
     held = b"".join(part(each) + seen + bytes((count,)) + entry * count for each, count in consumers)
     return part(name) + b"\x01\x01\x01" + bytes((pending,)) + (entry + seen + b"\x01") * pending + bytes((len(consumers),)) + held
@@ -153,12 +153,12 @@ TWICE: dict[str, tuple[bytes, bytes]] = {
     "pending": (stream(group(b"a", 1, (b"x", 1))), stream(group(b"a", 2, (b"x", 1)))),
     "pending at nobody": (stream(group(b"a", 1, (b"x", 1))), stream(group(b"a", 1, (b"x", 0)))),
 }
-"""Of each encoding what is whole, and what has something twice, out of order or missing."""
+"""Per encoding: a valid payload, and one with a duplicate, misordered or missing element."""
 
 
 @pytest.mark.parametrize("name", TWICE)
-def test_a_dump_with_something_twice_or_out_of_order_is_refused(pair: Pair, name: str) -> None:
-    # Otherwise Redis takes some, and has hashes with a field twice.
+def test_dump_with_duplicate_or_misordered_elements_is_refused(pair: Pair, name: str) -> None:
+    # Without this, Redis accepts some of them and creates hashes with duplicate fields.
     pair.redis.run("config", "set", "sanitize-dump-payload", "yes")
     try:
         for body, reply in zip(TWICE[name], (b"+OK\r\n", b"-ERR Bad data format\r\n"), strict=True):
@@ -170,8 +170,8 @@ def test_a_dump_with_something_twice_or_out_of_order_is_refused(pair: Pair, name
         pair.redis.run("config", "set", "sanitize-dump-payload", "no")
 
 
-def test_what_redis_is_not_to_be_asked_is_refused_too(pair: Pair) -> None:
-    # A set as later releases pack it, and what has redis-server 7.0 free memory twice.
+def test_invalid_dumps_that_cannot_be_sent_to_redis_are_refused(pair: Pair) -> None:
+    # A set in the listpack encoding of later releases, and a payload that causes a double free in redis-server 7.0.
     packed = b"\x14" + part(listpack([b"a", 1])), b"\x14" + part(listpack([b"1", 1]))
     pending = stream(group(b"a", 1, (b"x", 1))), stream(group(b"a", 1, (b"x", 2)))
     for sound, broken in (packed, pending):
@@ -196,7 +196,7 @@ def test_what_redis_is_not_to_be_asked_is_refused_too(pair: Pair) -> None:
         "5 absttl",
     ],
 )
-def test_the_options_are_those_of_redis(pair: Pair, args: str) -> None:
+def test_restore_options_match_redis(pair: Pair, args: str) -> None:
     pair.both("set", "K", "v")
     lifetime, *options = args.split()
     dumped = content(pair.redis.run("dump", "K"))
@@ -206,7 +206,7 @@ def test_the_options_are_those_of_redis(pair: Pair, args: str) -> None:
     assert pair.both("get", "L")[0] == pair.both("get", "L")[1]
 
 
-def test_how_long_ago_and_how_often_it_was_used_comes_along(pair: Pair) -> None:
+def test_restore_sets_idletime_and_freq(pair: Pair) -> None:
     pair.both("set", "K", "v")
     dumped = content(pair.redis.run("dump", "K"))
     pair.both("restore", "L", 0, dumped, "IDLETIME", 1000)
@@ -234,11 +234,11 @@ OLD = {
     "zipmap": "09 11 02 04 6e 61 6d 65 03 00 62 6f 62 01 61 01 00 31 ff",
     "ziplist": "0a 12 12 00 00 00 0e 00 00 00 02 00 00 01 61 03 c0 39 30 ff",
 }
-"""What Redis has not written since 2.6, and 3.0."""
+"""Encodings that Redis has not written since 2.6 and 3.0."""
 
 
 @pytest.mark.parametrize("name", OLD)
-def test_what_old_releases_packed_is_read(name: str) -> None:
+def test_legacy_encodings_are_restored(name: str) -> None:
     data = bytes.fromhex(OLD[name]) + b"\x06\x00"
     dumped = data + crc64(data).to_bytes(8, "little")
     assert is_valid_dump(dumped, crc64)

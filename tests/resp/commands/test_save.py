@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 
 
 class Saver:
-    """What the commands ask for a snapshot."""
+    """Stub that records snapshot and shutdown requests."""
 
     def __init__(self, mode: str) -> None:
         self.mode = mode
@@ -37,7 +37,7 @@ def client_with(mode: str) -> tuple[EngineClient, Saver]:
     return client, saver
 
 
-def test_save_answers_when_the_snapshot_is_made_or_why_it_is_not() -> None:
+def test_save_replies_when_the_snapshot_completes_or_fails() -> None:
     client, saver = client_with("snapshot")
     for fault, reply in ((None, b"+OK\r\n"), ("the disk is full", b"-ERR the disk is full\r\n")):
         assert client.run("save") == b""
@@ -50,7 +50,7 @@ def test_save_answers_when_the_snapshot_is_made_or_why_it_is_not() -> None:
         saver.saving = False
 
 
-def test_bgsave_begins_one_and_with_schedule_another_one_after_it() -> None:
+def test_bgsave_starts_a_snapshot_and_schedule_queues_another() -> None:
     client, saver = client_with("snapshot")
     assert client.run("bgsave") == b"+Background saving started\r\n"
     assert client.run("bgsave") == b"-ERR Background save already in progress\r\n"
@@ -60,7 +60,7 @@ def test_bgsave_begins_one_and_with_schedule_another_one_after_it() -> None:
     assert client.run("bgsave", "schedule", "twice").startswith(b"-ERR syntax error")
 
 
-def test_bgrewriteaof_replaces_the_log_where_there_is_one() -> None:
+def test_bgrewriteaof_requires_log_mode() -> None:
     client, saver = client_with("log")
     assert client.run("bgrewriteaof") == b"+Background append only file rewriting started\r\n"
     assert client.run("bgrewriteaof") == b"+Background append only file rewriting scheduled\r\n"
@@ -72,7 +72,7 @@ def test_bgrewriteaof_replaces_the_log_where_there_is_one() -> None:
 
 @pytest.mark.parametrize("command", ["save", "bgsave", "bgrewriteaof"])
 @pytest.mark.parametrize("mode", ["none", "storage"])
-def test_a_node_that_keeps_nothing_says_so(command: str, mode: str) -> None:
+def test_save_commands_fail_without_local_persistence(command: str, mode: str) -> None:
     client, saver = client_with(mode)
     assert client.run(command).startswith(f'-ERR not available with persistence.mode = "{mode}"'.encode())
     assert saver.asked == []
@@ -96,7 +96,7 @@ def test_shutdown_stops_the_node_without_a_reply(words: tuple[str, ...], save: b
     assert saver.stopped == [save]
 
 
-def test_a_shutdown_that_cannot_be_does_not_stop_the_node() -> None:
+def test_invalid_shutdown_does_not_stop_the_node() -> None:
     client, saver = client_with("none")
     for words in (("save", "nosave"), ("later",)):
         assert client.run("shutdown", *words).startswith(b"-ERR syntax error")
@@ -105,7 +105,7 @@ def test_a_shutdown_that_cannot_be_does_not_stop_the_node() -> None:
     assert not client.session.closing
 
 
-def test_a_snapshot_that_is_waited_for_is_no_part_of_a_transaction() -> None:
+def test_save_is_refused_in_a_transaction() -> None:
     client, saver = client_with("snapshot")
     client.run("multi")
     assert client.run("save") == b"-ERR Command not allowed inside a transaction\r\n"

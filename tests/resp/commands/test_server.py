@@ -15,7 +15,7 @@ from tests.resp.exchange import NOW_MS, EngineClient, SocketClient
 
 
 class Settings:
-    """Three that can be changed, one that cannot."""
+    """Stub settings: three mutable parameters and two read-only ones."""
 
     def __init__(self) -> None:
         self.values = {"maxmemory": 0, "timeout": 0, "maxclients": 100}
@@ -100,23 +100,23 @@ def test_config_set_refuses_as_redis_does(client: EngineClient, args: tuple[str,
         ("1g", 10**9),
     ],
 )
-def test_memory_is_read_with_the_units_of_redis(text: str, size: int) -> None:
+def test_memory_values_use_redis_units(text: str, size: int) -> None:
     assert parse_memory(text) == size
 
 
 @pytest.mark.parametrize("text", [" 1", "1 ", "1tb", "1.5gb", "-1", "gb", "1bb", "٣", "1e3", "9" * 30])
-def test_what_is_no_memory_value_is_refused(text: str) -> None:
+def test_invalid_memory_value_is_refused(text: str) -> None:
     with pytest.raises(ValueError, match="memory value"):
         parse_memory(text)
 
 
 @pytest.mark.parametrize("text", [" 1", "+1", "1_0", "01", "-0", "", "x", "٣", "9" * 30])
-def test_what_is_no_integer_is_refused(text: str) -> None:
+def test_invalid_integer_is_refused(text: str) -> None:
     with pytest.raises(ValueError, match="parsed into an integer"):
         parse_integer(text, 0, 10)
 
 
-def test_a_setting_that_refuses_late_takes_the_earlier_ones_back(settings: Settings) -> None:
+def test_failed_setting_rolls_back_the_earlier_ones(settings: Settings) -> None:
     with pytest.raises(CommandError):
         settings.parameters.set_all([("timeout", "9"), ("maxclients", "9"), ("maxmemory", "bad")])
     assert settings.values == {"maxmemory": 0, "timeout": 0, "maxclients": 100}
@@ -127,13 +127,13 @@ def test_config_get_takes_several_patterns_and_answers_each_setting_once(client:
         b"maxmemory", b"0", b"maxclients", b"100", b"SAVE", b"",
     ]  # fmt: skip
     assert client.run("config", "get", "nosuch") == b"*0\r\n"
-    # What redis-benchmark asks for when it starts.
+    # redis-benchmark sends this at startup.
     assert client.run("config", "get", "appendonly") == b"*2\r\n$10\r\nappendonly\r\n$2\r\nno\r\n"
     client.run("hello", 3)
     assert client.run("config", "get", "save") == b"%1\r\n$4\r\nsave\r\n$0\r\n\r\n"
 
 
-def test_info_shows_what_happened(client: EngineClient) -> None:
+def test_info_counts_commands_errors_and_keys(client: EngineClient) -> None:
     client.run("set", "a", 1)
     client.run("set", "b", 1, "ex", 10)
     client.run("get", "a")
@@ -167,7 +167,7 @@ def test_config_resetstat_sets_the_counters_to_zero(client: EngineClient) -> Non
     assert "cmdstat_incr" not in stats
 
 
-def test_info_has_the_sections_that_others_provide_and_those_that_are_asked_for(client: EngineClient) -> None:
+def test_info_includes_registered_sections_and_filters_by_name(client: EngineClient) -> None:
     client.server.sections["replication"] = lambda: {"role": "master"}
     assert info(client, "replication") == {"role": "master"}
     assert info(client)["role"] == "master"
@@ -182,14 +182,14 @@ def test_info_has_the_sections_that_others_provide_and_those_that_are_asked_for(
     }
 
 
-def test_info_counts_the_connections_of_the_door() -> None:
+def test_info_counts_client_connections() -> None:
     door = Door(3)
     answer = door.clients[0].run("info", "clients", "stats")
     assert b"connected_clients:3\r\n" in answer
     assert b"total_connections_received:3\r\n" in answer
 
 
-def test_every_command_tells_about_itself(client: EngineClient) -> None:
+def test_every_command_has_metadata_and_docs(client: EngineClient) -> None:
     table = client.server.table
     listed = decode(client.run("command", "list"))
     assert isinstance(listed, list)
@@ -219,7 +219,7 @@ def test_command_info_names_arity_and_keys_as_redis_does(client: EngineClient) -
     assert unknown is None
 
 
-def test_how_cluster_clients_are_to_ask_all_nodes_is_said_as_by_redis(client: EngineClient, redis_port: int) -> None:
+def test_request_and_response_policy_tips_match_redis(client: EngineClient, redis_port: int) -> None:
     redis = SocketClient(redis_port)
     commands = client.server.table.commands.values()
     asked = ("command", "info", *[entry.name for each in commands for entry in (each, *each.subcommands.values())])
@@ -233,7 +233,7 @@ def test_how_cluster_clients_are_to_ask_all_nodes_is_said_as_by_redis(client: En
     assert {name: ours[name] for name in theirs} == theirs
 
 
-def test_time_is_the_clock_that_was_handed_in(client: EngineClient) -> None:
+def test_time_uses_the_injected_clock(client: EngineClient) -> None:
     client.now_ms = NOW_MS + 1234
     seconds, microseconds = divmod(client.now_ms * 1000, 1_000_000)
     assert decode(client.run("time")) == [b"%d" % seconds, b"%d" % microseconds]
@@ -248,7 +248,7 @@ def test_memory_usage_grows_with_the_value(client: EngineClient) -> None:
     assert client.run("memory", "usage", "none") == b"$-1\r\n"
 
 
-def test_memory_tells_of_the_node_what_is_known_of_it(client: EngineClient) -> None:
+def test_memory_stats_reports_the_available_fields(client: EngineClient) -> None:
     client.run("set", "k", "x" * 100)
     client.run("hello", 3)
     known = decode(client.run("memory", "stats"))
@@ -263,7 +263,7 @@ def test_memory_tells_of_the_node_what_is_known_of_it(client: EngineClient) -> N
     assert client.run("memory", "purge") == b"+OK\r\n"
 
 
-def test_memory_doctor_names_what_stands_out(client: EngineClient) -> None:
+def test_memory_doctor_reports_anomalies(client: EngineClient) -> None:
     assert b"little memory" in client.run("memory", "doctor")
     client.run("set", "k", "x" * (8 << 20))
     assert b"No memory issues" in client.run("memory", "doctor")
@@ -271,7 +271,7 @@ def test_memory_doctor_names_what_stands_out(client: EngineClient) -> None:
     assert b"2.50 times" in client.run("memory", "doctor")
 
 
-def test_errors_are_counted_by_their_first_word_however_many_there_are(client: EngineClient) -> None:
+def test_errorstats_counts_by_prefix_and_limits_the_prefixes(client: EngineClient) -> None:
     client.run("SET", "k", 1)
     for command in (("LPUSH", "k", 1), ("NOSUCH",), ("GET",), ("EVAL", "return redis.error_reply('MINE x')", 0)):
         client.run(*command)
@@ -284,7 +284,7 @@ def test_errors_are_counted_by_their_first_word_however_many_there_are(client: E
     assert info(client, "errorstats") == {}
 
 
-def test_rates_are_of_the_last_second_or_two(client: EngineClient) -> None:
+def test_instantaneous_rates_use_recent_samples(client: EngineClient) -> None:
     rates = client.server.rates
     for tenth in range(100):
         rates.sample(NOW_MS + 100 * tenth, 10 * tenth, 0, 1024 * tenth)

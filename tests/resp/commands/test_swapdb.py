@@ -1,4 +1,4 @@
-"""SWAPDB exchanges what is in two stores, for clients that have them selected, for those who wait, and after a restart."""
+"""SWAPDB: its effect on connected, watching and blocked clients, and after a restart."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def test_clients_find_the_other_stores_keys_with_their_deadlines() -> None:
 
 
 @pytest.mark.parametrize("held_in", [0, 1])
-def test_a_watched_key_has_changed_where_one_of_the_stores_has_it(held_in: int) -> None:
+def test_swapdb_invalidates_a_watched_key_present_in_either_store(held_in: int) -> None:
     client = EngineClient()
     for number in {held_in, 0}:
         client.run("SELECT", number)
@@ -43,7 +43,7 @@ def test_a_watched_key_has_changed_where_one_of_the_stores_has_it(held_in: int) 
         assert client.run("EXEC") == reply
 
 
-def test_who_waits_for_a_key_gets_what_comes_with_the_other_store() -> None:
+def test_swapdb_wakes_a_blocked_client() -> None:
     door = Door(2)
     waiter, other = door.clients
     clock = Clock()
@@ -57,18 +57,18 @@ def test_who_waits_for_a_key_gets_what_comes_with_the_other_store() -> None:
     assert other.run("EXISTS", "l") == b":0\r\n"
 
 
-def test_numbers_that_are_none_are_refused() -> None:
+def test_invalid_db_index_is_refused() -> None:
     client = EngineClient()
     assert client.run("SWAPDB", "a", 1) == b"-ERR invalid first DB index\r\n"
     assert client.run("SWAPDB", 1, "") == b"-ERR invalid second DB index\r\n"
     assert client.run("SWAPDB", 0, 16) == b"-ERR DB index is out of range\r\n"
 
 
-def test_nodes_that_share_their_keys_refuse_it() -> None:
+def test_swapdb_is_refused_in_a_cluster() -> None:
     assert Net(2).nodes[1].client().run("SWAPDB", 0, 1).startswith(REFUSED)
 
 
-def test_a_restart_finds_the_stores_exchanged() -> None:
+def test_swapdb_survives_a_restart() -> None:
     node = StoreNode(SimulatedDisk(), "mode=log", "fsync=always")
     client = client_of(node)
     for command in (("MSET", "both", "a", "first", 1), ("SELECT", 1), ("MSET", "both", "b", "second", 1)):

@@ -30,7 +30,7 @@ def test_get_and_set_answer_the_same_however_they_are_spelt(names: tuple[str, st
     assert client.run(get, "none") == b"_\r\n"
 
 
-def test_nothing_runs_before_authentication_and_all_after_it_in_the_same_read() -> None:
+def test_commands_are_refused_before_auth_and_run_after_it_in_the_same_read() -> None:
     client = EngineClient(password=b"secret")
     data = request("set", "a", 1) + request("get", "a") + request("auth", "wrong") + request("ping")
     refused = b"-WRONGPASS invalid username-password pair or user is disabled.\r\n"
@@ -49,7 +49,7 @@ def test_a_long_argument_before_authentication_closes_the_connection() -> None:
 
 @pytest.mark.parametrize("password", [b"", b"secret"])
 @pytest.mark.parametrize("line", [b"POST", b"post / HTTP/1.1", b"Host: localhost", b"HOST:"])
-def test_what_begins_as_http_closes_the_connection_without_a_reply_and_nothing_behind_it_runs(password: bytes, line: bytes) -> None:
+def test_http_request_closes_the_connection_without_a_reply(password: bytes, line: bytes) -> None:
     client = EngineClient(password=password)
     behind = b"AUTH secret\r\nSET a 1\r\n" if password else b"SET a 1\r\n"
     assert client.raw(b"PING\r\n" + line + b"\r\n" + behind) == (NOAUTH if password else b"+PONG\r\n")
@@ -57,20 +57,20 @@ def test_what_begins_as_http_closes_the_connection_without_a_reply_and_nothing_b
     assert not len(client.session.store)
 
 
-def test_commands_that_another_node_sends_are_not_taken_for_http() -> None:
+def test_forwarded_commands_are_not_checked_for_http() -> None:
     client = EngineClient()
     client.session.forwarded = True
     assert client.run("POST").startswith(b"-ERR unknown command 'POST'")
     assert not client.session.closing
 
 
-def test_reset_takes_authentication_back() -> None:
+def test_reset_clears_authentication() -> None:
     client = EngineClient(password=b"secret")
     assert client.raw(request("auth", "secret") + request("reset") + request("get", "a")) == b"+OK\r\n+RESET\r\n" + NOAUTH
     assert client.raw(request("get", "a")) == NOAUTH
 
 
-def test_an_unknown_command_and_a_wrong_count_come_before_authentication_as_in_redis() -> None:
+def test_unknown_command_and_arity_errors_precede_noauth() -> None:
     client = EngineClient(password=b"secret")
     assert client.run("nosuch", "a").startswith(b"-ERR unknown command 'nosuch', with args beginning with: 'a' ")
     assert client.run("get") == b"-ERR wrong number of arguments for 'get' command\r\n"
@@ -84,7 +84,7 @@ def test_nothing_runs_after_quit() -> None:
     assert client.server.commands_processed == 1
 
 
-def test_the_requests_before_a_fault_are_run_and_answered_and_nothing_after_it_is() -> None:
+def test_only_requests_before_a_protocol_error_run() -> None:
     client = EngineClient()
     assert client.raw(request("set", "a", 1) + b"*x\r\n" + request("set", "b", 1)) == (
         b"+OK\r\n-ERR Protocol error: invalid multibulk length\r\n"
@@ -94,7 +94,7 @@ def test_the_requests_before_a_fault_are_run_and_answered_and_nothing_after_it_i
     assert client.server.protocol_errors == 1
 
 
-def test_a_pause_holds_commands_back_in_their_order_and_counts_each_once() -> None:
+def test_paused_commands_run_in_order_and_are_counted_once() -> None:
     client = EngineClient()
     assert client.raw(request("client", "pause", 100) + request("set", "a", 1) + request("get", "a")) == b"+OK\r\n"
     assert client.engine.stalled
@@ -109,7 +109,7 @@ def test_a_pause_holds_commands_back_in_their_order_and_counts_each_once() -> No
     assert client.server.commands_processed == 4
 
 
-def test_a_fault_behind_a_held_command_is_answered_after_it() -> None:
+def test_protocol_error_after_a_paused_command_is_answered_in_order() -> None:
     client = EngineClient()
     client.run("client", "pause", 100)
     assert client.raw(request("ping") + b"*1\r\n$-1\r\n") == b""
@@ -119,7 +119,7 @@ def test_a_fault_behind_a_held_command_is_answered_after_it() -> None:
     assert client.session.closing
 
 
-def test_a_held_authentication_is_not_overtaken() -> None:
+def test_paused_auth_is_not_overtaken() -> None:
     client = EngineClient(password=b"secret")
     client.server.pause_until_ms = client.now_ms + 100
     assert client.raw(request("auth", "secret") + request("ping") + b"*2\r\n$4\r\nECHO\r\n") == b""
@@ -128,7 +128,7 @@ def test_a_held_authentication_is_not_overtaken() -> None:
     assert client.raw(b"$1\r\na\r\n") == b"$1\r\na\r\n"
 
 
-def test_a_held_quit_ends_it() -> None:
+def test_paused_quit_closes_the_connection() -> None:
     client = EngineClient()
     client.run("client", "pause", 100)
     client.raw(request("quit"))
@@ -160,7 +160,7 @@ def test_client_reply_off_and_skip_swallow_replies() -> None:
     assert client.session.closing
 
 
-def test_a_bug_in_a_command_is_an_error_reply_and_the_connection_goes_on(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_command_exception_is_an_error_reply_and_the_connection_stays_open(monkeypatch: pytest.MonkeyPatch) -> None:
     client = EngineClient()
 
     def broken(*_: object) -> None:
@@ -192,14 +192,14 @@ def test_a_write_beyond_maxmemory_is_refused_and_a_read_is_not() -> None:
     assert client.server.error_replies == 2
 
 
-def test_select_and_hello_hold_from_the_next_command_of_the_same_read() -> None:
+def test_select_and_hello_apply_to_the_next_command_in_the_same_read() -> None:
     client = EngineClient()
     data = request("SET", "a", 1) + request("SELECT", 1) + request("GET", "a") + request("SET", "a", 2) + request("GET", "a")
     assert client.raw(data) == b"+OK\r\n+OK\r\n$-1\r\n+OK\r\n$1\r\n2\r\n"
     assert client.raw(request("HELLO", 3) + request("GET", "none")).endswith(b"_\r\n")
 
 
-def test_large_replies_go_out_in_bounded_parts_and_none_is_lost() -> None:
+def test_large_replies_are_sent_in_bounded_chunks() -> None:
     client = EngineClient()
     size, count = 8 << 20, 3 * REPLIES_PER_READ_MAX_BYTES // (8 << 20)
     client.run("set", "a", b"x" * size)

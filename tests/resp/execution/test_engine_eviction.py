@@ -1,4 +1,4 @@
-"""Under a bound on memory each policy keeps its promises, whichever engine writes."""
+"""Eviction policies under maxmemory, in both engines."""
 
 from __future__ import annotations
 
@@ -16,14 +16,14 @@ STEPS_COUNT = 1500
 BOUND_BYTES = 60_000
 VALUE_MAX_BYTES = 3000
 SLACK_BYTES = VALUE_MAX_BYTES + 10_000
-"""What one write may take: the record, and what leads to it."""
+"""Memory that one write may add: the record and its index overhead."""
 
 MOST_GO_COUNT = 30
 
 
 @pytest.mark.parametrize("kind", [EngineClient, PythonClient])
 @pytest.mark.parametrize("policy", built_in_policies().values(), ids=lambda policy: policy.name)
-def test_memory_stays_in_its_bound_and_only_what_may_go_does(kind: type[EngineClient], policy: EvictionPolicy) -> None:
+def test_memory_stays_within_the_limit_and_only_eligible_keys_are_evicted(kind: type[EngineClient], policy: EvictionPolicy) -> None:
     client = kind()
     rng = random.Random(1)
     client.keyspace.policy = policy
@@ -60,7 +60,7 @@ def test_memory_stays_in_its_bound_and_only_what_may_go_does(kind: type[EngineCl
 
 
 def noting(client: EngineClient, journal: str) -> None:
-    """Have the stores note their changes: for nobody, for this node's disk, or for other nodes."""
+    """Enable the change journal for persistence or for replication, or leave it off."""
     if journal != "none":
         client.keyspace.start_journals(lambda _: None)
     client.keyspace.alone = journal != "for others"
@@ -68,7 +68,7 @@ def noting(client: EngineClient, journal: str) -> None:
 
 @pytest.mark.skipif(not COMPILED, reason="in Python a millisecond of the clock bounds that")
 @pytest.mark.parametrize("journal", ["none", "for the disk", "for others"])
-def test_no_write_waits_for_a_bound_that_was_lowered(journal: str) -> None:
+def test_lowered_maxmemory_is_reached_gradually_without_stalling_writes(journal: str) -> None:
     client = EngineClient()
     noting(client, journal)
     client.keyspace.policy = built_in_policies()["lru"]
@@ -89,17 +89,17 @@ def test_no_write_waits_for_a_bound_that_was_lowered(journal: str) -> None:
 
 @pytest.mark.parametrize("kind", [EngineClient, PythonClient])
 @pytest.mark.parametrize("journal", ["for the disk", "for others"])
-def test_what_is_evicted_or_expired_is_noted_for_who_must_hear_of_it(kind: type[EngineClient], journal: str) -> None:
+def test_evictions_and_expirations_are_recorded_for_disk_and_replicas(kind: type[EngineClient], journal: str) -> None:
     client = kind()
     noting(client, journal)
     client.keyspace.policy = built_in_policies()["lru"]
     store = client.session.store
-    # Only what this node is the primary of goes.
+    # Only keys for which this node is the primary are evicted.
     owned = store.owned = bytearray(slot % 2 for slot in range(SLOTS))
     tags = [b"{%d}" % number for number in range(16)]
     first = [tag + b"%d" % number for number in range(30) for tag in tags]
     second = [tag + b"new %d" % number for number in range(8) for tag in tags if owned[slot_of(tag)]]
-    # Values are longer than what is remembered of them: else none of that would stay for long.
+    # Values must be larger than their tombstones, or the tombstones would soon be dropped.
     for key in first:
         client.run("set", key, bytes(600), "px", 1000 if key.endswith(b"9") else 100_000)
     client.now_ms += 1000
@@ -139,7 +139,7 @@ def test_keys_in_use_outlive_others(kind: type[EngineClient], policy: str) -> No
 
 
 def forgotten_that_stay(tag: str) -> int:
-    """Return how many of twenty keys that nobody has read stay while as many of a thousand as there are samples in them go."""
+    """Return how many of 20 cold keys among 1,000 survive enough evictions to sample every key once."""
     client = EngineClient()
     client.keyspace.policy = built_in_policies()["lru"]
     for number in range(1000):
@@ -159,7 +159,7 @@ def forgotten_that_stay(tag: str) -> int:
 
 @pytest.mark.skipif(not COMPILED, reason="in Python each sample is drawn anew")
 @pytest.mark.parametrize("tag", ["", "{tag}"])
-def test_each_key_is_weighed_before_any_is_again(tag: str) -> None:
-    # Of two that are weighed together one stays, and one may pass as others go: two on the average, by chance seven. Where keys lie
-    # is another matter in each process.
+def test_every_key_is_sampled_before_any_is_sampled_again(tag: str) -> None:
+    # A cold key survives if it is sampled with another or skipped as others are removed: 2 on average, versus 7 with random
+    # sampling. Key positions differ in each process.
     assert sum(forgotten_that_stay(f"{tag}{round_}") for round_ in range(8)) <= 8 * 4

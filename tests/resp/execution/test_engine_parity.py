@@ -1,4 +1,4 @@
-"""The compiled engine answers, byte for byte, what the one in Python does, and leaves behind the same."""
+"""Parity of the compiled and Python engines: identical replies and resulting state."""
 
 from __future__ import annotations
 
@@ -78,7 +78,7 @@ COLLECTION_FORMS: Final = _forms(
     "hscan h 0 match x*|sscan s 0 match *1 count 5|hscan h 0 match|sscan s 0 x y|"
     "zremrangebyrank z 0 1|zremrangebyscore z b|zpopmin z|zpopmax z|zpopmin z n|zpopmax k|zrangebylex z - +|zcount k b b"
 )
-# On several keys, and by chance, which both engines have the same of.
+# Multi-key and random commands. Both engines use the same RNG.
 SEVERAL_FORMS: Final = _forms(
     "sadd s m m m|sadd s2 m m m|sadd s3 n n n|srem s2 m|smembers s3|smembers s2|sinter s s2|sinter s s2 s3|sinter s s|"
     "sinter s s0|sinter s l|sinter s3 s3|sinter|sunion s s2|sunion s s2 s3 s0|sunion s3|sdiff s s2|sdiff s s2 s3|sdiff s3 s2|"
@@ -123,7 +123,7 @@ KEY_FORMS: Final = _forms(
     "del h"
 )
 
-# Streams with their groups, HyperLogLogs, places, and what is rarer of sorted sets.
+# Streams and consumer groups, HyperLogLogs, geo commands and less common sorted set commands.
 FAMILY_FORMS: Final = _forms(
     "xgroup create x g 0|xgroup create x g i mkstream|xgroup createconsumer x g m|xgroup destroy x g|xgroup bad x|"
     "xgroup create x m $|xgroup create x g i|xgroup setid x g i|xgroup setid x g $|xgroup delconsumer x g a|"
@@ -155,7 +155,7 @@ FAMILY_FORMS: Final = _forms(
     "sadd s m m|multi|exec|exec|echo v|del x|zrange z 0 -1 withscores|client id|client setname m|"
     "config get maxmemory-policy|command docs get|hello n|watch z|unwatch|discard|zrange lex 0 -1"
 )
-# What is larger than a record holds by itself.
+# Collections too large to be stored inline in a record.
 LARGE_FORMS: Final = [
     ["rpush", "l", *["m"] * 140],
     ["hset", "h", *["m"] * 400],
@@ -192,7 +192,7 @@ ODD: Final = [
         for name in (b"get ", b"get\0", b" get", b"GE\x14", b"g\xe5t", b"", b"x" * 16, b"x" * 17, b"pexpiretime\0\0\0\0\0")
     ),
 ]
-# More than the compiled engine looks for at once.
+# More keys than the compiled engine looks up in one batch.
 MANY: Final = [str(number) for number in range(200)]
 FAULTS: Final = [
     *(b"*1\r\n$-1\r\n", b"*x\r\n", b"*01\r\n$4\r\nping\r\n", b"*1\r\n$04\r\nping\r\n", b"*1\r\n+PING\r\n", b"get 'a\r\n"),
@@ -222,7 +222,7 @@ def _signed(body: bytes, version: int = 10) -> bytes:
     return data + crc64(data).to_bytes(8, "little")
 
 
-# Strings, as themselves, as numbers and compressed; other values; what is damaged.
+# Raw, integer and compressed strings; other types; corrupt payloads.
 DUMPS: Final = [
     *(dump(b"x" * size, crc64) for size in (0, 1, 63, 64, 300, 9000)),
     *(
@@ -269,7 +269,7 @@ POOLS: Final[dict[str, Callable[[random.Random], bytes]]] = {
 
 
 def command(rng: random.Random, others: list[list[str]] | None = None) -> list[bytes]:
-    """Return a command by chance, most of these forms where some are given."""
+    """Return a random command, mostly from `others` if given."""
     if others is not None and rng.random() < 0.8:
         words = rng.choice(LARGE_FORMS if rng.random() < 0.02 else others)
         return [words[0].encode(), *(POOLS[word](rng) if word in POOLS else word.encode() for word in words[1:])]
@@ -281,12 +281,12 @@ def command(rng: random.Random, others: list[list[str]] | None = None) -> list[b
 
 
 def left_out(words: list[bytes]) -> bool:
-    """Say whether what is answered depends on chance, or on the machine."""
+    """Return whether the reply is random or machine-dependent."""
     return words[0].lower() in (b"randomkey", b"scan", b"keys")
 
 
 def pipeline(rng: random.Random, others: list[list[str]] | None = None) -> bytes:
-    """Return requests, and now and then something between them that is none."""
+    """Return a pipeline of requests, occasionally mixed with unusual or invalid input."""
     parts = []
     for _ in range(rng.choice([1, 1, 3, 20, 150])):
         words = command(rng, others)
@@ -300,13 +300,13 @@ def pipeline(rng: random.Random, others: list[list[str]] | None = None) -> bytes
 
 
 def cut(rng: random.Random, data: bytes) -> list[bytes]:
-    """Return the data in pieces, as a network may bring it."""
+    """Split the data into random chunks."""
     cuts = sorted(rng.randrange(len(data) + 1) for _ in range(rng.choice([0, 0, 1, 3, 30])))
     return [data[begin:end] for begin, end in zip([0, *cuts], [*cuts, len(data)], strict=True)]
 
 
 class PythonClient(EngineClient):
-    """A client whose requests Python alone runs."""
+    """Client that uses only the Python engine."""
 
     def connect(self) -> None:
         super().connect()
@@ -315,7 +315,7 @@ class PythonClient(EngineClient):
 
 
 def everything_of(client: EngineClient) -> dict[str, Any]:
-    """Return what a client's commands have left behind."""
+    """Return the data, counters and session state after a client's commands."""
     client.engine.note()
     client.server.settle()
     session, server = client.session, client.server
@@ -338,7 +338,7 @@ def everything_of(client: EngineClient) -> dict[str, Any]:
 
 
 def prepared(kind: type[EngineClient], rng: random.Random) -> EngineClient:
-    """Return a client of a node that is, by chance, one of many kinds."""
+    """Return a client of a randomly configured node."""
     client = kind(password=rng.choice([b"", b"", b"secret"]))
     journal = rng.choice(["none", "none", "alone", "replicated"])
     if journal != "none":
@@ -348,7 +348,7 @@ def prepared(kind: type[EngineClient], rng: random.Random) -> EngineClient:
     store.put(b"object", Counter(3, 1))  # type: ignore[arg-type]
     store.put(b"expires", b"12", client.now_ms + 40)
     store.put(b"large", b"x" * 300_000)
-    # What is remembered of deletions counts later in one than in the other.
+    # The engines account for tombstone memory at different times.
     if journal != "replicated" and rng.random() < 0.25:
         client.keyspace.maxmemory = client.keyspace.used_bytes() + rng.choice([-1, 3000, 30_000])
     return client
@@ -365,21 +365,21 @@ def prepared(kind: type[EngineClient], rng: random.Random) -> EngineClient:
     ],
     ids=lambda commands: " ".join(map(str, commands[1][:3])),
 )
-def test_what_is_rare_is_answered_the_same(commands: list[list[bytes | str | int]]) -> None:
+def test_edge_cases_get_the_same_replies(commands: list[list[bytes | str | int]]) -> None:
     python, compiled = (prepared(kind, random.Random(1)) for kind in (PythonClient, EngineClient))
     for words in commands:
         assert compiled.run(*words) == python.run(*words)
         assert everything_of(compiled) == everything_of(python)
 
 
-def test_a_transaction_may_come_in_many_reads_and_be_looked_at_meanwhile() -> None:
+def test_transaction_can_span_many_reads_and_be_inspected_meanwhile() -> None:
     answers = []
     for kind in (PythonClient, EngineClient):
         client = kind()
         said = [client.run("watch", "0"), client.run("multi")]
         said += [client.run("incr", number % 7) + b"%d" % len(client.session.transaction.queued) for number in range(300)]
         said += [client.run("lpush", "0", "wrong type"), client.run("exec"), client.run("mget", *range(8))]
-        # What is watched is the key as it was.
+        # WATCH compares against the key's state at the time of the call.
         said += [client.run("watch", "1"), client.run("set", "1", "x"), client.run("multi"), client.run("get", "1")]
         said += [client.run("exec"), client.run("multi"), client.run("exec")]
         answers.append((said, everything_of(client)))
@@ -388,7 +388,7 @@ def test_a_transaction_may_come_in_many_reads_and_be_looked_at_meanwhile() -> No
 
 
 def exchange(python: EngineClient, compiled: EngineClient, rng: random.Random, others: list[list[str]] | None) -> None:
-    """Send both the same requests, and compare what they answer and leave behind."""
+    """Send both engines the same requests, and compare the replies and the resulting state."""
     data = pipeline(rng, others)
     for piece in [*cut(rng, data), b""]:
         assert compiled.raw(piece) == python.raw(piece)
@@ -406,7 +406,7 @@ def exchange(python: EngineClient, compiled: EngineClient, rng: random.Random, o
     ids=["strings", "collections", "several", "keys", "families"],
 )
 @pytest.mark.parametrize("seed", seeds(20, 80))
-def test_both_engines_answer_the_same_and_leave_the_same_behind(seed: int, others: list[list[str]] | None) -> None:
+def test_both_engines_give_the_same_replies_and_state(seed: int, others: list[list[str]] | None) -> None:
     python, compiled = (prepared(kind, random.Random(seed)) for kind in (PythonClient, EngineClient))
     rng = random.Random(seed)
     for _ in range(PIPELINES_COUNT):
@@ -431,7 +431,7 @@ def test_both_engines_list_the_same_keys_for_any_pattern() -> None:
     assert sorted(found) == sorted(compiled.run("keys", "*").split(b"\r\n")[2::2])
 
 
-def test_an_unusual_request_is_read_without_what_follows_it() -> None:
+def test_fallback_parser_gets_only_the_unusual_request() -> None:
     sizes: list[int] = []
 
     class Watched(RequestParser):

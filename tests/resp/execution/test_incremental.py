@@ -1,4 +1,4 @@
-"""Commands that take long go step by step: others are served in between, and the reply is what it would be at once."""
+"""Incremental execution of slow commands: other clients are served between steps, and the reply is unchanged."""
 
 from __future__ import annotations
 
@@ -20,11 +20,11 @@ if TYPE_CHECKING:
 KEYS_COUNT = 20_000
 LONG = 2 * WORK_AT_ONCE_BYTES
 TICK_SECONDS = 0.0002
-"""What a step seems to take: some of them go into one turn."""
+"""Simulated duration of one step; several steps fit in one iteration."""
 
 
 class Reactor(Clock):
-    """A clock whose threads wait until the test lets them work."""
+    """Fake clock that queues thread calls until the test runs them."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -37,14 +37,14 @@ class Reactor(Clock):
         function(*arguments)
 
     def work(self) -> None:
-        """Do what waits for a thread."""
+        """Run the queued thread calls."""
         works, self.works = self.works, []
         for function, arguments in works:
             function(*arguments)
 
 
 class Patient:
-    """A client whose replies may come later, and its node."""
+    """A node and a client that waits for delayed replies."""
 
     def __init__(self, kind: type[EngineClient] = EngineClient) -> None:
         self.client = kind()
@@ -58,7 +58,7 @@ class Patient:
         return self._seconds
 
     def run(self, *words: Any, meanwhile: Callable[[], object] = lambda: None) -> bytes:
-        """Return the reply; others do something after each turn."""
+        """Run a command to completion, calling `meanwhile` in each iteration, and return the reply."""
         reply = self.client.run(*words)
         while not reply:
             meanwhile()
@@ -77,14 +77,14 @@ def patient(request: pytest.FixtureRequest) -> Patient:
 
 
 def fill(patient: Patient) -> set[bytes]:
-    """Write many keys; return how each is answered."""
+    """Write many keys and return their RESP encodings."""
     keys = [b"%d" % number for number in range(KEYS_COUNT)]
     for key in keys:
         patient.client.session.store.put(key, b"v")
     return {b"$%d\r\n%b\r\n" % (len(key), key) for key in keys}
 
 
-def test_keys_takes_many_turns_and_has_every_key_that_stays_once(patient: Patient) -> None:
+def test_keys_runs_incrementally_and_returns_each_stable_key_once(patient: Patient) -> None:
     keys = fill(patient)
     store = patient.client.session.store
     numbers = iter(range(KEYS_COUNT))
@@ -101,7 +101,7 @@ def test_keys_takes_many_turns_and_has_every_key_that_stays_once(patient: Patien
     assert {each for each in found if b"new" not in each} <= keys
 
 
-def test_a_scan_that_is_to_look_at_everything_does_so_in_turns(patient: Patient) -> None:
+def test_scan_with_a_huge_count_runs_incrementally(patient: Patient) -> None:
     keys = fill(patient)
     cursor, found = elements(patient.run("scan", 0, "count", 10 * KEYS_COUNT))
     assert (cursor, set(elements(found))) == (b"$1\r\n0\r\n", keys)
@@ -121,7 +121,7 @@ def test_a_transaction_lists_keys_at_once(patient: Patient) -> None:
     assert set(elements(found)) == keys
 
 
-def test_clients_have_their_steps_in_turn_and_one_that_is_gone_has_none(patient: Patient) -> None:
+def test_clients_share_steps_and_a_closed_client_gets_none(patient: Patient) -> None:
     keys = fill(patient)
     node, other = patient.client, Patient()
     other.client.server = node.server
@@ -136,7 +136,7 @@ def test_clients_have_their_steps_in_turn_and_one_that_is_gone_has_none(patient:
     assert not patient.reactor.getDelayedCalls()
 
 
-def test_what_is_wrong_is_told(patient: Patient) -> None:
+def test_argument_error_is_returned_immediately(patient: Patient) -> None:
     assert patient.client.run("scan", 0, "count", "x") == b"-ERR value is not an integer or out of range\r\n"
 
 
@@ -147,7 +147,7 @@ def bits_of(*texts: bytes) -> int:
     return number
 
 
-def test_long_strings_are_combined_in_a_thread_as_they_are_when_the_result_is_put_there(patient: Patient) -> None:
+def test_threaded_bitop_uses_the_values_current_at_completion(patient: Patient) -> None:
     rng = random.Random(1)
     first, second, changed = rng.randbytes(LONG), rng.randbytes(LONG - 5), rng.randbytes(LONG)
     store = patient.client.session.store
@@ -166,7 +166,7 @@ def test_long_strings_are_combined_in_a_thread_as_they_are_when_the_result_is_pu
     assert int.from_bytes(store.get(b"to") or b"", "big") == bits_of(changed, now)
 
 
-def test_strings_that_change_all_the_time_are_combined_all_the_same(patient: Patient) -> None:
+def test_bitop_completes_on_constantly_changing_strings(patient: Patient) -> None:
     store = patient.client.session.store
     store.put(b"a", bytes(LONG))
     numbers = iter(range(255))
@@ -183,14 +183,14 @@ def test_bits_of_a_long_string_are_counted_and_found_in_a_thread(patient: Patien
     assert patient.turns == 3
 
 
-def test_a_long_part_of_a_string_is_cut_in_turns(patient: Patient) -> None:
+def test_large_getrange_runs_incrementally(patient: Patient) -> None:
     value = random.Random(1).randbytes(8 * LONG)
     patient.client.session.store.put(b"a", value)
     assert patient.run("getrange", "a", 5, -3) == b"$%d\r\n%b\r\n" % (len(value) - 7, value[5:-2])
     assert patient.turns > 1
 
 
-def test_work_that_fails_is_answered(patient: Patient, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_thread_failure_becomes_an_error_reply(patient: Patient, monkeypatch: pytest.MonkeyPatch) -> None:
     def fail(*_: object) -> None:
         raise MemoryError
 

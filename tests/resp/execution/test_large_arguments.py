@@ -1,4 +1,4 @@
-"""Arguments so long that they come in many reads: however they are cut, a request is what it would be in one piece."""
+"""Large arguments that span many reads: the result does not depend on chunking."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ def long_text(rng: random.Random) -> bytes:
 
 
 @pytest.mark.parametrize("seed", range(12))
-def test_however_long_arguments_are_cut_both_engines_do_the_same(seed: int) -> None:
+def test_both_engines_agree_for_any_chunking(seed: int) -> None:
     rng = random.Random(seed)
     python, compiled = PythonClient(), EngineClient()
     first, second = long_text(rng), long_text(rng)
@@ -52,7 +52,7 @@ def test_however_long_arguments_are_cut_both_engines_do_the_same(seed: int) -> N
 
 @pytest.mark.parametrize("kind", [EngineClient, PythonClient])
 @pytest.mark.parametrize("line", [b"\r\n", b"*0\r\n", b"*-1\r\n"])
-def test_a_line_that_asks_for_nothing_may_follow_a_long_argument(kind: type[EngineClient], line: bytes) -> None:
+def test_empty_request_may_follow_a_large_argument(kind: type[EngineClient], line: bytes) -> None:
     # `redis-cli --pipe` ends like this.
     client = kind()
     data = request("set", "a", bytes(2 * LONG_BYTES)) + line + request("echo", "end")
@@ -61,7 +61,7 @@ def test_a_line_that_asks_for_nothing_may_follow_a_long_argument(kind: type[Engi
 
 @pytest.mark.parametrize("kind", [EngineClient, PythonClient])
 @pytest.mark.parametrize("rest", [b"+ab\r\n", b"$-1\r\n", b"$x\r\n", b"$01\r\na\r\n"])
-def test_what_is_wrong_behind_a_long_argument_is_told(kind: type[EngineClient], rest: bytes) -> None:
+def test_protocol_error_after_a_large_argument_is_reported(kind: type[EngineClient], rest: bytes) -> None:
     client = kind()
     beginning = b"*4\r\n$4\r\nMSET\r\n$1\r\na\r\n$%d\r\n" % LONG_BYTES + bytes(LONG_BYTES)
     fault = kind().raw(b"*1\r\n" + rest)
@@ -71,7 +71,7 @@ def test_what_is_wrong_behind_a_long_argument_is_told(kind: type[EngineClient], 
     assert client.session.closing
 
 
-def test_a_long_argument_is_kept_where_it_arrived() -> None:
+def test_large_argument_is_stored_and_returned_without_copying() -> None:
     client = EngineClient()
     value = bytes(2 * LONG_BYTES)
     data = request("set", "a", value)
@@ -86,7 +86,7 @@ def test_a_long_argument_is_kept_where_it_arrived() -> None:
 
 
 @pytest.mark.parametrize("kind", [EngineClient, PythonClient])
-def test_what_has_come_of_a_long_argument_counts_and_goes_with_the_connection(kind: type[EngineClient]) -> None:
+def test_partial_argument_is_counted_and_freed_on_close(kind: type[EngineClient]) -> None:
     client = kind()
     client.raw(b"*2\r\n$4\r\necho\r\n$%d\r\n" % (8 * LONG_BYTES) + bytes(3 * LONG_BYTES))
     assert 3 * LONG_BYTES <= client.engine.buffered_bytes < 4 * LONG_BYTES

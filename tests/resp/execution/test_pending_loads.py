@@ -1,4 +1,4 @@
-"""Runs some of whose keys are being fetched: what they are about to find is not evicted meanwhile."""
+"""Keys of a batch are pinned against eviction while some of them are being loaded."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ VALUE = b"v" * 100
 
 
 class Origin:
-    """Has every key that begins with ``far``; it answers when the test says so."""
+    """Source that has every key starting with ``far`` and responds when the test triggers it."""
 
     def __init__(self) -> None:
         self.open: list[Callable[[], None]] = []
@@ -36,7 +36,7 @@ def bulks(*values: bytes) -> bytes:
     return b"".join(b"$%d\r\n%b\r\n" % (len(value), value) for value in values)
 
 
-def test_neither_a_key_that_was_here_nor_one_that_came_is_evicted_before_it_is_read() -> None:
+def test_cached_and_loaded_keys_are_not_evicted_before_they_are_read() -> None:
     client, origin = EngineClient(), Origin()
     store = client.keyspace.by_name("default")
     assert store is not None
@@ -58,7 +58,7 @@ def test_neither_a_key_that_was_here_nor_one_that_came_is_evicted_before_it_is_r
     second()
     assert client.raw(b"") == bulks(VALUE, VALUE) + b":101\r\n"
     assert store.evicted > 1000
-    # From then on they are like any other.
+    # Afterwards the keys can be evicted again.
     crowd()
     crowd()
     assert not store.contains(b"near")
@@ -66,7 +66,7 @@ def test_neither_a_key_that_was_here_nor_one_that_came_is_evicted_before_it_is_r
     assert client.failures == []
 
 
-def test_keys_are_let_go_where_a_fetch_failed_too() -> None:
+def test_keys_are_unpinned_if_a_load_fails() -> None:
     client = EngineClient()
     store = client.keyspace.by_name("default")
     assert store is not None

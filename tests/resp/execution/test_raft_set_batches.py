@@ -1,4 +1,4 @@
-"""A read of plain SETs on a store of level raft, which the engine hands over in one go, is held to what any other is."""
+"""Batched SET fast path for Raft stores: the same rules apply as on the normal path."""
 
 from __future__ import annotations
 
@@ -23,10 +23,10 @@ def node() -> RaftNode:
     return made
 
 
-def test_they_are_one_run_and_are_counted(node: RaftNode) -> None:
+def test_sets_form_one_batch_and_are_counted(node: RaftNode) -> None:
     server = node.client.server
     session: Any = node.client.session
-    # Compiled code tells it at its leisure.
+    # The compiled engine updates the counters lazily.
     node.client.engine.note()
     before, of_session = server.commands_processed, session.commands
     calls = server.table.commands["set"].calls
@@ -37,7 +37,7 @@ def test_they_are_one_run_and_are_counted(node: RaftNode) -> None:
     assert session.last_command == "set"
 
 
-def test_a_pause_holds_them_back(node: RaftNode) -> None:
+def test_client_pause_delays_the_batch(node: RaftNode) -> None:
     node.run("client", "pause", 1000)
     assert node.client.raw(SETS) == b""
     node.clock.advance(0)
@@ -46,7 +46,7 @@ def test_a_pause_holds_them_back(node: RaftNode) -> None:
     assert node.rest(node.client.raw(b"")) == OK * 3
 
 
-def test_a_bound_that_is_exceeded_refuses_them() -> None:
+def test_batch_is_refused_over_maxmemory() -> None:
     node = RaftNode()
     node.create(maxmemory=1000)
     assert node.run("select", "accounts") == OK
@@ -56,7 +56,7 @@ def test_a_bound_that_is_exceeded_refuses_them() -> None:
     assert node.log.waiting == []
 
 
-def test_one_that_is_too_long_is_refused_and_the_others_are_done(node: RaftNode) -> None:
+def test_oversized_set_is_refused_and_the_others_succeed(node: RaftNode) -> None:
     data = request("set", "a", 1) + request("set", "b", "v" * RAFT_COMMAND_MAX_BYTES) + request("set", "c", 3)
     refused = b"-ERR a command on a store of level raft has at most %d bytes\r\n" % RAFT_COMMAND_MAX_BYTES
     assert node.raw(data) == OK + refused + OK
@@ -70,34 +70,34 @@ def test_client_reply_decides_which_replies_come(node: RaftNode, mode: str, repl
     assert node.store().get(b"k2") == b"2"
 
 
-def test_part_of_a_request_behind_them_is_kept(node: RaftNode) -> None:
+def test_partial_request_after_the_batch_is_buffered(node: RaftNode) -> None:
     last = request("set", "k9", 9)
     assert node.raw(SETS + last[:10]) == OK * 3
     assert node.raw(last[10:]) == OK
     assert node.store().get(b"k9") == b"9"
 
 
-def test_what_comes_while_they_wait_is_run_behind_them(node: RaftNode) -> None:
+def test_requests_received_while_the_batch_is_pending_run_after_it(node: RaftNode) -> None:
     node.client.raw(SETS)
     node.client.raw(request("get", "k1") + request("ping"))
     assert node.rest() == OK * 3 + b"$1\r\n1\r\n+PONG\r\n"
 
 
-def test_a_fault_behind_them_is_answered_behind_them(node: RaftNode) -> None:
+def test_protocol_error_after_the_batch_is_answered_in_order(node: RaftNode) -> None:
     assert node.raw(SETS + b"*1\r\n+no\r\n").startswith(OK * 3 + b"-ERR Protocol error")
 
 
-def test_a_command_behind_them_that_is_another_is_run_too(node: RaftNode) -> None:
+def test_other_commands_after_the_batch_run(node: RaftNode) -> None:
     assert node.raw(SETS + request("incr", "k1") + request("set", "k1", 5, "xx")) == OK * 3 + b":2\r\n" + OK
 
 
-def test_the_sample_is_traced(node: RaftNode) -> None:
+def test_sampled_sets_are_traced(node: RaftNode) -> None:
     tracer = traced(node, 1.0)
     assert node.raw(SETS) == OK * 3
     assert [span.name for span in tracer.spans].count("set") == 3
 
 
-def test_one_that_a_client_has_traced_by_the_read_before_is(node: RaftNode) -> None:
+def test_traceparent_from_the_previous_read_applies_to_one_set(node: RaftNode) -> None:
     tracer = traced(node, 0.0)
     node.raw(request("hypercache.trace", TRACEPARENT))
     assert node.raw(SETS) == OK * 3
@@ -112,7 +112,7 @@ def traced(node: RaftNode, share: float) -> RecordingTracer:
     return tracer
 
 
-def test_what_the_parser_holds_since_before_the_password_is_run_behind_them(node: RaftNode) -> None:
+def test_requests_buffered_before_auth_run_after_the_batch(node: RaftNode) -> None:
     node.client.server.password = b"secret"
     node.client.connect()
     data = request("auth", "secret") + request("select", "accounts") + SETS + request("ping")

@@ -1,4 +1,4 @@
-"""The engine while a store is selected that a log changes: what is handed over, in which order, and what is answered when."""
+"""The engine on a Raft store: batching of commands into the log, and the order of replies."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ NO_LEADER = "CLUSTERDOWN no leader"
 
 
 class RecordingLog:
-    """Takes what is handed over; the test answers it."""
+    """Log stub that records submitted batches; the test completes them."""
 
     def __init__(self) -> None:
         self.runs: list[tuple[int, list[list[bytes]]] | str] = []
@@ -63,7 +63,7 @@ class LoggedClient(EngineClient):
         self.ready += 1
 
     def answered(self, outcome: Any) -> bytes:
-        """Let the log answer; return what the engine has to say then."""
+        """Complete the oldest pending batch and return the engine's replies."""
         before = self.ready
         self.log.answer(outcome)
         assert self.ready == before + 1
@@ -74,7 +74,7 @@ def many(*commands: tuple[Any, ...]) -> bytes:
     return b"".join(request(*each) for each in commands)
 
 
-def test_commands_of_one_kind_in_a_row_are_one_run_and_the_next_waits_for_it() -> None:
+def test_consecutive_reads_or_writes_form_one_batch_and_the_next_waits() -> None:
     client = LoggedClient()
     data = many(("set", "a", 1), ("incr", "a"), ("get", "a"), ("exists", "a"), ("del", "a"), ("ping",))
     assert client.raw(data) == b""
@@ -91,7 +91,7 @@ def test_commands_of_one_kind_in_a_row_are_one_run_and_the_next_waits_for_it() -
     assert not client.engine.waiting
 
 
-def test_nothing_of_a_write_is_done_here() -> None:
+def test_engine_does_not_apply_writes_itself() -> None:
     client = LoggedClient()
     client.raw(request("SET", "a", 1))
     assert client.answered([OK]) == OK
@@ -106,7 +106,7 @@ def test_a_read_waits_for_the_log_and_sees_what_was_applied_meanwhile() -> None:
 
 
 @pytest.mark.parametrize("command", [("set", "a", 1), ("get", "a"), ("memory", "usage", "a"), ("object", "encoding", "a")])
-def test_an_error_of_the_log_answers_every_command_of_the_run_and_the_connection_goes_on(command: tuple[Any, ...]) -> None:
+def test_log_error_fails_the_whole_batch_and_the_connection_stays_open(command: tuple[Any, ...]) -> None:
     client = LoggedClient()
     client.raw(many(command, command, ("ping",)))
     assert client.answered(NO_LEADER) == 2 * b"-CLUSTERDOWN no leader\r\n" + b"+PONG\r\n"
@@ -114,7 +114,7 @@ def test_an_error_of_the_log_answers_every_command_of_the_run_and_the_connection
     assert client.server.commands_processed == 3
 
 
-def test_what_is_refused_at_the_door_is_answered_in_its_place_and_never_handed_over() -> None:
+def test_rejected_commands_are_answered_in_order_and_never_submitted() -> None:
     client = LoggedClient()
     data = many(("set", "a", 1), ("nosuch",), ("get",), ("set", "a", "x" * 1001), ("set", "b", 2))
     assert client.raw(data) == b""
@@ -128,7 +128,7 @@ def test_what_is_refused_at_the_door_is_answered_in_its_place_and_never_handed_o
     assert client.server.table.commands["set"].rejections == 1
 
 
-def test_without_memory_writes_that_need_some_are_refused_at_the_door() -> None:
+def test_denyoom_writes_are_refused_before_submission() -> None:
     client = LoggedClient()
     client.store.put(b"held", b"v")
     client.keyspace.maxmemory = 1
@@ -136,7 +136,7 @@ def test_without_memory_writes_that_need_some_are_refused_at_the_door() -> None:
     assert client.log.runs == [(2, [[b"del", b"a"]])]
 
 
-def test_a_write_without_memory_ends_the_run_before_it() -> None:
+def test_oom_write_ends_the_current_batch() -> None:
     client = LoggedClient()
     client.store.put(b"held", b"v")
     client.keyspace.maxmemory = 1
@@ -145,7 +145,7 @@ def test_a_write_without_memory_ends_the_run_before_it() -> None:
     assert client.answered([b":0\r\n"]).startswith(b":0\r\n-OOM ")
 
 
-def test_what_is_read_while_a_run_is_out_is_kept_and_run_behind_it() -> None:
+def test_input_during_a_pending_batch_runs_after_it() -> None:
     client = LoggedClient()
     client.raw(request("set", "a", 1))
     assert not client.engine.behind
@@ -156,7 +156,7 @@ def test_what_is_read_while_a_run_is_out_is_kept_and_run_behind_it() -> None:
     assert client.log.runs[1:] == [(2, [[b"set", b"b", b"1"]])]
 
 
-def test_select_in_the_same_read_leads_into_the_log_and_out_of_it() -> None:
+def test_select_switches_between_raft_and_local_stores_within_a_read() -> None:
     client = LoggedClient()
     data = many(("set", "a", 1), ("select", 1), ("set", "a", 2), ("get", "a"), ("select", 0), ("set", "a", 3))
     assert client.raw(data) == b""
@@ -173,7 +173,7 @@ def test_reply_modes_swallow_replies_that_come_later() -> None:
     assert client.answered([b"+second\r\n"]) == b"+second\r\n"
 
 
-def test_a_pause_holds_a_command_back_before_it_is_handed_over_and_ends_a_run() -> None:
+def test_client_pause_delays_submission() -> None:
     client = LoggedClient()
     client.raw(many(("client", "pause", 100), ("set", "a", 1)))
     assert client.engine.stalled
@@ -185,20 +185,20 @@ def test_a_pause_holds_a_command_back_before_it_is_handed_over_and_ends_a_run() 
     assert client.answered([OK]) == OK
 
 
-def test_a_run_that_is_out_is_answered_during_a_pause() -> None:
+def test_pending_batch_is_answered_during_a_pause() -> None:
     client = LoggedClient()
     client.raw(many(("set", "a", 1), ("set", "b", 1)))
     client.server.pause_until_ms = client.now_ms + 100
     assert client.answered([OK, OK]) == OK + OK
 
 
-def test_the_protocol_version_goes_along() -> None:
+def test_resp_version_is_submitted_with_the_batch() -> None:
     client = LoggedClient()
     client.raw(many(("hello", 3), ("set", "a", 1, "get")))
     assert client.log.runs == [(3, [[b"set", b"a", b"1", b"get"]])]
 
 
-def test_quit_and_a_fault_wait_for_the_run_before_them() -> None:
+def test_quit_and_protocol_errors_wait_for_the_pending_batch() -> None:
     client = LoggedClient()
     client.raw(many(("set", "a", 1), ("quit",), ("set", "b", 1)))
     assert not client.session.closing
@@ -218,7 +218,7 @@ def test_reads_of_a_store_that_was_dropped_meanwhile_are_refused() -> None:
     assert client.answered(None) == b"-ERR no such store\r\n"
 
 
-def test_an_end_lets_out_the_replies_of_the_run_and_runs_nothing_behind_it() -> None:
+def test_finish_returns_the_pending_replies_and_runs_nothing_more() -> None:
     client = LoggedClient()
     client.raw(many(("set", "a", 1), ("set", "b", 2), ("get", "a"), ("set", "c", 3)))
     client.raw(request("set", "d", 4))
@@ -228,7 +228,7 @@ def test_an_end_lets_out_the_replies_of_the_run_and_runs_nothing_behind_it() -> 
     assert not client.engine.stalled
 
 
-def test_large_replies_of_reads_go_out_in_bounded_parts_behind_one_question() -> None:
+def test_large_read_replies_are_chunked_after_a_single_read_barrier() -> None:
     client = LoggedClient()
     size, count = 8 << 20, 2 * REPLIES_PER_READ_MAX_BYTES // (8 << 20)
     client.store.put(b"a", b"x" * size)
@@ -279,7 +279,7 @@ class RecordingTracer:
         return reply
 
 
-def test_a_traced_command_is_a_run_of_its_own_recorded_from_when_it_was_handed_over() -> None:
+def test_traced_command_is_its_own_batch_and_is_timed_from_submission() -> None:
     client = LoggedClient()
     tracer: Any = RecordingTracer()
     client.server.tracer = tracer
@@ -299,7 +299,7 @@ def test_a_traced_command_is_a_run_of_its_own_recorded_from_when_it_was_handed_o
     assert client.session.trace is None
 
 
-def test_before_authentication_nothing_is_handed_over() -> None:
+def test_nothing_is_submitted_before_authentication() -> None:
     client = LoggedClient(password=b"secret")
     assert client.raw(request("set", "a", 1)).startswith(b"-NOAUTH")
     assert client.raw(request("auth", "secret") + request("set", "a", 1)) == OK

@@ -1,4 +1,4 @@
-"""What is tried on keys of each type, a table a family."""
+"""Command test tables, one per data type."""
 
 from __future__ import annotations
 
@@ -27,4 +27,4 @@ FAMILIES: Final = {
 }
 
 LATER: Final = {"fields": FIELDS}
-"""Those that the redis-server of the tests does not know."""
+"""Families that the redis-server used by the tests does not support."""

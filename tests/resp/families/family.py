@@ -1,7 +1,7 @@
-"""Commands to try on keys of each type: a table for every family, compared with the real redis-server.
+"""Format of the per-type command tables that are compared with redis-server.
 
-A line of a table is a request; ``<a b>`` stands for each of its choices, ``|`` divides requests, ``''`` is an empty argument. K, L
-and M are keys. What a reply has in no order of its own is compared sorted.
+``|`` separates requests, ``<a b>`` expands to each of its choices, and ``''`` is an empty argument. K, L and M are keys. Unordered
+replies are sorted before comparison.
 """
 
 from __future__ import annotations
@@ -12,13 +12,13 @@ from tests.resp.data_commands import expanded, words
 
 
 class Family(msgspec.Struct, frozen=True):
-    """One family.
+    """Test table for one command family.
 
     Attributes:
-        states: how keys come to be.
-        templates: what is tried in each of these states.
-        reads: what shows how a key was left behind.
-        unordered: the commands whose replies have no order of their own.
+        states: setup commands by state name.
+        templates: the requests to try in each state.
+        reads: commands that show the resulting state.
+        unordered: commands whose replies have an arbitrary order.
     """
 
     states: dict[str, str]

@@ -1,4 +1,4 @@
-"""Expiry of single fields of hashes, which the redis-server of the tests does not have."""
+"""Hash field expiry commands, which the redis-server used by the tests does not support."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Places."""
+"""Geospatial commands."""
 
 from __future__ import annotations
 

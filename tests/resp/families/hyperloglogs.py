@@ -22,6 +22,6 @@ HYPERLOGLOGS: Final = Family(
         "pfmerge N K L|pfmerge K L|pfmerge N|pfmerge",
         f"pfadd K {_MANY}|pfadd K {_MORE}",
     ),
-    # Between them stands the number that Redis counted last.
+    # Skip bytes 8 to 15, which hold the cached cardinality.
     reads=("getrange K 0 7", "getrange K 16 -1", "getrange N 16 -1", "type K"),
 )

@@ -1,4 +1,4 @@
-"""Bit operations on values of any length, of many pieces too, and in bounded time."""
+"""Bit operations on values of any length, including multi-chunk values."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def put(client: EngineClient, key: str, value: bytes) -> None:
 
 
 @pytest.mark.parametrize("length", LENGTHS)
-def test_bitcount_counts_what_a_bit_by_bit_count_finds(client: EngineClient, length: int) -> None:
+def test_bitcount_matches_a_naive_count(client: EngineClient, length: int) -> None:
     rng = random.Random(length)
     value = rng.randbytes(length)
     bits = bits_of(value)
@@ -59,7 +59,7 @@ def test_bitpos_finds_the_first_bit_of_a_range(client: EngineClient, length: int
 
 @pytest.mark.parametrize("lengths", [(3, 3), (PIECE + 9, 5), (5, PIECE + 9), (0, PIECE), (PIECE, 2 * PIECE, 1), (3 * PIECE + 1,)])
 @pytest.mark.parametrize("operation", ["and", "or", "xor"])
-def test_bitop_takes_short_values_as_followed_by_zeros(client: EngineClient, operation: str, lengths: tuple[int, ...]) -> None:
+def test_bitop_pads_short_values_with_zeros(client: EngineClient, operation: str, lengths: tuple[int, ...]) -> None:
     rng = random.Random(1)
     values = [rng.randbytes(length) for length in lengths]
     for number, value in enumerate(values):
@@ -74,7 +74,7 @@ def test_bitop_takes_short_values_as_followed_by_zeros(client: EngineClient, ope
 
 
 @pytest.mark.parametrize("length", [1, PIECE, PIECE + 1])
-def test_bitop_not_turns_every_bit(client: EngineClient, length: int) -> None:
+def test_bitop_not_inverts_every_bit(client: EngineClient, length: int) -> None:
     value = random.Random(2).randbytes(length)
     put(client, "k", value)
     client.run("bitop", "not", "d", "k")
@@ -100,17 +100,17 @@ def test_setbit_of_a_bit_that_is_set_already_writes_nothing(client: EngineClient
     assert b"k" in store.dirty
 
 
-def test_a_negative_number_saturates_an_unsigned_field_at_its_top(client: EngineClient) -> None:
+def test_negative_value_saturates_an_unsigned_field_at_its_maximum(client: EngineClient) -> None:
     assert client.run("bitfield", "k", "overflow", "sat", "set", "u8", 0, -1, "get", "u8", 0) == b"*2\r\n:0\r\n:255\r\n"
 
 
-def test_the_lowest_number_saturates_a_signed_field_at_its_bottom(client: EngineClient) -> None:
-    # As Redis' documentation has it; its code wraps around here and gives the highest.
+def test_lowest_value_saturates_a_signed_field_at_its_minimum(client: EngineClient) -> None:
+    # This follows Redis' documentation; its implementation overflows here and returns the maximum.
     assert client.run("bitfield", "k", "overflow", "sat", "set", "i8", 0, -(1 << 63), "get", "i8", 0) == b"*2\r\n:0\r\n:-128\r\n"
 
 
 @pytest.mark.trial
-def test_64_mib_take_no_seconds(client: EngineClient) -> None:
+def test_operations_on_64_mib_take_under_2_seconds(client: EngineClient) -> None:
     size = 64 << 20
     put(client, "ones", b"\xff" * size)
     put(client, "zeros", bytes(size))
@@ -132,7 +132,7 @@ def test_64_mib_take_no_seconds(client: EngineClient) -> None:
     assert not client.failures
 
 
-def test_a_field_that_stays_what_it_is_changes_no_key() -> None:
+def test_no_op_bitfield_does_not_modify_the_key() -> None:
     client = EngineClient()
     client.run("bitfield", "key", "set", "u8", 0, 5)
     before = client.session.store.mark(b"key")

@@ -1,4 +1,4 @@
-"""What a command changes can be told by a command: any copy of the value before becomes the same, whenever that runs."""
+"""Command deltas: replaying a write's logged commands on the old value always yields the new value."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def copies(client: EngineClient) -> dict[bytes, tuple[bytes, int]]:
 
 
 @pytest.mark.parametrize(("name", "state"), STATES)
-def test_a_copy_becomes_what_the_value_is(name: str, state: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_replayed_delta_reproduces_the_value(name: str, state: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(store, "AMENDED_VALUE_MIN_BYTES", 0)
     family = ALL[name]
     differences, told = [], 0
@@ -48,7 +48,7 @@ def test_a_copy_becomes_what_the_value_is(name: str, state: str, monkeypatch: py
 
 
 @pytest.mark.parametrize(("name", "state"), STATES)
-def test_a_log_runs_each_write_as_a_client_does(name: str, state: str) -> None:
+def test_log_applier_gives_the_same_replies_as_a_client(name: str, state: str) -> None:
     family = ALL[name]
     differences = []
     for args in family.requests():

@@ -1,4 +1,4 @@
-"""Expiry of single fields of hashes: what Redis' documentation and its own tests say of it."""
+"""Hash field expiry, as specified by Redis' documentation and tests."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ MOST_MS = 1 << 46
 
 
 def said(reply: bytes) -> str:
-    """Return a reply in words: what it holds, without its lengths."""
+    """Flatten a reply to its values, without length prefixes."""
     lines = reply.decode().split("\r\n")[:-1]
     shown = [line[1:] if line[:1] == ":" else "nil" if line in ("$-1", "_") else line for line in lines if line[:1] not in "*%"]
     return " ".join(line for line in shown if not line.startswith("$"))
@@ -126,7 +126,7 @@ def test_a_time_to_live_is_rounded_up_to_seconds() -> None:
         ("copy h g", True),
     ],
 )
-def test_what_sets_a_field_anew_ends_its_deadline_and_what_changes_it_does_not(write: str, lives: bool) -> None:
+def test_overwriting_a_field_clears_its_ttl_and_modifying_keeps_it(write: str, lives: bool) -> None:
     client = EngineClient()
     run(client, HASH)
     run(client, "hexpire h 9 fields 1 a")
@@ -157,7 +157,7 @@ def test_what_sets_a_field_anew_ends_its_deadline_and_what_changes_it_does_not(w
         ("exists w-1 all", "2"),
     ],
 )
-def test_nobody_sees_a_field_whose_time_has_come(read: str, reply: str) -> None:
+def test_expired_field_is_invisible_to_all_commands(read: str, reply: str) -> None:
     client = EngineClient()
     for line in ("hset h a 1 b 2", "hexpire h 9 fields 1 a", "rpush ids 1", "hset w-1 a 4 b 5", "hexpire w-1 9 fields 1 a"):
         run(client, line)
@@ -167,7 +167,7 @@ def test_nobody_sees_a_field_whose_time_has_come(read: str, reply: str) -> None:
     assert not client.failures
 
 
-def test_the_key_goes_with_its_last_field_also_where_nobody_looks() -> None:
+def test_key_is_deleted_with_its_last_field_lazily_and_actively() -> None:
     client = EngineClient()
     for line in ("hsetex seen ex 9 fields 2 a 1 b 2", "hsetex unseen ex 9 fields 2 a 1 b 2", "hsetex later ex 10 fields 1 a 1"):
         run(client, line)
@@ -178,7 +178,7 @@ def test_the_key_goes_with_its_last_field_also_where_nobody_looks() -> None:
     assert run(client, "keys *") == "later"
 
 
-def test_a_hash_in_which_nothing_expires_any_more_is_as_any_other() -> None:
+def test_hash_without_field_ttls_returns_to_the_normal_encoding() -> None:
     client = EngineClient()
     run(client, HASH)
     run(client, "hexpire h 9 fields 2 a b")
@@ -188,13 +188,13 @@ def test_a_hash_in_which_nothing_expires_any_more_is_as_any_other() -> None:
     assert run(client, "object encoding h") == "listpack"
 
 
-def test_a_dump_holds_the_deadlines_and_is_that_of_redis() -> None:
+def test_dump_includes_field_ttls_in_redis_format() -> None:
     client = EngineClient()
     for line in ("hset h a 1 b 2", "hpexpireat h 1800000100000 fields 1 a"):
         run(client, line)
     dump = client.run("dump", "h")
     payload = dump[dump.index(b"\n") + 1 : -2]
-    # RDB_TYPE_HASH_METADATA: the first deadline; how many fields; of each one more than its deadline is behind the first, or 0.
+    # RDB_TYPE_HASH_METADATA: earliest deadline, field count, and per field its offset from that deadline plus 1 (0: no TTL).
     assert payload[:-10] == b"\x18" + (1800000100000).to_bytes(8, "little") + b"\x02" + b"\x01\x01a\x011" + b"\x00\x01b\x012"
     assert client.run("restore", "g", 0, payload) == b"+OK\r\n"
     assert run(client, "hpexpiretime g fields 2 a b") == "1800000100000 -1"
@@ -224,7 +224,7 @@ def test_a_dump_holds_the_deadlines_and_is_that_of_redis() -> None:
         ("hset h f 1 g 2; hexpire h 9 fields 1 f; wait; hsetex h fxx px 10 fields 1 f v", "hset hexpire hexpired"),
     ],
 )
-def test_each_event_is_told_as_redis_tells_it(commands: str, events: str) -> None:
+def test_keyspace_events_match_redis(commands: str, events: str) -> None:
     listener = Listener("AK")
     for line in commands.split("; "):
         if line == "wait":
@@ -238,7 +238,7 @@ def test_each_event_is_told_as_redis_tells_it(commands: str, events: str) -> Non
 
 
 @pytest.mark.parametrize("line", ["hexpire h 9 fields 1 a", "hsetex h fields 1 a 1", "hgetdel h fields 1 a"])
-def test_what_another_member_would_not_know_is_refused(line: str) -> None:
+def test_field_expiry_is_refused_if_a_member_does_not_support_it(line: str) -> None:
     client = EngineClient()
     run(client, HASH)
     client.server.set_unsupported({"FIELDS": "ERR no field TTLs"})
@@ -267,7 +267,7 @@ def test_hsetex_sets_all_fields_after_it_has_replaced_the_last_one_with_a_deadli
         ("hexpire h 9 nx nx fields 1 a", True),
     ],
 )
-def test_an_order_of_options_that_another_member_would_refuse_is_refused(line: str, *, is_new: bool) -> None:
+def test_option_order_unsupported_by_a_member_is_refused(line: str, *, is_new: bool) -> None:
     client = EngineClient()
     client.server.set_unsupported({"FIELD_OPTIONS": "ERR too new"})
     assert (run(client, line) == "-ERR too new") == is_new

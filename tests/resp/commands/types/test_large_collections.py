@@ -1,4 +1,4 @@
-"""Collections that become large, and small again: both engines answer what redis-server does, and leave the same behind."""
+"""Collections that grow large and shrink again: both engines match redis-server and each other."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def _many(count: int, *parts: Callable[[random.Random], bytes]) -> Callable[[ran
     return lambda rng: [part(rng) for _ in range(rng.randrange(count // 2, count)) for part in parts]
 
 
-# What stands for an argument, or for several.
+# Generators for the placeholders, which expand to one or more arguments.
 POOLS: Final[dict[str, Callable[[random.Random], bytes | list[bytes]]]] = {
     "m": _member,
     "v": _value,
@@ -88,11 +88,12 @@ FORMS: Final[dict[str, str]] = {
     "geosearch g fromlonlat d d byradius p mi count 3 any|georadius g d d p km|georadiusbymember_ro g m p km asc count 5|"
     "geosearchstore o g fromlonlat 12 12 byradius p km|zrange o 0 -1 withscores|del g",
 }
-# Of a table by a hash the order is any; and Redis dumps what it has packed in its own way.
+# Hash table order is arbitrary.
 UNORDERED: Final = {b"hgetall", b"hkeys", b"hvals", b"smembers", b"sinter", b"sunion", b"sdiff"}
-# Redis remembers that a value was large, or what it was made from.
+# Redis' encoding depends on the value's history, so these replies differ.
 OURS: Final = {b"dump", b"object"}
-# Both engines have the same luck, and scan in the same order. The rest is newer than the server, or goes by how that packs a value.
+# Compared between the engines only, which share the RNG and scan order. The others are newer than the server or depend on its
+# encoding.
 CHANCE: Final = (
     "spop s|spop s p|srandmember s|srandmember s n|hrandfield h|hrandfield h n|hrandfield h n withvalues|sscan s 0|"
     "sscan s p count p|"
@@ -104,7 +105,7 @@ CHANCE: Final = (
 
 
 def command(rng: random.Random, forms: str) -> list[bytes]:
-    """Return a command by chance."""
+    """Return a random command."""
     words: list[bytes] = []
     for word in rng.choice(forms.split("|")).split():
         given = POOLS[word](rng) if words and word in POOLS else word.encode()
@@ -113,13 +114,13 @@ def command(rng: random.Random, forms: str) -> list[bytes]:
 
 
 def shown(words: list[bytes], reply: bytes) -> bytes | list[bytes]:
-    """Return a reply as it is compared."""
+    """Normalize a reply for comparison."""
     return sorted(reply.split(b"\r\n")) if words[0] in UNORDERED else reply
 
 
 @pytest.mark.parametrize("family", FORMS)
 @pytest.mark.parametrize("seed", seeds(6, 24))
-def test_they_answer_as_redis_does(redis_port: int, family: str, seed: int) -> None:
+def test_random_commands_match_redis(redis_port: int, family: str, seed: int) -> None:
     rng = random.Random(seed)
     redis, ours = SocketClient(redis_port), EngineClient()
     redis.run("flushall")
@@ -128,7 +129,7 @@ def test_they_answer_as_redis_does(redis_port: int, family: str, seed: int) -> N
     answered = []
     for _ in range(COMMANDS_COUNT):
         words = command(rng, FORMS[family])
-        # On nothing it would wait.
+        # It would block on missing keys.
         if words[0] in OURS or (words[0].startswith(b"b") and ours.run("exists", words[1], words[-2]) == b":0\r\n"):
             continue
         answered.append((words, ours.run(*words)))
@@ -141,11 +142,11 @@ def test_they_answer_as_redis_does(redis_port: int, family: str, seed: int) -> N
 
 @pytest.mark.parametrize("family", FORMS)
 @pytest.mark.parametrize("seed", seeds(12, 48))
-def test_both_engines_answer_the_same_and_leave_the_same_behind(family: str, seed: int) -> None:
+def test_both_engines_give_the_same_replies_and_state(family: str, seed: int) -> None:
     rng = random.Random(seed)
     clients = [PythonClient(), EngineClient()]
     for client in clients:
-        # What is told to others, too.
+        # Also compare the change journals.
         if seed % 3:
             client.keyspace.start_journals(lambda _: None)
             client.keyspace.alone = seed % 3 == 1
@@ -157,7 +158,7 @@ def test_both_engines_answer_the_same_and_leave_the_same_behind(family: str, see
         expected, got = (client.run(*words) for client in clients)
         assert got == expected, words
         if rng.random() < 0.02:
-            # Meanwhile nothing changes in place.
+            # While a store is frozen, no value is modified in place.
             frozen = None if frozen else [client.session.store.freeze() for client in clients]
     del frozen
     python, compiled = map(everything_of, clients)
@@ -165,7 +166,7 @@ def test_both_engines_answer_the_same_and_leave_the_same_behind(family: str, see
 
 
 @pytest.mark.parametrize("family", FORMS)
-def test_what_is_told_of_a_change_makes_the_same_value_elsewhere(family: str) -> None:
+def test_replicated_deltas_reproduce_the_value(family: str) -> None:
     rng = random.Random(5)
     ours, other = EngineClient(), PythonClient()
     ours.keyspace.start_journals(lambda _: None)
@@ -194,10 +195,10 @@ def test_what_is_told_of_a_change_makes_the_same_value_elsewhere(family: str) ->
 
 @pytest.mark.parametrize("size", [60_000, 100_000])
 @pytest.mark.parametrize("command", ["lset", "linsert", "lrem"])
-def test_a_list_takes_no_more_than_its_elements_do(command: str, size: int) -> None:
+def test_list_memory_follows_its_elements(command: str, size: int) -> None:
     ours = EngineClient()
     for digit in range(10):
-        # Of the shorter ones each lies in one piece with what follows.
+        # At the smaller size, each element shares a chunk with the next one.
         ours.run("rpush", "l", b"%d" % digit * size, "next")
     before = ours.keyspace.used_bytes()
     for digit in range(10):
@@ -214,7 +215,7 @@ def test_a_list_takes_no_more_than_its_elements_do(command: str, size: int) -> N
     assert ours.keyspace.used_bytes() < (before if command == "linsert" else 0) + 100_000
 
 
-def test_a_list_of_which_little_is_left_takes_little() -> None:
+def test_list_releases_memory_after_mass_removal() -> None:
     ours = EngineClient()
     ours.run("rpush", "l", *(["gone"] * 49 + ["stays"]) * 400)
     before = ours.keyspace.used_bytes()
@@ -228,7 +229,7 @@ def test_a_list_of_which_little_is_left_takes_little() -> None:
     "words",
     ["lrem l -9223372036854775808 a", "lpos l a rank 2 count 9223372036854775807", "lpos l a rank -3 count 9223372036854775807"],
 )
-def test_numbers_of_elements_may_be_the_longest(redis_port: int, words: str, count: int) -> None:
+def test_64_bit_extreme_counts_match_redis(redis_port: int, words: str, count: int) -> None:
     redis, ours = SocketClient(redis_port), EngineClient()
     redis.run("flushall")
     for command in (["rpush", "l", *["a", "b"] * (count // 2)], words.split(), ["lrange", "l", 0, -1]):

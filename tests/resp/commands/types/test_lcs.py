@@ -1,4 +1,4 @@
-"""The longest common subsequence is the one that Redis' table gives, and takes bounded work."""
+"""LCS: same result as Redis' dynamic programming table, with bounded work."""
 
 from __future__ import annotations
 
@@ -36,13 +36,13 @@ TEXTS = st.integers(1, 4).flatmap(lambda letters: st.lists(st.integers(97, 96 + 
 
 
 @given(TEXTS, TEXTS)
-def test_the_pairs_are_those_of_the_whole_table_whichever_text_is_longer(first: bytes, second: bytes) -> None:
+def test_pairs_match_the_reference_whichever_string_is_longer(first: bytes, second: bytes) -> None:
     pairs = matched_pairs(first, second)
     assert pairs == reference(first, second)
     assert length_of(first, second) == len(pairs)
 
 
-def test_long_random_texts_give_the_pairs_of_the_whole_table() -> None:
+def test_long_random_strings_match_the_reference() -> None:
     rng = random.Random(9)
     for first_length, second_length in ((300, 120), (120, 300), (200, 200), (1, 400), (400, 1)):
         first, second = (bytes(rng.choices(b"abcdef", k=length)) for length in (first_length, second_length))
@@ -69,7 +69,7 @@ def test_a_short_text_against_a_very_long_one_does_not_hang(first: int, second: 
 
 
 @pytest.mark.parametrize(("first", "second"), [(11_585, 11_585), (1, 1 << 26), (1 << 26, 1)])
-def test_a_table_larger_than_a_value_may_be_is_refused(first: int, second: int) -> None:
+def test_table_larger_than_the_value_limit_is_refused(first: int, second: int) -> None:
     client = EngineClient()
     client.session.store.put(b"a", bytes(first))
     client.session.store.put(b"b", bytes(second))
@@ -77,7 +77,7 @@ def test_a_table_larger_than_a_value_may_be_is_refused(first: int, second: int) 
     assert client.run("lcs", "a", "b", "len") == refusal
 
 
-def test_the_largest_table_is_that_of_redis() -> None:
+def test_table_size_limit_matches_redis() -> None:
     client = EngineClient()
     client.server.value_max_bytes = 4 * 101 * 51
     client.session.store.put(b"a", bytes(100))

@@ -1,4 +1,4 @@
-"""Keys, expiry, strings and bits answer, and leave behind, what the real redis-server does, byte for byte."""
+"""Key, expiry, string and bit commands: replies and resulting state compared with redis-server."""
 
 from __future__ import annotations
 
@@ -21,14 +21,14 @@ if TYPE_CHECKING:
 
 KEYS = (b"K", b"L", b"M", b"N", b"d")
 CLOCKED = {b"ttl": 5, b"pttl": 5000, b"expiretime": 5, b"pexpiretime": 5000, b"object idletime": 5}
-"""What is told of a time that counts from or to now may differ by as much as passes between the two servers' commands."""
+"""Tolerances for replies that depend on the current time, which differs between the two servers."""
 
 NAMING_TYPES = ([b"type", b"K"], [b"object", b"encoding", b"K"], [b"object", b"ENCODING", b"K"])
 """Their replies name the type."""
 
 
 class Pair:
-    """Redis and ours, side by side."""
+    """Redis and HyperCache, side by side."""
 
     def __init__(self, port: int, resp: int) -> None:
         self.redis = SocketClient(port)
@@ -50,9 +50,9 @@ class Pair:
         return unlike(args, *self.both(*args))
 
     def all(self, commands: Sequence[list[bytes]]) -> list[tuple[list[bytes], bytes, bytes]]:
-        """Run commands, and return both replies to each.
+        """Run commands and return both replies to each.
 
-        Redis is sent all at once: to wait for one reply after another takes longer than all else.
+        The commands are pipelined to Redis, because round trips would dominate the test time.
         """
         self.redis.socket.sendall(b"".join(request(*args) for args in commands))
         expected = [self.redis.reply() for _ in commands]
@@ -60,7 +60,7 @@ class Pair:
         return [(args, reply, self.ours.run(*args)) for args, reply in zip(commands, expected, strict=True)]
 
     def after(self, preparations: Sequence[Sequence[bytes | str | int]], args: list[bytes]) -> list[str]:
-        """Return the differences in the reply to a command, and in what the keys hold behind it and when they expire."""
+        """Return the differences in a command's reply and in the resulting values and expiry times."""
         before = [
             [b"flushall"],
             *([each if isinstance(each, bytes) else str(each).encode() for each in words] for words in preparations),
@@ -83,7 +83,7 @@ def unlike(args: list[bytes], expected: bytes, got: bytes) -> list[str]:
 
 
 def normal(args: list[bytes], reply: bytes) -> bytes | list[bytes]:
-    """Return a reply without the order of keys, which is any."""
+    """Normalize a reply whose key order is arbitrary."""
     return sorted(reply.split(b"\r\n")) if args[0] in (b"keys", b"scan") else reply
 
 
@@ -149,11 +149,11 @@ def test_any_sequence_of_commands_answers_as_redis_does(redis_port: int, command
 
 
 UNLIKE = {b"keys", b"scan", b"object", *CLOCKED}
-"""Their replies are compared by themselves: they have an order of their own, or count from now."""
+"""Compared separately, because their replies have an arbitrary order or depend on the current time."""
 
 
 @pytest.mark.parametrize("seed", range(8))
-def test_a_pipeline_cut_anywhere_answers_as_redis_does(pair: Pair, seed: int) -> None:
+def test_pipeline_split_at_any_offset_matches_redis(pair: Pair, seed: int) -> None:
     rng = random.Random(seed)
     commands = rng.sample([args for args in COMMANDS if args[0] not in UNLIKE], 200)
     data = b"".join(request(*args) for args in commands)
@@ -173,7 +173,7 @@ def test_every_command_counts_hits_and_misses_as_redis_does(redis_port: int) -> 
     for state in ("missing", "integer"):
         for args in COMMANDS:
             if args[0] == b"scan":
-                # To look at a key's type Redis looks the key up; here all keys are known to be strings.
+                # Redis looks each key up to check its type, which counts as a hit.
                 continue
             pair.clear()
             for preparation in STATES[state]:
@@ -198,7 +198,7 @@ def statistics(redis: SocketClient) -> tuple[int, int]:
     return int(hits[1]), int(misses[1])
 
 
-def test_what_makes_a_value_longer_than_it_may_be_is_refused_as_redis_does(pair: Pair) -> None:
+def test_value_length_limit_matches_redis(pair: Pair) -> None:
     limit = 1 << 20
     pair.ours.server.value_max_bytes = limit
     pair.redis.run("config", "set", "proto-max-bulk-len", limit)
@@ -238,20 +238,20 @@ def test_object_freq_and_idletime_follow_the_policy_as_redis_does(pair: Pair) ->
         pair.redis.run("config", "set", "maxmemory-policy", "noeviction")
 
 
-def test_small_numbers_are_there_once_for_all_keys(pair: Pair) -> None:
+def test_refcount_of_shared_integers_matches_redis(pair: Pair) -> None:
     for value in ("0", "9999", "10000", "-1", "007", "x"):
         pair.both("set", "K", value)
         assert not pair.differences([b"object", b"refcount", b"K"]), value
 
 
-def test_randomkey_answers_a_key_that_is_there(pair: Pair) -> None:
+def test_randomkey_returns_an_existing_key(pair: Pair) -> None:
     assert not pair.differences([b"randomkey"])
     names = {b"$1\r\n%b\r\n" % name for name in (b"a", b"b", b"c")}
     pair.both("mset", "a", 1, "b", 2, "c", 3)
     assert {reply for _ in range(20) for reply in pair.both("randomkey")} <= names
 
 
-def test_a_scan_from_cursor_to_cursor_returns_every_key_once(pair: Pair) -> None:
+def test_full_scan_returns_every_key_once(pair: Pair) -> None:
     names = {b"key:%d" % number for number in range(3000)}
     pair.both("mset", *(word for name in names for word in (name, b"v")))
     for client in (pair.redis, pair.ours):
@@ -267,6 +267,6 @@ def test_a_scan_from_cursor_to_cursor_returns_every_key_once(pair: Pair) -> None
 
 
 @pytest.mark.parametrize("value", [b"1", b"x" * 44, b"x" * 45, b"01", b"", b"9223372036854775808", b"-9223372036854775808"])
-def test_a_set_value_has_the_encoding_that_redis_gives_it(pair: Pair, value: bytes) -> None:
+def test_string_encoding_matches_redis(pair: Pair, value: bytes) -> None:
     pair.both("set", "K", value)
     assert not pair.differences([b"object", b"encoding", b"K"])

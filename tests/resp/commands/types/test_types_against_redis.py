@@ -1,4 +1,4 @@
-"""The commands of every type answer, and leave behind, what the real redis-server does, byte for byte."""
+"""Commands of every data type: replies and resulting state compared with redis-server."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ STATES = [(name, state) for name, family in FAMILIES.items() for state in family
 
 
 def shown(family: Family, args: list[bytes], reply: bytes) -> bytes | list[bytes]:
-    """Return a reply as it is compared."""
+    """Normalize a reply for comparison."""
     return sorted(reply.split(b"\r\n")) if args[0].lower() in family.unordered else reply
 
 

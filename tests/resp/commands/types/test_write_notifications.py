@@ -1,4 +1,4 @@
-"""Every change reaches the store in a way that replication hears of, and nothing else does."""
+"""Change journal: every write is recorded for replication, and nothing else is."""
 
 from __future__ import annotations
 
@@ -69,7 +69,7 @@ def test_a_write_is_journalled_as_a_whole_record(client: EngineClient, command: 
     "command",
     ["expire n 10", "pexpire n 10", f"expireat n {LATER}", f"pexpireat n {LATER}", "getex n ex 10", "persist e", "getex e persist"],
 )
-def test_a_mere_change_of_the_deadline_is_journalled_as_following_the_record(client: EngineClient, command: str) -> None:
+def test_ttl_only_change_is_journalled_with_the_records_stamp(client: EngineClient, command: str) -> None:
     key = command.split()[1].encode()
     store = client.keyspace.by_index(0)
     assert store is not None
@@ -134,7 +134,7 @@ def test_a_mere_change_of_the_deadline_is_journalled_as_following_the_record(cli
         "mset n",
     ],
 )
-def test_what_changes_nothing_is_not_journalled(client: EngineClient, command: str) -> None:
+def test_reads_and_no_op_writes_are_not_journalled(client: EngineClient, command: str) -> None:
     client.run(*(word.strip("'") for word in command.split()))
     assert changed(client) == {}
     assert not client.failures
@@ -201,6 +201,6 @@ def test_flushes_empty_the_selected_store_or_all(client: EngineClient) -> None:
         ("keys", "[" * 70_000),
     ],
 )
-def test_no_argument_of_thousands_of_digits_brings_a_command_down(client: EngineClient, args: tuple[str | int, ...]) -> None:
+def test_very_long_numeric_arguments_do_not_crash_commands(client: EngineClient, args: tuple[str | int, ...]) -> None:
     client.run(*args)
     assert not client.failures

@@ -1,4 +1,4 @@
-"""Commands on a key that holds another type than theirs, and those that ask of the type."""
+"""Generic commands and WRONGTYPE errors on keys of a custom type."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ WRONG_TYPE = b"-WRONGTYPE Operation against a key holding the wrong kind of valu
 
 
 def holding(client: EngineClient, key: bytes, most: int = 3, count: int = 1) -> Counter:
-    """Have a key hold a counter."""
+    """Store a counter under `key`."""
     counter = Counter(most, count)
     client.session.store.put(key, counter)  # type: ignore[arg-type]
     # So that GET runs as any other command does.
@@ -21,7 +21,7 @@ def holding(client: EngineClient, key: bytes, most: int = 3, count: int = 1) -> 
     return counter
 
 
-def test_its_type_says_what_it_is_called_how_it_is_encoded_and_what_it_takes() -> None:
+def test_custom_type_reports_its_name_encoding_and_size() -> None:
     client = EngineClient()
     holding(client, b"K")
     assert client.run("type", "K") == b"+counter\r\n"
@@ -29,7 +29,7 @@ def test_its_type_says_what_it_is_called_how_it_is_encoded_and_what_it_takes() -
     assert 100 < int(client.run("memory", "usage", "K")[1:]) < 200
 
 
-def test_a_copy_is_a_value_of_its_own_and_a_rename_keeps_the_value() -> None:
+def test_copy_is_independent_and_rename_keeps_the_value() -> None:
     client = EngineClient()
     counter = holding(client, b"K")
     assert client.run("copy", "K", "L") == b":1\r\n"
@@ -60,7 +60,7 @@ def test_scan_returns_the_keys_of_a_type(nodes: int) -> None:
     assert scanned("type", "list") == 0
 
 
-def test_a_near_cache_is_told_so_too() -> None:
+def test_near_cache_get_returns_wrongtype() -> None:
     client = EngineClient()
     client.server.table = client.server.table.extended([near_get])
     client.connect()
