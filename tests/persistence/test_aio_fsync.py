@@ -25,7 +25,7 @@ def sync() -> Iterator[KernelSync]:
     sync.close()
 
 
-def test_each_sync_of_a_file_ends_and_its_eventfd_tells(sync: KernelSync, tmp_path: Path) -> None:
+def test_each_sync_completes_and_signals_the_eventfd(sync: KernelSync, tmp_path: Path) -> None:
     descriptor = os.open(tmp_path / "log", os.O_WRONLY | os.O_CREAT)
     for number in range(20):
         os.pwrite(descriptor, b"x", number)
@@ -36,7 +36,7 @@ def test_each_sync_of_a_file_ends_and_its_eventfd_tells(sync: KernelSync, tmp_pa
     os.close(descriptor)
 
 
-def test_the_end_can_be_waited_for(sync: KernelSync, tmp_path: Path) -> None:
+def test_end_blocks_until_the_sync_completes(sync: KernelSync, tmp_path: Path) -> None:
     descriptor = os.open(tmp_path / "log", os.O_WRONLY | os.O_CREAT)
     os.write(descriptor, bytes(1 << 20))
     sync.start(descriptor)
@@ -45,7 +45,7 @@ def test_the_end_can_be_waited_for(sync: KernelSync, tmp_path: Path) -> None:
     os.close(descriptor)
 
 
-def test_what_cannot_be_synced_is_refused(sync: KernelSync) -> None:
+def test_unsyncable_descriptor_is_rejected(sync: KernelSync) -> None:
     reading, writing = os.pipe()
     for descriptor in (writing, 1 << 20):
         with pytest.raises(OSError) as refusal:
@@ -55,7 +55,7 @@ def test_what_cannot_be_synced_is_refused(sync: KernelSync) -> None:
     os.close(writing)
 
 
-def test_a_machine_whose_numbers_are_not_known_has_none(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unknown_architecture_is_unsupported(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(platform, "machine", lambda: "vax")
     with pytest.raises(OSError, match="not implemented"):
         KernelSync()

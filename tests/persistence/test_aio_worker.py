@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
 
 class Loop:
-    """A reactor that keeps what comes from threads, and what is put off, until it is asked to go on."""
+    """Fake reactor that queues thread callbacks and delayed calls until `turn` runs them."""
 
     def __init__(self) -> None:
         self.calls: list[tuple[Callable[..., Any], tuple[Any, ...]]] = []
@@ -53,7 +53,7 @@ class Loop:
 
 
 class HeldSync:
-    """A kernel whose sync ends when a test says so."""
+    """Fake kernel sync that the test completes explicitly."""
 
     def __init__(self) -> None:
         self.eventfd = os.eventfd(0)
@@ -77,7 +77,7 @@ class HeldSync:
 
 
 class Node:
-    """A journal, its kernel, its log, and what is heard of it."""
+    """Journal with a fake kernel, a Raft log, and a record of completed jobs."""
 
     def __init__(self, directory: Path) -> None:
         self.loop = Loop()
@@ -97,7 +97,7 @@ class Node:
         self.journal.run(work, lambda _, fault: self.heard.append((name, fault)))
 
     def hear(self, count: int) -> list[str]:
-        """Return the names of what was heard, once it is so much; the thread is waited for."""
+        """Wait for ``count`` jobs to complete and return their names."""
         waiting = threading.Event()
         for _ in range(1000):
             self.loop.turn()
@@ -114,7 +114,7 @@ def node(tmp_path: Path) -> Iterator[Node]:
     node.journal.stop()
 
 
-def test_what_is_small_is_written_at_once_and_told_of_when_it_is_synced(node: Node) -> None:
+def test_small_write_is_appended_immediately_and_completes_after_the_sync(node: Node) -> None:
     node.write("first")
     assert node.sync.started
     node.loop.turn()
@@ -124,7 +124,7 @@ def test_what_is_small_is_written_at_once_and_told_of_when_it_is_synced(node: No
     assert [each.data for each in reopen(node.disk)[1].entries] == [b"x" * 10]
 
 
-def test_what_comes_while_the_kernel_syncs_waits_for_that(node: Node) -> None:
+def test_jobs_wait_for_a_running_kernel_sync(node: Node) -> None:
     node.write("first")
     node.run("second", lambda: node.heard.append(("work", None)))
     node.write("third")
@@ -135,7 +135,7 @@ def test_what_comes_while_the_kernel_syncs_waits_for_that(node: Node) -> None:
     assert node.hear(4) == ["first", "work", "second", "third"] or node.hear(4) == ["work", "first", "second", "third"]
 
 
-def test_a_write_behind_work_of_the_thread_waits_for_that(node: Node) -> None:
+def test_write_waits_for_earlier_thread_work(node: Node) -> None:
     go = threading.Event()
     node.run("first", lambda: go.wait(10))
     node.write("second")
@@ -146,13 +146,13 @@ def test_a_write_behind_work_of_the_thread_waits_for_that(node: Node) -> None:
     assert node.sync.started
 
 
-def test_what_is_not_small_goes_to_the_thread(node: Node) -> None:
+def test_large_write_goes_to_the_thread(node: Node) -> None:
     node.write("large", 1 << 20)
     assert not node.sync.started
     assert node.hear(1) == ["large"]
 
 
-def test_a_sync_that_fails_is_told_and_nothing_is_written_any_more(node: Node) -> None:
+def test_failed_sync_is_reported_and_fails_later_writes(node: Node) -> None:
     node.sync.error = OSError(errno.EIO, "on purpose")
     node.write("first")
     node.journal.doRead()
@@ -164,7 +164,7 @@ def test_a_sync_that_fails_is_told_and_nothing_is_written_any_more(node: Node) -
     assert isinstance(node.heard[1][1], StorageError)
 
 
-def test_a_kernel_that_refuses_is_asked_once_and_the_thread_syncs(node: Node) -> None:
+def test_kernel_refusal_falls_back_to_the_thread_permanently(node: Node) -> None:
     node.sync.refusal = OSError(errno.EINVAL, "on purpose")
     node.write("first")
     assert node.hear(1) == ["first"]
@@ -175,7 +175,7 @@ def test_a_kernel_that_refuses_is_asked_once_and_the_thread_syncs(node: Node) ->
     assert all(fault is None for _, fault in node.heard)
 
 
-def test_one_that_fails_to_listen_does_not_deafen_the_next(node: Node) -> None:
+def test_failing_callback_does_not_block_the_next(node: Node) -> None:
     def fail(*_: object) -> None:
         raise RuntimeError("on purpose")
 
@@ -185,7 +185,7 @@ def test_one_that_fails_to_listen_does_not_deafen_the_next(node: Node) -> None:
     assert node.hear(1) == ["next"]
 
 
-def test_what_waits_for_the_kernel_is_bounded(node: Node) -> None:
+def test_job_queue_is_limited(node: Node) -> None:
     node.write("first")
     for _ in range(RAFT_JOURNAL_JOBS_MAX_COUNT):
         node.run("more")
@@ -193,7 +193,7 @@ def test_what_waits_for_the_kernel_is_bounded(node: Node) -> None:
         node.run("too many")
 
 
-def test_stopping_waits_for_the_sync_and_tells_nobody(tmp_path: Path) -> None:
+def test_stop_waits_for_the_sync_and_runs_no_callbacks(tmp_path: Path) -> None:
     node = Node(tmp_path)
     node.write("first")
     node.run("second")
@@ -206,7 +206,7 @@ def test_stopping_waits_for_the_sync_and_tells_nobody(tmp_path: Path) -> None:
         node.write("third")
 
 
-def test_a_waking_for_nothing_tells_nobody(node: Node) -> None:
+def test_spurious_wakeup_is_ignored(node: Node) -> None:
     node.journal.doRead()
     assert node.sync.ended == 0
 
@@ -220,7 +220,7 @@ def test_a_real_kernel_wakes_a_real_reactor(tmp_path: Path) -> Any:
         journal.write(storage, _readies(index), partial(_hear, heard))
         assert (yield heard) is None
     journal.stop()
-    # What the reactor had noticed already comes to nothing.
+    # An event that the reactor already polled must be harmless.
     yield task.deferLater(global_reactor, 0)
     assert len(reopen(DirectoryDisk(tmp_path))[1].entries) == 29
 
@@ -233,7 +233,7 @@ def _readies(index: int) -> list[Ready]:
     return [ready(index, entry(1, f"{index}"), state=(1, 0, 0))]
 
 
-def test_without_the_kernels_help_a_thread_does_all(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_thread_journal_is_used_without_kernel_aio(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     def refuse(_: KernelSync) -> None:
         raise OSError(errno.ENOSYS, "on purpose")
 

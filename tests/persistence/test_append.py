@@ -1,4 +1,4 @@
-"""What the loop writes itself is what `write` would have written, and leaves to `write` what would take long."""
+"""Appends on the event loop: same bytes as `write`, with slow cases left to `write`."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 
 class FailingDisk(DirectoryDisk):
-    """A directory whose files, once `error` is set, take half of what is appended and fail."""
+    """Disk whose appends write half of the data and then fail, once `error` is set."""
 
     def __init__(self, directory: Path) -> None:
         super().__init__(directory)
@@ -54,7 +54,7 @@ def content(directory: Path) -> dict[str, bytes]:
     return {path.name: path.read_bytes() for path in directory.iterdir()}
 
 
-def test_it_comes_to_the_same_as_write(tmp_path: Path) -> None:
+def test_append_produces_the_same_files_as_write(tmp_path: Path) -> None:
     appended, written = tmp_path / "appended", tmp_path / "written"
     batches = [
         [ready(1, entry(2, "a"), entry(2, "b"), state=(2, 8, 0)), ready(3, entry(2, "c"), state=(2, 8, 2))],
@@ -76,7 +76,7 @@ def test_it_comes_to_the_same_as_write(tmp_path: Path) -> None:
     assert [each.data for each in recovered.entries] == [b"a", b"B", b"C"]
 
 
-def test_what_is_large_is_left_to_write(tmp_path: Path) -> None:
+def test_large_batch_is_left_to_write(tmp_path: Path) -> None:
     storage, _ = reopen(DirectoryDisk(tmp_path), 1 << 22)
     before = content(tmp_path)
     assert storage.append(one(1, bytes(RAFT_LOOP_WRITE_MAX_BYTES + 1))) is None
@@ -95,7 +95,7 @@ def test_a_snapshot_and_its_pieces_are_left_to_write(tmp_path: Path) -> None:
     assert storage.append(one(6)) is not None
 
 
-def test_a_batch_that_a_torn_one_could_look_like_is_left_to_write(tmp_path: Path) -> None:
+def test_batch_that_could_be_mistaken_for_torn_is_left_to_write(tmp_path: Path) -> None:
     storage, _ = reopen(DirectoryDisk(tmp_path))
     before = content(tmp_path)
     assert storage.append(one(1, AMBIGUOUS)) is None
@@ -116,7 +116,7 @@ def test_the_next_segment_is_left_to_write(tmp_path: Path) -> None:
     assert len(reopen(DirectoryDisk(tmp_path), 4096)[1].entries) == index + 1
 
 
-def test_where_the_disk_has_no_descriptors_all_is_left_to_write() -> None:
+def test_disk_without_descriptors_leaves_everything_to_write() -> None:
     storage, _ = reopen(SimulatedDisk())
     assert storage.append(one(1)) is None
     storage.write(one(1))
@@ -146,7 +146,7 @@ def test_while_a_snapshot_is_saved_all_is_left_to_write(tmp_path: Path) -> None:
     assert storage.append(one(2)) is not None
 
 
-def test_on_a_full_disk_nothing_of_it_stays_and_write_says_so(tmp_path: Path) -> None:
+def test_append_on_a_full_disk_rolls_back_and_write_reports_it(tmp_path: Path) -> None:
     disk = FailingDisk(tmp_path)
     storage, _ = reopen(disk)
     storage.write(one(1))
@@ -159,7 +159,7 @@ def test_on_a_full_disk_nothing_of_it_stays_and_write_says_so(tmp_path: Path) ->
     assert [each.data for each in reopen(DirectoryDisk(tmp_path))[1].entries] == [b"x", b"now"]
 
 
-def test_a_disk_that_fails_ends_it(tmp_path: Path) -> None:
+def test_io_error_permanently_fails_the_storage(tmp_path: Path) -> None:
     disk = FailingDisk(tmp_path)
     storage, _ = reopen(disk)
     disk.error = OSError(errno.EIO, "on purpose")
@@ -170,7 +170,7 @@ def test_a_disk_that_fails_ends_it(tmp_path: Path) -> None:
         storage.append(one(1))
 
 
-def test_a_sync_that_fails_ends_it(tmp_path: Path) -> None:
+def test_failed_sync_permanently_fails_the_storage(tmp_path: Path) -> None:
     storage, _ = reopen(DirectoryDisk(tmp_path))
     assert storage.append(one(1)) is not None
     with pytest.raises(StorageError, match="on purpose"):
@@ -179,7 +179,7 @@ def test_a_sync_that_fails_ends_it(tmp_path: Path) -> None:
         storage.write(one(2))
 
 
-def test_nothing_is_appended_to_what_is_closed(tmp_path: Path) -> None:
+def test_closed_storage_rejects_appends(tmp_path: Path) -> None:
     storage, _ = reopen(DirectoryDisk(tmp_path))
     storage.close()
     with pytest.raises(StorageError, match="closed"):

@@ -17,7 +17,7 @@ def disk(tmp_path: Path) -> DirectoryDisk:
     return DirectoryDisk(tmp_path / "made" / "too")
 
 
-def test_what_is_appended_is_read(disk: DirectoryDisk) -> None:
+def test_appended_data_is_readable(disk: DirectoryDisk) -> None:
     file = disk.create("a")
     file.append(b"one")
     file.append(b"two")
@@ -30,7 +30,7 @@ def test_what_is_appended_is_read(disk: DirectoryDisk) -> None:
     file.close()
 
 
-def test_what_is_reserved_reads_as_zeros_until_it_is_appended(disk: DirectoryDisk) -> None:
+def test_preallocated_space_reads_as_zeros(disk: DirectoryDisk) -> None:
     file = disk.create("a", 100)
     file.append(b"one")
     assert disk.read("a", 0, 1000).rstrip(b"\0") == b"one"
@@ -40,7 +40,7 @@ def test_what_is_reserved_reads_as_zeros_until_it_is_appended(disk: DirectoryDis
     file.close()
 
 
-def test_a_file_is_continued_at_its_end_and_where_it_was_cut(disk: DirectoryDisk) -> None:
+def test_appends_continue_at_the_end_after_reopen_or_truncate(disk: DirectoryDisk) -> None:
     disk.create("a").close()
     file = disk.open("a")
     file.append(b"one")
@@ -65,7 +65,7 @@ def test_creating_empties_and_replacing_replaces(disk: DirectoryDisk) -> None:
     assert disk.names() == []
 
 
-def test_subdirectories_are_no_files(disk: DirectoryDisk, tmp_path: Path) -> None:
+def test_subdirectories_are_not_listed(disk: DirectoryDisk, tmp_path: Path) -> None:
     (tmp_path / "made" / "too" / "lost+found").mkdir()
     assert disk.names() == []
 
@@ -76,7 +76,7 @@ def test_a_missing_file_is_an_error(disk: DirectoryDisk, call: str) -> None:
         getattr(disk, call)("missing")
 
 
-def test_a_short_write_is_gone_on_with(disk: DirectoryDisk, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_short_write_is_continued(disk: DirectoryDisk, monkeypatch: pytest.MonkeyPatch) -> None:
     pwrite = os.pwrite
     monkeypatch.setattr(os, "pwrite", lambda descriptor, data, at: pwrite(descriptor, bytes(data)[:7], at))
     file = disk.create("a")
@@ -85,7 +85,7 @@ def test_a_short_write_is_gone_on_with(disk: DirectoryDisk, monkeypatch: pytest.
     file.close()
 
 
-def test_a_short_read_is_gone_on_with(disk: DirectoryDisk, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_short_read_is_continued(disk: DirectoryDisk, monkeypatch: pytest.MonkeyPatch) -> None:
     file = disk.create("a")
     file.append(b"0123456789" * 3)
     pread = os.pread
@@ -95,7 +95,7 @@ def test_a_short_read_is_gone_on_with(disk: DirectoryDisk, monkeypatch: pytest.M
     file.close()
 
 
-def test_where_no_room_can_be_reserved_the_length_is_had_all_the_same(disk: DirectoryDisk, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_file_is_extended_if_preallocation_is_unsupported(disk: DirectoryDisk, monkeypatch: pytest.MonkeyPatch) -> None:
     def refuse(*_: int) -> None:
         raise OSError(errno.EOPNOTSUPP, os.strerror(errno.EOPNOTSUPP))
 
@@ -106,7 +106,7 @@ def test_where_no_room_can_be_reserved_the_length_is_had_all_the_same(disk: Dire
     file.close()
 
 
-def test_what_is_withdrawn_reads_as_zeros_and_the_file_stays_as_long_as_it_was_made(disk: DirectoryDisk) -> None:
+def test_withdrawn_data_reads_as_zeros_and_the_preallocated_size_remains(disk: DirectoryDisk) -> None:
     file = disk.create("a", 8)
     file.append(b"abc")
     file.append(b"defghijkl")
@@ -117,7 +117,7 @@ def test_what_is_withdrawn_reads_as_zeros_and_the_file_stays_as_long_as_it_was_m
     file.close()
 
 
-def test_what_the_system_denies_is_told_from_what_the_disk_cannot(disk: DirectoryDisk, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_os_denials_are_distinguished_from_disk_errors(disk: DirectoryDisk, monkeypatch: pytest.MonkeyPatch) -> None:
     disk.create("a").close()
     opened = os.open
     for number, kind in ((errno.EMFILE, DeniedError), (errno.EROFS, DeniedError), (errno.EIO, OSError), (errno.ENOSPC, OSError)):
@@ -130,7 +130,7 @@ def test_what_the_system_denies_is_told_from_what_the_disk_cannot(disk: Director
             with pytest.raises(OSError, match=os.strerror(number)) as raised:
                 call()
             assert type(raised.value) is kind
-        # What was renamed before can be made durable all the same.
+        # Syncing the directory still works, so earlier renames can become durable.
         disk.sync()
         monkeypatch.setattr(os, "open", opened)
     with pytest.raises(FileNotFoundError):

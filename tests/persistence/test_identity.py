@@ -36,7 +36,7 @@ def test_an_identity_is_made_once_and_each_start_has_a_higher_boot_number(tmp_pa
         again.close()
 
 
-def test_the_boot_number_is_on_disk_before_the_start_goes_on(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_boot_number_is_durable_before_startup_continues(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     synced: list[int] = []
     real = os.fsync
 
@@ -46,7 +46,7 @@ def test_the_boot_number_is_on_disk_before_the_start_goes_on(tmp_path: Path, mon
 
     monkeypatch.setattr(os, "fsync", noted)
     open_identity(tmp_path).close()
-    # The copy, the file, then the directory that names them.
+    # One fsync each for the copy, the file and their directory.
     assert len(synced) == 3
 
 
@@ -66,7 +66,7 @@ def test_two_processes_cannot_share_a_data_directory(tmp_path: Path) -> None:
     open_identity(tmp_path).close()
 
 
-def test_a_copy_beside_its_original_is_known_until_that_one_ends(tmp_path: Path, log_lines: list[str]) -> None:
+def test_copied_data_directory_is_detected_while_the_original_runs(tmp_path: Path, log_lines: list[str]) -> None:
     first, copy, new = tmp_path / "first", tmp_path / "copy", tmp_path / "new"
     original = open_identity(first)
     for place in (copy, new):
@@ -77,7 +77,7 @@ def test_a_copy_beside_its_original_is_known_until_that_one_ends(tmp_path: Path,
         "READONLY another process runs as this node: writes here would not be replicated",
     )
     assert [line for line in log_lines if f"another process runs as node {original.node_id} (known from this machine)" in line]
-    # Without its identity it is a node of its own.
+    # Without the identity files, the copy is a new node.
     for name in (FILE_NAME, "identity.copy"):
         (new / name).unlink()
     other = open_identity(new)
@@ -100,7 +100,7 @@ def test_a_copy_beside_its_original_is_known_until_that_one_ends(tmp_path: Path,
         b'{"node_id": 1}',
     ],
 )
-def test_a_damaged_identity_is_refused_by_name_and_left_alone(tmp_path: Path, content: bytes) -> None:
+def test_damaged_identity_is_rejected_by_name_and_left_unchanged(tmp_path: Path, content: bytes) -> None:
     path = tmp_path / FILE_NAME
     path.write_bytes(content)
     for _ in range(2):
@@ -109,7 +109,7 @@ def test_a_damaged_identity_is_refused_by_name_and_left_alone(tmp_path: Path, co
     assert path.read_bytes() == content
 
 
-def test_a_full_disk_is_told_and_leaves_the_old_identity_whole(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_full_disk_is_reported_and_keeps_the_old_identity(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     open_identity(tmp_path).close()
     before = (tmp_path / FILE_NAME).read_bytes()
 
@@ -126,14 +126,14 @@ def test_a_full_disk_is_told_and_leaves_the_old_identity_whole(tmp_path: Path, m
     again.close()
 
 
-def test_a_data_directory_that_is_a_file_is_told(tmp_path: Path) -> None:
+def test_data_directory_that_is_a_file_is_rejected(tmp_path: Path) -> None:
     path = tmp_path / "file"
     path.write_bytes(b"")
     with pytest.raises(ConfigurationError, match="cannot be used"):
         open_identity(path)
 
 
-def test_a_node_gets_the_id_that_it_is_set_up_for_and_keeps_it(tmp_path: Path) -> None:
+def test_configured_node_id_is_used_and_persisted(tmp_path: Path) -> None:
     made = Identity(tmp_path, random.Random(1), node_id=77, expected_cluster=5)
     assert (made.node_id, made.cluster_id, made.expected_cluster) == (77, 0, 5)
     made.adopt_cluster(5)
@@ -151,7 +151,7 @@ def test_a_node_gets_the_id_that_it_is_set_up_for_and_keeps_it(tmp_path: Path) -
         ({"node_id": 1 << 64}, r"node\.id = \d+ is not a valid id"),
     ],
 )
-def test_an_id_that_the_data_directory_contradicts_is_refused_and_the_directory_let_go(
+def test_id_that_conflicts_with_the_data_directory_is_rejected_and_the_lock_released(
     tmp_path: Path, options: dict[str, int], complaint: str
 ) -> None:
     made = Identity(tmp_path, random.Random(1), node_id=77)
@@ -162,7 +162,7 @@ def test_an_id_that_the_data_directory_contradicts_is_refused_and_the_directory_
     open_identity(tmp_path).close()
 
 
-def test_a_damaged_identity_is_taken_from_its_copy_and_said(tmp_path: Path, log_lines: list[str]) -> None:
+def test_damaged_identity_is_restored_from_its_copy_and_logged(tmp_path: Path, log_lines: list[str]) -> None:
     first = open_identity(tmp_path)
     first.adopt_cluster(5)
     first.close()
@@ -177,12 +177,12 @@ def test_a_damaged_identity_is_taken_from_its_copy_and_said(tmp_path: Path, log_
 
 
 def kept_log(tmp_path: Path) -> None:
-    """Have a node's log be there, as a version left it that made no copies."""
+    """Create a Raft log as left by a version that wrote no identity copy."""
     open_raft_storage(DirectoryDisk(tmp_path / "raft"), 5, 77)[0].close()
 
 
 @pytest.mark.parametrize("content", [None, b""])
-def test_an_identity_that_is_lost_is_told_anew_where_its_data_is_there(tmp_path: Path, content: bytes | None) -> None:
+def test_lost_identity_error_explains_how_to_restore_it_from_existing_data(tmp_path: Path, content: bytes | None) -> None:
     kept_log(tmp_path)
     path = tmp_path / FILE_NAME
     if content is not None:
@@ -198,7 +198,7 @@ def test_an_identity_that_is_lost_is_told_anew_where_its_data_is_there(tmp_path:
         open_identity(tmp_path)
 
 
-def test_a_start_of_a_version_that_made_no_copy_is_noticed(tmp_path: Path) -> None:
+def test_boot_of_a_version_without_identity_copies_is_detected(tmp_path: Path) -> None:
     first = open_identity(tmp_path)
     assert first.manifests_count
     first.close()

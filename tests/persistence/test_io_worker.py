@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 
 class Loop:
-    """A reactor that keeps what comes from threads until it is asked to go on."""
+    """Fake reactor that queues thread callbacks until `turn` runs them."""
 
     def __init__(self) -> None:
         self.woken: list[tuple[Callable[..., Any], tuple[Any, ...]]] = []
@@ -44,17 +44,17 @@ def journal(loop: Loop) -> Iterator[JournalThread]:
 
 
 def finish(journal: JournalThread) -> None:
-    """Wait until all that was handed in is done."""
+    """Wait until all submitted jobs are done."""
     done = threading.Event()
     journal.run(done.set, lambda *_: None)
-    # The one behind it: what it waits for is then told of, too.
+    # The second job below guarantees that the first one's completion has been posted too.
     assert done.wait(10)
     behind = threading.Event()
     journal.run(behind.set, lambda *_: None)
     assert behind.wait(10)
 
 
-def test_work_is_done_in_order_in_another_thread_and_told_of_on_the_loop(journal: JournalThread, loop: Loop) -> None:
+def test_jobs_run_in_order_in_a_thread_and_complete_on_the_loop(journal: JournalThread, loop: Loop) -> None:
     worked: list[int] = []
     told: list[tuple[int, int]] = []
     here = threading.get_ident()
@@ -76,14 +76,14 @@ def test_work_is_done_in_order_in_another_thread_and_told_of_on_the_loop(journal
     assert told == [(number, number * 2) for number in range(50)]
 
 
-def test_jobs_that_are_done_together_share_one_waking(journal: JournalThread, loop: Loop) -> None:
+def test_jobs_that_finish_together_share_one_wakeup(journal: JournalThread, loop: Loop) -> None:
     for _ in range(50):
         journal.run(lambda: None, lambda *_: None)
     finish(journal)
     assert len(loop.woken) == 1
 
 
-def test_what_work_raises_is_handed_over(journal: JournalThread, loop: Loop) -> None:
+def test_job_exception_is_passed_to_its_callback(journal: JournalThread, loop: Loop) -> None:
     told: list[tuple[Any, BaseException | None]] = []
     failed = OSError("on purpose")
 
@@ -97,7 +97,7 @@ def test_what_work_raises_is_handed_over(journal: JournalThread, loop: Loop) -> 
     assert told == [(None, failed), ("on", None)]
 
 
-def test_one_that_fails_to_listen_does_not_deafen_the_next(journal: JournalThread, loop: Loop) -> None:
+def test_failing_callback_does_not_block_the_next(journal: JournalThread, loop: Loop) -> None:
     told: list[int] = []
 
     def fail(*_: object) -> None:
@@ -110,7 +110,7 @@ def test_one_that_fails_to_listen_does_not_deafen_the_next(journal: JournalThrea
     assert told == [1]
 
 
-def test_what_waits_is_bounded(journal: JournalThread, loop: Loop) -> None:
+def test_job_queue_is_limited(journal: JournalThread, loop: Loop) -> None:
     go = threading.Event()
     journal.run(lambda: go.wait(10), lambda *_: None)
     for _ in range(RAFT_JOURNAL_JOBS_MAX_COUNT - 1):
@@ -120,7 +120,7 @@ def test_what_waits_is_bounded(journal: JournalThread, loop: Loop) -> None:
     go.set()
 
 
-def test_stopping_waits_for_what_is_being_done_and_for_nothing_more(loop: Loop) -> None:
+def test_stop_waits_only_for_the_running_job(loop: Loop) -> None:
     journal = JournalThread(loop)  # type: ignore[arg-type]
     begun, go = threading.Event(), threading.Event()
     worked: list[str] = []
@@ -144,7 +144,7 @@ def test_stopping_waits_for_what_is_being_done_and_for_nothing_more(loop: Loop) 
 
 
 @pytest_twisted.inlineCallbacks
-def test_it_wakes_a_real_reactor() -> Any:
+def test_journal_thread_wakes_a_real_reactor() -> Any:
     journal = JournalThread(global_reactor)  # type: ignore[arg-type]
     heard: Deferred[int] = Deferred()
     journal.run(lambda: 5, lambda result, fault: heard.callback(result))

@@ -1,4 +1,4 @@
-"""What is gone, emptied or cut short of what a node has kept is refused by its name; what a crash leaves is not."""
+"""Manifests: missing, emptied or truncated data files are rejected by name, while crash remnants are accepted."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ def filled(*settings: str, saved: bool = False, stopped: bool = False) -> StoreN
 @pytest.mark.parametrize("harm", HARM)
 @pytest.mark.parametrize("stopped", [False, True])
 @pytest.mark.parametrize("saved", [False, True])
-def test_any_file_of_the_stores_that_is_gone_emptied_or_short_is_refused_by_name(
+def test_missing_empty_or_truncated_store_file_is_rejected_by_name(
     harm: Callable[[SimulatedDisk, str], None], stopped: bool, saved: bool
 ) -> None:
     node = filled(*LOG, saved=saved, stopped=stopped)
@@ -67,7 +67,7 @@ def test_any_file_of_the_stores_that_is_gone_emptied_or_short_is_refused_by_name
     assert node.again(*LOG, disk=disk).held() == node.held()
 
 
-def test_a_snapshot_that_is_gone_is_refused_by_name() -> None:
+def test_missing_snapshot_is_rejected_by_name() -> None:
     node = filled(*SNAPSHOT, stopped=False)
     assert node.save() is None
     (name,) = snapshot_files(node.disk)
@@ -77,7 +77,7 @@ def test_a_snapshot_that_is_gone_is_refused_by_name() -> None:
         node.again(*SNAPSHOT, disk=disk)
 
 
-def test_without_its_manifest_a_node_goes_on_with_what_is_left_and_is_not_complete() -> None:
+def test_without_a_manifest_the_remaining_data_loads_as_incomplete() -> None:
     node = filled(*LOG)
     disk = copied(node.disk)
     disk.remove(log_files(disk)[-1])
@@ -89,7 +89,7 @@ def test_without_its_manifest_a_node_goes_on_with_what_is_left_and_is_not_comple
     assert not again.kept.complete
 
 
-def test_a_change_of_the_mode_is_no_loss() -> None:
+def test_changing_the_mode_loses_no_data() -> None:
     node = StoreNode(SimulatedDisk(), *LOG)
     for boot, settings in enumerate((SNAPSHOT, LOG, LOG, SNAPSHOT, SNAPSHOT, LOG), 2):
         for number in range(3):
@@ -102,7 +102,7 @@ def test_a_change_of_the_mode_is_no_loss() -> None:
         node = again
 
 
-def test_a_manifest_of_which_an_older_version_knew_nothing_counts_for_nothing() -> None:
+def test_manifest_is_discarded_after_an_older_version_ran() -> None:
     disk = SimulatedDisk()
     Manifest(disk, "stores.json").keep(log={"log-0000000001.hc": 4096})
     assert not Manifest(disk, "stores.json").is_empty
@@ -117,7 +117,7 @@ def test_a_manifest_that_cannot_be_read_is_refused_by_name() -> None:
         Manifest(disk, "stores.json")
 
 
-def test_where_it_cannot_be_written_it_says_what_it_said() -> None:
+def test_failed_manifest_update_keeps_the_old_contents() -> None:
     disk = SimulatedDisk()
     manifest = Manifest(disk, "stores.json")
     assert manifest.keep(log={"log-0000000001.hc": 10})
@@ -133,7 +133,7 @@ def test_where_it_cannot_be_written_it_says_what_it_said() -> None:
         manifest.keep(log={"log-0000000002.hc": 10})
 
 
-def test_what_a_crash_left_is_not_put_right_where_that_cannot_be_written_down() -> None:
+def test_crash_repair_fails_safely_on_a_full_disk() -> None:
     node = filled(*LOG)
     disk = copied(node.disk)
     disk.full = True
@@ -164,7 +164,7 @@ def written(*, founded: bool = True, stopped: bool = False) -> SimulatedDisk:
 
 @pytest.mark.parametrize("harm", HARM)
 @pytest.mark.parametrize("stopped", [False, True])
-def test_the_last_file_of_the_raft_log_that_is_gone_emptied_or_short_is_refused_by_name(
+def test_missing_empty_or_truncated_last_raft_segment_is_rejected_by_name(
     harm: Callable[[SimulatedDisk, str], None], stopped: bool
 ) -> None:
     disk = written(stopped=stopped)
@@ -174,7 +174,7 @@ def test_the_last_file_of_the_raft_log_that_is_gone_emptied_or_short_is_refused_
         reopen(disk)
 
 
-def test_after_a_restart_the_last_file_is_watched_as_before() -> None:
+def test_last_segment_is_still_checked_after_a_restart() -> None:
     disk = copied(written())
     storage, recovered = reopen(disk)
     assert len(recovered.entries) == 9
@@ -184,14 +184,14 @@ def test_after_a_restart_the_last_file_is_watched_as_before() -> None:
         reopen(disk)
 
 
-def test_the_first_configuration_of_a_group_that_is_gone_is_refused_by_name() -> None:
+def test_missing_initial_configuration_is_rejected_by_name() -> None:
     disk = written()
     disk.remove("snapshot-0-0.hc")
     with pytest.raises(LogDamagedError, match=r"snapshot-0-0\.hc"):
         reopen(disk)
 
 
-def test_a_node_that_joined_needs_none_and_what_a_newer_snapshot_replaced_is_not_missed() -> None:
+def test_joined_node_needs_no_initial_or_superseded_snapshot() -> None:
     disk = written(founded=False)
     storage, _ = reopen(disk)
     storage.save_snapshot(SnapshotMeta(5, 1, MEMBERS), [b"state"])
@@ -201,7 +201,7 @@ def test_a_node_that_joined_needs_none_and_what_a_newer_snapshot_replaced_is_not
     assert reopen(copied(disk))[1].snapshot.index == 9
 
 
-def test_where_the_system_denies_the_next_file_the_raft_log_goes_on_in_the_present_one(log_lines: list[str]) -> None:
+def test_raft_log_continues_in_the_current_segment_if_a_new_file_is_denied(log_lines: list[str]) -> None:
     disk = SimulatedDisk()
     storage, _ = reopen(disk)
     storage.found(MEMBERS)
@@ -211,7 +211,7 @@ def test_where_the_system_denies_the_next_file_the_raft_log_goes_on_in_the_prese
     assert log_files(disk) == ["log-0000000001.hc"]
     assert storage.denied == "simulated/log-0000000002.hc cannot be made: Too many open files"
     assert len([line for line in log_lines if storage.denied in line]) == 1
-    # A snapshot waits, and a follower asks again for a piece of one.
+    # Saving a snapshot is deferred, and a follower must request its chunk again.
     with pytest.raises(NoFileError):
         storage.save_snapshot(SnapshotMeta(5, 1, MEMBERS), [b"state"])
     assert storage.read(0, 0, 100) is None

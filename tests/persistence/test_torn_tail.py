@@ -1,4 +1,4 @@
-"""What a crash tears is cut off; what is damaged is refused; what was acknowledged is never dropped silently."""
+"""Torn writes are truncated, corruption is rejected, and acknowledged data is never dropped silently."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def holding(data: bytes) -> SimulatedDisk:
 
 
 def log_of(*batches: list[bytes]) -> tuple[SimulatedDisk, list[Kept], list[int]]:
-    """Return a disk, what it held after each batch, and where each ended."""
+    """Return a disk, the expected state after each batch, and each batch's end offset."""
     disk = SimulatedDisk()
     storage, _ = reopen(disk, RESERVED)
     kept, ends = [Kept()], [len(content(disk).rstrip(b"\0"))]
@@ -52,14 +52,14 @@ def log_of(*batches: list[bytes]) -> tuple[SimulatedDisk, list[Kept], list[int]]
         readies = [ready(first + place, entry(2, data), state=(2, 8, 0)) for place, data in enumerate(batch)]
         storage.write(readies)
         kept.append(list(kept[-1].after(readies))[-1])
-        # An end may end with zeros, which the rest of the file is made of too.
+        # An end marker may end in zeros, like the rest of the file, so search for its start.
         last = content(disk).rfind(LogBatch(0).encode_frame()[:10])
         ends.append(last + BATCH_END_BYTES)
     return disk, kept, ends
 
 
 def refused_or_whole(data: bytes, whole: Kept) -> bool:
-    """Whether a log is refused; else all of it must be there."""
+    """Return True if the log is rejected. Otherwise assert that all of it is recovered."""
     refusal: LogDamagedError | None = None
     try:
         _, recovered = reopen(holding(data), RESERVED)
@@ -75,7 +75,7 @@ def refused_or_whole(data: bytes, whole: Kept) -> bool:
 
 
 def torn(data: bytes, before: Kept, whole: Kept) -> Kept:
-    """Return what is found of a torn log: the last batch up to an entry, and the same again after one more restart."""
+    """Recover a torn log and return its state. Assert that it is a prefix and survives another write and restart."""
     disk = holding(data)
     storage, recovered = reopen(disk, RESERVED)
     found = kept_in(recovered)
@@ -91,14 +91,14 @@ def torn(data: bytes, before: Kept, whole: Kept) -> Kept:
 BATCHES = ([b"first"], [b"second", b"third" * 9], [b"fourth", b"", b"fifth" * 4])
 
 
-def test_the_last_batch_is_cut_where_the_file_ends_within_it() -> None:
+def test_last_batch_is_truncated_if_the_file_ends_inside_it() -> None:
     disk, kept, ends = log_of(*BATCHES)
     data = content(disk)
     found = {torn(data[:size], kept[-2], kept[-1]) for size in range(ends[-2], ends[-1])}
     assert {len(one.entries) for one in found} == {3, 4, 5, 6}
 
 
-def test_the_last_batch_is_cut_where_only_zeros_follow() -> None:
+def test_last_batch_is_truncated_if_it_ends_in_zeros() -> None:
     disk, kept, ends = log_of(*BATCHES)
     data = content(disk)
     for size in range(ends[-2], ends[-1]):
@@ -106,7 +106,7 @@ def test_the_last_batch_is_cut_where_only_zeros_follow() -> None:
         torn(data[:size] + bytes(ends[-1] - size), kept[-2], kept[-1])
 
 
-def test_the_last_batch_is_cut_where_any_of_its_sectors_is_missing() -> None:
+def test_last_batch_is_truncated_if_any_sector_is_missing() -> None:
     disk, kept, ends = log_of([b"first"], [b"second" * 50, b"third" * 200, b"fourth", b"fifth" * 100, b"sixth" * 30])
     data = content(disk)
     first, last = ends[-2] // SECTOR_BYTES, (ends[-1] - 1) // SECTOR_BYTES
@@ -130,10 +130,10 @@ def test_a_flipped_bit_is_refused_or_does_no_harm() -> None:
             left = bytearray(data)
             left[place] ^= 1 << bit
             refused += refused_or_whole(bytes(left), kept[-1])
-            # Where nothing was reserved, the file ends with its last batch.
+            # Without preallocation, the file ends with its last batch.
             if ends[-2] <= place < ends[-1]:
                 refused += refused_or_whole(bytes(left[: ends[-1]]), kept[-1])
-    # Only the end of the last batch, which carries nothing, may be damaged and cut off.
+    # Only the last batch's end marker, which carries no data, may be corrupt and truncated.
     assert refused >= 8 * (ends[-1] - BATCH_END_BYTES) + 8 * (ends[-1] - BATCH_END_BYTES - ends[-2])
 
 
@@ -147,7 +147,7 @@ def test_a_flipped_bit_is_refused_also_in_a_batch_that_could_have_a_hole() -> No
 
 
 def test_a_header_whose_length_and_checksum_are_missing_is_torn() -> None:
-    # All zeros, they fit each other.
+    # A zero length and a zero checksum are consistent with each other.
     for shift in range(6, 14):
         size = log_of([b""])[2][-1]
         disk, kept, ends = log_of([bytes([1]) * (2 * SECTOR_BYTES - shift - size)], [b"torn" * 300])
@@ -158,7 +158,7 @@ def test_a_header_whose_length_and_checksum_are_missing_is_torn() -> None:
         assert found.entries == kept[-2].entries
 
 
-def test_a_hole_that_another_batch_follows_is_damage() -> None:
+def test_hole_followed_by_another_batch_is_corruption() -> None:
     disk, _, ends = log_of([b"first"], [b"hole" * 400], [b"last"])
     left = bytearray(content(disk))
     start = (ends[1] // SECTOR_BYTES + 1) * SECTOR_BYTES
@@ -168,7 +168,7 @@ def test_a_hole_that_another_batch_follows_is_damage() -> None:
     assert refused.value.offset == ends[1]
 
 
-def test_a_hole_that_a_torn_batch_follows_is_damage() -> None:
+def test_hole_followed_by_a_torn_batch_is_corruption() -> None:
     disk, _, ends = log_of([b"first"], [b"hole" * 400], [b"last"])
     left = bytearray(content(disk)[: ends[-1] - 30])
     start = (ends[1] // SECTOR_BYTES + 1) * SECTOR_BYTES
@@ -178,7 +178,7 @@ def test_a_hole_that_a_torn_batch_follows_is_damage() -> None:
     assert refused.value.offset == ends[1]
 
 
-def test_zeros_that_are_no_whole_sector_are_damage() -> None:
+def test_zeros_shorter_than_a_sector_are_corruption() -> None:
     disk, _, ends = log_of([b"first"], [b"second", b"third" * 400])
     data = content(disk)
     third = data.find(b"HCRA", data.find(b"second"))
@@ -202,31 +202,31 @@ def test_zeros_that_are_no_whole_sector_are_damage() -> None:
     ],
     ids=["gap", "term", "empty", "state", "segment", "batch"],
 )
-def test_a_sound_record_that_does_not_fit_is_damage_and_never_torn(record: Record) -> None:
+def test_valid_record_out_of_sequence_is_corruption(record: Record) -> None:
     assert_damage(record.encode_frame())
 
 
-def test_a_sound_record_with_bytes_too_many_or_too_few_is_damage() -> None:
+def test_valid_frame_with_a_wrong_payload_length_is_corruption() -> None:
     assert_damage(frame(1, LogState.TYPE, LogState(2, 8, 0).encode_payload() + b"!"))
     assert_damage(frame(1, LogState.TYPE, LogState(2, 8, 0).encode_payload()[:-1]))
 
 
 def assert_damage(record: bytes) -> None:
-    """Check that a log is refused where a frame stands at its end."""
+    """Assert that a log is rejected if ``record`` is appended to it."""
     disk, _, ends = log_of([b"first"], [b"second"])
     with pytest.raises(LogDamagedError) as refused:
         reopen(holding(content(disk)[: ends[-1]] + record), RESERVED)
     assert refused.value.offset == ends[-1]
 
 
-def test_a_torn_head_without_the_segment_before_it_is_damage() -> None:
+def test_torn_header_without_the_previous_segment_is_corruption() -> None:
     disk = SimulatedDisk()
     put(disk, segment_name(2), content(log_of()[0])[:60])
     with pytest.raises(LogDamagedError, match="the log is missing"):
         reopen(disk)
 
 
-def test_a_whole_batch_that_vanished_before_another_is_damage() -> None:
+def test_zeroed_batch_before_another_is_corruption() -> None:
     disk, _, ends = log_of([b"first"], [b"gone"], [b"last"])
     left = bytearray(content(disk))
     left[ends[1] : ends[2]] = bytes(ends[2] - ends[1])
@@ -244,7 +244,7 @@ def test_data_that_looks_like_the_end_of_a_batch_does_not_hide_a_torn_one() -> N
     torn(bytes(left), kept[-2], kept[-1])
 
 
-def test_what_a_restart_found_is_never_taken_for_torn_again() -> None:
+def test_recovered_data_is_never_treated_as_torn_later() -> None:
     disk, _, ends = log_of([b"first"], [b"second", b"third" * 200, b"last"])
     cut = ends[-2] + 700
     survivor = holding(content(disk)[:cut])
@@ -256,13 +256,13 @@ def test_what_a_restart_found_is_never_taken_for_torn_again() -> None:
         left = bytearray(data)
         left[place] ^= 0x10
         assert refused_or_whole(bytes(left), found)
-    # Nor where all of a sector is gone.
+    # The same holds if a range of bytes is zeroed.
     left = bytearray(data)
     left[ends[-2] : ends[-2] + 40] = bytes(40)
     assert refused_or_whole(bytes(left), found)
 
 
-def test_what_a_restart_found_of_a_batch_that_could_have_a_hole_is_not_taken_for_torn_either() -> None:
+def test_recovered_batch_with_zero_sectors_is_never_treated_as_torn_later() -> None:
     disk, _, ends = log_of([b"first"], [bytes(3 * SECTOR_BYTES), b"torn" * 100, b"last"])
     survivor = holding(content(disk)[: ends[-1] - 100])
     _, recovered = reopen(survivor, RESERVED)
@@ -275,7 +275,7 @@ def test_what_a_restart_found_of_a_batch_that_could_have_a_hole_is_not_taken_for
         assert refused_or_whole(bytes(left), found)
 
 
-def test_what_a_restart_cut_off_does_not_come_back() -> None:
+def test_truncated_data_does_not_reappear() -> None:
     for last in (b"torn" * 1000, b"torn" * 200):
         disk, kept, ends = log_of([b"first"], [b"second", last, b"last" * 300])
         cut = content(disk)[: ends[-1] - 400]
@@ -290,7 +290,7 @@ def test_what_a_restart_cut_off_does_not_come_back() -> None:
 
 
 @pytest.mark.parametrize("extra", [b"\0", b"x", LogBatch(0).encode_frame()], ids=["zero", "byte", "record"])
-def test_what_follows_a_whole_segment_is_damage(extra: bytes) -> None:
+def test_data_after_a_finished_segment_is_corruption(extra: bytes) -> None:
     disk = SimulatedDisk()
     storage, _ = reopen(disk, 512)
     for index in range(1, 20):
@@ -302,7 +302,7 @@ def test_what_follows_a_whole_segment_is_damage(extra: bytes) -> None:
     assert (refused.value.path, refused.value.offset) == (f"simulated/{NAME}", len(content(disk)))
 
 
-def test_a_whole_segment_that_is_cut_short_is_damage() -> None:
+def test_truncated_finished_segment_is_corruption() -> None:
     disk = SimulatedDisk()
     storage, _ = reopen(disk, 512)
     for index in range(1, 20):
@@ -314,7 +314,7 @@ def test_a_whole_segment_that_is_cut_short_is_damage() -> None:
             reopen(survivor, 512)
 
 
-def test_every_bit_of_a_snapshot_counts() -> None:
+def test_any_bit_flip_in_a_snapshot_is_detected() -> None:
     disk = SimulatedDisk()
     storage, _ = reopen(disk)
     storage.write([ready(1, entry(1, "a"), state=(1, 7, 0))])
@@ -329,5 +329,5 @@ def test_every_bit_of_a_snapshot_counts() -> None:
 
 @pytest.mark.parametrize("zeros", [0, 1, (1 << 16) - 1, 1 << 16, (1 << 16) + 1, 200_000])
 @pytest.mark.parametrize("content", [b"", b"x", b"x\0y", bytes(70_000) + b"z"], ids=["nothing", "short", "hole", "long"])
-def test_the_end_of_what_is_written_is_found_before_any_number_of_zeros(content: bytes, zeros: int) -> None:
+def test_content_end_skips_any_number_of_trailing_zeros(content: bytes, zeros: int) -> None:
     assert content_end(content + bytes(zeros)) == len(content)

@@ -1,4 +1,4 @@
-"""A proxy before nodes, in memory: what is pushed is lost, held back or put in another order as a test says."""
+"""In-memory proxy in front of nodes. Tests can lose, delay or reorder pushed invalidations."""
 
 from __future__ import annotations
 
@@ -32,11 +32,11 @@ PROXY_ID = 99
 
 
 class Back:
-    """The way from a node back to the proxy, as the node sees it.
+    """The node's side of its link to the proxy.
 
     Attributes:
-        usable, writable: as of a link.
-        change: what becomes of what is pushed: the messages that arrive.
+        usable, writable: as on a real link.
+        change: maps a pushed message to the messages that arrive.
     """
 
     node_id = PROXY_ID
@@ -53,7 +53,7 @@ class Back:
         self.change: Callable[[Invalidate], list[Invalidate]] = lambda message: [message]
 
     def carries(self, message_type: int) -> int:
-        """Return the longest payload that arrives, in bytes."""
+        """Return the maximum payload size in bytes."""
         return self.longest[message_type]
 
     def send(self, message: Any) -> None:
@@ -63,14 +63,14 @@ class Back:
             self._proxy.net.clock.callLater(LATENCY_SECONDS, self.arrive, each)
 
     def arrive(self, message: Invalidate) -> None:
-        """Have the proxy take it."""
+        """Deliver a message to the proxy."""
         if self.usable:
             self._proxy.near.take(self._wire, message)  # type: ignore[arg-type]
             self._proxy.tracked.take(self._wire, message)  # type: ignore[arg-type]
 
 
 class ProxyContext:
-    """What a node is told of where a command came from."""
+    """Context of a command that a node receives from the proxy."""
 
     member = True
     trace = None
@@ -80,10 +80,10 @@ class ProxyContext:
 
 
 class ProxyWire(Wire):
-    """The way from the proxy to a node.
+    """The proxy's link to a node.
 
     Attributes:
-        hold_requests, hold_answers: how much longer each takes on its way, in seconds.
+        hold_requests, hold_answers: extra latency in each direction, in seconds.
     """
 
     def __init__(self, proxy: Proxy, target: int) -> None:
@@ -108,14 +108,14 @@ class ProxyWire(Wire):
             super()._arrive(message, answered, timeout)
 
     def commands(self) -> list[bytes]:
-        """Return what was sent, and forget it."""
+        """Return and clear the commands sent so far."""
         sent: list[Any] = list(self.frames)
         self.frames.clear()
         return [frame.commands for frame in sent]
 
 
 def pusher_of(node: Node) -> Invalidator:
-    """Return what tells near caches of a node's changes."""
+    """Return the node's near cache invalidator, creating it if necessary."""
     if node.server.near is None:
         clock = node.net.clock
         changes = Changes(node.keyspace, clock)
@@ -126,15 +126,15 @@ def pusher_of(node: Node) -> Invalidator:
 
 
 class Proxy:
-    """A proxy with a door that takes bytes.
+    """Proxy whose clients feed it raw bytes.
 
     Args:
         net: the nodes.
-        near: memory for values near the clients, in bytes.
-        max_age: how long one is served, in seconds.
-        percentile: of hedged reads.
-        policy: where stores are read.
-        failures: behind which a node is left alone.
+        near: near cache size in bytes.
+        max_age: maximum age of a near cache entry in seconds.
+        percentile: latency percentile at which reads are hedged.
+        policy: read policy.
+        failures: number of failures that open a node's circuit breaker.
     """
 
     def __init__(
@@ -204,22 +204,22 @@ class Proxy:
         return self.net.view(PROXY_ID, gone=gone, version=version)
 
     def change(self, *, gone: Collection[int] = (), version: int) -> None:
-        """Have the proxy see another ring."""
+        """Give the proxy a new ring view."""
         before, self.ring.view = self.ring.view, self._view(gone=gone, version=version)
         self.near.ring_changed(before, self.ring.view)
 
     def link_to(self, node_id: int) -> Any:
-        """Return the way to a node."""
+        """Return the link to a node."""
         return self.wires.get(node_id)
 
     def cut(self, node_id: int) -> None:
-        """Lose the link to a node; both sides are told."""
+        """Break the link to a node and notify both sides."""
         wire = self.wires.pop(node_id)
         wire.back.usable = False
         self.near.link_down(wire)  # type: ignore[arg-type]
 
     def mend(self, node_id: int) -> None:
-        """Have a new link to a node."""
+        """Reconnect to a node."""
         self.wires[node_id] = ProxyWire(self, node_id)
         self.near.link_up(self.wires[node_id])  # type: ignore[arg-type]
         self.breakers.succeeded(node_id)

@@ -1,4 +1,4 @@
-"""Commands that any cache node can run find one, and are never run by two."""
+"""Commands that any cache node can run are sent to one node, and writes never run twice."""
 
 from __future__ import annotations
 
@@ -20,10 +20,10 @@ from tests.routing.routes import LATENCY_SECONDS, Net
 
 
 class Answering:
-    """A link whose other end answers as a test says.
+    """Fake link with scripted responses.
 
     Attributes:
-        answers: what each request is answered, by turns; the last one for ever.
+        answers: responses in order; the last one repeats.
     """
 
     def __init__(self, clock: Any, *answers: Any) -> None:
@@ -40,14 +40,14 @@ class Answering:
 
 
 def raft_proxy() -> tuple[Net, Proxy]:
-    """Return nodes, and a proxy whose default store is one of level raft."""
+    """Return nodes and a proxy whose default store has level raft."""
     net = Net(3)
     proxy = Proxy(net)
     proxy.keyspace.stores["default"].level = "raft"
     return net, proxy
 
 
-def test_a_run_on_a_store_of_level_raft_goes_to_one_node_whatever_its_keys_are() -> None:
+def test_batch_on_a_raft_store_goes_to_one_node_regardless_of_keys() -> None:
     net, proxy = raft_proxy()
     links = {node: Answering(net.clock, OK + integer(2), integer(9), OK + integer(3), integer(9)) for node in net.nodes}
     proxy.wires = links  # type: ignore[assignment]
@@ -58,7 +58,7 @@ def test_a_run_on_a_store_of_level_raft_goes_to_one_node_whatever_its_keys_are()
     assert [link.asked for link in links.values()] == [[run, whole] * 2, [], []]
 
 
-def test_the_next_node_is_asked_where_one_has_no_link_or_takes_nothing() -> None:
+def test_next_node_is_tried_if_one_is_unreachable_or_refuses() -> None:
     net, proxy = raft_proxy()
     refusing = Answering(net.clock, GenericError(ErrorCode.NOT_LEADER, 0, "not now"))
     working = Answering(net.clock, OK)
@@ -67,7 +67,7 @@ def test_the_next_node_is_asked_where_one_has_no_link_or_takes_nothing() -> None
     assert (len(refusing.asked), len(working.asked)) == (1, 1)
 
 
-def test_a_write_of_which_nothing_is_heard_is_sent_to_nobody_else_and_a_read_is() -> None:
+def test_unanswered_read_is_retried_elsewhere_but_a_write_is_not() -> None:
     net, proxy = raft_proxy()
     silent = Answering(net.clock, LinkLostError("gone"))
     working = Answering(net.clock, bulk(b"x"))
@@ -79,7 +79,7 @@ def test_a_write_of_which_nothing_is_heard_is_sent_to_nobody_else_and_a_read_is(
     assert (len(silent.asked), len(working.asked)) == (2, 1)
 
 
-def test_commands_fail_in_time_where_no_node_can_be_reached() -> None:
+def test_commands_time_out_if_no_node_is_reachable() -> None:
     net, proxy = raft_proxy()
     proxy.wires = {}
     began = net.clock.seconds()
@@ -89,11 +89,11 @@ def test_commands_fail_in_time_where_no_node_can_be_reached() -> None:
     assert proxy.client().run("SET", "a", 1).startswith(b"-UNKNOWN ")
 
 
-# What the whole cluster is asked
+# Cluster-wide commands
 
 
 class Whole:
-    """A proxy's questions about the cluster, to a node that answers as a test says."""
+    """A proxy's cluster client, connected to a node with scripted responses."""
 
     def __init__(self, *answers: Any) -> None:
         net = Net(1)
@@ -110,7 +110,7 @@ class Whole:
         self.members = self.proxy.server.members = ProxyMembers(self.questions, 99, lambda: {7: 16384})
 
     def hear(self, state: ControlState) -> None:
-        """Have the proxy hear of a state."""
+        """Apply a cluster state to the proxy."""
         before, self.follower.state = self.follower.state, state
         self.stores.changed(before, state)
         self.questions.applied(state)
@@ -123,7 +123,7 @@ def defined(*stores: StoreDefinition) -> ControlState:
 CATALOG = StoreDefinition("catalog", Level.QUORUM, 2, 100, "lru", 5000, 3)
 
 
-def test_a_store_is_made_by_a_node_and_answered_when_the_proxy_knows_it() -> None:
+def test_store_create_is_forwarded_and_answered_once_the_proxy_sees_the_store() -> None:
     whole = Whole(OK)
     client = whole.proxy.client()
     client.send(request("HYPERCACHE.STORE", "CREATE", "catalog", "LEVEL", "quorum", "REPLICAS", 2, "TTL", 5000))
@@ -142,7 +142,7 @@ def test_a_store_is_made_by_a_node_and_answered_when_the_proxy_knows_it() -> Non
     assert client.run("HYPERCACHE.STORE", "LIST") == b"*1\r\n" + bulk(b"catalog")
 
 
-def test_what_only_a_node_can_do_for_a_store_is_asked_of_one() -> None:
+def test_store_recover_is_forwarded_to_a_node() -> None:
     whole = Whole(OK)
     assert whole.proxy.client().run("HYPERCACHE.STORE", "RECOVER", "catalog", "ACCEPT-LOSS") == OK
     assert whole.link.asked == [request("hypercache.store", "recover", "catalog", "ACCEPT-LOSS")]
@@ -164,7 +164,7 @@ def test_a_store_that_another_node_made_is_found_when_it_is_selected() -> None:
     assert client.run("SELECT", "nope") == b"-ERR no such store 'nope'\r\n"
 
 
-def test_a_dropped_store_is_gone_for_those_who_have_it_selected_and_one_made_anew_is_another() -> None:
+def test_dropped_store_fails_for_its_clients_and_can_be_recreated() -> None:
     whole = Whole(OK)
     whole.hear(defined(CATALOG))
     client = whole.proxy.client()
@@ -176,7 +176,7 @@ def test_a_dropped_store_is_gone_for_those_who_have_it_selected_and_one_made_ane
     assert client.session.store.level == "raft"
 
 
-def test_what_is_not_heard_of_in_time_is_answered_all_the_same() -> None:
+def test_create_is_answered_after_a_timeout_if_the_state_never_arrives() -> None:
     whole = Whole(OK)
     answers: list[bytes] = []
     whole.stores.create(StoreRequest("late"), answers.append)
@@ -186,7 +186,7 @@ def test_what_is_not_heard_of_in_time_is_answered_all_the_same() -> None:
     assert answers == [OK]
 
 
-def test_members_are_listed_from_what_is_known_and_changed_by_a_node() -> None:
+def test_members_are_listed_locally_and_changed_through_a_node() -> None:
     whole = Whole(OK)
     members = {
         7: Member(7, "a:1", NodeKind.CACHE, MemberState.UP, name="n"),

@@ -1,4 +1,4 @@
-"""Who is left alone, for how long, and who tries it first."""
+"""Per-node circuit breakers: opening, backoff and half-open probes."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from hypercache.proxy.circuit_breaker import CircuitBreakers
 
 
 def opened(clock: Clock) -> CircuitBreakers:
-    """Return breakers that leave node 1 alone, from now on."""
+    """Return breakers that have just opened for node 1."""
     breakers = CircuitBreakers(clock, failures=3, backoff=0.5, backoff_max=1.5, patience=5.0)
     for _ in range(5):
         breakers.failed(1, clock.seconds())
@@ -19,7 +19,7 @@ def opened(clock: Clock) -> CircuitBreakers:
     return breakers
 
 
-def test_a_node_is_left_alone_after_failures_in_a_row_that_took_a_while() -> None:
+def test_breaker_opens_after_consecutive_failures_outlast_the_grace_period() -> None:
     clock = Clock()
     breakers = CircuitBreakers(clock, failures=3, backoff=0.5)
     for _ in range(10):
@@ -32,7 +32,7 @@ def test_a_node_is_left_alone_after_failures_in_a_row_that_took_a_while() -> Non
     assert breakers.figures() == {"breakers_open": 1, "breakers_opened": 1, "breakers_refused": 1}
 
 
-def test_an_answer_in_between_makes_the_failures_begin_anew() -> None:
+def test_success_resets_the_failure_count() -> None:
     clock = Clock()
     breakers = CircuitBreakers(clock, failures=3, backoff=0.5)
     for _ in range(20):
@@ -43,7 +43,7 @@ def test_an_answer_in_between_makes_the_failures_begin_anew() -> None:
     assert breakers.allows(1)
 
 
-def test_few_failures_open_nothing_however_long_they_take() -> None:
+def test_breaker_stays_closed_below_the_failure_threshold() -> None:
     clock = Clock()
     breakers = CircuitBreakers(clock, failures=3)
     breakers.failed(1, clock.seconds())
@@ -61,7 +61,7 @@ def test_requests_that_time_out_count_from_when_they_were_sent() -> None:
     assert not breakers.allows(1)
 
 
-def test_one_request_tries_a_node_and_its_failure_doubles_the_time_up_to_a_bound() -> None:
+def test_failed_probe_doubles_the_backoff_up_to_a_limit() -> None:
     clock = Clock()
     breakers = opened(clock)
     for wait in (0.5, 1.0, 1.5, 1.5):
@@ -70,13 +70,13 @@ def test_one_request_tries_a_node_and_its_failure_doubles_the_time_up_to_a_bound
         clock.advance(0.02)
         assert breakers.allows(1)
         assert not breakers.allows(1)
-        # Of one that was sent before: it says nothing new.
+        # The failure of a request sent before the probe is ignored.
         breakers.failed(1, clock.seconds() - 1)
         assert not breakers.allows(1)
         breakers.failed(1, clock.seconds())
 
 
-def test_a_node_that_answers_the_one_that_tries_is_asked_again_by_all() -> None:
+def test_successful_probe_closes_the_breaker() -> None:
     clock = Clock()
     breakers = opened(clock)
     clock.advance(0.6)
@@ -86,7 +86,7 @@ def test_a_node_that_answers_the_one_that_tries_is_asked_again_by_all() -> None:
     assert not breakers.is_open(1)
 
 
-def test_a_try_of_which_nothing_is_heard_is_followed_by_another_one() -> None:
+def test_unanswered_probe_is_followed_by_another() -> None:
     clock = Clock()
     breakers = opened(clock)
     clock.advance(0.6)
@@ -97,7 +97,7 @@ def test_a_try_of_which_nothing_is_heard_is_followed_by_another_one() -> None:
     assert breakers.allows(1)
 
 
-def test_nobody_is_left_alone_where_that_is_switched_off() -> None:
+def test_disabled_breaker_never_opens() -> None:
     clock = Clock()
     breakers = CircuitBreakers(clock, failures=0)
     for _ in range(100):

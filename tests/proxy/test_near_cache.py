@@ -1,4 +1,4 @@
-"""Values near the clients of a proxy: never staler than promised, and gone when a node says so (consistency.md, rule 18)."""
+"""Proxy near cache: staleness limit and invalidation by nodes (consistency.md, rule 18)."""
 
 from __future__ import annotations
 
@@ -20,21 +20,21 @@ if TYPE_CHECKING:
 
 
 def settle(net: Net) -> None:
-    """Have all that is under way arrive."""
+    """Deliver all in-flight messages."""
     for _ in range(5):
         net.clock.advance(LATENCY_SECONDS)
 
 
 def kept(near: int = 1 << 20, **options: Any) -> tuple[Net, Proxy, bytes]:
-    """Return nodes, a proxy that keeps values near, and a key of node 2."""
+    """Return nodes, a proxy with a near cache, and a key of node 2."""
     net = Net(2)
     return net, Proxy(net, near=near, **options), net.key_of(2)
 
 
-def test_a_value_is_asked_for_once_and_again_when_a_node_says_that_it_changed() -> None:
+def test_value_is_cached_until_a_node_invalidates_it() -> None:
     net, proxy, key = kept()
     client = proxy.client()
-    # Through another door, as all writes here.
+    # All writes in this test bypass the proxy.
     assert net.nodes[1].client().run("SET", key, "old") == OK
     assert client.run("GET", key) == bulk(b"old")
     assert proxy.client().run("GET", key) == bulk(b"old")
@@ -47,7 +47,7 @@ def test_a_value_is_asked_for_once_and_again_when_a_node_says_that_it_changed() 
     assert (figures["near_keys"], figures["near_hits"], figures["near_invalidated"]) == (1, 1, 1)
 
 
-def test_a_key_that_is_not_there_is_known_for_that_until_it_is_set() -> None:
+def test_miss_is_cached_until_the_key_is_set() -> None:
     net, proxy, key = kept()
     client = proxy.client()
     assert client.run("GET", key) == NIL2
@@ -65,7 +65,7 @@ def test_a_key_that_is_not_there_is_known_for_that_until_it_is_set() -> None:
     "change",
     [("SET", "{k}", "x"), ("DEL", "{k}"), ("EXPIRE", "{k}", "100"), ("GETDEL", "{k}"), ("RENAME", "{k}", "{k}2"), ("FLUSHALL",)],
 )
-def test_every_kind_of_change_is_told(change: tuple[str, ...]) -> None:
+def test_every_kind_of_change_invalidates(change: tuple[str, ...]) -> None:
     net = Net(2)
     proxy = Proxy(net, near=1 << 20)
     other = net.nodes[3 - net.view(1).primaries[slot_of(b"{k}")]].client()
@@ -79,7 +79,7 @@ def test_every_kind_of_change_is_told(change: tuple[str, ...]) -> None:
     assert proxy.sent() == 1
 
 
-def test_what_a_node_is_sent_by_another_one_is_told_too() -> None:
+def test_replicated_change_invalidates() -> None:
     net, proxy, key = kept()
     client = proxy.client()
     store = net.nodes[2].store
@@ -91,7 +91,7 @@ def test_what_a_node_is_sent_by_another_one_is_told_too() -> None:
     assert client.run("GET", key) == bulk(b"new")
 
 
-def test_a_client_reads_what_it_wrote_through_the_same_proxy_whatever_becomes_of_what_is_pushed() -> None:
+def test_read_your_writes_through_one_proxy_despite_lost_invalidations() -> None:
     _, proxy, key = kept()
     for wire in proxy.wires.values():
         wire.back.change = lambda message: []
@@ -101,19 +101,19 @@ def test_a_client_reads_what_it_wrote_through_the_same_proxy_whatever_becomes_of
         assert client.run("SET", key, value) == OK
         assert other.run("GET", key) == bulk(value)
         assert client.run("GET", key) == bulk(value)
-        # A read that overtakes nothing, and a write behind it in the same breath.
+        # A read followed by a write in the same pipeline.
         assert client.raw(request("GET", key) + request("INCR", key)) == bulk(value) + integer(number + 1)
         assert other.run("GET", key) == bulk(b"%d" % (number + 1))
     assert client.run("FLUSHALL") == OK
     assert client.run("GET", key) == NIL2
 
 
-def test_a_read_under_way_while_its_key_is_written_through_the_proxy_is_not_kept() -> None:
+def test_read_in_flight_during_a_write_through_the_proxy_is_not_cached() -> None:
     net, proxy, key = kept()
     proxy.wires[2].back.change = lambda message: []
     reader, writer = proxy.client(), proxy.client()
     net.nodes[2].store.put(key, b"old")
-    # Its answer takes long.
+    # Delay the read's response.
     proxy.wires[2].hold_answers = 0.2
     reader.send(request("GET", key))
     net.clock.advance(LATENCY_SECONDS)
@@ -123,7 +123,7 @@ def test_a_read_under_way_while_its_key_is_written_through_the_proxy_is_not_kept
     assert writer.run("GET", key) == bulk(b"new")
 
 
-def test_a_read_that_another_one_has_overtaken_is_not_kept_behind_a_write() -> None:
+def test_overtaken_read_is_not_cached_after_a_write() -> None:
     net, proxy, key = kept()
     proxy.wires[2].back.change = lambda message: []
     slow, quick = proxy.client(), proxy.client()
@@ -132,7 +132,7 @@ def test_a_read_that_another_one_has_overtaken_is_not_kept_behind_a_write() -> N
     slow.send(request("GET", key))
     net.clock.advance(LATENCY_SECONDS)
     proxy.wires[2].hold_answers = 0.0
-    # It has seen something since, and so asks for itself.
+    # This client has seen a later reply, so its read is not coalesced with the slow one.
     quick.run("GET", net.key_of(1))
     assert quick.run("GET", key) == bulk(b"old")
     assert quick.run("SET", key, "new") == OK
@@ -140,7 +140,7 @@ def test_a_read_that_another_one_has_overtaken_is_not_kept_behind_a_write() -> N
     assert quick.run("GET", key) == bulk(b"new")
 
 
-def test_what_a_node_answers_that_is_no_primary_any_more_is_not_kept() -> None:
+def test_response_from_a_former_primary_is_not_cached() -> None:
     net = Net(3, replicas=3)
     proxy = Proxy(net, near=1 << 20)
     key = net.key_of(2)
@@ -158,7 +158,7 @@ def test_what_a_node_answers_that_is_no_primary_any_more_is_not_kept() -> None:
     assert client.run("GET", key) == bulk(b"new")
 
 
-def test_a_value_is_served_no_longer_than_allowed_though_nothing_is_pushed() -> None:
+def test_entry_expires_at_max_age_without_invalidations() -> None:
     net, proxy, key = kept(max_age=5.0)
     proxy.wires[2].back.change = lambda message: []
     client = proxy.client()
@@ -171,7 +171,7 @@ def test_a_value_is_served_no_longer_than_allowed_though_nothing_is_pushed() -> 
     assert net.clock.seconds() - began <= 5.0 + 0.06
 
 
-def test_a_value_ends_with_its_own_time() -> None:
+def test_entry_expires_with_the_key_ttl() -> None:
     net, proxy, key = kept()
     client = proxy.client()
     client.run("SET", key, "x", "PX", "300")
@@ -184,7 +184,7 @@ def test_a_value_ends_with_its_own_time() -> None:
     assert client.run("GET", key) == NIL2
 
 
-def test_pushed_changes_that_are_lost_flush_the_slot_at_the_next_one() -> None:
+def test_gap_in_invalidations_flushes_the_slot() -> None:
     net, proxy, _ = kept()
     keys = [b"{same}%d" % number for number in range(3)]
     client, other = proxy.client(), net.nodes[3 - net.view(1).primaries[slot_of(keys[0])]].client()
@@ -202,7 +202,7 @@ def test_pushed_changes_that_are_lost_flush_the_slot_at_the_next_one() -> None:
     assert [client.run("GET", key) for key in keys] == [bulk(b"new"), bulk(b"new"), bulk(b"old")]
 
 
-def test_a_read_from_before_a_flush_that_is_answered_behind_it_is_not_kept() -> None:
+def test_read_that_spans_a_flush_is_not_cached() -> None:
     net, proxy, key = kept()
     net.nodes[2].store.put(key, b"old")
     proxy.wires[2].hold_answers = 0.2
@@ -216,7 +216,7 @@ def test_a_read_from_before_a_flush_that_is_answered_behind_it_is_not_kept() -> 
     assert client.run("GET", key) == NIL2
 
 
-def test_nothing_of_a_node_is_served_any_more_when_its_link_is_lost() -> None:
+def test_link_loss_drops_all_entries_from_that_node() -> None:
     net, proxy, key = kept()
     client = proxy.client()
     net.nodes[2].store.put(key, b"old")
@@ -229,7 +229,7 @@ def test_nothing_of_a_node_is_served_any_more_when_its_link_is_lost() -> None:
     assert proxy.pushers[2].figures()["near_caches"] == 1
 
 
-def test_what_is_answered_over_a_link_that_was_replaced_meanwhile_is_not_kept() -> None:
+def test_response_over_a_replaced_link_is_not_cached() -> None:
     net, proxy, key = kept()
     net.nodes[2].store.put(key, b"old")
     proxy.wires[2].hold_answers = 0.2
@@ -243,7 +243,7 @@ def test_what_is_answered_over_a_link_that_was_replaced_meanwhile_is_not_kept() 
     assert client.run("GET", key) == bulk(b"new")
 
 
-def test_a_slot_with_a_new_primary_is_asked_of_that_one() -> None:
+def test_slot_is_read_from_its_new_primary() -> None:
     net = Net(3, replicas=3)
     proxy = Proxy(net, near=1 << 20)
     key, other = net.key_of(2), net.key_of(1)
@@ -263,7 +263,7 @@ def test_a_slot_with_a_new_primary_is_asked_of_that_one() -> None:
     assert proxy.sent() == 0
 
 
-def test_a_node_that_is_primary_no_longer_has_proxies_forget_what_it_gave() -> None:
+def test_ring_change_at_a_node_invalidates_its_entries() -> None:
     net, proxy, key = kept()
     client = proxy.client()
     net.nodes[2].store.put(key, b"x")
@@ -276,7 +276,7 @@ def test_a_node_that_is_primary_no_longer_has_proxies_forget_what_it_gave() -> N
     assert proxy.near.figures()["near_keys"] == 1
 
 
-def test_a_node_remembers_a_bounded_number_of_keys_and_has_the_oldest_forgotten() -> None:
+def test_node_limits_tracked_keys_and_invalidates_the_oldest() -> None:
     net, proxy, _ = kept()
     proxy.pushers[2]._tracked_max = 5
     client = proxy.client()
@@ -288,7 +288,7 @@ def test_a_node_remembers_a_bounded_number_of_keys_and_has_the_oldest_forgotten(
     assert proxy.near.figures()["near_keys"] == 5
 
 
-def test_a_proxy_that_does_not_read_is_told_of_the_whole_store_when_it_does(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_slow_proxy_gets_a_full_invalidation_after_overflow(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("hypercache.proxy.near_cache.invalidator.NEAR_PENDING_MAX_COUNT", 3)
     net, proxy, _ = kept()
     client = proxy.client()
@@ -324,7 +324,7 @@ def test_memory_is_bounded_and_a_value_too_large_for_it_is_not_kept() -> None:
     assert proxy.sent() == 2
 
 
-def test_no_client_can_ask_as_a_near_cache() -> None:
+def test_clients_cannot_run_the_near_cache_command() -> None:
     net, proxy, key = kept()
     assert proxy.client().run("HYPERCACHE.NEAR", "GET", key).startswith(b"-ERR unknown command")
     assert net.nodes[1].client().run("HYPERCACHE.NEAR", "GET", key).startswith(b"-ERR unknown command")
@@ -333,20 +333,20 @@ def test_no_client_can_ask_as_a_near_cache() -> None:
 @pytest.mark.parametrize(
     "data", [b"", b"*4\r\n", b"*4\r\n:1\r\n:1\r\n:1\r\n$5\r\nx\r\n", b"*3\r\n:1\r\n:1\r\n:1\r\n+x\r\n", b":1\r\n"]
 )
-def test_an_answer_that_is_none_is_refused(data: bytes) -> None:
+def test_malformed_near_reply_is_rejected(data: bytes) -> None:
     with pytest.raises(MalformedMessageError):
         NearReply.parse(data)
 
 
 def proxy_beside(net: Net) -> Client:
-    """Return a client of another proxy, which keeps nothing."""
+    """Return a client of a second proxy that has no near cache."""
     other = Proxy(net)
     return other.client()
 
 
 @pytest.mark.parametrize("seed", range(25))
-def test_no_read_is_staler_than_its_age_allows_whatever_becomes_of_what_is_pushed(seed: int) -> None:
-    """Clients write through the proxy and beside it; what is pushed is lost, doubled, late and out of order; links break."""
+def test_no_read_exceeds_max_age_despite_faulty_invalidations(seed: int) -> None:
+    """Clients write through this proxy and another. Invalidations are lost, duplicated, delayed and reordered; links break."""
     rng = random.Random(seed)
     net = Net(2)
     proxy = Proxy(net, near=1 << 16, max_age=0.5)
@@ -373,7 +373,7 @@ def test_no_read_is_staler_than_its_age_allows_whatever_becomes_of_what_is_pushe
 
     spoil()
     history: dict[bytes, list[tuple[float, int]]] = {key: [(-1.0, 0)] for key in keys}
-    # What each connection, and whoever heard of an answer through this proxy, must see at least.
+    # Minimum value that any read must return: the last write acknowledged through this proxy.
     least: dict[bytes, int] = dict.fromkeys(keys, 0)
     counter = 0
     for _ in range(600):

@@ -1,4 +1,4 @@
-"""What a near cache may keep: no order or loss of messages makes it serve what a node has said to be changed (rule 18)."""
+"""Near cache entries: an invalidated value is never served, whatever the order or loss of messages (rule 18)."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from hypercache.proxy.near_cache.entries import NearEntries
 SLOT = 7
 
 
-def test_a_value_that_was_read_before_a_change_already_heard_of_is_not_kept() -> None:
+def test_value_read_before_a_known_invalidation_is_not_cached() -> None:
     near = NearEntries()
     near.invalidate("a", SLOT, 1, 0, [b"k"])
     assert not near.fill("a", SLOT, 1, 0, b"k", b"old", 10)
@@ -20,7 +20,7 @@ def test_a_value_that_was_read_before_a_change_already_heard_of_is_not_kept() ->
     assert near.get(b"k", 0) == (b"new",)
 
 
-def test_several_keys_are_answered_only_where_each_is_known_and_not_too_old() -> None:
+def test_get_all_requires_every_key_to_be_cached_and_fresh() -> None:
     near = NearEntries()
     near.fill("a", SLOT, 1, 0, b"k", b"value", 10)
     near.fill("a", SLOT, 1, 0, b"gone", None, 5)
@@ -29,7 +29,7 @@ def test_several_keys_are_answered_only_where_each_is_known_and_not_too_old() ->
     assert near.get_all([b"k", b"unknown"], 4, b"nil") is None
 
 
-def test_a_change_that_arrives_behind_the_value_that_has_it_drops_nothing() -> None:
+def test_late_invalidation_does_not_drop_a_newer_value() -> None:
     near = NearEntries()
     assert near.fill("a", SLOT, 1, 1, b"k", b"new", 10)
     near.invalidate("a", SLOT, 1, 0, [b"k"])
@@ -45,13 +45,13 @@ def test_a_gap_flushes_the_slot_and_no_other() -> None:
     near.fill("a", SLOT + 1, 1, 0, b"other", b"3", 10)
     near.invalidate("a", SLOT, 1, 1, [b"unrelated"])
     assert (near.get(b"one", 0), near.get(b"two", 0), near.get(b"other", 0)) == (None, None, (b"3",))
-    # What was lost is heard of late: values that are older stay away.
+    # The missing invalidation arrives late. Older values are still rejected.
     assert not near.fill("a", SLOT, 1, 1, b"one", b"1", 10)
     near.invalidate("a", SLOT, 1, 0, [b"one"])
     assert near.fill("a", SLOT, 1, 2, b"one", b"1b", 10)
 
 
-def test_a_new_view_flushes_the_slot_and_values_of_the_old_one_stay_away() -> None:
+def test_new_view_flushes_the_slot_and_rejects_values_of_the_old_view() -> None:
     near = NearEntries()
     near.fill("a", SLOT, 1, 0, b"k", b"1", 10)
     near.invalidate("a", SLOT, 2, 0, [b"unrelated"])
@@ -63,7 +63,7 @@ def test_a_new_view_flushes_the_slot_and_values_of_the_old_one_stay_away() -> No
     assert (near.get(b"k", 0), near.get(b"l", 0), near.get(b"m", 0)) == (None, None, (b"3",))
 
 
-def test_what_another_node_gives_of_a_slot_takes_the_place_of_all_that_the_one_before_gave() -> None:
+def test_fill_from_a_new_source_replaces_all_entries_of_the_slot() -> None:
     near = NearEntries()
     near.fill("a", SLOT, 1, 0, b"k", b"1", 10)
     near.invalidate("b", SLOT, 2, 0, [b"l"])
@@ -73,7 +73,7 @@ def test_what_another_node_gives_of_a_slot_takes_the_place_of_all_that_the_one_b
     assert (near.get(b"k", 0), near.get(b"l", 0)) == (None, (b"new",))
 
 
-def test_a_lost_link_takes_along_what_came_over_it_alone() -> None:
+def test_link_loss_drops_only_entries_from_that_source() -> None:
     near = NearEntries()
     near.fill("a", SLOT, 1, 0, b"k", b"1", 10)
     near.fill("b", SLOT + 1, 1, 0, b"l", b"2", 10)
@@ -82,7 +82,7 @@ def test_a_lost_link_takes_along_what_came_over_it_alone() -> None:
     near.drop_source("a")
 
 
-def test_a_flushed_store_forgets_all_and_takes_nothing_that_was_read_before() -> None:
+def test_flush_drops_all_entries_and_rejects_earlier_reads() -> None:
     near = NearEntries()
     near.fill("a", SLOT, 1, 3, b"k", b"1", 10)
     near.flush("a", 5)
@@ -93,7 +93,7 @@ def test_a_flushed_store_forgets_all_and_takes_nothing_that_was_read_before() ->
     assert near.get(b"l", 0) == (b"new",)
 
 
-def test_values_end_with_their_time_and_the_memory_is_given_back() -> None:
+def test_entries_expire_and_free_their_memory() -> None:
     near = NearEntries()
     near.fill("a", SLOT, 1, 0, b"k", b"1", 10)
     near.fill("a", SLOT, 1, 0, b"gone", None, 20)
@@ -104,7 +104,7 @@ def test_values_end_with_their_time_and_the_memory_is_given_back() -> None:
     assert near.used_bytes == 0
 
 
-def test_the_key_that_was_asked_for_least_lately_goes_first() -> None:
+def test_least_recently_used_key_is_evicted_first() -> None:
     near = NearEntries()
     for name in (b"a", b"b", b"c"):
         near.fill("n", SLOT, 1, 0, name, name, 10)
@@ -116,8 +116,8 @@ def test_the_key_that_was_asked_for_least_lately_goes_first() -> None:
 
 
 @pytest.mark.parametrize("seed", range(60))
-def test_no_order_or_loss_of_messages_leaves_a_value_that_lacks_a_change_that_was_heard_of_or_passed_over(seed: int) -> None:
-    """A node with a few keys in one slot; answers and changes travel apart, and overtake each other, and changes get lost."""
+def test_no_entry_predates_a_received_or_skipped_invalidation(seed: int) -> None:
+    """A node has a few keys in one slot. Responses and invalidations are reordered, and some invalidations are lost."""
     rng = random.Random(seed)
     near = NearEntries()
     keys = [b"k%d" % number for number in range(4)]

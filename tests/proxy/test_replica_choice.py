@@ -1,4 +1,4 @@
-"""Where a proxy reads, and when it asks twice: of stores of level async alone, and never more than is allowed."""
+"""Replica reads and hedged reads in the proxy: only for async stores, and within the hedge budget."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from tests.routing.routes import LATENCY_SECONDS, Net
 
 
 def filled(**options: Any) -> tuple[Net, Proxy, bytes]:
-    """Return three nodes with copies of everything, a proxy, and a key of node 2 whose copies say whose they are."""
+    """Return three fully replicated nodes, a proxy, and a key of node 2 whose value on each node is that node's number."""
     net = Net(3, replicas=3)
     key = net.key_of(2)
     for number, node in net.nodes.items():
@@ -28,21 +28,21 @@ def filled(**options: Any) -> tuple[Net, Proxy, bytes]:
     return net, Proxy(net, **options), key
 
 
-def test_copies_are_read_in_turn_and_never_the_primary_where_a_store_says_so() -> None:
+def test_replica_policy_reads_replicas_round_robin() -> None:
     _, proxy, key = filled(policy="replica")
     client = proxy.client()
     assert {client.run("GET", key) for _ in range(6)} == {bulk(b"1"), bulk(b"3")}
     assert proxy.router.figures()["reads_of_copies"] == 6
 
 
-def test_the_primary_is_read_where_no_copy_can_be() -> None:
+def test_primary_is_read_if_no_replica_is_reachable() -> None:
     _, proxy, key = filled(policy="replica")
     for node in (1, 3):
         proxy.wires.pop(node)
     assert proxy.client().run("GET", key) == bulk(b"2")
 
 
-def test_what_was_written_through_the_proxy_is_read_from_its_primary_for_a_while() -> None:
+def test_recently_written_key_is_read_from_its_primary() -> None:
     net, proxy, key = filled(policy="replica")
     client = proxy.client()
     assert client.run("SET", key, "new") == OK
@@ -53,7 +53,7 @@ def test_what_was_written_through_the_proxy_is_read_from_its_primary_for_a_while
 
 
 @pytest.mark.parametrize("level", ["quorum", "raft"])
-def test_stores_that_promise_more_are_never_read_from_copies(level: str) -> None:
+def test_quorum_and_raft_stores_are_never_read_from_replicas(level: str) -> None:
     _, proxy, key = filled(policy="replica", percentile=50.0)
     proxy.keyspace.stores["default"].level = level
     client = proxy.client()
@@ -64,7 +64,7 @@ def test_stores_that_promise_more_are_never_read_from_copies(level: str) -> None
     assert all(frame.flags == 0 for frame in frames)
 
 
-def test_a_copy_that_is_none_any_more_sends_the_read_to_the_primary() -> None:
+def test_read_from_a_former_replica_falls_back_to_the_primary() -> None:
     net, proxy, key = filled(policy="replica")
     net.change(version=2)
     for number in (1, 3):
@@ -74,7 +74,7 @@ def test_a_copy_that_is_none_any_more_sends_the_read_to_the_primary() -> None:
     assert [client.run("GET", key) for _ in range(3)] == [bulk(b"2")] * 3
 
 
-def test_a_slow_read_is_asked_of_a_copy_as_well_and_the_first_answer_counts() -> None:
+def test_slow_read_is_hedged_and_the_first_response_wins() -> None:
     net, proxy, key = filled(percentile=90.0)
     client = proxy.client()
     for _ in range(2 * HEDGE_SAMPLES_MIN_COUNT):
@@ -88,12 +88,12 @@ def test_a_slow_read_is_asked_of_a_copy_as_well_and_the_first_answer_counts() ->
     assert [frame.flags for frame in hedged] == [CommandFlag.READ_REPLICA]
     figures = proxy.router.figures()
     assert (figures["hedges"], figures["hedge_wins"]) == (1, 1)
-    # The late answer harms nobody.
+    # The late response is ignored.
     net.clock.advance(2)
     assert client.replies() == b""
 
 
-def test_a_read_that_is_answered_in_time_is_asked_once() -> None:
+def test_fast_read_is_not_hedged() -> None:
     _, proxy, key = filled(percentile=99.0)
     client = proxy.client()
     for _ in range(100):
@@ -102,14 +102,14 @@ def test_a_read_that_is_answered_in_time_is_asked_once() -> None:
     assert proxy.router.figures()["hedges"] == 0
 
 
-def test_at_most_one_read_in_twenty_is_asked_twice_however_slow_the_nodes_are() -> None:
+def test_at_most_one_read_in_twenty_is_hedged() -> None:
     net, proxy, key = filled(percentile=50.0)
     client = proxy.client()
     for _ in range(HEDGE_SAMPLES_MIN_COUNT):
         client.run("GET", key)
     for wire in proxy.wires.values():
         wire.hold_requests = 0.05
-    # Their threshold follows, so it is held where it was.
+    # Pin the hedge threshold, which would otherwise adapt to the latency.
     proxy.speeds._thresholds = dict.fromkeys(net.nodes, 0.001)
     proxy.speeds.record = lambda node, seconds: None  # type: ignore[method-assign]
     for _ in range(200):
@@ -119,7 +119,7 @@ def test_at_most_one_read_in_twenty_is_asked_twice_however_slow_the_nodes_are() 
     assert figures["hedges_denied"] > 100
 
 
-def test_a_read_that_was_written_through_the_proxy_is_not_asked_of_a_copy() -> None:
+def test_read_of_a_recently_written_key_is_not_hedged() -> None:
     _, proxy, key = filled(percentile=50.0)
     client = proxy.client()
     for _ in range(HEDGE_SAMPLES_MIN_COUNT):
@@ -130,7 +130,7 @@ def test_a_read_that_was_written_through_the_proxy_is_not_asked_of_a_copy() -> N
     assert proxy.router.figures()["hedges"] == 0
 
 
-def test_reads_that_may_be_of_copies_are_joined_too() -> None:
+def test_replica_reads_are_coalesced() -> None:
     _, proxy, key = filled(policy="replica")
     clients = [proxy.client() for _ in range(5)]
     for client in clients:
@@ -140,7 +140,7 @@ def test_reads_that_may_be_of_copies_are_joined_too() -> None:
 
 
 class Filter:
-    """What nodes are said not to hold."""
+    """Fake filter view with a set of absent keys."""
 
     def __init__(self, absent: set[bytes]) -> None:
         self.absent = absent
@@ -158,7 +158,7 @@ class Filter:
         self.misses += 1
 
 
-def test_a_key_that_a_node_certainly_lacks_is_not_asked_for() -> None:
+def test_key_excluded_by_the_filter_is_not_requested() -> None:
     net = Net(2)
     key = net.key_of(2)
     excluded = Filter({key})
@@ -171,12 +171,12 @@ def test_a_key_that_a_node_certainly_lacks_is_not_asked_for() -> None:
     assert client.run("SET", key, "x") == OK
     assert excluded.told == [("default", {key})]
     assert client.run("GET", key) == bulk(b"x")
-    # In one breath the write comes first.
+    # In a pipeline, the write is recorded before the read checks the filter.
     excluded.absent.add(b"{a}1")
     assert client.raw(request("SET", "{a}1", "y") + request("GET", "{a}1")) == OK + bulk(b"y")
 
 
-def test_no_filter_is_asked_for_stores_that_promise_more() -> None:
+def test_filters_are_not_used_for_quorum_stores() -> None:
     net = Net(2)
     proxy = Proxy(net, filters=Filter({b"k"}))
     proxy.keyspace.stores["default"].level = "quorum"
@@ -185,10 +185,10 @@ def test_no_filter_is_asked_for_stores_that_promise_more() -> None:
     assert proxy.sent() == 1
 
 
-# The parts by themselves
+# Unit tests of the components
 
 
-def test_policies_are_named_by_store_and_what_is_none_is_refused() -> None:
+def test_policies_are_set_per_store_and_invalid_ones_are_rejected() -> None:
     policies = ReadPolicies(PRIMARY, ["catalog=nearest", "a=b=replica"[2:]])
     assert [policies.of(store) for store in ("default", "catalog", "b")] == [PRIMARY, NEAREST, REPLICA]
     assert policies.reads_copies
@@ -198,21 +198,21 @@ def test_policies_are_named_by_store_and_what_is_none_is_refused() -> None:
             ReadPolicies(PRIMARY, [wrong])
 
 
-def test_the_fastest_copy_is_read_and_others_now_and_then() -> None:
+def test_fastest_replica_is_preferred_and_others_are_sampled() -> None:
     speeds = LatencyTracker(0, random.Random(1))
     for node, seconds in ((1, 0.003), (2, 0.001), (3, 0.002)):
         speeds.record(node, seconds)
     chosen = [speeds.fastest([1, 2, 3]) for _ in range(1000)]
     assert chosen.count(2) > 950
     assert set(chosen) == {1, 2, 3}
-    # One that nothing is known of is tried.
+    # A node without latency samples is tried.
     assert speeds.fastest([2, 4]) == 4 or speeds.fastest([2, 4]) == 4
     choice = ReplicaChooser(speeds, lambda node: node != 2)
     assert choice.choose(NEAREST, 1, [1, 2, 3], frozenset((1, 2, 3))) in (1, 3)
     assert choice.choose(NEAREST, 1, [2], frozenset((2,))) == 1
 
 
-def test_a_copy_that_is_not_level_is_not_read() -> None:
+def test_replica_that_is_not_in_sync_is_not_read() -> None:
     choice = ReplicaChooser(LatencyTracker(0, random.Random(1)), lambda node: True)
     assert {choice.choose(REPLICA, 1, [1, 2, 3], frozenset((1, 3))) for _ in range(5)} == {3}
 
@@ -231,7 +231,7 @@ def test_a_threshold_is_the_percentile_of_the_last_reads_of_one_node() -> None:
     assert speeds.threshold(1) is None
 
 
-def test_a_budget_is_a_share_of_what_is_asked_and_is_not_saved_up_for_ever() -> None:
+def test_hedge_budget_is_a_share_of_requests_with_a_burst_limit() -> None:
     budget = HedgeBudget(share=0.1, burst=2.0)
     assert [budget.spend(), budget.spend()] == [True, False]
     for _ in range(100):
@@ -240,7 +240,7 @@ def test_a_budget_is_a_share_of_what_is_asked_and_is_not_saved_up_for_ever() -> 
     assert budget.denied == 2
 
 
-def test_keys_are_remembered_for_their_time_and_too_many_count_as_all() -> None:
+def test_recent_keys_expire_and_overflow_matches_every_key() -> None:
     clock = Clock()
     recent = RecentKeys(clock, seconds=1.0, most=3)
     recent.add("s", [b"a"])

@@ -1,4 +1,4 @@
-"""A proxy sends its clients' commands where their keys are, and reads of one key only once."""
+"""Proxy routing of commands by key, and coalescing of concurrent reads."""
 
 from __future__ import annotations
 
@@ -14,10 +14,10 @@ from tests.resp.exchange import request
 from tests.routing.routes import LATENCY_SECONDS, Net
 
 both = pytest.mark.parametrize("options", [{}, {"percentile": 99.0}], ids=["runs", "single reads"])
-"""Reads are joined by runs where they are only sent on, and one by one where they are more than that."""
+"""Reads are coalesced per batch if they are only forwarded, and per command if they may be hedged."""
 
 
-def test_a_proxy_keeps_nothing_and_every_command_runs_at_the_primary_of_its_key() -> None:
+def test_proxy_stores_nothing_and_routes_each_command_to_its_primary() -> None:
     net = Net(3)
     proxy = Proxy(net)
     client = proxy.client()
@@ -36,7 +36,7 @@ def test_a_proxy_keeps_nothing_and_every_command_runs_at_the_primary_of_its_key(
 
 
 @both
-def test_nothing_behind_a_line_of_http_reaches_a_node(options: dict[str, Any]) -> None:
+def test_commands_after_an_http_line_never_reach_a_node(options: dict[str, Any]) -> None:
     net = Net(2)
     for door in (Proxy(net, **options), net.nodes[1]):
         client = door.client()
@@ -46,7 +46,7 @@ def test_nothing_behind_a_line_of_http_reaches_a_node(options: dict[str, Any]) -
 
 
 @pytest.mark.parametrize("options", [{}, {"percentile": 99.0}, {"near": 1 << 20}])
-def test_what_one_client_pipelines_keeps_its_order_though_reads_are_joined(options: dict[str, Any]) -> None:
+def test_pipeline_order_is_kept_when_reads_are_coalesced(options: dict[str, Any]) -> None:
     net = Net(2)
     proxy = Proxy(net, **options)
     key = net.key_of(1)
@@ -57,7 +57,7 @@ def test_what_one_client_pipelines_keeps_its_order_though_reads_are_joined(optio
 
 
 @both
-def test_a_read_does_not_join_one_that_may_see_what_its_own_client_writes_behind_it(options: dict[str, Any]) -> None:
+def test_read_is_not_coalesced_with_one_that_may_see_its_clients_later_write(options: dict[str, Any]) -> None:
     net = Net(2)
     proxy = Proxy(net, **options)
     key = net.key_of(1)
@@ -85,7 +85,7 @@ def test_reads_of_one_key_by_many_clients_are_one_request(options: dict[str, Any
     assert proxy.sent() == 1
 
 
-def test_a_run_of_reads_waits_for_others_where_all_of_it_may_and_is_sent_whole_where_not() -> None:
+def test_read_batch_is_coalesced_entirely_or_sent_entirely() -> None:
     net = Net(2)
     proxy = Proxy(net)
     keys = [net.key_of(1, number) for number in range(4)]
@@ -105,7 +105,7 @@ def test_a_run_of_reads_waits_for_others_where_all_of_it_may_and_is_sent_whole_w
 
 
 @both
-def test_reads_are_not_joined_where_that_is_switched_off(options: dict[str, Any]) -> None:
+def test_reads_are_not_coalesced_when_disabled(options: dict[str, Any]) -> None:
     net = Net(2)
     proxy = Proxy(net, coalesce=False, **options)
     clients = [proxy.client() for _ in range(3)]
@@ -116,7 +116,7 @@ def test_reads_are_not_joined_where_that_is_switched_off(options: dict[str, Any]
 
 
 @both
-def test_reads_of_both_versions_of_the_protocol_are_not_mixed(options: dict[str, Any]) -> None:
+def test_resp2_and_resp3_reads_are_not_coalesced(options: dict[str, Any]) -> None:
     net = Net(1)
     proxy = Proxy(net, **options)
     old, new = proxy.client(), proxy.client()
@@ -127,32 +127,32 @@ def test_reads_of_both_versions_of_the_protocol_are_not_mixed(options: dict[str,
 
 
 @both
-def test_a_read_does_not_join_one_that_began_before_its_own_write_was_answered(options: dict[str, Any]) -> None:
+def test_read_is_not_coalesced_with_one_that_predates_an_acknowledged_write(options: dict[str, Any]) -> None:
     net = Net(2)
     proxy = Proxy(net, **options)
     key = net.key_of(1)
     reader, writer = proxy.client(), proxy.client()
-    # The answer to the first read hangs until long after the write.
+    # Delay the first read's response until long after the write.
     wire = proxy.wires[1]
     wire.hold_answers = 0.5
     reader.send(request("GET", key))
     net.clock.advance(LATENCY_SECONDS)
     wire.hold_answers = 0.0
     assert writer.run("SET", key, "new") == OK
-    # Nor does that of anybody else who may have heard of the write.
+    # This applies to other clients too, because they may know of the write.
     assert proxy.client().run("GET", key) == bulk(b"new")
     assert writer.run("GET", key) == bulk(b"new")
     assert reader.raw(b"") == NIL2
 
 
 @both
-def test_a_read_does_not_join_one_that_began_while_a_write_was_under_way_and_missed_it(options: dict[str, Any]) -> None:
+def test_read_is_not_coalesced_with_one_that_overtook_a_write(options: dict[str, Any]) -> None:
     net = Net(2)
     proxy = Proxy(net, **options)
     key = net.key_of(1)
     reader, writer = proxy.client(), proxy.client()
     wire = proxy.wires[1]
-    # The write arrives behind the read, which is answered long after it.
+    # The write arrives after the read, but the read's response arrives much later.
     wire.hold_requests = 0.1
     writer.send(request("SET", key, "new"))
     net.clock.advance(LATENCY_SECONDS)
@@ -166,7 +166,7 @@ def test_a_read_does_not_join_one_that_began_while_a_write_was_under_way_and_mis
 
 
 @both
-def test_a_connection_never_joins_a_read_that_is_older_than_what_it_has_seen(options: dict[str, Any]) -> None:
+def test_coalescing_keeps_reads_monotonic_per_connection(options: dict[str, Any]) -> None:
     net = Net(2)
     proxy = Proxy(net, **options)
     key = net.key_of(1)
@@ -177,14 +177,14 @@ def test_a_connection_never_joins_a_read_that_is_older_than_what_it_has_seen(opt
     first.send(request("GET", key))
     net.clock.advance(LATENCY_SECONDS)
     wire.hold_answers = 0.0
-    # Written through another door.
+    # This write bypasses the proxy.
     net.nodes[1].store.put(key, b"new")
     assert second.run("MGET", key) == b"*1\r\n" + bulk(b"new")
     assert second.run("GET", key) == bulk(b"new")
     assert first.raw(b"") == bulk(b"old")
 
 
-def test_reads_of_stores_that_promise_more_are_not_joined() -> None:
+def test_reads_of_quorum_stores_are_not_coalesced() -> None:
     net = Net(2)
     proxy = Proxy(net, near=1 << 20)
     for keyspace in (proxy.keyspace, *(node.keyspace for node in net.nodes.values())):
@@ -201,7 +201,7 @@ def test_reads_of_stores_that_promise_more_are_not_joined() -> None:
 
 
 @both
-def test_all_who_wait_hear_of_the_failure_of_the_read_that_they_joined(options: dict[str, Any]) -> None:
+def test_failure_of_a_coalesced_read_reaches_all_waiters(options: dict[str, Any]) -> None:
     net = Net(2)
     proxy = Proxy(net, **options)
     proxy.wires[2].fault = "lost"
@@ -212,7 +212,7 @@ def test_all_who_wait_hear_of_the_failure_of_the_read_that_they_joined(options: 
 
 
 @pytest.mark.parametrize("options", [{}, {"percentile": 99.0}, {"near": 1 << 20}])
-def test_a_read_that_is_refused_by_who_is_no_primary_any_more_finds_the_one_who_is(options: dict[str, Any]) -> None:
+def test_read_refused_by_a_former_primary_is_retried_on_the_new_one(options: dict[str, Any]) -> None:
     net = Net(3, replicas=3)
     proxy = Proxy(net, **options)
     key = net.key_of(2)
@@ -229,7 +229,7 @@ def test_a_read_that_is_refused_by_who_is_no_primary_any_more_finds_the_one_who_
     assert other.raw(b"") == bulk(b"x")
 
 
-def test_errors_are_counted_and_values_that_look_like_one_are_none() -> None:
+def test_error_replies_are_counted_but_error_like_values_are_not() -> None:
     net = Net(1)
     proxy = Proxy(net)
     client = proxy.client()
@@ -253,14 +253,14 @@ def test_keys_of_any_length_are_read_alone_and_among_others(size: int) -> None:
     assert client.raw(sent[: sent.index(b"*2\r\n$6")]) == bulk(b"x") + NIL2 * 2
 
 
-def test_replies_that_a_client_does_not_want_are_left_out() -> None:
+def test_client_reply_skip_suppresses_a_reply() -> None:
     proxy = Proxy(Net(1))
     client = proxy.client()
     sent = request("CLIENT", "REPLY", "SKIP") + request("SET", "k", "1") + request("GET", "k")
     assert client.raw(sent) == bulk(b"1")
 
 
-def test_a_proxy_that_has_not_heard_of_the_ring_waits_for_it() -> None:
+def test_proxy_without_a_ring_waits_for_one() -> None:
     net = Net(2)
     proxy = Proxy(net)
     known, proxy.ring.view = proxy.ring.view, View(SlotTable.of((), 1), 99, ())
@@ -272,7 +272,7 @@ def test_a_proxy_that_has_not_heard_of_the_ring_waits_for_it() -> None:
     assert client.raw(b"") == OK + bulk(b"1")
 
 
-def test_a_read_of_many_large_commands_is_sent_in_pieces() -> None:
+def test_large_pipeline_is_split_into_several_frames() -> None:
     net = Net(1)
     proxy = Proxy(net)
     client = proxy.client()
@@ -292,7 +292,7 @@ def test_a_write_whose_answer_is_lost_is_never_sent_twice(command: tuple[str, ..
     assert net.nodes[1].store.get(b"n") == b"1"
 
 
-def test_a_node_that_answers_nothing_is_left_alone_and_tried_by_one_request_at_a_time() -> None:
+def test_breaker_opens_for_a_silent_node_and_probes_one_request_at_a_time() -> None:
     net = Net(2)
     proxy = Proxy(net, failures=2)
     key, other = net.key_of(2), net.key_of(1)
@@ -308,7 +308,7 @@ def test_a_node_that_answers_nothing_is_left_alone_and_tried_by_one_request_at_a
     assert net.clock.seconds() == began
     assert clients[0].run("SET", other, "x") == OK
     assert proxy.sent() == 1
-    # Half-open: of many one tries.
+    # Half-open: only one of the requests is sent.
     net.clock.advance(0.3)
     for client in clients:
         client.send(request("SET", key, "x"))

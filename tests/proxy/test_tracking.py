@@ -1,4 +1,4 @@
-"""Clients of a proxy that track keys hear of changes as those of a node do."""
+"""Client-side caching (CLIENT TRACKING) through a proxy."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from tests.routing.routes import LATENCY_SECONDS, Client, Net
 
 
 def tracking(proxy: Proxy, *options: str) -> tuple[Client, list[bytes]]:
-    """Return a client that tracks keys, and what it is told."""
+    """Return a tracking client and the list of push messages it receives."""
     client = proxy.client()
     client.session.resp = 3
     told: list[bytes] = []
@@ -38,7 +38,7 @@ def test_noloop_leaves_out_what_the_client_itself_has_changed_through_the_proxy(
         assert client.run("SET", key, value) == OK
         settle()
         assert (told, told_beside) == ([], [invalid])
-        # What the proxy keeps near its clients is forgotten all the same.
+        # The proxy's near cache is still invalidated.
         assert plain.run("GET", key) == bulk(value)
         told_beside.clear()
     client.run("GET", key)

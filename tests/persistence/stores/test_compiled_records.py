@@ -1,4 +1,4 @@
-"""The compiled core writes the records of a node's own stores as Python does, and fills the stores with the same."""
+"""The compiled core writes and loads persisted records exactly as Python does."""
 
 from __future__ import annotations
 
@@ -63,7 +63,7 @@ def test_a_record_is_written_as_python_writes_it(key: bytes, value: bytes, deadl
     assert changed.take() == frozen.take() == wanted
 
 
-def test_what_is_more_than_a_record_is_left_to_python() -> None:
+def test_special_cases_are_left_to_python() -> None:
     store = store_of(
         (b"a", b"1", 0, 5), (b"b", b"2", 0, 6), (b"late", b"3", 1000, 7), (b"long", bytes(PERSIST_PART_BYTES + 1), 0, 8)
     )
@@ -82,7 +82,7 @@ def test_what_is_more_than_a_record_is_left_to_python() -> None:
 
 
 @pytest.mark.parametrize("frozen", [False, True])
-def test_a_batch_takes_no_more_than_it_should(frozen: bool) -> None:
+def test_batch_size_is_limited(frozen: bool) -> None:
     rows = [(b"%d" % number, bytes(100_000), 0, number + 1) for number in range(40)]
     store = store_of(*rows)
     copy, changes = store.freeze(), iter(dict.fromkeys((row[0] for row in rows), COPIED).items())
@@ -99,11 +99,11 @@ def test_a_batch_takes_no_more_than_it_should(frozen: bool) -> None:
 
 
 def random_log(rng: random.Random) -> SimulatedDisk:
-    """Return a log as a node writes it, and as none does: of several stores, late changes, vectors and floors among them."""
+    """Return a random log with several stores, out-of-order changes, vectors and floors, not limited to what a node writes."""
     disk = SimulatedDisk()
     segments = StoreSegments(disk, NODE, 1, fsync=1, segment_bytes=1 << 20)
     segments.begin(0)
-    # Some differ by their node alone.
+    # Some stamps differ only in their origin.
     stamps = [(EPOCH_MS + number) << 80 | origin for number in range(60) for origin in (5, NODE, 9)]
     for _ in range(rng.randrange(1, 30)):
         batch = Batch()
@@ -128,7 +128,7 @@ def random_log(rng: random.Random) -> SimulatedDisk:
 
 
 def found_on(disk: SimulatedDisk) -> Any:
-    """Return all that a start finds, or why there is none."""
+    """Return everything that recovery loads, or its error message."""
     try:
         node = StoreNode(copied(disk), *LOG, boot=2)
     except (LogDamagedError, ConfigurationError) as error:
@@ -145,7 +145,7 @@ def found_on(disk: SimulatedDisk) -> Any:
 
 @pytest.fixture
 def in_python(monkeypatch: pytest.MonkeyPatch) -> Callable[[SimulatedDisk], Any]:
-    """Return what has a start done in Python."""
+    """Return a function that runs recovery in Python."""
 
     def found(disk: SimulatedDisk) -> Any:
         with monkeypatch.context() as patched:
@@ -156,7 +156,7 @@ def in_python(monkeypatch: pytest.MonkeyPatch) -> Callable[[SimulatedDisk], Any]
 
 
 @pytest.mark.parametrize("seed", range(8))
-def test_a_start_finds_the_same_as_python_does_whole_or_damaged(seed: int, in_python: Any) -> None:
+def test_recovery_matches_python_on_intact_and_corrupt_logs(seed: int, in_python: Any) -> None:
     rng = random.Random(seed)
     disk = random_log(rng)
     assert found_on(disk) == in_python(disk)
@@ -174,7 +174,7 @@ def test_a_start_finds_the_same_as_python_does_whole_or_damaged(seed: int, in_py
         elif how == 2:
             del broken[at:]
         else:
-            # As if it began with the first batch.
+            # Remove everything before the first batch.
             del broken[: data.index(LogBatch(0).encode_frame())]
         other = copied(disk)
         file = other.create(name)
@@ -183,7 +183,7 @@ def test_a_start_finds_the_same_as_python_does_whole_or_damaged(seed: int, in_py
         assert found_on(other) == in_python(other), (at, how)
 
 
-def test_a_record_that_no_log_has_is_refused_by_its_place_and_for_the_same_reason(in_python: Any) -> None:
+def test_invalid_operation_is_rejected_with_its_offset_and_the_same_reason(in_python: Any) -> None:
     disk = SimulatedDisk()
     segments = StoreSegments(disk, NODE, 1, fsync=1, segment_bytes=1 << 16)
     segments.begin(0)
@@ -196,7 +196,7 @@ def test_a_record_that_no_log_has_is_refused_by_its_place_and_for_the_same_reaso
     assert found_on(disk) == in_python(disk).replace(f"byte {run}:", f"byte {record}:")
 
 
-def test_a_batch_that_says_too_much_of_the_file_is_durable_is_refused(in_python: Any) -> None:
+def test_batch_with_an_impossible_durable_size_is_rejected(in_python: Any) -> None:
     disk = SimulatedDisk()
     segments = StoreSegments(disk, NODE, 1, fsync=1, segment_bytes=1 << 16)
     segments.begin(0)
@@ -205,7 +205,7 @@ def test_a_batch_that_says_too_much_of_the_file_is_durable_is_refused(in_python:
     assert found_on(disk) == in_python(disk)
 
 
-def test_a_record_that_lies_is_taken_or_refused_as_by_python(in_python: Any) -> None:
+def test_corrupt_record_with_a_valid_checksum_is_handled_as_in_python(in_python: Any) -> None:
     batch = Batch()
     for number in range(3):
         batch.put(b"default", b"key%d" % number, b"value" * 20, EPOCH_MS + 900_000, (EPOCH_MS + number) << 80 | 9)
@@ -218,14 +218,14 @@ def test_a_record_that_lies_is_taken_or_refused_as_by_python(in_python: Any) -> 
             segments = StoreSegments(disk, NODE, 1, fsync=1, segment_bytes=1 << 16)
             segments.begin(0)
             segments.append_unsynced(whole[:size] + frame(2, 0x20, bytes(payload)) + whole[2 * size :])
-            # Of what is refused Python names the run that it is in, and its place there.
+            # Python reports the offset of the batch and the record's index in it, so ignore positions.
             outcomes = [found_on(disk), in_python(disk)]
             if isinstance(outcomes[0], str):
                 outcomes = [re.sub(r"(byte|record) \d+", "", str(each)) for each in outcomes]
             assert outcomes[0] == outcomes[1], (at, lie)
 
 
-def test_most_records_of_a_start_are_not_left_to_python(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_recovery_does_not_apply_records_one_by_one_in_python(monkeypatch: pytest.MonkeyPatch) -> None:
     node = StoreNode(SimulatedDisk(), *LOG)
     for number in range(500):
         node.store.put(b"%d" % number, b"x" * 100)
@@ -244,7 +244,7 @@ def test_most_records_of_a_start_are_not_left_to_python(monkeypatch: pytest.Monk
 
 
 @pytest.mark.parametrize("saved", [False, True])
-def test_a_long_string_is_held_after_a_start_as_before_it(saved: bool) -> None:
+def test_large_string_has_the_same_representation_after_recovery(saved: bool) -> None:
     node = StoreNode(SimulatedDisk(), *LOG)
     # The first record of a store is always left to Python.
     for number in range(9):
@@ -256,7 +256,7 @@ def test_a_long_string_is_held_after_a_start_as_before_it(saved: bool) -> None:
         node.save()
     again = node.again(*LOG)
     for store in (node.store, again.store):
-        # As an object of its own, which is handed on without being copied.
+        # The string is a separate object, returned without copying.
         assert store.peek(b"long") is store.peek(b"long")
     assert again.held() == node.held()
     assert again.store.used_bytes() == pytest.approx(node.store.used_bytes(), abs=1000)

@@ -1,4 +1,4 @@
-"""A crash at each operation on the disk: what was promised of a node's own stores is found again, and nothing that never was."""
+"""After a crash at any disk operation, stores recover all durable writes and only a state that existed."""
 
 from __future__ import annotations
 
@@ -18,15 +18,15 @@ if TYPE_CHECKING:
     from hypercache.store import Store
 
 State = tuple[Held, Held, int]
-"""The default store, another one, and that one's floor."""
+"""Contents of the default store and of a second store, and the second store's floor."""
 
 
 class Life:
-    """A node that works until it crashes.
+    """Workload that runs on a node until it crashes.
 
     Attributes:
-        states: what the stores were at the end of each turn, oldest first.
-        promised: the first of them that a restart may find.
+        states: store contents at the end of each iteration, oldest first.
+        promised: index of the oldest state that recovery may return.
     """
 
     def __init__(self, disk: SimulatedDisk, settings: tuple[str, ...]) -> None:
@@ -45,7 +45,7 @@ class Life:
             if "fsync=always" in self.settings:
                 self.ask(node, place)
             node.turn()
-            # Some turns follow each other while the disk still works on the first.
+            # Some iterations start while the previous one is still being written.
             if place % 3 != 2:
                 node.work()
                 if "fsync=everysec" in self.settings and place % 4 == 0:
@@ -55,7 +55,7 @@ class Life:
         self.promise(len(self.states) - 1, None)
 
     def ask(self, node: StoreNode, place: int) -> None:
-        """Have the writes of a turn acknowledged, as the door does."""
+        """Wait for this iteration's writes through the reply barrier, as a client connection does."""
         waiting: list[Store] = []
 
         def held(fault: str | None) -> None:
@@ -116,7 +116,7 @@ KEYS = [*(b"%d" % number for number in range(22)), b"long", b"zeros"]
 
 
 def held_of(store: Store) -> Held:
-    """Return what `held_by` does, without a look into every slot for keys that nobody writes."""
+    """Like `held_by`, but avoid scanning every slot if the store has only the workload's keys."""
     found = {key: (record.value, record.deadline, record.stamp) for key in KEYS if (record := store.record(key)) is not None}
     return found if len(found) == len(store) else held_by(store)
 
@@ -128,7 +128,7 @@ def state_of(node: StoreNode) -> State:
 
 
 def lived(settings: tuple[str, ...]) -> tuple[int, list[State]]:
-    """Return how many operations a life takes, and its states."""
+    """Return the workload's number of disk operations and its states."""
     life = Life(SimulatedDisk(), settings)
     passed = life.disk.points.count()
     life.live()
@@ -136,7 +136,7 @@ def lived(settings: tuple[str, ...]) -> tuple[int, list[State]]:
 
 
 @pytest.mark.parametrize("fsync", ["always", "everysec", "no"])
-def test_a_crash_at_any_operation_keeps_what_was_promised_and_nothing_that_never_was(fsync: str) -> None:
+def test_crash_at_any_operation_recovers_a_real_state_with_all_durable_writes(fsync: str) -> None:
     settings = ("mode=log", f"fsync={fsync}", "segment=4096", "rewrite_after=0")
     operations, _ = lived(settings)
     assert operations > 120
@@ -151,14 +151,14 @@ def test_a_crash_at_any_operation_keeps_what_was_promised_and_nothing_that_never
         found = state_of(again)
         allowed = life.states[life.promised :]
         if life.node is not None:
-            # The step that was cut off may have gone through as a whole, where its turn was at an end.
+            # The interrupted step may have been persisted in full if its iteration had ended.
             allowed = [*allowed, state_of(life.node)]
         assert found in allowed, (operation, life.promised)
         assert again.failures == []
 
 
 @pytest.mark.parametrize("fsync", ["always", "everysec", "no"])
-def test_a_node_that_was_killed_and_started_again_survives_that_the_power_goes(fsync: str) -> None:
+def test_restarted_node_survives_a_subsequent_power_loss(fsync: str) -> None:
     settings = ("mode=log", f"fsync={fsync}", "segment=4096", "rewrite_after=0")
     for operation in range(5, lived(settings)[0], 7):
         life = Life(SimulatedDisk(), settings)
@@ -166,7 +166,7 @@ def test_a_node_that_was_killed_and_started_again_survives_that_the_power_goes(f
         with pytest.raises(SimulatedCrash):
             life.live()
         life.disk.points.spare()
-        # What the process had written is there, though the disk does not have it yet.
+        # The killed process's writes are visible but not yet durable.
         killed = StoreNode(life.disk, *settings, boot=2)
         found = state_of(killed)
         assert found in [*life.states[life.promised :], *([state_of(life.node)] if life.node else [])], operation
@@ -175,7 +175,7 @@ def test_a_node_that_was_killed_and_started_again_survives_that_the_power_goes(f
 
 
 @pytest.mark.parametrize("fsync", ["always", "everysec"])
-def test_a_crash_while_a_crash_is_put_right_loses_nothing(fsync: str) -> None:
+def test_crash_during_recovery_loses_nothing(fsync: str) -> None:
     settings = ("mode=log", f"fsync={fsync}", "segment=4096", "rewrite_after=0")
     operations, _ = lived(settings)
     for operation in range(5, operations, 17):
@@ -196,7 +196,7 @@ def test_a_crash_while_a_crash_is_put_right_loses_nothing(fsync: str) -> None:
             assert found in allowed, (operation, second)
 
 
-def test_a_crash_at_any_operation_of_a_snapshot_leaves_the_one_before_or_the_new_one() -> None:
+def test_crash_during_a_snapshot_leaves_the_old_or_the_new_one() -> None:
     settings = ("mode=snapshot", "snapshot_after=")
 
     def live(disk: SimulatedDisk, states: list[State]) -> None:

@@ -1,4 +1,4 @@
-"""The log of a node's own stores: what is written, when it is durable, who waits for it, and a disk that fails."""
+"""Append-only log of a node's stores: contents, durability, delayed replies and disk failures."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def told(disk: SimulatedDisk) -> list[ReplicateData]:
 
 
 class Door:
-    """A client whose replies wait; what is written to it so far."""
+    """Client that collects its replies, including delayed ones."""
 
     def __init__(self, node: StoreNode) -> None:
         self.client = client_of(node)
@@ -46,7 +46,7 @@ class Door:
         return taken
 
 
-def test_a_turn_is_one_write_and_one_sync() -> None:
+def test_one_iteration_takes_one_write_and_one_sync() -> None:
     disk = SimulatedDisk()
     node = StoreNode(disk, *ALWAYS)
     writes, syncs = disk.writes, disk.syncs
@@ -58,7 +58,7 @@ def test_a_turn_is_one_write_and_one_sync() -> None:
     assert len(told(disk)) == 200
 
 
-def test_a_key_that_changes_often_is_written_once_a_turn_as_it_is_then() -> None:
+def test_hot_key_is_logged_once_per_iteration_with_its_latest_value() -> None:
     disk = SimulatedDisk()
     node = StoreNode(disk, *ALWAYS)
     for number in range(100):
@@ -80,12 +80,12 @@ def test_replies_to_writes_wait_for_the_disk_and_reads_do_not() -> None:
     node.work()
     assert writer.take() == b"+OK\r\n"
     assert node.disk.syncs == syncs + 1  # type: ignore[attr-defined]
-    # What changed nothing waits for nothing, once all is durable.
+    # A command that changed nothing does not wait once everything is durable.
     writer.send("setnx", "key", "other")
     assert writer.take() == b":0\r\n"
 
 
-def test_writes_that_come_while_the_disk_works_share_the_next_sync() -> None:
+def test_writes_during_a_sync_share_the_next_sync() -> None:
     node = StoreNode(SimulatedDisk(), *ALWAYS)
     doors = [Door(node) for _ in range(10)]
     doors[0].send("set", "first", "value")
@@ -102,13 +102,13 @@ def test_writes_that_come_while_the_disk_works_share_the_next_sync() -> None:
     assert node.disk.syncs == syncs + 2  # type: ignore[attr-defined]
 
 
-def test_a_write_of_the_same_turn_is_not_acknowledged_by_a_sync_that_ends_before_the_turn_does() -> None:
+def test_write_is_not_acknowledged_by_an_earlier_sync_that_ends_in_its_iteration() -> None:
     node = StoreNode(SimulatedDisk(), *ALWAYS)
     first, second = Door(node), Door(node)
     first.send("set", "a", "1")
     node.turn()
     second.send("set", "b", "2")
-    # The disk has done with the first before the turn of the second is over.
+    # The first write's sync ends before the second write's iteration does.
     assert node.journal.work()
     assert first.take() == b"+OK\r\n"
     assert second.take() == b""
@@ -118,7 +118,7 @@ def test_a_write_of_the_same_turn_is_not_acknowledged_by_a_sync_that_ends_before
     assert second.take() == b"+OK\r\n"
 
 
-def test_every_second_what_was_written_is_made_durable_and_nobody_waits() -> None:
+def test_everysec_syncs_once_per_second_without_delaying_replies() -> None:
     disk = SimulatedDisk()
     node = StoreNode(disk, *EVERYSEC)
     door = Door(node)
@@ -131,7 +131,7 @@ def test_every_second_what_was_written_is_made_durable_and_nobody_waits() -> Non
     assert not node.journal.waiting
     node.clock.advance(0.6)
     assert len(node.journal.waiting) == 1
-    # While the disk works nothing is appended: the kernel would have the loop wait.
+    # Nothing is appended during a sync, because the kernel would block the event loop.
     door.send("set", "key", "other")
     node.turn()
     assert len(told(disk)) == 1
@@ -159,7 +159,7 @@ def test_with_fsync_no_nothing_is_made_durable_until_a_segment_ends() -> None:
     assert len(log_files(disk)) == 3
 
 
-def test_a_change_of_the_deadline_of_a_long_value_does_not_write_the_value_again() -> None:
+def test_deadline_change_does_not_rewrite_a_large_value() -> None:
     disk = SimulatedDisk()
     node = StoreNode(disk, *ALWAYS)
     node.store.put(b"long", b"x" * 5000)
@@ -184,7 +184,7 @@ def test_a_key_that_was_evicted_before_it_was_written_does_not_come_back_with_it
     assert node.again(*ALWAYS).held() == {}
 
 
-def test_what_comes_from_other_nodes_is_written_too() -> None:
+def test_replicated_changes_are_logged() -> None:
     node = StoreNode(SimulatedDisk(), *ALWAYS)
     stamp = (node.now_ms << 16) << 64 | 9
     node.store.apply_put(b"theirs", b"value", node.now_ms + 5000, stamp)
@@ -197,7 +197,7 @@ def test_what_comes_from_other_nodes_is_written_too() -> None:
     assert again.store.tombstone(b"deleted") == stamp + (1 << 64)
 
 
-def test_a_flush_is_one_record_and_what_was_before_does_not_come_back() -> None:
+def test_flush_is_one_record_and_flushed_keys_stay_deleted() -> None:
     disk = SimulatedDisk()
     node = StoreNode(disk, *ALWAYS)
     for number in range(50):
@@ -240,14 +240,14 @@ def test_the_reply_to_a_command_that_writes_to_another_store_waits_for_the_disk(
     assert node.again(*ALWAYS).held("db3").keys() == {b"key"}
 
 
-def test_on_a_full_disk_writes_are_refused_reads_served_and_it_goes_on_when_there_is_room() -> None:
+def test_full_disk_rejects_writes_serves_reads_and_recovers() -> None:
     disk = SimulatedDisk()
     node = StoreNode(disk, *ALWAYS)
     waiting, later, reader = Door(node), Door(node), Door(node)
     disk.full = True
     waiting.send("set", "a", "1")
     node.settle()
-    # It has run; nobody can say yet what becomes of it.
+    # The write was applied, but may or may not become durable.
     assert waiting.take() == error(NOT_KEPT)
     assert node.kept.figures()["aof_last_write_status"] == "err"
     later.send("set", "b", "2")
@@ -256,7 +256,7 @@ def test_on_a_full_disk_writes_are_refused_reads_served_and_it_goes_on_when_ther
     later.send("del", "a")
     node.settle()
     assert later.take() == error(MISCONF)
-    # Nobody reads what was refused.
+    # Rejected writes are not visible.
     reader.send("mget", "a", "b")
     assert reader.take() == b"*2\r\n$1\r\n1\r\n$-1\r\n"
     node.pass_time(3)
@@ -267,11 +267,11 @@ def test_on_a_full_disk_writes_are_refused_reads_served_and_it_goes_on_when_ther
     later.send("set", "c", "3")
     node.settle()
     assert later.take() == b"+OK\r\n"
-    # Refused, but not half: what is served now is what a restart finds.
+    # The state in memory matches what a restart recovers.
     assert node.again(*ALWAYS).held() == node.held()
 
 
-def test_on_a_disk_that_is_full_for_another_segment_the_one_before_goes_on_later() -> None:
+def test_log_recovers_from_a_full_disk_at_segment_rollover() -> None:
     disk = SimulatedDisk()
     node = StoreNode(disk, "mode=log", "fsync=always", "segment=4096")
     node.store.put(b"a", b"v" * 3000)
@@ -287,12 +287,12 @@ def test_on_a_disk_that_is_full_for_another_segment_the_one_before_goes_on_later
 
 @pytest.mark.parametrize("settings", [ALWAYS, EVERYSEC])
 @pytest.mark.parametrize("command", ["save", "bgsave", "bgrewriteaof"])
-def test_on_a_full_disk_who_asks_for_a_snapshot_hears_why_there_is_none(settings: tuple[str, ...], command: str) -> None:
+def test_snapshot_request_on_a_full_disk_reports_the_error(settings: tuple[str, ...], command: str) -> None:
     disk = SimulatedDisk()
     node = StoreNode(disk, *settings)
     disk.full = True
     node.store.put(b"key", b"value")
-    # Asked for before anybody knows it, and after.
+    # Request a snapshot both before and after the full disk is detected.
     told: list[str | None] = []
     node.kept.save(told.append)
     node.settle()
@@ -319,7 +319,7 @@ def test_an_orderly_stop_with_a_snapshot_ends_on_a_full_disk_too() -> None:
 
 @pytest.mark.parametrize("number", [errno.EMFILE, errno.EROFS])
 @pytest.mark.parametrize("settings", [ALWAYS, EVERYSEC])
-def test_where_the_system_denies_the_next_file_the_log_goes_on_in_the_present_one(
+def test_log_continues_in_the_current_segment_if_a_new_file_is_denied(
     settings: tuple[str, ...], number: int, log_lines: list[str]
 ) -> None:
     disk = SimulatedDisk()
@@ -352,7 +352,7 @@ def test_where_the_system_denies_the_next_file_the_log_goes_on_in_the_present_on
     assert node.again(*settings).held() == node.held()
 
 
-def test_a_disk_that_was_full_and_gives_no_other_file_then_is_written_to_again() -> None:
+def test_log_resumes_after_a_full_disk_even_if_new_files_are_denied() -> None:
     disk = SimulatedDisk()
     node = StoreNode(disk, "mode=log", "fsync=always", "segment=4096")
     node.store.put(b"a", b"v" * 3000)
@@ -365,13 +365,13 @@ def test_a_disk_that_was_full_and_gives_no_other_file_then_is_written_to_again()
     assert not node.kept.figures()["hypercache_log_pending_keys"]
     disk.denied = 0
     assert node.again("mode=log", disk=copied(disk)).held() == node.held()
-    # Who asks for a snapshot has it tried again.
+    # A snapshot request retries the new segment.
     assert node.save() is None
     assert node.kept.figures()["aof_last_write_status"] == "ok"
 
 
 @pytest.mark.parametrize("settings", [ALWAYS, EVERYSEC])
-def test_a_failed_sync_ends_the_process_and_nothing_is_written_any_more(settings: tuple[str, ...]) -> None:
+def test_failed_sync_is_fatal_and_stops_all_writes(settings: tuple[str, ...]) -> None:
     disk = SimulatedDisk()
     node = StoreNode(disk, *settings)
     door = Door(node)
@@ -389,7 +389,7 @@ def test_a_failed_sync_ends_the_process_and_nothing_is_written_any_more(settings
         assert door.take() == b""
 
 
-def test_a_large_turn_is_written_in_several_batches_and_acknowledged_when_all_of_them_are_durable() -> None:
+def test_large_iteration_is_split_into_batches_and_acknowledged_after_the_last() -> None:
     disk = SimulatedDisk()
     node = StoreNode(disk, "mode=log", "fsync=always", "segment=8mb")
     door = Door(node)
@@ -408,7 +408,7 @@ def test_a_large_turn_is_written_in_several_batches_and_acknowledged_when_all_of
     assert node.again("mode=log").held() == node.held()
 
 
-def test_a_store_made_later_is_guarded_too() -> None:
+def test_store_created_later_also_delays_replies() -> None:
     node = StoreNode(SimulatedDisk(), *ALWAYS)
     door = Door(node)
     door.send("select", 5)
@@ -419,7 +419,7 @@ def test_a_store_made_later_is_guarded_too() -> None:
     assert door.take() == b"+OK\r\n"
 
 
-def test_stop_writes_what_is_left_and_says_that_it_is_all() -> None:
+def test_stop_writes_pending_changes_and_marks_the_log_complete() -> None:
     node = StoreNode(SimulatedDisk(), *EVERYSEC)
     node.store.put(b"key", b"value")
     node.stop()
@@ -429,7 +429,7 @@ def test_stop_writes_what_is_left_and_says_that_it_is_all() -> None:
     assert again.kept.complete
 
 
-def test_a_stop_on_a_full_disk_does_not_say_that_it_is_all() -> None:
+def test_stop_on_a_full_disk_does_not_mark_the_log_complete() -> None:
     disk = SimulatedDisk()
     node = StoreNode(disk, *EVERYSEC)
     disk.full = True
@@ -442,7 +442,7 @@ def test_a_stop_on_a_full_disk_does_not_say_that_it_is_all() -> None:
 
 @pytest.mark.parametrize("saved", [False, True])
 @pytest.mark.parametrize("kind", CHANGES)
-def test_a_small_change_of_a_long_value_is_written_as_its_command(kind: str, saved: bool) -> None:
+def test_small_change_to_a_large_value_is_logged_as_a_command(kind: str, saved: bool) -> None:
     disk = SimulatedDisk()
     node = StoreNode(disk, *ALWAYS)
     client = client_of(node)
@@ -453,7 +453,7 @@ def test_a_small_change_of_a_long_value_is_written_as_its_command(kind: str, sav
     for number, change in enumerate(changes):
         assert not client.run(*change).startswith(b"-")
         if saved and not number:
-            # What is frozen is one of the states between which the log has commands.
+            # The snapshot captures a state between two logged commands.
             node.save()
         if number % 2:
             node.settle()

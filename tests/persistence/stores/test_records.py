@@ -1,4 +1,4 @@
-"""The records of a node's own stores: what is written is what a peer would be sent, and is read back as it was."""
+"""Persisted store records: they use the replication wire format and round-trip."""
 
 from __future__ import annotations
 
@@ -32,11 +32,11 @@ def file_of(data: bytes) -> SimulatedDisk:
     return disk
 
 
-# What a time to live can say: 292 years.
+# Largest encodable TTL: 292 years.
 LIFE_MAX_MS = ((1 << 63) - 1) // 1_000_000
 
 
-def test_the_wires_decoder_reads_every_kind_of_record() -> None:
+def test_wire_decoder_reads_every_kind_of_record() -> None:
     batch = Batch()
     batch.flush(b"default", STAMP)
     batch.put(b"orders", b"key", b"value", 1_700_000_060_000, STAMP + 1)
@@ -81,7 +81,7 @@ def test_a_deadline_counts_from_the_stamp() -> None:
 
 
 @pytest.mark.parametrize("at", range(0, 60, 7))
-def test_a_damaged_record_is_named_by_its_place(at: int) -> None:
+def test_corrupt_record_is_reported_with_its_offset(at: int) -> None:
     batch = Batch()
     batch.put(b"default", b"first", b"value", 0, STAMP)
     size = batch.size

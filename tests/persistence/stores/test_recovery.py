@@ -1,4 +1,4 @@
-"""What a restart finds of a node's own stores, and what it refuses."""
+"""Recovery of a node's stores at startup, and rejection of corrupt files."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def written(*settings: str, turns: int = 3) -> StoreNode:
 
 
 def last_batch_at(disk: Disk, name: str) -> tuple[int, int]:
-    """Return where the last batch begins that holds something, and where the file's content ends."""
+    """Return the start offset of the last non-empty batch and the end offset of the file's content."""
     data = disk.read(name, 0, disk.size(name)).rstrip(b"\0")
     mark = LogBatch(0).encode_frame()[:10]
     last = data.rfind(mark)
@@ -71,7 +71,7 @@ def test_a_restart_finds_values_deadlines_stamps_deletions_and_floors_as_they_we
 
 
 @pytest.mark.parametrize("saved", [False, True])
-def test_a_restart_finds_what_records_and_deletions_have_seen(saved: bool) -> None:
+def test_restart_recovers_version_vectors_of_records_and_tombstones(saved: bool) -> None:
     def define(node: StoreNode) -> Store:
         node.keyspace.define("shared", maxmemory=0, policy=node.keyspace.policy, ttl_ms=0, conflict_resolver=object())
         return node.keyspace.stores["shared"]
@@ -95,7 +95,7 @@ def test_a_restart_finds_what_records_and_deletions_have_seen(saved: bool) -> No
     assert {key: again.version(key) for key in before} == before
 
 
-def test_what_has_expired_by_the_restart_is_gone_and_a_deadline_that_was_taken_back_counts() -> None:
+def test_restart_drops_expired_keys_and_honors_a_removed_deadline() -> None:
     node = written(turns=0)
     node.store.put(b"short", b"x", node.now_ms + 1_000)
     node.store.put(b"saved", b"y" * 3000, node.now_ms + 1_000)
@@ -108,7 +108,7 @@ def test_what_has_expired_by_the_restart_is_gone_and_a_deadline_that_was_taken_b
     assert again.held()[b"saved"][1] == 0
 
 
-def test_a_clock_that_went_back_does_not_make_new_stamps_older_than_what_is_found() -> None:
+def test_new_stamps_exceed_recovered_ones_after_a_backward_clock_step() -> None:
     node = StoreNode(SimulatedDisk(), *LOG)
     node.store.observe((EPOCH_MS + 50_000) << 80)
     node.store.put(b"key", b"old")
@@ -119,7 +119,7 @@ def test_a_clock_that_went_back_does_not_make_new_stamps_older_than_what_is_foun
     assert again.again(*LOG, boot=3).held()[b"key"][0] == b"new"
 
 
-def test_stores_that_nobody_has_defined_are_kept_aside_until_they_are() -> None:
+def test_undefined_stores_are_retained_until_they_are_defined() -> None:
     node = written(turns=0)
     policy = node.keyspace.policy
     node.keyspace.define("orders", maxmemory=0, policy=policy, ttl_ms=0)
@@ -135,7 +135,7 @@ def test_stores_that_nobody_has_defined_are_kept_aside_until_they_are() -> None:
     third = again.again(*LOG, boot=3)
     assert third.keyspace.define("orders", maxmemory=0, policy=policy, ttl_ms=0)
     assert third.held("orders")[b"key"][0] == b"orders"
-    # A store of the same name that was made later begins empty.
+    # A store recreated under the same name starts empty.
     floor = third.store.next_stamp()
     assert third.keyspace.define("carts", maxmemory=0, policy=policy, ttl_ms=0, floor=floor)
     assert third.held("carts") == {}
@@ -143,7 +143,7 @@ def test_stores_that_nobody_has_defined_are_kept_aside_until_they_are() -> None:
 
 
 @pytest.mark.parametrize("settings", [LOG, ("mode=log", "fsync=everysec"), ("mode=log", "fsync=no"), ("mode=snapshot",)])
-def test_what_a_named_store_takes_after_a_restart_outlives_the_next_one(settings: tuple[str, ...]) -> None:
+def test_writes_to_a_named_store_survive_repeated_restarts(settings: tuple[str, ...]) -> None:
     def defined(node: StoreNode) -> Store:
         node.keyspace.define("books", maxmemory=0, policy=node.keyspace.policy, ttl_ms=0, created=5)
         return node.keyspace.stores["books"]
@@ -169,7 +169,7 @@ def test_a_store_that_was_dropped_meanwhile_does_not_come_back() -> None:
     assert not again.again(*LOG, boot=3).keyspace.aside
 
 
-def test_a_value_of_any_size_is_kept_in_parts() -> None:
+def test_large_value_is_persisted_in_chunks() -> None:
     node = written(turns=0)
     value = bytes(range(256)) * (80 << 10)
     node.store.put(b"large", value, node.now_ms + 99_000)
@@ -184,7 +184,7 @@ def test_a_value_of_any_size_is_kept_in_parts() -> None:
 @pytest.mark.parametrize("saved", [False, True])
 @pytest.mark.parametrize("part_bytes", [records.PERSIST_PART_BYTES, 2])
 @pytest.mark.parametrize("value", [Counter(7, 5), ExpiringHash([(b"a", b"1"), (b"b", b"2")], {b"a": EPOCH_MS + 10**6})])
-def test_a_value_of_another_type_is_kept(value: object, saved: bool, part_bytes: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_typed_value_is_persisted(value: object, saved: bool, part_bytes: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(records, "PERSIST_PART_BYTES", part_bytes)
     node = written(turns=1)
     node.store.put(b"typed", value, node.now_ms + 99_000)
@@ -197,7 +197,7 @@ def test_a_value_of_another_type_is_kept(value: object, saved: bool, part_bytes:
     assert again.store.soonest == node.store.soonest
 
 
-def test_a_value_of_a_type_that_is_not_known_here_is_refused_by_its_place() -> None:
+def test_unknown_value_type_is_rejected_with_its_offset() -> None:
     disk = SimulatedDisk()
     segments = StoreSegments(disk, NODE, 1, fsync=2, segment_bytes=1 << 16)
     segments.begin(0)
@@ -226,7 +226,7 @@ def test_the_inspector_prints_every_file() -> None:
 
 
 @pytest.mark.parametrize("fsync", ["always", "everysec"])
-def test_a_last_batch_that_is_cut_short_is_cut_off_whole_wherever_it_ends(fsync: str) -> None:
+def test_truncated_last_batch_is_dropped_entirely(fsync: str) -> None:
     node = written(*LOG, f"fsync={fsync}")
     name = log_files(node.disk)[-1]
     before = node.held()
@@ -236,20 +236,20 @@ def test_a_last_batch_that_is_cut_short_is_cut_off_whole_wherever_it_ends(fsync:
         disk = copied(node.disk)
         file = disk.open(name)
         file.truncate(size)
-        # What was reserved is there after a crash; what knew no manifest could do without.
+        # A crash keeps the preallocated space. Only a version without manifests could leave a shorter file.
         if size % 2:
             file.reserve(65536)
         else:
             disk.remove("stores.json")
         again = node.again(*LOG, f"fsync={fsync}", disk=disk)
         assert again.held().keys() == before.keys() - last, size
-        # Cut off for good: what is written now follows what is whole.
+        # The truncation is permanent: new writes follow the last complete batch.
         again.store.put(b"new", b"x")
         again.settle()
         assert again.again(*LOG, f"fsync={fsync}", boot=3).held().keys() == before.keys() - last | {b"new"}
 
 
-def test_a_batch_without_its_end_mark_alone_is_whole() -> None:
+def test_batch_with_only_a_damaged_end_marker_is_recovered() -> None:
     node = written()
     name = log_files(node.disk)[-1]
     _, end = last_batch_at(node.disk, name)
@@ -260,7 +260,7 @@ def test_a_batch_without_its_end_mark_alone_is_whole() -> None:
     assert again.again(*LOG, boot=3).held() == node.held()
 
 
-def test_a_flipped_bit_in_what_was_acknowledged_is_refused_by_file_and_place() -> None:
+def test_bit_flip_in_acknowledged_data_is_rejected_with_file_and_offset() -> None:
     node = written()
     name = log_files(node.disk)[-1]
     begin, end = last_batch_at(node.disk, name)
@@ -273,7 +273,7 @@ def test_a_flipped_bit_in_what_was_acknowledged_is_refused_by_file_and_place() -
         assert disk.read(name, 0, disk.size(name)) != b""
 
 
-def test_between_two_syncs_a_hole_is_torn_and_before_the_last_one_it_is_damage() -> None:
+def test_hole_is_a_torn_write_after_the_last_sync_and_corruption_before_it() -> None:
     disk = SimulatedDisk()
     segments = StoreSegments(disk, NODE, 1, fsync=1, segment_bytes=1 << 16)
     segments.begin(0)
@@ -305,7 +305,7 @@ def test_between_two_syncs_a_hole_is_torn_and_before_the_last_one_it_is_damage()
             StoreNode(with_hole(places[number] + 40), *LOG, boot=2)
 
 
-def test_a_deadline_of_a_record_that_is_not_there_leaves_nothing_old_behind() -> None:
+def test_deadline_change_without_its_base_record_removes_the_old_value() -> None:
     disk = SimulatedDisk()
     segments = StoreSegments(disk, NODE, 1, fsync=2, segment_bytes=1 << 16)
     segments.begin(0)
@@ -362,7 +362,7 @@ def test_the_files_of_another_node_and_of_another_format_are_refused() -> None:
         StoreNode(copied(node.disk), *LOG, boot=2, node_id=8)
 
 
-def test_a_segment_whose_head_was_torn_was_never_used() -> None:
+def test_segment_with_a_torn_header_is_treated_as_unused() -> None:
     node = written()
     for size in (0, 1, 20, 60):
         disk = copied(node.disk)
@@ -392,12 +392,12 @@ def test_leftovers_of_a_snapshot_that_was_not_finished_are_removed() -> None:
         ("everysec", True, 2, True),
         ("no", False, 2, False),
         ("no", True, 2, True),
-        # A start in between kept nothing: what it acknowledged is not here.
+        # A boot in between persisted nothing, so its acknowledged writes are missing.
         ("always", False, 3, False),
         ("everysec", True, 3, False),
     ],
 )
-def test_a_start_knows_whether_it_holds_all_that_was_acknowledged(fsync: str, ended: bool, boot: int, complete: bool) -> None:
+def test_recovery_reports_whether_all_acknowledged_writes_are_present(fsync: str, ended: bool, boot: int, complete: bool) -> None:
     node = written(*LOG, f"fsync={fsync}")
     assert node.kept.complete
     if ended:
@@ -407,12 +407,12 @@ def test_a_start_knows_whether_it_holds_all_that_was_acknowledged(fsync: str, en
     assert again.kept.stamp >= max(stamp for _, _, stamp in node.held().values())
 
 
-def test_an_empty_directory_is_complete_at_the_first_start_alone() -> None:
+def test_empty_directory_is_complete_only_at_the_first_boot() -> None:
     assert StoreNode(SimulatedDisk(), *LOG, boot=1).kept.complete
     assert not StoreNode(SimulatedDisk(), *LOG, boot=2).kept.complete
 
 
-def test_the_modes_read_what_each_other_left() -> None:
+def test_log_and_snapshot_modes_read_each_others_files() -> None:
     node = written(turns=2)
     as_snapshot = node.again("mode=snapshot", "segment=65536")
     assert as_snapshot.held() == node.held()
@@ -427,7 +427,7 @@ def test_the_modes_read_what_each_other_left() -> None:
     assert as_log.again("mode=snapshot", boot=4).held() == as_log.held()
 
 
-def test_while_the_stores_are_read_data_commands_hear_loading_and_ping_works() -> None:
+def test_data_commands_get_loading_errors_during_recovery_and_ping_works() -> None:
     node = written(turns=200)
     again = StoreNode(copied(node.disk), *LOG, boot=2, tick=0.01, start=False)
     again.begin()
@@ -450,7 +450,7 @@ def test_while_the_stores_are_read_data_commands_hear_loading_and_ping_works() -
     assert again.kept.figures()["loading"] == 0
 
 
-def test_what_is_read_back_is_no_change() -> None:
+def test_recovered_records_do_not_count_as_changes() -> None:
     node = written()
     again = node.again(*LOG)
     again.settle()
@@ -459,7 +459,7 @@ def test_what_is_read_back_is_no_change() -> None:
     assert snapshot_name(1) not in again.disk.names()
 
 
-def test_what_was_written_after_the_clock_was_set_right_wins_over_what_was_written_before() -> None:
+def test_writes_after_a_clock_correction_win_on_recovery() -> None:
     node = StoreNode(SimulatedDisk(), "mode=log")
     node.settle()
     node.keyspace.advance(node.now_ms + 3_600_000)

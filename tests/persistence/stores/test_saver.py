@@ -1,4 +1,4 @@
-"""Snapshots of a node's own stores: of one moment, without stopping the loop, in the place of the log."""
+"""Snapshots of a node's stores: point-in-time, incremental, and replacing the log."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ SNAPSHOT = ("mode=snapshot", "snapshot_after=")
 LOG = ("mode=log", "fsync=always", "segment=65536")
 
 
-def test_a_snapshot_is_of_the_moment_in_which_it_was_begun() -> None:
+def test_snapshot_captures_the_state_at_its_start() -> None:
     node = StoreNode(SimulatedDisk(), *SNAPSHOT)
     for number in range(300):
         node.store.put(b"%d" % number, b"before", node.now_ms + 1_000_000 if number % 3 else 0)
@@ -21,7 +21,7 @@ def test_a_snapshot_is_of_the_moment_in_which_it_was_begun() -> None:
     node.turn()
     before, tombstone = node.held(), node.store.tombstone(b"7")
     node.kept.save()
-    # Before and while its pieces are made, everything changes.
+    # Change everything before and while the snapshot is written.
     for number in range(0, 300, 2):
         node.store.put(b"%d" % number, b"behind")
     node.store.put(b"7", b"again")
@@ -58,7 +58,7 @@ def test_a_snapshot_does_not_hold_half_of_a_script(ends: bool) -> None:
     assert node.kept.saving != ends
 
 
-def test_a_snapshot_is_made_in_slices_between_which_others_have_their_turn() -> None:
+def test_snapshot_is_written_in_slices_without_blocking_the_loop() -> None:
     node = StoreNode(SimulatedDisk(), *SNAPSHOT, tick=0.0005)
     for number in range(20_000):
         node.store.put(b"%d" % number, b"x" * 100)
@@ -73,7 +73,7 @@ def test_a_snapshot_is_made_in_slices_between_which_others_have_their_turn() -> 
     assert node.again(*SNAPSHOT).held() == node.held()
 
 
-def test_the_log_before_a_snapshot_goes_and_the_log_behind_it_counts() -> None:
+def test_snapshot_removes_the_earlier_log_and_the_later_log_is_replayed() -> None:
     node = StoreNode(SimulatedDisk(), "mode=log", "fsync=always", "segment=4096")
     for number in range(30):
         node.store.put(b"%d" % number, b"x" * 500)
@@ -92,7 +92,7 @@ def test_the_log_before_a_snapshot_goes_and_the_log_behind_it_counts() -> None:
     assert again.again(*LOG, boot=3).held() == node.held()
 
 
-def test_what_changes_while_a_snapshot_is_made_is_in_the_log_behind_it() -> None:
+def test_changes_during_a_snapshot_are_in_the_following_log() -> None:
     node = StoreNode(SimulatedDisk(), *LOG)
     for number in range(50):
         node.store.put(b"%d" % number, b"before")
@@ -128,7 +128,7 @@ def test_the_log_is_replaced_when_it_has_outgrown_the_snapshot() -> None:
     node.pass_time(3)
     assert saves() == 1
     assert int(node.kept.figures()["aof_current_size"]) < 3000
-    # A snapshot of 40 KB wants as much of a log again.
+    # After a 40 KB snapshot, the log must grow by as much before the next rewrite.
     for number in range(40):
         node.store.put(b"%d" % number, b"x" * 1000)
         node.settle()
@@ -204,7 +204,7 @@ def test_a_snapshot_whose_sync_fails_does_not_end_the_process() -> None:
     assert node.save() is None
 
 
-def test_one_that_is_asked_for_while_another_is_made_follows_it() -> None:
+def test_snapshot_requested_during_another_is_scheduled_after_it() -> None:
     node = StoreNode(SimulatedDisk(), *SNAPSHOT)
     node.store.put(b"key", b"first")
     told: list[str] = []
@@ -244,7 +244,7 @@ def test_save_points_are_seconds_and_changes() -> None:
             save_points((wrong,))
 
 
-def test_a_node_that_keeps_nothing_makes_no_files_and_notes_nothing() -> None:
+def test_mode_none_creates_no_files_and_no_journal() -> None:
     disk = SimulatedDisk()
     node = StoreNode(disk, "mode=none")
     node.store.put(b"key", b"value")

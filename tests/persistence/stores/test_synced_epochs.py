@@ -1,4 +1,4 @@
-"""How level stores are, kept with their records (consistency.md, rule 3)."""
+"""Persistence of synced epochs together with the records (consistency.md, rule 3)."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def defined(node: StoreNode, created: int = CREATED) -> Store:
 
 
 def synced(node: StoreNode, created: int = CREATED) -> tuple[Store, SlotViews]:
-    """Return a store that is kept, as level as it was found to be."""
+    """Return a persistent quorum store and its recovered synced epochs."""
     store, views = defined(node, created), SlotViews()
     for slot, level in node.kept.levels.levels_of(NAME, created).items():
         views.reach(slot, level)
@@ -41,7 +41,7 @@ def found(node: StoreNode, created: int = CREATED) -> dict[int, int]:
     return {slot: level for slot, level in node.kept.levels.levels_of(NAME, created).items() if level}
 
 
-def test_a_start_after_a_crash_is_as_level_as_the_one_before_where_each_acknowledgement_waited_for_the_disk() -> None:
+def test_synced_epochs_survive_a_crash_with_fsync_always() -> None:
     node = StoreNode(SimulatedDisk(), *ALWAYS)
     _, views = synced(node)
     views.reach(1, 5)
@@ -52,7 +52,7 @@ def test_a_start_after_a_crash_is_as_level_as_the_one_before_where_each_acknowle
     node.settle()
     again = node.again(*ALWAYS, disk=copied(node.disk))
     assert found(again) == {2: 8}
-    # By a snapshot as well, and by the log behind it.
+    # They are also recovered from a snapshot and the log after it.
     _, views = synced(again)
     views.reach(3, 8)
     assert again.save() is None
@@ -64,7 +64,7 @@ def test_a_start_after_a_crash_is_as_level_as_the_one_before_where_each_acknowle
 
 
 @pytest.mark.parametrize("ended", [False, True])
-def test_where_nobody_waits_for_the_disk_only_an_orderly_stop_proves_anything(ended: bool) -> None:
+def test_synced_epochs_survive_only_a_clean_stop_with_everysec(ended: bool) -> None:
     node = StoreNode(SimulatedDisk(), *EVERYSEC)
     _, views = synced(node)
     views.reach(1, 5)
@@ -77,7 +77,7 @@ def test_where_nobody_waits_for_the_disk_only_an_orderly_stop_proves_anything(en
     assert not again.kept.levels.waits
 
 
-def test_what_one_start_could_not_prove_no_later_one_can() -> None:
+def test_lost_synced_epochs_do_not_reappear_at_a_later_boot() -> None:
     node = StoreNode(SimulatedDisk(), *EVERYSEC)
     _, views = synced(node)
     views.reach(1, 5)
@@ -91,7 +91,7 @@ def test_what_one_start_could_not_prove_no_later_one_can() -> None:
     assert found(third) == {2: 6}
 
 
-def test_no_crash_leaves_a_level_without_the_records_that_it_tells_of() -> None:
+def test_synced_epoch_is_never_durable_before_its_records() -> None:
     node = StoreNode(SimulatedDisk(), "mode=log", "fsync=always")
     store, views = synced(node)
     keys = [b"{x}%d" % number for number in range(60)]
@@ -110,7 +110,7 @@ def test_no_crash_leaves_a_level_without_the_records_that_it_tells_of() -> None:
     assert seen[-1] == (len(keys), True)
 
 
-def test_an_answer_waits_for_the_disk_or_hears_that_it_is_full() -> None:
+def test_ack_waits_for_the_disk_or_fails_if_it_is_full() -> None:
     disk = SimulatedDisk()
     node = StoreNode(disk, *ALWAYS)
     store, _ = synced(node)
@@ -128,7 +128,7 @@ def test_an_answer_waits_for_the_disk_or_hears_that_it_is_full() -> None:
     assert told == [True, False]
 
 
-def test_a_store_keeps_what_is_its_own_when_the_control_plane_tells_of_an_earlier_one_again() -> None:
+def test_store_keeps_its_data_when_an_earlier_definition_is_replayed() -> None:
     node = StoreNode(SimulatedDisk(), *ALWAYS)
     defined(node, 3).put(b"old", b"1")
     node.settle()
@@ -144,7 +144,7 @@ def test_a_store_keeps_what_is_its_own_when_the_control_plane_tells_of_an_earlie
         node.settle()
 
 
-def test_a_store_that_was_made_anew_while_the_node_was_away_has_nothing_of_the_one_before() -> None:
+def test_store_recreated_while_the_node_was_down_starts_empty() -> None:
     node = StoreNode(SimulatedDisk(), *ALWAYS)
     defined(node, 3).put(b"old", b"1")
     node.settle()

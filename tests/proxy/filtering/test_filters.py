@@ -1,4 +1,4 @@
-"""Filters between two nodes: a no is never wrong, whatever changes, is lost or is refused; and it is given where it can be."""
+"""Key filters pushed between nodes: no false negatives under changes or message loss, and misses are answered locally."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ CAPABILITIES = 0x79
 
 
 class Pair:
-    """A node that holds keys, one that asks, and the link between them; what it carries may be changed."""
+    """A node that stores keys, a node that queries its filter, and a link that can lose messages."""
 
     def __init__(self, *, capabilities: int = CAPABILITIES) -> None:
         self.clock = Clock()
@@ -39,9 +39,9 @@ class Pair:
         self.unwanted: set[str] = set()
         self.lose: list[int] = []
         self.seen: list[FilterUpdate] = []
-        # A message was lost that nothing has followed yet: a link loses none, and the asker cannot know.
+        # True while the last message was lost. The receiver cannot detect that yet; a real link loses no messages.
         self.blind = False
-        # Keys that are looked up behind every single update.
+        # Keys that are looked up after every update.
         self.probes: list[bytes] = []
         self.denied: list[bytes] = []
         self.keyspace: Keyspace = make_keyspace()
@@ -103,7 +103,7 @@ class Pair:
                     other.dataReceived(data)
 
     def advance(self, seconds: float) -> None:
-        """Let time pass in steps as short as a push."""
+        """Advance time in steps of one push interval."""
         left = seconds
         while left > 0:
             step = min(left, 0.01)
@@ -114,14 +114,14 @@ class Pair:
             left -= step
 
     def settle(self) -> None:
-        """Let the filters be made and told."""
+        """Wait until the filters are built and sent."""
         self.advance(FILTER_BEAT_SECONDS + 0.3)
 
     def may_contain(self, *keys: bytes, store: str = "default") -> list[bool]:
         return [self.view.may_contain(HOLDER, store, key) for key in keys]
 
     def trusts(self, store: str = "default") -> bool:
-        """Whether the asker gives a no for keys that never were."""
+        """Return True if the receiver reports keys that never existed as absent."""
         return not all(self.may_contain(*[b"never:%d" % number for number in range(5)], store=store))
 
     @property
@@ -140,7 +140,7 @@ def with_keys(count: int, **options: Any) -> Pair:
     return pair
 
 
-def test_the_whole_is_told_then_what_changes() -> None:
+def test_full_filter_is_sent_first_and_then_deltas() -> None:
     pair = with_keys(3000)
     assert pair.trusts()
     assert pair.wrong == []
@@ -155,7 +155,7 @@ def test_the_whole_is_told_then_what_changes() -> None:
 
 
 @pytest.mark.parametrize("part", ["filters._next_to_build", "pusher._drain"])
-def test_a_fault_ends_neither_the_making_nor_the_telling_of_filters(part: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_exception_stops_neither_building_nor_pushing(part: str, monkeypatch: pytest.MonkeyPatch) -> None:
     pair = Pair()
     owner, name = part.split(".")
 
@@ -172,7 +172,7 @@ def test_a_fault_ends_neither_the_making_nor_the_telling_of_filters(part: str, m
 
 
 @pytest.mark.parametrize("seed", range(6))
-def test_no_key_that_was_told_is_ever_denied(seed: int) -> None:
+def test_no_false_negatives_under_random_changes(seed: int) -> None:
     rng = random.Random(seed)
     pair = Pair()
     store = pair.store
@@ -211,7 +211,7 @@ def test_no_key_that_was_told_is_ever_denied(seed: int) -> None:
     assert trusted > 15
 
 
-def test_a_filter_is_made_anew_when_much_in_it_is_stale_and_keys_set_meanwhile_are_not_lost() -> None:
+def test_stale_filter_is_rebuilt_without_losing_concurrent_keys() -> None:
     pair = with_keys(6000)
     rebuilt = pair.filters.rebuilt
     for number in range(3000):
@@ -228,7 +228,7 @@ def test_a_filter_is_made_anew_when_much_in_it_is_stale_and_keys_set_meanwhile_a
     assert len(denied) > 2990
 
 
-def test_a_filter_grows_with_the_store_and_stays_of_few_levels() -> None:
+def test_filter_grows_with_the_store_and_keeps_few_levels() -> None:
     pair = with_keys(10)
     for number in range(20_000):
         pair.store.put(b"more:%d" % number, b"v")
@@ -247,7 +247,7 @@ def test_a_filter_grows_with_the_store_and_stays_of_few_levels() -> None:
     assert pair.filters.used_bytes() < 4096
 
 
-def test_between_two_updates_of_one_push_nothing_is_denied_that_has_moved() -> None:
+def test_relocated_keys_stay_present_between_updates_of_one_push() -> None:
     pair = with_keys(20_000)
     pair.probes = [b"key:%d" % number for number in range(0, 20_000, 3)]
     for number in range(9000):
@@ -260,7 +260,7 @@ def test_between_two_updates_of_one_push_nothing_is_denied_that_has_moved() -> N
     assert pair.wrong == []
 
 
-def test_a_whole_that_is_under_way_while_keys_change_is_told_once() -> None:
+def test_full_transfer_is_not_restarted_by_concurrent_changes() -> None:
     pair = with_keys(1)
     for number in range(60_000):
         pair.store.put(b"key:%d" % number, b"v")
@@ -278,7 +278,7 @@ def test_a_whole_that_is_under_way_while_keys_change_is_told_once() -> None:
     assert pair.wrong == []
 
 
-def test_a_node_that_goes_by_another_ring_is_not_believed() -> None:
+def test_filter_from_another_ring_version_is_not_trusted() -> None:
     pair = with_keys(100)
     pair.view.version = 2
     assert not pair.trusts()
@@ -292,7 +292,7 @@ def test_a_node_that_goes_by_another_ring_is_not_believed() -> None:
     assert not pair.trusts()
 
 
-def test_a_key_that_came_just_before_the_ring_changed_is_in_what_is_told_with_it() -> None:
+def test_key_received_just_before_a_ring_change_is_in_the_next_update() -> None:
     pair = with_keys(100)
     pair.store.apply_put(b"moved", b"v", 0, stamp_at(1))
     pair.version = pair.view.version = 2
@@ -304,7 +304,7 @@ def test_a_key_that_came_just_before_the_ring_changed_is_in_what_is_told_with_it
 
 @pytest.mark.all_slots
 @pytest.mark.parametrize("kind", [WHOLE, DELTA])
-def test_behind_a_gap_nothing_is_believed_until_the_whole_came_again(kind: int) -> None:
+def test_filter_is_untrusted_after_a_gap_until_it_is_resent_in_full(kind: int) -> None:
     pair = with_keys(20_000) if kind == DELTA else Pair()
     pair.lose = [kind]
     if kind == WHOLE:
@@ -322,7 +322,7 @@ def test_behind_a_gap_nothing_is_believed_until_the_whole_came_again(kind: int) 
     assert pair.wrong == []
 
 
-def test_a_node_of_which_nothing_is_heard_is_not_believed_for_long() -> None:
+def test_filter_of_a_silent_node_expires() -> None:
     pair = with_keys(100)
     pair.advance(5 * FILTER_AGE_SECONDS)
     assert pair.trusts(), "where nothing changes, beats keep it alive"
@@ -331,7 +331,7 @@ def test_a_node_of_which_nothing_is_heard_is_not_believed_for_long() -> None:
     assert not pair.trusts()
 
 
-def test_a_key_written_from_here_is_not_denied_while_its_update_may_be_on_its_way(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_locally_written_key_counts_as_present_while_its_update_is_in_flight(monkeypatch: pytest.MonkeyPatch) -> None:
     pair = with_keys(100)
     assert pair.may_contain(b"mine") == [False]
     pair.view.wrote("default", [b"mine"])
@@ -356,7 +356,7 @@ def test_a_key_written_from_here_is_not_denied_while_its_update_may_be_on_its_wa
     assert pair.trusts()
 
 
-def test_a_store_whose_keys_may_be_elsewhere_has_no_filter_and_its_old_one_is_forgotten() -> None:
+def test_filter_is_dropped_for_a_store_that_no_longer_qualifies() -> None:
     pair = with_keys(100)
     pair.keyspace.by_name("other", create=True)
     pair.settle()
@@ -371,13 +371,13 @@ def test_a_store_whose_keys_may_be_elsewhere_has_no_filter_and_its_old_one_is_fo
     assert pair.trusts("other")
 
 
-def test_peers_that_do_not_know_filters_are_told_nothing_and_nothing_is_kept_for_them() -> None:
+def test_no_filters_are_built_or_sent_for_peers_without_support() -> None:
     pair = with_keys(100, capabilities=0x78)
     assert pair.seen == []
     assert pair.filters.all == {}
 
 
-def test_when_the_last_peer_is_gone_nothing_is_kept() -> None:
+def test_filters_are_freed_when_the_last_peer_disconnects() -> None:
     pair = with_keys(100)
     pair.pusher.link_down(pair.holder)
     pair.view.link_down(pair.asker)
@@ -391,7 +391,7 @@ def test_when_the_last_peer_is_gone_nothing_is_kept() -> None:
     assert pair.wrong == []
 
 
-def test_a_peer_that_does_not_read_is_told_the_whole_again_when_it_does() -> None:
+def test_slow_peer_gets_the_full_filter_once_it_reads_again() -> None:
     pair = with_keys(100)
     wire = pair.ends[0][1]
     wire.full = True
@@ -409,7 +409,7 @@ def test_a_peer_that_does_not_read_is_told_the_whole_again_when_it_does() -> Non
     assert pair.wrong == []
 
 
-def test_faulty_filters_are_dropped_and_asked_for_again_and_the_link_stays() -> None:
+def test_malformed_filter_is_dropped_and_requested_again_without_closing_the_link() -> None:
     pair = with_keys(100)
     for data in (b"", b"\xff" * 50):
         pair.holder.send(FilterUpdate(pair.seen[-1].sequence + 1, DELTA, "default", data))
@@ -431,7 +431,7 @@ def test_filters_that_take_too_much_memory_are_not_kept(monkeypatch: pytest.Monk
     assert len(pair.seen) - told < 10, "it is not asked for again"
 
 
-def test_keys_that_no_filter_takes_leave_the_store_without_one(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_store_that_overflows_its_filter_has_none(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("hypercache.store.cuckoo.FILTER_LEVELS_MAX_COUNT", 1)
     pair = with_keys(100)
     monkeypatch.setattr(CuckooTable, "is_full", property(lambda table: table.count >= 200))
@@ -462,7 +462,7 @@ def _add_up_to(count: int) -> Any:
     return limited
 
 
-def test_maybes_that_were_wrong_are_counted() -> None:
+def test_false_positives_are_counted() -> None:
     pair = with_keys(100)
     pair.may_contain(b"never")
     pair.view.missed(HOLDER, "default")
@@ -473,7 +473,7 @@ def test_maybes_that_were_wrong_are_counted() -> None:
     assert figures["filters_trusted"] == figures["filters_held"] == 1
 
 
-def test_a_link_that_takes_the_place_of_another_is_told_from_the_beginning() -> None:
+def test_replacement_link_gets_the_full_filter() -> None:
     pair = with_keys(100)
     new = Pair()
     pair.pusher.link_moved(pair.holder, new.holder)
@@ -484,7 +484,7 @@ def test_a_link_that_takes_the_place_of_another_is_told_from_the_beginning() -> 
 
 
 class Greeted:
-    """A link, as far as who is told depends on it."""
+    """Fake link with the fields that decide whether a peer gets filters."""
 
     capabilities = Capability.CUCKOO_FILTERS
     usable = writable = True
@@ -497,7 +497,7 @@ class Greeted:
         self.told.append(update)
 
 
-def test_for_a_proxy_without_filters_no_change_is_noted() -> None:
+def test_proxy_without_filter_support_enables_no_change_tracking() -> None:
     clock, keyspace = Clock(), make_keyspace()
     changes, proxy = Changes(keyspace, clock), Greeted(NodeType.PROXY)
     proxy.capabilities = Capability(0)
@@ -505,7 +505,7 @@ def test_for_a_proxy_without_filters_no_change_is_noted() -> None:
     assert not changes.active
 
 
-def test_a_node_tells_proxies_of_stores_whose_missing_keys_are_nowhere_else() -> None:
+def test_only_proxies_get_filters_and_only_of_async_stores_without_a_source() -> None:
     clock, keyspace = Clock(), make_keyspace()
     for name in ("plain", "quorum", "loaded"):
         keyspace.by_name(name, create=True)
@@ -528,7 +528,7 @@ def test_a_node_tells_proxies_of_stores_whose_missing_keys_are_nowhere_else() ->
     assert clock.getDelayedCalls() == []
 
 
-def test_a_proxy_believes_by_the_version_of_its_ring() -> None:
+def test_proxy_trusts_filters_by_its_ring_version() -> None:
     ring = RingView(1, 1)
     filtering = Filtering(ring, clock=Clock())
     new = View(SlotTable.of((RingMember(2, 16),), 1), 1, (2,), version=9)
