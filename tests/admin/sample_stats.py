@@ -1,4 +1,4 @@
-"""Figures of a node that does not exist."""
+"""Sample node statistics."""
 
 from __future__ import annotations
 

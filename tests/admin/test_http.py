@@ -51,7 +51,7 @@ class Admin:
 
 
 class Idle(Protocol):
-    """Connects, and says nothing."""
+    """Connection that sends nothing."""
 
     lost = False
 
@@ -79,7 +79,7 @@ async def test_metrics_are_served_in_prometheus_text_format(admin: Admin) -> Non
 
 
 @pytest_twisted.ensureDeferred
-async def test_openmetrics_is_served_to_a_client_that_asks(admin: Admin) -> None:
+async def test_openmetrics_is_served_on_request(admin: Admin) -> None:
     status, content_type, body = await admin.get("/metrics", Accept="application/openmetrics-text;version=1.0.0,text/plain;q=0.5")
     assert status == 200
     assert content_type.startswith("application/openmetrics-text;")
@@ -99,7 +99,7 @@ async def test_the_other_pages_are_json(admin: Admin) -> None:
 
 
 @pytest_twisted.ensureDeferred
-async def test_probes_tell_a_process_that_works_from_one_that_serves(admin: Admin) -> None:
+async def test_probes_distinguish_liveness_from_readiness(admin: Admin) -> None:
     async def answers() -> tuple[dict[str, str], list[int]]:
         found = [await admin.get(f"/health{page}") for page in ("", "/live", "/ready")]
         (body,) = {body for _, _, body in found}
@@ -115,7 +115,7 @@ async def test_probes_tell_a_process_that_works_from_one_that_serves(admin: Admi
 
 
 @pytest_twisted.ensureDeferred
-async def test_the_cluster_is_told_once_the_node_knows_one(admin: Admin) -> None:
+async def test_status_is_503_until_the_node_has_a_cluster(admin: Admin) -> None:
     status, _, body = await admin.get("/status")
     assert (status, json.loads(body)) == (503, {"error": "this node belongs to no cluster yet"})
     admin.report = {"cluster_id": 7}
@@ -144,7 +144,7 @@ async def test_a_scrape_leaves_no_line_in_the_log(admin: Admin) -> None:
 
 
 @pytest_twisted.ensureDeferred
-async def test_of_many_connections_the_oldest_end_and_a_probe_is_answered(admin: Admin) -> None:
+async def test_oldest_connections_are_closed_at_the_limit_and_a_probe_is_answered(admin: Admin) -> None:
     idle = [await connectProtocol(TCP4ClientEndpoint(reactor, "127.0.0.1", admin.port.getHost().port), Idle()) for _ in range(100)]
     assert (await admin.get("/health"))[0] == 200
     await until(lambda: sum(each.lost for each in idle) == 100 - OPERATORS_MAX_COUNT + 1)

@@ -51,7 +51,7 @@ def value(metric: Metric) -> float:
 
 
 @pytest.mark.parametrize("accept", ["", "application/openmetrics-text;version=1.0.0"])
-def test_messages_are_told_as_get_stats_tells_them(accept: str) -> None:
+def test_message_metrics_match_get_stats(accept: str) -> None:
     metrics = metrics_with_figures()
     stats, told = metrics.get_stats(), exposed(metrics, accept)
     for name in ("Heartbeat", "ReplicateData", "Unknown_99"):
@@ -82,11 +82,11 @@ def test_histograms_hold_every_duration(accept: str) -> None:
     assert samples(handling, f"{handling.name}_count") == {"Heartbeat": 3}
 
 
-def test_the_buckets_that_are_told_are_among_those_that_are_kept() -> None:
+def test_exported_buckets_are_a_subset_of_the_recorded_ones() -> None:
     assert set(SHOWN_BOUNDS_SECONDS) <= set(BOUNDS_SECONDS)
 
 
-def test_figures_of_the_node_are_told() -> None:
+def test_node_metrics_are_exported() -> None:
     told = exposed(MessageMetrics(SCHEMA))
     clients = ("clients", "clients_accepted", "clients_rejected", "clients_cut", "clients_received_bytes", "clients_sent_bytes")
     assert [value(told[f"hypercache_{name}"]) for name in clients] == [1, 2, 3, 4, 5, 6]
@@ -125,13 +125,13 @@ def test_figures_of_the_node_are_told() -> None:
     assert info.labels == {"name": 'a "quoted" node', "id": "18446744073709551615", "version": "1.2.3"}
 
 
-def test_figures_of_the_process_are_told() -> None:
+def test_process_metrics_are_exported() -> None:
     told = exposed(MessageMetrics(SCHEMA))
     assert value(told["process_resident_memory_bytes"]) > 1 << 20
     assert {"process_cpu_seconds", "process_open_fds", "python_gc_collections"} <= set(told)
 
 
-def test_several_nodes_in_one_process_tell_their_own_figures() -> None:
+def test_nodes_in_one_process_export_separate_metrics() -> None:
     one, two = metrics_with_figures(), MessageMetrics(SCHEMA)
     expositions = [Exposition(metrics, lambda: FIGURES) for metrics in (one, two)]
     told = [expositions[place].render("")[0] for place in (0, 1)]
@@ -150,7 +150,7 @@ def test_several_nodes_in_one_process_tell_their_own_figures() -> None:
         ("application/openmetrics-text;version=1.0.0;q=0.5,text/plain;version=0.0.4;q=0.3", "application/openmetrics-text"),
     ],
 )
-def test_openmetrics_is_told_to_those_who_accept_it(accept: str, kind: str) -> None:
+def test_format_follows_the_accept_header(accept: str, kind: str) -> None:
     body, content_type = Exposition(MessageMetrics(SCHEMA), lambda: FIGURES).render(accept)
     assert content_type.startswith(kind + ";")
     assert body.endswith(b"# EOF\n") == (kind != "text/plain")

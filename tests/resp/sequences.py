@@ -1,4 +1,4 @@
-"""Pipelines by chance: commands of all families, errors among them, transactions, scripts; each with keys of one tag."""
+"""Random pipelines of commands from all families, with errors, transactions and scripts, on one hash tag."""
 
 from __future__ import annotations
 
@@ -14,19 +14,21 @@ if TYPE_CHECKING:
     import random
 
 KEYS: Final = (b"K", b"L", b"M", b"N", b"d", b"nokey")
-# Their replies depend on the time, the machine, what else is there, or what one process of a cluster knows.
+# Their replies depend on the time, the machine, other keys or the state of one cluster node.
 LEFT_OUT: Final = frozenset(
     b"keys scan randomkey dbsize ttl pttl dump restore object xinfo xpending xautoclaim xclaim move copy sort sort_ro debug memory "
     b"xread xreadgroup flushall flushdb select expire pexpire setex psetex zlexcount zrangebylex zrevrangebylex zremrangebylex "
     b"pfcount pfadd pfmerge hello sscan".split()
 )
-"""By texts, a range is undefined where scores differ. Redis keeps in a HyperLogLog what PFCOUNT has counted, and what APPEND and
-its like have damaged there it finds only where it looks; here it is refused at once. Where SSCAN stops is each
-server's own."""
+"""Lexicographic ranges are undefined if scores differ.
+
+Redis caches the PFCOUNT result in the HyperLogLog and detects corruption (by APPEND, for example) only when it reads that part;
+HyperCache refuses it immediately.
+"""
 UNORDERED: Final = frozenset(name for family in FAMILIES.values() for name in family.unordered)
-# A reply of more than these is by chance.
+# These return random elements.
 _DRAWING: Final = frozenset((b"spop", b"srandmember", b"hrandfield", b"zrandmember"))
-# A MULTI by chance would stay open beyond its pipeline, and take in the keys of another tag.
+# A random MULTI would stay open after its pipeline and queue commands with another hash tag.
 _FRAMING: Final = frozenset((b"multi", b"exec", b"discard"))
 _MISPLACED_INSIDE: Final = ([b"multi"], [b"exec"], [b"exec", b"x"], [b"discard"])
 _MISPLACED_OUTSIDE: Final = _MISPLACED_INSIDE[1:]
@@ -38,11 +40,11 @@ CATCHING: Final = b"local a = redis.pcall(unpack(ARGV)) return {a, redis.call('e
 
 
 class Sent(msgspec.Struct, frozen=True):
-    """A request of a pipeline.
+    """One request of a pipeline.
 
     Attributes:
         args: its arguments.
-        ordered: whether its reply has an order of its own.
+        ordered: whether its reply has a defined order.
     """
 
     args: list[bytes]
@@ -52,13 +54,13 @@ class Sent(msgspec.Struct, frozen=True):
 def _is_steady(args: list[bytes]) -> bool:
     if not args or args[0].lower() in LEFT_OUT | _DRAWING | _FRAMING or any(each.lower() in _RELATIVE for each in args[2:]):
         return False
-    # Redis sorts the first so many places by a quicksort: of equally far ones any may come first.
+    # With COUNT, Redis uses a partial quicksort, so the order of equidistant members is arbitrary.
     if args[0].lower().startswith(b"geo") and b"count" in map(bytes.lower, args):
         return False
-    # Values of a store of level raft may not become so long.
+    # Such offsets exceed the value size limit of a Raft store.
     if args[0].lower() in _LENGTHENING and any(each.isdigit() and int(each) > _OFFSET_MAX for each in args):
         return False
-    # Keys of SORT's patterns have no tag.
+    # Keys from SORT patterns have no hash tag.
     return not any(each.startswith((b"w_", b"h_", b"a->")) for each in args)
 
 
@@ -84,7 +86,7 @@ def command(rng: random.Random, tag: bytes) -> Sent:
 
 
 def pipeline(rng: random.Random, tag: bytes) -> list[Sent]:
-    """Return some requests that are sent at once."""
+    """Return a random pipeline."""
     sent: list[Sent] = []
     for _ in range(rng.choice((1, 3, 10, 30))):
         chance = rng.random()
@@ -101,7 +103,7 @@ def pipeline(rng: random.Random, tag: bytes) -> list[Sent]:
         elif chance < 0.25:
             inner = command(rng, tag)
             script = rng.choice((SCRIPT, CATCHING))
-            # Stores of level quorum want to know them all.
+            # Quorum stores require all keys to be declared.
             keys = dict.fromkeys([tag + b"K", *(each for each in inner.args if each.startswith(tag))])
             sent.append(Sent([b"eval", script, b"%d" % len(keys), *keys, *inner.args], inner.ordered))
         else:
@@ -110,10 +112,10 @@ def pipeline(rng: random.Random, tag: bytes) -> list[Sent]:
 
 
 def encoded(sent: list[Sent]) -> bytes:
-    """Return a pipeline as it is sent."""
+    """Encode a pipeline as RESP."""
     return b"".join(request(*each.args) for each in sent)
 
 
 def shown(sent: Sent, reply: bytes) -> bytes | list[bytes]:
-    """Return a reply as it is compared."""
+    """Normalize a reply for comparison."""
     return reply if sent.ordered else sorted(reply.split(b"\r\n"))

@@ -1,4 +1,4 @@
-"""The commands answer as the real redis-server does, byte for byte."""
+"""Command sequences and protocol errors, compared byte for byte with redis-server."""
 
 from __future__ import annotations
 
@@ -120,7 +120,7 @@ def test_random_commands_answer_as_redis_does(redis: SocketClient) -> None:
         "n": lambda: b"%d" % rng.choice((0, 1, -1, 7, -7, 100, -100, 3, rng.randrange(-20, 20))),
         "p": lambda: b"%d" % rng.randrange(80),
         "f": lambda: rng.choice((b"0.1", b"-1.5", b"3", b"1e3", b"2.0000000001")),
-        # Never twice the same: whether a deadline is later than an equal one depends on the millisecond.
+        # Avoid equal TTLs: the result of comparing them depends on the millisecond.
         "e": lambda: b"%d" % rng.randrange(100, 1_000_000),
     }
     for _ in range(6000):
@@ -135,7 +135,7 @@ def test_random_commands_answer_as_redis_does(redis: SocketClient) -> None:
         ours.now_ms = int(time.time() * 1000)
         expected, got = redis.run(*args), ours.run(*args)
         if words[:2] == ["object", "encoding"] and expected != got:
-            # What APPEND and SETRANGE made is raw in Redis whatever its length; here only the content is known.
+            # Redis keeps strings from APPEND and SETRANGE raw at any length; HyperCache derives the encoding from the content.
             continue
         assert got == expected, args
     assert not ours.failures

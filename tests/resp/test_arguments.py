@@ -1,4 +1,4 @@
-"""Integers, long doubles, options and ranges are read as Redis reads them."""
+"""Redis-compatible parsing of integers, long doubles, options and ranges."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ from hypercache.resp.arguments import (
 
 
 @given(st.integers(INT64_MIN, INT64_MAX))
-def test_the_canonical_text_of_every_64_bit_integer_is_read(number: int) -> None:
+def test_every_canonical_64_bit_integer_is_parsed(number: int) -> None:
     assert parse_int(b"%d" % number) == number
     assert is_integer(b"%d" % number)
 
@@ -38,13 +38,13 @@ def test_the_canonical_text_of_every_64_bit_integer_is_read(number: int) -> None
         *(b"%d" % (INT64_MAX + 1), b"%d" % (INT64_MIN - 1), b"9" * 5000),
     ],
 )
-def test_any_other_text_is_no_integer(text: bytes) -> None:
+def test_non_canonical_integer_is_refused(text: bytes) -> None:
     assert not is_integer(text)
     with pytest.raises(CommandError, match=r"^ERR value is not an integer or out of range$"):
         parse_int(text)
 
 
-def test_the_number_of_a_database_has_32_bits() -> None:
+def test_database_index_is_limited_to_32_bits() -> None:
     assert parse_int32(b"2147483647") == 2147483647
     with pytest.raises(CommandError, match=r"^ERR value is out of range, value must between -2147483648 and 2147483647$"):
         parse_int32(b"2147483648")
@@ -57,7 +57,7 @@ def exact(text: bytes) -> Fraction:
 
 
 @given(st.integers(-(2**64) + 1, 2**64 - 1), st.integers(-200, 200))
-def test_a_number_of_64_bits_is_held_exactly(mantissa: int, exponent: int) -> None:
+def test_64_bit_mantissa_is_exact(mantissa: int, exponent: int) -> None:
     sign = "-" if mantissa < 0 else ""
     assert exact(f"{sign}0x{abs(mantissa):x}p{exponent}".encode()) == mantissa * Fraction(2) ** exponent
 
@@ -76,13 +76,13 @@ def test_a_decimal_is_rounded_to_the_nearest_long_double(number: object) -> None
         *(b"1e4933", b"1e-5000", b"0x1p16384", b"0x1p-16446", b"1e" + b"9" * 400, b"0" * 5120),
     ],
 )
-def test_what_strtold_refuses_or_cannot_hold_is_no_float(text: bytes) -> None:
+def test_invalid_or_out_of_range_float_is_refused(text: bytes) -> None:
     with pytest.raises(CommandError, match=r"^ERR value is not a valid float$"):
         parse_float(text)
 
 
 @pytest.mark.parametrize("text", [b"inf", b"-INF", b"+Infinity"])
-def test_infinity_is_read_but_no_sum_is_made_of_it(text: bytes) -> None:
+def test_infinity_is_parsed_but_cannot_be_added(text: bytes) -> None:
     assert parse_float(text) is None
     with pytest.raises(CommandError, match=r"^ERR increment would produce NaN or Infinity$"):
         add_floats(b"1", text)
@@ -136,19 +136,19 @@ def test_options_come_in_any_order_and_the_last_of_a_kind_counts(words: str, rea
 
 
 @pytest.mark.parametrize("words", ["nx xx", "ex 1 px 1", "keepttl ex 1", "ex", "persist", "bad", "ex 1 keepttl", "exat 1 pxat"])
-def test_options_that_contradict_or_lack_something_are_a_syntax_error(words: str) -> None:
+def test_conflicting_or_incomplete_options_are_a_syntax_error(words: str) -> None:
     with pytest.raises(CommandError, match=r"^ERR syntax error$"):
         set_options([b"SET", b"k", b"v", *words.encode().split()], 3, SET_OPTIONS)
 
 
 @pytest.mark.parametrize("words", ["nx", "get", "keepttl", "persist ex 1", "ex 1 persist"])
-def test_getex_takes_no_option_of_set_but_the_lifetimes(words: str) -> None:
+def test_getex_accepts_only_expiry_options(words: str) -> None:
     with pytest.raises(CommandError, match=r"^ERR syntax error$"):
         set_options([b"GETEX", b"k", *words.encode().split()], 2, GETEX_OPTIONS)
 
 
 @given(st.integers(-12, 12), st.integers(-12, 12), st.integers(0, 8))
-def test_a_range_is_inclusive_and_counts_from_the_end_where_it_is_negative(start: int, end: int, length: int) -> None:
+def test_range_is_inclusive_and_negative_indexes_count_from_the_end(start: int, end: int, length: int) -> None:
     low, high = slice_bounds(start, end, length)
     first = max(0, start + length if start < 0 else start)
     last = max(0, end + length if end < 0 else end)

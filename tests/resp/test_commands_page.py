@@ -1,4 +1,4 @@
-"""docs/reference/commands.md says of every command of Redis whether it is here."""
+"""docs/reference/commands.md lists every Redis command and whether it is supported."""
 
 import importlib.util
 import re
@@ -16,7 +16,7 @@ def tool():
     return module
 
 
-def test_the_page_is_what_the_table_of_commands_says():
+def test_page_matches_the_command_table():
     assert tool().PAGE.read_text() == tool().page(), f"run {TOOL}"
 
 

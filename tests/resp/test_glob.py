@@ -1,4 +1,4 @@
-"""Glob patterns match what Redis' own function matches, and cannot run away."""
+"""Glob matching: same results as Redis, without exponential backtracking."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ def signed(byte: int) -> int:
 
 
 def class_at(pattern: bytes, byte: int) -> tuple[bool, int]:
-    """Read a class as Redis reads it: whether it takes the byte, and where what follows starts."""
+    """Parse a character class as Redis does. Return whether it matches the byte, and the offset after it."""
     at = 1
     negated = pattern[at : at + 1] == b"^"
     at += negated
@@ -70,12 +70,12 @@ TEXTS = st.lists(st.sampled_from([b"a", b"b", b"]", b"-", b"\\", b"*", b"\x00", 
 
 
 @given(PATTERNS, TEXTS)
-def test_a_pattern_matches_what_plain_backtracking_matches(pattern: bytes, text: bytes) -> None:
+def test_glob_agrees_with_the_backtracking_reference(pattern: bytes, text: bytes) -> None:
     assert bool(Glob(pattern).matches(text)) == reference(pattern, text)
 
 
 @given(PATTERNS, TEXTS, st.integers(0, 3))
-def test_a_pattern_too_long_for_an_expression_matches_the_same(pattern: bytes, text: bytes, stars: int) -> None:
+def test_pattern_too_long_for_a_regex_agrees_with_the_reference(pattern: bytes, text: bytes, stars: int) -> None:
     long_pattern = b"a" * 300 + b"*" * stars + pattern
     assert bool(Glob(long_pattern).matches(b"a" * 300 + text)) == reference(b"a" + b"*" * stars + pattern, b"a" + text)
 
@@ -99,7 +99,7 @@ def test_a_pattern_too_long_for_an_expression_matches_the_same(pattern: bytes, t
         (b"", [b""], [b"a"]),
         (b"a*", [b"a", b"ab"], [b"", b"ba"]),
         (b"?", [b"\n", b"\xff"], [b"", b"aa"]),
-        # Plain chars have a sign on x86: this range runs from 0xff up to "a".
+        # `char` is signed on x86, so this range runs from 0xff up to "a".
         (b"[a-\xff]", [b"a", b"A", b"\xff"], [b"b", b"\x80"]),
     ],
 )
@@ -122,7 +122,7 @@ def test_classes_escapes_and_stars_are_read_as_redis_reads_them(pattern: bytes, 
         b"[a-z]*" * 10_000 + b"A",
     ],
 )
-def test_no_pattern_runs_away_on_a_long_key(pattern: bytes) -> None:
+def test_pathological_patterns_finish_quickly_on_a_long_key(pattern: bytes) -> None:
     started = time.process_time()
     glob = Glob(pattern)
     assert not glob.matches(b"a" * 30_000)

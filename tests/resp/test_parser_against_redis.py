@@ -1,4 +1,4 @@
-"""Faulty and unusual requests are answered as the real redis-server answers them, byte for byte."""
+"""Malformed and unusual requests, compared byte for byte with redis-server."""
 
 from __future__ import annotations
 
@@ -81,7 +81,7 @@ def ours(parts: list[bytes]) -> bytes:
 
 
 @pytest.mark.parametrize("piece", PIECES)
-def test_a_faulty_request_between_sound_ones_is_answered_as_by_redis(redis_port: int, piece: bytes) -> None:
+def test_malformed_request_between_valid_ones_matches_redis(redis_port: int, piece: bytes) -> None:
     data = request("PING") + piece + request("PING")
     expected = of_redis(redis_port, data)
     assert ours([data]) == expected
@@ -89,7 +89,7 @@ def test_a_faulty_request_between_sound_ones_is_answered_as_by_redis(redis_port:
 
 
 @pytest.mark.parametrize("seed", seeds(1, 8))
-def test_random_rows_of_requests_are_answered_as_by_redis(redis_port: int, seed: int) -> None:
+def test_random_request_sequences_match_redis(redis_port: int, seed: int) -> None:
     rng = random.Random(seed)
     for _ in range(200):
         data = b"".join(rng.choice(PIECES) for _ in range(rng.randrange(1, 7)))
@@ -97,7 +97,7 @@ def test_random_rows_of_requests_are_answered_as_by_redis(redis_port: int, seed:
             at = rng.randrange(len(data))
             data = data[:at] + rng.choice((b"", b"*", b"$", b"1", b"\r", b"\n")) + data[at + 1 :]
         if any(ARGUMENTS_MAX_COUNT < int(count) < 1 << 31 for count in re.findall(rb"\*(\d+)\r", data)):
-            # Redis would wait for so many arguments.
+            # Redis would wait for that many arguments.
             continue
         expected = of_redis(redis_port, data)
         size = rng.choice((1, 2, 5, 1000))

@@ -14,7 +14,7 @@ from hypercache.resp import RequestParser
 from hypercache.resp.parser import split_quoted
 from tests.resp.exchange import request
 
-# Values that look like the protocol: what counts type bytes must not be misled by them.
+# Values that look like RESP must not mislead the check that counts type bytes.
 TRICKY = st.sampled_from(
     [b"", b"$", b"*", b"\r\n$3\r\n", b"\r\n*1\r\n", b"$-1\r\n", b"-", b"*99999\r", b">1\r", b"=5\r\n", b"|2\r\n", b":5", b"+OK\r\n"]
 )
@@ -39,7 +39,7 @@ def parse(parts: list[bytes], value_max_bytes: int = VALUE_MAX_BYTES) -> tuple[l
 
 
 def strict(data: bytes) -> tuple[list[list[bytes]], str | None]:
-    """Parse without hiredis: it takes no part before authentication."""
+    """Parse without hiredis, which is not used before authentication."""
     parser = RequestParser(authenticated=False)
     return parser.take(data), parser.fault
 
@@ -90,7 +90,7 @@ PIECES = st.sampled_from(
 
 @given(st.lists(PIECES, max_size=10), st.lists(st.integers(0, 400), max_size=6))
 @settings(deadline=None, max_examples=100)
-def test_whatever_arrives_is_parsed_as_the_strict_parser_alone_does_it(pieces: list[bytes], cuts: list[int]) -> None:
+def test_any_input_is_parsed_as_by_the_strict_parser(pieces: list[bytes], cuts: list[int]) -> None:
     data = b"".join(pieces)
     expected = strict(data)
     assert parse([data]) == expected
@@ -114,7 +114,7 @@ def test_a_value_with_a_type_byte_does_not_smuggle_another_type_past_the_count(d
 
 
 @pytest.mark.parametrize("header", [b"~1", b"%1", b">1", b"|1", b"~0", b"%0"])
-def test_a_header_of_another_type_behind_a_request_is_an_inline_request_and_swallows_nothing(header: bytes) -> None:
+def test_non_array_header_after_a_request_is_parsed_as_inline(header: bytes) -> None:
     parser = RequestParser()
     assert parser.take(request("GET", "k") + header + b"\r\n") == [[b"GET", b"k"], [header]]
     assert parser.take(request("PING")) == [[b"PING"]]
@@ -122,11 +122,11 @@ def test_a_header_of_another_type_behind_a_request_is_an_inline_request_and_swal
 
 @pytest.mark.trial
 @pytest.mark.parametrize("header", [b"*2147483647", b"*1\r\n*2147483647", b"*1\r\n$4\r\nPINGxx>2147483647", b"*1\r\n|1000000000"])
-def test_a_header_that_claims_many_elements_costs_nothing(header: bytes) -> None:
+def test_huge_declared_element_count_costs_nothing(header: bytes) -> None:
     started = time.process_time()
     for _ in range(20):
         parse([header + b"\r\n$1\r\na\r\n"])
-    # hiredis alone takes four seconds for the first of them, once.
+    # On its own, hiredis needs 4 seconds for one parse of the first header.
     assert time.process_time() - started < 1.0
 
 
@@ -138,13 +138,13 @@ def test_the_longest_inline_request_is_the_same_for_any_chunking(extra: int, ste
     assert (len(found), fault) == ((1, None) if not extra else (0, "Protocol error: too big inline request"))
 
 
-def test_a_count_line_whose_line_feed_is_missing_is_waited_for() -> None:
+def test_count_line_without_its_line_feed_waits_for_more_data() -> None:
     parser = RequestParser()
     assert parser.take(b"*1\r\n$4\r\nPING\r\n*1\r") == [[b"PING"]]
     assert parser.take(b"\n$4\r\nPING\r\n") == [[b"PING"]]
 
 
-def test_an_argument_has_at_most_the_length_that_is_set() -> None:
+def test_argument_length_is_limited_by_the_setting() -> None:
     data = request("SET", "k", b"x" * 1001)
     assert parse([data], value_max_bytes=1001) == ([[b"SET", b"k", b"x" * 1001]], None)
     assert parse([data], value_max_bytes=1000) == ([], "Protocol error: invalid bulk length")
@@ -161,7 +161,7 @@ def test_before_authentication_arguments_are_few_and_short() -> None:
 
 
 @pytest.mark.parametrize("size", [1000, 60_000])
-def test_an_unfinished_request_beyond_the_query_buffer_limit_is_a_fault(size: int) -> None:
+def test_incomplete_request_over_the_query_buffer_limit_is_an_error(size: int) -> None:
     parser = RequestParser(buffer_max_bytes=100_000)
     parser.take(b"*1000\r\n")
     for _ in range(100_000 // size):
@@ -182,13 +182,13 @@ def test_a_large_value_is_not_copied_for_every_read() -> None:
     for start in range(0, len(data), 65536):
         found += parser.take(data[start : start + 65536])
     assert found == [[b"SET", b"k", value]]
-    # Copied for every read it would be 32 GiB.
+    # Copying the buffer on every read would move 32 GiB.
     assert time.process_time() - started < 2.0
     assert parser.buffered_bytes == 0
 
 
 @pytest.mark.trial
-def test_many_arguments_byte_by_byte_take_time_in_proportion() -> None:
+def test_many_arguments_byte_by_byte_take_linear_time() -> None:
     data = request(*["x" * 100] * 3000)
     parser = RequestParser()
     started = time.process_time()
@@ -207,6 +207,6 @@ def test_splitting_an_inline_request_never_raises(line: bytes) -> None:
 
 
 @given(st.lists(st.binary(min_size=1, max_size=12), min_size=1, max_size=5))
-def test_quoted_words_of_any_bytes_come_back(words: list[bytes]) -> None:
+def test_quoted_words_of_any_bytes_round_trip(words: list[bytes]) -> None:
     line = b" ".join(b'"' + b"".join(b"\\x%02x" % byte for byte in word) + b'"' for word in words)
     assert split_quoted(line) == words

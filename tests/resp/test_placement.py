@@ -1,4 +1,4 @@
-"""Where in a cluster a command runs."""
+"""Command placement in a cluster: key slots, and splitting and joining multi-key commands."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def test_slots_are_those_of_redis_cluster(key: bytes, slot: int) -> None:
 
 
 @pytest.mark.parametrize("key", [b"foo{}bar", b"foo{bar", b"}foo{"])
-def test_a_tag_that_is_empty_or_not_closed_is_none(key: bytes) -> None:
+def test_empty_or_unclosed_hash_tag_is_ignored(key: bytes) -> None:
     assert slot_of(key) == crc_hqx(key, 0) % SLOTS
 
 
@@ -61,9 +61,7 @@ def test_a_command_with_keys_in_several_slots_or_none_has_no_slot() -> None:
     ("keys", "whole", "lacking"),
     [((1, -1, 2), 5, 4), ((1, -2, 2), 6, 5), ((2, 5, 2), 9, None), ((1, -1, 1), 4, None), ((0, 0, 0), 1, None)],
 )
-def test_a_command_lacks_an_argument_where_its_last_key_has_no_value(
-    keys: tuple[int, int, int], whole: int, lacking: int | None
-) -> None:
+def test_last_key_without_a_value_is_incomplete(keys: tuple[int, int, int], whole: int, lacking: int | None) -> None:
     entry = msgspec.structs.replace(TABLE.commands["mset"], keys=keys)
     assert placement.are_whole(entry, whole)
     assert lacking is None or not placement.are_whole(entry, lacking)
@@ -84,7 +82,7 @@ def test_parts_keep_the_order_of_their_keys_and_carry_their_values() -> None:
     assert parts[2].request == [b"mset", b"b", b"2"]
 
 
-def test_values_are_joined_in_the_order_that_was_asked_for() -> None:
+def test_values_are_joined_in_request_order() -> None:
     parts = [placement.Part([], [2, 0]), placement.Part([], [1])]
     replies = [array([bulk(b"third"), bulk(b"first")]), array([nil(2)])]
     assert placement.join(TABLE.commands["mget"], parts, replies) == array([bulk(b"first"), nil(2), bulk(b"third")])
@@ -97,6 +95,6 @@ def test_counts_are_added_and_an_error_of_one_part_is_the_reply() -> None:
     assert placement.join(TABLE.commands["mset"], parts, [OK, error("OOM x")]) == error("OOM x")
 
 
-def test_only_commands_that_are_sums_of_their_parts_may_be_split() -> None:
+def test_only_per_key_commands_may_be_split() -> None:
     allowed = {name for name, entry in TABLE.commands.items() if placement.may_split(entry) and not name.startswith("hypercache.")}
     assert allowed == {"mget", "mset", "del", "unlink", "exists", "touch"}

@@ -1,4 +1,4 @@
-"""Where one reply ends and the next begins."""
+"""Finding reply boundaries in a RESP byte stream."""
 
 from __future__ import annotations
 
@@ -40,12 +40,12 @@ REPLIES = st.recursive(
 
 
 @given(st.lists(REPLIES, min_size=1, max_size=8))
-def test_replies_are_split_where_they_were_joined(each: list[bytes]) -> None:
+def test_concatenated_replies_are_split_at_their_boundaries(each: list[bytes]) -> None:
     assert split_replies(b"".join(each), len(each)) == each
 
 
 @given(st.lists(st.binary(max_size=1100), min_size=1, max_size=8), st.integers(-3, 0))
-def test_short_strings_are_told_from_what_is_cut_short_or_counted_wrongly(values: list[bytes], cut: int) -> None:
+def test_truncated_or_miscounted_bulk_strings_are_detected(values: list[bytes], cut: int) -> None:
     each = [replies.bulk(value) for value in values]
     data = b"".join(each)
     assert split_replies(data, len(each)) == each
@@ -56,19 +56,19 @@ def test_short_strings_are_told_from_what_is_cut_short_or_counted_wrongly(values
 
 
 @given(st.lists(REPLIES, max_size=8))
-def test_the_elements_of_an_array_are_what_it_was_made_of(each: list[bytes]) -> None:
+def test_array_elements_round_trip(each: list[bytes]) -> None:
     assert elements(replies.array(each)) == each
 
 
 @given(REPLIES, st.data())
-def test_a_reply_that_is_cut_short_is_refused(reply: bytes, data: st.DataObject) -> None:
+def test_truncated_reply_is_refused(reply: bytes, data: st.DataObject) -> None:
     cut = data.draw(st.integers(0, len(reply) - 1))
     with pytest.raises(MalformedMessageError):
         split_replies(reply[:cut], 1)
 
 
 @given(st.binary(max_size=64), st.integers(1, 4))
-def test_hostile_bytes_are_refused_or_split_and_never_anything_else(data: bytes, count: int) -> None:
+def test_arbitrary_bytes_are_split_or_refused_as_malformed(data: bytes, count: int) -> None:
     try:
         found = split_replies(data, count)
     except MalformedMessageError:
@@ -76,7 +76,7 @@ def test_hostile_bytes_are_refused_or_split_and_never_anything_else(data: bytes,
     assert b"".join(found) == data
 
 
-def test_what_follows_the_replies_is_refused() -> None:
+def test_trailing_bytes_are_refused() -> None:
     for count in (1, 2):
         with pytest.raises(MalformedMessageError):
             split_replies(replies.OK * count + b"+", count)

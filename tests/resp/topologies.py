@@ -1,4 +1,4 @@
-"""A cluster of a few nodes, as the commands are told of one."""
+"""Fixed cluster topology for command tests."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ if TYPE_CHECKING:
 
 
 class FixedTopology:
-    """Nodes, and who is the primary of which slot."""
+    """A fixed list of nodes and the primary of each slot."""
 
     def __init__(
         self,

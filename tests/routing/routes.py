@@ -1,4 +1,4 @@
-"""Nodes that forward commands to each other, in memory; the links lose, delay or refuse what they are told to."""
+"""In-memory cluster for command forwarding, with injectable link faults."""
 
 from __future__ import annotations
 
@@ -29,11 +29,11 @@ LATENCY_SECONDS = 0.001
 
 
 class Ring:
-    """The ring as a test sets it."""
+    """Ring stub whose view the test sets."""
 
     def __init__(self, view: View) -> None:
         self.view = view
-        # What all agree on, where the node leaves out others by its own suspicion.
+        # The committed view, if it differs because this node excludes suspected peers.
         self.agreed: View | None = None
 
     @property
@@ -42,7 +42,7 @@ class Ring:
 
 
 class Context:
-    """What a handler is told of where a message came from."""
+    """Stub of a handler's peer context."""
 
     member = True
     trace = None
@@ -50,11 +50,11 @@ class Context:
 
 
 class Wire:
-    """The way to another node.
+    """Link to another node.
 
     Attributes:
-        fault: what becomes of requests: ``""`` (answered), ``"unanswered"`` (run, and the answer is lost), ``"lost"`` (neither).
-        answered: how many were.
+        fault: ``""`` (none), ``"unanswered"`` (the request runs and the response is lost) or ``"lost"`` (the request is lost).
+        answered: number of responses sent.
     """
 
     def __init__(self, net: Net, target: int) -> None:
@@ -64,14 +64,14 @@ class Wire:
         self.context: Any = Context()
         self.frames: list[Message] = []
         self.answered = 0
-        # Nothing is replicated here, so nothing need be kept.
+        # There is no replication here, so nothing needs buffering.
         self.kept = self
         self.line = None
 
     def ask(self, message: Message, sink: Callable[[int, Any], None], *, timeout: float, extension: object = None) -> int:
         """Send a request, as `hypercache.net.peers.protocol.PeerLink.ask` does."""
         self.frames.append(message)
-        # What travels in parts arrives later than what leaves just behind it.
+        # A fragmented message arrives after a short one that was sent just after it.
         parts = 1 + len(getattr(message, "commands", b"")) // FORWARD_BATCH_BYTES
         self._net.clock.callLater(parts * LATENCY_SECONDS, self._arrive, message, sink, timeout)
         return 0
@@ -95,7 +95,7 @@ class Wire:
 
 
 class Node:
-    """A node with a door that takes bytes."""
+    """A node with in-memory clients."""
 
     def __init__(self, net: Net, node_id: int, view: View, *, redirect: bool) -> None:
         rng = random.Random(node_id)
@@ -130,7 +130,7 @@ class Node:
         self.handler = CommandHandler(self.server, table, clock=net.clock, wall=net.wall, after=lambda: None)
 
     def link_to(self, node_id: int) -> Any:
-        """Return the way to another node."""
+        """Return the link to another node."""
         return self.wires.get(node_id)
 
     @property
@@ -153,14 +153,14 @@ class Client:
         self._engine = engine_for(self.session, node.server.table, RequestParser(), self._ready)
 
     def send(self, data: bytes) -> None:
-        """Have bytes read; replies that are there at once are kept."""
+        """Feed bytes to the engine and buffer the immediate replies."""
         self._replies.append(self._engine.feed(data, self._node.net.now_ms()))
 
     def _ready(self) -> None:
         self.send(b"")
 
     def replies(self) -> bytes:
-        """Return what was replied by now, and forget it."""
+        """Return and clear the buffered replies."""
         replies, self._replies = b"".join(self._replies), []
         return replies
 
@@ -183,10 +183,10 @@ class Net:
     """Nodes 1 to ``count`` in one ring.
 
     Args:
-        count: how many.
-        replicas: how many hold each slot.
-        redirect: whether clients are told where to go.
-        commands: what every node has besides HyperCache's own.
+        count: number of nodes.
+        replicas: number of copies of each slot.
+        redirect: redirect clients instead of forwarding.
+        commands: extra commands for every node.
     """
 
     def __init__(self, count: int, *, replicas: int = 1, redirect: bool = False, commands: Iterable[Entry] = ()) -> None:
@@ -206,7 +206,7 @@ class Net:
         return View(table, own, {member.node_id for member in self.members} - set(gone), version=version)
 
     def change(self, *, gone: Collection[int] = (), version: int, nodes: Collection[int] = ()) -> None:
-        """Have nodes (all where none is named) see another ring."""
+        """Install a new ring view on the given nodes (default: all)."""
         for node in nodes or self.nodes:
             self.nodes[node].ring.view = self.view(node, gone=gone, version=version)
 
@@ -219,7 +219,7 @@ class Net:
         return int(self.wall() * 1000)
 
     def key_of(self, node: int, number: int = 0, prefix: str = "key") -> bytes:
-        """Return a key whose primary is a node by the first ring."""
+        """Return a key whose primary in the initial ring is `node`."""
         primaries = self.view(1).primaries
         found = (key for each in range(1 << 20) if primaries[slot_of(key := b"%s:%d" % (prefix.encode(), each))] == node)
         for _ in range(number):

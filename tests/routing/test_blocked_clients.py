@@ -1,4 +1,4 @@
-"""Clients that wait for keys, at the node that has them and at another one."""
+"""Blocking commands on local and remote keys."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 
 class Link:
-    """A node's end of a link, over which it is told of keys."""
+    """Link stub that delivers key-ready notifications to a node."""
 
     outgoing = departures = SimpleNamespace(writable=True, waiting_bytes=0)
 
@@ -34,7 +34,7 @@ class Link:
 
 
 def waiting_net(nodes: int = 2, *, replicas: int = 1) -> Net:
-    """Return nodes at which clients can wait."""
+    """Return a cluster whose nodes support blocking commands."""
     net = Net(nodes, replicas=replicas)
     for node in net.nodes.values():
         node.server.waiting = WaitQueues(node.server, net.clock)
@@ -46,7 +46,7 @@ def waiting_net(nodes: int = 2, *, replicas: int = 1) -> Net:
 
 
 def keys_of(net: Net, node: int, count: int) -> list[bytes]:
-    """Return so many keys that a node has."""
+    """Return `count` keys whose primary is `node`."""
     primaries = net.view(1).primaries
     return [key for number in range(20 * count) if primaries[slot_of(key := b"%d" % number)] == node][:count]
 
@@ -56,7 +56,7 @@ def pass_time(net: Net, seconds: float) -> None:
 
 
 @pytest.mark.parametrize("asked", [1, 2])
-def test_who_came_first_is_served_first_whichever_node_has_the_key(asked: int) -> None:
+def test_blocked_clients_are_served_fifo_for_local_and_remote_keys(asked: int) -> None:
     net = waiting_net()
     key = net.key_of(1)
     clients = [net.nodes[asked].client() for _ in range(5)]
@@ -73,7 +73,7 @@ def test_who_came_first_is_served_first_whichever_node_has_the_key(asked: int) -
 
 
 @pytest.mark.parametrize("after", [0.1, BLOCKED_SLICE_SECONDS + 0.5, 2 * BLOCKED_SLICE_SECONDS + 0.5])
-def test_what_comes_at_another_node_is_heard_of_at_once_however_long_a_client_has_waited(after: float) -> None:
+def test_remote_push_wakes_the_client_promptly_after_any_wait(after: float) -> None:
     net = waiting_net()
     key = net.key_of(1)
     client = net.nodes[2].client()
@@ -84,7 +84,7 @@ def test_what_comes_at_another_node_is_heard_of_at_once_however_long_a_client_ha
     assert client.replies() == bulks([key, b"v"])
 
 
-def test_one_push_looks_up_who_gets_it_and_not_all_who_wait(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_push_visits_only_the_waiter_it_serves(monkeypatch: pytest.MonkeyPatch) -> None:
     net = waiting_net(1)
     looked: list[Waiter] = []
     in_turn = WaitQueues._waiters_of
@@ -107,7 +107,7 @@ def test_one_push_looks_up_who_gets_it_and_not_all_who_wait(monkeypatch: pytest.
 
 @pytest.mark.parametrize("slices", [1, 2, 3])
 @pytest.mark.parametrize("asked", [1, 2])
-def test_a_client_hears_that_its_stream_is_gone_beside_others_who_wait_on(asked: int, slices: int) -> None:
+def test_deleting_a_stream_unblocks_group_readers_but_not_xread(asked: int, slices: int) -> None:
     net = waiting_net()
     key = net.key_of(1)
     reader, other = (net.nodes[asked].client() for _ in range(2))
@@ -124,7 +124,7 @@ def test_a_client_hears_that_its_stream_is_gone_beside_others_who_wait_on(asked:
     assert b"5-1" in other.replies()
 
 
-def test_who_waits_at_another_node_for_more_of_a_stream_costs_few_messages() -> None:
+def test_remote_xread_block_sends_few_messages() -> None:
     net = waiting_net()
     key = net.key_of(1)
     writer, reader = net.nodes[1].client(), net.nodes[2].client()
@@ -137,7 +137,7 @@ def test_who_waits_at_another_node_for_more_of_a_stream_costs_few_messages() -> 
     assert b"2-1" in reader.replies()
 
 
-def test_clients_that_wait_for_different_types_of_one_key_each_get_theirs() -> None:
+def test_waiters_for_different_types_on_one_key_are_each_served() -> None:
     net = waiting_net()
     key = net.key_of(1)
     first, second = (net.nodes[2].client() for _ in range(2))
@@ -151,7 +151,7 @@ def test_clients_that_wait_for_different_types_of_one_key_each_get_theirs() -> N
         assert client.replies().startswith(b"*")
 
 
-def test_thousands_of_keys_at_another_node_hold_up_no_place_for_answers() -> None:
+def test_thousands_of_remote_waits_leave_no_pending_requests() -> None:
     net = waiting_net()
     for key in keys_of(net, 1, 1200):
         net.nodes[2].client().send(request("BLPOP", key, 0))
@@ -161,7 +161,7 @@ def test_thousands_of_keys_at_another_node_hold_up_no_place_for_answers() -> Non
     assert len(wire.frames) < 1200 + 1200 // BLOCKED_SLICE_COUNT + 2
 
 
-def test_other_nodes_are_asked_again_for_a_few_keys_at_a_time() -> None:
+def test_remote_subscriptions_are_renewed_in_batches() -> None:
     net = waiting_net()
     keys = keys_of(net, 1, 6 * BLOCKED_SLICE_COUNT + 1)
     for key in keys:
@@ -178,7 +178,7 @@ def test_other_nodes_are_asked_again_for_a_few_keys_at_a_time() -> None:
 
 
 @pytest.mark.parametrize("asked", [1, 2])
-def test_what_comes_as_a_clients_time_ends_is_given_to_it_or_stays(asked: int) -> None:
+def test_push_racing_a_timeout_is_delivered_or_stays_in_the_list(asked: int) -> None:
     net = waiting_net()
     key = net.key_of(1)
     pusher = net.nodes[1].client()
@@ -194,7 +194,7 @@ def test_what_comes_as_a_clients_time_ends_is_given_to_it_or_stays(asked: int) -
         assert got
 
 
-def test_what_comes_to_one_key_while_the_first_client_takes_from_another_is_for_the_next() -> None:
+def test_second_key_goes_to_the_next_client_while_the_first_pops_another() -> None:
     net = waiting_net()
     key = net.key_of(1)
     one, other = b"{%b}1" % key, b"{%b}2" % key
@@ -209,7 +209,7 @@ def test_what_comes_to_one_key_while_the_first_client_takes_from_another_is_for_
 
 
 class Majority:
-    """Holds the replies of a store for a while, as those of level quorum are held."""
+    """Reply barrier that delays replies, as a quorum store does."""
 
     def __init__(self, net: Net, seconds: float) -> None:
         self._net = net
@@ -220,7 +220,7 @@ class Majority:
         return True
 
 
-def test_what_comes_while_the_reply_before_waits_for_a_majority_is_given_to_the_next() -> None:
+def test_entry_added_while_a_reply_awaits_quorum_goes_to_the_next_client() -> None:
     net = waiting_net(1)
     node = net.nodes[1]
     writer = node.client()
@@ -237,7 +237,7 @@ def test_what_comes_while_the_reply_before_waits_for_a_majority_is_given_to_the_
 
 
 @pytest.mark.parametrize("after", [2, 3])
-def test_what_comes_to_the_node_that_serves_a_key_now_is_heard_of_at_once(after: int) -> None:
+def test_push_at_the_new_primary_wakes_the_client_promptly(after: int) -> None:
     net = waiting_net(3, replicas=3)
     heirs = net.view(1, gone={1}).primaries
     key = next(key for key in keys_of(net, 1, 50) if heirs[slot_of(key)] == after)

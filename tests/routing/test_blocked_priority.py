@@ -36,7 +36,7 @@ def test_blocked_clients_come_first(waits_at: int, pushes_at: int, wait: str, li
     for waiter in waiters:
         waiter.send(pipeline(wait, key))
         pass_time(net, 0.01)
-    # Nobody waits for the time limit.
+    # The replies must arrive well before the priority timeout.
     assert net.nodes[pushes_at].client().raw(pipeline(lines, key), BLOCKED_PRIORITY_SECONDS / 2) == replies
     pass_time(net, 0.01)
     assert [b"$1\r\n%d\r\n" % number in waiter.replies() for number, waiter in enumerate(waiters)] == [True, True]

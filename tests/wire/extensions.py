@@ -1,4 +1,4 @@
-"""Extensions of every kind, for hypothesis."""
+"""Hypothesis strategies for frame extensions."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Receiving (wire-protocol.md, section 2): the same events however the bytes are cut, bounded work, no exception ever."""
+"""Frame decoder (wire-protocol.md, section 2): independent of chunking, bounded work and no exceptions."""
 
 from __future__ import annotations
 
@@ -65,7 +65,7 @@ def test_any_chunking_gives_the_same_events(data: bytes, sizes: list[int]) -> No
 
 @settings(max_examples=100, deadline=None)
 @given(st.lists(element, max_size=15).map(b"".join), st.lists(st.integers(1, 60), max_size=8))
-def test_inspection_covers_every_byte_in_order_however_the_input_is_cut(data: bytes, sizes: list[int]) -> None:
+def test_inspection_covers_every_byte_in_order_for_any_chunking(data: bytes, sizes: list[int]) -> None:
     rows = list(Inspection([data]).rows())
     assert rows == list(Inspection(cut(data, sizes)).rows())
     assert [row["offset"] for row in rows] == sorted(row["offset"] for row in rows)
@@ -93,7 +93,7 @@ def test_garbage_is_skipped_and_reported_once_per_run() -> None:
     assert decoded([b"HCR" + GOOD]) == [Garbage(3), BEAT]
 
 
-def test_a_checksum_mismatch_is_reported_and_the_search_goes_on_behind_its_magic() -> None:
+def test_checksum_mismatch_is_reported_and_resync_starts_after_its_magic() -> None:
     hidden = HEADER.pack(MAGIC_NUMBER, 1, 0x20, len(GOOD) + 4, 1) + b"abcd" + GOOD
     events = decoded([hidden])
     assert isinstance(events[0], BadChecksum)
@@ -109,13 +109,13 @@ def test_a_length_over_the_limit_is_refused_before_anything_is_buffered() -> Non
     assert decoder.feed(GOOD)[-1] == BEAT
 
 
-def test_only_the_types_that_may_be_long_are_and_only_once_authenticated() -> None:
+def test_large_frames_require_authentication() -> None:
     header = HEADER.pack(MAGIC_NUMBER, 1, 0x20, 65 * 1024, 0)
     assert Decoder().feed(header) == []
     assert isinstance(Decoder(authenticated=False).feed(header)[0], TooLarge)
 
 
-def test_an_unknown_version_with_a_sound_frame_is_skipped() -> None:
+def test_valid_frame_of_an_unknown_version_is_skipped() -> None:
     for version in (0, 2, 7):
         assert decoded([frame(version, 0x32, GOOD[14:]) + GOOD]) == [BadVersion(version, 0x32), BEAT]
 
@@ -140,14 +140,14 @@ def test_a_keep_alive_is_a_message() -> None:
     assert decoded([frame(1, 0, b"")]) == [KeepAlive()]
 
 
-def test_too_much_garbage_ends_the_stream_at_the_byte_that_exceeds() -> None:
+def test_garbage_over_the_resync_limit_ends_the_stream() -> None:
     assert decoded([b"x" * 100, GOOD], resync_bytes_max=100) == [Garbage(100), BEAT]
     events = decoded([b"x" * 101 + GOOD], resync_bytes_max=100)
     assert len(events) == 1
     assert isinstance(events[0], Broken)
 
 
-def test_too_many_errors_end_the_stream_and_a_sound_frame_starts_the_count_anew() -> None:
+def test_too_many_errors_end_the_stream_and_a_valid_frame_resets_the_count() -> None:
     wrong = frame(9, 0x32, b"")
     assert decoded([(wrong * 16 + GOOD) * 3], errors_max=16).count(BEAT) == 3
     events = decoded([wrong * 17 + GOOD], errors_max=16)
@@ -164,7 +164,7 @@ def test_after_hello_any_garbage_or_mismatch_ends_the_link() -> None:
         assert BEAT not in events
 
 
-def test_a_large_frame_that_comes_byte_by_byte_is_not_copied_again_and_again() -> None:
+def test_large_frame_fed_byte_by_byte_is_not_copied_repeatedly() -> None:
     message = ReplicateData(1, 0, "", b"k", bytes(300_000))
     assert decoded(cut(message.encode_frame(), [1])) == [message]
 

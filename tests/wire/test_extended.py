@@ -27,7 +27,7 @@ from tests.wire.extensions import extensions, u64
 
 
 @given(extensions, st.binary(max_size=50))
-def test_every_extension_comes_back(extension: Extension, body: bytes) -> None:
+def test_every_extension_round_trips(extension: Extension, body: bytes) -> None:
     assert decode_extended(encode_extension(extension, body), 1 << 20) == (extension, body)
 
 
@@ -57,7 +57,7 @@ def test_tags_must_ascend_and_unknown_ones_are_skipped() -> None:
 
 
 @pytest.mark.parametrize("codec", list(Codec))
-def test_a_body_is_compressed_only_where_it_is_long_and_shrinks(codec: Codec) -> None:
+def test_body_is_compressed_only_if_it_is_long_and_shrinks(codec: Codec) -> None:
     long = GenericError(1, 0, "a" * 5000)
     assert len(encode_extended(long, Extension(codec=codec))) < 1000
     extension, body = decode_extended(encode_extended(long, Extension(codec=codec))[14:], 1 << 20)
@@ -86,7 +86,7 @@ def test_a_compressed_body_is_exactly_one_frame(codec: Codec) -> None:
             decompress(codec, bad, 3000)
 
 
-def test_a_zstd_frame_that_does_not_say_its_size_is_bounded_too() -> None:
+def test_zstd_frame_without_a_content_size_is_also_limited() -> None:
     data = zstandard.ZstdCompressor(write_content_size=False).compress(b"a" * 3000)
     assert decompress(Codec.ZSTD, data, 3000) == b"a" * 3000
     with pytest.raises(MalformedMessageError):
@@ -109,7 +109,7 @@ def test_signatures_cover_sequence_header_and_payload() -> None:
             verify(key, sequence, data)
 
 
-def test_a_proof_belongs_to_its_role_both_hellos_and_the_tls_session() -> None:
+def test_proof_is_bound_to_role_both_hellos_and_the_tls_session() -> None:
     keys = derive_keys(b"k" * 32, b"d" * 32, b"l" * 32, b"hello", b"reply")
     given_proof = proof(keys, DIALLER, b"t" * 32)
     assert verify_proof(keys, DIALLER, given_proof, b"t" * 32)
@@ -121,7 +121,7 @@ def test_a_proof_belongs_to_its_role_both_hellos_and_the_tls_session() -> None:
 
 
 @given(u64)
-def test_varints_come_back_and_are_canonical(number: int) -> None:
+def test_varints_round_trip_and_are_canonical(number: int) -> None:
     encoded = encode_leb128(number)
     assert decode_leb128(encoded) == (number, len(encoded))
     with pytest.raises(MalformedMessageError):
@@ -143,7 +143,7 @@ def packet(sequence: int, payload: bytes, flags: int = 0x10) -> bytes:
     return struct.pack("<IIII", 0, 0, len(data), len(data)) + data
 
 
-def test_a_capture_is_put_in_order() -> None:
+def test_pcap_segments_are_reassembled_in_order() -> None:
     frame = Heartbeat(1, 2, 3).encode_frame()
     start = (1 << 32) - 10
     packets = [
@@ -159,7 +159,7 @@ def test_a_capture_is_put_in_order() -> None:
         streams_of(io.BytesIO(b"no capture"))
 
 
-def test_the_transfer_flag_of_a_vote_request_travels_in_version_2_alone() -> None:
+def test_vote_request_transfer_flag_is_sent_only_in_version_2() -> None:
     vote = VoteRequest(5, 1, 9, 4, transfer=True)
     assert vote.encode_payload() == VoteRequest(5, 1, 9, 4).encode_payload()
     decoder = Decoder()

@@ -1,4 +1,4 @@
-"""Messages that exceed a frame: cut, and put together again."""
+"""Fragmentation and reassembly of messages larger than a frame."""
 
 from __future__ import annotations
 
@@ -35,12 +35,12 @@ def part_of(event: PartArrived) -> Part:
 
 
 @given(extension=extensions, body=st.binary(min_size=1, max_size=300), part_bytes=st.integers(1, 400), split=st.integers(0, 300))
-def test_a_message_that_was_cut_is_whole_again_with_what_came_with_it(
+def test_fragmented_message_is_reassembled_with_its_extension(
     extension: Extension, body: bytes, part_bytes: int, split: int
 ) -> None:
     plain = Extension(extension.exchange, extension.reply, extension.stream, extension.stamp, extension.trace, more=extension.more)
     arrived = arrive(list(cut(Pieces(encode_extension(plain, b""), body[:split], body[split:]), 7, 3, part_bytes)))
-    # What is before the last piece goes by itself where it fits into a part.
+    # The data before the last piece gets its own fragment if it fits into one.
     head = min(split, len(body)) if split <= part_bytes else 0
     assert len(arrived) == bool(head) + -(-(len(body) - head) // part_bytes)
     assembly = Assembly(TYPE, arrived[0].extension)
@@ -55,7 +55,7 @@ def test_a_message_that_was_cut_is_whole_again_with_what_came_with_it(
     assert assembly.extension == told
 
 
-def test_a_long_value_is_not_copied_once_it_is_whole() -> None:
+def test_reassembled_value_is_not_copied() -> None:
     message = ReplicateData(1, 0, "default", b"key", b"v" * 1000)
     arrived = arrive(list(cut(Pieces(encode_extension(Extension(1), b""), *message.encode_pieces()), 7, 3, 300)))
     assembly = Assembly(TYPE, arrived[0].extension)
@@ -71,7 +71,7 @@ def parts(body: bytes = b"abcdef") -> list[PartArrived]:
 
 
 @pytest.mark.parametrize("order", [(0, 2), (0, 1, 1), (0, 0)])
-def test_a_part_that_is_not_the_next_is_malformed(order: tuple[int, ...]) -> None:
+def test_out_of_order_fragment_is_malformed(order: tuple[int, ...]) -> None:
     arrived = parts()
     assembly = Assembly(TYPE, arrived[0].extension)
     for place in order[:-1]:
@@ -82,13 +82,13 @@ def test_a_part_that_is_not_the_next_is_malformed(order: tuple[int, ...]) -> Non
 
 
 @pytest.mark.parametrize(("part", "body"), [(Part(1, 0, 4), b"12345"), (Part(1, 0, 4), b"")])
-def test_a_part_that_is_empty_or_exceeds_the_whole_is_malformed(part: Part, body: bytes) -> None:
+def test_empty_or_oversized_fragment_is_malformed(part: Part, body: bytes) -> None:
     with pytest.raises(MalformedMessageError):
         Assembly(TYPE, Extension(more=More(part=part))).add(TYPE, part, body)
 
 
 @pytest.mark.parametrize("part", [Part(1, 2, 4), Part(1, 0, 0), Part(1, 0, TRANSFER_MAX_BYTES + 1)])
-def test_a_message_begins_at_its_beginning_and_is_no_longer_than_any(part: Part) -> None:
+def test_first_fragment_needs_offset_0_and_a_valid_total(part: Part) -> None:
     with pytest.raises(MalformedMessageError):
         Assembly(TYPE, Extension(more=More(part=part)))
 
@@ -102,7 +102,7 @@ def test_a_trace_of_seventeen_hops_is_refused_in_parts_too() -> None:
     assert not isinstance(event, PartArrived)
 
 
-def test_the_inspector_shows_which_part_a_frame_has() -> None:
+def test_inspector_shows_the_fragment_fields() -> None:
     payload = next(cut(Pieces(encode_extension(Extension(1), b"abcdef")), 7, 3, 4))
     (row,) = Inspection([frame(EXTENDED_VERSION, TYPE, payload)]).rows()
     assert row["extension"]["more"]["part"] == {"transfer": 7, "offset": 0, "total": 6}

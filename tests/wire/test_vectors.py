@@ -1,4 +1,4 @@
-"""The frames of an independent implementation, and what comes from the one declaration of each message."""
+"""Test vectors from an independent implementation, and the tools generated from the message schema."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def test_a_vector_decodes_to_its_fields_and_encodes_to_its_bytes(vector: dict[st
     assert rebuilt == message
 
 
-def test_a_long_message_is_made_of_the_same_bytes_and_comes_back_from_any_pieces() -> None:
+def test_piecewise_encoding_matches_and_decodes_from_any_split() -> None:
     rng = random.Random(1)
     for vector in VECTORS:
         cls = SCHEMA.by_name(str(vector["name"]))
@@ -48,7 +48,7 @@ def test_a_long_message_is_made_of_the_same_bytes_and_comes_back_from_any_pieces
             ends = sorted(rng.choices(range(len(body) + 1), k=rng.randrange(3)))
             pieces = [body[start:end] for start, end in zip([0, *ends], [*ends, len(body)], strict=True)]
             assert cls.decode_pieces(pieces) == message
-            # What a later version may add is ignored there, too.
+            # Trailing bytes from a later version are ignored here too.
             assert cls.decode_pieces([*pieces, b"\0"]) == message
 
 
@@ -107,7 +107,7 @@ def test_the_documented_table_is_current() -> None:
 
 
 class Note(Message, frozen=True):
-    """A message of a third party."""
+    """A third-party message."""
 
     TYPE = 0x90
     PARTS = (u64("number"), length("words", 2), text("words"))
@@ -123,7 +123,7 @@ def test_a_message_of_a_third_party_is_declared_in_the_same_way() -> None:
     assert extended.hash() != SCHEMA.hash()
 
 
-def test_a_type_that_is_taken_and_a_wrong_declaration_are_refused() -> None:
+def test_duplicate_type_and_invalid_declaration_are_refused() -> None:
     class Other(Message, frozen=True):
         TYPE = 0x32
         PARTS = (u64("number"),)
@@ -152,7 +152,7 @@ def test_a_text_that_is_not_utf8_is_malformed() -> None:
         GenericError.decode_payload(b"\0\1\0\2\0\0\0\0\xff\xff")
 
 
-def test_inspection_holds_no_more_than_a_frame_and_a_piece_of_a_long_input() -> None:
+def test_inspection_buffers_at_most_one_frame_and_one_chunk() -> None:
     frame = GenericError(1, 0, "x" * 5000).encode_frame()
     inspection = Inspection(frame * 20 for _ in range(20))
     held = [len(inspection.held()) for _ in inspection.rows()]

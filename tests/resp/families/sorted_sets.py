@@ -69,4 +69,4 @@ TEXT_RANGES: Final = Family(
     ),
     reads=("zrange K 0 -1 withscores", "exists K"),
 )
-"""What is about texts means nothing where scores differ."""
+"""Lexicographic ranges are only defined if all scores are equal."""

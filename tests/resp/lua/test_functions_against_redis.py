@@ -1,4 +1,4 @@
-"""Libraries are loaded, listed and refused as by the real redis-server, byte for byte."""
+"""FUNCTION LOAD, LIST and DELETE, compared byte for byte with redis-server."""
 
 from __future__ import annotations
 
@@ -66,7 +66,7 @@ LOADS = (
     NAMED.format(f"function_name='g', {CALLBACK}, description={{}}"),
     NAMED.format("1"),
 )
-"""One may have a library beside it that has a function f."""
+"""Libraries to load while a library with a function `f` already exists."""
 
 REQUESTS = (
     ("list",),
@@ -103,25 +103,25 @@ def pair(redis_port: int, request: pytest.FixtureRequest) -> Iterator[Pair]:
 
 
 def differences(pair: Pair, *requests: tuple[str, ...]) -> list[str]:
-    """Begin with one library; return where the replies to these requests differ."""
+    """Start with one library, run the requests and return the differences in the replies."""
     pair.both("function", "flush")
     pair.both("function", "load", BASE)
     found = []
     for each in requests:
         expected, got = pair.both("function", *each)
-        # Libraries, and their functions, have no order.
+        # The order of libraries and functions is arbitrary.
         if sorted(expected.split(b"\r\n")) != sorted(got.split(b"\r\n")):
             found.append(f"{each}: {got!r} is not {expected!r}")
     return found
 
 
-def test_a_library_is_loaded_or_refused_as_by_redis(pair: Pair) -> None:
+def test_function_load_matches_redis(pair: Pair) -> None:
     found = [line for code in LOADS for line in differences(pair, ("load", code), ("list", "libraryname", "[^b]*"))]
     assert not found, "\n".join(found)
     assert not pair.ours.failures
 
 
-def test_libraries_are_listed_and_deleted_as_by_redis(pair: Pair) -> None:
+def test_function_list_and_delete_match_redis(pair: Pair) -> None:
     found = [line for each in REQUESTS for line in differences(pair, each, ("list", "withcode"))]
     assert not found, "\n".join(found)
     assert not pair.ours.failures

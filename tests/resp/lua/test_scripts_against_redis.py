@@ -1,4 +1,4 @@
-"""EVAL, SCRIPT and FCALL answer, and leave behind, what the real redis-server does, byte for byte."""
+"""EVAL, SCRIPT and FCALL: replies and resulting state compared with redis-server."""
 
 from __future__ import annotations
 
@@ -151,7 +151,7 @@ def test_scripts_and_functions_answer_as_redis_does(pair: Pair) -> None:
     assert not pair.ours.failures
 
 
-def test_libraries_move_to_redis_and_back(pair: Pair) -> None:
+def test_function_dump_and_restore_interoperate_with_redis(pair: Pair) -> None:
     expected, got = pair.both("function", "dump")
     for dump in (expected, got):
         payload = dump[dump.index(b"\n") + 1 : -2]
@@ -175,7 +175,7 @@ def test_libraries_move_to_redis_and_back(pair: Pair) -> None:
         "return redis.error_reply('MINE it is')",
     ],
 )
-def test_an_error_that_a_script_hands_on_is_counted_once(pair: Pair, script: str) -> None:
+def test_error_propagated_by_a_script_is_counted_once(pair: Pair, script: str) -> None:
     pair.both("hset", "H", "a", 1)
     pair.both("config", "resetstat")
     pair.both("eval", script, 1, "H")
@@ -183,7 +183,7 @@ def test_an_error_that_a_script_hands_on_is_counted_once(pair: Pair, script: str
 
 
 @pytest.mark.parametrize("call", ["call", "pcall"])
-def test_what_memory_is_too_full_for_is_counted_once(pair: Pair, call: str) -> None:
+def test_oom_error_in_a_script_is_counted_once(pair: Pair, call: str) -> None:
     pair.both("set", "held", "already")
     pair.redis.run("config", "set", "maxmemory", 1)
     pair.ours.keyspace.maxmemory = 1

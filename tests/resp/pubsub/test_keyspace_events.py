@@ -1,4 +1,4 @@
-"""Keyspace notifications, as a client that listens hears of them."""
+"""Keyspace notifications."""
 
 import pytest
 
@@ -6,7 +6,7 @@ from tests.resp.exchange import EngineClient
 
 
 class Listener(EngineClient):
-    """One that hears what happens to keys, while it also makes it happen."""
+    """Client that runs commands and records the published keyspace events."""
 
     def __init__(self, classes):
         super().__init__()
@@ -38,7 +38,7 @@ class Listener(EngineClient):
         ("zadd a 1 m; zadd a 1 m; zrem a m", "zadd a zrem a del a"),
     ],
 )
-def test_each_change_is_told_once(commands, events):
+def test_each_change_is_published_once(commands, events):
     listener = Listener("AE")
     for request in commands.split(";"):
         listener.run(*request.split())
@@ -53,7 +53,7 @@ def test_channels_name_the_database_and_the_key():
     assert listener.heard == [("__keyspace@3__:a", "set"), ("__keyevent@3__:set", "a")]
 
 
-def test_a_key_that_expires_is_told_of_whoever_finds_it():
+def test_lazy_and_active_expiry_both_publish_an_event():
     listener = Listener("Ex")
     for key in "abc":
         listener.run("set", key, 1, "px", 5)
@@ -63,7 +63,7 @@ def test_a_key_that_expires_is_told_of_whoever_finds_it():
     assert sorted(key for _, key in listener.heard) == ["a", "b", "c"]
 
 
-def test_new_keys_and_misses_are_told_where_asked_for():
+def test_new_key_and_key_miss_events_are_published_if_enabled():
     listener = Listener("Enm")
     for key in "aab":
         listener.run("set", key, 1)
@@ -86,7 +86,7 @@ def test_an_unknown_class_changes_nothing():
     assert listener.server.events.classes == "xE"
 
 
-def test_nothing_is_told_without_a_channel_to_tell_it():
+def test_nothing_is_published_without_the_k_or_e_class():
     listener = Listener("A")
     listener.run("set", "a", 1)
     assert not listener.heard

@@ -1,4 +1,4 @@
-"""Client-side caching: who has read a key is told once that it changes, and nobody else pays for that."""
+"""Client-side caching: CLIENT TRACKING invalidates a read key once, at no cost to other clients."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from tests.resp.exchange import EngineClient, request
 
 
 class Client:
-    """One client of the node; what it is sent unasked is kept apart from its replies."""
+    """Client that collects push messages separately from its replies."""
 
     def __init__(self, node: Node, number: int, resp: int) -> None:
         self.node = node
@@ -34,7 +34,7 @@ class Client:
         return replies
 
     def told(self) -> bytes:
-        """Return what it is told by the end of the turn, and forget it."""
+        """Finish the iteration, then return and clear the push messages."""
         self.node.clock.advance(0)
         self.node.clock.advance(0)
         told, self._pushed = b"".join(self._pushed), []
@@ -45,7 +45,7 @@ class Client:
 
 
 class Node:
-    """A node by itself, with some clients."""
+    """A standalone node and its clients."""
 
     def __init__(self) -> None:
         self.clock = Clock()
@@ -58,7 +58,7 @@ class Node:
         self.door.server.clients = self.clients  # type: ignore[assignment]
 
     def client(self, *options: str | int, resp: int = 3) -> Client:
-        """Return a new client; one that tracks keys where there are options."""
+        """Return a new client, with tracking enabled if options are given."""
         client = Client(self, len(self.clients) + 1, resp)
         self.clients.append(client)
         if options:
@@ -66,7 +66,7 @@ class Node:
         return client
 
     def expire(self) -> None:
-        """Let a second go by, and what is due expire."""
+        """Advance the clock by a second and run active expiry."""
         self.door.now_ms += 1000
         self.door.keyspace.advance(self.door.now_ms)
         self.door.keyspace.tend(lambda: False)
@@ -88,7 +88,7 @@ CHANGES: dict[str, list[tuple[Any, ...]]] = {
 
 
 @pytest.mark.parametrize("commands", CHANGES.values(), ids=CHANGES)
-def test_who_has_read_a_key_is_told_once_that_it_changes(commands: list[tuple[Any, ...]]) -> None:
+def test_reader_gets_one_invalidation_per_read(commands: list[tuple[Any, ...]]) -> None:
     node = Node()
     reader, writer = node.client("ON"), node.client()
     writer.run("SET", "k", 1)
@@ -102,10 +102,10 @@ def test_who_has_read_a_key_is_told_once_that_it_changes(commands: list[tuple[An
         assert reader.told() == b""
 
 
-def test_a_key_that_is_written_before_it_is_read_is_no_change() -> None:
+def test_write_before_the_read_causes_no_invalidation() -> None:
     node = Node()
     reader, writer = node.client("ON"), node.client()
-    # All within one turn of the reactor.
+    # All within one reactor iteration.
     writer.run("SET", "k", 1)
     reader.run("GET", "k")
     assert reader.told() == b""
@@ -113,7 +113,7 @@ def test_a_key_that_is_written_before_it_is_read_is_no_change() -> None:
 
 @pytest.mark.parametrize("options", [(), ("BCAST",), ("BCAST", "NOLOOP")])
 @pytest.mark.parametrize("by_a_read", [False, True])
-def test_a_key_that_expires_has_changed(options: tuple[str, ...], by_a_read: bool) -> None:
+def test_expiry_invalidates(options: tuple[str, ...], by_a_read: bool) -> None:
     node = Node()
     reader, other = node.client("ON", *options), node.client()
     reader.run("SET", "k", 1, "PX", 500)
@@ -127,7 +127,7 @@ def test_a_key_that_expires_has_changed(options: tuple[str, ...], by_a_read: boo
     assert reader.told() == invalid("k")
 
 
-def test_a_key_that_is_evicted_has_changed() -> None:
+def test_eviction_invalidates() -> None:
     node = Node()
     reader, writer = node.client("ON"), node.client()
     writer.run("SET", "k", 1)
@@ -142,7 +142,7 @@ def test_a_key_that_is_evicted_has_changed() -> None:
 
 
 @pytest.mark.parametrize("command", ["FLUSHALL", "FLUSHDB"])
-def test_a_flush_is_told_as_all_keys(command: str) -> None:
+def test_flush_invalidates_all_keys(command: str) -> None:
     node = Node()
     reader, lister, writer = node.client("ON"), node.client("ON", "BCAST"), node.client()
     reader.run("GET", "k")
@@ -151,7 +151,7 @@ def test_a_flush_is_told_as_all_keys(command: str) -> None:
     assert node.trackers.figures()["tracking_total_keys"] == 0
 
 
-def test_prefixes_hear_of_all_keys_that_begin_so_once_a_turn() -> None:
+def test_bcast_sends_one_invalidation_per_prefix_and_iteration() -> None:
     node = Node()
     listener, writer = node.client("ON", "BCAST", "PREFIX", "a:", "PREFIX", "b:"), node.client()
     writer.run("MSET", "a:1", 1, "b:1", 1, "c:1", 1, "a:2", 1)
@@ -161,7 +161,7 @@ def test_prefixes_hear_of_all_keys_that_begin_so_once_a_turn() -> None:
 
 
 @pytest.mark.parametrize("mode", [(), ("BCAST",)])
-def test_noloop_leaves_out_what_the_client_itself_has_changed_and_nothing_else(mode: tuple[str, ...]) -> None:
+def test_noloop_suppresses_only_the_clients_own_writes(mode: tuple[str, ...]) -> None:
     node = Node()
     client, other = node.client("ON", "NOLOOP", *mode), node.client()
     for key in ("own", "both"):
@@ -171,17 +171,17 @@ def test_noloop_leaves_out_what_the_client_itself_has_changed_and_nothing_else(m
     assert client.told() == invalid("both")
 
 
-def test_noloop_leaves_out_no_change_of_another_that_came_just_before_the_own_one() -> None:
+def test_noloop_keeps_another_clients_write_in_the_same_iteration() -> None:
     node = Node()
     client, other = node.client("ON", "NOLOOP"), node.client()
     client.run("GET", "k")
-    # In one turn of the reactor.
+    # Within one reactor iteration.
     other.run("SET", "k", 1)
     client.run("APPEND", "k", "x")
     assert client.told() == invalid("k")
 
 
-def test_opted_in_reads_are_remembered_and_opted_out_ones_are_not() -> None:
+def test_optin_and_optout_select_the_tracked_reads() -> None:
     for mode, answer, remembered in (("OPTIN", "YES", {"named"}), ("OPTOUT", "NO", {"before", "behind"})):
         node = Node()
         client, writer = node.client("ON", mode), node.client()
@@ -195,7 +195,7 @@ def test_opted_in_reads_are_remembered_and_opted_out_ones_are_not() -> None:
         assert {key for key in ("before", "named", "behind") if invalid(key) in told} == remembered
 
 
-def test_what_is_said_before_a_transaction_holds_for_all_of_it() -> None:
+def test_client_caching_applies_to_a_whole_transaction() -> None:
     node = Node()
     client, writer = node.client("ON", "OPTIN"), node.client()
     for command in (("CLIENT", "CACHING", "YES"), ("MULTI",), ("GET", "a"), ("GET", "b"), ("EXEC",), ("GET", "c")):
@@ -204,7 +204,7 @@ def test_what_is_said_before_a_transaction_holds_for_all_of_it() -> None:
     assert client.told() == invalid("a") + invalid("b")
 
 
-def test_messages_go_to_a_client_of_resp2_that_listens_to_their_channel() -> None:
+def test_redirect_delivers_to_a_subscribed_resp2_client() -> None:
     node = Node()
     listener, writer = node.client(resp=2), node.client()
     client = node.client("ON", "REDIRECT", 1, resp=2)
@@ -219,7 +219,7 @@ def test_messages_go_to_a_client_of_resp2_that_listens_to_their_channel() -> Non
     assert client.told() == b""
 
 
-def test_a_client_hears_that_whoever_was_to_be_told_is_gone() -> None:
+def test_client_is_notified_of_a_broken_redirect() -> None:
     node = Node()
     node.client()
     client, writer = node.client("ON", "REDIRECT", 1), node.client()
@@ -230,7 +230,7 @@ def test_a_client_hears_that_whoever_was_to_be_told_is_gone() -> None:
     assert b"broken_redirect" in client.run("CLIENT", "TRACKINGINFO")
 
 
-def test_beyond_the_bound_the_oldest_keys_are_told_as_changed() -> None:
+def test_oldest_keys_are_invalidated_at_the_table_limit() -> None:
     node = Node()
     client = node.client("ON")
     node.trackers.max_keys = 2
@@ -242,7 +242,7 @@ def test_beyond_the_bound_the_oldest_keys_are_told_as_changed() -> None:
     assert client.told() == invalid("c")
 
 
-def test_nothing_is_noted_of_writes_while_nobody_tracks() -> None:
+def test_writes_are_not_journalled_without_tracking_clients() -> None:
     node = Node()
     table = node.door.keyspace.by_name("default").table  # type: ignore[union-attr]
     assert (table.dirty, table.lapsed) == (None, None)
@@ -272,12 +272,12 @@ def test_options_that_contradict_each_other_are_refused(options: tuple[str | int
     assert client.session.tracking is None
 
 
-def test_a_change_is_told_before_the_reply_to_what_comes_after_it() -> None:
+def test_invalidation_precedes_the_reply_to_a_later_command() -> None:
     node = Node()
     reader, writer = node.client("ON"), node.client()
     reader.run("MGET", "k", "l")
-    # All within one turn of the reactor. Else a reader would see the later of two changes, and take what it has of the earlier one
-    # for good.
+    # All within one reactor iteration. Otherwise the reader would see the later write while still trusting its cached value of the
+    # earlier one.
     writer.run("SET", "k", 1)
     writer.run("SET", "other", 2)
     replies, push = [], reader.session.push

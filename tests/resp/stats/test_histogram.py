@@ -1,4 +1,4 @@
-"""How long commands take, whichever engine runs them and whoever answers."""
+"""Command latency histograms, in both engines and for delayed replies."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from tests.resp.execution.test_raft_stores import LoggedClient, many
 
 
 class Timer:
-    """Nanoseconds that the test lets pass."""
+    """Manually advanced nanosecond timer."""
 
     def __init__(self, client: EngineClient) -> None:
         self.now = 0
@@ -22,7 +22,7 @@ def durations(client: EngineClient, name: str) -> Durations:
     return client.server.table.commands[name].durations
 
 
-def test_a_duration_is_counted_within_its_bounds_and_in_the_sum() -> None:
+def test_duration_is_counted_in_its_bucket_and_in_the_sum() -> None:
     took = Durations()
     for nanoseconds, count in ((0, 1), (1023, 1), (1024, 2), (5_000_000, 3), (10**15, 1)):
         took.record(nanoseconds, count)
@@ -32,9 +32,9 @@ def test_a_duration_is_counted_within_its_bounds_and_in_the_sum() -> None:
     assert took.total_ns == 1023 + 2 * 1024 + 3 * 5_000_000 + 10**15
 
 
-def test_every_call_has_a_duration_wherever_in_a_pipeline_it_stands() -> None:
+def test_every_pipelined_call_is_timed() -> None:
     client = EngineClient()
-    # Some are for the compiled engine, some for the one behind it.
+    # Some run in the compiled engine, others in the Python fallback.
     client.raw(many(("set", "a", 1), ("get", "a"), ("object", "encoding", "a"), ("get", "a"), ("lcs", "a", "a"), ("get", "a")) * 50)
     client.raw(many(("get", "a")) * 1000)
     for name, calls in (("set", 50), ("get", 1150), ("lcs", 50)):
@@ -43,7 +43,7 @@ def test_every_call_has_a_duration_wherever_in_a_pipeline_it_stands() -> None:
     assert not sum(durations(client, "get").counts)
 
 
-def test_a_command_takes_until_its_reply_is_there_whoever_gives_it() -> None:
+def test_duration_includes_the_wait_for_the_log() -> None:
     client: Any = LoggedClient()
     timer = Timer(client)
     client.raw(many(("set", "a", 1), ("set", "b", 1), ("incr", "c")))
@@ -51,7 +51,7 @@ def test_a_command_takes_until_its_reply_is_there_whoever_gives_it() -> None:
     client.answered([b"+OK\r\n", b"+OK\r\n", b":1\r\n"])
     assert (durations(client, "set").total_ns, sum(durations(client, "set").counts)) == (6_000_000, 2)
     assert (durations(client, "incr").total_ns, sum(durations(client, "incr").counts)) == (3_000_000, 1)
-    # Reads run here once the log says that they may.
+    # Reads run locally after the log's read barrier.
     client.raw(many(("get", "a"), ("get", "b")))
     timer.now += 7_000_000
     client.answered(None)
@@ -61,7 +61,7 @@ def test_a_command_takes_until_its_reply_is_there_whoever_gives_it() -> None:
     assert client.session.waited_ns == 0
 
 
-def test_percentiles_lie_within_the_bounds_of_what_they_are_of() -> None:
+def test_percentiles_fall_within_the_bucket_bounds() -> None:
     took = Durations()
     took.record(3_000, 98)
     took.record(900_000, 2)

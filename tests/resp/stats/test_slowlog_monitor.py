@@ -26,7 +26,7 @@ def shown(client, count=1):
 
 
 @pytest.mark.parametrize("name", ["get", "lpush"])
-def test_every_command_is_slow_that_takes_as_long_as_the_bound_says(client, name):
+def test_every_command_at_the_threshold_is_logged(client, name):
     slow(client)
     client.run("client", "setname", "job")
     client.run(name, "key", *["value"] * (name == "lpush"))
@@ -35,7 +35,7 @@ def test_every_command_is_slow_that_takes_as_long_as_the_bound_says(client, name
     assert client.run("slowlog", "len") == b":2\r\n"
 
 
-def test_what_is_long_is_cut_and_what_is_secret_is_left_out(client):
+def test_slowlog_truncates_long_arguments_and_redacts_secrets(client):
     slow(client)
     client.run("sadd", "set", "x" * 129)
     assert b"x" * 128 + b"... (1 more bytes)" in shown(client)
@@ -47,7 +47,7 @@ def test_what_is_long_is_cut_and_what_is_secret_is_left_out(client):
     assert b"hidden" not in shown(client)
 
 
-def test_the_log_of_slow_commands_is_bounded(client):
+def test_slowlog_length_is_limited(client):
     slow(client)
     client.server.monitor.capacity = 3
     for _ in range(5):
@@ -71,7 +71,7 @@ def test_a_monitor_sees_the_commands_of_others_and_no_password(client):
     assert not client.server.core or not client.server.core.paused
 
 
-def test_latency_has_commands_from_a_bound_on_by_the_second() -> None:
+def test_latency_records_one_sample_per_second_above_the_threshold() -> None:
     client = EngineClient()
     observed = client.server.monitor
     observed.slower_than = 40_000
@@ -91,7 +91,7 @@ def test_latency_has_commands_from_a_bound_on_by_the_second() -> None:
     assert client.run("LATENCY", "RESET") == b":2\r\n"
 
 
-def test_who_leaves_by_reset_is_shown_nothing_more(client):
+def test_reset_ends_monitor_mode(client):
     client.run("monitor")
     client.run("echo", "x")
     client.run("reset")
