@@ -1,4 +1,4 @@
-"""Clients that load a store over RESP and record what they asked and were answered."""
+"""RESP load clients that record a history of requests and replies."""
 
 from __future__ import annotations
 
@@ -20,10 +20,10 @@ if TYPE_CHECKING:
     from hypercache.testing.checker.histories import Call
 
 CERTAINLY_NOT: Final = ("CLUSTERDOWN", "BUSY", "LOADING")
-"""How errors begin that mean that the command was not carried out, and will not be."""
+"""Prefixes of errors that mean the command did not run and never will."""
 
 MAYBE: Final = ("UNKNOWN", "TRYAGAIN")
-"""How errors begin after which nothing is known."""
+"""Prefixes of errors that mean the outcome is unknown."""
 
 ANSWER_SECONDS: Final = 8.0
 MANY_SECONDS: Final = 30.0
@@ -42,11 +42,11 @@ KEYS: Final = (
     *((b"counter%d" % number, COUNTER_CALLS) for number in range(2)),
     (LOG_KEY, LOG_CALLS),
 )
-"""The keys, and what clients do to each."""
+"""The keys, each with the calls that clients make on it."""
 
 
 class LostError(Exception):
-    """A connection was lost, or an answer did not come in time."""
+    """A connection was lost, or a reply timed out."""
 
 
 def command_of(key: bytes, call: Call) -> tuple[Any, ...]:
@@ -59,7 +59,7 @@ def command_of(key: bytes, call: Call) -> tuple[Any, ...]:
 
 
 def result_of(call: Call, reply: Any) -> Any:
-    """Return a Redis reply as the answer to a call."""
+    """Convert a Redis reply to the result of a call."""
     if call[0] in ("set", "add"):
         return reply == b"OK"
     return bool(reply) if call[0] == "delete" else reply
@@ -75,13 +75,13 @@ class Connection:
         self._streams: tuple[asyncio.StreamReader, asyncio.StreamWriter] | None = None
 
     async def open(self, seconds: float = CONNECT_SECONDS) -> None:
-        """Connect, and select the store.
+        """Connect and select the store.
 
         Args:
-            seconds: how long either may take.
+            seconds: the timeout of each step.
 
         Raises:
-            LostError: that cannot be done now.
+            LostError: either step failed.
         """
         try:
             async with asyncio.timeout(seconds):
@@ -93,10 +93,10 @@ class Connection:
             raise LostError(str(reply))
 
     async def ask(self, *arguments: Any, seconds: float = ANSWER_SECONDS) -> Any:
-        """Return the reply to one command; an error reply as an exception that is not raised.
+        """Return the reply to one command. An error reply is returned as an exception, not raised.
 
         Raises:
-            LostError: there came none; the connection is closed.
+            LostError: no reply arrived; the connection is closed.
         """
         assert self._streams is not None
         reader, writer = self._streams
@@ -114,10 +114,10 @@ class Connection:
         return reply
 
     async def ask_many(self, commands: Sequence[Sequence[Any]]) -> list[Any]:
-        """Return the replies to commands sent at once.
+        """Send commands as a pipeline and return the replies.
 
         Raises:
-            OSError: the connection was lost, or no reply came for long.
+            OSError: the connection was lost, or a reply timed out.
         """
         assert self._streams is not None
         reader, writer = self._streams
@@ -150,19 +150,19 @@ async def _read(reader: asyncio.StreamReader) -> bytes:
 
 
 class Load:
-    """Clients that ask one thing after the other, each of one node until that fails it.
+    """Clients that each send one request at a time, and move to the next node on failure.
 
     Args:
-        ports: the nodes' ports for clients.
-        store: the store that they select; none where it is empty.
-        rng: decides what they ask.
-        clients: how many.
-        think_seconds: how long they wait between two operations, on the average.
+        ports: the nodes' client ports.
+        store: the store to select, or empty for the default.
+        rng: chooses the requests.
+        clients: the number of clients.
+        think_seconds: the mean pause between operations.
 
     Attributes:
-        history: what they asked and were answered.
-        surprises: error replies that a client would not expect here.
-        latest_errors: the last error replies, of all kinds.
+        history: the recorded requests and replies.
+        surprises: unexpected error replies.
+        latest_errors: the most recent error replies of any kind.
     """
 
     def __init__(
@@ -185,12 +185,12 @@ class Load:
         self._tasks = [asyncio.ensure_future(self._run(client)) for client in range(self._clients)]
 
     async def stop(self) -> None:
-        """Ask nothing more; wait for the answers that are under way."""
+        """Stop sending, and wait for the pending replies."""
         self._stopping = True
         await asyncio.gather(*self._tasks)
 
     async def progress(self, seconds: float = 15.0) -> None:
-        """Wait until a write succeeded that was asked for from now on."""
+        """Wait until a write that started after this call succeeds."""
         began = time.monotonic()
         try:
             await eventually(lambda: self._latest_ok_start > began, seconds, f"a write to {self._store!r}")
@@ -208,7 +208,7 @@ class Load:
             except LostError:
                 refused = True
             if refused and not self._stopping:
-                # Another node may know more.
+                # Try the next node.
                 connection.close()
                 at = (at + 1) % len(self.ports)
                 connection = Connection(self.ports[at], self._store)
@@ -227,10 +227,10 @@ class Load:
         return key, (name,) if name in ("get", "delete") else (name, b"%d-%d" % (client, self._values))
 
     async def ask(self, client: int, connection: Connection, key: bytes, call: Call) -> bool:
-        """Ask one thing and record it; return whether it was answered.
+        """Send and record one call. Return whether it succeeded.
 
         Raises:
-            LostError: it was not, and the connection is lost.
+            LostError: the connection was lost.
         """
         number = self.history.begin(client, key, call)
         began = time.monotonic()
@@ -265,12 +265,12 @@ class Load:
 
 
 def is_write(operation: Operation) -> bool:
-    """Whether an operation asks for a change."""
+    """Return whether an operation is a write."""
     return bool(operation.call[0] != "get")
 
 
 def longest_gap(operations: Sequence[Operation], start: float, end: float) -> float:
-    """Return the longest time between two moments without the answer to a write, seconds."""
+    """Return the longest interval without a successful write between `start` and `end`, in seconds."""
     answers = sorted(
         each.ended for each in operations if each.outcome is Outcome.OK and is_write(each) and start < each.ended < end
     )
@@ -279,7 +279,7 @@ def longest_gap(operations: Sequence[Operation], start: float, end: float) -> fl
 
 
 def lost_or_doubled(operations: Sequence[Operation], final: bytes) -> list[str]:
-    """Return what is wrong with the log key: each acknowledged item is in it once, each other one at most once."""
+    """Return violations in the log key: acknowledged items must appear once, and others at most once."""
     items = [final[at : at + ITEM_BYTES] for at in range(0, len(final), ITEM_BYTES)]
     wrong = [f"{item!r} stands there {items.count(item)} times" for item in sorted(set(items)) if items.count(item) > 1]
     appended = [each for each in operations if each.key == LOG_KEY and each.call[0] == "append"]

@@ -1,4 +1,4 @@
-"""Real nodes with relays between them, that can be killed, paused, restarted and cut off."""
+"""Real nodes connected through relays. They can be killed, paused, restarted and partitioned."""
 
 from __future__ import annotations
 
@@ -22,22 +22,22 @@ if TYPE_CHECKING:
 
 READY_SECONDS: Final = 90.0
 SOON_SECONDS: Final = 60.0
-"""What takes less than a second on a machine that has nothing else to do has come true by then on any."""
+"""Timeout on any machine for events that take under a second on an idle one."""
 
 STATUS_SECONDS: Final = 2.0
 LOG_LINES_COUNT: Final = 25
 COMPANIONS_FROM: Final = 100
-"""The number of the first member that holds no slots."""
+"""The number of the first proxy or storage node."""
 
 SETTINGS: Final = ("cluster.reconnect_max=0.5", "cluster.connect_timeout=1")
-"""Nodes find each other again soon after a cut."""
+"""Make nodes reconnect quickly after a partition."""
 
 
 async def eventually(condition: Callable[[], Any], seconds: float, what: str, every: float = 0.05) -> Any:
-    """Wait until a condition, which may be a coroutine function, holds; return what it returned.
+    """Wait until a condition, which may be a coroutine function, is true, and return its value.
 
     Raises:
-        AssertionError: it did not in time.
+        AssertionError: the wait timed out.
     """
     deadline = time.monotonic() + seconds
     while True:
@@ -51,11 +51,11 @@ async def eventually(condition: Callable[[], Any], seconds: float, what: str, ev
 
 
 class ChaosNode(NodeProcess):
-    """A node with fixed ports, whose log of each start is kept; or a proxy, or a storage node.
+    """A cache node, proxy or storage node with fixed ports and one log file per start.
 
     Attributes:
-        number: its number in the cluster, from 0; of those that hold no slots from 100.
-        resp_at: its port for clients.
+        number: its number in the cluster. Cache nodes count from 0, and others from 100.
+        resp_at: its client port.
         starts: how often it was started.
         is_paused: it was sent SIGSTOP.
     """
@@ -100,7 +100,7 @@ class ChaosNode(NodeProcess):
         return self
 
     async def status(self) -> dict[str, Any] | None:
-        """Return what ``hypercache status --json`` prints; None where the node says nothing."""
+        """Return the report of ``hypercache status --json``, or None if the node does not respond."""
 
         def ask() -> dict[str, Any] | None:
             try:
@@ -121,36 +121,36 @@ class ChaosNode(NodeProcess):
         self.process.send_signal(signal.SIGCONT)
 
     async def stop(self) -> None:
-        """End it in good order."""
+        """Shut the node down gracefully."""
         self.process.terminate()
         await eventually(lambda: not self.is_alive, SOON_SECONDS, f"the end of node {self.number}")
 
     @property
     def rss_bytes(self) -> int:
-        """The memory that it takes now."""
+        """The current resident memory."""
         return int(psutil.Process(self.process.pid).memory_info().rss)
 
     @property
     def peak_bytes(self) -> int:
-        """The most memory that it took since it was started."""
+        """The peak resident memory since the start."""
         text = Path(f"/proc/{self.process.pid}/status").read_text()
         return 1024 * int(text.partition("VmHWM:")[2].split()[0])
 
 
 class ChaosCluster:
-    """Nodes that found one cluster.
+    """The nodes of one cluster.
 
     Args:
-        directory: for their data and logs.
-        rng: decides on jitter and loss.
-        settings: of each node, ``section.key=value``.
-        clocks: by how many seconds the nodes' clocks are ahead of the true time, by number; 0 of all others.
+        directory: holds their data and logs.
+        rng: drives jitter and loss.
+        settings: settings for every node, as ``section.key=value``.
+        clocks: each node's clock offset in seconds, by number; 0 for the rest.
 
     Attributes:
-        nodes: by number.
+        nodes: the cache nodes, by number.
         companions: the proxies and storage nodes.
         wires: the network between them.
-        own_settings: returns the settings that only the node of a number has.
+        own_settings: returns the extra settings of a node, given its number.
     """
 
     def __init__(self, directory: Path, rng: random.Random, settings: tuple[str, ...] = (), clocks: tuple[float, ...] = ()) -> None:
@@ -175,15 +175,15 @@ class ChaosCluster:
         await self.wires.close()
 
     async def add(self) -> ChaosNode:
-        """Start a node more, the first to found the cluster, any other to join it."""
+        """Start another node. The first founds the cluster, and later ones join it."""
         return await (await self._launch()).ready()
 
     async def accompany(self, role: str, *settings: str) -> ChaosNode:
-        """Start a proxy or a storage node; it is not waited for.
+        """Start a proxy or a storage node without waiting for it.
 
         Args:
             role: ``proxy`` or ``storage``.
-            settings: beside those of all, ``section.key=value``.
+            settings: additional settings, as ``section.key=value``.
         """
         number = COMPANIONS_FROM + len(self.companions)
         relay_port = await self.wires.relay(number, lambda: self.companions[number - COMPANIONS_FROM].cluster_at)
@@ -212,13 +212,13 @@ class ChaosCluster:
         await self.settled()
 
     async def found(self, size: int) -> None:
-        """Start nodes, the first alone, then all others at once; none of them is waited for to vote."""
+        """Start the founder, then all other nodes at once, without waiting for them to become voters."""
         await self.add()
         others = [await self._launch() for _ in range(size - 1)]
         await asyncio.gather(*(node.ready() for node in others))
 
     async def settled(self, seconds: float = 30.0) -> None:
-        """Wait until all nodes run, know each other as up, and agree on who votes and who leads."""
+        """Wait until all nodes see each other as up and agree on the voters and the leader."""
         await eventually(self._is_settled, seconds, "agreement on all members", 0.2)
 
     async def _is_settled(self) -> bool:
@@ -236,7 +236,7 @@ class ChaosCluster:
         return len(members) == len(self.nodes) and len(voters) >= wanted and all(state == "up" for _, state in members)
 
     async def leader(self) -> ChaosNode:
-        """Return the node that leads, once there is one."""
+        """Wait for a leader and return it."""
 
         async def find() -> ChaosNode | None:
             found = []
@@ -258,18 +258,18 @@ class ChaosCluster:
         return [node for node in self.nodes if node.is_serving]
 
     def ways(self, some: set[int], *, to: bool = True, back: bool = True) -> list[tuple[int, int]]:
-        """Return the ways between some nodes and all others: those to the others, those back from them."""
+        """Return the directed paths between `some` and all other nodes: outgoing if `to`, incoming if `back`."""
         others = [node.number for node in self.everyone if node.number not in some]
         there = [(source, target) for source in some for target in others]
         return [*(there if to else ()), *([way[::-1] for way in there] if back else ())]
 
     async def restart(self, node: ChaosNode) -> None:
-        """Start a node again that has ended."""
+        """Restart a stopped node."""
         node.start()
         await node.ready()
 
     def logs(self) -> str:
-        """Return the ends of all logs."""
+        """Return the tails of all logs."""
         told = []
         for path in sorted(self.directory.glob("*/log*")):
             lines = [line for line in path.read_text().splitlines() if "GET /status" not in line]

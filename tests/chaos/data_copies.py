@@ -1,4 +1,4 @@
-"""What each node of a cluster holds itself, seen from outside: by READONLY, at every node that the agreed ring names for a key."""
+"""Reads each replica's local copy of a key, using READONLY at every node that the ring assigns to it."""
 
 from __future__ import annotations
 
@@ -17,17 +17,17 @@ REPLICAS_COUNT: Final = 3
 
 
 def table_of(report: dict[str, Any]) -> SlotTable:
-    """Return who holds which slot, by what a node says of the cluster."""
+    """Return the slot table for a status report."""
     ring = [RingMember(each["id"], each["vnodes"]) for each in report["ring"]]
     return SlotTable.of(ring, REPLICAS_COUNT, report["placement"])
 
 
 async def agreed(cluster: ChaosCluster, nodes: Sequence[ChaosNode] | None = None) -> dict[str, Any] | None:
-    """Return the status that nodes agree on, where no plan is under way and all of the ring are there and level; else None.
+    """Return the status if the nodes agree, no plan is pending and all ring members are up and in sync; else None.
 
     Args:
         cluster: the cluster.
-        nodes: the nodes that are asked; all that run unless given.
+        nodes: the nodes to query; by default all running ones.
     """
     told: list[dict[str, Any]] = []
     for node in cluster.serving if nodes is None else nodes:
@@ -41,13 +41,13 @@ async def agreed(cluster: ChaosCluster, nodes: Sequence[ChaosNode] | None = None
     members = {each["id"]: each for each in first["members"]}
     if not all(members[each["id"]]["state"] == "up" and members[each["id"]]["level"] for each in first["ring"]):
         return None
-    # Nobody suspects a member of the ring, or keys would be served elsewhere.
+    # If a ring member is suspected, its keys may be served elsewhere.
     suspected = any(each["phi"] > 0.5 for report in told for each in report["members"] if each["state"] == "up")
     return None if suspected else first
 
 
 async def node_ids(cluster: ChaosCluster) -> dict[int, ChaosNode]:
-    """Return the nodes that run by their ids."""
+    """Return the running nodes by id."""
     found = {}
     for node in cluster.serving:
         report = await node.status()
@@ -57,13 +57,13 @@ async def node_ids(cluster: ChaosCluster) -> dict[int, ChaosNode]:
 
 
 class Copies:
-    """What all holders of some keys hold.
+    """The copies of some keys on all their replicas.
 
     Attributes:
-        values: what the primary has.
-        differing: what is not the same at all holders.
-        kept: how many records all nodes of the ring hold together.
-        owed: how many they should.
+        values: the primaries' values.
+        differing: the keys whose replicas differ.
+        kept: the total number of records on all nodes.
+        owed: the expected total.
     """
 
     def __init__(self) -> None:
@@ -74,16 +74,16 @@ class Copies:
 
     @property
     def level(self) -> bool:
-        """Whether each key is at all of its nodes, the same, and nowhere else."""
+        """Whether each key is equal on all its replicas and exists nowhere else."""
         return not self.differing and self.kept == self.owed
 
 
 async def copies(cluster: ChaosCluster, keys: Sequence[bytes], store: str = "") -> Copies | None:
-    """Return what the holders of these keys hold; None where the cluster is not at rest.
+    """Return the replicas' copies of these keys, or None if the cluster is not stable.
 
     Args:
         cluster: the cluster.
-        keys: all that its store may have.
+        keys: all keys that the store may have.
         store: the store.
     """
     report = await agreed(cluster)
@@ -99,7 +99,7 @@ async def copies(cluster: ChaosCluster, keys: Sequence[bytes], store: str = "") 
         try:
             await connection.open()
             await connection.ask("READONLY")
-            # What is not here must not be read: a storage tier behind the node would bring it.
+            # Read only local keys: a GET of a missing key would load it from the storage tier.
             slots = [("CLUSTER", "GETKEYSINSLOT", slot_of(key), len(keys)) for key in distinct(keys)]
             here = {key for some in await connection.ask_many(slots) for key in some}
             found.kept += len(here)

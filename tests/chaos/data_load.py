@@ -1,7 +1,7 @@
-"""Clients that write keys of their own over all nodes, and what may be read of these keys.
+"""Load clients that write their own keys through all nodes, and check the values read.
 
-Each key has one client that writes it, one thing after the other, and numbers what it writes. So what a read may return
-follows from two numbers alone: the last write acknowledged before the read began, and the last one begun before it ended.
+Each key has one writer, which numbers its sequential writes. The valid results of a read therefore follow from two numbers: the
+last write acknowledged before the read began, and the last write begun before it ended.
 """
 
 from __future__ import annotations
@@ -19,10 +19,10 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
 REGISTERS_COUNT: Final = 24
-"""So many keys of each kind each client has."""
+"""The number of register keys per client."""
 
 SHARED_COUNT: Final = 4
-"""So many keys one MSET writes, in as many slots."""
+"""The number of keys in one MSET, each in a different slot."""
 
 PADDING_BYTES: Final = 40
 
@@ -35,15 +35,15 @@ class RefusedError(HyperCacheError):
 
 
 class Key:
-    """One key, and how often it was written.
+    """One key and its write history.
 
     Attributes:
         name: the key.
-        begun: the number of the last write that was begun.
-        acknowledged: that of the last one that was acknowledged.
-        floor: that of the oldest one that may be there yet: all replicas were in sync with it, or with a later one.
-        deletions: the numbers of those writes that were deletions.
-        unsure: those of writes that were not acknowledged: each may take effect at any later time.
+        begun: the number of the last write that began.
+        acknowledged: the number of the last acknowledged write.
+        floor: the oldest write that may still be visible: all replicas had it or a later one.
+        deletions: the numbers of the writes that were deletes.
+        unsure: the numbers of unacknowledged writes, which may take effect at any later time.
     """
 
     __slots__ = ("acknowledged", "begun", "deletions", "floor", "name", "unsure")
@@ -55,22 +55,22 @@ class Key:
         self.unsure: set[int] = set()
 
     def begin(self) -> int:
-        """Return the number of a write that is about to be asked for."""
+        """Begin a write and return its number."""
         self.begun += 1
         self.unsure.add(self.begun)
         return self.begun
 
     def done(self, number: int) -> None:
-        """Take note that a write was acknowledged."""
+        """Record that a write was acknowledged."""
         self.acknowledged = number
         self.unsure.discard(number)
 
     def wrong(self, number: int | None, lowest: int) -> str:
-        """Return what is wrong with a value that was read; nothing where it may be.
+        """Return why a read value is invalid, or an empty string if it is valid.
 
         Args:
-            number: which write's it is; None where there was no value.
-            lowest: the oldest write whose value may be there yet.
+            number: the write that produced the value, or None if the key was missing.
+            lowest: the oldest write that may still be visible.
         """
         if number is None:
             gone = not lowest or any(lowest <= each <= self.begun or each in self.unsure for each in self.deletions)
@@ -80,7 +80,7 @@ class Key:
         return f"{self.name!r} stands at {number}, which was a deletion" if number in self.deletions else ""
 
     def lowest_deletion(self) -> int:
-        """Return the first write from the floor on that was a deletion; the floor where there was none."""
+        """Return the first delete at or after the floor, or the floor if there is none."""
         return min((each for each in self.deletions if each >= self.floor), default=self.floor)
 
     def _latest(self) -> list[int]:
@@ -88,12 +88,12 @@ class Key:
 
 
 def value_of(number: int, size: int = PADDING_BYTES) -> bytes:
-    """Return what a write writes: its number, and so many bytes more."""
+    """Return the value of a write: its number and `size` bytes of padding."""
     return b"%d:%d:" % (number, size) + b"x" * size
 
 
 def number_of(value: bytes | None) -> int | None:
-    """Return which write a value is of."""
+    """Return the number of the write that produced a value."""
     if value is None:
         return None
     number, size, padding = value.split(b":")
@@ -108,13 +108,13 @@ def items_of(value: bytes | None) -> list[int]:
 
 
 class Client:
-    """One client: the keys that it alone writes.
+    """The keys that one client writes.
 
     Attributes:
         registers: keys that are set and deleted.
         shared: keys that are written together.
-        counter: one that counts.
-        journal: one that is appended to.
+        counter: a key that is incremented.
+        journal: a key that is appended to.
     """
 
     def __init__(self, number: int) -> None:
@@ -130,31 +130,31 @@ class Client:
 
     @property
     def numbered(self) -> list[Key]:
-        """Those whose values say which write they are of."""
+        """The keys whose values contain a write number."""
         return [*self.registers, *self.shared]
 
 
 class DataLoad:
-    """Clients that load a cluster, each over one node until that fails it.
+    """Load clients that each use one node, and move to the next on failure.
 
     Args:
-        ports: the nodes' ports for clients.
-        rng: decides what they ask.
-        clients: how many.
-        strict: whether nothing may be lost and nothing old be read at any time: no node dies.
-        durable: whether nothing that was acknowledged may be gone in the end, whoever died: it was on a disk.
-        store: the store that they select; none where it is empty.
-        think_seconds: how long they wait between two operations, on the average.
+        ports: the nodes' client ports.
+        rng: chooses the requests.
+        clients: the number of clients.
+        strict: forbid lost writes and stale reads at all times. For runs in which no node dies.
+        durable: require all acknowledged writes to exist at the end, even after failures, because they were on disk.
+        store: the store to select, or empty for the default.
+        think_seconds: the mean pause between operations.
 
     Attributes:
-        leaving: the ports of nodes that are being removed, which may say that they serve no more.
-        patient: whether clients may be told to try again, though no node dies.
-        wrong: what was read that must not be.
-        refusals: error replies that a client would not expect here.
-        answered: how many operations were answered.
-        doubtful: of how many nobody knows what became.
-        refused: how many were answered with an error that says so.
-        slowest: how long an operation took at most, in seconds.
+        leaving: the ports of nodes that are being removed, which may refuse requests.
+        patient: allow "try again" errors although no node dies.
+        wrong: invalid reads.
+        refusals: unexpected error replies.
+        answered: the number of successful operations.
+        doubtful: the number of operations with an unknown outcome.
+        refused: the number of error replies.
+        slowest: the longest operation, in seconds.
     """
 
     steps: Sequence[Step] = ()
@@ -189,30 +189,30 @@ class DataLoad:
 
     @property
     def keys(self) -> list[Key]:
-        """Every client's."""
+        """The keys of all clients."""
         return [key for client in self.clients for key in client.keys]
 
     def start(self) -> None:
-        """Begin, or go on."""
+        """Start or resume the load."""
         self._stopping = False
         self._tasks = [asyncio.ensure_future(self._run(client)) for client in self.clients]
 
     async def stop(self) -> None:
-        """Ask nothing more; wait for the answers that are under way."""
+        """Stop sending, and wait for the pending replies."""
         self._stopping = True
         await asyncio.gather(*self._tasks)
 
     async def progress(self, seconds: float = 15.0) -> None:
-        """Wait until a write succeeded that was asked for from now on."""
+        """Wait until a write that started after this call succeeds."""
         began = time.monotonic()
         await eventually(lambda: self._latest_ok_start > began, seconds, "a write")
 
     def quiet(self, values: dict[bytes, bytes | None]) -> None:
-        """Take note that all replicas are in sync, and of what stands there: nothing older may be there any more."""
+        """Record the values that all replicas have converged on. Older values are invalid from now on."""
         for client in self.clients:
             for key in client.numbered:
                 number = number_of(values[key.name])
-                # Of several deletions any may be the one that stands.
+                # Any of several deletes may be the current one.
                 key.floor = key.acknowledged = key.lowest_deletion() if number is None else number
             client.counter.floor = client.counter.acknowledged = int(values[client.counter.name] or 0)
             journal = client.journal
@@ -220,7 +220,7 @@ class DataLoad:
             journal.deletions |= set(range(1, journal.begun + 1)).difference(items_of(values[journal.name]))
 
     def judge(self, values: dict[bytes, bytes | None]) -> list[str]:
-        """Return what is wrong with the values that stand in the end."""
+        """Return the violations among the final values."""
         wrong = []
         for client in self.clients:
             for key in client.numbered:
@@ -233,7 +233,7 @@ class DataLoad:
     def _judge_counter(self, key: Key, value: bytes | None) -> str:
         count = int(value or 0)
         lowest = key.acknowledged if self.strict else key.floor
-        # Of what was acknowledged and lost each increment is one.
+        # Each acknowledged increment that was lost lowers the count by one.
         return "" if lowest <= count <= key.begun else f"{key.name!r} counts {count}; it was counted {lowest} to {key.begun} times"
 
     def _judge_journal(self, key: Key, value: bytes | None) -> str:
@@ -245,24 +245,24 @@ class DataLoad:
         return f"{key.name!r} has lost {sorted(lost)[:5]} of {lowest}" if lost else ""
 
     def connection(self, client: Client, at: int) -> Connection:
-        """Return a client's next connection, not open yet.
+        """Return a client's next connection, not yet open.
 
         Args:
-            client: that.
-            at: counts those that failed.
+            client: the client.
+            at: the port index, which grows with each failure.
         """
         return Connection(self.ports[at % len(self.ports)], self._store)
 
     def size(self) -> int:
-        """Return how many bytes the next value has beside its number."""
+        """Return the padding size of the next value."""
         return PADDING_BYTES
 
     def done(self, key: Key, number: int, port: int) -> None:
-        """Take note that a write was acknowledged at a port."""
+        """Record that a write was acknowledged at a port."""
         key.done(number)
 
     def known(self, key: Key, port: int) -> int:
-        """Return the oldest write whose value a read may return that is asked for now at a port, where nobody dies."""
+        """Return the oldest write that a read starting now at `port` may return, if no node dies."""
         return key.acknowledged
 
     # One client
@@ -363,14 +363,14 @@ class DataLoad:
         count = await self._ask(connection, "INCR", key.name)
         if self.strict and not lowest <= count <= key.begun:
             self.wrong.append(f"{key.name!r} counts {count}; it was counted {lowest} to {key.begun} times")
-        # Where counts are lost, what stands there is what a later count may begin from.
+        # If increments can be lost, later ones continue from the current value.
         key.acknowledged = max(lowest, count) if self.strict else count
 
     async def _append(self, client: Client, connection: Connection) -> None:
         key = client.journal
         key.begun += 1
         number = key.begun
-        # One whose fate is unknown may be missing.
+        # An append with an unknown outcome may be missing.
         key.deletions.add(number)
         await self._ask(connection, "APPEND", key.name, b"%0*d" % (ITEM_BYTES, number))
         key.deletions.discard(number)

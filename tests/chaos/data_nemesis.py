@@ -1,4 +1,4 @@
-"""What changes in a cluster that holds data: nodes join, are drained and leave; or are killed, paused and cut off."""
+"""Nemesis for a cluster with data: joins, drains and removals; kills, pauses and partitions."""
 
 from __future__ import annotations
 
@@ -19,21 +19,21 @@ if TYPE_CHECKING:
 
 PLAN_SECONDS: Final = 90.0
 AWAY_SECONDS: Final = 4.0
-"""Longer than a silence that makes a node suspected, and then some."""
+"""Comfortably longer than the failure detection time."""
 
 
 class DataNemesis:
-    """Moves the data of a cluster, and harms it.
+    """Rebalances a cluster and injects faults.
 
     Args:
-        cluster: that.
-        rng: chooses whom and how long.
+        cluster: the cluster.
+        rng: chooses victims and durations.
 
     Attributes:
-        events: what it did, with its times.
-        leaving: the ports for clients of the nodes that it removed.
-        moves: what moves data, and harms nobody.
-        harms: what harms one node at a time.
+        events: its actions, with their times.
+        leaving: the client ports of the removed nodes.
+        moves: actions that move data without a fault.
+        harms: faults, injected one at a time.
     """
 
     def __init__(self, cluster: ChaosCluster, rng: random.Random) -> None:
@@ -57,14 +57,14 @@ class DataNemesis:
         }
 
     def note(self, event: str) -> None:
-        """Take note of what happened."""
+        """Record an event."""
         self.events.append(f"{time.monotonic() - self._began:.2f} s: {event}")
 
     async def settled(self, size: int = 1, seconds: float = PLAN_SECONDS) -> dict[str, Any]:
-        """Wait until no plan is under way, and all of the ring, which are at least so many, are there and level.
+        """Wait until no plan is pending and the ring has at least `size` members, all up and in sync.
 
         Returns:
-            What the nodes say.
+            The status report.
         """
 
         async def is_settled() -> dict[str, Any] | None:
@@ -75,7 +75,7 @@ class DataNemesis:
         self.note(f"at rest, with {len(report['ring'])} nodes in the ring")
         return report
 
-    # Moves
+    # Rebalancing
 
     async def add(self) -> None:
         """Have a node join, and wait until it has its share."""
@@ -84,7 +84,7 @@ class DataNemesis:
         await self._until_in_ring(node, True)
 
     async def drain(self) -> None:
-        """Move a node's data away."""
+        """Drain a node."""
         node = self._rng.choice(await self._in_ring(True))
         await self._say("DRAIN", str(await id_of(node)), of=node)
         self.note(f"drains node {node.number}")
@@ -98,17 +98,17 @@ class DataNemesis:
             await self._until_in_ring(node, True)
 
     async def remove(self) -> None:
-        """Have a node leave for good, and wait until it has stopped by itself."""
+        """Remove a node, and wait until it exits."""
         node = self._rng.choice(await self._in_ring(True))
         self.leaving.add(node.resp_at)
         await self._say("REMOVE", str(await id_of(node)), of=node)
         self.note(f"removes node {node.number}")
         await eventually(lambda: not node.is_alive, PLAN_SECONDS, f"the end of node {node.number}")
 
-    # Harms
+    # Faults
 
     async def kill(self) -> None:
-        """Kill a node, and start it again once the others know."""
+        """Kill a node, and restart it after the others have detected the failure."""
         node = self._rng.choice(self._cluster.serving)
         node.kill()
         self.note(f"killed node {node.number}")
@@ -126,22 +126,22 @@ class DataNemesis:
         self.note(f"node {node.number} goes on")
 
     async def cut(self) -> None:
-        """Cut one node off from all others."""
+        """Isolate one node."""
         await self._cut(set(self._rng.sample([node.number for node in self._cluster.serving], 1)))
 
     async def halve(self) -> None:
-        """Cut the cluster in two."""
+        """Partition the cluster into halves."""
         numbers = [node.number for node in self._cluster.serving]
         await self._cut(set(self._rng.sample(numbers, len(numbers) // 2)))
 
     async def restart(self) -> None:
-        """Restart a node in good order."""
+        """Restart a node gracefully."""
         node = self._rng.choice(self._cluster.serving)
         await node.stop()
         self.note(f"stopped node {node.number}")
         await self._cluster.restart(node)
 
-    # Inside
+    # Helpers
 
     async def _cut(self, some: set[int]) -> None:
         self._cluster.wires.set(self._cluster.ways(some), BLOCKED)
@@ -167,7 +167,7 @@ class DataNemesis:
         self.note("carried out")
 
     async def _say(self, *words: str, of: ChaosNode) -> None:
-        """Say something of a node to another one."""
+        """Send a HYPERCACHE.NODE command about node `of` to another node."""
         others = [node for node in self._cluster.serving if node is not of]
         connection = Connection(self._rng.choice(others).resp_at)
         await connection.open()

@@ -1,4 +1,4 @@
-"""A whole deployment of real processes, nodes with proxies before them and a storage tier behind them, and what goes wrong."""
+"""A full deployment of real processes (proxies, cache nodes and storage tier) and its nemesis."""
 
 from __future__ import annotations
 
@@ -37,11 +37,11 @@ NEAR: Final = ("proxy.near_cache=8mb", f"proxy.near_cache_max_age={NEAR_SECONDS:
 
 
 class Whole(ChaosCluster):
-    """Five nodes, two proxies that keep values near, and two storage nodes, one of them before a server.
+    """Five cache nodes, two proxies with near caches, and two storage nodes, one of them backed by Redis.
 
     Attributes:
-        proxies, storage: of the companions, which are which.
-        server: where the second storage node keeps its records.
+        proxies, storage: the companions, by role.
+        server: the Redis backend of the second storage node.
     """
 
     server: Server
@@ -63,7 +63,7 @@ class Whole(ChaosCluster):
         self.server.kill()
 
     async def start_all(self) -> None:
-        """Start everything; who holds slots is not waited for."""
+        """Start all processes, without waiting for rebalancing."""
         await self.add()
         server = ("storage.backend=redis", f"storage.url=redis://127.0.0.1:{self.server.port}")
         self.storage = [await self.accompany("storage"), await self.accompany("storage", *server)]
@@ -72,7 +72,7 @@ class Whole(ChaosCluster):
         await asyncio.gather(*(node.ready() for node in (*others, *self.companions)))
 
     def stored(self, keys: Sequence[bytes]) -> list[list[StoredRecord | None]]:
-        """Return what each storage node, which must have ended, keeps of the default store."""
+        """Return each storage node's records of the default store. The storage nodes must be stopped."""
         found: list[list[StoredRecord | None]] = []
         url = f"redis://127.0.0.1:{self.server.port}"
         for engine in (
@@ -85,13 +85,13 @@ class Whole(ChaosCluster):
         return found
 
     async def is_brought(self) -> bool:
-        """Say whether the storage nodes have all that was written."""
+        """Return whether all writes have reached the storage nodes."""
         told = [await figures(node, "storage") for node in self.serving]
         names = ("storage_queue_keys", "storage_slots_unsettled", "storage_nodes_failing")
         return all(each and not any(int(each[name]) for name in names) for each in told)
 
     async def figures(self) -> str:
-        """Return what the nodes tell of their parts, for the report of a failure."""
+        """Return the nodes' stats, for a failure report."""
         told = []
         for node in self.serving:
             report = await node.status() or {}
@@ -102,14 +102,14 @@ class Whole(ChaosCluster):
 
 
 class WholeNemesis(DataNemesis):
-    """Moves and harms nodes one at a time, and all that stands beside them at any time.
+    """Changes or disrupts one cache node at a time, and concurrently disrupts proxies and storage.
 
     Args:
         whole: the deployment.
-        rng: chooses whom and how long.
+        rng: chooses victims and durations.
 
     Attributes:
-        asides: what happens to proxies and storage meanwhile.
+        asides: the concurrent faults for proxies and storage.
     """
 
     def __init__(self, whole: Whole, rng: random.Random) -> None:
@@ -129,12 +129,12 @@ class WholeNemesis(DataNemesis):
         }
 
     async def strike(self, name: str, aside: str) -> None:
-        """Do something to the nodes, and something to the rest meanwhile."""
+        """Run a cache node action and a proxy or storage fault concurrently."""
         self.note(f"{name}; {aside}")
         await asyncio.gather({**self.moves, **self.harms}[name](), self.asides[aside]())
 
     def fitting(self) -> list[str]:
-        """Return what may be done now, so that there stay some nodes, and not too many."""
+        """Return the actions that keep the node count within its limits."""
         count = len(self._whole.serving)
         without = {"add a node"} if count >= NODES_MAX_COUNT else {"remove a node"} if count <= NODES_COUNT else set()
         return [name for name in (*self.moves, *self.harms) if name not in without]
@@ -172,7 +172,7 @@ class WholeNemesis(DataNemesis):
         self.note("started the server again")
 
     async def _cut_storage(self) -> None:
-        """Cut both storage nodes off from some of the nodes, one way."""
+        """Block one direction between both storage nodes and two cache nodes."""
         some = self._rng.sample([node.number for node in self._cluster.serving], 2)
         ways = [(number, storage.number) for number in some for storage in self._whole.storage]
         self._cluster.wires.set([way[::-1] for way in ways] if self._rng.random() < 0.5 else ways, BLOCKED)
@@ -182,11 +182,11 @@ class WholeNemesis(DataNemesis):
 
 
 async def _nothing() -> None:
-    """Leave the rest alone."""
+    """Inject no fault."""
 
 
 async def figures(node: ChaosNode, section: str) -> dict[str, str]:
-    """Return a section of a node's INFO; nothing where the node does not answer."""
+    """Return a section of a node's INFO, or an empty dict if the node does not respond."""
     connection = Connection(node.resp_at)
     try:
         await connection.open()

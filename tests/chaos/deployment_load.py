@@ -1,6 +1,6 @@
-"""Clients of a whole deployment: over nodes, over proxies that keep values near, and by redis-py's RedisCluster.
+"""Load for a full deployment: through nodes, through proxies with near caches, and with redis-py's RedisCluster.
 
-Beside what `DataLoad` does they write values of many sizes, keys that expire, and look at keys that nobody changes, also by SCAN.
+In addition to `DataLoad`, it writes values of many sizes and expiring keys, and reads unchanging keys with GET and SCAN.
 """
 
 from __future__ import annotations
@@ -29,10 +29,10 @@ SIZES_BYTES: Final = (0, 10, 40, 40, 40, 1_000, 5_000, 70_000)
 RARE_BYTES: Final = 1_500_000
 RARE_SHARE: Final = 0.002
 NEAR_SECONDS: Final = 1.0
-"""For so long the proxies keep values near."""
+"""The maximum age of entries in the proxies' near caches."""
 
 CLOCK_SECONDS: Final = 0.1
-"""By so much a deadline may seem to be missed: it counts whole milliseconds of another clock than the test's."""
+"""Tolerance for deadlines, which are whole milliseconds on a different clock than the test's."""
 
 LIVES_MS: Final = (300, 1000, 4000)
 TOLD_COUNT: Final = 200
@@ -41,11 +41,11 @@ _LOST: Final = (redis.RedisError, redis.exceptions.RedisClusterException)
 
 
 class Fleeting:
-    """A key that expires, and when.
+    """A key that expires.
 
     Attributes:
         key: the key.
-        lives: of each write that was acknowledged the moments before which it cannot expire, and after which it must be gone.
+        lives: the earliest and latest expiry time of each acknowledged write.
     """
 
     def __init__(self, name: bytes) -> None:
@@ -53,7 +53,7 @@ class Fleeting:
         self.lives: dict[int, tuple[float, float]] = {}
 
     def wrong(self, number: int | None, lowest: int, began: float, ended: float) -> str:
-        """Return what is wrong with a value that was read between two moments; nothing where it may be."""
+        """Return why a value read between `began` and `ended` is invalid, or an empty string if it is valid."""
         if number is None:
             may_be_gone = not lowest or any(
                 each not in self.lives or self.lives[each][0] - CLOCK_SECONDS <= ended for each in range(lowest, self.key.begun + 1)
@@ -65,7 +65,7 @@ class Fleeting:
 
 
 class Roaming(Connection):
-    """A client of redis-py that routes itself, as a connection."""
+    """Adapts redis-py's RedisCluster to `Connection`."""
 
     def __init__(self, ports: Sequence[int]) -> None:
         super().__init__(0)
@@ -87,7 +87,7 @@ class Roaming(Connection):
         try:
             return await asyncio.to_thread(self._client.execute_command, *arguments)
         except redis.ResponseError as error:
-            # Its classes stand for the code, which they cut off.
+            # redis-py replaces the error code with an exception class, so restore the code.
             codes = {redis.exceptions.ClusterDownError: "CLUSTERDOWN ", redis.exceptions.TryAgainError: "TRYAGAIN "}
             return hiredis.ReplyError(codes.get(type(error), "") + str(error))
         except _LOST as error:
@@ -105,12 +105,12 @@ class Roaming(Connection):
 
 
 class WholeLoad(DataLoad):
-    """Clients that load a whole deployment.
+    """Load clients for a full deployment.
 
     Args:
-        nodes: the nodes' ports for clients.
-        proxies: those of the proxies, which keep values near for `NEAR_SECONDS`.
-        rng: decides what they ask.
+        nodes: the nodes' client ports.
+        proxies: the ports of the proxies, which cache values for `NEAR_SECONDS`.
+        rng: chooses the requests.
 
     Attributes:
         stable: keys that are written once.
@@ -133,7 +133,7 @@ class WholeLoad(DataLoad):
         return [key.name for key in some]
 
     async def fill(self) -> None:
-        """Write what nobody changes afterwards."""
+        """Write the keys that never change."""
         connection = Connection(self.ports[0])
         await connection.open()
         for key in self.stable:
@@ -154,7 +154,7 @@ class WholeLoad(DataLoad):
             return RARE_BYTES
         return self._rng.choice(SIZES_BYTES)
 
-    # What may be read
+    # Valid reads
 
     def done(self, key: Key, number: int, port: int) -> None:
         key.done(number)
@@ -163,7 +163,7 @@ class WholeLoad(DataLoad):
     def known(self, key: Key, port: int) -> int:
         if port not in self._proxies:
             return key.acknowledged
-        # A value is kept near for a while, and a read may join an older one; but who wrote through this proxy is heard at once.
+        # A value may come from the near cache or a coalesced older read, but writes through this proxy are visible at once.
         since = min(self._reading.get((port, key.name), ()), default=time.monotonic()) - NEAR_SECONDS
         told = self._told.get(key.name, ())
         return max((number for moment, number, door in told if moment < since or door == port), default=key.floor)
@@ -177,7 +177,7 @@ class WholeLoad(DataLoad):
         wrong += [key.wrong(number_of(values[key.name]), key.floor) for key in self.stable]
         return [each for each in wrong if each]
 
-    # What clients do beside what `DataLoad` has
+    # Operations in addition to those of `DataLoad`
 
     async def _ask(self, connection: Connection, *command: Any) -> Any:
         if command[0] not in ("GET", "MGET") or connection.port not in self._proxies:
@@ -193,7 +193,7 @@ class WholeLoad(DataLoad):
                 each.remove(began)
 
     async def _look(self, client: Client, connection: Connection) -> None:
-        """Read what nobody changes."""
+        """Read a stable key."""
         key = self._rng.choice(self.stable)
         self._see(key, number_of(await self._ask(connection, "GET", key.name)), key.floor)
 
@@ -215,7 +215,7 @@ class WholeLoad(DataLoad):
             self.wrong.append(fault)
 
     async def _scan(self, client: Client, connection: Connection) -> None:
-        """Look for every key that nobody changes; each is there once."""
+        """Scan the stable keys. Each must appear exactly once."""
         if isinstance(connection, Roaming):
             return
         strict = self.strict

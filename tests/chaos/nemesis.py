@@ -1,4 +1,4 @@
-"""What goes wrong in a cluster of real nodes, one thing after the other."""
+"""Nemesis that injects faults into a cluster of real nodes, one at a time."""
 
 from __future__ import annotations
 
@@ -20,16 +20,16 @@ CALM_SECONDS: Final = 0.5
 
 
 class Nemesis:
-    """Does harm to a cluster, and repairs it.
+    """Injects faults into a cluster and repairs them.
 
     Args:
-        cluster: that.
-        load: tells when it serves again.
-        rng: chooses whom and how long.
+        cluster: the cluster.
+        load: detects when the cluster serves again.
+        rng: chooses victims and durations.
 
     Attributes:
-        events: what it did, with its times.
-        kills: when it killed a leader, on the monotonic clock.
+        events: its actions, with their times.
+        kills: the times at which it killed a leader, on the monotonic clock.
     """
 
     def __init__(self, cluster: ChaosCluster, load: Load, rng: random.Random) -> None:
@@ -52,7 +52,7 @@ class Nemesis:
         }
 
     async def strike(self, fault: str) -> None:
-        """Let something go wrong, repair it, and wait until writes succeed again."""
+        """Inject a fault, repair it, and wait until writes succeed again."""
         self.note(fault)
         await self.faults[fault]()
         await self._load.progress()

@@ -1,11 +1,11 @@
-"""Queues as people build them, under load, and an account of every job: put in, handed out, taken off.
+"""Job queue load that tracks every job: enqueued, delivered and acknowledged.
 
-Three kinds of queue are worked at, each by clients of redis-py that go to another node when one fails them:
+There are three kinds of queue. Their redis-py clients move to another node on failure.
 
-- ``reliable``: LPUSH; BLMOVE to a list of the consumer's own, LREM there when the job is done. What a consumer finds there when it
-  comes back it does again. Celery, RQ and Sidekiq have such.
-- ``plain``: RPUSH and BRPOP. A reply that is lost takes its job along.
-- ``stream``: XADD; XREADGROUP and XACK. What was handed out and is not acknowledged is read again.
+- ``reliable``: LPUSH, BLMOVE to the consumer's own list, and LREM when the job is done. After a reconnect the consumer repeats the
+  jobs left in its list. Celery, RQ and Sidekiq have such queues.
+- ``plain``: RPUSH and BRPOP. A lost reply loses its job.
+- ``stream``: XADD, XREADGROUP and XACK. Unacknowledged entries are read again.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ TAG: Final = "{jobs}"
 GROUP: Final = "workers"
 BLOCK_SECONDS: Final = 2
 ANSWER_SECONDS: Final = 20.0
-"""A node that lives answers by then, whoever it waits for: a command has 5 s to find its node, then it blocks."""
+"""A live node always replies within this time: a command has 5 s to reach its primary, and then blocks."""
 
 CONNECT_SECONDS: Final = 2.0
 REFUSED_SECONDS: Final = 0.05
@@ -44,22 +44,22 @@ _NOT_DONE_CODES: Final = ("BUSY", "CLUSTERDOWN", "TRYAGAIN", "LOADING")
 
 
 class NotDoneError(Exception):
-    """A command was refused: it did nothing."""
+    """A command was refused and had no effect."""
 
 
 class UnsureError(Exception):
-    """Nobody knows what became of a command."""
+    """The outcome of a command is unknown."""
 
 
 class Job:
-    """What is known of one job.
+    """The state of one job.
 
     Attributes:
-        sure: it is in the queue for certain: its client was told so, and in stores of level async all nodes had it.
-        added: when, by the clock of the test.
-        handed: who got it, each time.
-        done: that it was taken off is just as certain.
-        wrong: what must not have happened to it.
+        sure: the job is definitely enqueued: it was acknowledged, and in async stores it reached all nodes.
+        added: when it was enqueued, on the test's clock.
+        handed: the consumer of each delivery.
+        done: the job is definitely removed, in the same sense as `sure`.
+        wrong: the description of a violation.
     """
 
     __slots__ = ("added", "done", "handed", "sure", "wrong")
@@ -73,19 +73,19 @@ class Job:
 
 
 class Queue:
-    """One queue, and what its clients know of it.
+    """One queue, as its clients have observed it.
 
     Args:
-        kind: of those above.
-        store: where it lies.
-        strict: whether an answer is enough to be sure; else all nodes must have what it tells of.
+        kind: one of the kinds in the module docstring.
+        store: the store that holds it.
+        strict: whether a reply alone makes a write certain. Otherwise all nodes must have it.
 
     Attributes:
-        jobs: by name.
-        unsure: how many replies were lost that may have had a job.
-        handed_at: when somebody got a job last, by the clock of the test.
-        latest: when the latest of the jobs was added that somebody has got.
-        waiting: what was put in and nobody got yet.
+        jobs: the jobs, by name.
+        unsure: the number of lost replies that may have carried a job.
+        handed_at: the time of the last delivery, on the test's clock.
+        latest: the enqueue time of the newest delivered job.
+        waiting: the enqueued jobs that were not delivered yet.
     """
 
     def __init__(self, kind: str, store: str, *, strict: bool) -> None:
@@ -103,7 +103,7 @@ class Queue:
         return f"{self.kind} queue in store {self.store!r}"
 
     def hand(self, name: str, consumer: str) -> None:
-        """Take note that somebody got a job."""
+        """Record the delivery of a job."""
         job = self.jobs[name]
         if job.done:
             job.wrong = f"{name} was handed to {consumer} after it was done by {job.handed}"
@@ -116,23 +116,23 @@ class Queue:
 
     @property
     def doubled(self) -> list[str]:
-        """What was delivered twice and must not have been."""
+        """The forbidden duplicate deliveries."""
         return [job.wrong for job in self.jobs.values() if job.wrong]
 
     def take(self, name: str) -> None:
-        """Take note that a job was put in."""
+        """Record that a job was enqueued."""
         job = self.jobs[name]
         if not job.handed:
             self.waiting[name] = job
 
     @property
     def backlog(self) -> int:
-        """How many jobs are behind the latest that somebody got."""
+        """The number of waiting jobs that are newer than the newest delivered one."""
         return sum(job.added > self.latest for job in self.waiting.values())
 
     @property
     def lost(self) -> list[str]:
-        """What was put in for certain and nobody got."""
+        """The definitely enqueued jobs that were never delivered."""
         return [name for name, job in self.waiting.items() if job.sure]
 
 
@@ -140,18 +140,18 @@ class Worker:
     """One client of one queue.
 
     Args:
-        queue: that.
-        name: its own.
-        ports: the nodes', of which it takes the next when one fails it.
-        at: where it begins.
+        queue: the queue.
+        name: the client's name.
+        ports: the nodes' ports. It moves to the next one on failure.
+        at: the index of the first port.
 
     Attributes:
-        asked: the command that it waits for.
-        since: since when.
-        heard: what it was told last that was no good answer.
-        answered_from: when it asked the last thing that was answered.
-        silences: what a node that lived did not answer in time.
-        longest: the longest that it had to wait, seconds, and for what.
+        asked: the pending command.
+        since: when that command was sent.
+        heard: the last error.
+        answered_from: when the last successful command was sent.
+        silences: the commands that timed out at a live node.
+        longest: the longest wait in seconds, and its description.
     """
 
     def __init__(self, queue: Queue, name: str, ports: Sequence[int], at: int) -> None:
@@ -180,8 +180,8 @@ class Worker:
         """Return the reply to a command.
 
         Raises:
-            NotDoneError: it did nothing.
-            UnsureError: it may have done something.
+            NotDoneError: the command had no effect.
+            UnsureError: the command may have had an effect.
         """
         if self._client is None:
             self._client = redis.asyncio.Redis(
@@ -215,7 +215,7 @@ class Worker:
         return reply
 
     async def confirmed(self) -> bool:
-        """Say whether what was written is as certain as its store makes it."""
+        """Return whether the last write is as durable as its store can make it."""
         if self.queue.strict:
             return True
         try:
@@ -239,9 +239,9 @@ class QueueLoad:
     """Producers and consumers of queues.
 
     Args:
-        ports: the nodes' ports for clients.
-        queues: what they work at.
-        rng: decides how fast.
+        ports: the nodes' client ports.
+        queues: the queues.
+        rng: chooses the pauses.
     """
 
     def __init__(self, ports: Sequence[int], queues: Sequence[Queue], rng: random.Random) -> None:
@@ -254,7 +254,7 @@ class QueueLoad:
         self._producing = self._consuming = True
 
     async def start(self) -> None:
-        """Have all begin."""
+        """Start all producers and consumers."""
         for queue in self.queues:
             if queue.kind == "stream":
                 founder = Worker(queue, "founder", self._ports, 0)
@@ -269,10 +269,10 @@ class QueueLoad:
                 self._consumers.append(asyncio.ensure_future(self._consume(consumer, consume)))
 
     async def progress(self, seconds: float) -> None:
-        """Wait until each client was answered, and each queue handed something out, that was asked for and put in from now on.
+        """Wait until each client gets a reply to a new request, and each queue delivers a new job.
 
         Raises:
-            AssertionError: that did not come true in time; it says who waits for what.
+            AssertionError: the wait timed out. The message lists the waiting clients.
         """
         began = time.monotonic()
 
@@ -292,7 +292,7 @@ class QueueLoad:
             raise AssertionError("\n".join([str(error), *late()])) from None
 
     async def stop(self, seconds: float) -> None:
-        """Put nothing in any more, and have what is there taken out."""
+        """Stop producing, and drain the queues."""
         self._producing = False
         await asyncio.gather(*self._producers)
 
@@ -300,14 +300,14 @@ class QueueLoad:
             self._look_at_tasks()
             return all(len(queue.lost) <= queue.unsure for queue in self.queues)
 
-        # What is missing is told by the account.
+        # `wrong` reports the missing jobs.
         with contextlib.suppress(AssertionError):
             await eventually(is_drained, seconds, "the end of all queues")
         self._consuming = False
         await asyncio.gather(*self._consumers)
 
     def wrong(self) -> list[str]:
-        """Return what no queue of its level may do."""
+        """Return the violations of each level's guarantees."""
         found = [silence for worker in self._workers for silence in worker.silences]
         for queue in self.queues:
             found += [f"{queue}: {each}" for each in queue.doubled]
@@ -316,7 +316,7 @@ class QueueLoad:
         return found
 
     def counts(self) -> str:
-        """Say how much was done."""
+        """Return a summary of the job counts."""
         told = []
         for queue in self.queues:
             jobs = queue.jobs.values()
@@ -340,7 +340,7 @@ class QueueLoad:
         add = {"reliable": ("LPUSH", key), "plain": ("RPUSH", key), "stream": ("XADD", key, "*", "job")}[queue.kind]
         number = 0
         while self._producing:
-            # A retry has a name of its own: that of what failed may still turn up, but not twice.
+            # Each attempt has its own name: a failed attempt's job may still appear, but only once.
             number += 1
             name = f"{worker.name}-{number}"
             job = queue.jobs[name] = Job()
@@ -368,7 +368,7 @@ class QueueLoad:
         await worker.close()
 
     async def _move(self, worker: Worker) -> None:
-        """Take a job into a list of its own and off that; first what is there yet."""
+        """Move jobs to the consumer's own list and remove them, starting with any left there."""
         queue = worker.queue
         own = f"{queue.kind}:{worker.name}{TAG}"
         jobs = await worker.ask("LRANGE", own, 0, -1)
@@ -393,7 +393,7 @@ class QueueLoad:
             queue.jobs[found[1]].done |= await worker.confirmed()
 
     async def _read(self, worker: Worker) -> None:
-        """Read what it has not acknowledged, then what is new."""
+        """Read the pending entries, then new ones."""
         queue = worker.queue
         group = ("XREADGROUP", "GROUP", GROUP, worker.name, "COUNT", 10)
         found = await worker.ask(*group, "STREAMS", queue.key, "0")

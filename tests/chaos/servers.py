@@ -1,4 +1,4 @@
-"""Servers of the tests' own, on the loop of the test."""
+"""Helper servers on the test's asyncio loop."""
 
 from __future__ import annotations
 
@@ -13,15 +13,15 @@ _TURNS_COUNT: Final = 5
 
 
 async def settle() -> None:
-    """Let the loop end what was aborted."""
+    """Run the loop until aborted transports are closed."""
     for _ in range(_TURNS_COUNT):
         await asyncio.sleep(0)
 
 
 async def stop(server: asyncio.Server) -> None:
-    """End a server, and leave no connection open that it has just accepted.
+    """Close a server without leaking connections that it has just accepted.
 
-    What one turn accepts is a connection in the next, and one whose server has been closed between them is lost unclosed.
+    An accepted socket becomes a connection in the next loop iteration. It leaks if the server closes in between.
     """
     for each in server.sockets:
         asyncio.get_running_loop().remove_reader(each)
@@ -31,7 +31,7 @@ async def stop(server: asyncio.Server) -> None:
 
 @contextlib.asynccontextmanager
 async def serving(handle: Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]) -> AsyncIterator[int]:
-    """Serve on a port, until the block ends; its connections end with it."""
+    """Serve on a free port, and close all connections when the block ends."""
     writers: list[asyncio.StreamWriter] = []
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:

@@ -1,4 +1,4 @@
-"""Real nodes that have nothing, or that are far behind, get in sync by a snapshot under load, with bounded memory on both sides."""
+"""Empty or lagging real nodes catch up from a snapshot under load, with limited memory on both sides."""
 
 from __future__ import annotations
 
@@ -25,23 +25,23 @@ pytestmark = pytest.mark.trial
 
 KEEP_COUNT: Final = 20
 SETTINGS: Final = ("raft.snapshot_after=1mb", "raft.segment=256kb", f"raft.keep={KEEP_COUNT}")
-"""Little of the log is kept, so that who is behind needs a snapshot."""
+"""Keep little of the log, so that a lagging node needs a snapshot."""
 
 VALUE_BYTES: Final = 64
 MIB: Final = 1 << 20
 LEADER_GROWTH_MAX_BYTES: Final = 64 * MIB
-"""What a leader may need more while it sends a snapshot, however large that is."""
+"""The limit on a leader's memory growth while it sends a snapshot of any size."""
 
 
 class Size(msgspec.Struct, frozen=True):
-    """How much is written before a node gets level.
+    """The amount of data written before a node catches up.
 
     Attributes:
-        entries: the log grows by at least so many.
-        keys: the store holds so many then.
-        pipeline: commands that a writer sends at once.
-        writers: connections.
-        seconds: how long that and getting level may take.
+        entries: the minimum growth of the log.
+        keys: the final number of keys.
+        pipeline: each writer's pipeline depth.
+        writers: the number of connections.
+        seconds: the timeout for writing, and for catching up.
     """
 
     entries: int
@@ -105,7 +105,7 @@ async def committed(node: ChaosNode) -> int:
 
 
 async def watched(nodes: list[ChaosNode], work: Awaitable[Any]) -> list[int]:
-    """Do work; return by how many bytes each node's memory grew at most meanwhile."""
+    """Run `work`, and return each node's peak memory growth in bytes."""
     before = [node.rss_bytes for node in nodes]
     most = list(before)
     task = asyncio.ensure_future(work)
@@ -128,7 +128,7 @@ async def level(cluster: ChaosCluster, node: ChaosNode, seconds: float) -> None:
 
 
 async def holds(node: ChaosNode, count: int) -> None:
-    """See that a node itself holds so many keys, and answers them."""
+    """Assert that a node holds and serves `count` keys locally."""
     connection = Connection(node.resp_at, STORE)
     await connection.open()
     facts = await connection.ask("HYPERCACHE.STORE", "INFO", STORE)
@@ -140,7 +140,7 @@ async def holds(node: ChaosNode, count: int) -> None:
 
 
 def snapshot_index(node: ChaosNode) -> int:
-    """Return up to which entry the newest snapshot on a node's disk stands for the log."""
+    """Return the index of the newest snapshot on a node's disk."""
     names = [path.name for path in (node.directory / "data" / "raft").glob("snapshot-*.hc")]
     return max((int(name.split("-")[1]) for name in names), default=0)
 
@@ -161,12 +161,12 @@ def in_cluster(tmp_path: Path, seed: int, test: Callable[[ChaosCluster, random.R
 
 
 def node_memory_max(count: int) -> int:
-    """Return what a node may take that gets level: Python, so many small keys, a few pieces of a snapshot."""
+    """Return the memory limit of a node that catches up: Python, `count` small keys and a few snapshot chunks."""
     return 128 * MIB + 400 * count
 
 
 @pytest.mark.parametrize("size", [SMALL, MANY_KEYS])
-def test_an_empty_node_joins_under_load_and_gets_level_by_a_snapshot(tmp_path: Path, size: Size, seed: int) -> None:
+def test_empty_node_joins_under_load_and_catches_up_from_a_snapshot(tmp_path: Path, size: Size, seed: int) -> None:
     async def test(cluster: ChaosCluster, rng: random.Random) -> None:
         await Filling(cluster, size).run()
         leader = await cluster.leader()
@@ -190,7 +190,7 @@ def test_an_empty_node_joins_under_load_and_gets_level_by_a_snapshot(tmp_path: P
 
 
 @pytest.mark.parametrize("size", [SMALL, MANY_ENTRIES])
-def test_a_node_far_behind_gets_level_by_a_snapshot(tmp_path: Path, size: Size, seed: int) -> None:
+def test_lagging_node_catches_up_from_a_snapshot(tmp_path: Path, size: Size, seed: int) -> None:
     async def test(cluster: ChaosCluster, rng: random.Random) -> None:
         leader = await cluster.leader()
         behind = next(node for node in cluster.nodes if node is not leader)
@@ -215,7 +215,7 @@ def test_a_node_far_behind_gets_level_by_a_snapshot(tmp_path: Path, size: Size, 
 
 
 async def judge(cluster: ChaosCluster, load: Load, node: ChaosNode, size: Size) -> None:
-    """Hold a node that got level, and what clients saw meanwhile, to what is promised."""
+    """Check the caught-up node and the clients' history."""
     await load.progress()
     await load.stop()
     load.ports = [each.resp_at for each in cluster.nodes]

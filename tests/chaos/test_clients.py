@@ -1,4 +1,4 @@
-"""What the clients record of a server that is linearizable is accepted, and what they record of worse ones is not."""
+"""Self-test of the load clients: histories of a linearizable server pass, and those of faulty ones fail."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ async def answering(port: int) -> None:
 
 
 async def loaded(ports: list[int], *, count: int, meanwhile: Callable[[], Any] | None = None) -> Load:
-    """Load servers until so many operations were answered; do something halfway."""
+    """Run `count` operations against the servers, and call `meanwhile` halfway."""
     for port in ports:
         await answering(port)
     load = Load(ports, "", random.Random(1), think_seconds=0.001)
@@ -71,7 +71,7 @@ async def loaded(ports: list[int], *, count: int, meanwhile: Callable[[], Any] |
     return load
 
 
-def test_a_server_that_is_linearizable_is_found_so(start_redis: Callable[[int], Any]) -> None:
+def test_linearizable_server_passes(start_redis: Callable[[int], Any]) -> None:
     port = free_port()
     start_redis(port)
     load = asyncio.run(loaded([port], count=2000))
@@ -100,7 +100,7 @@ def test_a_node_alone_is_linearizable_also_while_it_is_paused(start_node: Callab
     assert longest_gap(operations, first, last) >= 0.4
 
 
-def test_servers_that_do_not_know_each_other_are_found_out(start_redis: Callable[[int], Any]) -> None:
+def test_unreplicated_servers_are_detected(start_redis: Callable[[int], Any]) -> None:
     ports = [free_port(), free_port()]
     for port in ports:
         start_redis(port)
@@ -110,7 +110,7 @@ def test_servers_that_do_not_know_each_other_are_found_out(start_redis: Callable
     assert str(violation.blocked) in str(violation)
 
 
-def test_a_server_that_forgets_in_a_crash_is_found_out(start_redis: Callable[[int], Any]) -> None:
+def test_server_that_loses_data_in_a_crash_is_detected(start_redis: Callable[[int], Any]) -> None:
     port = free_port()
     process = start_redis(port)
 
@@ -127,7 +127,7 @@ def test_a_server_that_forgets_in_a_crash_is_found_out(start_redis: Callable[[in
 
 
 class Scripted:
-    """A server that answers each command alike; nothing means that it closes the connection, None that it stays silent."""
+    """A server with one fixed reply. An empty reply closes the connection, and None means silence."""
 
     def __init__(self, answer: bytes | None) -> None:
         self.answer = answer
@@ -156,7 +156,7 @@ class Scripted:
         (b"", Outcome.UNKNOWN, False),
     ],
 )
-def test_an_answer_says_what_is_known(answer: bytes | None, outcome: Outcome, surprises: bool) -> None:
+def test_replies_map_to_outcomes(answer: bytes | None, outcome: Outcome, surprises: bool) -> None:
     async def run() -> Load:
         async with serving(Scripted(answer).serve) as port:
             load = Load([port], "", random.Random(1))
@@ -174,7 +174,7 @@ def test_an_answer_says_what_is_known(answer: bytes | None, outcome: Outcome, su
     assert bool(load.surprises) == surprises
 
 
-def test_silence_is_not_waited_for_for_ever() -> None:
+def test_silent_server_times_out() -> None:
     async def run() -> None:
         async with serving(Scripted(None).serve) as port:
             connection = Connection(port)
@@ -190,7 +190,7 @@ def appended(item: bytes, outcome: Outcome, at: float = 0.0) -> Operation:
     return Operation(0, LOG_KEY, ("append", item), outcome, 8, 0, NEVER, at, at)
 
 
-def test_lost_and_doubled_items_are_told() -> None:
+def test_lost_and_duplicated_items_are_reported() -> None:
     operations = [appended(b"00000001", Outcome.OK), appended(b"00000002", Outcome.UNKNOWN), appended(b"00000003", Outcome.FAILED)]
     assert lost_or_doubled(operations, b"00000001") == []
     assert lost_or_doubled(operations, b"0000000100000002") == []
@@ -199,7 +199,7 @@ def test_lost_and_doubled_items_are_told() -> None:
     assert len(lost_or_doubled(operations, b"0000000100000003")) == 1
 
 
-def test_the_longest_gap_counts_answers_to_writes_alone() -> None:
+def test_longest_gap_counts_only_successful_writes() -> None:
     read = Operation(0, b"k", ("get",), Outcome.OK, None, 0, 1, 4.0, 4.0)
     operations = [appended(b"", Outcome.OK, at) for at in (1.0, 2.0, 5.0, 5.5)] + [read, appended(b"", Outcome.UNKNOWN, 4.5)]
     assert all(is_write(each) for each in operations if each is not read)

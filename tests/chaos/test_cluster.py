@@ -1,4 +1,4 @@
-"""Real nodes while leaders are killed, paused, cut off and restarted: what clients see is linearizable, and nothing is lost."""
+"""Raft stores on real nodes stay linearizable and lose nothing while leaders are killed, paused or partitioned."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ SHORT: Final = (
 
 
 async def create(cluster: ChaosCluster, store: str) -> None:
-    """Make a store of level raft, and wait until every node has it."""
+    """Create a raft store, and wait until every node has it."""
     connection = Connection(cluster.nodes[0].resp_at)
     await connection.open()
     assert await connection.ask("HYPERCACHE.STORE", "CREATE", store, "LEVEL", "raft") == b"OK"
@@ -49,7 +49,7 @@ async def create(cluster: ChaosCluster, store: str) -> None:
 
 
 async def suffer(cluster: ChaosCluster, size: int, rng: random.Random, seconds: float) -> tuple[list[Operation], Nemesis, Load]:
-    """Load a cluster while things go wrong, for so many seconds or once through the short list; then read all at every node."""
+    """Run load through the short fault list, then random faults until `seconds` pass. Finally read all keys at every node."""
     await cluster.start(size)
     await create(cluster, STORE)
     load = Load([node.resp_at for node in cluster.nodes], STORE, rng, clients=2 * size + 2)
@@ -68,7 +68,7 @@ async def suffer(cluster: ChaosCluster, size: int, rng: random.Random, seconds: 
 
 
 def judge(operations: Sequence[Operation], load: Load, told: str) -> None:
-    """Hold what was recorded to what is promised."""
+    """Check the recorded history."""
     assert not load.surprises, f"{load.surprises[:5]}{told}"
     violation = find_violation(operations)
     assert violation is None, f"{violation}{told}"
@@ -77,7 +77,7 @@ def judge(operations: Sequence[Operation], load: Load, told: str) -> None:
 
 
 def judge_gaps(operations: Sequence[Operation], nemesis: Nemesis, told: str) -> None:
-    """Hold how long nobody led to what is promised on a machine that has nothing else to do."""
+    """Check the failover times against the limit for an idle machine."""
     for kill in nemesis.kills:
         gap = longest_gap(operations, kill, kill + LEADERLESS_MAX_SECONDS + 1)
         assert gap <= LEADERLESS_MAX_SECONDS, f"{gap:.2f} s without a write after a kill{told}"
@@ -86,9 +86,7 @@ def judge_gaps(operations: Sequence[Operation], nemesis: Nemesis, told: str) -> 
 @pytest.mark.parametrize(
     ("size", "seconds"), [(3, 0.0), pytest.param(3, 60.0, marks=pytest.mark.long), pytest.param(5, 60.0, marks=pytest.mark.long)]
 )
-def test_a_raft_store_is_linearizable_and_loses_nothing_whatever_goes_wrong(
-    tmp_path: Path, size: int, seconds: float, seed: int
-) -> None:
+def test_raft_store_is_linearizable_and_loses_nothing_under_faults(tmp_path: Path, size: int, seconds: float, seed: int) -> None:
     rng = random.Random(seed)
 
     async def run() -> None:

@@ -1,4 +1,4 @@
-"""Real nodes, cut in two: both sides serve and write the same keys, and when it heals a plug-in's resolver has merged them."""
+"""Both sides of a partition write the same keys, and a plug-in's resolver merges them after it heals."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ SERVED_SECONDS: Final = 60.0
 
 
 async def asked(port: int, *words: Any, store: str = STORE) -> Any:
-    """Return a node's reply; None where there is none."""
+    """Return a node's reply, or None if there is none."""
     connection = Connection(port, store)
     try:
         await connection.open()
@@ -38,7 +38,7 @@ async def asked(port: int, *words: Any, store: str = STORE) -> Any:
 
 
 async def add(port: int, key: bytes, word: bytes) -> None:
-    """Have a line appended by whoever serves the key on this side; what is not answered is not tried again."""
+    """Wait until this side of the partition serves the key, then append a line without retrying."""
 
     async def is_served() -> bool:
         return isinstance(await asked(port, "GET", key), bytes)
@@ -48,7 +48,7 @@ async def add(port: int, key: bytes, word: bytes) -> None:
     assert isinstance(reply, int), reply
 
 
-def test_what_both_sides_of_a_cut_wrote_is_merged_by_a_plugins_resolver(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_plugin_resolver_merges_writes_from_both_sides_of_a_partition(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("PYTHONPATH", str(EXAMPLE / "src"), prepend=os.pathsep)
 
     async def run() -> None:

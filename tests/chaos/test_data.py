@@ -1,4 +1,4 @@
-"""Real nodes that share the keys of an async store: nothing is lost while the ring changes, and all comes together after harm."""
+"""Async stores on real nodes: rebalancing loses nothing, and replicas converge after faults."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ pytestmark = pytest.mark.trial
 
 SIZE: Final = 5
 LEVEL_SECONDS: Final = 30.0
-"""Within so long after the last harm all replicas are the same."""
+"""The time after the last fault within which all replicas must converge."""
 
 LONG_SECONDS: Final = 600.0
 SETTINGS: Final = ("replication.repair_interval=2",)
@@ -31,7 +31,7 @@ HARMS: Final = ("kill a node",)
 
 
 async def level(cluster: ChaosCluster, load: DataLoad, seconds: float = LEVEL_SECONDS) -> Copies:
-    """Wait until all holders hold the same; return what that is."""
+    """Wait until all replicas converge, and return their copies."""
     latest: list[Copies] = []
     names = [key.name for key in load.keys]
 
@@ -51,7 +51,7 @@ async def level(cluster: ChaosCluster, load: DataLoad, seconds: float = LEVEL_SE
 
 
 async def judge(cluster: ChaosCluster, load: DataLoad) -> None:
-    """Hold what clients saw, and what stands when they ask nothing, to what is promised."""
+    """Check the clients' reads and the converged values."""
     assert not load.refusals, f"{len(load.refusals)}: {load.refusals[:5]}"
     assert not load.wrong, f"{len(load.wrong)}: {load.wrong[:5]}"
     found = await level(cluster, load)
@@ -94,9 +94,7 @@ def in_cluster(
 
 
 @pytest.mark.parametrize("seconds", [0.0, pytest.param(LONG_SECONDS, marks=pytest.mark.long)])
-def test_nothing_is_lost_and_nothing_old_is_read_while_nodes_join_are_drained_and_leave(
-    tmp_path: Path, seconds: float, seed: int
-) -> None:
+def test_no_lost_writes_or_stale_reads_while_nodes_join_drain_and_leave(tmp_path: Path, seconds: float, seed: int) -> None:
     async def test(cluster: ChaosCluster, load: DataLoad, nemesis: DataNemesis, rng: random.Random) -> None:
         deadline = time.monotonic() + seconds
         while True:
@@ -110,9 +108,7 @@ def test_nothing_is_lost_and_nothing_old_is_read_while_nodes_join_are_drained_an
 
 
 @pytest.mark.parametrize("seconds", [0.0, pytest.param(LONG_SECONDS, marks=pytest.mark.long)])
-def test_what_was_replicated_survives_and_all_replicas_come_together_whatever_dies(
-    tmp_path: Path, seconds: float, seed: int
-) -> None:
+def test_replicated_writes_survive_and_replicas_converge_after_faults(tmp_path: Path, seconds: float, seed: int) -> None:
     async def test(cluster: ChaosCluster, load: DataLoad, nemesis: DataNemesis, rng: random.Random) -> None:
         deadline = time.monotonic() + seconds
         faults = list(HARMS)
@@ -128,7 +124,7 @@ def test_what_was_replicated_survives_and_all_replicas_come_together_whatever_di
     in_cluster(tmp_path, seed, SIZE, False, test)
 
 
-def test_what_was_written_later_stays_also_where_the_next_primary_has_a_clock_that_is_behind(tmp_path: Path, seed: int) -> None:
+def test_later_write_wins_even_if_the_next_primary_has_a_slow_clock(tmp_path: Path, seed: int) -> None:
     async def test(cluster: ChaosCluster, load: DataLoad, nemesis: DataNemesis, rng: random.Random) -> None:
         for _ in range(2):
             await nemesis.drain()
@@ -137,7 +133,7 @@ def test_what_was_written_later_stays_also_where_the_next_primary_has_a_clock_th
             await load.progress()
         await load.stop()
         await judge(cluster, load)
-        # After a death nothing is lost either that all replicas had.
+        # Fully replicated writes also survive a node failure.
         load.strict = False
         load.start()
         await load.progress()

@@ -1,4 +1,4 @@
-"""Clients that route themselves, against real nodes, in both modes of routing, while the ring changes."""
+"""Redis Cluster clients against real nodes during rebalancing, in both routing modes."""
 
 from __future__ import annotations
 
@@ -30,11 +30,11 @@ BENCHMARK_COUNT: Final = 3000
 
 
 class Worker(threading.Thread):
-    """Counts keys up by a client of redis-py that routes itself, until it is told to stop.
+    """Increments keys with redis-py's RedisCluster until it is stopped.
 
     Attributes:
-        counts: of each key, how often it was counted.
-        wrong: what went wrong.
+        counts: the number of increments of each key.
+        wrong: the errors.
     """
 
     def __init__(self, nodes: list[ChaosNode]) -> None:
@@ -96,7 +96,7 @@ def in_cluster(tmp_path: Path, seed: int, mode: str, test: Callable[[ChaosCluste
 
 
 @pytest.mark.parametrize("mode", MODES)
-def test_clients_that_route_themselves_count_right_while_the_ring_changes(tmp_path: Path, mode: str, seed: int) -> None:
+def test_cluster_clients_count_correctly_during_rebalancing(tmp_path: Path, mode: str, seed: int) -> None:
     cli, benchmark = program("redis-cli", "redis-tools"), program("redis-benchmark", "redis-tools")
 
     async def test(cluster: ChaosCluster, nemesis: DataNemesis) -> None:

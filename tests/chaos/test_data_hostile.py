@@ -1,4 +1,4 @@
-"""Real nodes, and clients that ask too much of them by way of another node than the one that has their keys."""
+"""Demanding clients whose commands real nodes must forward to another node."""
 
 from __future__ import annotations
 
@@ -25,15 +25,15 @@ MIB: Final = 1 << 20
 FRAME_BYTES: Final = 4 * MIB
 PAUSE_MS: Final = 700
 WAITING_COUNT: Final = 200
-# A slow machine may take its time for much: what is late is no fault here.
+# Long timeouts, because slowness is not an error here.
 SETTINGS: Final = (f"cluster.max_frame={FRAME_BYTES}", "cluster.forward_timeout=60")
 
 
 class Doors:
-    """A cluster of three nodes, asked through the first for keys of the last.
+    """A three-node cluster, queried through the first node for keys of the last.
 
     Attributes:
-        cluster: that.
+        cluster: the cluster.
     """
 
     def __init__(self, cluster: ChaosCluster, table: SlotTable, owner: int) -> None:
@@ -64,7 +64,7 @@ class Doors:
             connection.close()
 
     async def long_values(self) -> None:
-        """Long values pass, many at once too, and such as exceed a frame."""
+        """Large values are forwarded, also concurrently and above the frame limit."""
         keys = [self.key(number) for number in range(12)]
         connection = await self.open()
         value = bytes(3 * MIB)
@@ -84,7 +84,7 @@ class Doors:
         assert "cutting" not in self.cluster.logs()
 
     async def pauses(self) -> None:
-        """A pause at the node that has the key holds up what comes by way of another one, and nothing is lost or doubled."""
+        """CLIENT PAUSE at the primary delays forwarded commands, and each runs exactly once."""
         key = self.key(0)
         began = time.monotonic()
         assert await self.ask("CLIENT", "PAUSE", PAUSE_MS, "ALL", at=2) == b"OK"
@@ -96,7 +96,7 @@ class Doors:
             connection.close()
 
     async def leavers(self) -> None:
-        """Clients that are gone before their replies come leave nothing behind, and the others are served."""
+        """Clients that disconnect before their replies leak nothing, and others are served."""
         key = self.key(1)
         before = await self._clients()
         assert await self.ask("CLIENT", "PAUSE", PAUSE_MS, "ALL", at=2) == b"OK"
@@ -106,7 +106,7 @@ class Doors:
         for task in going:
             task.cancel()
         await asyncio.gather(*going, return_exceptions=True)
-        # A slow machine may have served some before.
+        # On a slow machine some may already have been served.
         for connection in gone:
             connection.close()
         assert 1 <= await self.ask("INCR", key, at=1) <= WAITING_COUNT + 1
@@ -121,13 +121,13 @@ class Doors:
             counts.append(int(await self.ask("GET", key)))
             return counts[-1] == counts[-2]
 
-        # The commands of who is gone run when the pause is over, side by side with those that came later.
+        # The disconnected clients' commands run after the pause, concurrently with later ones.
         await eventually(is_steady, SOON_SECONDS, "the end of those commands", 0.3)
         assert 1 <= counts[-1] <= WAITING_COUNT + 1
         assert await self.ask("INCR", key) == counts[-1] + 1
 
     async def crowd(self, count: int) -> None:
-        """So many clients at once are all served, over whichever node."""
+        """`count` concurrent clients are served through all nodes."""
         connections = [await self.open(number % 3) for number in range(count)]
         for at in range(0, count, 500):
             some = connections[at : at + 500]
@@ -139,7 +139,7 @@ class Doors:
             connection.close()
 
     async def names(self) -> None:
-        """Empty and binary keys and values, and keys named twice, are what they are at every node."""
+        """Empty, binary and repeated keys and values behave the same at every node."""
         strange = bytes(range(256))
         assert await self.ask("MSET", b"", b"empty", strange, strange, b"}{", b"", b"{}", b"1") == b"OK"
         for at in range(3):
@@ -161,7 +161,7 @@ class Doors:
 
 
 @pytest.mark.parametrize("crowd", [600, pytest.param(10_000, marks=pytest.mark.long)])
-def test_clients_that_ask_much_by_way_of_other_nodes_are_served_or_told_why_not(tmp_path: Path, crowd: int) -> None:
+def test_demanding_forwarded_commands_are_served_or_refused_with_a_reason(tmp_path: Path, crowd: int) -> None:
     rng = random.Random(1)
 
     async def run() -> None:

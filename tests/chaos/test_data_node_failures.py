@@ -1,4 +1,4 @@
-"""What becomes of the keys of real nodes that die, are away, forget, or are full."""
+"""Keys on real nodes that die, are partitioned, lose their data or run out of memory."""
 
 from __future__ import annotations
 
@@ -27,16 +27,16 @@ pytestmark = pytest.mark.trial
 KEYS: Final = [b"key:%d" % number for number in range(2000)]
 LEVEL_SECONDS: Final = 30.0
 OUT_SECONDS: Final = 3.0
-"""After so long the others take over what a dead node held."""
+"""The time after which a dead node's slots are reassigned."""
 
 SETTINGS: Final = ("replication.repair_interval=1", f"raft.out_after={OUT_SECONDS:g}", "cluster.forward_timeout=2")
 
 
 class Fixture:
-    """A cluster at rest.
+    """A stable cluster.
 
     Attributes:
-        cluster, nemesis: that, and what moves it.
+        cluster, nemesis: the cluster and its nemesis.
     """
 
     def __init__(self, cluster: ChaosCluster, nemesis: DataNemesis) -> None:
@@ -48,7 +48,7 @@ class Fixture:
         return (await self.ask_all([command], at=at))[0]
 
     async def ask_all(self, commands: list[tuple[Any, ...]], *, at: int = 0) -> list[Any]:
-        """Return a node's replies to commands that are sent at once."""
+        """Return a node's replies to a pipeline."""
         connection = Connection(self.cluster.nodes[at].resp_at)
         await connection.open()
         try:
@@ -62,7 +62,7 @@ class Fixture:
         assert replies == [b"OK"] * len(keys), [reply for reply in replies if reply != b"OK"][:3]
 
     async def level(self, keys: list[bytes] = KEYS, seconds: float = LEVEL_SECONDS) -> Copies:
-        """Wait until all that hold these keys hold the same."""
+        """Wait until all replicas of these keys converge."""
         latest: list[Copies] = []
 
         async def is_in_sync() -> bool:
@@ -79,12 +79,12 @@ class Fixture:
         return latest[-1]
 
     async def cut(self, node: ChaosNode) -> None:
-        """Cut a node off, and wait until the others hold it for dead."""
+        """Isolate a node, and wait until the others mark it down."""
         self.cluster.wires.set(self.cluster.ways({node.number}), BLOCKED)
         await self.gone(node)
 
     async def gone(self, node: ChaosNode) -> None:
-        """Wait until the others hold a node for dead."""
+        """Wait until the others mark a node down."""
         others = [each for each in self.cluster.serving if each is not node]
         states = [await each.status() for each in others]
         told = next(each for each in states if each is not None)
@@ -116,7 +116,7 @@ def in_cluster(tmp_path: Path, seed: int, size: int, test: Callable[[Fixture], A
     asyncio.run(run())
 
 
-def test_a_full_second_copy_exists_soon_after_a_death_and_the_dead_node_gets_its_share_back(tmp_path: Path, seed: int) -> None:
+def test_replicas_are_restored_after_a_failure_and_the_node_regains_its_share(tmp_path: Path, seed: int) -> None:
     async def test(at: Fixture) -> None:
         await at.fill()
         await at.level()
@@ -138,7 +138,7 @@ def test_a_full_second_copy_exists_soon_after_a_death_and_the_dead_node_gets_its
 
 
 @pytest.mark.long
-def test_slots_without_a_replica_answer_so_and_are_served_again_when_the_nodes_return(tmp_path: Path, seed: int) -> None:
+def test_slots_without_a_replica_return_clusterdown_until_their_nodes_return(tmp_path: Path, seed: int) -> None:
     async def test(at: Fixture) -> None:
         await at.fill()
         await at.level()
@@ -174,9 +174,7 @@ def test_slots_without_a_replica_answer_so_and_are_served_again_when_the_nodes_r
 
 @pytest.mark.long
 @pytest.mark.parametrize("outbox", [1_000_000, 100], ids=["by hints", "by digests"])
-def test_what_was_deleted_flushed_and_expired_while_a_node_was_away_does_not_come_back(
-    tmp_path: Path, outbox: int, seed: int
-) -> None:
+def test_keys_deleted_flushed_or_expired_during_a_partition_do_not_return(tmp_path: Path, outbox: int, seed: int) -> None:
     async def test(at: Fixture) -> None:
         deleted, expired, kept = KEYS[:600], KEYS[600:1200], KEYS[1200:]
         await at.fill()

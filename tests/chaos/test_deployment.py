@@ -1,4 +1,4 @@
-"""The whole of it: nodes, proxies and storage nodes as real processes under mixed load, while everything goes wrong that may."""
+"""Nodes, proxies and storage nodes as real processes, under mixed load and all supported faults."""
 
 from __future__ import annotations
 
@@ -28,10 +28,10 @@ if TYPE_CHECKING:
 pytestmark = pytest.mark.trial
 
 LEVEL_SECONDS: Final = 30.0
-"""Within so long after the last write all replicas are the same, on a machine that has nothing else to do."""
+"""The time after the last write within which all replicas must converge on an idle machine."""
 
 SERVED_SECONDS: Final = 120.0
-"""What is waited for comes much sooner; this is for machines that have much else to do."""
+"""A generous timeout for loaded machines."""
 
 LONG_SECONDS: Final = 600.0
 STORES: Final = {"bank": "quorum", "ledger": "raft"}
@@ -39,16 +39,16 @@ FIRST: Final = (("add a node", "kill a storage node"), ("kill a node", "kill a p
 
 
 class Trial:
-    """One run: a deployment, its loads, what goes wrong, and what must hold.
+    """One run: a deployment, its loads, faults and checks.
 
     Args:
         whole: the deployment.
-        rng: decides on everything.
-        strict: whether clients must see everything at once where no node is harmed. On a machine that is too busy nodes are held
-            for dead that are not, and then an async store need not show its latest writes before all replicas are in sync.
+        rng: drives all random choices.
+        strict: require writes to be visible at once while no node has a fault. On an overloaded machine, live nodes are marked
+            down, and an async store may then return stale values until its replicas converge.
 
     Attributes:
-        latest: how long it took at most until all replicas were the same, in seconds.
+        latest: the longest convergence time, in seconds.
     """
 
     def __init__(self, whole: Whole, rng: random.Random, *, strict: bool = True) -> None:
@@ -104,17 +104,17 @@ class Trial:
             await each.progress(SERVED_SECONDS)
 
     async def strike(self, name: str, aside: str) -> None:
-        """Let something go wrong, and wait until everything serves again and nothing moves."""
+        """Inject a fault, and wait until everything serves and the ring is stable."""
         self.load.patient = aside != "nothing"
         if name in self.nemesis.harms:
             self.load.strict = False
         await self.nemesis.strike(name, aside)
         await self.progress()
-        # What a majority forgets is gone: the next one is harmed when all have what they had.
+        # Data that a majority loses is gone, so inject the next fault only after full recovery.
         await self.nemesis.settled(seconds=SERVED_SECONDS)
 
     async def trouble(self, seconds: float, strikes: Sequence[tuple[str, str]]) -> None:
-        """Let these things go wrong, then others by chance for so long."""
+        """Inject the given faults, then random ones for `seconds`."""
         for strike in strikes:
             await self.strike(*strike)
         deadline = time.monotonic() + seconds
@@ -125,7 +125,7 @@ class Trial:
                 self.load.start()
 
     async def rest(self) -> None:
-        """Ask nothing of the async store, and hold it to what is promised."""
+        """Pause the async load and check the store."""
         await self.load.stop()
         began = time.monotonic()
         assert not self.load.refusals, f"{len(self.load.refusals)}: {self.load.refusals[:5]}"
@@ -156,7 +156,7 @@ class Trial:
         return latest[-1]
 
     async def end(self, directory: Path) -> None:
-        """Ask nothing any more, and judge everything."""
+        """Stop all loads and run all checks."""
         await self.rest()
         for name, load in self.histories.items():
             await load.stop()
@@ -177,7 +177,7 @@ class Trial:
         )
 
     async def _tier(self) -> None:
-        """Compare what the storage nodes have with what stands in memory, when all that expires is gone."""
+        """After all expiring keys are gone, compare the storage nodes' records with the cached values."""
         await asyncio.sleep(max(LIVES_MS) / 1000)
         found = await self._level()
         assert not any(found.values[each.key.name] for some in self.load.fleeting for each in some)
@@ -196,7 +196,7 @@ class Trial:
 
 
 @pytest.mark.parametrize("seconds", [0.0, pytest.param(LONG_SECONDS, marks=pytest.mark.long)])
-def test_nodes_proxies_and_storage_keep_every_promise_whatever_goes_wrong(tmp_path: Path, seconds: float, seed: int) -> None:
+def test_full_deployment_keeps_its_guarantees_under_faults(tmp_path: Path, seconds: float, seed: int) -> None:
     rng = random.Random(seed)
 
     async def run() -> None:
@@ -206,7 +206,7 @@ def test_nodes_proxies_and_storage_keep_every_promise_whatever_goes_wrong(tmp_pa
                 await trial.start()
                 await trial.trouble(seconds, FIRST)
                 await trial.end(tmp_path)
-                # A machine that is slow for a minute says nothing of ten.
+                # Check this only in the long run: one slow minute would fail the short one.
                 assert not seconds or trial.latest < LEVEL_SECONDS, trial.latest
             except BaseException as error:
                 told = "\n".join(trial.nemesis.events)

@@ -1,4 +1,4 @@
-"""Queues of every level while the nodes that serve them are killed: nothing acknowledged is lost, or delivered twice."""
+"""Job queues at every level while their nodes are killed: no acknowledged job is lost or delivered twice."""
 
 from __future__ import annotations
 
@@ -43,13 +43,13 @@ async def made(cluster: ChaosCluster) -> list[Queue]:
 
 
 async def primary(cluster: ChaosCluster, nemesis: DataNemesis) -> ChaosNode:
-    """Return the node that serves the queues, but for those of level raft, while all nodes are there."""
+    """Return the primary of the async and quorum queues when all nodes are up."""
     report = await nemesis.settled(SIZE)
     return (await node_ids(cluster))[table_of(report).lists[slot_of(TAG.encode())][0]]
 
 
 @pytest.mark.parametrize("seconds", [0.0, pytest.param(LONG_SECONDS, marks=pytest.mark.long)])
-def test_a_queue_loses_and_doubles_nothing_it_must_not_while_its_nodes_die(tmp_path: Path, seconds: float, seed: int) -> None:
+def test_queues_keep_their_delivery_guarantees_while_nodes_die(tmp_path: Path, seconds: float, seed: int) -> None:
     rng = random.Random(seed)
 
     async def run() -> None:

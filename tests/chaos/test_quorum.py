@@ -1,4 +1,4 @@
-"""Real nodes with a store of level quorum: linearizable by key, and nothing acknowledged is lost, whatever dies or is cut off."""
+"""Quorum stores on real nodes: linearizable per key, with no acknowledged write lost in failures or partitions."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ MOVES: Final = ("add a node", "drain a node", "give a node its weight back")
 
 
 class QuorumNemesis:
-    """Harms one node at a time, and waits until all that it lost is back: what a majority forgets is gone."""
+    """Injects one fault at a time and waits for full recovery, because data that a majority loses is gone."""
 
     def __init__(self, cluster: ChaosCluster, load: Load, rng: random.Random) -> None:
         self.data = DataNemesis(cluster, rng)
@@ -62,7 +62,7 @@ class QuorumNemesis:
 
 
 async def made(cluster: ChaosCluster, name: str) -> None:
-    """Have a store made, and wait until every node knows it."""
+    """Create a quorum store, and wait until every node has it."""
     connection = Connection(cluster.nodes[0].resp_at)
     await connection.open()
     reply = await connection.ask("HYPERCACHE.STORE", "CREATE", name, "LEVEL", "quorum")
@@ -83,7 +83,7 @@ async def made(cluster: ChaosCluster, name: str) -> None:
 
 
 async def read_all(load: Load) -> None:
-    """Read every key at every node, once each answers."""
+    """Read every key at every node, retrying until all respond."""
     deadline = time.monotonic() + SERVED_SECONDS
     while True:
         try:
@@ -97,7 +97,7 @@ async def read_all(load: Load) -> None:
 
 
 def judge(load: Load) -> str:
-    """Hold the history to what is promised; return what is to be told of it."""
+    """Check the history and return a summary."""
     operations = load.history.operations()
     violation = find_violation(operations)
     assert violation is None, violation
@@ -109,7 +109,7 @@ def judge(load: Load) -> str:
 
 
 @pytest.mark.parametrize("seconds", [0.0, pytest.param(LONG_SECONDS, marks=pytest.mark.long)])
-def test_a_quorum_store_is_linearizable_and_loses_nothing_while_the_ring_changes_and_whichever_node_is_harmed(
+def test_quorum_store_is_linearizable_and_loses_nothing_under_rebalancing_and_faults(
     tmp_path: Path, seconds: float, seed: int
 ) -> None:
     rng = random.Random(seed)

@@ -1,4 +1,4 @@
-"""The relays do to bytes what they are told, in one direction and both, and know who dials."""
+"""Self-test of the fault-injecting relays: one-way and two-way faults, and dialer identification."""
 
 from __future__ import annotations
 
@@ -27,11 +27,11 @@ THERE, BACK = (DIALLER, LISTENER), (LISTENER, DIALLER)
 
 
 class Echo:
-    """A server behind a relay that answers what it reads, and a way to it.
+    """An echo server with a relay in front of it.
 
     Attributes:
-        heard: all that it read.
-        ended: how many of its connections ended.
+        heard: all bytes received.
+        ended: the number of closed connections.
     """
 
     def __init__(self) -> None:
@@ -72,7 +72,7 @@ def on_wires(test: Callable[[Echo, Callable[[], Awaitable[Any]]], Awaitable[None
     asyncio.run(run())
 
 
-def test_bytes_pass_in_fair_weather_whatever_their_number() -> None:
+def test_any_amount_of_data_passes_without_faults() -> None:
     async def test(echo: Echo, connect: Callable[[], Awaitable[Any]]) -> None:
         reader, writer = await connect()
         data = os.urandom(3 * HELD_MAX_BYTES)
@@ -84,7 +84,7 @@ def test_bytes_pass_in_fair_weather_whatever_their_number() -> None:
     on_wires(test)
 
 
-def test_delay_and_jitter_delay_and_keep_the_order() -> None:
+def test_delay_and_jitter_keep_the_order() -> None:
     async def test(echo: Echo, connect: Callable[[], Awaitable[Any]]) -> None:
         echo.wires.set([THERE], Weather(delay=0.1, jitter=0.1))
         reader, writer = await connect()
@@ -98,7 +98,7 @@ def test_delay_and_jitter_delay_and_keep_the_order() -> None:
     on_wires(test)
 
 
-def test_what_is_blocked_there_arrives_when_it_is_healed() -> None:
+def test_blocked_data_arrives_after_healing() -> None:
     async def test(echo: Echo, connect: Callable[[], Awaitable[Any]]) -> None:
         reader, writer = await connect()
         writer.write(b"a")
@@ -113,7 +113,7 @@ def test_what_is_blocked_there_arrives_when_it_is_healed() -> None:
     on_wires(test)
 
 
-def test_an_end_is_not_told_while_the_way_there_is_blocked() -> None:
+def test_close_is_not_delivered_while_blocked() -> None:
     async def test(echo: Echo, connect: Callable[[], Awaitable[Any]]) -> None:
         reader, writer = await connect()
         writer.write(b"a")
@@ -130,7 +130,7 @@ def test_an_end_is_not_told_while_the_way_there_is_blocked() -> None:
     on_wires(test)
 
 
-def test_what_is_blocked_back_is_heard_there() -> None:
+def test_blocking_the_return_path_leaves_the_forward_path_open() -> None:
     async def test(echo: Echo, connect: Callable[[], Awaitable[Any]]) -> None:
         reader, writer = await connect()
         writer.write(b"a")
@@ -164,7 +164,7 @@ def test_no_connection_is_made_while_either_way_is_blocked() -> None:
     on_wires(test)
 
 
-def test_a_sender_that_is_blocked_is_held_back() -> None:
+def test_blocked_sender_gets_back_pressure() -> None:
     async def test(echo: Echo, connect: Callable[[], Awaitable[Any]]) -> None:
         _, writer = await connect()
         writer.write(b"x")
@@ -178,7 +178,7 @@ def test_a_sender_that_is_blocked_is_held_back() -> None:
     on_wires(test)
 
 
-def test_connections_break_in_a_storm() -> None:
+def test_break_share_breaks_connections() -> None:
     async def test(echo: Echo, connect: Callable[[], Awaitable[Any]]) -> None:
         echo.wires.set([THERE], Weather(break_share=1.0))
         reader, writer = await connect()
@@ -190,7 +190,7 @@ def test_connections_break_in_a_storm() -> None:
     on_wires(test)
 
 
-def test_nobody_behind_a_relay_is_a_lost_connection() -> None:
+def test_missing_backend_closes_the_connection() -> None:
     async def test(echo: Echo, connect: Callable[[], Awaitable[Any]]) -> None:
         echo.port = 1
         reader, _ = await connect()
@@ -200,23 +200,23 @@ def test_nobody_behind_a_relay_is_a_lost_connection() -> None:
     on_wires(test)
 
 
-def test_what_was_accepted_as_the_relays_closed_is_closed_with_them() -> None:
+def test_connection_accepted_during_close_is_closed() -> None:
     async def test(echo: Echo, connect: Callable[[], Awaitable[Any]]) -> None:
         with socket.create_connection(("127.0.0.1", echo.relay_port)) as dialler:
-            # In the first turn the loop sees it, in the second it accepts it.
+            # The loop detects the connection in the first iteration, and accepts it in the second.
             for _ in range(2):
                 await asyncio.sleep(0)
             await echo.wires.close()
             dialler.settimeout(5)
             with contextlib.suppress(ConnectionError):
                 assert dialler.recv(1) == b""
-        # Nothing was left to be found unclosed.
+        # A leaked socket would raise a ResourceWarning here.
         gc.collect()
 
     on_wires(test)
 
 
-def test_who_dials_is_told_by_its_port() -> None:
+def test_dialer_is_identified_by_its_port() -> None:
     async def test(echo: Echo, connect: Callable[[], Awaitable[Any]]) -> None:
         _, writer = await connect()
         ports = (writer.get_extra_info("sockname")[1], writer.get_extra_info("peername")[1])
@@ -224,7 +224,7 @@ def test_who_dials_is_told_by_its_port() -> None:
         assert owner_of(ports, {3: os.getppid()}) == STRANGER
 
 
-def test_who_dials_is_told_though_other_connections_have_the_same_port_there() -> None:
+def test_dialer_is_identified_although_other_connections_share_its_port() -> None:
     with contextlib.ExitStack() as kept:
         doors = [kept.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(OTHERS)]
         near = 0
@@ -235,6 +235,6 @@ def test_who_dials_is_told_though_other_connections_have_the_same_port_there() -
             dialler.connect(door.getsockname())
             near = dialler.getsockname()[1]
             if door is not doors[-1]:
-                # What has ended is kept in the table for a while, and is nobody's.
+                # Closed connections stay in the kernel's table for a while, without an owner.
                 dialler.close()
         assert owner_of((near, doors[-1].getsockname()[1]), {7: os.getpid()}) == 7

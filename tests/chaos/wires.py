@@ -1,4 +1,4 @@
-"""The network between real nodes: a TCP relay in front of each, which knows who dials and does to the bytes what the test says."""
+"""Fault-injecting network: a TCP relay in front of each node identifies the dialer and delays, blocks or breaks traffic."""
 
 from __future__ import annotations
 
@@ -19,30 +19,30 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
 HELD_MAX_BYTES: Final = 4 << 20
-"""What one direction of one connection holds back before its sender is read no more."""
+"""The bytes buffered per direction of a connection before the relay stops reading."""
 
 STRANGER: Final = -1
-"""Who dials where that cannot be told."""
+"""The node number of an unidentified dialer."""
 
 _INODE: Final = 8
-"""The place of a socket's inode in a line of /proc/net/tcp, counted from its address on."""
+"""The field index of the inode in a line of /proc/net/tcp, counted from the local address."""
 
 _LINE_END: Final = "\n"
 
 _LOOKS: Final = 3
-"""The kernel's table is read in pieces: what ends between two of them may hide a connection that lives."""
+"""Read attempts. The table is read in chunks, so a connection that closes in between can hide a live one."""
 
 
 class Weather(msgspec.Struct, frozen=True):
-    """What becomes of the bytes from one node to another.
+    """Network conditions from one node to another.
 
     Attributes:
-        blocked: none arrive, nor does a connection's end, until that changes; then all do.
-        delay: seconds that they take.
-        jitter: up to so many more; their order stays.
-        stall_share: the share of reads that take ``stall`` seconds more, as what is lost and sent again does.
-        stall: seconds.
-        break_share: the share of reads at which the connection breaks.
+        blocked: hold all data and closes until unblocked, then deliver them.
+        delay: the latency in seconds.
+        jitter: the maximum extra latency in seconds. Order is kept.
+        stall_share: the fraction of reads delayed by ``stall``, as by a retransmission.
+        stall: that extra delay in seconds.
+        break_share: the fraction of reads that break the connection.
     """
 
     blocked: bool = False
@@ -61,8 +61,8 @@ class Wires:
     """The relays of a cluster.
 
     Args:
-        rng: decides on jitter and loss.
-        dialler: returns the node that dialled a connection, given its ports, the dialler's first; `STRANGER` where none did.
+        rng: drives jitter and loss.
+        dialler: maps a connection's (source, destination) ports to the node that dialled it, or `STRANGER`.
     """
 
     def __init__(self, rng: random.Random, dialler: Callable[[tuple[int, int]], int]) -> None:
@@ -76,11 +76,11 @@ class Wires:
         self._servers: list[asyncio.Server] = []
 
     def between(self, source: int, target: int) -> Weather:
-        """Return the weather on the way from one node to another."""
+        """Return the conditions from one node to another."""
         return self._weather.get((source, target), FAIR)
 
     def set(self, ways: Iterable[tuple[int, int]], weather: Weather) -> None:
-        """Change the weather on some ways, also of connections that there are."""
+        """Set the conditions of some paths, including their existing connections."""
         for way in ways:
             self._weather[way] = weather
         self.changed.set()
@@ -89,7 +89,7 @@ class Wires:
             lane.pump()
 
     def heal(self) -> None:
-        """Make it fair everywhere."""
+        """Clear all faults."""
         self.set(list(self._weather), FAIR)
 
     async def relay(self, target: int, port_of: Callable[[], int]) -> int:
@@ -113,7 +113,7 @@ class Wires:
         return port
 
     async def _connect(self, near: Half, target: int, port_of: Callable[[], int]) -> None:
-        """Connect on to the node once the way there and back is free."""
+        """Connect to the node once both directions are unblocked."""
         await near.made
         source = self.dialler(near.ports)
         while self.between(source, target).blocked or self.between(target, source).blocked:
@@ -129,7 +129,7 @@ class Wires:
         self.lanes |= {there, back}
 
     async def close(self) -> None:
-        """End all connections, and listen no more."""
+        """Close all connections and listeners."""
         for server in self._servers:
             await stop(server)
         for task in list(self.tasks):
@@ -137,7 +137,7 @@ class Wires:
         for lane in list(self.lanes):
             lane.cut()
         await asyncio.gather(*self.tasks, return_exceptions=True)
-        # Those too that lead nowhere yet.
+        # Also close the connections that have no backend yet.
         for transport in list(self.transports):
             transport.abort()
         for server in self._servers:
@@ -146,10 +146,10 @@ class Wires:
 
 
 class Half(asyncio.Protocol):
-    """The relay's end of one half of a connection.
+    """The relay's socket for one half of a connection.
 
     Args:
-        transports: it is one of these as long as it is open.
+        transports: the set that holds its transport while it is open.
     """
 
     transport: asyncio.Transport
@@ -171,7 +171,7 @@ class Half(asyncio.Protocol):
         self.made.set_result(None)
 
     def lead_into(self, out: Lane, back: Lane) -> None:
-        """Say where what is read goes, and from where it is written."""
+        """Attach the lane that takes its reads, and the lane that feeds its writes."""
         self._out, self._in = out, back
         out.reader, back.writer = self.transport, self.transport
         if self._early:
@@ -206,7 +206,7 @@ class Half(asyncio.Protocol):
 
 
 class Lane:
-    """One direction of a connection: what was read, and when it is due."""
+    """One direction of a connection: a queue of data with due times."""
 
     def __init__(self, wires: Wires, source: int, target: int) -> None:
         self.source, self.target = source, target
@@ -221,7 +221,7 @@ class Lane:
         self._loop = asyncio.get_running_loop()
 
     def feed(self, data: bytes) -> None:
-        """Take what was read; nothing stands for the end."""
+        """Queue received data. Empty data means EOF."""
         weather, rng = self._wires.between(self.source, self.target), self._wires.rng
         if data and weather.break_share and rng.random() < weather.break_share:
             self.cut()
@@ -237,7 +237,7 @@ class Lane:
         self.pump()
 
     def pump(self) -> None:
-        """Write what is due."""
+        """Write the data that is due."""
         if self.writer is None or self.is_full or self._wires.between(self.source, self.target).blocked:
             return
         now = self._loop.time()
@@ -261,7 +261,7 @@ class Lane:
         self._timer = self._loop.call_at(self._queue[0][0], self.pump) if self._queue and not self.is_full else None
 
     def cut(self) -> None:
-        """End the connection at once, both ways."""
+        """Abort both directions of the connection."""
         if self._timer is not None:
             self._timer.cancel()
         self._wires.lanes.discard(self)
@@ -274,11 +274,11 @@ def owner_of(connection: tuple[int, int], processes: dict[int, int]) -> int:
     """Return the node that dialled a connection.
 
     Args:
-        connection: its ports, the dialler's first: connections to other ports may have the same one there.
-        processes: the nodes' process ids, by node.
+        connection: its source and destination port. The source port alone is not unique.
+        processes: the process ids, by node.
     """
     near, far = connection
-    # Every connection waits for this: one look at the kernel's table, where psutil takes one for each process.
+    # Every connection waits for this, so read the kernel's table once. psutil would read it once per process.
     for _ in range(_LOOKS):
         text = Path("/proc/net/tcp").read_text()
         if (at := text.find(f": 0100007F:{near:04X} 0100007F:{far:04X} ")) >= 0:
@@ -294,7 +294,7 @@ def owner_of(connection: tuple[int, int], processes: dict[int, int]) -> int:
 
 
 def _is_socket(descriptor: os.DirEntry[str], inode: int) -> bool:
-    """Say whether a descriptor is a certain socket; one that was closed meanwhile is not."""
+    """Return whether a descriptor is the socket with this inode; False if it was closed meanwhile."""
     with contextlib.suppress(OSError):
         found = descriptor.stat()
         return found.st_ino == inode and S_ISSOCK(found.st_mode)

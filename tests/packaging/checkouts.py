@@ -1,4 +1,4 @@
-"""Copies of the sources, to be changed, built and installed."""
+"""Copies of the source tree for build and install tests."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ _FILES = ("Makefile", "pyproject.toml", "hatch_build.py", "README.md", "LICENSE"
 
 
 def copy_sources(to: Path) -> Path:
-    """Copy what a checkout has, but for the tests, into a new folder."""
+    """Copy the checkout, without the tests, into a new folder."""
     left_out = shutil.ignore_patterns("__pycache__", "dropin.cache", "not_built.txt", "*.so")
     for name in _NAMES:
         shutil.copytree(ROOT / name, to / name, ignore=left_out)

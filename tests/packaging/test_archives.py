@@ -1,4 +1,4 @@
-"""Wheels and source archives hold what is listed, whatever else lies about in a checkout."""
+"""Wheels and source archives contain only the listed files, and no stray files from the checkout."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ MADE_BY_HAND = (
 
 @pytest.fixture(scope="module")
 def checkout(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """Return a copy of the sources in which keys and data lie about."""
+    """Return a copy of the sources with stray keys and data files."""
     copy = copy_sources(tmp_path_factory.mktemp("sources") / "hypercache")
     for name in MADE_BY_HAND:
         path = copy / name
@@ -49,7 +49,7 @@ def test_an_archive_holds_the_whole_package_and_neither_keys_nor_data(
     checkout: Path, tmp_path: Path, project: str, kind: str
 ) -> None:
     command = [sys.executable, "-m", "hatchling", "build", "-t", kind, "-d", str(tmp_path)]
-    # Without a compiler it is sooner done.
+    # The build is faster without a compiler.
     environment = {**os.environ, "CC": "no-such-compiler"}
     subprocess.run(command, cwd=checkout / project, env=environment, check=True, capture_output=True, timeout=BUILD_SECONDS)
     (archive,) = tmp_path.iterdir()

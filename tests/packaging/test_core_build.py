@@ -1,4 +1,4 @@
-"""tools/build_core.py, with a core of two lines."""
+"""tools/build_core.py, tested with a two-line core."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 
 class Checkout:
-    """A checkout with the tool and a core that knows one number."""
+    """A checkout with the build tool and a core that defines one number."""
 
     def __init__(self, directory: Path) -> None:
         self.core = directory / "hypercache" / "core"
@@ -65,7 +65,7 @@ def checkout(tmp_path: Path) -> Checkout:
     return Checkout(tmp_path)
 
 
-def test_it_is_built_anew_when_the_content_of_its_sources_changed_and_only_then(checkout: Checkout) -> None:
+def test_core_is_rebuilt_only_if_the_source_content_changed(checkout: Checkout) -> None:
     assert checkout.build().returncode == 0
     assert checkout.number() == "1"
     assert checkout.module is not None
@@ -73,7 +73,7 @@ def test_it_is_built_anew_when_the_content_of_its_sources_changed_and_only_then(
     (checkout.core / "number.pxi").touch()
     checkout.build()
     assert checkout.module.stat().st_ino == made.st_ino
-    # As a file that was moved or unpacked: older than what was built without it.
+    # Like a moved or unpacked file: changed, but with an mtime older than the build.
     checkout.write_number("2")
     os.utime(checkout.core / "number.pxi", (1, 1))
     checkout.build()
@@ -90,7 +90,7 @@ def test_source_in_a_subfolder_triggers_a_rebuild_and_the_wait_is_announced(chec
     assert checkout.build("--quick").stdout == ""
 
 
-def test_what_does_not_compile_leaves_no_older_module_behind_and_says_why(checkout: Checkout) -> None:
+def test_failed_build_removes_the_stale_module_and_says_why(checkout: Checkout) -> None:
     (checkout.core / f"_compiled{sysconfig.get_config_var('EXT_SUFFIX')}").write_bytes(b"of older sources")
     assert checkout.module is not None
     checkout.write_number("(")
@@ -120,13 +120,13 @@ def test_a_machine_that_cannot_build_is_no_error(checkout: Checkout, environment
     assert checkout.note == f"{reason}\n"
 
 
-def test_headers_that_the_user_names_count_more_than_those_of_this_python(checkout: Checkout, tmp_path: Path) -> None:
+def test_user_include_paths_take_precedence_over_python_headers(checkout: Checkout, tmp_path: Path) -> None:
     (tmp_path / "Python.h").write_text("#error another processor's\n")
     assert checkout.build(CPPFLAGS=f"-I{tmp_path}").returncode == 1
     assert checkout.note.endswith("error: #error another processor's\n")
 
 
-def test_a_compiler_without_sanitizers_leaves_their_tests_out(checkout: Checkout, tmp_path: Path) -> None:
+def test_compiler_without_sanitizers_skips_their_tests(checkout: Checkout, tmp_path: Path) -> None:
     compiler = tmp_path / "plain-cc"
     compiler.write_text(
         '#!/bin/sh\ncase "$*" in *-fsanitize=*) echo "error: cannot find -lasan" >&2; exit 1;; esac\nexec cc "$@"\n'

@@ -1,4 +1,4 @@
-"""Which core runs, and who is told."""
+"""Choosing between the compiled core and pure Python, and reporting the choice."""
 
 from __future__ import annotations
 
@@ -29,11 +29,11 @@ def test_python_can_be_chosen(pure: str) -> None:
 
 
 @pytest.mark.parametrize("pure", ["", "0", "no", "False", " NO ", "off"])
-def test_a_no_chooses_nothing(pure: str) -> None:
+def test_false_values_do_not_disable_the_core(pure: str) -> None:
     assert reason_with(pure) != "HYPERCACHE_PURE is set"
 
 
-def test_a_core_that_cannot_be_loaded_is_done_without() -> None:
+def test_core_that_cannot_be_loaded_falls_back() -> None:
     code = (
         "import sys\n"
         "class Broken:\n"

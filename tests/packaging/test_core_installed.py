@@ -1,4 +1,4 @@
-"""The core in wheels and source archives, installed far from the checkout."""
+"""The core in wheels and source archives, installed outside the checkout."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def build(kind: str, directory: Path, sources: Path = ROOT, **environment: str) 
 
 
 class Environment:
-    """A fresh environment that has what HyperCache and its build need, from where these tests run, but not HyperCache."""
+    """A fresh environment that shares the test environment's dependencies, but not HyperCache."""
 
     def __init__(self, directory: Path) -> None:
         venv.EnvBuilder(symlinks=True).create(directory)
@@ -41,12 +41,12 @@ class Environment:
     def install(self, package: Path, **environment: str) -> None:
         pip = [sys.executable, "-m", "pip", "--python", self.python, "--disable-pip-version-check", "install", "--quiet"]
         command = [*pip, "--no-deps", "--no-index", "--no-build-isolation", "--force-reinstall", str(package)]
-        # Little optimised, it is built sooner.
+        # The build is faster without optimisation.
         variables = {**os.environ, "CFLAGS": "-O0", **environment}
         subprocess.run(command, env=variables, check=True, capture_output=True, timeout=BUILD_SECONDS)
 
     def core(self) -> str:
-        """Return what the installed core says of itself."""
+        """Return the installed core's status."""
         code = "from hypercache import core; print(core.COMPILED, core.REASON or core.__file__)"
         variables = {name: value for name, value in os.environ.items() if not name.startswith(("PYTHON", "HYPERCACHE"))}
         command = [self.python, "-c", code]
@@ -73,7 +73,7 @@ def test_a_wheel_holds_the_core_for_this_python_and_machine(environment: Environ
 
 def test_a_source_archive_is_compiled_where_it_is_installed(environment: Environment, tmp_path: Path) -> None:
     sources = copy_sources(tmp_path / "sources")
-    # Of two lines, it is sooner compiled; that an archive holds all of the real one has a test in test_archives.py.
+    # A two-line core compiles faster. test_archives.py checks that an archive has all of the real one.
     for path in (sources / CORE).rglob("*.p[xy][ix]"):
         path.unlink()
     (sources / CORE / "_compiled.pyx").write_text('include "number.pxi"\n')

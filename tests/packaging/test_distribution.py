@@ -1,4 +1,4 @@
-"""The distribution has a name of its own: on PyPI `hypercache` is somebody else's."""
+"""The distribution name: `hypercache` on PyPI is an unrelated package."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ STRANGER = re.compile(r"""hypercache(\[|[<>=]=)|(?<!un)install [^`\n]*\bhypercac
 PAGE = (ROOT / "docs" / "guide" / "installing.md").read_text()
 
 
-def test_nobody_is_told_to_install_the_strangers_package() -> None:
+def test_no_text_recommends_installing_the_unrelated_package() -> None:
     files = [path for place in PLACES for path in ((ROOT / place).rglob("*") if (ROOT / place).is_dir() else [ROOT / place])]
     texts = [path.read_text() for path in files if path.suffix in {".py", ".md", ".toml", ""} and path.is_file()]
     assert len(texts) > 400
@@ -56,7 +56,7 @@ def _exporter() -> object:
         ("otel", "opentelemetry.sdk.trace", _exporter),
     ],
 )
-def test_what_a_setting_lacks_is_named_as_pip_wants_it(
+def test_missing_extra_is_reported_with_its_pip_command(
     monkeypatch: pytest.MonkeyPatch, extra: str, module: str, start: Callable[[], object]
 ) -> None:
     monkeypatch.delitem(sys.modules, "hypercache.net.tracing.otlp", raising=False)
@@ -74,14 +74,14 @@ def test_an_environment_with_the_old_distribution_is_upgraded_as_the_page_says(t
     project = old / "pyproject.toml"
     project.write_text(project.read_text().replace('name = "hypercache-server"', 'name = "hypercache"'))
     environment = Environment(tmp_path / "environment")
-    # Without a compiler it is sooner done.
+    # The build is faster without a compiler.
     environment.install(old, CC="no-such-compiler")
     remove = "pip uninstall --yes hypercache hypercache-server"
     assert f"$ {remove}\n$ pip install .\n" in PAGE
     command = [sys.executable, "-m", "pip", "--python", environment.python, *shlex.split(remove)[1:]]
     subprocess.run(command, check=True, capture_output=True, timeout=BUILD_SECONDS)
     environment.install(new, CC="no-such-compiler")
-    # What else may fail has tests in test_core_build.py.
+    # test_core_build.py covers the other build failures.
     assert environment.core() == "False it was not built: CC names no-such-compiler, which is not there"
     installed = {path.name.partition("-")[0] for path in environment.directory.glob("lib/*/site-packages/*.dist-info")}
     assert installed == {"hypercache_server"}

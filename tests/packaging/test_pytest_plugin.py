@@ -1,4 +1,4 @@
-"""The fixture that the distribution brings along."""
+"""The pytest fixture that ships with the distribution."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""Which versions of other packages are allowed: none that is known to be broken, and the lowest of all work together."""
+"""Dependency versions: known broken releases are excluded, and the lowest allowed versions work together."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ def test_the_lowest_allowed_versions_work_together(tmp_path: Path) -> None:
         if each.marker is None or each.marker.evaluate():
             (version,) = (bound.version for bound in each.specifier if bound.operator == ">=")
             lowest.append(f"{each.name}[{','.join(each.extras)}]=={version}.*")
-    # What only the tests need is there from where these run.
+    # Test-only dependencies come from the test environment.
     environment = Environment(tmp_path / "environment")
     pip = [sys.executable, "-m", "pip", "--python", environment.python, "--disable-pip-version-check", "install", "--quiet"]
     subprocess.run([*pip, "--ignore-installed", *lowest], check=True, timeout=900)

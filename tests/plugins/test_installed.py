@@ -1,4 +1,4 @@
-"""HyperCache and the example as wheels, in an environment of their own, far from the checkout."""
+"""HyperCache and the example plug-in, installed from wheels in a separate environment outside the checkout."""
 
 from __future__ import annotations
 
@@ -44,8 +44,8 @@ class Environment(msgspec.Struct, frozen=True):
     """A virtual environment with both wheels.
 
     Attributes:
-        directory: where it is.
-        wheels: what was installed.
+        directory: its root directory.
+        wheels: the installed wheels.
     """
 
     directory: Path
@@ -76,7 +76,7 @@ class InstalledNode(NodeProcess):
         super().__init__(directory, "--resp", "0", "--listen", "0", "--admin", "off", *options)
 
     def start(self) -> None:
-        # The very twistd of the environment that the tests run in, which is where the dependencies are.
+        # Use the twistd script of the test environment, where the dependencies are installed.
         twistd = str(Path(sys.executable).with_name("twistd"))
         command = [self._environment.python, twistd, "-n", "--pidfile=", "hypercache", "node"]
         command += ["--data-dir", str(self.directory / "data"), *self._options]
@@ -103,8 +103,7 @@ def environment(tmp_path_factory: pytest.TempPathFactory) -> Environment:
     wheels = (build_wheel(ROOT, base / "own"), build_wheel(EXAMPLE, base / "example"))
     environment = Environment(base / "environment", wheels)
     venv.EnvBuilder(symlinks=True).create(environment.directory)
-    # What HyperCache depends on is installed where these tests run, HyperCache itself there only by a .pth file, which does not
-    # count from here.
+    # Reuse the test environment's dependencies. HyperCache is there only through a .pth file, which is not processed from here.
     dependencies = {sysconfig.get_path("purelib"), sysconfig.get_path("platlib")}
     (environment.site_packages / "dependencies.pth").write_text("".join(f"{path}\n" for path in sorted(dependencies)))
     pip = [sys.executable, "-m", "pip", "--python", environment.python, "--disable-pip-version-check", "install"]
@@ -144,7 +143,7 @@ def started(node: InstalledNode) -> InstalledNode:
 
 
 class Peer:
-    """A socket that speaks to a cluster port."""
+    """A raw socket to a cluster port."""
 
     def __init__(self, port: int) -> None:
         self.socket = socket.create_connection(("127.0.0.1", port), PATIENCE_SECONDS)
@@ -175,7 +174,7 @@ class Peer:
 
 
 class TrustedPeer(Peer):
-    """A node that knows the passphrase: it says Hello, proves itself, and signs what it sends."""
+    """A peer that knows the passphrase: it sends Hello, authenticates and signs its frames."""
 
     def __init__(self, port: int, passphrase: str = PASSPHRASE) -> None:
         super().__init__(port)
@@ -191,7 +190,7 @@ class TrustedPeer(Peer):
         self._sent = self._received = 0
 
     def ask_signed(self, message: Message, exchange: int) -> tuple[int, Extension, bytes]:
-        """Send a request and return type, extension and body of what answers it; anything else that comes is passed over."""
+        """Send a request, and return the type, extension and body of its response. Skip other frames."""
         own, peers = self.authentication.keys
         unsigned = encode_extension(Extension(exchange, signed=True), message.encode_payload())
         self.send(sign(own, self._sent, message.TYPE, unsigned))
@@ -236,7 +235,7 @@ def test_the_plugins_are_listed_with_their_distribution(environment: Environment
     assert listed["failed"] == []
 
 
-def test_its_frames_are_encoded_and_inspected(environment: Environment) -> None:
+def test_plugin_frames_are_encoded_and_inspected(environment: Environment) -> None:
     row = b'{"name": "Echo", "fields": {"delay_ms": 3, "data": "6869"}}'
     encoded = environment.hypercache("encode", input=row).stdout
     assert encoded == Echo(3, b"hi").encode_frame()
@@ -259,7 +258,7 @@ def test_a_base_peer_is_answered_in_order_by_the_handler(node: InstalledNode) ->
     peer.socket.close()
 
 
-def test_a_peer_is_told_the_schema_with_the_messages_of_plugins(node: InstalledNode) -> None:
+def test_schema_response_includes_plugin_messages(node: InstalledNode) -> None:
     peer = Peer(node.cluster_port)
     answer = peer.ask(SchemaRequest())
     assert isinstance(answer, SchemaResponse)
@@ -280,7 +279,7 @@ def test_redis_clients_have_the_command_and_the_policy(node: InstalledNode) -> N
         assert client.config_get("maxmemory-policy") == {"maxmemory-policy": "tmp-first"}
 
 
-def test_keys_go_in_the_order_of_the_policy(node: InstalledNode) -> None:
+def test_keys_are_evicted_in_the_order_of_the_plugin_policy(node: InstalledNode) -> None:
     with redis.Redis(port=node.resp_port, socket_timeout=PATIENCE_SECONDS) as client:
         client.flushall()
         client.config_set("maxmemory-samples", 64)
@@ -318,7 +317,7 @@ def test_over_a_signed_link_the_handler_answers_and_the_layer_counts(start: Call
     wait_until(lambda: figures.search(node.log.read_text()), what="the figures of the frame layer")
 
 
-def test_whoever_does_not_know_the_passphrase_is_refused(start: Callable[..., InstalledNode]) -> None:
+def test_peer_without_the_passphrase_is_refused(start: Callable[..., InstalledNode]) -> None:
     node = start("--set", "security.failure_delay=0.1")
     stranger = TrustedPeer(node.cluster_port, "another passphrase, as long")
     assert isinstance(stranger.result, AuthResult)

@@ -1,4 +1,4 @@
-"""The example's loader in real nodes: one call a key in the whole cluster, alone and behind the storage tier."""
+"""The example's loader on real nodes: one load per key across the cluster, with and without the storage tier."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def loads(*nodes: NodeProcess) -> int:
     return total
 
 
-def test_a_key_that_many_clients_of_several_nodes_want_is_loaded_once(tier: Tier) -> None:
+def test_concurrent_misses_on_several_nodes_load_a_key_once(tier: Tier) -> None:
     nodes = [tier.node(f"node{number}", "persistence.mode=none", *LOADER) for number in range(2)]
     wait_for_members(nodes[0], 2)
 
@@ -53,7 +53,7 @@ def test_a_key_that_many_clients_of_several_nodes_want_is_loaded_once(tier: Tier
         assert 0 < client.ttl("greeting:world") <= 60
         assert other.mget("greeting:a", "absent", "greeting:b") == [b"Hello, a", None, b"Hello, b"]
         assert loads(*nodes) == 4
-        # What the origin lacks is remembered, what is written is not asked for.
+        # Misses at the origin are cached, and written keys are not loaded.
         assert client.get("absent") is None
         client.set("greeting:c", "mine")
         assert other.get("greeting:c") == b"mine"
@@ -62,7 +62,7 @@ def test_a_key_that_many_clients_of_several_nodes_want_is_loaded_once(tier: Tier
 
 
 @pytest.mark.trial
-def test_an_origin_is_asked_for_what_the_storage_tier_has_not(tier: Tier) -> None:
+def test_origin_is_queried_only_for_keys_missing_in_the_storage_tier(tier: Tier) -> None:
     node = tier.node("node", *LOADER)
     tier.storage()
     wait_until(is_brought(node), what="the storage tier")

@@ -1,4 +1,4 @@
-"""A command of a plug-in is treated as HyperCache's own are, by what its declaration says and nothing else."""
+"""Plug-in commands are routed and loaded like built-in ones, based only on their declaration."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 
 @command("plug.trim", arity=-3, flags="write", keys=(2, -1, 1), group="plug", summary="Cuts values to a length.", joiner=added)
 def trim(session: Session, args: list[bytes]) -> bytes:
-    """Cut; answer how many of the keys there were."""
+    """Truncate the values, and return the number of keys that exist."""
     store, length = session.store, int(args[1])
     there = [key for key in args[2:] if store.contains(key)]
     for key in there:
@@ -41,7 +41,7 @@ def trim(session: Session, args: list[bytes]) -> bytes:
 
 @command("plug.reverse", arity=2, flags="readonly", keys=(1, 1, 1), group="plug", summary="Returns a value backwards.")
 def reverse(session: Session, args: list[bytes]) -> bytes:
-    """Answer the value backwards."""
+    """Return the reversed value."""
     value = session.store.get(args[1])
     return nil(session.resp) if value is None else bulk(value[::-1])
 
@@ -57,7 +57,7 @@ def reverse(session: Session, args: list[bytes]) -> bytes:
     options={b"longer": Needs.VALUE},
 )
 def fill(session: Session, args: list[bytes]) -> bytes:
-    """Set; with LONGER, only where the value becomes longer by that."""
+    """Set the value. With LONGER, only if that makes it longer."""
     if len(args) == 3 or len(session.store.get(args[1]) or b"") < int(args[2]):
         session.store.put(args[1], b"-" * int(args[2]))
     return OK
@@ -71,11 +71,11 @@ def _counted(session: Session, args: list[bytes]) -> Shares:
 
 @command("plug.count", arity=2, flags="readonly", group="plug", summary="Counts the keys that match.", shares=_counted)
 def count(session: Session, args: list[bytes]) -> bytes:
-    """Never runs where there are several nodes."""
+    """Never runs in a multi-node cluster."""
     raise AssertionError
 
 
-def test_its_keys_may_be_in_several_slots_and_what_stands_before_them_goes_to_all_nodes() -> None:
+def test_multi_slot_command_sends_leading_arguments_to_all_nodes() -> None:
     net = Net(3, commands=[trim])
     keys = [net.key_of(node) for node in (1, 2, 3)]
     client = net.nodes[1].client()
@@ -85,7 +85,7 @@ def test_its_keys_may_be_in_several_slots_and_what_stands_before_them_goes_to_al
     assert [node.store.get(key) for node, key in zip(net.nodes.values(), keys, strict=True)] == [b"a long"] * 3
 
 
-def test_what_stands_behind_its_keys_goes_to_all_nodes_too() -> None:
+def test_multi_slot_command_sends_trailing_arguments_to_all_nodes() -> None:
     seen = []
 
     @command("plug.last", arity=-3, flags="readonly", keys=(1, -2, 1), group="plug", summary="", joiner=added)
@@ -98,7 +98,7 @@ def test_what_stands_behind_its_keys_goes_to_all_nodes_too() -> None:
     assert seen == [b"end", b"end"]
 
 
-def test_it_may_be_for_all_slots_of_a_store() -> None:
+def test_command_can_cover_all_slots_of_a_store() -> None:
     net = Net(3, commands=[count])
     client = net.nodes[2].client()
     for number in range(20):
@@ -107,7 +107,7 @@ def test_it_may_be_for_all_slots_of_a_store() -> None:
     assert client.run("plug.count", "it:*") == b":20\r\n"
 
 
-def test_other_nodes_clients_may_be_answered_where_it_is_about_the_whole_cluster() -> None:
+def test_forwarded_keyless_command_runs_only_if_cluster_wide() -> None:
     def declared(name: str, *, cluster_wide: bool) -> Command:
         declare = command(name, arity=1, flags="fast", group="plug", summary="", cluster_wide=cluster_wide)
         return declare(lambda session, args: OK)
@@ -136,14 +136,14 @@ def loaded() -> tuple[EngineClient, Origin]:
     return client, origin
 
 
-def test_a_value_that_it_reads_is_fetched_first() -> None:
+def test_value_is_loaded_before_the_command_reads_it() -> None:
     client, origin = loaded()
     assert client.run("plug.reverse", "a") == b""
     origin.open[b"a"].callback(b"loaded")
     assert client.raw(b"") == b"$6\r\ndedaol\r\n"
 
 
-def test_nothing_is_fetched_where_it_needs_nothing_unless_an_option_does() -> None:
+def test_needs_nothing_skips_loading_unless_an_option_needs_the_value() -> None:
     client, origin = loaded()
     assert client.run("plug.fill", "a", 3) == OK
     assert origin.keys == []
@@ -170,7 +170,7 @@ def _broken_join(session: Session, args: list[bytes]) -> Shares:
     [{"keys": (1, -1, 1), "joiner": _broken}, {"shares": _broken_shares}, {"shares": _broken_join}],
     ids=["joiner", "shares", "their join"],
 )
-def test_a_bug_in_how_its_parts_are_joined_is_told_and_reported(facts: Any) -> None:
+def test_exception_in_splitting_or_joining_is_an_error_reply_and_reported(facts: Any) -> None:
     @command("plug.broken", arity=-1, flags="readonly", group="plug", summary="", **facts)
     def broken(session: Session, args: list[bytes]) -> bytes:
         return OK
@@ -183,6 +183,6 @@ def test_a_bug_in_how_its_parts_are_joined_is_told_and_reported(facts: Any) -> N
     assert client.run("ping") == b"+PONG\r\n"
 
 
-def test_look_ups_by_name_know_it_too() -> None:
+def test_everywhere_lookup_includes_plugin_commands() -> None:
     assert {"dbsize", "keys", "scan", "randomkey", "flushdb", "flushall", "plug.count"} <= EVERYWHERE
     assert "plug.trim" not in EVERYWHERE

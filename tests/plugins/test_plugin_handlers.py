@@ -1,4 +1,4 @@
-"""The handlers that plug-ins make for a node, and the schema that peers may ask for."""
+"""Message handlers from plug-ins, and schema requests."""
 
 from __future__ import annotations
 
@@ -79,7 +79,7 @@ def made(*factories: Factory, strict: bool = False) -> list[Any]:
     return plugin_handlers(Plugins(handler_factories=factories), services)
 
 
-def test_handlers_of_plugins_are_made_with_the_nodes_services_and_fit_the_router() -> None:
+def test_plugin_handlers_get_the_node_services_and_register_in_the_router() -> None:
     given: list[Any] = []
 
     def make(services: Any) -> list[PingHandler]:
@@ -125,7 +125,7 @@ def test_a_schema_request_is_answered_with_all_messages_plugins_included() -> No
     assert {"type": 0x90, "name": "Ping", "parts": [{"kind": "u8", "name": "x"}]} in told["messages"]
 
 
-def test_a_schema_that_no_frame_of_its_type_may_carry_is_refused() -> None:
+def test_schema_over_the_frame_limit_is_refused() -> None:
     fields = {f"a_field_with_a_rather_long_name_{number:04}": int for number in range(1000)}
     wide: Any = msgspec.defstruct(
         "Wide",
@@ -140,7 +140,7 @@ def test_a_schema_that_no_frame_of_its_type_may_carry_is_refused() -> None:
     assert (answer.error_code, answer.extra_data) == (4, 64 * 1024)
 
 
-def test_which_types_are_answers_is_known_of_plugins_too() -> None:
+def test_answer_types_include_plugin_messages() -> None:
     assert 0x91 in SCHEMA.extended((Ping, Pong)).answer_types
     assert 0x91 not in SCHEMA.answer_types
     assert 0x33 in SCHEMA.answer_types

@@ -15,20 +15,20 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 
-def test_all_is_well_without_plugins(plugin_module: Callable[..., Path]) -> None:
+def test_empty_list_without_plugins(plugin_module: Callable[..., Path]) -> None:
     result = CliRunner().invoke(main, ["plugins"])
     assert (result.exit_code, result.output) == (0, "There are no plug-ins.\n")
     result = CliRunner().invoke(main, ["plugins", "--json"])
     assert json.loads(result.output) == {"found": [], "disabled": [], "failed": []}
 
 
-def test_what_was_found_is_listed_with_where_it_comes_from(plugin_module: Callable[..., Path]) -> None:
+def test_plugins_are_listed_with_their_origin(plugin_module: Callable[..., Path]) -> None:
     file = plugin_module("good", policy("biggest"))
     result = CliRunner().invoke(main, ["plugins"])
     assert (result.exit_code, result.output) == (0, f"used  biggest  IEvictionPolicy\n    hypercache.plugins.good  {file}\n")
 
 
-def test_what_failed_is_listed_with_the_reason_and_the_exit_code_says_so(plugin_module: Callable[..., Path]) -> None:
+def test_failed_plugins_are_listed_with_the_reason_and_exit_code_1(plugin_module: Callable[..., Path]) -> None:
     plugin_module("good", policy("biggest"))
     file = plugin_module("bad", policy("lru"))
     result = CliRunner().invoke(main, ["plugins"])
@@ -54,7 +54,7 @@ def test_what_failed_is_listed_with_the_reason_and_the_exit_code_says_so(plugin_
     ]
 
 
-def test_what_the_settings_disable_is_listed_so(plugin_module: Callable[..., Path], tmp_path: Path) -> None:
+def test_disabled_plugins_are_listed_as_disabled(plugin_module: Callable[..., Path], tmp_path: Path) -> None:
     plugin_module("bad", "1 / 0")
     plugin_module("good", policy("biggest"))
     config = tmp_path / "node.toml"
@@ -80,7 +80,7 @@ def test_frames_of_plugins_are_encoded_inspected_and_described(plugin_module: Ca
     assert described["messages"][-2] == {"type": 0x90, "name": "Weather", "parts": [{"kind": "u8", "name": "x"}]}
 
 
-def test_inspect_names_what_it_could_not_use_apart_from_its_rows(plugin_module: Callable[..., Path]) -> None:
+def test_inspect_reports_broken_plugins_on_stderr(plugin_module: Callable[..., Path]) -> None:
     plugin_module("bad", "1 / 0")
     row = '{"name": "Heartbeat", "fields": {"node_id": 1, "timestamp": 2, "load": 3}}'
     encoded = CliRunner().invoke(main, ["encode"], input=row)

@@ -1,4 +1,4 @@
-"""What plug-in commands and handlers may return."""
+"""Valid and invalid return values of plug-in commands and handlers."""
 
 from __future__ import annotations
 

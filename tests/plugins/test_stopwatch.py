@@ -1,4 +1,4 @@
-"""Plug-ins that hold their node up are counted, and the log names them."""
+"""Slow plug-in calls are counted and logged."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def warnings() -> Iterator[list[str]]:
 
 
 class Slow(LaterStamp):
-    """A resolver that takes as long as it is told to."""
+    """A resolver with a configurable duration."""
 
     name = "slow"
 
@@ -50,7 +50,7 @@ class Slow(LaterStamp):
         return super().resolve(store, key, earlier, later)
 
 
-def test_a_slow_resolver_is_counted_and_named_now_and_then(warnings: list[str]) -> None:
+def test_slow_resolver_is_counted_and_logged_at_a_limited_rate(warnings: list[str]) -> None:
     clock = Clock()
     slow = Slow(clock)
     stopwatch = Stopwatch(clock, clock.seconds)
@@ -73,7 +73,7 @@ def test_a_slow_resolver_is_counted_and_named_now_and_then(warnings: list[str]) 
     assert "5 such calls" in warnings[1]
 
 
-def test_commands_and_policies_do_what_they_did_and_are_watched(warnings: list[str]) -> None:
+def test_timed_commands_and_policies_keep_their_behaviour(warnings: list[str]) -> None:
     clock = Clock()
 
     @command("slow|part", arity=2, group="test", summary="Takes long.")

@@ -1,4 +1,4 @@
-"""The slot table once more, in the plainest way: every slot searches all tokens."""
+"""Naive reference implementation of the slot table: every slot searches all tokens."""
 
 from __future__ import annotations
 
