@@ -1,4 +1,4 @@
-"""A token bucket that loses nothing to rounding."""
+"""Token bucket rate limiter. It uses integer arithmetic, so rounding errors do not accumulate."""
 
 from __future__ import annotations
 

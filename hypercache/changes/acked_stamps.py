@@ -1,4 +1,7 @@
-"""Tracks the stamp at which a peer holds each large value, so that a change can be sent as a delta (the commands)."""
+"""Tracks which version of each large value a peer has, so that a change can be replicated as a delta.
+
+A version is identified by its stamp (`hypercache.changes.stamps`). A delta consists of the commands that changed the value.
+"""
 
 from __future__ import annotations
 

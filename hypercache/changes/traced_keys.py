@@ -1,4 +1,4 @@
-"""Remembers the traces of changed keys until the changes are sent to the peers."""
+"""Keeps the trace context of each traced write, by key, until the change is sent to the peers."""
 
 from __future__ import annotations
 

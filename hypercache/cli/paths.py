@@ -1,4 +1,4 @@
-"""Paths on the command line."""
+"""Click parameter type for file paths, with ``~`` expansion."""
 
 from __future__ import annotations
 

@@ -1,7 +1,8 @@
-"""Barrier that waits until the Raft log has the current boot of this node and of its linked members.
+"""Barrier that waits until the Raft log records the latest start of this node and of each connected member.
 
-A node whose boot is not committed yet cannot distinguish a new `quorum` store from one that its previous boot wrote to
-(docs/internals/quorum.md). A store created in that window would never be served without ``ACCEPT-LOSS``.
+Each start of a node is a numbered *boot*. A node whose boot is not committed yet cannot distinguish a new `quorum` store from one
+that its previous boot wrote to (docs/internals/quorum.md). A store created in that window would never be served without
+``ACCEPT-LOSS``.
 """
 
 from __future__ import annotations

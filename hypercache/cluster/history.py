@@ -1,8 +1,8 @@
 """Detection of two clusters that were founded separately under one configured id (consistency.md, rule 13).
 
-Their Raft logs have different entries at the same index and term, so Raft itself cannot tell them apart. Nodes therefore compare
-their history (`ControlState.history`) in the handshake. It travels at the start of the greeting's nonce: earlier releases treat the
-nonce as opaque, and authentication covers it.
+Their Raft logs have different entries at the same index and term, so Raft itself cannot tell them apart. Nodes therefore compare an
+identifier of their cluster's founding (`ControlState.history`) in the handshake. It is sent at the start of the handshake nonce:
+earlier releases treat the nonce as opaque, and authentication covers it.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Member records, this node's advertised facts, and the interface that decides membership."""
+"""Membership types: a cluster member, the properties that a node advertises, and the interface for admitting nodes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Fence that keeps a node from serving by an outdated view of the ring (consistency.md, rule 6).
+"""Keeps a node that has stalled from serving slots that it may no longer own (consistency.md, rule 6).
 
 A node stalls when its process is stopped, its machine is suspended, or one command runs for seconds. Other nodes may take over its
 slots meanwhile. A write that it ran afterwards on its old copy would get the latest stamp and overwrite theirs. So after a stall it

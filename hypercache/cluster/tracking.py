@@ -1,7 +1,8 @@
-"""Client-side caching invalidations for keys on other nodes (`hypercache.resp.pubsub.tracking`).
+"""CLIENT TRACKING across nodes: invalidates a client's cached keys when they change on another node.
 
-A forwarded read with `CommandFlag.TRACKED` makes the serving node report the key's next change with Invalidate, as it does for near
-caches. Tracked prefixes are sent to all nodes like channel subscriptions.
+A tracking client's read is forwarded with `CommandFlag.TRACKED`. The node that serves the key then sends an Invalidate message at
+the key's next change, and this module passes it to `hypercache.resp.pubsub.tracking`. Prefixes tracked in broadcast mode are sent
+to all nodes, like channel subscriptions.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""State transitions for store definitions."""
+"""Cluster state transitions that create, drop and empty named stores, or accept a quorum store's data loss."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The effect of a command on the cluster state."""
+"""Return type of the cluster state transitions: the new state and the command's result."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The annotation that gives a setting its unit, range and other rules."""
+"""`Spec`, the type annotation that declares a setting's unit, range and other constraints."""
 
 from __future__ import annotations
 

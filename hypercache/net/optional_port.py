@@ -1,8 +1,8 @@
-"""Hand-over of a port that a node opened by default to another node on the machine that is configured to use it.
+"""Releases a port that a node opened by default when another node on the same machine is configured to use it.
 
-A node opens its port for Redis Cluster clients at a fixed offset from its client port, without being asked. That must not keep a
-second node from starting. So the first node also listens on an abstract Unix socket named after the address. A node that finds the
-address in use connects to that socket; the first node closes the port and then the connection.
+By default a node opens its port for Redis Cluster clients at a fixed offset from its client port. That must not keep a second node
+from starting. So the first node also listens on an abstract Unix socket named after the address. A node that finds the address in
+use connects to that socket; the first node closes the port and then the connection.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Checks of what plug-in commands return: an invalid reply would hang the client or break its connection."""
+"""Validates the return values of plug-in commands. An invalid reply would hang the client or break its connection."""
 
 from __future__ import annotations
 

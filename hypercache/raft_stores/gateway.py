@@ -1,4 +1,7 @@
-"""Gateway from client commands to the Raft log. One reactor iteration's commands form one proposal and one read round."""
+"""Submits client commands on raft stores to the Raft log.
+
+The writes of one reactor iteration share one proposal, and its reads share one ReadIndex request.
+"""
 
 from __future__ import annotations
 

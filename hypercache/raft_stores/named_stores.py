@@ -1,4 +1,7 @@
-"""Named stores. Log entries create and drop them, and their data lives in this node's keyspace or in the Raft log."""
+"""Creates and drops named stores (separate keyspaces) through the Raft log.
+
+A store's data is in this node's keyspace or, at consistency level `raft`, in the Raft state machine.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The output limit, applied before a reply is built.
+"""Applies the client output limit to a reply before the reply is built.
 
 A reply may exceed ``resp.output_max`` by the stored data that it returns: a client that requests a large value gets it. The limit
 applies to repetition, as in ``MGET k k k …`` or ``SRANDMEMBER s -100000``, with which a short request could otherwise allocate any

@@ -1,7 +1,7 @@
 """FLUSHDB and FLUSHALL for Redis Cluster clients, which send them to every node. Each node empties only its own slots.
 
-A normal flush sets one stamp at or below which no key of the store exists. That would affect all slots, so this module deletes keys
-individually.
+A normal flush records a timestamp for the whole store, and every key written up to then counts as deleted. That would affect all
+slots, so this module deletes keys individually.
 """
 
 from __future__ import annotations

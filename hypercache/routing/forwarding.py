@@ -1,4 +1,7 @@
-"""Command forwarding: sends one read's commands for a node in one frame, and handles their replies and retries."""
+"""Forwards client commands to the nodes that serve their keys, and handles the replies and retries.
+
+The commands from one socket read that go to the same node are sent in one frame.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Read-through from the storage tier into a node's stores: single keys on a miss, and pages of slots."""
+"""Read-through: loads records from the storage tier, by key on a cache miss, or whole slots page by page."""
 
 from __future__ import annotations
 

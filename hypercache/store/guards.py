@@ -1,4 +1,4 @@
-"""Combines several reply guards of a store into one (`hypercache.resp.contracts.Guard`)."""
+"""Combines the barriers that delay a store's replies, such as fsync and quorum (`hypercache.resp.contracts.Guard`)."""
 
 from __future__ import annotations
 

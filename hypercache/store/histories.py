@@ -1,4 +1,4 @@
-"""Version vector storage for records whose history is not implied by their stamp.
+"""Stores the version vectors of keys that more than one node has written.
 
 A *vector* maps each node to the clock of its latest write that the record has seen. A record written by only one node needs none,
 since its stamp names the node and the clock. Entries therefore exist only for keys that several nodes have written. Each entry

@@ -1,4 +1,4 @@
-"""``python -m hypercache.testing``: `hypercache.testing.command`."""
+"""Entry point of ``python -m hypercache.testing``. The options are in `hypercache.testing.command`."""
 
 from __future__ import annotations
 

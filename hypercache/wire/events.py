@@ -1,4 +1,7 @@
-"""Decoder events. Valid version 0x01 messages are reported as themselves."""
+"""Events that the frame decoder emits: decoded frames, message fragments and protocol errors.
+
+A valid frame of protocol version 0x01 has no event class: the decoder emits the `Message` itself.
+"""
 
 from __future__ import annotations
 

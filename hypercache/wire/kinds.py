@@ -1,4 +1,4 @@
-"""The field kinds from which payloads are declared (wire-protocol.md, section 1).
+"""Field types (integers, flags, strings, lists) for declaring message layouts (wire-protocol.md, section 1).
 
 A declaration lists its parts in wire order. `ShortText` carries its own length; `Blob` and `Text` refer by name to an earlier
 `Length` part.

@@ -1,7 +1,8 @@
 """Python side of the compiled receive path of a link (`hypercache/core/peers/receiver.pxi`).
 
-The compiled core handles common frames from members and base peers, provided that the link has no frame layers. It passes all other
-frames, in order, to `PeerLink.receive`, which can handle every frame.
+The compiled core handles common frames from cluster members and from base peers (those that speak only protocol version 0x01),
+provided that the link has no frame layers. It passes all other frames, in order, to `PeerLink.receive`, which can handle every
+frame.
 """
 
 from __future__ import annotations

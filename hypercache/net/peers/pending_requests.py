@@ -1,8 +1,8 @@
 """Requests that were sent on a link and await a response.
 
-Each request has a number. An extended link carries the number, so responses may arrive in any order. A base peer responds in
-request order. Callbacks receive the number, so one callback can serve many requests. Each request completes exactly once, with a
-response or an error.
+Each request has a number. Protocol version 0x02 carries the number, so responses may arrive in any order. A base peer (version 0x01
+only) responds in request order. Callbacks receive the number, so one callback can serve many requests. Each request completes
+exactly once, with a response or an error.
 """
 
 from __future__ import annotations

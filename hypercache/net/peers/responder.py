@@ -1,4 +1,8 @@
-"""Sends a link's responses: in request order to a base peer, tagged with the request number to an extended peer."""
+"""Encodes and sends the responses on a node-to-node link.
+
+A *base peer* (protocol version 0x01 only) gets responses in request order. An *extended peer* (version 0x02) gets each response
+tagged with its request number.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""The private attributes of Twisted that fast paths use, and whether the installed version has them.
+"""Checks that the installed Twisted version has the private attributes that the fast paths use.
 
-Each user falls back to public interfaces if one is missing, and `warn_of_missing_internals` logs that at start-up.
+Each fast path falls back to public interfaces if one is missing, and `warn_of_missing_internals` logs that at start-up.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Finding out that a client is gone: TCP keep-alive, and a close that has not been read yet."""
+"""Detection of disconnected clients: TCP keep-alive, and polling a socket for a close by the peer."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Reply barrier and write rejection for the store log under ``fsync = always``."""
+"""Implements ``fsync = always``: delays replies until their writes are on disk, and rejects writes if the disk is full."""
 
 from __future__ import annotations
 

@@ -1,7 +1,8 @@
-"""Persistence of each slot's synced epoch, which says how current a replica is (consistency.md, rule 3).
+"""Persists how current this node's replica of each quorum store slot is (consistency.md, rule 3).
 
-A node that recovers all writes that it ever acknowledged can restore these epochs and join quorums immediately. The log therefore
-records an epoch after the records that it covers, and the loss of an epoch before any changes that depend on that loss.
+An *epoch* is one primary's term for a slot, and a replica's *synced epoch* is the latest one that it has caught up with. A node
+that recovers all writes that it ever acknowledged can restore these epochs and join quorums immediately. The log therefore records
+an epoch after the records that it covers, and the loss of an epoch before any changes that depend on that loss.
 """
 
 from __future__ import annotations

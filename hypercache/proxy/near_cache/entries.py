@@ -1,9 +1,9 @@
 """One store's near-cache entries, kept valid by invalidations from the primaries (consistency.md, rule 18).
 
-A node numbers the invalidations for each near cache per slot, from 0, and never restarts while the link lives. Each value comes
-with its slot's view and the number of the next change, its *sequence*: the value includes all changes below that number. A value
-that arrives after an invalidation that it does not include is therefore detected and not cached, and a gap in the numbers reveals a
-lost invalidation.
+A node numbers the invalidations for each near cache per slot, from 0, and never resets the count while the link is open. Each value
+comes with its slot's *view* (the version of its assignment to nodes) and the number of the next change, its *sequence*: the value
+includes all changes below that number. A value that arrives after an invalidation that it does not include is therefore detected
+and not cached, and a gap in the numbers reveals a lost invalidation.
 """
 
 from __future__ import annotations

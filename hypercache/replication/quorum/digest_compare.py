@@ -1,4 +1,8 @@
-"""Digest comparison on the primary: replicas report their synced epochs and pull the slots that differ."""
+"""Compares slot digests between a quorum store's primary and its replicas. Runs on the primary.
+
+Each replica reports how current it is (its synced epochs, `hypercache.replication.quorum.model.views`) and pulls the slots that
+differ.
+"""
 
 from __future__ import annotations
 

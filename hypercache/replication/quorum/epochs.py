@@ -1,4 +1,4 @@
-"""Groups a primary's slots by their shared takeover state.
+"""Groups the slots that a primary takes over together, so that they share one takeover state machine (`Epoch`).
 
 A primary has thousands of slots, and most are empty or identical on all replicas. They are taken over at the same time and go
 through the same steps, so they share one `Epoch`, whose effects apply to all of them at once. A slot that gets a different response

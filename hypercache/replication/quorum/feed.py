@@ -1,4 +1,4 @@
-"""The feed of changes to one replica of a store of level `quorum`."""
+"""Sends a quorum store's changes from the primary to one replica, and retries until they are acknowledged."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Reply guard of a quorum store: replies wait for a majority, and need a lease that is still valid after the read."""
+"""Delays a quorum store's replies until a majority of replicas has the writes.
+
+The primary's lease must still be valid after the commands have run. Otherwise the client gets an error.
+"""
 
 from __future__ import annotations
 

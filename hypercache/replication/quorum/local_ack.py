@@ -1,4 +1,4 @@
-"""The primary's own acknowledgements. It counts towards a majority like any replica, once a change is on its disk."""
+"""Counts the primary's own copy of a write towards the majority, like any replica's, once the write is on its disk."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Replica sync on the primary: sends missing records and overwrites unknown ones (docs/internals/quorum.md)."""
+"""Brings a quorum store's replica in sync with the primary (docs/internals/quorum.md). Runs on the primary.
+
+The primary sends the records that the replica lacks, and overwrites the records that only the replica has.
+"""
 
 from __future__ import annotations
 

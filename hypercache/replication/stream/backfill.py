@@ -1,4 +1,4 @@
-"""Backfill: records that a peer lacks, sent through its feed alongside the live changes."""
+"""Backfill: sends a peer the existing records that it lacks, alongside the live replication traffic."""
 
 from __future__ import annotations
 

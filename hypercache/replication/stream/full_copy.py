@@ -1,4 +1,7 @@
-"""Full copy for a base peer, which has no stamps or digests and so cannot report what it lacks."""
+"""Full copy of the data for a base peer (one that speaks only protocol version 0x01).
+
+That version has no write timestamps or digests, so the peer cannot report which records it lacks.
+"""
 
 from __future__ import annotations
 

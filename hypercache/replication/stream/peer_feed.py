@@ -1,4 +1,4 @@
-"""Connects a member's feed to its current link, and to a separate stream for background traffic."""
+"""Sends one member's replication feed over its current link, with background traffic on a separate stream."""
 
 from __future__ import annotations
 

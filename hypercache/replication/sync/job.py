@@ -1,4 +1,4 @@
-"""One sync with one member: compares digests, then pulls the slots that differ, a few at a time."""
+"""Anti-entropy job with one peer: compares slot digests, then pulls the slots that differ, a few at a time."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Packs sync records into messages of limited size and record count."""
+"""Packs the records that anti-entropy sends to a replica into messages of limited size and record count."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Groups of commands whose replies are deferred."""
+"""Batches of pipelined commands that await their replies from another node or the Raft log, and their size limit."""
 
 from __future__ import annotations
 

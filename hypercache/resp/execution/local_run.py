@@ -1,4 +1,8 @@
-"""Runs commands on a local store: fetches missing keys first, and delays replies until their guarantees hold."""
+"""Runs a connection's commands on a store of this node.
+
+Missing keys are fetched first if the store has a storage tier or a loader. Replies are delayed until the writes are on disk or on a
+majority of replicas, if the store requires that.
+"""
 
 from __future__ import annotations
 

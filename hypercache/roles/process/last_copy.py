@@ -1,4 +1,4 @@
-"""The wait of a stopping node that holds the last complete copy of some slots."""
+"""Delays shutdown while this node has the only complete copy of some slots, so that other replicas can catch up."""
 
 from __future__ import annotations
 

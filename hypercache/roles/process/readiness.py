@@ -1,4 +1,4 @@
-"""The wait between opening the ports and announcing readiness in the log and to the service manager."""
+"""Waits at start-up until the node can serve, before readiness is logged and reported to the service manager."""
 
 from __future__ import annotations
 

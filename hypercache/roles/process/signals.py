@@ -1,4 +1,4 @@
-"""Signal handling during start-up, and the signals that do not terminate a node."""
+"""Blocks signals during start-up, and installs the handlers for SIGHUP, SIGUSR1 and SIGUSR2."""
 
 from __future__ import annotations
 

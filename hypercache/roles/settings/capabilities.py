@@ -1,4 +1,4 @@
-"""The link capabilities that depend on settings."""
+"""Derives from the settings which protocol capabilities (signing, compression, TLS) a node announces to its peers."""
 
 from __future__ import annotations
 

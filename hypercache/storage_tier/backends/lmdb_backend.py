@@ -1,8 +1,8 @@
 """The ``lmdb`` backend: records in a local file, without a server.
 
 There are three tables: ``records``, keyed by store number, slot and key; ``due``, a time index for garbage collection; and
-``places``, with each store's number and floor. LMDB limits the key size, so a long key is indexed by its digest and stored in front
-of the value. Every read verifies checksums (`hypercache.storage_tier.backends.checksums`).
+``places``, with each store's number and floor (the timestamp of its last flush). LMDB limits the key size, so a long key is indexed
+by its digest and stored in front of the value. Every read verifies checksums (`hypercache.storage_tier.backends.checksums`).
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Chaining of sources for missing keys (`hypercache.resp.contracts.Source`)."""
+"""Chains two sources of missing keys (`hypercache.resp.contracts.Source`): the second loads the keys that the first lacks."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Start-up check of which values a storage backend plug-in can hold."""
+"""Start-up check that a storage backend plug-in preserves value types other than strings."""
 
 from __future__ import annotations
 

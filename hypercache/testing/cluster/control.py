@@ -1,4 +1,4 @@
-"""The real control plane of a node, running on the simulated log."""
+"""Control plane of a simulated node: the production `ControlPlane`, with a simulated log in place of Raft."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Records what each node was observed to hold, and derives what must exist at the end.
+"""Tracks the key versions seen on each simulated node, to determine which writes must survive the simulation.
 
 A failover may lose unreplicated writes. But a version held by a node that never died must survive or be superseded, because that
 node hands it over with its slots.

@@ -1,4 +1,4 @@
-"""A simulated machine: the state that survives a node's restart, and call deferral while it is paused."""
+"""A simulated machine. It keeps a node's state across restarts, and queues the node's callbacks while it is paused."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""One seeded run of the quorum simulator: the real `quorum` store code under every fault that the rules allow.
+"""One seeded run of the quorum simulator, which tests the production `quorum` store code with injected faults.
 
 The seed determines the nodes, replica lists and faults. The clients' history must be linearizable per key: no acknowledged write is
 lost, and no former primary serves stale data. After all faults are repaired, every slot whose majority still has its data must be

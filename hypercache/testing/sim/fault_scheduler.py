@@ -1,4 +1,4 @@
-"""Random fault scheduling, shared by all nemeses."""
+"""Random fault scheduling, shared by the fault injectors of all simulators."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A journal whose disk takes virtual time (`hypercache.raft_driver.contracts.Journal`)."""
+"""Simulated disk I/O worker with latency in virtual time (`hypercache.raft_driver.contracts.Journal`)."""
 
 from __future__ import annotations
 

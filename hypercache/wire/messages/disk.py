@@ -1,4 +1,4 @@
-"""Records that occur only in files."""
+"""Message types used only on disk: file headers, Raft hard state and batch markers."""
 
 from __future__ import annotations
 
