@@ -1,4 +1,4 @@
-"""Every test that takes a table runs with both."""
+"""Fixtures that run each table test against the Python and the compiled table."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 @pytest.fixture(params=["python", "compiled"])
 def kind(request: pytest.FixtureRequest) -> str:
-    """Return which of the tables it is."""
+    """Return the name of the table implementation."""
     if request.param == "compiled" and not COMPILED:
         pytest.skip(REASON)
     name: str = request.param

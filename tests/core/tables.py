@@ -1,4 +1,4 @@
-"""Both tables, and what tests of them have in common."""
+"""Helpers for testing the Python and the compiled table."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ ORIGIN = 7
 NOW_MS = 1_800_000_000_000
 TAG = b"{x}"
 SPLIT_COUNT = 4000
-"""So many keys of one slot lie in several leaves of the compiled table (`LEAF_MAX_COUNT`)."""
+"""This many keys in one slot span several leaves of the compiled table (`LEAF_MAX_COUNT`)."""
 
 
 def new_table(kind: str, memory: Any = None) -> Table:
@@ -30,7 +30,7 @@ def new_table(kind: str, memory: Any = None) -> Table:
 
 
 def fill(table: Table, count: int, value: Any = b"v", *, tag: bytes = b"") -> list[bytes]:
-    """Write so many keys, which all share a slot where there is a tag; return them."""
+    """Write and return `count` keys. With a hash tag, they all share a slot."""
     keys = [b"%d%b" % (number, tag) for number in range(count)]
     for key in keys:
         table.put(key, value, 0, table.next_stamp())
@@ -38,7 +38,7 @@ def fill(table: Table, count: int, value: Any = b"v", *, tag: bytes = b"") -> li
 
 
 def take_all(frozen: Any) -> list[tuple[bytes, Any, int, int]]:
-    """Return what is left of a copy."""
+    """Return the remaining rows of a snapshot."""
     rows = []
     while some := frozen.take(100):
         rows += some
@@ -52,7 +52,7 @@ def rows_of(table: Table) -> list[tuple[bytes, Any, int, int]]:
 
 
 def settle(tables: Iterable[Table]) -> None:
-    """Have all done that tables do little by little."""
+    """Finish all incremental work of the tables."""
     for table in tables:
         while table.release(1000):
             pass

@@ -1,4 +1,4 @@
-"""Compiled code makes of every declared message what Python makes of it: bytes, fields and errors."""
+"""Parity of the compiled and Python message codecs: bytes, fields and errors."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def in_python(cls: Any, monkeypatch: pytest.MonkeyPatch) -> dict[str, Any]:
 
 
 def field(part: Any, rng: random.Random) -> Any:
-    """Return a value for a part; now and then one that does not fit."""
+    """Return a random field value, occasionally an invalid one."""
     odd = rng.random() < 0.02
     if isinstance(part, kinds.Number):
         end = 1 << 8 * part.size
@@ -74,7 +74,7 @@ def test_both_encode_and_decode_alike(cls: Any, monkeypatch: pytest.MonkeyPatch)
                 assert outcome(cls.read_entry, b"x" + data, 1) == outcome(python["read_entry"], b"x" + data, 1)
 
 
-def test_a_run_of_frames_ends_before_one_that_is_damaged_or_too_long() -> None:
+def test_frame_scan_stops_before_a_corrupt_or_oversized_frame() -> None:
     declare(Heartbeat)
     beats = [Heartbeat(number, 2, 3) for number in range(3)]
     frames = b"".join(beat.encode_frame() for beat in beats)

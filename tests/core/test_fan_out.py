@@ -1,4 +1,4 @@
-"""Messages that the compiled core gathers reach everybody as those that Python sends at once."""
+"""Batched pub/sub fan-out in the compiled core delivers the same messages as Python's immediate delivery."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ NAMES = [*((CHANNEL, each) for each in (b"a", b"ab", b"b")), *((PATTERN, each) f
 
 
 class Listener:
-    """A session that keeps what it is sent."""
+    """Session stub that records its messages."""
 
     def __init__(self, resp: int) -> None:
         self.resp = resp
@@ -39,7 +39,7 @@ def gathering() -> Channels:
 
 
 @pytest.mark.parametrize("seed", range(10))
-def test_what_is_gathered_is_what_was_sent_at_once(seed: int) -> None:
+def test_batched_delivery_matches_immediate_delivery(seed: int) -> None:
     rng = random.Random(seed)
     sides = [(channels, [Listener(2 + number % 2) for number in range(6)]) for channels in (gathering(), Channels())]
     for _ in range(400):
@@ -62,7 +62,7 @@ def test_what_is_gathered_is_what_was_sent_at_once(seed: int) -> None:
     assert all(each.heard for each in at_once[1])
 
 
-def test_more_messages_than_are_gathered_keep_their_order() -> None:
+def test_messages_beyond_one_batch_keep_their_order() -> None:
     channels, listener = gathering(), Listener(2)
     for name in (b"a", b"b"):
         channels.listen(listener, (CHANNEL, name))
@@ -72,7 +72,7 @@ def test_more_messages_than_are_gathered_keep_their_order() -> None:
     assert [int(each) for each in listener.heard.split(b"\r\n")[6::7]] == list(range(5000))
 
 
-def test_who_is_cut_while_it_is_told_leaves_the_others_theirs() -> None:
+def test_subscriber_removed_during_delivery_does_not_affect_others() -> None:
     channels = gathering()
     listeners = [Listener(2) for _ in range(3)]
     for each in listeners:
@@ -86,14 +86,14 @@ def test_who_is_cut_while_it_is_told_leaves_the_others_theirs() -> None:
 
 
 class Slow(Listener):
-    """One of whom a few take a turn of the reactor."""
+    """Subscriber so slow that only a few fit in one reactor iteration."""
 
     def push(self, message: bytes) -> None:
         time.sleep(0.0002)
         super().push(message)
 
 
-def test_others_are_served_between_many_listeners_and_each_reads_all_in_its_order() -> None:
+def test_large_fan_out_yields_to_the_reactor_and_keeps_order() -> None:
     channels = gathering()
     listeners = [Slow(2 + number % 2) for number in range(200)]
     for each in listeners:
@@ -104,7 +104,7 @@ def test_others_are_served_between_many_listeners_and_each_reads_all_in_its_orde
     first = [len(each.heard) for each in listeners]
     assert first[0]
     assert not first[-1]
-    # Who is to be sent something else has heard all by then, and who leaves has, too.
+    # Pending messages are delivered before a subscriber gets other output or unsubscribes.
     channels.flush(listeners[-1])
     channels.leave(listeners[-2], (CHANNEL, b"a"))
     assert listeners[-1].heard.count(b"message") == listeners[-2].heard.count(b"message") == 3
@@ -120,7 +120,7 @@ def test_others_are_served_between_many_listeners_and_each_reads_all_in_its_orde
         assert texts == [b"0", b"1", b"2", b"3"][: 3 if each is listeners[-2] else 4]
 
 
-def test_publishing_waits_where_much_is_yet_to_be_told() -> None:
+def test_publish_waits_if_the_delivery_backlog_is_large() -> None:
     channels = gathering()
     listeners = [Slow(2) for _ in range(100)]
     for each in listeners:

@@ -1,4 +1,4 @@
-"""Commands leave no allocation behind: neither a Python object nor memory from malloc."""
+"""Commands leak neither Python objects nor malloc memory."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ ENLARGE = {
     b"+set\r\n": request("SADD", "K", *_MEMBERS),
     b"+zset\r\n": request("ZADD", "K", *_PAIRS),
 }
-"""By the reply to TYPE, what gives the key its large encoding."""
+"""The request that converts K to its large encoding, by TYPE reply."""
 
 
 class MallocInfo(ctypes.Structure):
@@ -79,7 +79,7 @@ def variants_of(args: list[bytes]) -> bytes:
 
 
 def check_for_leaks(name: str) -> None:
-    """Repeat the pipelines of a family until a pass leaves nothing behind; fail if none does."""
+    """Repeat the pipelines of a family until one pass shows no growth; fail if none does."""
     client, pipelines = EngineClient(), pipelines_of(name)
     # The slow log would fill at random.
     client.server.monitor.slower_than = -1

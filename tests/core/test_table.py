@@ -1,4 +1,4 @@
-"""What a store relies on of its table, whichever it is: one record, time, stamps, slots, chance, expiry."""
+"""Table contract, for both implementations: records, time, stamps, slots, sampling and expiry."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ FOREIGN = 5 << ORIGIN_BITS | (1 << ORIGIN_BITS) - 1
 
 
 @pytest.mark.parametrize("key", [b"", b"k", b"\0", b"k" * 300, b"k" * 140_000, b"{}", b"{", b"a{b}c", b"{b}{c}"], ids=len)
-def test_a_record_is_found_by_its_key_alone(table: Table, key: bytes) -> None:
+def test_record_is_found_by_its_exact_key(table: Table, key: bytes) -> None:
     assert [table.get(key), table.record(key), table.deadline(key)] == [None] * 3
     assert table.stamp_of(key) == table.size_of(key) == 0
     assert table.put(key, b"value", NOW_MS + 5, FOREIGN)
@@ -40,7 +40,7 @@ def test_a_record_is_found_by_its_key_alone(table: Table, key: bytes) -> None:
     assert table.keys(slot_of(key)) == [key]
 
 
-def test_a_value_of_any_size_follows_one_of_any_other(table: Table) -> None:
+def test_value_can_be_replaced_by_one_of_any_size(table: Table) -> None:
     for before in SIZES:
         for size in SIZES:
             table.put(b"k", b"a" * before, 0, 1)
@@ -50,7 +50,7 @@ def test_a_value_of_any_size_follows_one_of_any_other(table: Table) -> None:
 
 
 @pytest.mark.parametrize("size", SIZES)
-def test_a_record_keeps_its_value_whatever_deadline_and_stamp_it_gets(table: Table, size: int) -> None:
+def test_retime_keeps_the_value(table: Table, size: int) -> None:
     value = bytes(range(256)) * (size // 256 + 1)
     value = value[:size]
     table.put(b"k", value, 0, ORIGIN)
@@ -61,7 +61,7 @@ def test_a_record_keeps_its_value_whatever_deadline_and_stamp_it_gets(table: Tab
             assert table.volatile == bool(deadline)
 
 
-def test_only_a_record_that_is_held_gets_another_deadline(table: Table) -> None:
+def test_retime_of_a_missing_key_raises(table: Table) -> None:
     table.put(b"a", b"v", 0, 1)
     with pytest.raises(KeyError):
         table.retime(b"b", 5, 2)
@@ -69,7 +69,7 @@ def test_only_a_record_that_is_held_gets_another_deadline(table: Table) -> None:
 
 
 @pytest.mark.parametrize("tag", [b"", TAG], ids=["spread", "one slot"])
-def test_what_is_deleted_is_gone_and_nothing_else(table: Table, tag: bytes) -> None:
+def test_delete_removes_only_its_key(table: Table, tag: bytes) -> None:
     keys = fill(table, SPLIT_COUNT, tag=tag)
     for key in keys[::3]:
         assert table.delete(key)
@@ -81,7 +81,7 @@ def test_what_is_deleted_is_gone_and_nothing_else(table: Table, tag: bytes) -> N
     assert table.count == len(kept)
 
 
-def test_memory_is_counted_until_all_is_gone(table: Table) -> None:
+def test_used_bytes_returns_to_the_baseline_after_deleting_all_keys(table: Table) -> None:
     empty = table.used_bytes
     keys = fill(table, SPLIT_COUNT, b"v" * 100, tag=TAG)
     assert table.used_bytes - empty > 100 * SPLIT_COUNT
@@ -160,7 +160,7 @@ def drop(table: Table) -> None:
         lambda table: table.sift(1 << 100),
     ],
 )
-def test_an_object_is_held_for_as_long_as_its_record_is(table: Table, end: Callable[[Table], None]) -> None:
+def test_object_value_is_released_with_its_record(table: Table, end: Callable[[Table], None]) -> None:
     value = counters.Counter(3)
     before = sys.getrefcount(value)
     table.put(b"k", value, 0, 1)
@@ -171,7 +171,7 @@ def test_an_object_is_held_for_as_long_as_its_record_is(table: Table, end: Calla
     assert sys.getrefcount(value) == before
 
 
-def test_a_table_lets_go_of_its_objects_when_it_ends(kind: str, table: Table) -> None:
+def test_destroyed_table_releases_its_objects(kind: str, table: Table) -> None:
     value = counters.Counter(3)
     before = sys.getrefcount(value)
     other = new_table(kind)
@@ -194,7 +194,7 @@ def test_stamps_follow_the_clock_and_never_go_back(table: Table) -> None:
     assert table.next_stamp() == first + (1 << CLOCK_SHIFT + ORIGIN_BITS) + STAMP_STEP
 
 
-def test_stamps_exceed_what_was_observed(table: Table) -> None:
+def test_new_stamps_exceed_observed_ones(table: Table) -> None:
     seen = NOW_MS + 9 << CLOCK_SHIFT + ORIGIN_BITS | 12345
     table.observe(seen)
     assert table.next_stamp() == (seen >> ORIGIN_BITS) + 1 << ORIGIN_BITS | ORIGIN
@@ -202,7 +202,7 @@ def test_stamps_exceed_what_was_observed(table: Table) -> None:
     assert table.next_stamp() == (seen >> ORIGIN_BITS) + 2 << ORIGIN_BITS | ORIGIN
 
 
-def test_the_time_since_the_last_use_is_known(table: Table) -> None:
+def test_idle_time_is_tracked(table: Table) -> None:
     table.put(b"k", b"v", 0, 1)
     table.advance(NOW_MS + 10 * TICK_MS)
     assert table.idle_ticks(b"k") == 10
@@ -216,7 +216,7 @@ def test_the_time_since_the_last_use_is_known(table: Table) -> None:
     assert table.idle_ticks(b"k") == 0
 
 
-def test_uses_are_counted_and_forgotten_minute_by_minute(table: Table) -> None:
+def test_lfu_counter_grows_with_use_and_decays_each_minute(table: Table) -> None:
     table.counts_uses = True
     table.put(b"k", b"v", 0, 1)
     assert (table.frequency(b"k"), table.frequency(b"none")) == (USES_FIRST, 0)
@@ -230,7 +230,7 @@ def test_uses_are_counted_and_forgotten_minute_by_minute(table: Table) -> None:
     assert table.frequency(b"k") == 0
 
 
-def test_a_record_can_be_as_one_that_was_used_elsewhere(table: Table) -> None:
+def test_set_use_restores_idle_time_and_frequency(table: Table) -> None:
     table.put(b"k", b"v", 0, 1)
     table.set_use(b"k", 50, 7)
     assert table.idle_ticks(b"k") == 50
@@ -241,7 +241,7 @@ def test_a_record_can_be_as_one_that_was_used_elsewhere(table: Table) -> None:
     table.set_use(b"none", 1, 1)
 
 
-def test_a_record_has_a_place(table: Table) -> None:
+def test_each_record_has_a_distinct_address(table: Table) -> None:
     table.put(b"k", b"v", 0, 1)
     table.put(b"other", b"v", 0, 2)
     assert table.place_of(b"k") != table.place_of(b"other")
@@ -264,14 +264,14 @@ def test_keys_are_counted_and_listed_by_slot(table: Table) -> None:
     assert sum(map(table.count_in, range(SLOTS))) == table.count
 
 
-def test_keys_whose_deadline_has_passed_are_listed_only_without_a_time(table: Table) -> None:
+def test_expired_keys_are_listed_only_if_no_time_is_given(table: Table) -> None:
     for deadline in (0, -1, 99, 100, 101):
         table.put(b"%d{x}" % deadline, b"", deadline, 1)
     assert sorted(table.keys(SLOT, 100)) == [b"0{x}", b"101{x}"]
     assert len(table.keys(SLOT)) == 5
 
 
-def test_stamps_and_digest_are_those_that_other_nodes_make(table: Table) -> None:
+def test_stamps_and_digest_follow_the_cluster_wide_formula(table: Table) -> None:
     held = {b"a{x}": FOREIGN, b"{x}" * 100: ORIGIN + STAMP_STEP, b"{x}": 0}
     for key, stamp in held.items():
         table.put(key, b"whatever", 0, stamp)
@@ -281,7 +281,7 @@ def test_stamps_and_digest_are_those_that_other_nodes_make(table: Table) -> None
     assert table.digest(SLOT + 1, 0) == (0, 0, NEVER)
 
 
-def test_a_digest_says_from_when_until_when_it_holds(table: Table) -> None:
+def test_digest_reports_its_validity_interval(table: Table) -> None:
     table.put(b"{x}", b"", 0, 1)
     alone = table.digest(SLOT, 0)[0]
     for deadline in (40, 60, 110, 130):
@@ -293,7 +293,7 @@ def test_a_digest_says_from_when_until_when_it_holds(table: Table) -> None:
     assert table.digest(SLOT, 0)[1:] == (0, NEVER)
 
 
-def test_no_two_contents_of_a_slot_have_one_version(kind: str, table: Table) -> None:
+def test_slot_version_changes_with_its_content(kind: str, table: Table) -> None:
     other = new_table(kind)
     other.put(b"{x}", b"", 0, 10)
     changes: list[Callable[[], object]] = [
@@ -321,12 +321,12 @@ def test_no_two_contents_of_a_slot_have_one_version(kind: str, table: Table) -> 
         assert known.setdefault(version, digest) == digest, number
 
 
-# Chance
+# Sampling
 
 
 @pytest.mark.parametrize("tag", [b"", TAG], ids=["spread", "one slot"])
 @pytest.mark.parametrize("expiring", [False, True])
-def test_a_sample_has_as_many_different_keys_as_asked_for_where_there_are_so_many(table: Table, tag: bytes, expiring: bool) -> None:
+def test_sample_returns_the_requested_number_of_distinct_keys(table: Table, tag: bytes, expiring: bool) -> None:
     assert table.sample(5, expiring) == []
     for number, key in enumerate(fill(table, SPLIT_COUNT, tag=tag)):
         if number % 100 == 0:
@@ -340,7 +340,7 @@ def test_a_sample_has_as_many_different_keys_as_asked_for_where_there_are_so_man
         assert all(table.deadline(key) == 5 if expiring else table.stamp_of(key) for key in drawn)
 
 
-def test_a_sample_has_keys_of_owned_slots_alone(table: Table) -> None:
+def test_sample_is_limited_to_owned_slots(table: Table) -> None:
     keys = fill(table, 300)
     fill(table, SPLIT_COUNT, tag=TAG)
     owned = bytearray(SLOTS)
@@ -356,7 +356,7 @@ def test_a_sample_has_keys_of_owned_slots_alone(table: Table) -> None:
 
 
 @pytest.mark.parametrize("tag", [b"", TAG], ids=["spread", "one slot"])
-def test_every_key_is_drawn_about_as_often_as_any_other(table: Table, tag: bytes) -> None:
+def test_sampling_is_roughly_uniform(table: Table, tag: bytes) -> None:
     keys = fill(table, 20, tag=tag)
     drawn = Counter(table.sample(1)[0] for _ in range(4000))
     assert set(drawn) == set(keys)
@@ -367,7 +367,7 @@ def test_every_key_is_drawn_about_as_often_as_any_other(table: Table, tag: bytes
 
 
 @pytest.mark.parametrize("tag", [b"", TAG], ids=["spread", "one slot"])
-def test_what_is_due_is_removed_piece_by_piece_and_told(table: Table, tag: bytes) -> None:
+def test_expire_removes_due_keys_incrementally_and_reports_them(table: Table, tag: bytes) -> None:
     keys = fill(table, SPLIT_COUNT, tag=tag)
     late = {}
     for number, key in enumerate(keys):
@@ -391,7 +391,7 @@ def test_what_is_due_is_removed_piece_by_piece_and_told(table: Table, tag: bytes
     assert table.due(10) == []
 
 
-def test_no_deadline_is_earlier_than_the_soonest_however_much_was_removed(table: Table) -> None:
+def test_soonest_stays_a_lower_bound_while_keys_expire(table: Table) -> None:
     for number in range(200):
         table.put(b"%d{x}" % number, b"", NOW_MS - number * 37 % 200, 1)
     while table.count:
@@ -399,7 +399,7 @@ def test_no_deadline_is_earlier_than_the_soonest_however_much_was_removed(table:
         table.expire(10, False)
 
 
-def test_a_deadline_holds_however_often_it_was_another(table: Table) -> None:
+def test_deadline_is_tracked_after_many_changes(table: Table) -> None:
     table.put(b"k", b"", 1, 1)
     for deadline in range(1, 3000):
         table.retime(b"k", deadline, 1)
@@ -407,7 +407,7 @@ def test_a_deadline_holds_however_often_it_was_another(table: Table) -> None:
     assert table.due(10) == [b"k"]
 
 
-def test_who_is_told_nothing_expires_the_same(table: Table) -> None:
+def test_expire_without_reporting_removes_the_same_keys(table: Table) -> None:
     table.put(b"a", b"", -5, 1)
     table.put(b"b", b"", NOW_MS, 1)
     table.put(b"c", b"", NOW_MS + 1, 1)
@@ -419,7 +419,7 @@ def test_who_is_told_nothing_expires_the_same(table: Table) -> None:
     assert rows_of(table) == [(b"c", b"", NOW_MS + 1, 1)]
 
 
-def test_what_is_due_is_named_and_stays(table: Table) -> None:
+def test_due_lists_keys_without_removing_them(table: Table) -> None:
     keys = fill(table, 100)
     for number, key in enumerate(keys):
         table.retime(key, NOW_MS - 50 + number, 1)

@@ -1,4 +1,4 @@
-"""Whatever is done to both tables, they say the same."""
+"""Parity of the Python and the compiled table under random operations."""
 
 from __future__ import annotations
 
@@ -24,13 +24,13 @@ KEYS: Final = {
     "some slots": [b"%d{%d}" % (number, number % 3) for number in range(700)],
     "many slots": [b"%d" % number for number in range(400)],
 }
-# Where the allocator rounds otherwise, and where it asks the system for whole pages.
+# Sizes around the allocator's rounding steps and its mmap threshold.
 SIZES: Final = [0, 0, 3, 3, 4, 5, 20, 21, 30, 100, 1000, 130_990, 131_050, 131_072, 135_100, 135_168, 139_264, 200_000]
 OBJECTS: Final = [Counter(most) for most in range(3)]
 
 
 class Pair:
-    """Both tables, and copies of both, given the same orders."""
+    """Both tables and their snapshots, driven by the same operations."""
 
     def __init__(self, rng: random.Random) -> None:
         self.rng = rng
@@ -38,11 +38,11 @@ class Pair:
         self.both = self.python, self.compiled
         self.keys = KEYS[rng.choice(list(KEYS))]
         self.now_ms = NOW_MS
-        # Of each copy of the compiled table, what it must say, and what it has said.
+        # Per snapshot of the compiled table: the expected rows, the snapshot, and the rows read so far.
         self.copies: list[tuple[list[Any], Any, list[Any]]] = []
 
     def same(self, name: str, *arguments: Any) -> Any:
-        """Do something with both, which must say the same; return it."""
+        """Call a method on both tables, assert equal results and return the result."""
         expected, got = (getattr(table, name)(*arguments) for table in self.both)
         assert got == expected, (name, arguments)
         return got
@@ -54,17 +54,17 @@ class Pair:
         return self.rng.choice([0, 0, 0, self.now_ms + self.rng.randrange(1, 5000), self.now_ms, -5, -(1 << 63), (1 << 63) - 1])
 
     def stamp(self) -> Any:
-        """Return a new stamp, now and then of another node."""
+        """Return a new stamp, sometimes with another node's origin."""
         return self.same("next_stamp") + self.rng.choice([0, 0, 1, (1 << ORIGIN_BITS) - 8])
 
-    # What may be done, each with how often
+    # Operations. The number in each name is its weight.
 
     def put_100(self) -> None:
         value = self.rng.choice(OBJECTS) if self.rng.random() < 0.1 else self.rng.randbytes(1) * self.rng.choice(SIZES)
         self.same("put", self.key(), value, self.deadline(), self.stamp())
 
     def put_many_1(self) -> None:
-        """So many that a leaf is split."""
+        """Write enough keys to split a leaf."""
         for key in self.keys:
             for table in self.both:
                 table.put(key, b"many", 0, table.stamp)
@@ -165,7 +165,7 @@ class Pair:
                 assert all(table.deadline(key) if expiring else table.record(key) for key in drawn)
 
     def end(self) -> None:
-        """Compare what is left, and see that nothing is after that."""
+        """Compare the remaining snapshots and records, then check that emptying frees all memory."""
         while self.copies:
             expected, frozen, got = self.copies.pop()
             assert sorted(got + take_all(frozen)) == expected
@@ -180,7 +180,7 @@ DEEDS: Final = {name: int(name.rpartition("_")[2]) for name in vars(Pair) if nam
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_both_tables_say_the_same(seed: int) -> None:
+def test_both_tables_give_the_same_results(seed: int) -> None:
     rng = random.Random(seed)
     before = [sys.getrefcount(each) for each in OBJECTS]
     pair = Pair(rng)

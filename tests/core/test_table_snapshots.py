@@ -1,4 +1,4 @@
-"""A copy of a table stays what it was, whatever happens to the table; and what takes all, or much, of a table at once."""
+"""Table snapshots are unaffected by later changes; bulk operations (sift, adopt)."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def write_all(table: Table) -> None:
 
 
 def write_new(table: Table) -> None:
-    """Few enough that they fit a leaf."""
+    """Write few enough keys to fit in one leaf."""
     for number in range(SPLIT_COUNT // 4):
         table.put(b"new%d{x}" % number, b"new", 0, 1)
         table.put(b"new%d" % number, b"new", 0, 1)
@@ -103,7 +103,7 @@ CHANGES = [
 
 
 def filled(kind: str) -> Table:
-    """Return a table with keys everywhere, thousands of them in one slot, of which every third has a deadline."""
+    """Return a table with scattered keys and thousands in one slot; every third key has a deadline."""
     table = new_table(kind)
     for number, key in enumerate([*fill(table, SPLIT_COUNT, tag=TAG), *fill(table, 200)]):
         table.put(key, b"%d" % number, (NOW_MS + number) * (number % 3 == 0), table.next_stamp())
@@ -112,7 +112,7 @@ def filled(kind: str) -> Table:
 
 @pytest.mark.parametrize("taken", [0, 700, pytest.param(SPLIT_COUNT - 100, marks=pytest.mark.trial)], ids="{} taken before".format)
 @pytest.mark.parametrize("change", CHANGES)
-def test_a_copy_stays_what_it_was(kind: str, change: Callable[[Table], None], taken: int) -> None:
+def test_snapshot_is_unaffected_by_changes(kind: str, change: Callable[[Table], None], taken: int) -> None:
     table = filled(kind)
     before = rows_of(table)
     frozen = table.freeze()
@@ -130,7 +130,7 @@ def test_a_copy_stays_what_it_was(kind: str, change: Callable[[Table], None], ta
 
 
 @pytest.mark.parametrize("change", CHANGES)
-def test_a_copy_that_is_given_up_leaves_nothing_behind(kind: str, change: Callable[[Table], None]) -> None:
+def test_abandoned_snapshot_leaves_the_table_intact(kind: str, change: Callable[[Table], None]) -> None:
     table = filled(kind)
     frozen = table.freeze()
     frozen.take(SPLIT_COUNT // 2)
@@ -143,7 +143,7 @@ def test_a_copy_that_is_given_up_leaves_nothing_behind(kind: str, change: Callab
 
 
 @pytest.mark.parametrize("change", CHANGES)
-def test_memory_is_counted_until_all_is_gone(kind: str, change: Callable[[Table], None]) -> None:
+def test_used_bytes_returns_to_the_baseline_after_snapshot_and_data_are_gone(kind: str, change: Callable[[Table], None]) -> None:
     empty_bytes = new_table(kind).used_bytes
     table = filled(kind)
     frozen = table.freeze()
@@ -158,7 +158,7 @@ def test_memory_is_counted_until_all_is_gone(kind: str, change: Callable[[Table]
     assert not table.release(1)
 
 
-def test_a_copy_in_a_cycle_is_given_up_like_any_other(table: Table) -> None:
+def test_snapshot_in_a_reference_cycle_is_collected(table: Table) -> None:
     fill(table, 10)
     cycle: list[Any] = [table.freeze()]
     cycle.append(cycle)
@@ -170,7 +170,7 @@ def test_a_copy_in_a_cycle_is_given_up_like_any_other(table: Table) -> None:
     assert kind is type(fresh.freeze())
 
 
-def test_a_copy_outlives_its_table(kind: str) -> None:
+def test_snapshot_outlives_its_table(kind: str) -> None:
     table = filled(kind)
     before = rows_of(table)
     frozen = table.freeze()
@@ -178,7 +178,7 @@ def test_a_copy_outlives_its_table(kind: str) -> None:
     assert sorted(frozen.records()) == [row[:3] for row in before]
 
 
-def test_what_is_sifted_away_is_gone_and_the_rest_is_where_it_was(kind: str) -> None:
+def test_sift_removes_only_records_at_or_below_the_floor(kind: str) -> None:
     table = filled(kind)
     rows = rows_of(table)
     floor = sorted(row[3] for row in rows)[len(rows) // 2]
@@ -192,7 +192,7 @@ def test_what_is_sifted_away_is_gone_and_the_rest_is_where_it_was(kind: str) -> 
     assert (table.count, table.volatile) == (len(kept), sum(bool(row[2]) for row in kept))
 
 
-def test_of_two_floors_each_holds_for_what_was_there(table: Table) -> None:
+def test_each_sift_applies_only_to_records_present_at_the_time(table: Table) -> None:
     table.put(b"early", b"", 0, 5 * STAMP_STEP)
     table.put(b"late", b"", 0, 50 * STAMP_STEP)
     table.sift(10 * STAMP_STEP)
@@ -202,7 +202,7 @@ def test_of_two_floors_each_holds_for_what_was_there(table: Table) -> None:
 
 
 @pytest.mark.parametrize("given_up", [False, True], ids=["", "after a copy that was given up"])
-def test_a_table_becomes_another(kind: str, *, given_up: bool) -> None:
+def test_adopt_replaces_the_tables_content(kind: str, *, given_up: bool) -> None:
     table, other = new_table(kind), filled(kind)
     empty_bytes = table.used_bytes
     fill(table, 100, b"old")
@@ -222,7 +222,7 @@ def test_a_table_becomes_another(kind: str, *, given_up: bool) -> None:
     assert table.used_bytes == empty_bytes
 
 
-def test_a_copy_of_a_table_that_is_taken_over_goes_on(kind: str) -> None:
+def test_snapshot_of_an_adopted_table_stays_valid(kind: str) -> None:
     table, other = new_table(kind), filled(kind)
     expected = rows_of(other)
     frozen = other.freeze()
@@ -237,7 +237,7 @@ def test_a_copy_of_a_table_that_is_taken_over_goes_on(kind: str) -> None:
     assert table.used_bytes == new_table(kind).used_bytes
 
 
-def test_a_copy_of_a_table_that_becomes_another_goes_on(kind: str) -> None:
+def test_snapshot_of_the_adopting_table_stays_valid(kind: str) -> None:
     table, other = filled(kind), new_table(kind)
     expected = rows_of(table)
     frozen = table.freeze()

@@ -1,4 +1,4 @@
-"""Commands of many connections for one node: sent in one message, and answered each to who asked."""
+"""Forwarding batches: commands from many clients go to a node in one message, and each client gets its own replies."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ LONG = bytes(400_000)
 
 
 class Caller:
-    """A client on a socket of its own; what `hypercache.net.resp_server.protocol.ClientProtocol` is to a line."""
+    """Client on a socket pair. Stands in for `hypercache.net.resp_server.protocol.ClientProtocol`."""
 
     def __init__(self, door: Doorway) -> None:
         from hypercache.core._compiled import ClientConnection
@@ -38,7 +38,7 @@ class Caller:
         self.engine = engine_for(self.session, door.node.server.table, RequestParser(), self.go_on)
         self.engine.in_pieces = True
         self.line = ClientConnection(self.engine, self)
-        # What compiled code has handed back.
+        # Number of times the compiled core handed replies back to Python.
         self.handed_back = 0
         self.rest = b""
         door.epoll.register(self.near.fileno(), select.EPOLLIN)
@@ -53,7 +53,7 @@ class Caller:
         self.write()
 
     def write(self) -> None:
-        """Write what the socket takes; compiled code goes on when it has taken all."""
+        """Write as much as the socket accepts, and return the connection to the event loop when done."""
         while self.rest:
             try:
                 self.rest = self.rest[self.near.send(self.rest) :]
@@ -68,13 +68,13 @@ class Caller:
         self.served(self.engine.feed(b"", NOW_MS))
 
     def changed(self) -> None:
-        """Somebody may have to hear of it."""
+        """Ignore change notifications."""
 
     def failed(self, error: Exception) -> None:
         raise error
 
     def received(self) -> bytes:
-        """Return what has come, and forget it."""
+        """Read and return all available bytes."""
         found = b""
         while select.select([self.far], [], [], 0)[0]:
             found += self.far.recv(1 << 20)
@@ -88,7 +88,7 @@ class Caller:
 
 
 class Doorway:
-    """The door of the first of several nodes."""
+    """The event loop of node 1 in a cluster."""
 
     def __init__(self, count: int) -> None:
         from hypercache.core._compiled import EventLoop
@@ -107,7 +107,7 @@ class Doorway:
         return self.node.wires[node].frames
 
     def turn(self, seconds: float = 4 * LATENCY_SECONDS) -> None:
-        """Serve what is there, and give the others time to answer."""
+        """Run one iteration and give the other nodes time to respond."""
         self.door.serve()
         self.net.clock.pump([LATENCY_SECONDS] * round(seconds / LATENCY_SECONDS))
 
@@ -125,7 +125,7 @@ def doorway() -> Iterator[Doorway]:
     made.close()
 
 
-def test_what_clients_ask_of_a_node_in_one_turn_leaves_in_one_message(doorway: Doorway) -> None:
+def test_commands_of_one_iteration_go_to_each_node_in_one_message(doorway: Doorway) -> None:
     callers = [doorway.call() for _ in range(20)]
     keys = [doorway.net.key_of(2 + place % 2, place) for place in range(20)]
     for caller, key in zip(callers, keys, strict=True):
@@ -141,7 +141,7 @@ def test_what_clients_ask_of_a_node_in_one_turn_leaves_in_one_message(doorway: D
     assert doorway.node.server.table.commands["get"].calls == 20
 
 
-def test_what_reads_does_not_wait_behind_what_writes(doorway: Doorway) -> None:
+def test_reads_and_writes_use_separate_batches(doorway: Doorway) -> None:
     writer, reader = doorway.call(), doorway.call()
     key = doorway.net.key_of(2)
     writer.send(request("SET", key, "v"))
@@ -151,7 +151,7 @@ def test_what_reads_does_not_wait_behind_what_writes(doorway: Doorway) -> None:
     assert (writer.received(), reader.received()) == (OK, b"$-1\r\n")
 
 
-def test_replies_come_in_the_order_of_the_requests_wherever_they_ran(doorway: Doorway) -> None:
+def test_local_and_forwarded_replies_keep_request_order(doorway: Doorway) -> None:
     caller = doorway.call()
     keys = [doorway.net.key_of(node, number) for number in range(60) for node in (1, 3, 2)]
     sent = b"".join(request("SET", key, key) + request("LPUSH", b"l" + key, "a") + request("GET", key) for key in keys)
@@ -163,7 +163,7 @@ def test_replies_come_in_the_order_of_the_requests_wherever_they_ran(doorway: Do
     assert caller.received() == expected
 
 
-def test_long_values_come_from_here_and_from_there(doorway: Doorway) -> None:
+def test_large_local_and_remote_values_are_returned(doorway: Doorway) -> None:
     caller = doorway.call()
     here, there = doorway.net.key_of(1), doorway.net.key_of(2)
     for node, key in ((1, here), (2, there)):
@@ -171,13 +171,13 @@ def test_long_values_come_from_here_and_from_there(doorway: Doorway) -> None:
     caller.send(request("GET", here) + request("GET", there) + request("GET", here) + request("STRLEN", there))
     found = b""
     for _ in range(8):
-        # Long replies go out before more is run.
+        # Large replies are sent before more commands run.
         doorway.turn()
         found += caller.received()
     assert found == bulk(LONG) * 3 + integer(len(LONG))
 
 
-def test_an_error_is_its_own_clients_and_counted_once(doorway: Doorway) -> None:
+def test_error_goes_only_to_its_client_and_is_counted_once(doorway: Doorway) -> None:
     callers = [doorway.call() for _ in range(3)]
     key = doorway.net.key_of(2)
     callers[0].send(request("SET", key, "x"))
@@ -193,7 +193,7 @@ def test_an_error_is_its_own_clients_and_counted_once(doorway: Doorway) -> None:
     assert doorway.node.server.error_replies == 1
 
 
-def test_commands_without_a_key_are_for_python_wherever_they_stand(doorway: Doorway) -> None:
+def test_keyless_commands_run_in_python_at_any_position(doorway: Doorway) -> None:
     caller = doorway.call()
     here, there = doorway.net.key_of(1), doorway.net.key_of(2)
     others = request("PING") + request("ECHO", "x") + request("NONE") + request("DBSIZE") + request("NONE", "x", "y")
@@ -205,7 +205,7 @@ def test_commands_without_a_key_are_for_python_wherever_they_stand(doorway: Door
     assert replies.endswith(b"'x' 'y' \r\n")
 
 
-def test_who_sends_more_meanwhile_is_answered_in_order(doorway: Doorway) -> None:
+def test_requests_sent_while_forwarding_are_answered_in_order(doorway: Doorway) -> None:
     caller = doorway.call()
     key = doorway.net.key_of(2)
     caller.send(request("SET", key, "1"))
@@ -216,7 +216,7 @@ def test_who_sends_more_meanwhile_is_answered_in_order(doorway: Doorway) -> None
     assert caller.received() == OK + integer(2) + b"+PONG\r\n"
 
 
-def test_who_leaves_meanwhile_holds_up_nobody(doorway: Doorway) -> None:
+def test_disconnected_client_does_not_block_the_batch(doorway: Doorway) -> None:
     callers = [doorway.call() for _ in range(3)]
     key = doorway.net.key_of(2)
     for caller in callers:
@@ -227,7 +227,7 @@ def test_who_leaves_meanwhile_holds_up_nobody(doorway: Doorway) -> None:
     assert [caller.received() for caller in callers] == [integer(1), b"", integer(3)]
 
 
-def test_reads_are_asked_again_where_no_answer_comes_and_writes_are_not(doorway: Doorway) -> None:
+def test_lost_response_retries_reads_but_not_writes(doorway: Doorway) -> None:
     writer, reader = doorway.call(), doorway.call()
     key = doorway.net.key_of(2)
     doorway.node.wires[2].fault = "unanswered"
@@ -242,7 +242,7 @@ def test_reads_are_asked_again_where_no_answer_comes_and_writes_are_not(doorway:
     assert reader.received() == bulk(b"1")
 
 
-def test_a_slot_that_has_moved_is_looked_for_elsewhere(doorway: Doorway) -> None:
+def test_command_for_a_moved_slot_is_rerouted(doorway: Doorway) -> None:
     callers = [doorway.call() for _ in range(2)]
     net = doorway.net
     moving, staying = net.key_of(2), net.key_of(3)

@@ -1,4 +1,4 @@
-"""Bundles that compiled code sends over a link by itself: counted, bounded and failed like any other request."""
+"""Batches that the compiled core sends directly on a link: metrics, limits and failures."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ pytestmark = pytest.mark.skipif(not COMPILED, reason=REASON or "it is there")
 
 
 class Linked(Doorway):
-    """A door whose node has a link to the second one, over which a bundle has gone before."""
+    """Event loop whose node has a link to node 2 that has already carried one batch."""
 
     def __init__(self) -> None:
         super().__init__(3)
@@ -41,7 +41,7 @@ class Linked(Doorway):
         self.node.wires[2] = self.link  # type: ignore[assignment]
 
     def ask(self, *words: Any) -> list[int]:
-        """Have the client ask; return the numbers of the messages that this makes."""
+        """Send a client command and return the request numbers of the resulting messages."""
         self.caller.send(request(*words))
         self.turn()
         events: list[Any] = self.wire.events()
@@ -59,7 +59,7 @@ def door() -> Iterator[Linked]:
     made.close()
 
 
-def test_python_is_not_asked_and_all_is_counted(door: Linked, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_batch_bypasses_python_and_is_fully_counted(door: Linked, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(door.forwarding, "way_to", None)
     (number,) = door.ask("SET", door.key, 1)
     forwarding, meter = door.forwarding, door.factory.metrics.meter(Command.TYPE)
@@ -71,7 +71,7 @@ def test_python_is_not_asked_and_all_is_counted(door: Linked, monkeypatch: pytes
 
 
 @pytest.mark.parametrize("is_lost", [True, False], ids=["lost", "late"])
-def test_of_a_write_without_an_answer_nobody_knows_what_became(door: Linked, is_lost: bool) -> None:
+def test_unanswered_write_returns_unknown(door: Linked, is_lost: bool) -> None:
     door.net.clock.pump([1.0] * round(FORWARD_TIMEOUT_SECONDS + 1))
     door.ask("SET", door.key, 1)
     if is_lost:
@@ -83,7 +83,7 @@ def test_of_a_write_without_an_answer_nobody_knows_what_became(door: Linked, is_
 
 
 @pytest.mark.parametrize("ending", ["retired", "no member"])
-def test_the_next_one_goes_over_the_link_that_has_taken_the_place(door: Linked, ending: str) -> None:
+def test_next_batch_uses_the_replacement_link(door: Linked, ending: str) -> None:
     if ending == "retired":
         door.link.retire("replaced")
     else:
@@ -93,13 +93,13 @@ def test_the_next_one_goes_over_the_link_that_has_taken_the_place(door: Linked, 
 
 
 @pytest.mark.parametrize(("name", "most"), [("waiting", FORWARDS_MAX_COUNT), ("waiting_bytes", FORWARD_MAX_BYTES)])
-def test_what_waits_is_bounded(door: Linked, name: str, most: int) -> None:
+def test_pending_forwards_are_limited(door: Linked, name: str, most: int) -> None:
     setattr(door.forwarding, name, most)
     assert door.ask("SET", door.key, 1) == []
     assert door.caller.received().startswith(b"-BUSY")
 
 
-def test_of_a_node_in_trouble_python_decides_and_hears(door: Linked, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_python_handles_forwarding_to_a_failing_node(door: Linked, monkeypatch: pytest.MonkeyPatch) -> None:
     heard: list[Any] = []
     door.forwarding.troubles[2] = None  # type: ignore[index]
     monkeypatch.setattr(door.forwarding, "way_to", lambda node: heard.append(node) or door.link)

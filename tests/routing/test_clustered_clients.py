@@ -1,4 +1,4 @@
-"""Clients of Redis Cluster ask each node for its share, and are sent to who has the key (`Session.clustered`)."""
+"""Redis Cluster clients (`Session.clustered`): per-node results and MOVED redirects."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def clustered(net: Net, node: int) -> Client:
 
 
 def filled(replicas: int = 3) -> Net:
-    """Return three nodes that hold a hundred keys, each as often as it has replicas."""
+    """Return three nodes with 100 keys, each stored on all of its replicas."""
     net = Net(3, replicas=replicas)
     view = net.view(1)
     for key in KEYS:
@@ -51,7 +51,7 @@ def count(reply: bytes) -> int:
     return int(reply[1:-2])
 
 
-def test_what_all_nodes_say_is_together_what_there_is() -> None:
+def test_per_node_results_add_up_to_the_whole_keyspace() -> None:
     net = filled()
     clients = [clustered(net, node) for node in net.nodes]
     assert sum(count(client.run("DBSIZE")) for client in clients) == len(KEYS)
@@ -60,7 +60,7 @@ def test_what_all_nodes_say_is_together_what_there_is() -> None:
     for node, client in enumerate(clients, 1):
         key = client.run("RANDOMKEY").split(b"\r\n")[1]
         assert net.view(1).primaries[slot_of(key)] == node
-    # To any other client each node speaks for all.
+    # For other clients, each node reports the whole cluster.
     for node in net.nodes.values():
         assert node.client().run("DBSIZE") == integer(len(KEYS))
         assert sorted(scanned(node.client())) == sorted(map(bulk, KEYS))
@@ -75,7 +75,7 @@ def test_the_keyspace_in_info_adds_up_too() -> None:
     assert [int(line[1].removeprefix(b"expires=")) for line in lines] == [0, 2, 0]
 
 
-def test_a_key_of_another_node_is_said_to_be_there() -> None:
+def test_key_of_another_node_returns_moved() -> None:
     net = filled()
     client = clustered(net, 1)
     own, other = net.key_of(1), net.key_of(2)
@@ -83,11 +83,11 @@ def test_a_key_of_another_node_is_said_to_be_there() -> None:
     assert client.run("SET", other, "y") == client.run("GET", other) == b"-MOVED %d 127.0.0.1:7002\r\n" % slot_of(other)
     sent = request("GET", own) + request("GET", other) + request("PING") + request("GET", own)
     assert client.raw(sent) == bulk(b"x") + b"-MOVED %d 127.0.0.1:7002\r\n" % slot_of(other) + b"+PONG\r\n" + bulk(b"x")
-    # Others have it forwarded.
+    # Commands of other clients are forwarded.
     assert net.nodes[1].client().run("GET", other) == bulk(b"x")
 
 
-def test_after_readonly_a_replica_reads_and_sends_writes_on() -> None:
+def test_readonly_serves_reads_at_a_replica_and_redirects_writes() -> None:
     net = filled()
     client = clustered(net, 1)
     other = net.key_of(2)
@@ -99,7 +99,7 @@ def test_after_readonly_a_replica_reads_and_sends_writes_on() -> None:
 
 
 @pytest.mark.parametrize("nodes", [1, 3])
-def test_the_keys_of_a_command_must_share_a_slot_however_many_nodes_there_are(nodes: int) -> None:
+def test_multi_key_commands_require_one_slot_at_any_cluster_size(nodes: int) -> None:
     net = Net(nodes)
     client = clustered(net, 1)
     one, two = net.key_of(1), net.key_of(1, 1)
@@ -113,7 +113,7 @@ def test_the_keys_of_a_command_must_share_a_slot_however_many_nodes_there_are(no
 
 
 @pytest.mark.parametrize("nodes", [1, 3])
-def test_a_transaction_is_of_one_slot_too(nodes: int) -> None:
+def test_transaction_requires_one_slot(nodes: int) -> None:
     net = Net(nodes)
     client = clustered(net, 1)
     one, two = net.key_of(1), net.key_of(1, 1)
@@ -132,7 +132,7 @@ def test_a_transaction_is_of_one_slot_too(nodes: int) -> None:
     assert client.run("GET", one) == bulk(b"1")
 
 
-def test_what_is_queued_for_another_node_is_sent_there() -> None:
+def test_queueing_a_remote_key_returns_moved_and_aborts_the_transaction() -> None:
     net = Net(2)
     client = clustered(net, 1)
     client.run("MULTI")
@@ -144,7 +144,7 @@ def test_what_is_queued_for_another_node_is_sent_there() -> None:
 
 
 @pytest.mark.parametrize("command", ["FLUSHDB", "FLUSHALL"])
-def test_a_flush_empties_what_the_node_is_the_primary_of(command: str) -> None:
+def test_flush_empties_only_the_nodes_primary_slots(command: str) -> None:
     net = filled(replicas=1)
     assert clustered(net, 2).run(command) == OK
     assert [len(node.store) == 0 for node in net.nodes.values()] == [False, True, False]
@@ -154,7 +154,7 @@ def test_a_flush_empties_what_the_node_is_the_primary_of(command: str) -> None:
     assert net.nodes[2].client().run("DBSIZE") == integer(0)
 
 
-def test_a_flush_of_many_keys_lets_others_have_their_turn_and_takes_all_stores() -> None:
+def test_large_flushall_is_incremental_and_covers_all_stores() -> None:
     net = Net(2)
     one, other = clustered(net, 1), net.nodes[1].client()
     primaries = net.view(1).primaries
@@ -192,7 +192,7 @@ def test_a_flush_skips_no_slot_that_is_held_while_it_runs(released: bool) -> Non
         assert client.raw(b"").startswith(b"-TRYAGAIN")
 
 
-def test_where_the_storage_tier_has_keys_that_are_in_no_slot_a_flush_is_that_of_the_whole_store() -> None:
+def test_flush_covers_the_whole_store_if_it_has_a_storage_tier() -> None:
     net = filled(replicas=1)
     for node in net.nodes.values():
         node.store.backing = Tier()
@@ -201,16 +201,16 @@ def test_where_the_storage_tier_has_keys_that_are_in_no_slot_a_flush_is_that_of_
 
 
 class Tier:
-    """A storage tier."""
+    """Storage tier stub."""
 
     solo = False
 
     def keeps(self, slot: int, key: bytes) -> bool:
-        """Say that everything is written."""
+        """Report that no key has an unwritten change."""
         return False
 
 
-def test_hello_and_info_say_what_the_port_is() -> None:
+def test_hello_and_info_report_the_ports_mode() -> None:
     net = Net(1)
     for client, mode in ((net.nodes[1].client(), b"standalone"), (clustered(net, 1), b"cluster")):
         assert bulk(b"mode") + bulk(mode) in client.run("HELLO")

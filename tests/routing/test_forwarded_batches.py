@@ -1,4 +1,4 @@
-"""Runs of commands on one key each: sent, and answered, together."""
+"""Forwarding of pipelined single-key commands in batches."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def test_replies_of_several_nodes_come_in_the_order_of_the_commands() -> None:
     assert (forwarding.waiting, forwarding.waiting_bytes) == (0, 0)
 
 
-def test_an_error_among_the_replies_is_answered_in_its_place_and_counted_once() -> None:
+def test_error_reply_keeps_its_position_and_is_counted_once() -> None:
     net = Net(2)
     key = net.key_of(2)
     client = net.nodes[1].client()
@@ -51,7 +51,7 @@ def test_a_value_that_looks_like_an_error_is_a_value() -> None:
     assert net.nodes[1].server.error_replies == 0
 
 
-def test_replies_that_are_too_long_for_one_frame_are_asked_for_in_several() -> None:
+def test_replies_too_large_for_one_frame_are_fetched_in_several() -> None:
     net = Net(2)
     value = bytes(1 << 18)
     keys = [net.key_of(2, number) for number in range(FORWARD_REPLIES_BYTES // len(value) + 5)]
@@ -63,7 +63,7 @@ def test_replies_that_are_too_long_for_one_frame_are_asked_for_in_several() -> N
     assert len(net.nodes[1].wires[2].frames) > asked + 1
 
 
-def test_what_the_other_node_does_not_own_yet_is_tried_again_and_nothing_else_is() -> None:
+def test_only_commands_for_slots_not_yet_owned_are_retried() -> None:
     net = Net(3, replicas=2)
     after = net.view(1, gone=(3,), version=2)
     moves = next(
@@ -84,7 +84,7 @@ def test_what_the_other_node_does_not_own_yet_is_tried_again_and_nothing_else_is
     assert all(frame == request("INCR", moves) for frame in others)
 
 
-def test_a_run_that_finds_no_link_waits_for_one() -> None:
+def test_batch_waits_for_a_link() -> None:
     net = Net(2)
     key = net.key_of(2)
     wires, net.nodes[1].wires = net.nodes[1].wires, {}
@@ -92,7 +92,7 @@ def test_a_run_that_finds_no_link_waits_for_one() -> None:
     assert net.nodes[1].client().raw(request("SET", key, 1) + request("GET", key)) == OK + bulk(b"1")
 
 
-def test_a_run_that_its_link_does_not_take_is_sent_when_it_does(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_batch_refused_by_the_link_is_sent_later(monkeypatch: pytest.MonkeyPatch) -> None:
     net = Net(2)
     key = net.key_of(2)
 

@@ -1,4 +1,4 @@
-"""What members send that makes no sense, and what their clients ask too much of, harms nobody else."""
+"""Forwarding under invalid input and oversized requests: other clients are not affected."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ MIB = 1 << 20
 
 
 class Link:
-    """The link that commands came over."""
+    """Stub of the link on which commands arrive."""
 
     def __init__(self, longest: int) -> None:
         self.outgoing = self.departures = self
@@ -34,14 +34,14 @@ class Link:
 
 
 class OverLink(Context):
-    """Tells that a message came over a link."""
+    """Peer context with a link."""
 
     def __init__(self, longest: int = 64 * MIB) -> None:
         self.link: Any = Link(longest)
 
 
 def handled(node: Node, data: bytes, store: str = "default") -> Any:
-    """Return what becomes of a Command frame."""
+    """Handle a Command frame and return the response."""
     context: Any = Context()
     answer = node.handler.handle(context, Command(2, 0, store, data))
     if isinstance(answer, Deferred):
@@ -52,7 +52,7 @@ def handled(node: Node, data: bytes, store: str = "default") -> Any:
     return answer
 
 
-# Commands that are none
+# Invalid commands
 
 
 @pytest.mark.parametrize(
@@ -72,7 +72,7 @@ def handled(node: Node, data: bytes, store: str = "default") -> Any:
         request("hypercache.share", "keys", 1, -5, 1 << 50, "*"),
     ],
 )
-def test_commands_that_make_no_sense_change_nothing_and_the_next_ones_run(data: bytes) -> None:
+def test_invalid_commands_change_nothing_and_later_ones_run(data: bytes) -> None:
     node = Net(1).nodes[1]
     assert handled(node, request("SET", "k", "v")) == CommandReply(OK)
     assert isinstance(handled(node, data), CommandReply)
@@ -80,7 +80,7 @@ def test_commands_that_make_no_sense_change_nothing_and_the_next_ones_run(data: 
     assert node.failures == []
 
 
-def test_bytes_by_chance_harm_nobody() -> None:
+def test_random_bytes_are_harmless() -> None:
     node = Net(1).nodes[1]
     rng = random.Random(5)
     for _ in range(2000):
@@ -91,16 +91,16 @@ def test_bytes_by_chance_harm_nobody() -> None:
 
 
 @pytest.mark.parametrize("store", ["", "nope", "db99999", "x" * 255])
-def test_a_store_that_is_not_there_is_named(store: str) -> None:
+def test_unknown_store_returns_stale_ring(store: str) -> None:
     answer = handled(Net(1).nodes[1], request("GET", "k"), store)
     assert isinstance(answer, GenericError)
     assert answer.error_code == ErrorCode.STALE_RING
 
 
-# Who is no member
+# Non-members
 
 
-def test_what_a_node_refuses_that_takes_this_one_for_no_member_did_not_run() -> None:
+def test_command_refused_as_from_a_non_member_did_not_run() -> None:
     net = Net(2)
     wire = net.nodes[1].wires[2]
     wire.context = type("Stranger", (Context,), {"member": False})
@@ -116,7 +116,7 @@ def test_what_a_node_refuses_that_takes_this_one_for_no_member_did_not_run() -> 
 # Long replies
 
 
-def test_long_replies_come_in_frames_that_are_not_long_and_all_in_their_order() -> None:
+def test_large_replies_arrive_in_order_in_bounded_frames() -> None:
     net = Net(2)
     net.nodes[1].wires[2].context = OverLink()
     keys = [net.key_of(2, number) for number in range(20)]
@@ -132,14 +132,14 @@ def test_long_replies_come_in_frames_that_are_not_long_and_all_in_their_order() 
 
     net.nodes[2].handler.handle = noted  # type: ignore[method-assign]
     client = net.nodes[1].client()
-    # Whatever is written behind a read of the same key must not be seen by it.
+    # A read must not see a later write of the same key.
     sent = b"".join(request("GET", key) + request("SET", key, "short") for key in keys)
     assert client.raw(sent) == b"".join(bulk(key.ljust(MIB)) + OK for key in keys)
     assert len(sizes) > 1
     assert max(sizes) < FORWARD_REPLIES_BYTES + 2 * MIB
 
 
-def test_a_reply_that_the_link_does_not_carry_is_an_error_and_others_are_not() -> None:
+def test_only_the_reply_over_the_link_limit_is_an_error() -> None:
     net = Net(2)
     net.nodes[1].wires[2].context = OverLink(MIB)
     long, short = net.key_of(2), net.key_of(2, 1)
@@ -151,7 +151,7 @@ def test_a_reply_that_the_link_does_not_carry_is_an_error_and_others_are_not() -
 
 
 @pytest.mark.parametrize("longest", [MIB, 4 * MIB, pytest.param(64 * MIB, marks=pytest.mark.trial)])
-def test_replies_that_fit_a_frame_one_by_one_all_come_however_many_are_asked_for_at_once(longest: int) -> None:
+def test_any_number_of_replies_arrive_if_each_fits_a_frame(longest: int) -> None:
     net = Net(2)
     net.nodes[1].wires[2].context = OverLink(longest)
     keys = [net.key_of(2, number) for number in range(60)]
@@ -163,7 +163,7 @@ def test_replies_that_fit_a_frame_one_by_one_all_come_however_many_are_asked_for
     assert client.raw(sent) == expected
 
 
-def test_commands_wait_for_room_on_the_link_and_run_in_their_order() -> None:
+def test_commands_wait_for_a_writable_link_and_run_in_order() -> None:
     net = Net(2)
     wire = net.nodes[1].wires[2]
     wire.context = OverLink()
@@ -183,7 +183,7 @@ def test_commands_wait_for_room_on_the_link_and_run_in_their_order() -> None:
     assert (first.replies(), second.replies()) == (integer(1), integer(2))
 
 
-def test_one_turn_runs_no_more_than_a_link_takes_the_replies_of() -> None:
+def test_commands_per_iteration_are_limited_by_the_links_output() -> None:
     net = Net(2)
     wire = net.nodes[1].wires[2]
     wire.context = OverLink()
@@ -197,7 +197,7 @@ def test_one_turn_runs_no_more_than_a_link_takes_the_replies_of() -> None:
     assert running == [True] * most + [False] * (8 - most)
 
 
-def test_nothing_overtakes_a_command_that_may_travel_in_parts() -> None:
+def test_nothing_overtakes_a_fragmented_command() -> None:
     net = Net(2)
     wire = net.nodes[1].wires[2]
     key = net.key_of(2)
@@ -207,14 +207,14 @@ def test_nothing_overtakes_a_command_that_may_travel_in_parts() -> None:
     net.clock.pump([0.001] * 10)
     length = FORWARD_BATCH_BYTES + 1
     assert client.replies() == OK + integer(length) + integer(length)
-    # Nor is anything left out where it cannot be sent.
+    # Every command also gets a reply if the request is lost.
     wire.fault = "lost"
     client.send(request("SET", key, bytes(FORWARD_BATCH_BYTES)) + request("APPEND", key, "x"))
     net.clock.pump([0.1] * 200)
     assert client.replies().count(b"-UNKNOWN ") == 2
 
 
-def test_what_waits_for_room_on_a_link_that_is_lost_never_runs() -> None:
+def test_command_waiting_on_a_lost_link_never_runs() -> None:
     net = Net(2)
     wire = net.nodes[1].wires[2]
     wire.context = OverLink()
@@ -229,7 +229,7 @@ def test_what_waits_for_room_on_a_link_that_is_lost_never_runs() -> None:
     assert not net.nodes[2].store.contains(key)
 
 
-def test_a_long_command_finds_room_beside_others_and_leaves_them_theirs(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_large_commands_have_a_separate_budget(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(forwarding, "FORWARD_MAX_BYTES", 2 * FORWARD_BATCH_BYTES)
     monkeypatch.setattr(forwarding, "FORWARD_LONG_MAX_BYTES", 8 * FORWARD_BATCH_BYTES, raising=False)
     net = Net(2)
@@ -242,7 +242,7 @@ def test_a_long_command_finds_room_beside_others_and_leaves_them_theirs(monkeypa
     clients[4].send(request("SET", other, "w"))
     net.clock.pump([0.001] * 20)
     replies = [client.replies() for client in clients]
-    # The third long one is one too many.
+    # The third large command exceeds the budget.
     assert replies[:3] + replies[4:] == [OK] * 4
     assert replies[3].startswith(b"-BUSY ")
     assert net.nodes[1].router.forwarding.waiting_bytes == 0

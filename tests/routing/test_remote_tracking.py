@@ -1,4 +1,4 @@
-"""Clients that track keys hear of changes at whichever node the key is."""
+"""Client-side caching across nodes: invalidations for keys on other nodes."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 
 class Link:
-    """The way from one node to another, for what nobody has asked for."""
+    """One-way link for messages that have no response."""
 
     capabilities = Capability.TYPES
     usable = writable = True
@@ -40,7 +40,7 @@ class Link:
 
 
 class Told:
-    """Nodes that tell each other's clients; each has the parts that `hypercache.roles.wiring.sharding` gives it."""
+    """Two nodes that exchange invalidations, wired as in `hypercache.roles.wiring.sharding`."""
 
     def __init__(self) -> None:
         self.net = Net(2)
@@ -53,7 +53,7 @@ class Told:
         for (sender, receiver), link in self.links.items():
             context = Context()
             context.link = link  # type: ignore[assignment]
-            # What the receiver is sent commands over goes back over this one.
+            # Invalidations for the receiver's forwarded commands return over this link.
             self.net.nodes[receiver].wires[sender].context = context
             self.elsewhere[sender].link_up(link)  # type: ignore[arg-type]
 
@@ -81,7 +81,7 @@ class Told:
         return take
 
     def client(self, node: int, *options: str) -> tuple[Client, Callable[[], bytes]]:
-        """Return a new client of a node that tracks keys, and what returns what it was told since the last call."""
+        """Return a tracking client, and a function that returns its push messages since the last call."""
         client = self.net.nodes[node].client()
         client.session.resp = 3
         pushed: list[bytes] = []
@@ -107,7 +107,7 @@ def invalid(key: bytes) -> bytes:
 
 @pytest.mark.parametrize("options", [("ON",), ("ON", "BCAST", "PREFIX", "key")])
 @pytest.mark.parametrize("writer_at", [1, 2])
-def test_a_client_hears_of_a_key_that_lives_at_another_node(options: tuple[str, ...], writer_at: int) -> None:
+def test_client_gets_invalidations_for_a_remote_key(options: tuple[str, ...], writer_at: int) -> None:
     cluster = Told()
     key = cluster.net.key_of(2)
     client, told = cluster.client(1, *options)
@@ -117,7 +117,7 @@ def test_a_client_hears_of_a_key_that_lives_at_another_node(options: tuple[str, 
     assert writer.run("SET", key, "new") == OK
     assert told() == invalid(key)
     assert client.run("GET", key) == bulk(b"new")
-    # What expires is told, too: nobody else knows when.
+    # Expiry is also reported, because only the primary knows when it happens.
     assert writer.run("PEXPIRE", key, 500) == b":1\r\n"
     assert told() == invalid(key)
     client.run("GET", key)
@@ -127,7 +127,7 @@ def test_a_client_hears_of_a_key_that_lives_at_another_node(options: tuple[str, 
     assert told() == invalid(key)
 
 
-def test_a_change_that_overtakes_the_reply_is_told_behind_it() -> None:
+def test_invalidation_that_overtakes_the_reply_is_delivered_after_it() -> None:
     cluster = Told()
     key = cluster.net.key_of(2)
     client, told = cluster.client(1, "ON")
@@ -142,7 +142,7 @@ def test_a_change_that_overtakes_the_reply_is_told_behind_it() -> None:
     assert pushed == [NIL3 + invalid(key)]
 
 
-def test_clients_forget_everything_when_a_node_is_lost_or_slots_have_another_primary() -> None:
+def test_link_loss_or_primary_change_invalidates_everything() -> None:
     everything = b">2\r\n" + bulk(b"invalidate") + NIL3
     cluster = Told()
     client, told = cluster.client(1, "ON")
@@ -157,7 +157,7 @@ def test_clients_forget_everything_when_a_node_is_lost_or_slots_have_another_pri
 
 
 @pytest.mark.parametrize("mode", [(), ("BCAST",)])
-def test_noloop_leaves_out_what_the_client_itself_has_changed_at_another_node(mode: tuple[str, ...]) -> None:
+def test_noloop_suppresses_the_clients_own_remote_writes(mode: tuple[str, ...]) -> None:
     cluster = Told()
     key = cluster.net.key_of(2)
     client, told = cluster.client(1, "ON", "NOLOOP", *mode)
@@ -172,7 +172,7 @@ def test_noloop_leaves_out_what_the_client_itself_has_changed_at_another_node(mo
         assert told() == b""
         assert told_beside() == invalid(key)
         assert told_there() == invalid(key)
-    # What others have done just before is told, and what they do afterwards.
+    # Other clients' writes just before and after are still reported.
     client.run("GET", key)
     other.run("SET", key, "5")
     assert client.run("INCR", key) == b":6\r\n"

@@ -1,4 +1,4 @@
-"""Compiled code and stores whose replies wait: guards and logs hear of the commands of all connections when a round is over."""
+"""Compiled core with reply barriers and Raft logs: commands of all connections are submitted after each poll batch."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ pytestmark = pytest.mark.skipif(not COMPILED, reason=REASON or "it is there")
 
 
 class Guard:
-    """Holds replies, or does not, and notes how many keys the store had when it was asked."""
+    """Reply barrier stub that optionally holds replies and records the store size at each call."""
 
     def __init__(self, store: Any) -> None:
         self.store, store.guard = store, self
@@ -37,7 +37,7 @@ class Guard:
 
 
 class Log:
-    """Takes writes and reads, and answers when a test says so."""
+    """Log stub that records writes and reads; the test completes them."""
 
     def __init__(self, store: Any) -> None:
         store.log = self
@@ -70,7 +70,7 @@ def three() -> Iterator[Doorway]:
     made.close()
 
 
-def test_a_guard_is_asked_when_all_clients_of_a_round_have_run_and_each_waits_for_its_own_answer(doorway: Doorway) -> None:
+def test_barrier_is_called_after_the_poll_batch_and_releases_each_client_separately(doorway: Doorway) -> None:
     guard = Guard(doorway.node.store)
     callers = [doorway.call() for _ in range(3)]
     keys = [doorway.net.key_of(1, place) for place in range(3)]
@@ -87,7 +87,7 @@ def test_a_guard_is_asked_when_all_clients_of_a_round_have_run_and_each_waits_fo
     assert not any(caller.handed_back for caller in callers)
 
 
-def test_replies_that_a_guard_does_not_hold_keep_their_order_with_all_others(doorway: Doorway) -> None:
+def test_replies_not_held_by_the_barrier_keep_their_order(doorway: Doorway) -> None:
     Guard(doorway.node.store).holds = False
     key = doorway.net.key_of(1, 0)
     sent = request("ECHO", "first") + request("INCR", key) * 300 + request("ECHO", "then") + request("INCR", key) * 300
@@ -95,7 +95,7 @@ def test_replies_that_a_guard_does_not_hold_keep_their_order_with_all_others(doo
     assert doorway.node.client().raw(sent) == expected
 
 
-def test_a_guard_s_error_is_for_the_commands_that_ran_here_alone(three: Doorway) -> None:
+def test_barrier_error_affects_only_local_commands(three: Doorway) -> None:
     guard, caller = Guard(three.node.store), three.call()
     caller.send(b"".join(request("SET", three.net.key_of(node, 0), 1) for node in (2, 1, 3)))
     three.turn()
@@ -105,7 +105,7 @@ def test_a_guard_s_error_is_for_the_commands_that_ran_here_alone(three: Doorway)
 
 
 @pytest.mark.parametrize(("command", "line"), [("INCR", b"-UNKNOWN another node"), ("GET", b"-TRYAGAIN another node")])
-def test_nothing_is_confirmed_of_a_slot_that_was_given_up_before_the_round_was_over(
+def test_slot_lost_during_the_poll_batch_is_not_acknowledged(
     three: Doorway, monkeypatch: pytest.MonkeyPatch, command: str, line: bytes
 ) -> None:
     Guard(three.node.store).holds = False
@@ -122,7 +122,7 @@ def test_nothing_is_confirmed_of_a_slot_that_was_given_up_before_the_round_was_o
     assert caller.received().startswith(line)
 
 
-def test_a_guard_s_bug_leaves_no_client_without_a_reply(doorway: Doorway) -> None:
+def test_barrier_exception_leaves_no_client_without_a_reply(doorway: Doorway) -> None:
     Guard(doorway.node.store).hold = None
     callers = [doorway.call(), doorway.call()]
     for caller in callers:
@@ -133,7 +133,7 @@ def test_a_guard_s_bug_leaves_no_client_without_a_reply(doorway: Doorway) -> Non
 
 
 @pytest.mark.parametrize("in_transaction", [False, True])
-def test_a_guard_hears_of_a_command_before_a_script_of_the_same_round_begins(doorway: Doorway, in_transaction: bool) -> None:
+def test_barrier_sees_a_command_before_a_script_of_the_same_poll_batch_starts(doorway: Doorway, in_transaction: bool) -> None:
     doorway.node.server.scheduler.clock = doorway.net.clock
     guard, key = Guard(doorway.node.keyspace.by_index(1)), doorway.net.key_of(1, 0)
     first, second = doorway.call(), doorway.call()
@@ -148,7 +148,7 @@ def test_a_guard_hears_of_a_command_before_a_script_of_the_same_round_begins(doo
     assert (seen, len(doorway.node.store), first.received()) == ([0], 1, OK + b"$-1\r\n")
 
 
-def test_long_strings_are_handed_on_in_their_places_without_a_copy(three: Doorway) -> None:
+def test_large_strings_keep_their_position_and_are_not_copied(three: Doorway) -> None:
     Guard(three.node.store).holds = False
     own, other, value = three.net.key_of(1, 0), three.net.key_of(2, 0), bytes(300_000)
     three.node.store.put(own, value)
@@ -160,7 +160,7 @@ def test_long_strings_are_handed_on_in_their_places_without_a_copy(three: Doorwa
     assert three.node.client().raw(sent) == bulk(value) + integer(1) + bulk(value) + integer(2)
 
 
-def test_a_key_that_has_expired_is_deleted_by_a_write_where_keys_do_not_expire_alone(doorway: Doorway) -> None:
+def test_expired_key_is_deleted_as_a_write_if_expiry_must_be_replicated(doorway: Doorway) -> None:
     store, key = doorway.node.store, doorway.net.key_of(1, 0)
     Guard(store).holds = False
     store.expires_alone, store.alone = False, True
@@ -170,7 +170,7 @@ def test_a_key_that_has_expired_is_deleted_by_a_write_where_keys_do_not_expire_a
     assert list(store.dirty) == [key]
 
 
-def test_a_log_takes_all_writes_of_a_read_at_once_and_none_runs_here(doorway: Doorway) -> None:
+def test_all_writes_of_a_read_go_to_the_log_together_and_none_runs_locally(doorway: Doorway) -> None:
     log, caller = Log(doorway.node.store), doorway.call()
     caller.send(b"".join(request("INCR", number) for number in range(300)))
     doorway.turn()
@@ -183,7 +183,7 @@ def test_a_log_takes_all_writes_of_a_read_at_once_and_none_runs_here(doorway: Do
 
 
 @pytest.mark.parametrize("outcome", ["replies", "error"])
-def test_a_log_takes_the_writes_of_a_round_together_and_each_client_gets_its_own_replies(doorway: Doorway, outcome: str) -> None:
+def test_writes_of_a_poll_batch_are_submitted_together_and_each_client_gets_its_replies(doorway: Doorway, outcome: str) -> None:
     log, callers = Log(doorway.node.store), [doorway.call() for _ in range(3)]
     for count, caller in enumerate(callers, 1):
         caller.send(request("INCR", count) * count)
@@ -196,7 +196,7 @@ def test_a_log_takes_the_writes_of_a_round_together_and_each_client_gets_its_own
 
 
 @pytest.mark.parametrize("difference", ["store", "protocol", "size"])
-def test_writes_that_differ_in_more_than_their_clients_stay_apart(doorway: Doorway, difference: str) -> None:
+def test_writes_are_split_by_store_protocol_and_size(doorway: Doorway, difference: str) -> None:
     logs, callers = [Log(doorway.node.keyspace.by_index(index)) for index in (0, 1)], [doorway.call() for _ in range(3)]
     if difference != "size":
         callers[1].send(request("SELECT", 1) if difference == "store" else request("HELLO", 3))
@@ -208,7 +208,7 @@ def test_writes_that_differ_in_more_than_their_clients_stay_apart(doorway: Doorw
     assert logs[1].runs == ([1] if difference == "store" else [])
 
 
-def test_a_client_that_goes_on_while_others_are_handed_in_is_handed_in_too(doorway: Doorway) -> None:
+def test_client_resumed_during_submission_is_also_submitted(doorway: Doorway) -> None:
     log, first, second = Log(doorway.node.store), doorway.call(), doorway.call()
     for key in ("a", "behind a"):
         first.send(request("SET", key, 1))
@@ -226,7 +226,7 @@ def test_a_client_that_goes_on_while_others_are_handed_in_is_handed_in_too(doorw
     assert [requests[0][1] for requests, _ in log.writes] == [b"b", b"behind a"]
 
 
-def test_a_log_that_has_admitted_a_set_is_asked_again_in_the_next_round(doorway: Doorway) -> None:
+def test_log_admission_is_checked_again_in_each_poll_batch(doorway: Doorway) -> None:
     log, first, second = Log(doorway.node.store), doorway.call(), doorway.call()
     first.send(request("SET", "a", 1))
     doorway.turn()
@@ -236,7 +236,7 @@ def test_a_log_that_has_admitted_a_set_is_asked_again_in_the_next_round(doorway:
     assert (len(log.writes), second.received()) == (1, error("ERR no more"))
 
 
-def test_what_a_log_refuses_is_refused_in_its_place(doorway: Doorway) -> None:
+def test_log_refusal_keeps_its_position(doorway: Doorway) -> None:
     log, caller = Log(doorway.node.store), doorway.call()
     caller.send(request("SET", "a", 1) + request("APPEND", "a", 1) + request("SET", "b", 1))
     for key in (b"a", b"b"):
@@ -247,7 +247,7 @@ def test_what_a_log_refuses_is_refused_in_its_place(doorway: Doorway) -> None:
     assert caller.received() == OK + error("ERR refused") + OK
 
 
-def test_a_read_sees_what_the_log_has_applied_until_it_lets_it_run(doorway: Doorway) -> None:
+def test_read_sees_entries_applied_before_its_read_barrier(doorway: Doorway) -> None:
     log, caller = Log(doorway.node.store), doorway.call()
     caller.send(request("GET", "a") + request("LLEN", "a"))
     doorway.turn()
@@ -270,7 +270,7 @@ def test_a_store_that_was_dropped_while_a_read_waited_is_not_read(doorway: Doorw
     assert caller.received().startswith(b"-ERR no such store")
 
 
-def test_long_replies_to_reads_go_out_before_more_are_made(doorway: Doorway) -> None:
+def test_large_read_replies_are_sent_before_more_are_built(doorway: Doorway) -> None:
     log, client = Log(doorway.node.store), doorway.node.client()
     value = bytes(REPLIES_PER_READ_MAX_BYTES // 2)
     doorway.node.store.put(b"a", value)

@@ -1,4 +1,4 @@
-"""Commands run where their keys are, whichever node is asked."""
+"""Command routing: a command runs at its keys' primary, whichever node receives it."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tests.resp.exchange import request
 from tests.routing.routes import LATENCY_SECONDS, Net
 
 
-def test_a_key_is_written_and_read_at_its_primary_whichever_node_is_asked() -> None:
+def test_key_is_written_and_read_at_its_primary_through_any_node() -> None:
     net = Net(3)
     for node in net.nodes:
         key = net.key_of(node)
@@ -28,7 +28,7 @@ def test_a_key_is_written_and_read_at_its_primary_whichever_node_is_asked() -> N
         assert [other.store.contains(key) for other in net.nodes.values()] == [other == node for other in net.nodes]
 
 
-def test_what_is_pipelined_in_one_read_leaves_as_one_frame_a_node_and_is_answered_in_order() -> None:
+def test_pipeline_is_forwarded_as_one_frame_per_node_and_answered_in_order() -> None:
     net = Net(3)
     keys = [net.key_of(node, number) for number in range(4) for node in (1, 2, 3)]
     client = net.nodes[1].client()
@@ -48,7 +48,7 @@ def test_commands_on_one_key_run_in_the_order_in_which_they_were_sent() -> None:
     assert client.raw(sent) == (OK + integer(2) + integer(2) + bulk(b"2x") + b"-ERR value is not an integer or out of range\r\n")
 
 
-def test_commands_that_touch_the_connection_keep_their_place_among_forwarded_ones() -> None:
+def test_connection_commands_keep_their_order_among_forwarded_ones() -> None:
     net = Net(2)
     key = net.key_of(2)
     client = net.nodes[1].client()
@@ -70,7 +70,7 @@ def test_commands_on_several_keys_are_split_and_joined(asked: int) -> None:
 
 
 @pytest.mark.skipif(not COMPILED, reason=REASON or "it is there")
-def test_commands_on_several_keys_of_one_slot_run_in_the_compiled_core_of_the_node_that_has_them(
+def test_single_slot_multi_key_commands_run_in_the_primarys_compiled_core(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     net = Net(3)
@@ -98,7 +98,7 @@ def test_commands_on_several_keys_of_one_slot_run_in_the_compiled_core_of_the_no
 
 
 @pytest.mark.parametrize("asked", [1, 2, 3])
-def test_a_split_command_that_lacks_an_argument_is_refused_whole(asked: int) -> None:
+def test_split_command_with_a_missing_argument_is_refused_entirely(asked: int) -> None:
     net = Net(3)
     keys = [net.key_of(node) for node in (1, 2, 3)]
     client = net.nodes[asked].client()
@@ -116,13 +116,13 @@ def test_other_commands_on_several_slots_are_refused() -> None:
     assert client.run("MSETNX", "{a}1", "a", "{a}2", "b") == integer(1)
 
 
-def test_a_node_by_itself_takes_commands_on_several_slots_as_redis_does() -> None:
+def test_standalone_node_accepts_cross_slot_commands() -> None:
     client = Net(1).nodes[1].client()
     client.run("SET", "a", "1")
     assert client.run("RENAME", "a", "b") == OK
 
 
-def test_commands_for_the_whole_store_are_put_together_from_all_shares() -> None:
+def test_keyspace_commands_combine_the_results_of_all_nodes() -> None:
     net = Net(3)
     client = net.nodes[2].client()
     keys = {b"key:%d" % number for number in range(200)}
@@ -133,13 +133,13 @@ def test_commands_for_the_whole_store_are_put_together_from_all_shares() -> None
     assert client.run("RANDOMKEY") in set(map(bulk, keys))
 
 
-def test_a_node_that_suspects_another_one_lists_no_part_of_the_keys_for_all() -> None:
+def test_node_that_suspects_a_peer_returns_no_partial_key_listing() -> None:
     net = Net(3, replicas=2)
     client = net.nodes[1].client()
     keys = [net.key_of(node, number) for number in range(9) for node in (1, 2, 3)]
     assert client.raw(b"".join(request("SET", key, "x") for key in keys)) == OK * 27
     for node in net.nodes.values():
-        # Copies are not modelled.
+        # Replication is not simulated.
         for key in keys:
             node.store.put(key, b"x")
     doubter = net.nodes[1]
@@ -153,7 +153,7 @@ def test_a_node_that_suspects_another_one_lists_no_part_of_the_keys_for_all() ->
     assert client.run("DBSIZE") == integer(27)
 
 
-def test_no_node_lists_many_keys_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_keys_is_fetched_from_each_node_in_small_batches(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(keyspace, "SHARE_KEYS_COUNT", 20)
     counts = []
 
@@ -174,7 +174,7 @@ def test_no_node_lists_many_keys_at_once(monkeypatch: pytest.MonkeyPatch) -> Non
     assert max(counts) < 100
 
 
-def test_a_replica_does_not_count_what_its_primary_counts() -> None:
+def test_replica_copies_are_not_counted() -> None:
     net = Net(3, replicas=3)
     for node in net.nodes.values():
         for number in range(50):
@@ -185,7 +185,7 @@ def test_a_replica_does_not_count_what_its_primary_counts() -> None:
 
 @pytest.mark.parametrize("nodes", [1, 2])
 @pytest.mark.parametrize(("level", "left"), [("async", set()), ("quorum", {b"k"})])
-def test_all_stores_are_emptied_those_too_whose_definition_is_yet_to_come(level: str, left: set[bytes], nodes: int) -> None:
+def test_flushall_also_empties_async_stores_that_are_not_yet_defined(level: str, left: set[bytes], nodes: int) -> None:
     node = Net(nodes).nodes[1]
     node.keyspace.begin_loading(None)
     aside = node.keyspace.fill("books")
@@ -199,7 +199,7 @@ def test_all_stores_are_emptied_those_too_whose_definition_is_yet_to_come(level:
     assert set(aside.keys()) == {*left, b"new"}
 
 
-def test_a_scan_returns_every_key_once_though_the_ring_changes_on_its_way() -> None:
+def test_scan_returns_every_key_once_across_ring_changes() -> None:
     net = Net(3, replicas=3)
     keys = [b"key:%d" % number for number in range(500)]
     for node in net.nodes.values():
@@ -223,7 +223,7 @@ def test_a_scan_returns_every_key_once_though_the_ring_changes_on_its_way() -> N
 
 @pytest.mark.parametrize("options", [(), ("MATCH", "key:1*"), ("TYPE", "string")], ids=str)
 @pytest.mark.parametrize("count", [0, 20, 2000])
-def test_a_scan_asks_as_often_as_there_are_keys_for(count: int, options: tuple[str, ...]) -> None:
+def test_scan_call_count_is_proportional_to_the_key_count(count: int, options: tuple[str, ...]) -> None:
     net = Net(3)
     client = net.nodes[1].client()
     for number in range(count):
@@ -237,7 +237,7 @@ def test_a_scan_asks_as_often_as_there_are_keys_for(count: int, options: tuple[s
     assert count / 200 < times <= 1 + count / 50
 
 
-def test_nodes_that_go_by_different_rings_do_not_count_a_slot_twice() -> None:
+def test_nodes_with_different_rings_do_not_count_a_slot_twice() -> None:
     net = Net(2, replicas=2)
     for node in net.nodes.values():
         for number in range(100):
@@ -251,7 +251,7 @@ def test_nodes_that_go_by_different_rings_do_not_count_a_slot_twice() -> None:
     assert client.raw(b"") == integer(100)
 
 
-def test_after_a_flush_nothing_is_left_anywhere_and_what_is_written_next_stays() -> None:
+def test_flush_empties_all_nodes_and_later_writes_survive() -> None:
     net = Net(3, replicas=2)
     for number, node in net.nodes.items():
         # The clock of node 3 is ten seconds ahead.
@@ -270,10 +270,10 @@ def test_after_a_flush_nothing_is_left_anywhere_and_what_is_written_next_stays()
     assert [client.run("GET", key) for key in keys] == [bulk(b"new")] * 3
 
 
-def test_what_a_node_no_longer_holds_is_sent_to_who_does() -> None:
+def test_command_is_retried_at_the_new_primary() -> None:
     net = Net(3, replicas=3)
     key = net.key_of(2)
-    # Node 1 has not heard yet that node 3 acts for node 2.
+    # Node 1 does not know yet that node 2 has been replaced.
     net.change(gone={2}, version=2, nodes=[2, 3])
     client = net.nodes[1].client()
     client.send(request("SET", key, "x"))
@@ -286,10 +286,10 @@ def test_what_a_node_no_longer_holds_is_sent_to_who_does() -> None:
     assert net.nodes[2].store.get(key) is None
 
 
-def test_nothing_overtakes_a_long_command_that_is_tried_again() -> None:
+def test_nothing_overtakes_a_retried_large_command() -> None:
     net = Net(3, replicas=3)
     key = net.key_of(2)
-    # Node 2 does not know yet that it acts for the key; it hears of that while the first command is on its way back.
+    # Node 2 does not yet consider itself the primary; it learns that while its refusal of the first command is in flight.
     net.change(gone={2}, version=2, nodes=[2])
     client = net.nodes[1].client()
     client.send(request("SET", key, bytes(FORWARD_BATCH_BYTES)) + request("APPEND", key, "x") + request("STRLEN", key))
@@ -300,7 +300,7 @@ def test_nothing_overtakes_a_long_command_that_is_tried_again() -> None:
     assert client.raw(b"") == OK + integer(length) * 2
 
 
-def test_a_write_whose_answer_is_lost_is_not_sent_again_and_the_client_is_told() -> None:
+def test_write_with_a_lost_response_is_not_retried_and_returns_unknown() -> None:
     net = Net(2)
     key = net.key_of(2)
     client = net.nodes[1].client()
@@ -310,7 +310,7 @@ def test_a_write_whose_answer_is_lost_is_not_sent_again_and_the_client_is_told()
     assert net.nodes[2].store.get(key) == b"6"
 
 
-def test_a_read_whose_answer_is_lost_is_sent_again() -> None:
+def test_read_with_a_lost_response_is_retried() -> None:
     net = Net(2)
     key = net.key_of(2)
     client = net.nodes[1].client()
@@ -323,7 +323,7 @@ def test_a_read_whose_answer_is_lost_is_sent_again() -> None:
     assert client.raw(b"") == bulk(b"5")
 
 
-def test_a_node_that_cannot_be_reached_is_waited_for_and_then_given_up() -> None:
+def test_unreachable_node_returns_clusterdown_after_the_timeout() -> None:
     net = Net(2)
     key = net.key_of(2)
     wire = net.nodes[1].wires.pop(2)
@@ -337,11 +337,11 @@ def test_a_node_that_cannot_be_reached_is_waited_for_and_then_given_up() -> None
     before = net.clock.seconds()
     assert client.run("SET", key, "y").startswith(b"-CLUSTERDOWN ")
     assert net.clock.seconds() - before <= FORWARD_TIMEOUT_SECONDS
-    # What this node holds itself is served all the while.
+    # Local keys are still served.
     assert client.run("SET", net.key_of(1), "y") == OK
 
 
-def test_a_slot_whose_replicas_are_all_gone_is_down_and_no_other() -> None:
+def test_only_slots_without_a_live_replica_are_down() -> None:
     net = Net(3)
     net.change(gone={3}, version=2)
     client = net.nodes[1].client()
@@ -351,7 +351,7 @@ def test_a_slot_whose_replicas_are_all_gone_is_down_and_no_other() -> None:
     assert client.run("SET", net.key_of(2), "x") == OK
 
 
-def test_redirected_clients_are_told_where_to_go() -> None:
+def test_redirect_mode_returns_moved() -> None:
     net = Net(2, redirect=True)
     client = net.nodes[1].client()
     key = net.key_of(2)
@@ -361,7 +361,7 @@ def test_redirected_clients_are_told_where_to_go() -> None:
     assert net.nodes[1].wires[2].frames == []
 
 
-def test_clients_are_not_redirected_to_who_would_send_them_back() -> None:
+def test_no_redirect_to_a_node_that_would_redirect_back() -> None:
     net = Net(3, replicas=2, redirect=True)
     client = net.nodes[1].client()
     key = net.key_of(1)
@@ -376,10 +376,10 @@ def test_clients_are_not_redirected_to_who_would_send_them_back() -> None:
 
 
 class WholeSource:
-    """Where missing keys come from, of a store that lacks none."""
+    """Source stub for a store with no missing keys."""
 
     def prepare(self, *_: object) -> bool:
-        """Say that nothing has to be waited for."""
+        """Report that no load is needed."""
         return False
 
 
@@ -407,12 +407,12 @@ def test_large_values_pass_and_binary_keys_are_kept() -> None:
     assert client.run("GET", key) == bulk(value)
 
 
-def test_no_client_can_call_what_nodes_ask_each_other() -> None:
+def test_clients_cannot_call_internal_commands() -> None:
     client = Net(1).nodes[1].client()
     assert client.run("HYPERCACHE.SHARE", "FLUSH", "all", 1 << 120).startswith(b"-ERR unknown command")
 
 
-def test_memory_is_that_of_the_node_that_holds_the_key() -> None:
+def test_maxmemory_of_the_keys_primary_applies() -> None:
     net = Net(2)
     client = net.nodes[1].client()
     net.nodes[2].store.put(b"held", b"v")
@@ -421,7 +421,7 @@ def test_memory_is_that_of_the_node_that_holds_the_key() -> None:
     assert client.run("SET", net.key_of(1), "x") == OK
 
 
-def test_a_node_that_has_not_heard_of_the_ring_yet_waits_for_it() -> None:
+def test_node_without_a_ring_waits_for_it() -> None:
     net = Net(2)
     net.change(gone={1, 2}, version=0)
     client = net.nodes[1].client()
@@ -438,7 +438,7 @@ def test_a_node_that_has_not_heard_of_the_ring_yet_waits_for_it() -> None:
     assert client.run("FLUSHALL").startswith(b"-CLUSTERDOWN ")
 
 
-def test_a_command_is_sampled_where_its_client_is_and_not_again_where_it_runs() -> None:
+def test_command_is_sampled_only_at_the_clients_node() -> None:
     net = Net(2)
     tracer = net.nodes[2].server.tracer = RecordingTracer(1)
     key = net.key_of(2)

@@ -1,4 +1,4 @@
-"""Writes that wait for room at the node that runs them: the client at another node waits with them, and its order is kept."""
+"""Forwarded writes under backpressure: the remote client waits too, and its command order is preserved."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 
 class Sluice:
-    """Admits so many writes and no more; it holds no replies."""
+    """Backpressure stub that admits `open` more writes and holds no replies."""
 
     def __init__(self, clock: Any, timeout: float = 1000.0) -> None:
         self.open = 0
@@ -49,12 +49,12 @@ def sluice_at(net: Net, timeout: float = 1000.0) -> Sluice:
     return sluice
 
 
-def test_a_client_at_another_node_waits_for_longer_than_one_request_may_take() -> None:
+def test_remote_client_waits_longer_than_the_forward_timeout() -> None:
     net = Net(2)
     key = net.key_of(2)
     sluice = sluice_at(net)
     client = net.nodes[1].client()
-    # The reads see what was written before them, and nothing else.
+    # Each read sees exactly the writes before it.
     client.send(b"".join(request("SET", key, number) + request("GET", key) for number in range(5)))
     for _ in range(5):
         net.clock.pump([0.01] * int(2 * FORWARD_TIMEOUT_SECONDS * 100))
@@ -63,7 +63,7 @@ def test_a_client_at_another_node_waits_for_longer_than_one_request_may_take() -
     assert client.raw(b"") == b"".join(OK + bulk(b"%d" % number) for number in range(5))
 
 
-def test_a_client_at_another_node_hears_why_its_write_is_refused() -> None:
+def test_remote_client_gets_the_reason_for_a_refused_write() -> None:
     net = Net(2)
     sluice_at(net, timeout=12.0)
     client = net.nodes[1].client()
@@ -73,26 +73,26 @@ def test_a_client_at_another_node_hears_why_its_write_is_refused() -> None:
     assert 12 <= net.clock.seconds() - before < 15
 
 
-def test_a_write_is_not_sent_again_for_ever_where_there_is_never_room() -> None:
+def test_blocked_write_is_not_retried_forever() -> None:
     net = Net(2)
     sluice = sluice_at(net)
     client = net.nodes[1].client()
     client.send(request("SET", net.key_of(2), "v"))
     for _ in range(2 * FORWARD_WAITS_MAX_COUNT):
         net.clock.pump([0.1] * 10)
-        # Others get what room there is.
+        # Other writes use up any free capacity.
         sluice.room.look()
     assert client.replies().startswith(b"-OOM node 2 ")
 
 
-def test_nothing_overtakes_a_long_command_that_waits_for_room() -> None:
+def test_nothing_overtakes_a_blocked_large_command() -> None:
     net = Net(2)
     key = net.key_of(2)
     sluice = sluice_at(net)
     client = net.nodes[1].client()
     half = bytes(FORWARD_BATCH_BYTES // 2)
     client.send(request("SET", key, half * 2) + b"".join(request("APPEND", key, half) + request("STRLEN", key) for _ in range(3)))
-    # Room for one at a time, whichever comes first.
+    # Admit one write at a time, whichever arrives first.
     replies = b""
     for _ in range(4):
         net.clock.pump([0.01] * int(FORWARD_TIMEOUT_SECONDS * 100))
@@ -103,13 +103,13 @@ def test_nothing_overtakes_a_long_command_that_waits_for_room() -> None:
 
 
 class Everything:
-    """A source that has nothing to add to what is here."""
+    """Source stub that never loads anything."""
 
     def prepare(self, *arguments: object) -> bool:
         return False
 
 
-def test_nothing_overtakes_a_command_whose_slot_went_and_came_back_while_others_waited() -> None:
+def test_nothing_overtakes_a_blocked_command_whose_slot_moved_away_and_back() -> None:
     net = Net(2, replicas=2)
     node = net.nodes[2]
     sluice = sluice_at(net)
@@ -128,7 +128,7 @@ def test_nothing_overtakes_a_command_whose_slot_went_and_came_back_while_others_
 
 
 class Handover:
-    """Says which slots have yet to come."""
+    """Handover stub that marks slots as not yet received."""
 
     def __init__(self, *keys: bytes) -> None:
         self.waiting: bytearray | None = bytearray(SLOTS)

@@ -1,4 +1,4 @@
-"""Nodes whose scripts take long by the clock, though they do not."""
+"""Test nodes with a clock that makes short scripts appear slow."""
 
 from __future__ import annotations
 
@@ -12,18 +12,18 @@ if TYPE_CHECKING:
     from tests.routing.routes import Client, Node
 
 STEP_SECONDS = 0.01
-"""So much later it is each time that somebody asks: a script does so every few thousand instructions."""
+"""The clock advances this much on each read; a script reads it every few thousand instructions."""
 
 TURN_SECONDS = 0.001
 
 LONG = "for i = 1, 300000 do end "
-"""What takes a few slices of time."""
+"""Lua code that takes a few time slices."""
 
 ENDLESS = "while true do end"
 
 
 class Busy:
-    """A clock that goes on while a script runs."""
+    """Clock that advances while a script runs."""
 
     def __init__(self, clock: Any) -> None:
         self._clock = clock
@@ -34,12 +34,12 @@ class Busy:
         return float(self._clock.seconds()) + self._more
 
     def callLater(self, delay: float, function: Callable[..., None], *args: object) -> Any:
-        # Else the memory's clock would do all of it in one go.
+        # With zero delay, the fake clock would run all slices in one step.
         return self._clock.callLater(delay or TURN_SECONDS, function, *args)
 
 
 def make_busy(node: Node) -> Node:
-    """Have a node's scripts be set aside."""
+    """Make a node suspend its scripts."""
     clock = Busy(node.net.clock)
     node.server.scheduler.clock = clock
     node.server.scripting.seconds = clock.seconds
@@ -47,18 +47,18 @@ def make_busy(node: Node) -> Node:
 
 
 def busy_node() -> Node:
-    """Return a node by itself whose scripts are set aside."""
+    """Return a standalone node that suspends its scripts."""
     return make_busy(Net(1).nodes[1])
 
 
 def turn(node: Node, count: int = 1) -> None:
-    """Let the reactor turn."""
+    """Run `count` reactor iterations."""
     for _ in range(count):
         node.net.clock.advance(TURN_SECONDS)
 
 
 def finish(node: Node, *clients: Client) -> list[bytes]:
-    """Return what each client was answered once nothing is aside any more."""
+    """Run until no script is suspended, and return each client's replies."""
     for _ in range(10_000):
         if not node.server.scheduler.suspended:
             break
@@ -66,6 +66,6 @@ def finish(node: Node, *clients: Client) -> list[bytes]:
     assert not node.server.scheduler.suspended, "it never ends"
     turn(node, 5)
     for client in clients:
-        # As the door does now and then for who waits.
+        # The client port polls waiting clients in the same way.
         client.send(b"")
     return [client.replies() for client in clients]

@@ -1,5 +1,5 @@
 # ruff: noqa: E501
-"""Pieces of Lua whose results and errors are compared with the real redis-server: what scripts have of libraries and globals."""
+"""Lua snippets that exercise libraries and globals, for comparison with redis-server."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Scripts run without a step in Python where there is a compiled core: nobody can tell but by the time."""
+"""Scripts run entirely in the compiled core, with the same behaviour as in Python."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ COUNT = "return redis.call('incr', KEYS[1])"
 
 @pytest.fixture
 def alone(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Have Python begin no script."""
+    """Fail the test if Python starts a script."""
 
     def refuse(*_: object, **__: object) -> None:
         pytest.fail("Python has begun a script")
@@ -30,14 +30,14 @@ def alone(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def load(client: EngineClient, script: str) -> str:
-    """Have a script known; return its digest."""
+    """Load a script and return its SHA-1."""
     digest = hashlib.sha1(script.encode()).hexdigest()
     assert client.run("SCRIPT", "LOAD", script) == bulk(digest.encode())
     return digest
 
 
 @pytest.mark.usefixtures("alone")
-def test_scripts_in_a_pipeline_are_answered_in_their_place() -> None:
+def test_pipelined_scripts_are_answered_in_order() -> None:
     client = EngineClient()
     count = load(client, COUNT)
     load(client, "return #KEYS * 10 + #ARGV")
@@ -57,7 +57,7 @@ def test_scripts_in_a_pipeline_are_answered_in_their_place() -> None:
 
 
 @pytest.mark.usefixtures("alone")
-def test_a_script_is_played_the_first_time_too() -> None:
+def test_uncached_script_also_runs_in_the_core() -> None:
     client = EngineClient()
     fill = "for i = 1, 300 do redis.call('sadd', KEYS[1], i) end return redis.call('scard', KEYS[1])"
     assert client.run("EVAL", fill, 1, "a") == integer(300)
@@ -66,14 +66,14 @@ def test_a_script_is_played_the_first_time_too() -> None:
 
 
 @pytest.mark.usefixtures("alone")
-def test_a_script_that_only_reads_writes_nothing() -> None:
+def test_eval_ro_refuses_writes() -> None:
     client = EngineClient()
     load(client, COUNT)
     assert client.run("EVAL_RO", COUNT, 1, "a").startswith(b"-ERR Write commands are not allowed from read-only scripts.")
     assert client.run("GET", "a") == NIL2
 
 
-def test_a_script_that_takes_long_is_set_aside_within_a_pipeline() -> None:
+def test_long_script_in_a_pipeline_is_suspended() -> None:
     node = busy_node()
     one, other = node.client(), node.client()
     count, both = load(one, COUNT), load(one, f"redis.call('incr', 'a') {LONG} return redis.call('incr', 'a')")
@@ -87,7 +87,7 @@ def test_a_script_that_takes_long_is_set_aside_within_a_pipeline() -> None:
 
 
 @pytest.mark.usefixtures("alone")
-def test_a_script_that_never_ends_is_ended() -> None:
+def test_endless_script_can_be_killed_unless_it_has_written() -> None:
     node = busy_node()
     client, other = node.client(), node.client()
     endless, writing = load(client, ENDLESS), load(client, f"redis.call('set', 'a', 1) {ENDLESS}")
@@ -114,7 +114,7 @@ def test_a_script_runs_where_its_keys_are() -> None:
 
 
 @pytest.mark.usefixtures("alone")
-def test_what_was_used_last_stays() -> None:
+def test_script_cache_evicts_the_least_recently_used() -> None:
     client = EngineClient()
     texts = [f"return {number}" for number in range(SCRIPTS_EVALUATED_MAX_COUNT + 1)]
     scripts = client.server.scripting.scripts
@@ -127,7 +127,7 @@ def test_what_was_used_last_stays() -> None:
 
 
 @pytest.mark.usefixtures("alone")
-def test_functions_run_as_well_and_only_while_they_are_there() -> None:
+def test_functions_run_in_the_core_until_they_are_replaced() -> None:
     client = EngineClient()
     client.server.libraries = AgreedLibraries()
     library = (

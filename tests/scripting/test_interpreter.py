@@ -58,7 +58,7 @@ def test_a_script_at_a_limit_of_the_interpreter_finishes(script: str) -> None:
     assert not client.failures
 
 
-def test_the_order_of_keys_depends_on_the_keys_alone() -> None:
+def test_table_iteration_order_depends_only_on_the_keys() -> None:
     script = """
         local t, keys = {}, {}
         for i = 1, #ARGV do t[ARGV[i]] = 1 end

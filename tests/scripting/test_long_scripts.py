@@ -1,4 +1,4 @@
-"""A script that takes long: the loop goes on, others wait, and after a while they are told."""
+"""Long-running scripts: the event loop keeps running, and other clients wait and eventually get BUSY."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ BUSY = b"-BUSY Redis is busy running a script. You can only call SCRIPT KILL or 
 KILLED = b"-ERR Script killed by user with SCRIPT KILL... "
 
 
-def test_nothing_of_others_runs_between_the_commands_of_a_script() -> None:
+def test_no_other_command_runs_during_a_script() -> None:
     node = busy_node()
     one, other = node.client(), node.client()
     script = f"redis.call('set', 'a', 1) {LONG} redis.call('append', 'a', 2) {LONG} return redis.call('get', 'a')"
@@ -39,7 +39,7 @@ def test_a_short_script_is_answered_at_once() -> None:
     assert node.net.clock.getDelayedCalls() == []
 
 
-def test_for_a_script_the_time_stands_still() -> None:
+def test_time_is_frozen_during_a_script() -> None:
     node = busy_node()
     client = node.client()
     script = f"redis.call('set', 'a', 1, 'px', 50) {LONG} return {{redis.call('get', 'a'), redis.call('pttl', 'a')}}"
@@ -50,7 +50,7 @@ def test_for_a_script_the_time_stands_still() -> None:
     assert client.run("GET", "a") == NIL2
 
 
-def test_who_waits_too_long_is_told_and_may_end_the_script() -> None:
+def test_waiting_client_gets_busy_and_can_kill_the_script() -> None:
     node = busy_node()
     one, other = node.client(), node.client()
     node.server.scripting.busy_after = 5.0
@@ -69,7 +69,7 @@ def test_who_waits_too_long_is_told_and_may_end_the_script() -> None:
     assert other.run("SCRIPT", "KILL").startswith(b"-NOTBUSY ")
 
 
-def test_the_first_script_of_a_new_world_of_lua_may_take_long() -> None:
+def test_first_script_after_script_flush_can_run_long() -> None:
     node = busy_node()
     client = node.client()
     assert client.run("EVAL", "return 1", 0) == integer(1)
@@ -79,7 +79,7 @@ def test_the_first_script_of_a_new_world_of_lua_may_take_long() -> None:
     assert finish(node, client) == [integer(7)]
 
 
-def test_a_script_cannot_catch_its_end() -> None:
+def test_pcall_cannot_catch_a_kill() -> None:
     node = busy_node()
     client = node.client()
     client.send(request("EVAL", f"while true do pcall(function() {ENDLESS} end) end", 0))
@@ -87,7 +87,7 @@ def test_a_script_cannot_catch_its_end() -> None:
     assert finish(node, client)[0].startswith(KILLED)
 
 
-def test_a_script_cannot_go_on_in_its_error_handler() -> None:
+def test_error_handler_cannot_survive_a_kill() -> None:
     node = busy_node()
     client = node.client()
     client.send(request("EVAL", f"xpcall(function() {ENDLESS} end, function() {ENDLESS} end) {ENDLESS}", 0))
@@ -116,7 +116,7 @@ def test_every_kind_of_loop_can_be_killed(loop: str) -> None:
     assert client.run("EVAL", "return 7", 0) == integer(7)
 
 
-def test_a_script_that_has_written_is_not_ended() -> None:
+def test_script_that_has_written_is_unkillable() -> None:
     node = busy_node()
     client = node.client()
     client.send(request("EVAL", f"redis.call('set', 'a', 1) {LONG} return redis.call('incr', 'a')", 0))
@@ -125,7 +125,7 @@ def test_a_script_that_has_written_is_not_ended() -> None:
     assert finish(node, client) == [integer(2)]
 
 
-def test_a_stop_does_not_end_a_script_in_a_transaction() -> None:
+def test_shutdown_does_not_kill_a_script_in_a_transaction() -> None:
     node = busy_node()
     client = node.client()
     script = f"{LONG} return redis.call('incr', 'b')"
@@ -135,7 +135,7 @@ def test_a_stop_does_not_end_a_script_in_a_transaction() -> None:
 
 
 @pytest.mark.parametrize("in_time", [True, False])
-def test_a_stop_reports_all_writes_of_a_script_or_none(in_time: bool) -> None:
+def test_shutdown_reports_all_writes_of_a_script_or_none(in_time: bool) -> None:
     node = busy_node()
     reported: list[bytes] = []
 
@@ -155,7 +155,7 @@ def test_a_stop_reports_all_writes_of_a_script_or_none(in_time: bool) -> None:
     assert node.net.clock.getDelayedCalls() == []
 
 
-def test_no_script_starts_at_the_end_of_a_stop() -> None:
+def test_no_script_starts_at_the_end_of_shutdown() -> None:
     node = busy_node()
     client = node.client()
     script = "return redis.call('incr', 'a')"
@@ -190,7 +190,7 @@ def test_a_long_script_is_logged_and_counted_once_with_its_whole_duration(way: s
     assert int(stats[2]) >= 500_000
 
 
-def test_a_transaction_with_a_script_is_set_aside_whole() -> None:
+def test_transaction_with_a_long_script_stays_atomic() -> None:
     node = busy_node()
     one, other = node.client(), node.client()
     one.send(b"".join((request("MULTI"), request("SET", "a", 1), request("EVAL", LONG, 0), request("INCR", "a"), request("EXEC"))))
@@ -201,7 +201,7 @@ def test_a_transaction_with_a_script_is_set_aside_whole() -> None:
     assert one.run("GET", "a") == bulk(b"7")
 
 
-def test_commands_of_other_nodes_wait_as_well() -> None:
+def test_forwarded_commands_wait_for_the_script() -> None:
     net = Net(2)
     node = make_busy(net.nodes[1])
     key = net.key_of(1)
@@ -213,7 +213,7 @@ def test_commands_of_other_nodes_wait_as_well() -> None:
 
 
 @pytest.mark.parametrize("is_script", [False, True])
-def test_what_waited_for_a_script_runs_where_its_keys_are_by_then(is_script: bool) -> None:
+def test_commands_that_waited_for_a_script_are_routed_again(is_script: bool) -> None:
     net = Net(2, replicas=2)
     node, other = make_busy(net.nodes[1]), net.nodes[2]
     key = net.key_of(1)
@@ -230,7 +230,7 @@ def test_what_waited_for_a_script_runs_where_its_keys_are_by_then(is_script: boo
     assert (node.store.get(key), other.store.get(key)) == (None, b"10")
 
 
-def test_a_command_that_was_under_way_waits_as_well() -> None:
+def test_submitted_command_waits_for_the_script() -> None:
     node = busy_node()
     client, replies = node.client(), []
     client.send(request("EVAL", f"redis.call('set', 'a', 1) {LONG} redis.call('incr', 'a')", 0))
@@ -240,7 +240,7 @@ def test_a_command_that_was_under_way_waits_as_well() -> None:
     assert replies == [bulk(b"2")]
 
 
-def test_what_a_script_changes_is_told_whole() -> None:
+def test_script_changes_are_reported_together() -> None:
     node = busy_node()
     told: list[list[bytes]] = []
 
@@ -262,7 +262,7 @@ def test_what_a_script_changes_is_told_whole() -> None:
 
 
 @pytest.mark.parametrize("asked", [1, 2])
-def test_a_script_is_ended_wherever_it_runs(asked: int) -> None:
+def test_script_kill_works_from_any_node(asked: int) -> None:
     net = Net(2)
     node = make_busy(net.nodes[1])
     client = net.nodes[2].client()

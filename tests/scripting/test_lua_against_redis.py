@@ -1,4 +1,4 @@
-"""Lua has in scripts what it has with the real redis-server, and fails as it does there, byte for byte."""
+"""The Lua environment and its errors, compared byte for byte with redis-server."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ def test_scripts_answer_as_with_redis(redis_port: int, part: str, resp: int) -> 
     pair = Pair(redis_port, resp)
     differences = []
     for script in SNIPPETS[part]:
-        # What is known already may be run by the compiled core.
+        # Run twice: a cached script may run in the compiled core.
         for turn in ("first", "then"):
             expected, got = pair.both("eval", script, 0)
             if expected != got:

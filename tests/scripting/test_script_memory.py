@@ -1,4 +1,4 @@
-"""A script that wants too much memory fails by itself: neither the node nor the next script does."""
+"""A script that exceeds its memory limit fails without affecting the node or later scripts."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from tests.resp.exchange import EngineClient
 
 MEMORY = 4 * MIB
 LONG = b"x" * (12 * MIB)
-"""More than scripts may have, less than there is until Lua itself gets none."""
+"""Above the script memory limit, but below Lua's hard allocation limit."""
 
 
 @pytest.fixture
@@ -33,8 +33,8 @@ def client(monkeypatch: pytest.MonkeyPatch) -> EngineClient:
         "return coroutine.wrap(function() local t = {} while true do t[#t + 1] = {} end end)()",
     ],
 )
-def test_a_script_that_takes_too_much_fails_alone(client: EngineClient, script: str) -> None:
-    # What is known already may be run by the compiled core.
+def test_script_over_the_memory_limit_fails_without_affecting_later_ones(client: EngineClient, script: str) -> None:
+    # Run twice: a cached script may run in the compiled core.
     for _ in range(2):
         refusal = client.run("EVAL", script, 0)
         assert refusal.startswith(b"-ERR ")
@@ -42,7 +42,7 @@ def test_a_script_that_takes_too_much_fails_alone(client: EngineClient, script: 
     assert client.run("EVAL", "for i = 1, 1e5 do end return #string.rep('x', 1e6)", 0) == integer(1_000_000)
 
 
-def test_what_is_too_long_is_not_handed_over(client: EngineClient) -> None:
+def test_oversized_input_is_not_passed_to_lua(client: EngineClient) -> None:
     assert client.run("SET", "long", LONG) == OK
     assert b" memory" in client.run("EVAL", "return 1", 1, LONG)
     assert b" memory" in client.run("EVAL", "return 1", 0, *[b"x"] * 300, LONG)
@@ -52,6 +52,6 @@ def test_what_is_too_long_is_not_handed_over(client: EngineClient) -> None:
     assert client.run("EVAL", "return redis.call('strlen', 'long')", 0) == integer(len(LONG))
 
 
-def test_what_scripts_leave_behind_is_collected(client: EngineClient) -> None:
+def test_script_garbage_is_collected(client: EngineClient) -> None:
     for _ in range(20):
         assert client.run("EVAL", "return #string.rep('x', 2e6)", 0) == integer(2_000_000)

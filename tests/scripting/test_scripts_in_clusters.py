@@ -1,4 +1,4 @@
-"""Scripts run where their keys are, and what one node knows all know."""
+"""Scripts in a cluster: they run at their keys' primary, and a script cached on one node is available on all."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def test_a_script_runs_at_the_primary_of_its_keys(proxied: bool) -> None:
 
 
 @pytest.mark.parametrize("proxied", [False, True])
-def test_what_was_loaded_or_evaluated_at_one_node_runs_at_all(proxied: bool) -> None:
+def test_script_cached_on_one_node_runs_on_all(proxied: bool) -> None:
     net = Net(3)
     client = Proxy(net).client() if proxied else net.nodes[1].client()
     assert net.nodes[2].client().run("SCRIPT", "LOAD", COUNT) == bulk(digest(COUNT).encode())
@@ -47,7 +47,7 @@ def test_what_was_loaded_or_evaluated_at_one_node_runs_at_all(proxied: bool) -> 
         assert client.run("EVALSHA", digest(COUNT), 1, net.key_of(node)) == NO_SCRIPT
 
 
-def test_a_script_that_comes_to_be_known_later_is_found() -> None:
+def test_script_loaded_after_a_miss_is_found() -> None:
     net = Net(2)
     client = net.nodes[1].client()
     assert client.run("EVALSHA", digest(COUNT), 1, net.key_of(1)) == NO_SCRIPT
@@ -73,7 +73,7 @@ def test_a_transaction_may_call_scripts_that_another_node_knows(nodes: int) -> N
         assert client.raw(b"".join(sent)).endswith(b"*3\r\n" + OK + integer(6) + bulk(b"6"))
 
 
-def test_a_script_reaches_keys_that_it_was_not_given_only_here_and_in_one_slot() -> None:
+def test_undeclared_keys_must_be_local_and_with_a_shebang_in_the_same_slot() -> None:
     net = Net(2)
     client = net.nodes[1].client()
     read = "return redis.call('get', ARGV[1])"
@@ -83,7 +83,7 @@ def test_a_script_reaches_keys_that_it_was_not_given_only_here_and_in_one_slot()
     assert b"SELECT is not allowed" in client.run("EVAL", "return redis.call('select', 1)", 0)
 
 
-def test_a_script_sees_the_keys_of_its_own_node_and_empties_nothing() -> None:
+def test_script_sees_only_local_keys_and_cannot_flush() -> None:
     net = Net(2, replicas=2)
     client = net.nodes[1].client()
     for node in net.nodes:
