@@ -1,6 +1,6 @@
-"""What people put in front of a Redis, used as its own first pages show it: ``cases.py URL NAME [PREFIX]``.
+"""Quick-start usage of frameworks that run on Redis: ``cases.py URL NAME [PREFIX]``.
 
-With a prefix such as ``{app}`` all keys lie in one slot, as transactions and scripts of a cluster need them.
+With a prefix such as ``{app}``, all keys are in one slot, as transactions and scripts in a cluster require.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ IS_TLS = URL.startswith("rediss:")
 
 
 def module(name: str, text: str) -> None:
-    """Write a module that the workers import, too."""
+    """Write a module that the workers import too."""
     Path(f"{name}.py").write_text(f"URL, PREFIX = {URL!r}, {PREFIX!r}\n{text}")
 
 
@@ -33,7 +33,7 @@ def program(name: str, *arguments: str) -> list[str]:
 
 
 class Worker:
-    """A worker process, as long as something is awaited from it."""
+    """A worker process that runs for the duration of a `with` block."""
 
     def __init__(self, *command: str) -> None:
         self.command = command
@@ -51,7 +51,7 @@ def finish(*command: str) -> None:
 
 
 def whole_store() -> str | int:
-    """Return a store whose transactions span slots on several nodes, too, for those who cannot give their keys a prefix."""
+    """Return a store with cross-slot transactions, for frameworks that cannot prefix their keys."""
     if not PREFIX:
         return 0
     if b"jobs" not in CLIENT.execute_command("HYPERCACHE.STORE", "LIST"):

@@ -1,4 +1,4 @@
-"""Frameworks that people put in front of a Redis find nothing missing."""
+"""Frameworks that run on Redis work with HyperCache."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tests.conftest import NodeProcess
 
 HERE = Path(__file__).parent
 INSTALLED = HERE.parents[1] / ".venv" / "frameworks"
-"""By `make frameworks`."""
+"""Installed by `make frameworks`."""
 
 PYTHON = INSTALLED / "bin" / "python"
 PYTHON_CASES = [
@@ -32,12 +32,12 @@ pytestmark = pytest.mark.trial
 
 
 class Server(NamedTuple):
-    """Where a framework is pointed to.
+    """The server that a framework connects to.
 
     Attributes:
-        url: of the server.
-        prefix: of all keys.
-        environment: what a program that is to trust its certificate has set.
+        url: the server's URL.
+        prefix: the prefix of all keys.
+        environment: the variables that make a program trust the server's certificate.
     """
 
     url: str

@@ -1,7 +1,7 @@
-"""Looks for bytes that the compiled core does wrong with, led by which of its code they reach.
+"""Coverage-guided fuzz targets for the compiled core.
 
-``python core.py TARGET MODULE [options of libFuzzer]``, with atheris' AddressSanitizer preloaded; `test_fuzz_core.py` does that.
-To run a crash's input again, give the name of its file.
+Run ``python core.py TARGET MODULE [libFuzzer options]`` with atheris' AddressSanitizer preloaded, as `test_fuzz_core.py` does. To
+reproduce a crash, pass the name of its input file.
 """
 
 from __future__ import annotations
@@ -24,11 +24,11 @@ _DEEDS_MAX_COUNT = 500
 
 
 class OutOfLuckError(Exception):
-    """All bytes are used."""
+    """The fuzz input is exhausted."""
 
 
 class Luck(random.Random):
-    """Chance that is read from bytes: so what tests do by chance is led, too."""
+    """An RNG that reads from the fuzz input, so that the fuzzer also guides randomized tests."""
 
     def __init__(self, data: bytes) -> None:
         super().__init__(0)
@@ -39,7 +39,7 @@ class Luck(random.Random):
         """Return the next bits.
 
         Raises:
-            OutOfLuckError: there are none.
+            OutOfLuckError: the input is exhausted.
         """
         count = (k + 7) // 8
         taken = self._data[self._at : self._at + count]
@@ -49,12 +49,12 @@ class Luck(random.Random):
         return int.from_bytes(taken, "little") >> 8 * count - k
 
     def random(self) -> float:
-        """Return a number from 0 to 1, this excluded."""
+        """Return a number in [0, 1)."""
         return self.getrandbits(16) / 65536
 
 
 def load(path: str) -> None:
-    """Have the module at a path be the compiled core."""
+    """Load the module at `path` as the compiled core."""
     spec = spec_from_file_location(_MODULE, path)
     assert spec is not None
     assert spec.loader is not None
@@ -64,7 +64,7 @@ def load(path: str) -> None:
 
 
 def requests() -> Callable[[bytes], None]:
-    """Read any bytes as requests, in pieces of a length that the second one says, on a node that the first one chooses."""
+    """Feed the input as requests. Byte 0 selects the node's state, and byte 1 the chunk size."""
     from tests.resp.exchange import EngineClient
     from tests.resp.execution.test_engine_parity import prepared
 
@@ -122,7 +122,7 @@ def tables() -> Callable[[bytes], None]:
 
 
 def messages() -> Callable[[bytes], None]:
-    """Decode any bytes as the message that the first one names, alone and in a frame; what is decoded is encoded and read again."""
+    """Decode the input as the message type in byte 0, bare and framed, and check that it round-trips."""
     from hypercache.errors import MalformedMessageError
     from hypercache.wire import SCHEMA, Decoder
     from hypercache.wire.header import frame
@@ -142,7 +142,7 @@ def messages() -> Callable[[bytes], None]:
 
 
 def links() -> Callable[[bytes], None]:
-    """Have a member's link take frames with sound checksums; each has its type and its length in two bytes before it."""
+    """Feed frames with valid checksums to a member's link. In the input, each payload follows a type and a length byte."""
     from hypercache.wire.header import frame
     from tests.net.peers.test_fast_path import Served
     from tests.raft_driver.test_links_fast_path import Member
@@ -168,7 +168,7 @@ TARGETS: dict[str, Callable[[], Callable[[bytes], None]]] = {
 
 
 def main(arguments: list[str]) -> None:
-    """Run a target until libFuzzer's options say that it is enough."""
+    """Run a target until libFuzzer stops."""
     program, target, module, *options = arguments
     load(module)
     run: Any = TARGETS[target]()

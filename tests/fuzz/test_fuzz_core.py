@@ -1,4 +1,4 @@
-"""No bytes bring the compiled core to read or write where it must not, or to answer otherwise than Python does."""
+"""Fuzzing: no input causes a memory error in the compiled core, or a reply that differs from Python's."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ LONG_SECONDS = 300
 INPUT_MAX_BYTES = {"requests": 4096, "pipelines": 500, "tables": 1000, "messages": 500, "links": 600}
 REPORT_MAX_BYTES = 4000
 TIMEOUT_SECONDS = 300
-"""For one input: more than a busy machine needs."""
+"""The timeout per input, with headroom for a loaded machine."""
 FLAGS = "-O1 -g -fsanitize=fuzzer-no-link,address"
 
 pytestmark = [pytest.mark.trial, pytest.mark.skipif(not COMPILED, reason=REASON or "it is there")]
@@ -38,7 +38,7 @@ pytestmark = [pytest.mark.trial, pytest.mark.skipif(not COMPILED, reason=REASON 
 
 @pytest.fixture(scope="module")
 def fuzzed() -> Path:
-    """Build the core so that libFuzzer sees what it does; return the module."""
+    """Build the core with libFuzzer instrumentation and return the module's path."""
     program("clang", "clang")
     folder = ROOT / "build" / "fuzzed"
     command = [sys.executable, str(ROOT / "tools" / "build_core.py"), str(folder)]
@@ -47,7 +47,7 @@ def fuzzed() -> Path:
 
 
 def seeds(target: str) -> list[bytes]:
-    """Return what to begin with."""
+    """Return the seed corpus."""
     if target == "requests":
         whole = b"".join(exchange.request(*words) for words in COMMANDS[::7])
         return [
@@ -64,7 +64,7 @@ def seeds(target: str) -> list[bytes]:
 
 
 @pytest.mark.parametrize("target", ["requests", "pipelines", "tables", "messages", "links"])
-def test_no_bytes_bring_the_core_to_do_wrong(
+def test_fuzzing_finds_no_errors_in_the_core(
     target: str, fuzzed: Path, tmp_path: Path, seed: int, request: pytest.FixtureRequest
 ) -> None:
     spec = find_spec("atheris")
@@ -83,7 +83,7 @@ def test_no_bytes_bring_the_core_to_do_wrong(
     ]
     done = subprocess.run(
         [
-            # Its child begins with no memory. Started from here, it would be taken for as large as this process has been.
+            # Start through a shell. A direct child would inherit this process's peak RSS, which libFuzzer counts.
             "sh",
             "-c",
             'LD_PRELOAD="$0" "$@"; exit $?',

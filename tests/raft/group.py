@@ -1,4 +1,4 @@
-"""A few cores in one process, whose messages a test moves by hand."""
+"""A few Raft cores in one process, whose messages the test delivers by hand."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ class Streams:
 
 
 class Node:
-    """One core, its disk as plain fields, and what it applied."""
+    """One core with an in-memory disk and a record of its applied entries."""
 
     def __init__(
         self,
@@ -77,7 +77,7 @@ class Node:
         self.sent: list[Outbound] = []
 
     def work(self) -> list[Outbound]:
-        """Do all that is to be done, with a disk that is done at once; return what was sent."""
+        """Process all readies with an instant disk, and return the sent messages."""
         sent: list[Outbound] = []
         while self.raft.has_ready:
             ready = self.raft.ready()
@@ -106,7 +106,7 @@ class Node:
 
     @property
     def data(self) -> list[bytes]:
-        """What the proposals applied say, without their session."""
+        """The payloads of the applied proposals, without their session headers."""
         return [entry.data[24:] for _, entry in self.applied if entry.type == EntryType.DATA]
 
     def snapshot(self, index: int, state: bytes = b"state", keep: int = 0) -> None:
@@ -116,7 +116,7 @@ class Node:
 
 
 class Group:
-    """Cores that talk to each other through a queue in order."""
+    """Cores connected by a FIFO message queue."""
 
     def __init__(self, *nodes: Node) -> None:
         self.nodes = {node.raft.node_id: node for node in nodes}
@@ -144,7 +144,7 @@ class Group:
             self.nodes[outbound.to].raft.step(sender, outbound.message, outbound.exchange)
 
     def settle(self, rounds: int = 10_000) -> None:
-        """Deliver until nobody has anything to say."""
+        """Deliver messages until the queue is empty."""
         self.collect()
         while self.queue:
             rounds -= 1
@@ -166,7 +166,7 @@ class Group:
             self.settle()
 
     def cut(self, *node_ids: int) -> None:
-        """Lose all from and to some nodes."""
+        """Drop all messages between these nodes and the rest."""
         self.lost = lambda sender, outbound: (sender in node_ids) != (outbound.to in node_ids)
 
     def heal(self) -> None:

@@ -1,4 +1,4 @@
-"""What networks and disks do at the worst moment: late answers, earlier lives, torn writes, dropped links, lost windows."""
+"""Raft edge cases: late responses, restarts, torn writes, dropped links and lost windows."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def entries(*terms: int) -> tuple[LogEntry, ...]:
 
 
 def leader(configuration: Configuration, options: Options, terms: tuple[int, ...] = ()) -> Node:
-    """Return node 1 as the leader of term 1, or the next of its log, with nothing said that was not taken away."""
+    """Return node 1 as the newly elected leader of the next term, with its vote requests already drained."""
     node = Node(1, configuration, options, terms=terms)
     node.raft.campaign()
     node.work()
@@ -55,7 +55,7 @@ def appends(sent: list[Outbound]) -> list[AppendEntries]:
 
 
 def test_a_node_without_a_configuration_grants_no_vote() -> None:
-    """consistency.md, rule 14: who arrives without its log helps nobody who may lack what it once held."""
+    """consistency.md, rule 14: a node without its log must not elect a candidate that may lack entries it once held."""
     node = Node(4, Configuration(), Options(pre_vote=False))
     node.raft.step(1, PreVoteRequest(1, 1, 5, 1))
     node.raft.step(1, VoteRequest(1, 1, 5, 1))
@@ -68,8 +68,8 @@ def test_a_node_without_a_configuration_grants_no_vote() -> None:
     assert node.messages() == [VoteResponse(2, True)]
 
 
-def test_a_term_that_a_stray_answer_raised_ends_no_lease() -> None:
-    """Dissertation, sections 4.2.3 and 6.4.1: no vote while a leader is heard, whichever way the term of the request was learnt."""
+def test_term_raised_by_a_stray_response_does_not_end_a_lease() -> None:
+    """Dissertation, sections 4.2.3 and 6.4.1: no vote while the leader is live, however the request's term was learnt."""
     node = Node(2, THREE, LEASE, term=1)
     for _ in range(10):
         node.raft.tick()
@@ -84,8 +84,8 @@ def test_a_term_that_a_stray_answer_raised_ends_no_lease() -> None:
     assert node.messages() == [VoteResponse(2, True)]
 
 
-def test_a_campaign_by_hand_waits_for_a_lease_that_may_run() -> None:
-    """Section 6.4.1: a candidate votes for itself, and so is bound by whom it heard as any voter is."""
+def test_manual_campaign_waits_for_a_possible_lease() -> None:
+    """Section 6.4.1: a candidate votes for itself, so it must honour the leader's lease like any voter."""
     node = Node(2, THREE, LEASE)
     node.raft.step(1, AppendEntries(1, 1, 0, 0, 0, ()))
     with pytest.raises(RaftError):
@@ -100,7 +100,7 @@ def test_a_campaign_by_hand_waits_for_a_lease_that_may_run() -> None:
 
 
 def test_a_late_answer_to_an_earlier_campaign_does_not_count() -> None:
-    """Dissertation, section 9.6: a refusal of long ago says nothing about now."""
+    """Dissertation, section 9.6: an old rejection does not apply to the current campaign."""
     node = Node(1, THREE, Options())
     node.raft.campaign()
     late = {outbound.to: outbound.exchange for outbound in node.work()}
@@ -127,7 +127,7 @@ def test_a_follower_that_sees_two_leaders_of_one_term_stops() -> None:
 def test_the_commit_hint_never_exceeds_what_is_durable() -> None:
     """Figure 2, persistent state: the hint may outlive the entries that were written with it.
 
-    A write that tore behind the hard state leaves the old entries 2 and 3 there, which were never committed.
+    A write torn after the hard state leaves the old entries 2 and 3, which were never committed.
     """
     raft = Node(2, THREE, terms=[1, 1, 1]).raft
     raft.step(1, AppendEntries(2, 1, 1, 1, 3, entries(2, 2)))
@@ -138,7 +138,7 @@ def test_the_commit_hint_never_exceeds_what_is_durable() -> None:
 
 
 def test_a_heartbeat_is_answered_while_entries_before_it_are_written() -> None:
-    """Dissertation, sections 6.2 and 6.4: who waits for its disk is heard, and says no more than it has."""
+    """Dissertation, sections 6.2 and 6.4: a follower that waits for its disk responds, with its durable index only."""
     raft = Node(2, THREE, terms=[1, 1], term=1).raft
     raft.step(1, AppendEntries(1, 1, 2, 1, 0, entries(1, 1)), 1)
     written = raft.ready()
@@ -148,8 +148,8 @@ def test_a_heartbeat_is_answered_while_entries_before_it_are_written() -> None:
     assert [(each.exchange, each.message) for each in raft.ready().messages] == [(1, AppendResponse(1, True, 4, 1))]
 
 
-def test_a_disk_that_holds_nothing_is_no_match_by_order() -> None:
-    """wire-protocol.md, section 1: zeros would say that all of the request matches."""
+def test_follower_with_an_empty_disk_does_not_acknowledge_with_zeros() -> None:
+    """wire-protocol.md, section 1: zeros would mean that the whole request matches."""
     raft = Node(2, THREE, term=1).raft
     raft.step(1, AppendEntries(1, 1, 0, 0, 0, entries(1, 1)), 1)
     written = raft.ready()
@@ -159,7 +159,7 @@ def test_a_disk_that_holds_nothing_is_no_match_by_order() -> None:
     assert [each.message for each in raft.ready().messages] == [AppendResponse(1, True, 2, 1)] * 2
 
 
-def test_what_was_applied_before_a_restart_is_committed() -> None:
+def test_entries_applied_before_a_restart_are_committed() -> None:
     raft = Raft(
         2,
         Options(),
@@ -196,8 +196,8 @@ def test_a_compaction_may_overtake_a_follower_whose_window_is_full() -> None:
     assert node.raft.progress[3].state is ProgressState.SNAPSHOT
 
 
-def test_a_lost_heartbeat_keeps_no_place_in_the_window() -> None:
-    """Dissertation, section 10.2.1: what the follower holds is no longer on its way, whichever answer told it."""
+def test_lost_heartbeat_does_not_occupy_the_window() -> None:
+    """Dissertation, section 10.2.1: acknowledged entries are no longer in flight, whichever response reported them."""
     group = Group.of(2, Options(inflight_max_count=2))
     raft = group.elect(1).raft
     group.tick(1, 1)
@@ -232,7 +232,7 @@ def test_a_window_that_was_lost_as_a_whole_is_sent_again_after_a_heartbeat() -> 
 
 
 def test_a_probe_carries_its_entries_once() -> None:
-    """A peer that does not answer is sent no more than heartbeats, however much it lacks."""
+    """An unresponsive peer gets only heartbeats, however far it lags."""
     node = leader(TWO, Options(), terms=(1,) * 5)
     first = appends(node.work())
     again = []
@@ -246,7 +246,7 @@ def test_a_probe_carries_its_entries_once() -> None:
 
 
 def test_a_dropped_link_is_probed_again_at_once() -> None:
-    """What was on its way is lost with the link: nothing waits for its answers."""
+    """Messages in flight are lost with the link, so the leader does not wait for their responses."""
     node = leader(TWO, Options(inflight_max_count=2))
     node.raft.step(2, AppendResponse(1, True, 1, 1), node.work()[-1].exchange)
     for number in range(5):
@@ -262,8 +262,8 @@ def test_a_dropped_link_is_probed_again_at_once() -> None:
     Node(2, TWO).raft.lost(1)
 
 
-def test_an_answer_by_order_is_never_taken_for_that_of_a_later_request() -> None:
-    """wire-protocol.md, section 1: a peer that sends zeros is matched by the order of its replies; those given up come first."""
+def test_response_matched_by_order_is_never_credited_to_a_later_request() -> None:
+    """wire-protocol.md, section 1: a peer that sends zeros is matched by reply order, and abandoned requests come first."""
     node = leader(TWO, Options(), terms=(1, 1, 1))
     node.work()
     node.raft.tick()
@@ -278,11 +278,11 @@ def test_an_answer_by_order_is_never_taken_for_that_of_a_later_request() -> None
     assert node.raft.progress[2].match == 5
 
 
-# Earlier lives
+# Stale responses
 
 
-def test_an_answer_meant_for_an_earlier_life_or_term_confirms_no_read() -> None:
-    """Dissertation, section 6.4: only who answers a request that began after the read shows that the leader still leads."""
+def test_response_for_an_earlier_boot_or_term_confirms_no_read() -> None:
+    """Dissertation, section 6.4: only a response to a request sent after the read confirms the leadership."""
     group = Group.of(3, Options())
     raft = group.elect(1).raft
     raft.read_index(7)
@@ -295,7 +295,7 @@ def test_an_answer_meant_for_an_earlier_life_or_term_confirms_no_read() -> None:
     assert raft.ready().reads
 
 
-def test_an_answer_from_before_a_member_was_removed_says_nothing_about_it_now() -> None:
+def test_response_from_before_a_member_was_removed_is_ignored() -> None:
     """consistency.md, rule 14: it may have come back with an empty disk."""
     group = Group.of(2, Options(), learners=[3])
     raft = group.elect(1).raft
@@ -327,12 +327,12 @@ def behind(options: Options, state: bytes = bytes(5000)) -> Group:
 
 
 def hold_chunks(group: Group, begin: int) -> None:
-    """Lose the chunks from an offset on."""
+    """Drop the snapshot chunks from offset `begin` on."""
     group.lost = lambda sender, outbound: isinstance(outbound.message, InstallSnapshot) and outbound.message.offset >= begin
 
 
-def test_a_snapshot_on_its_way_is_finished_although_there_is_a_newer_one() -> None:
-    """Section 7: else who takes longer than the next snapshot would never be served; the log behind it is kept for it."""
+def test_snapshot_transfer_finishes_although_a_newer_snapshot_exists() -> None:
+    """Section 7: otherwise a transfer slower than the snapshot interval would never end. The log after it is retained."""
     group = behind(Options(chunk_bytes=1024))
     raft = group.raft(1)
     hold_chunks(group, 2048)
@@ -354,7 +354,7 @@ def test_a_snapshot_on_its_way_is_finished_although_there_is_a_newer_one() -> No
     assert raft.log.first_index == 14
 
 
-def test_the_log_behind_a_snapshot_on_its_way_is_kept_within_a_bound() -> None:
+def test_log_retained_for_a_snapshot_transfer_is_limited() -> None:
     group = behind(Options(chunk_bytes=1024, catch_up_max_bytes=1000))
     raft = group.raft(1)
     hold_chunks(group, 1024)
@@ -372,7 +372,7 @@ def test_a_compaction_that_comes_late_changes_nothing() -> None:
     assert (log.snapshot.index, log.first_index) == (11, 12)
 
 
-def test_a_late_answer_to_a_replaced_snapshot_counts_for_nothing() -> None:
+def test_late_response_to_a_replaced_snapshot_is_ignored() -> None:
     """Figure 13: the follower holds what it was sent, not what the leader would send now."""
     group = behind(Options(chunk_bytes=100_000))
     raft = group.raft(1)
@@ -403,7 +403,7 @@ def test_a_snapshot_that_the_follower_finds_damaged_is_not_sent_without_pause() 
     assert sum(isinstance(each.message, InstallSnapshot) for each in group[1].sent) <= 2
 
 
-def test_a_snapshot_that_cannot_be_read_yet_is_looked_for_once_a_heartbeat() -> None:
+def test_unreadable_snapshot_is_retried_once_per_heartbeat() -> None:
     group = behind(Options())
     group[1].streams.by_index = {}
     group.tick(2, 1)
@@ -423,7 +423,7 @@ def test_a_snapshot_that_cannot_be_read_yet_is_looked_for_once_a_heartbeat() -> 
     assert group.raft(3).leader == 1
 
 
-def test_who_waits_for_a_commit_hears_of_it_at_once_and_others_with_the_next_heartbeat() -> None:
+def test_commit_is_sent_at_once_only_to_waiting_followers() -> None:
     group = Group.of(3, Options(prompt_commits=False))
     leader = group.elect(1)
     group.raft(1).propose(b"own")
@@ -443,7 +443,7 @@ def test_who_waits_for_a_commit_hears_of_it_at_once_and_others_with_the_next_hea
     assert [group[node].data[-1] for node in (1, 2, 3)] == [b"last"] * 3
 
 
-def test_a_leader_can_have_everybody_hear_at_once_of_what_is_committed() -> None:
+def test_send_commits_notifies_all_followers_at_once() -> None:
     group = Group.of(3, Options(prompt_commits=False))
     group.elect(1)
     group.raft(1).propose(b"for all")
@@ -467,7 +467,7 @@ def test_a_leader_that_hung_up_is_replaced_within_a_third_of_an_election_timeout
     assert State.LEADER in (group[2].state, group[3].state)
 
 
-def test_who_lost_the_link_to_a_leader_that_others_hear_disturbs_nobody_and_waits_as_ever_once_it_hears_it() -> None:
+def test_losing_one_link_to_a_live_leader_causes_no_election_and_shortens_one_timeout() -> None:
     group = Group.of(3, Options(election_ticks=30))
     leader = group.elect(1)
     term = leader.raft.term
@@ -483,7 +483,7 @@ def test_who_lost_the_link_to_a_leader_that_others_hear_disturbs_nobody_and_wait
     assert group[3].state is State.FOLLOWER, "the short timeout was for once"
 
 
-def test_with_leases_nobody_hurries() -> None:
+def test_leases_disable_the_fast_election_after_a_hang_up() -> None:
     group = Group.of(3, Options(election_ticks=30, lease_ticks=20))
     group.elect(1)
     group.tick(40)

@@ -50,8 +50,8 @@ def test_3_8_a_restart_forgets_the_leader_and_what_is_not_persistent() -> None:
     assert (node.raft.leader, node.raft.state, node.raft.commit) == (0, State.FOLLOWER, 0)
 
 
-def test_3_10_a_transfer_brings_the_target_level_and_lets_it_campaign_at_once() -> None:
-    """Section 3.10: stop proposals, bring the target's log level, send TimeoutNow; it then wins without waiting."""
+def test_3_10_transfer_catches_the_target_up_and_lets_it_campaign_at_once() -> None:
+    """Section 3.10: stop proposals, catch the target up and send TimeoutNow. The target then wins without waiting."""
     group = Group.of(3, Options())
     leader = group.elect(1)
     group.cut(3)
@@ -96,7 +96,7 @@ def test_3_10_only_a_voter_can_be_handed_the_leadership() -> None:
     assert leader.raft.propose(b"x") == 2
 
 
-def test_3_10_timeout_now_counts_from_the_leader_of_the_term_alone() -> None:
+def test_3_10_timeout_now_is_accepted_only_from_the_current_leader() -> None:
     node = Node(2, THREE)
     node.raft.step(1, AppendEntries(3, 1, 0, 0, 0, ()))
     node.raft.step(3, TimeoutNow(3, 3))

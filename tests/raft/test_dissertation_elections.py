@@ -11,7 +11,7 @@ from tests.raft.group import Group, Node
 THREE = Configuration((1, 2, 3))
 
 
-def test_6_2_a_leader_that_hears_no_majority_steps_down() -> None:
+def test_6_2_leader_without_a_quorum_steps_down() -> None:
     """Section 6.2: "a leader steps down if an election timeout elapses without a successful round of heartbeats to a majority"."""
     group = Group.of(3, Options())
     leader = group.elect(1)
@@ -30,7 +30,7 @@ def test_6_2_a_minority_of_silent_followers_is_no_reason_to_step_down() -> None:
     assert leader.raft.state is State.LEADER
 
 
-def test_9_6_a_campaign_asks_first_without_raising_the_term() -> None:
+def test_9_6_campaign_begins_with_a_pre_vote_without_raising_the_term() -> None:
     """Section 9.6: "a candidate would only increment its term if it first learns ... that they would be willing"."""
     node = Node(1, THREE, Options(), terms=[1, 2])
     node.raft.campaign()
@@ -41,7 +41,7 @@ def test_9_6_a_campaign_asks_first_without_raising_the_term() -> None:
     assert (node.raft.state, node.raft.term) == (State.CANDIDATE, 3)
 
 
-def test_9_6_asking_changes_nothing_at_who_is_asked() -> None:
+def test_9_6_pre_vote_request_does_not_change_the_receiver() -> None:
     node = Node(2, THREE, Options(), terms=[1, 2])
     node.raft.step(1, PreVoteRequest(9, 1, 2, 2))
     node.raft.step(3, PreVoteRequest(9, 3, 2, 2))
@@ -58,7 +58,7 @@ def test_9_6_a_pre_vote_is_granted_as_a_vote_would_be(term: int, last: int, last
     assert node.messages() == [PreVoteResponse(3 if granted else 2, granted)]
 
 
-def test_9_6_nobody_who_hears_a_leader_grants_a_pre_vote() -> None:
+def test_9_6_node_with_a_live_leader_grants_no_pre_vote() -> None:
     """Section 9.6: "... that their logs are up-to-date and they have not received heartbeats from a valid leader"."""
     group = Group.of(3, Options())
     group.elect(1)
@@ -67,8 +67,8 @@ def test_9_6_nobody_who_hears_a_leader_grants_a_pre_vote() -> None:
     assert group[2].messages() == [PreVoteResponse(1, False)]
 
 
-def test_9_6_a_node_that_returns_from_a_partition_disturbs_nobody() -> None:
-    """Section 9.6: it could not raise its term, so that nobody has to step down for it."""
+def test_9_6_node_returning_from_a_partition_does_not_disrupt() -> None:
+    """Section 9.6: it could not raise its term, so the leader does not have to step down."""
     group = Group.of(3, Options())
     group.elect(1)
     group.cut(3)
@@ -79,8 +79,8 @@ def test_9_6_a_node_that_returns_from_a_partition_disturbs_nobody() -> None:
     assert (group.raft(1).state, group.raft(1).term, group.raft(3).leader) == (State.LEADER, 1, 1)
 
 
-def test_9_6_a_refusal_with_a_higher_term_is_learnt_from() -> None:
-    """A pre-candidate whose term is behind could never win: it takes the term, as from any answer (figure 2)."""
+def test_9_6_pre_candidate_adopts_the_higher_term_of_a_rejection() -> None:
+    """A pre-candidate with an old term could never win, so it adopts the term, as from any response (figure 2)."""
     node = Node(1, THREE, Options(), terms=[1])
     node.raft.campaign()
     node.raft.step(2, PreVoteResponse(5, False))

@@ -1,4 +1,4 @@
-"""Ongaro, Consensus: Bridging Theory and Practice, beyond its figures: chapter 4, changes of members."""
+"""Ongaro, Consensus: Bridging Theory and Practice, beyond its figures: chapter 4, membership changes."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ THREE = Configuration((1, 2, 3))
 
 
 def grown(group: Group, *node_ids: int) -> None:
-    """Start nodes that know nothing."""
+    """Start nodes with empty logs and no configuration."""
     for node_id in node_ids:
         group.nodes[node_id] = Node(node_id, Configuration(), group.raft(1).options)
 
@@ -29,7 +29,7 @@ def test_4_1_the_latest_configuration_in_the_log_is_used_at_once() -> None:
     assert leader.raft.commit == 1
 
 
-def test_4_1_a_configuration_that_is_replaced_in_the_log_is_fallen_back_from() -> None:
+def test_4_1_truncated_configuration_reverts_to_the_previous_one() -> None:
     """Section 4.1: "if it was removed from the log, the server must fall back to the previous configuration"."""
     group = Group.of(3)
     group.elect(1)
@@ -91,7 +91,7 @@ def test_4_2_1_a_learner_is_promoted() -> None:
     assert group.raft(3).promotable
 
 
-def test_4_2_2_a_leader_that_is_removed_goes_once_the_change_is_committed() -> None:
+def test_4_2_2_removed_leader_steps_down_once_the_change_is_committed() -> None:
     """Section 4.2.2: it manages a change that it is no part of, does not count itself, and steps down when it is committed."""
     group = Group.of(3, Options())
     leader = group.elect(1)
@@ -104,7 +104,7 @@ def test_4_2_2_a_leader_that_is_removed_goes_once_the_change_is_committed() -> N
     assert next_leader.configuration == Configuration((2, 3)), "the leader that goes lets the most level voter campaign at once"
 
 
-def test_4_2_2_who_is_no_part_of_its_own_latest_configuration_still_campaigns() -> None:
+def test_4_2_2_node_outside_its_latest_configuration_still_campaigns() -> None:
     """Section 4.2.2: "... as it might still be needed until the C_new entry is committed (as in Figure 4.6)"."""
     group = Group.of(3)
     leader = group.elect(1)
@@ -222,7 +222,7 @@ def test_4_3_a_voter_that_becomes_a_learner_does_so_at_the_end_of_the_joint_conf
 
 
 def test_4_4_a_new_server_is_caught_up_before_it_is_waited_for() -> None:
-    """Section 4.2.1 and 4.4: a learner far behind is sent the log in bounded pieces."""
+    """Section 4.2.1 and 4.4: a lagging learner gets the log in batches of limited size."""
     group = Group.of(1, Options(append_max_bytes=100))
     leader = group.elect(1)
     for number in range(50):
@@ -237,7 +237,7 @@ def test_4_4_a_new_server_is_caught_up_before_it_is_waited_for() -> None:
 
 
 @pytest.mark.parametrize(("voters", "learners"), [([], []), ([1, 2], [2]), ([0, 1], []), (range(1, 9), []), ([1], range(2, 2000))])
-def test_a_configuration_must_make_sense(voters: list[int], learners: list[int]) -> None:
+def test_invalid_configuration_is_refused(voters: list[int], learners: list[int]) -> None:
     """control-plane.md, "Leader actions": at most 7 voters."""
     with pytest.raises(ConfigurationChangeError):
         THREE.change(voters, learners)

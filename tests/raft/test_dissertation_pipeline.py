@@ -1,4 +1,4 @@
-"""Ongaro, Consensus: Bridging Theory and Practice, beyond its figures: section 10.2.1, appends on their way, and bounds."""
+"""Ongaro, Consensus: Bridging Theory and Practice, beyond its figures: section 10.2.1, pipelining and its limits."""
 
 from __future__ import annotations
 
@@ -67,7 +67,7 @@ def test_proposals_are_refused_once_too_much_is_uncommitted() -> None:
 
 
 def test_6_3_a_proposal_is_forwarded_with_its_identity() -> None:
-    """Section 6.3: the entry carries who proposed what, so that a retry is found; section 6.2: a follower forwards."""
+    """Section 6.3: the entry carries the client id and sequence, so retries are detected. Section 6.2: a follower forwards."""
     group = Group.of(3)
     leader = group.elect(1)
     group.raft(3).propose(b"x", client_id=3, sequence=8, lowest_unanswered=5)
@@ -82,7 +82,7 @@ def test_6_3_a_proposal_is_forwarded_with_its_identity() -> None:
 
 
 def test_readies_are_advanced_in_order_each_once() -> None:
-    """The order of persistence and sending is enforced: what came later cannot become durable before."""
+    """The order of persisting and sending is enforced: a later ready cannot become durable first."""
     raft = Node(2, THREE).raft
     raft.step(1, AppendEntries(1, 1, 0, 0, 0, (LogEntry(1, EntryType.DATA, b"a"),)), 1)
     first = raft.ready()
@@ -100,7 +100,7 @@ def test_readies_are_advanced_in_order_each_once() -> None:
 
 
 def test_a_batch_that_was_truncated_while_it_was_written_is_not_durable() -> None:
-    """Persistent state: an fsync that was begun before a conflict says nothing about what took its place."""
+    """Persistent state: an fsync begun before a conflict does not cover the entries that replaced the truncated ones."""
     raft = Node(2, THREE).raft
     raft.step(1, AppendEntries(1, 1, 0, 0, 0, (LogEntry(1, 1, b"a"), LogEntry(1, 1, b"b"))), 1)
     first = raft.ready()
@@ -112,7 +112,7 @@ def test_a_batch_that_was_truncated_while_it_was_written_is_not_durable() -> Non
 
 
 def test_heartbeats_are_answered_while_the_disk_is_slow() -> None:
-    """What is durable already can be confirmed at once: a slow disk does not look like a dead node."""
+    """Entries that are already durable are acknowledged at once, so a slow disk does not look like a dead node."""
     raft = Node(2, THREE).raft
     raft.step(1, AppendEntries(1, 1, 0, 0, 0, (LogEntry(1, 1, b"a"),)), 1)
     raft.advance(raft.ready())
@@ -123,13 +123,13 @@ def test_heartbeats_are_answered_while_the_disk_is_slow() -> None:
     assert [each.exchange for each in raft.ready().messages] == [3]
 
 
-def test_a_message_that_is_not_rafts_is_refused() -> None:
+def test_non_raft_message_is_refused() -> None:
     with pytest.raises(RaftError):
         Node(2, THREE).raft.step(1, LogEntry(1, 1, b""))
 
 
 def test_a_node_without_a_configuration_follows_and_never_campaigns() -> None:
-    """Consistency rule 13 and 14: who joins learns the members from the log."""
+    """Consistency rule 13 and 14: a joining node learns the membership from the log."""
     raft = Raft(4, Options(), random.Random(1), hard_state=HardState(), snapshot=SnapshotMeta())
     for _ in range(100):
         raft.tick()

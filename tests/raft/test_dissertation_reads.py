@@ -132,8 +132,8 @@ def test_6_4_1_a_transfer_ends_the_lease() -> None:
     assert not leader.raft.ready().reads
 
 
-def test_6_4_1_a_restarted_voter_helps_nobody_before_a_lease_could_have_ended() -> None:
-    """Section 6.4.1 rests on 4.2.3, whose memory a restart loses."""
+def test_6_4_1_restarted_voter_grants_no_vote_until_a_lease_could_have_expired() -> None:
+    """Section 6.4.1 relies on 4.2.3, whose state is lost in a restart."""
     node = Node(2, THREE, Options(lease_ticks=5), term=3)
     node.raft.step(3, VoteRequest(4, 3, 9, 3))
     assert node.messages() == [VoteResponse(3, False)]

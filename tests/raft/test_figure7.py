@@ -20,8 +20,8 @@ FOLLOWERS = {
 
 
 @pytest.mark.parametrize("name", FOLLOWERS)
-def test_the_leaders_log_replaces_what_diverges_in_few_rounds(name: str) -> None:
-    """Section 5.3 with the back-off of dissertation section 3.5; the number of refusals is what a term a round costs."""
+def test_leader_overwrites_divergent_entries_in_few_rounds(name: str) -> None:
+    """Section 5.3 with the back-off of dissertation section 3.5: one rejection per conflicting term."""
     terms, expected = FOLLOWERS[name]
     configuration = Configuration((1, 2, 3))
     follower = Node(2, configuration, terms=terms, term=7)

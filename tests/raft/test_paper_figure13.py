@@ -69,7 +69,7 @@ def test_rule_8_the_configuration_of_the_snapshot_is_used() -> None:
     assert node.raft.configuration == THREE
 
 
-def test_a_success_leaves_only_after_the_chunk_is_durable() -> None:
+def test_success_is_sent_only_after_the_chunk_is_durable() -> None:
     """Figure 2, persistent state: it holds for snapshots as for entries."""
     raft = Node(2, THREE).raft
     raft.step(1, chunk(0, len(STREAM)), 5)
@@ -81,8 +81,8 @@ def test_a_success_leaves_only_after_the_chunk_is_durable() -> None:
     assert [outbound.message for outbound in raft.ready().messages] == [SnapshotResponse(3, True, HAVE_ALL)]
 
 
-def test_a_chunk_out_of_place_is_answered_with_the_place_that_is_wanted() -> None:
-    """wire-protocol.md, section 4: next_offset lets a transfer be resumed; a doubled chunk is not written twice."""
+def test_out_of_order_chunk_is_answered_with_the_expected_offset() -> None:
+    """wire-protocol.md, section 4: next_offset lets a transfer resume, and a duplicate chunk is not written twice."""
     node = Node(2, THREE)
     assert answer(node, chunk(50, 90)) == SnapshotResponse(3, False, 0)
     assert answer(node, chunk(0, 50)) == SnapshotResponse(3, True, 50)
@@ -92,7 +92,7 @@ def test_a_chunk_out_of_place_is_answered_with_the_place_that_is_wanted() -> Non
 
 
 def test_chunks_of_two_snapshots_are_never_mixed() -> None:
-    """Figure 13: what a chunk belongs to is its leader's snapshot: another index, term or leader begins anew."""
+    """Figure 13: a chunk belongs to one leader's snapshot. A different index, term or leader restarts the transfer."""
     node = Node(2, THREE)
     answer(node, chunk(0, 50))
     assert answer(node, chunk(50, 90, index=8)) == SnapshotResponse(3, False, 0)
@@ -100,14 +100,14 @@ def test_chunks_of_two_snapshots_are_never_mixed() -> None:
     assert answer(node, chunk(50, 90, index=8, term=4)) == SnapshotResponse(4, False, 0)
 
 
-def test_a_snapshot_behind_the_commit_index_is_not_needed() -> None:
+def test_snapshot_below_the_commit_index_is_skipped() -> None:
     """Section 7: "the follower ... the snapshot ... describes a prefix of its log": nothing is rolled back."""
     node = Node(2, THREE, terms=[2] * 9, commit=8)
     assert answer(node, chunk(0, 50)) == SnapshotResponse(3, True, HAVE_ALL)
     assert node.raft.log.last_index == 9
 
 
-def test_a_stream_without_a_sound_header_is_refused() -> None:
+def test_stream_without_a_valid_header_is_refused() -> None:
     node = Node(2, THREE)
     assert answer(node, InstallSnapshot(3, 1, 7, 2, 0, True, b"\0\0\0\x05ab")) == SnapshotResponse(3, False, 0)
     assert not node.chunks
@@ -117,7 +117,7 @@ def test_a_stream_without_a_sound_header_is_refused() -> None:
 
 
 def behind(options: Options | None = None) -> Group:
-    """Return a group whose leader 1 has compacted what node 3 lacks."""
+    """Return a group whose leader 1 has compacted entries that node 3 lacks."""
     group = Group.of(3, options or Options(chunk_bytes=1024))
     leader = group.elect(1)
     group.cut(3)
@@ -129,7 +129,7 @@ def behind(options: Options | None = None) -> Group:
     return group
 
 
-def test_a_follower_that_needs_what_is_compacted_is_sent_the_snapshot_in_chunks() -> None:
+def test_follower_that_needs_compacted_entries_gets_the_snapshot_in_chunks() -> None:
     """Section 7: "the leader must occasionally send snapshots to followers that lag behind"; then the log goes on."""
     group = behind()
     group.raft(1).propose(b"later")
@@ -141,7 +141,7 @@ def test_a_follower_that_needs_what_is_compacted_is_sent_the_snapshot_in_chunks(
     assert group.raft(1).progress[3].match == 12
 
 
-def test_one_chunk_is_on_its_way_at_a_time() -> None:
+def test_one_chunk_is_in_flight_at_a_time() -> None:
     """Bounded memory on both sides: a follower is never sent a chunk before it has answered the one before."""
     group = behind()
     group.tick(1, 1)
@@ -155,8 +155,8 @@ def test_one_chunk_is_on_its_way_at_a_time() -> None:
     assert len(order) == 5
 
 
-def test_a_lost_chunk_is_sent_again_from_where_the_follower_stands() -> None:
-    """wire-protocol.md, section 4: resume; meanwhile the follower hears that the leader lives."""
+def test_lost_chunk_is_resent_from_the_follower_offset() -> None:
+    """wire-protocol.md, section 4: the transfer resumes, and heartbeats continue meanwhile."""
     group = behind()
     lost: list[InstallSnapshot] = []
 
@@ -177,8 +177,8 @@ def test_a_lost_chunk_is_sent_again_from_where_the_follower_stands() -> None:
     assert [each.offset for each in group[3].chunks] == [0, 1024, 2048, 3072, 4096]
 
 
-def test_a_newer_snapshot_takes_the_place_of_the_one_on_its_way() -> None:
-    """Section 7: the leader goes on to compact; a transfer of what is gone begins anew."""
+def test_newer_snapshot_replaces_the_one_in_transfer() -> None:
+    """Section 7: the leader keeps compacting, and the transfer restarts if its snapshot is gone."""
     group = behind()
     group.lost = lambda sender, outbound: isinstance(outbound.message, InstallSnapshot) and outbound.message.offset >= 1024
     group.tick(1, 1)
@@ -206,7 +206,7 @@ def test_a_follower_that_lacks_little_is_served_from_kept_entries() -> None:
     assert group.raft(3).commit == 11
 
 
-def test_only_what_is_applied_can_be_compacted() -> None:
+def test_only_applied_entries_can_be_compacted() -> None:
     """Section 7: "the snapshot ... covers just the committed entries"."""
     node = Node(2, THREE, terms=[1, 1, 1], commit=2)
     node.work()
@@ -219,8 +219,8 @@ def test_only_what_is_applied_can_be_compacted() -> None:
     assert log.snapshot.index == 2
 
 
-def test_appends_that_reach_behind_the_compaction_are_understood() -> None:
-    """Section 7: an AppendEntries on its way from before: what is compacted is committed, and so equal."""
+def test_append_that_overlaps_compacted_entries_is_accepted() -> None:
+    """Section 7: a delayed AppendEntries may overlap the snapshot. Compacted entries are committed, so they match."""
     node = Node(2, THREE, terms=[1, 1, 1], commit=3)
     node.work()
     node.raft.compact(2)

@@ -62,7 +62,7 @@ def test_a_restart_continues_with_term_vote_and_log() -> None:
     assert [outbound.message for outbound in ready.messages] == [VoteResponse(4, False)]
 
 
-def test_next_index_begins_behind_the_last_entry_and_match_index_at_zero() -> None:
+def test_next_index_begins_after_the_last_entry_and_match_index_at_zero() -> None:
     """State, volatile on leaders: "initialized to leader last log index + 1", "initialized to 0, increases monotonically"."""
     node = Node(1, THREE, terms=[1, 1, 2])
     node.raft.campaign()
@@ -92,7 +92,7 @@ def test_append_2_false_without_a_matching_previous_entry(prev: int, prev_term: 
     assert node.terms == [1, 2, 2]
 
 
-def test_append_3_a_conflicting_entry_and_all_behind_it_are_deleted() -> None:
+def test_append_3_conflicting_entry_and_all_after_it_are_deleted() -> None:
     """AppendEntries, rule 3: "delete the existing entry and all that follow it"."""
     node = Node(2, THREE, terms=[1, 1, 2, 2, 2])
     assert answers(node, 1, append(3, 2, 1, 3)) == [AppendResponse(3, True, 3, 3)]
@@ -109,14 +109,14 @@ def test_append_4_new_entries_are_appended_and_present_ones_stay() -> None:
 
 @pytest.mark.parametrize(("leader_commit", "expected"), [(0, 0), (1, 1), (2, 2), (9, 2)])
 def test_append_5_the_commit_index_goes_no_further_than_the_last_new_entry(leader_commit: int, expected: int) -> None:
-    """AppendEntries, rule 5: "commitIndex = min(leaderCommit, index of last new entry)"; what stands behind is not verified."""
+    """AppendEntries, rule 5: "commitIndex = min(leaderCommit, index of last new entry)"; later entries are unverified."""
     node = Node(2, THREE, terms=[1, 1, 1])
     answers(node, 1, append(2, 1, 1, 1, commit=leader_commit))
     assert node.raft.commit == expected
 
 
 def test_a_committed_entry_is_never_replaced() -> None:
-    """State machine safety: a leader that contradicts what is committed stops the node, for it must not guess."""
+    """State machine safety: a node stops instead of guessing if a leader contradicts a committed entry."""
     node = Node(2, THREE, terms=[1, 1], commit=2)
     with pytest.raises(ConsistencyError):
         node.raft.step(1, append(2, 1, 1, 2))
@@ -160,7 +160,7 @@ def test_vote_2_the_same_candidate_is_answered_alike_again() -> None:
 # Rules for all servers
 
 
-def test_what_is_committed_is_applied_in_order_once() -> None:
+def test_committed_entries_are_applied_once_in_order() -> None:
     """All servers: "If commitIndex > lastApplied: increment lastApplied, apply log[lastApplied]"."""
     node = Node(2, THREE)
     answers(node, 1, append(1, 0, 0, 1, 1, 1, commit=2))
@@ -242,7 +242,7 @@ def test_election_timeouts_are_random_between_one_and_two() -> None:
 # Rules for candidates
 
 
-def test_a_candidate_raises_the_term_votes_for_itself_and_asks_everybody() -> None:
+def test_candidate_raises_the_term_votes_for_itself_and_requests_all_votes() -> None:
     """Candidates: "Increment currentTerm, vote for self, reset election timer, send RequestVote RPCs to all other servers"."""
     node = Node(1, THREE, terms=[1, 3])
     node.raft.campaign()
@@ -392,7 +392,7 @@ def leader_of_three(terms: list[int]) -> Node:
 
 
 @pytest.mark.parametrize(("match", "commit"), [((1, 1), 0), ((3, 1), 3), ((3, 3), 3), ((2, 2), 0)])
-def test_a_leader_commits_what_a_majority_holds_of_its_own_term(match: tuple[int, int], commit: int) -> None:
+def test_leader_commits_entries_of_its_term_that_a_majority_holds(match: tuple[int, int], commit: int) -> None:
     """Leaders: "If there exists an N ... a majority of matchIndex[i] >= N, and log[N].term == currentTerm"."""
     node = leader_of_three([1, 1])
     for follower, index in zip((2, 3), match, strict=True):
@@ -424,7 +424,7 @@ def test_a_leader_counts_its_own_log_only_as_far_as_it_is_durable() -> None:
     assert raft.commit == 2
 
 
-def test_a_success_that_contradicts_the_leaders_log_counts_for_nothing() -> None:
+def test_success_that_contradicts_the_leaders_log_is_ignored() -> None:
     """wire-protocol.md, section 1: a success names the entry that matches, its term included."""
     node = leader_of_three([1, 1])
     node.raft.step(2, AppendResponse(2, True, 3, 1))

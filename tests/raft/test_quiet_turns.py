@@ -1,4 +1,4 @@
-"""What changes nothing causes no turn; what may be followed by anything does."""
+"""`has_ready` stays false after quiet events, which change nothing, and is true after all others."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ LATE_COMMITS = Options(pre_vote=False, check_quorum=False, prompt_commits=False)
 
 
 def leading(options: Options = PLAIN) -> Raft:
-    """Return the leader of three nodes that are in sync, which has nothing to do."""
+    """Return the idle leader of three in-sync nodes."""
     group = Group.of(3, options)
     group.elect(1)
     group.settle()
@@ -18,7 +18,7 @@ def leading(options: Options = PLAIN) -> Raft:
 
 
 def sent(raft: Raft) -> dict[int, int]:
-    """Take the next ready, whose disk is done at once; return the exchanges of its appends by follower."""
+    """Process the next ready with an instant disk. Return the exchange numbers of its appends, by follower."""
     ready = raft.ready()
     raft.advance(ready)
     return {each.to: each.exchange for each in ready.messages if isinstance(each.message, AppendEntries)}
@@ -28,7 +28,7 @@ def acknowledge(raft: Raft, follower: int, exchange: int) -> None:
     raft.step(follower, AppendResponse(raft.term, True, 0, 0), exchange)
 
 
-def test_an_answer_behind_the_one_that_commits_is_quiet() -> None:
+def test_ack_after_the_committing_one_is_quiet() -> None:
     raft = leading(LATE_COMMITS)
     raft.propose(b"one")
     exchanges = sent(raft)
@@ -39,7 +39,7 @@ def test_an_answer_behind_the_one_that_commits_is_quiet() -> None:
     assert not raft.has_ready
 
 
-def test_a_disk_that_is_not_waited_for_is_quiet() -> None:
+def test_disk_write_that_commits_nothing_is_quiet() -> None:
     raft = leading(LATE_COMMITS)
     raft.propose(b"one")
     ready = raft.ready()
@@ -47,7 +47,7 @@ def test_a_disk_that_is_not_waited_for_is_quiet() -> None:
     assert not raft.has_ready
 
 
-def test_a_disk_that_commits_is_not() -> None:
+def test_disk_write_that_commits_is_not_quiet() -> None:
     raft = leading(LATE_COMMITS)
     raft.propose(b"one")
     ready = raft.ready()
@@ -58,7 +58,7 @@ def test_a_disk_that_commits_is_not() -> None:
     assert raft.ready().committed
 
 
-def test_a_disk_that_is_the_last_of_all_is_not_for_what_it_has_may_be_applied() -> None:
+def test_disk_write_that_allows_applying_is_not_quiet() -> None:
     raft = leading(LATE_COMMITS)
     raft.propose(b"one")
     ready = raft.ready()
@@ -70,7 +70,7 @@ def test_a_disk_that_is_the_last_of_all_is_not_for_what_it_has_may_be_applied() 
     assert raft.ready().committed
 
 
-def test_a_quiet_answer_hides_nothing_that_came_before() -> None:
+def test_quiet_ack_does_not_hide_earlier_events() -> None:
     raft = leading(LATE_COMMITS)
     raft.propose(b"one")
     exchanges = sent(raft)
@@ -82,7 +82,7 @@ def test_a_quiet_answer_hides_nothing_that_came_before() -> None:
     assert set(sent(raft)) == {2, 3}, "heartbeats"
 
 
-def test_an_answer_that_opens_the_window_is_not_quiet() -> None:
+def test_ack_that_opens_the_window_is_not_quiet() -> None:
     raft = leading(Options(pre_vote=False, check_quorum=False, prompt_commits=False, inflight_max_count=1))
     raft.propose(b"one")
     exchanges = sent(raft)
@@ -95,7 +95,7 @@ def test_an_answer_that_opens_the_window_is_not_quiet() -> None:
     assert set(sent(raft)) == {3}
 
 
-def test_an_answer_that_a_read_waits_for_is_not_quiet() -> None:
+def test_ack_that_confirms_a_read_is_not_quiet() -> None:
     raft = leading()
     raft.read_index(7)
     exchanges = sent(raft)
@@ -115,7 +115,7 @@ def test_a_refusal_is_not_quiet() -> None:
     assert set(sent(raft)) == {2}
 
 
-def test_an_answer_that_ends_a_probe_is_not_quiet() -> None:
+def test_ack_that_ends_a_probe_is_not_quiet() -> None:
     raft = leading()
     raft.lost(2)
     exchanges = sent(raft)
@@ -123,7 +123,7 @@ def test_an_answer_that_ends_a_probe_is_not_quiet() -> None:
     assert raft.has_ready
 
 
-def test_an_answer_of_who_is_handed_the_leadership_is_not_quiet() -> None:
+def test_ack_from_the_transfer_target_is_not_quiet() -> None:
     raft = leading(LATE_COMMITS)
     raft.propose(b"one")
     exchanges = sent(raft)
@@ -135,7 +135,7 @@ def test_an_answer_of_who_is_handed_the_leadership_is_not_quiet() -> None:
     assert [each.to for each in raft.ready().messages if isinstance(each.message, TimeoutNow)] == [3]
 
 
-def test_the_disk_that_makes_a_leader_of_one_is_not_quiet() -> None:
+def test_disk_write_that_elects_a_single_voter_is_not_quiet() -> None:
     raft = Node(1, Configuration((1,))).raft
     raft.campaign()
     raft.advance(raft.ready())
@@ -143,7 +143,7 @@ def test_the_disk_that_makes_a_leader_of_one_is_not_quiet() -> None:
     assert raft.ready().entries
 
 
-def test_a_leader_without_news_shows_life_every_heartbeat_and_one_with_news_each_tick() -> None:
+def test_leader_sends_a_new_commit_at_the_next_tick_and_otherwise_only_heartbeats() -> None:
     raft = leading(Options(pre_vote=False, check_quorum=False, prompt_commits=False, heartbeat_ticks=3))
     raft.propose(b"one")
     for follower, exchange in sent(raft).items():
@@ -153,7 +153,7 @@ def test_a_leader_without_news_shows_life_every_heartbeat_and_one_with_news_each
         raft.tick()
         heard.append(len(sent(raft)))
     first = heard.index(2)
-    # All hear of the commit at once, and then no more than that the leader lives.
+    # The first tick sends the commit index to all followers. After that there are only heartbeats.
     assert first == 0
     assert heard[1:].count(2) == 2
     assert heard.count(0) == 4

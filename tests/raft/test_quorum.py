@@ -1,4 +1,4 @@
-"""Majorities, checked against what a majority is by definition."""
+"""Quorum calculations, checked against the definition of a majority."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ ballots = st.dictionaries(st.integers(1, 7), st.booleans(), max_size=7)
 
 
 def reached(voters: frozenset[int], index: int, acked: dict[int, int]) -> bool:
-    """Whether some subset of more than half the voters has all reached an index."""
+    """Return whether a majority of the voters has reached an index."""
     return any(
         all(acked.get(node, 0) >= index for node in subset)
         for size in range(len(voters) // 2 + 1, len(voters) + 1)
@@ -25,7 +25,7 @@ def reached(voters: frozenset[int], index: int, acked: dict[int, int]) -> bool:
 
 
 @given(voter_sets, voter_sets, values)
-def test_the_value_agreed_on_is_the_largest_that_both_majorities_reached(
+def test_joint_value_is_the_largest_that_both_majorities_reached(
     voters: frozenset[int], outgoing: frozenset[int], acked: dict[int, int]
 ) -> None:
     agreed = joint_value(voters, outgoing, acked)
@@ -37,7 +37,7 @@ def test_the_value_agreed_on_is_the_largest_that_both_majorities_reached(
 
 
 def outcome(voters: frozenset[int], votes: dict[int, bool]) -> VoteResult:
-    """Try all ways in which the missing votes can come."""
+    """Return the election result, allowing for any outcome of the missing votes."""
     if not voters:
         return VoteResult.WON
     granted = sum(votes.get(node, False) for node in voters)
@@ -63,7 +63,7 @@ def test_a_majority_is_more_than_half(size: int, needed: int) -> None:
     assert majority(size) == needed
 
 
-# After etcd/raft's quorum/testdata: voters, outgoing, what each has reached, the index agreed on.
+# After etcd/raft's quorum/testdata: voters, outgoing voters, acknowledged indexes, committed index.
 TABLE = [
     ((1,), (), {1: 12}, 12),
     ((1, 2), (), {1: 12, 2: 5}, 5),

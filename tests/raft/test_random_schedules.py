@@ -1,4 +1,4 @@
-"""Random schedules with loss, disorder, doubling, slow disks and crashes that tear what was not synced: figure 3 must hold."""
+"""Figure 3's safety properties under random loss, reordering, duplication, slow disks and crashes with torn writes."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ NODES = (1, 2, 3, 4, 5)
 
 
 class Machine:
-    """A core with a disk that may lag behind, and a state machine that knows how far it got."""
+    """A core with a lagging disk, and a state machine that tracks only its applied index."""
 
     def __init__(self, node_id: int, seed: random.Random, options: Options) -> None:
         self.node_id, self.seed, self.options = node_id, seed, options
@@ -61,12 +61,12 @@ class Machine:
         return stream[offset : offset + max_bytes], offset + max_bytes >= len(stream)
 
     def term_of(self, index: int) -> int:
-        """Return the term of an entry on the disk; that of the snapshot stands for all that it covers."""
+        """Return the term of an entry on the disk, or -1 if the disk's log does not have it."""
         at = index - self.snapshot.index
         return self.entries[at - 1].term if 0 < at <= len(self.entries) else -1
 
     def write(self, ready: Ready, *, parts: int = 4) -> None:
-        """Write the first parts of a ready; of a torn one the last part is torn too."""
+        """Write the first `parts` parts of a ready. In a torn write, the last part is incomplete too."""
         for chunk in ready.chunks:
             self.arriving = self.arriving[: chunk.offset] + chunk.data
         if ready.snapshot is not None and parts > 1:
@@ -88,7 +88,7 @@ class Machine:
         self.raft.advance(ready)
 
     def crash(self) -> None:
-        """Lose what is not durable: of the rest a beginning reached the disk, torn at any place."""
+        """Crash and restart. A random prefix of the unsynced writes survives, torn at any point."""
         survived = self.seed.randrange(len(self.unsynced) + 1)
         for ready in self.unsynced[:survived]:
             self.write(ready, parts=5)
@@ -111,12 +111,12 @@ class Machine:
 
 
 class Schedule:
-    """A run of one seed, and what must hold meanwhile.
+    """The run of one seed, with its invariant checks.
 
     Args:
         number: the seed.
-        careful: what liveness needs and safety does not: only who is in sync becomes a voter, for who has no log gives no vote; and
-            pre-votes and quorum checks, without which who is removed may disturb for ever.
+        careful: add what liveness needs but safety does not. Only in-sync nodes become voters, because a node without a log grants
+            no vote. Pre-vote and check-quorum are on, because a removed node could otherwise disrupt forever.
     """
 
     def __init__(self, number: int, *, careful: bool = False) -> None:
@@ -198,7 +198,7 @@ class Schedule:
         elif what < 0.3:
             node.compact()
         elif what < 0.45:
-            # What anybody applied before the read began, the read must see.
+            # The read must see every entry that any node applied before it began.
             node.reads[step] = max(self.applied, default=0)
             node.raft.read_index(step)
         else:
@@ -261,7 +261,7 @@ def test_safety_holds_on_a_random_schedule(number: int) -> None:
     Schedule(number).run(6000)
 
 
-def test_random_schedules_get_something_done() -> None:
+def test_random_schedules_make_progress() -> None:
     schedules = [Schedule(number) for number in range(8)]
     assert sum(schedule.run(6000) for schedule in schedules) > 40
     assert sum(schedule.snapshots for schedule in schedules) > 3
@@ -270,7 +270,7 @@ def test_random_schedules_get_something_done() -> None:
 
 @pytest.mark.parametrize("number", range(100, 120))
 def test_a_group_recovers_once_the_network_does(number: int) -> None:
-    """Liveness: after any schedule, with all nodes up and nothing lost, a leader is there soon, and proposals commit."""
+    """Liveness: after any schedule, once all nodes are up and nothing is lost, a leader is elected and proposals commit."""
     schedule = Schedule(number, careful=True)
     schedule.run(3000)
     schedule.loss, schedule.disorder = 0.0, 1

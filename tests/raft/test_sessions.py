@@ -24,7 +24,7 @@ def test_a_retry_is_answered_and_not_applied() -> None:
     assert [apply(sessions, 1), apply(sessions, 1), apply(sessions, 2)] == [Verdict.NEW, Verdict.ANSWERED, Verdict.NEW]
 
 
-def test_what_the_client_no_longer_waits_for_is_trimmed_and_stale() -> None:
+def test_results_below_the_lowest_unanswered_are_trimmed_and_stale() -> None:
     sessions = Sessions()
     for sequence in (1, 2, 3):
         apply(sessions, sequence)
@@ -33,7 +33,7 @@ def test_what_the_client_no_longer_waits_for_is_trimmed_and_stale() -> None:
     assert apply(sessions, 2) is Verdict.STALE
 
 
-def test_a_new_start_makes_all_older_ones_stale() -> None:
+def test_new_boot_makes_earlier_sequences_stale() -> None:
     sessions = Sessions()
     apply(sessions, sequence_of(1, 900))
     assert apply(sessions, sequence_of(2, 1), lowest=sequence_of(2, 0)) is Verdict.NEW
@@ -41,7 +41,7 @@ def test_a_new_start_makes_all_older_ones_stale() -> None:
     assert len(sessions) == 1
 
 
-def test_a_clients_answers_are_bounded() -> None:
+def test_cached_results_per_client_are_limited() -> None:
     sessions = Sessions(answers_max_count=2)
     for sequence in (1, 2, 3):
         apply(sessions, sequence)
@@ -69,7 +69,7 @@ def test_the_table_survives_in_a_snapshot_and_removed_members_leave_it() -> None
         Sessions.decode(encoded[:-1])
 
 
-def test_a_sequence_names_a_start_and_a_proposal() -> None:
+def test_sequence_encodes_boot_and_counter() -> None:
     assert sequence_of(1, (1 << 40) - 1) < sequence_of(2, 0)
     with pytest.raises(RaftError):
         sequence_of(1 << 24, 0)

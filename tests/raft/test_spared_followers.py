@@ -1,4 +1,4 @@
-"""Followers that no majority needs are sent entries later, many at a time (`Options.spared_max_bytes`)."""
+"""Followers that the quorum does not need get entries later, in batches (`Options.spared_max_bytes`)."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ def leading(size: int = 3, learners: tuple[int, ...] = ()) -> Raft:
 
 
 def race(raft: Raft, *order: int) -> None:
-    """Have all voters sent an entry after a tick, and answer in an order."""
+    """Send all voters an entry after a tick, and acknowledge it in the given order."""
     raft.tick()
     raft.propose(b"race")
     ready = raft.ready()
@@ -30,7 +30,7 @@ def race(raft: Raft, *order: int) -> None:
 
 
 def sent(raft: Raft, *, answering: bool = True) -> dict[int, int]:
-    """Take the next ready; return how many entries each follower is sent, who then says that it has them."""
+    """Process the next ready, acknowledging it if `answering`. Return the number of entries sent to each follower."""
     ready = raft.ready()
     raft.advance(ready)
     appends = [each for each in ready.messages if isinstance(each.message, AppendEntries) and each.message.entries]
@@ -39,7 +39,7 @@ def sent(raft: Raft, *, answering: bool = True) -> dict[int, int]:
     return {each.to: len(each.message.entries) for each in appends}
 
 
-def test_a_bare_majority_commits_and_the_other_takes_all_in_one_message() -> None:
+def test_bare_majority_commits_and_the_spared_follower_gets_one_batch() -> None:
     raft = leading()
     for _ in range(3):
         index = raft.propose(b"one")
@@ -92,7 +92,7 @@ def test_a_follower_that_waits_for_an_entry_is_sent_it_at_once() -> None:
     assert sent(raft) == {2: 1, 3: 1}
 
 
-def test_no_more_than_the_bound_is_withheld() -> None:
+def test_withheld_bytes_are_limited() -> None:
     raft = leading()
     raft.propose(bytes(600))
     assert sent(raft) == {3: 1}
@@ -100,7 +100,7 @@ def test_no_more_than_the_bound_is_withheld() -> None:
     assert sent(raft) == {2: 2, 3: 1}
 
 
-def test_who_answers_the_first_entry_after_a_tick_first_is_chosen() -> None:
+def test_fastest_follower_after_a_tick_is_chosen() -> None:
     raft = leading()
     race(raft, 2, 3)
     raft.propose(b"one")

@@ -1,4 +1,4 @@
-"""Golden transcripts (`tests.raft.transcripts`): published scenarios, played and compared with what was recorded and judged."""
+"""Golden transcripts (`tests.raft.transcripts`): published scenarios, replayed and compared with reviewed output."""
 
 from __future__ import annotations
 

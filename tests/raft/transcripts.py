@@ -1,25 +1,25 @@
-"""Transcripts: a small language for what happens to a group, and what it says and becomes.
+"""Transcripts: a small scripting language for Raft scenarios and their output.
 
-A file in ``golden/`` has comments (``#``), commands (``>``) and, under each command, what came of it. The test replays the commands
-and compares. ``python -m tests.raft.transcripts [FILE...]`` writes files anew; what they then say must be read and judged by hand.
+A file in ``golden/`` has comments (``#``), commands (``>``) and each command's output under it. The test replays the commands and
+compares the output. ``python -m tests.raft.transcripts [FILE...]`` regenerates the files; review the result by hand.
 
-    > nodes 3 [learners 4] [option=value ...]   start nodes 1 to 3 as a group, and learners
-    > node 1 log 1 1 2 [term 3] [vote 2] [commit 1]   give a node another past
+    > nodes 3 [learners 4] [option=value ...]   start nodes 1 to 3 as a group, plus learners
+    > node 1 log 1 1 2 [term 3] [vote 2] [commit 1]   set a node's persistent state
     > campaign 1 | propose 1 x [y ...] | read 1 7 | transfer 1 2 | lost 1 2 | leave 1
-    > members 1 1 2 4 [learners 3] [on demand]  let node 1 propose members
-    > new 4                                     start a node that knows nothing
-    > tick 1 [count] | tick all [count]         node by node in turn, nothing is delivered
+    > members 1 1 2 4 [learners 3] [on demand]  node 1 proposes a configuration
+    > new 4                                     start an empty node
+    > tick 1 [count] | tick all [count]         tick each node in turn, without delivering
     > pass [count]                              tick all and deliver all, count times
-    > deliver [A>B ...]                         what is on its way, or what is on its way from A to B, once
-    > reverse A>B                               deliver what is on its way from A to B, the newest first
+    > deliver [A>B ...]                         deliver the messages in flight once: all, or those from A to B
+    > reverse A>B                               deliver the messages from A to B, newest first
     > drop [A>B ...] | double A>B
-    > stabilize                                 deliver until nobody has more to say
-    > cut A>B ... | isolate 1 ... | heal        what is sent from A to B is lost; all from and to 1; nothing any more
-    > slow 1 | sync 1                           the disk of 1 takes its time; it is done
-    > restart 1                                 lose all but what is on the disk
-    > snapshot 1 3 [keep 2] [bytes 100]         let 1 make a snapshot of entry 3, and compact
-    > state [1 ...]                             show nodes, and how far a leader knows its followers
-    > quietly COMMAND                           without the messages
+    > stabilize                                 deliver until no messages remain
+    > cut A>B ... | isolate 1 ... | heal        drop messages from A to B; from and to 1; stop dropping
+    > slow 1 | sync 1                           hold node 1's disk writes; complete them
+    > restart 1                                 lose all state that is not on the disk
+    > snapshot 1 3 [keep 2] [bytes 100]         node 1 snapshots at entry 3 and compacts
+    > state [1 ...]                             show the nodes, and a leader's follower progress
+    > quietly COMMAND                           run a command without showing messages
 
 Timeouts are not random: node n waits for ``election_ticks + n - 1`` ticks.
 """
@@ -53,7 +53,7 @@ GOLDEN = Path(__file__).parent / "golden"
 
 
 class Timeouts(random.Random):
-    """Draws the same timeout always."""
+    """An RNG that always returns the same timeout for a node."""
 
     def __init__(self, node_id: int) -> None:
         super().__init__(0)
@@ -64,7 +64,7 @@ class Timeouts(random.Random):
 
 
 class Disk:
-    """What a node finds again."""
+    """A node's persistent state."""
 
     def __init__(self, snapshot: SnapshotMeta) -> None:
         self.state = HardState()
@@ -131,7 +131,7 @@ class Member:
 
 
 class Transcript:
-    """Plays commands; `play` returns what came of one."""
+    """Runs commands. `play` returns the output of one."""
 
     def __init__(self) -> None:
         self.members: dict[int, Member] = {}
@@ -159,7 +159,7 @@ class Transcript:
         if not self.quiet:
             self.lines.append(f"{before}{sender}>{outbound.to} {say(outbound.message)}")
 
-    # What nodes do
+    # Node output
 
     def collect(self) -> None:
         for node_id, member in self.members.items():
@@ -199,7 +199,7 @@ class Transcript:
         return self.members[int(node)].raft
 
     def take(self, *pairs: str) -> list[tuple[int, Outbound]]:
-        """Take from the network what is on its way between some nodes, or all."""
+        """Remove and return the messages in flight between some pairs, or all of them."""
         wanted = [(item, not pairs or f"{item[0]}>{item[1].to}" in pairs) for item in self.network]
         self.network = [item for item, asked in wanted if not asked]
         return [item for item, asked in wanted if asked]
@@ -341,7 +341,7 @@ class Transcript:
 
 
 def replay(recorded: str) -> str:
-    """Return a transcript with what its commands say and do now."""
+    """Return a transcript with the current output of its commands."""
     transcript = Transcript()
     lines: list[str] = []
     for line in recorded.splitlines():

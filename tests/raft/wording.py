@@ -1,4 +1,4 @@
-"""How messages, entries and states read in a transcript."""
+"""Formatting of messages, entries and states in transcripts."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def text(data: bytes) -> str:
 
 
 def members(configuration: Configuration) -> str:
-    """Return who votes, ``<`` who is being left, ``~`` who learns, ``~<`` who will."""
+    """Format the voters, then ``<`` outgoing voters, ``~`` learners and ``~<`` future learners."""
     parts = [" ".join(map(str, configuration.voters))]
     if configuration.outgoing:
         parts.append("< " + " ".join(map(str, configuration.outgoing)))
@@ -115,7 +115,7 @@ def say(message: Message) -> str:
 
 
 def terms(raft: Raft) -> str:
-    """Return the terms of the log's entries behind what is compacted."""
+    """Format the terms of the entries after the compacted prefix."""
     log = raft.log
     held = [item.term for item in log.entries(log.first_index, log.last_index)]
     if len(held) > _TERMS_SHOWN:
@@ -127,11 +127,11 @@ def terms(raft: Raft) -> str:
 
 
 def acknowledged(raft: Raft) -> str:
-    """Return what a node is."""
+    """Format a node's state."""
     leads = f" of {raft.leader}" if raft.leader and raft.state is not State.LEADER else ""
     return f"{raft.state.value}{leads} t{raft.term} vote {raft.vote or '-'} commit {raft.commit} log {terms(raft)}"
 
 
 def followers(raft: Raft) -> str:
-    """Return what a leader knows of its followers: match and next of each."""
+    """Format a leader's progress for each follower: its match and next index."""
     return ", ".join(f"{node} {each.state.value} {each.match}:{each.next}" for node, each in raft.progress.items())

@@ -1,4 +1,4 @@
-"""Who acts for each slot: the first that lives, by the table in force; and where writes go."""
+"""Ring views: each slot's primary is its first live replica in the active table; write targets and slot sets."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ TABLES = (table_of(1, 2, 3), table_of(1, 2, 3, 4, 5), table_of(2, 3, 4, 5), tabl
 
 
 def differing(slots: Sequence[int], others: Sequence[int]) -> list[tuple[int | None, int | None]]:
-    """Return some places where two lists differ: of thousands pytest would be long in saying where."""
+    """Return a few differences between two lists. pytest is slow to diff thousands."""
     return [pair for pair in zip_longest(slots, others) if pair[0] != pair[1]][:5]
 
 
@@ -44,7 +44,7 @@ views = st.builds(
 
 @given(views, st.integers(1, 5))
 @settings(max_examples=60, deadline=None)
-def test_the_primary_is_the_first_node_that_may_be_one(view: View, count: int) -> None:
+def test_primary_is_the_first_eligible_replica(view: View, count: int) -> None:
     owned = view.owned_by(count)
     for slot in SOME_SLOTS:
         order = view.table.lists[slot][:count]
@@ -57,7 +57,7 @@ def test_the_primary_is_the_first_node_that_may_be_one(view: View, count: int) -
 
 @given(views)
 @settings(max_examples=20, deadline=None)
-def test_one_look_gives_the_primary(view: View) -> None:
+def test_primary_lookups_agree(view: View) -> None:
     assert view.primaries == view.primaries_by(view.table.length) == view.primaries_by(view.table.length + 1)
     assert [view.primary(slot) for slot in SOME_SLOTS] == [view.primaries[slot] for slot in SOME_SLOTS]
     assert view.owned == view.owned_by(view.table.length)
@@ -66,7 +66,7 @@ def test_one_look_gives_the_primary(view: View) -> None:
 
 @given(views, st.integers(1, 5))
 @settings(max_examples=60, deadline=None)
-def test_a_write_goes_to_the_replicas_of_both_tables_but_not_to_oneself(view: View, count: int) -> None:
+def test_write_targets_are_the_other_replicas_of_both_tables(view: View, count: int) -> None:
     for slot in SOME_SLOTS:
         now = view.table.lists[slot][:count]
         then = view.pending.lists[slot][:count] if view.pending is not None else ()
@@ -83,7 +83,7 @@ def test_a_write_goes_to_the_replicas_of_both_tables_but_not_to_oneself(view: Vi
 
 @given(views, views)
 @settings(max_examples=60, deadline=None)
-def test_a_view_made_from_another_is_as_one_made_anew(first: View, second: View) -> None:
+def test_derived_view_equals_a_fresh_one(first: View, second: View) -> None:
     for count in (1, 2, 3):
         first.targets(0, count)
         first.holders(0, count)
@@ -109,7 +109,7 @@ def test_a_view_made_from_another_is_as_one_made_anew(first: View, second: View)
             assert made.primaries_by(count)[slot] == anew.primaries_by(count)[slot]
 
 
-def test_what_did_not_change_is_not_computed_again() -> None:
+def test_derived_view_reuses_unchanged_results() -> None:
     view = View(TABLES[1], 1, NODES)
     view.targets(0, 3)
     same = View(table_of(1, 2, 3, 4, 5), 1, NODES, version=2, before=view)
@@ -121,7 +121,7 @@ def test_what_did_not_change_is_not_computed_again() -> None:
     assert dead.primaries != view.primaries
 
 
-def test_a_node_that_is_not_level_serves_only_where_no_other_replica_lives() -> None:
+def test_syncing_node_serves_only_if_no_other_replica_is_live() -> None:
     table = TABLES[1]
     view = View(table, 1, {2, 3}, syncing={1})
     for slot in range(SLOTS):
@@ -147,7 +147,7 @@ def test_a_store_with_fewer_replicas_has_no_primary_that_lacks_its_data() -> Non
         assert view.primaries_by(2)[slot] in (*order, NOBODY)
 
 
-def test_where_each_node_holds_each_slot_the_view_is_uniform() -> None:
+def test_view_is_uniform_if_every_node_holds_every_slot() -> None:
     assert View(TABLES[0], 1, NODES).uniform
     assert not View(TABLES[1], 1, NODES).uniform
     assert not View(TABLES[0], 1, NODES, pending=TABLES[1]).uniform
@@ -158,7 +158,7 @@ def test_where_each_node_holds_each_slot_the_view_is_uniform() -> None:
 
 @given(views, views)
 @settings(max_examples=40, deadline=None)
-def test_a_slot_changed_where_its_nodes_or_its_primary_did(before: View, after: View) -> None:
+def test_changed_slots_are_those_with_new_replicas_or_a_new_primary(before: View, after: View) -> None:
     def facts(view: View, slot: int) -> Any:
         pending = view.pending or view.table
         return view.table.lists[slot], view.primaries[slot], pending.lists[slot]
@@ -169,7 +169,7 @@ def test_a_slot_changed_where_its_nodes_or_its_primary_did(before: View, after: 
 
 @given(views, views, st.integers(0, 3))
 @settings(max_examples=40, deadline=None)
-def test_a_slot_moved_where_its_primary_did(before: View, after: View, count: int) -> None:
+def test_moved_slots_are_those_with_a_new_primary(before: View, after: View, count: int) -> None:
     old, new = (view.primaries_by(count or view.table.length) for view in (before, after))
     expected = [slot for slot in range(SLOTS) if old[slot] != new[slot]]
     assert differing(list(slots_in(moved_slots(before, after, count))), expected) == []
@@ -177,7 +177,7 @@ def test_a_slot_moved_where_its_primary_did(before: View, after: View, count: in
 
 @given(views, st.integers(1, 5), st.sampled_from(NODES))
 @settings(max_examples=40, deadline=None)
-def test_the_slots_of_nodes_are_found_at_once(view: View, count: int, other: int) -> None:
+def test_slot_sets_match_per_slot_lookups(view: View, count: int, other: int) -> None:
     def has(node: int, slot: int) -> bool:
         return node in view.holders(slot, count) or node in view.newcomers(slot, count)
 
@@ -191,7 +191,7 @@ def test_the_slots_of_nodes_are_found_at_once(view: View, count: int, other: int
 
 
 @pytest.mark.parametrize("nodes", [5, 11])
-def test_slots_are_sorted_by_their_primary(nodes: int) -> None:
+def test_slots_are_grouped_by_primary(nodes: int) -> None:
     view = View(table_of(*range(1, nodes + 1)), 1, range(2, nodes + 1))
     some = range(0, SLOTS, 3)
     found = view.by_primary(flags_of(some))
@@ -200,7 +200,7 @@ def test_slots_are_sorted_by_their_primary(nodes: int) -> None:
         assert differing(list(slots_in(slots)), [slot for slot in some if view.primaries[slot] == node]) == []
 
 
-def test_a_table_of_more_lists_than_a_byte_can_name_is_no_exception() -> None:
+def test_table_with_more_than_256_replica_lists() -> None:
     table = table_of(*range(1, 12), vnodes=64)
     assert len(table.orders) > 256
     before, after = View(table, 1, range(1, 12)), View(table, 1, range(2, 12))
@@ -219,7 +219,7 @@ def test_a_plan_that_becomes_active_changes_the_slots_that_it_moved() -> None:
 
 
 @pytest.mark.parametrize("count", [0, 1, 2])
-def test_the_difference_names_who_gains_and_who_loses(count: int) -> None:
+def test_difference_lists_gained_and_lost_slots_per_node(count: int) -> None:
     rng = random.Random(count)
     members = [RingMember(rng.randrange(1, 1 << 64), rng.randrange(1, 100)) for _ in range(7)]
     before, after = SlotTable.of(members[:6], 3), SlotTable.of(members[1:], 3)

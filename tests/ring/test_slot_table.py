@@ -1,4 +1,4 @@
-"""Members to slots: the same on all nodes, in proportion, and moving as little as can be."""
+"""The consistent-hashing slot table: deterministic, proportional to weights, and with minimal movement."""
 
 from __future__ import annotations
 
@@ -63,13 +63,13 @@ def test_a_slot_belongs_to_the_first_distinct_nodes_clockwise(
         assert list(table.lists[slot]) == second_ring.replicas(ring, slot, length, in_order=placement == Placement.IN_ORDER)
 
 
-def test_slots_in_their_order_make_few_runs_and_the_same_shares() -> None:
+def test_ordered_placement_gives_few_slot_ranges_and_the_same_shares() -> None:
     rng = random.Random(7)
     for count in (3, 5, 12):
         members = some_members(rng, count)
         table = SlotTable.of(members, 3, Placement.IN_ORDER)
         primaries = [replicas[0] for replicas in table.lists]
-        # No more than there are tokens; by hashes there are thousands.
+        # At most one range per token. Hashed placement gives thousands.
         assert 1 + sum(one != other for one, other in pairwise(primaries)) <= count * VNODES_COUNT
         for member in members:
             assert primaries.count(member.node_id) == pytest.approx(SLOTS / count, rel=0.35)
@@ -99,7 +99,7 @@ def test_a_list_is_of_distinct_members_and_as_long_as_it_may_be(weights: dict[in
     assert table.replicas(7, 1) == table.lists[7][:1]
 
 
-def test_a_shorter_list_is_the_beginning_of_a_longer_one() -> None:
+def test_shorter_replica_list_is_a_prefix_of_a_longer_one() -> None:
     members = some_members(random.Random(5), 9)
     longer, shorter = SlotTable.of(members, 5), SlotTable.of(members, 2)
     assert all(long[:2] == short for long, short in zip(longer.lists, shorter.lists, strict=True))
@@ -118,7 +118,7 @@ def walked(tokens: list[int], length: int) -> dict[int, tuple[int, ...]]:
     return dict(zip(reversed(places.clockwise), ranks, strict=True))
 
 
-def test_of_equal_tokens_that_of_the_smaller_node_comes_first_and_a_token_at_a_slots_position_is_its_first() -> None:
+def test_token_ties_go_to_the_smaller_node_and_slot_positions_are_inclusive() -> None:
     position = xxhash.xxh64(bytes(2)).intdigest()
     ring = [position << 32 | 1, position << 32 | 2, (position + 1 << 32) | 0]
     assert walked(ring, 3)[0] == (1, 2, 0)
@@ -126,18 +126,18 @@ def test_of_equal_tokens_that_of_the_smaller_node_comes_first_and_a_token_at_a_s
     assert walked([position - 1 << 32 | 1, position + 1 << 32 | 0], 2)[0] == (0, 1)
 
 
-def test_behind_the_last_token_the_ring_begins_again() -> None:
+def test_ring_wraps_around_after_the_last_token() -> None:
     tokens = [1 << 32 | 1, 2 << 32 | 0]
     assert set(walked(tokens, 2).values()) == {(1, 0)}
 
 
-def test_nobody_holds_anything_where_nobody_has_a_weight() -> None:
+def test_members_without_weight_hold_no_slots() -> None:
     assert set(SlotTable.of([], 3).lists) == {()}
     assert set(SlotTable.of([RingMember(1, 0)], 3).lists) == {()}
     assert set(SlotTable.of([RingMember(1, 0), RingMember(2, 1)], 3).lists) == {(2,)}
 
 
-def test_a_member_that_stands_there_twice_is_a_mistake_of_ours() -> None:
+def test_duplicate_member_is_an_assertion_error() -> None:
     with pytest.raises(AssertionError):
         SlotTable.of([RingMember(1, 1), RingMember(1, 2)], 1)
 
