@@ -223,6 +223,8 @@ def test_dialer_is_identified_by_its_port() -> None:
         assert owner_of(ports, {3: os.getppid(), 7: os.getpid()}) == 7
         assert owner_of(ports, {3: os.getppid()}) == STRANGER
 
+    on_wires(test)
+
 
 def test_dialer_is_identified_although_other_connections_share_its_port() -> None:
     with contextlib.ExitStack() as kept:

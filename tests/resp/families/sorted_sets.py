@@ -20,7 +20,7 @@ SORTED_SETS: Final = Family(
         "a set beside": "zadd K 1 a 2 b|sadd L a x",
     },
     templates=(
-        "zadd K <{SCORES}> a|zadd K 5 q|zadd K 5 a 6 q|zadd K nx 5 a 6 q|zadd K xx 5 a 6 q|zadd K ch 5 a 6 q",
+        f"zadd K <{SCORES}> a|zadd K 5 q|zadd K 5 a 6 q|zadd K nx 5 a 6 q|zadd K xx 5 a 6 q|zadd K ch 5 a 6 q",
         "zadd K gt 2 a 1 e|zadd K lt 2 a 1 e|zadd K gt ch 9 a 1 e 7 new|zadd K incr 5 a|zadd K nx incr 5 a",
         "zadd K xx incr 5 q|zadd K incr 5 a 6 b|zadd K nx xx 1 a|zadd K gt lt 1 a|zadd K gt nx 1 a|zadd K 1|zadd K 1 a 2",
         "zadd K nx|zadd K incr -inf a|zadd K 1 a x b|zincrby K 1.5 a|zincrby K x a|zincrby K -inf a|zincrby K 1 q",
