@@ -23,6 +23,8 @@ pytestmark = pytest.mark.trial
 LEVELS = ["async", "quorum", "raft"]
 BY_CLOCK = re.compile(r"h?p?(ttl|expiretime)|xpending|xinfo.*|object.idletime")
 """Their replies may differ in numbers. `tests/resp/test_levels.py` compares them under a simulated clock."""
+DUMP_WITH_TIMES = re.compile(rb"\$\d+\r\n[\x0f\x13\x15-\x19]")
+"""By RDB type: streams, and hashes with field expiry."""
 
 
 def start_three(start_node: Callable[..., NodeProcess], level: str, *options: str) -> list[int]:
@@ -44,8 +46,8 @@ def connect(port: int) -> closing[SocketClient]:
 
 
 def without_times(name: str, replies: list[bytes]) -> list[bytes]:
-    """Mask clock readings, and the dumps of streams and hashes, which contain some."""
-    shown = [b"dump" if re.match(rb"\$\d+\r\n[\x0f-\x19]", each) and name[0] in "xh" else each for each in replies]
+    """Mask clock readings, and the dumps that contain some, whichever command has produced the value."""
+    shown = [b"dump" if DUMP_WITH_TIMES.match(each) else each for each in replies]
     shown = [re.sub(rb"\b\d{13,}\b", b"time", each) for each in shown]
     return [re.sub(rb":\d+", b":n", shown[0]), *shown[1:]] if BY_CLOCK.fullmatch(name) else shown
 

@@ -11,7 +11,7 @@ import msgspec
 
 from hypercache.resp import built_in_commands
 from hypercache.resp.placement import key_places
-from hypercache.resp.scanning import elements
+from hypercache.resp.reply_scanner import elements
 from tests.resp.data_commands import COMMANDS, STATES, words
 from tests.resp.exchange import EngineClient
 from tests.resp.families import FAMILIES, LATER

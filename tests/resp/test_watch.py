@@ -8,7 +8,7 @@ import pytest
 
 from hypercache.resp.execution.batch import batch_request
 from hypercache.resp.replies import OK
-from hypercache.resp.scanning import elements, text_of
+from hypercache.resp.reply_scanner import elements, text_of
 from hypercache.slots import slot_of
 from hypercache.store import missing_keys
 from tests.persistence.stores.durable_node import DurableClient, DurableNode
