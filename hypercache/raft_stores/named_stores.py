@@ -16,7 +16,8 @@ from twisted.logger import Logger
 from hypercache.changes.version_vectors import LaterStamp
 from hypercache.cluster_state.commands import AcceptLoss, Command, CreateStore, DropStore, EmptyStore, decode_outcome, proposal
 from hypercache.cluster_state.state import ControlState, Level, StoreDefinition
-from hypercache.errors import ConfigurationError, MalformedMessageError
+from hypercache.errors import ConfigurationError, MalformedMessageError, NotLeaderError
+from hypercache.limits import JOIN_TIMEOUT_SECONDS, READY_POLL_SECONDS
 from hypercache.raft_stores.gateway import NO_LEADER, Log, refusal_line
 from hypercache.raft_stores.stores import dropped_log
 from hypercache.replication.resolvers import ConflictResolvers
@@ -95,10 +96,17 @@ class ClusterStores:
 
     def find(self, name: str, done: Callable[[bytes | None], None]) -> None:
         """Catch up with the log. ``done`` is called later with None, or with an error reply on failure."""
-        self._clock.callLater(0, self._read, done)
+        self._clock.callLater(0, self._read, done, self._clock.seconds() + JOIN_TIMEOUT_SECONDS)
 
-    def _read(self, done: Callable[[bytes | None], None]) -> None:
-        self._log.read().addCallbacks(done, lambda failure: done(error(refusal_line(failure, NO_LEADER))))
+    def _read(self, done: Callable[[bytes | None], None], deadline: float) -> None:
+        def failed(failure: Failure) -> None:
+            # The client port opens before the node has joined, and until then a read fails at once.
+            if isinstance(failure.value, NotLeaderError) and self._clock.seconds() + READY_POLL_SECONDS < deadline:
+                self._clock.callLater(READY_POLL_SECONDS, self._read, done, deadline)
+            else:
+                done(error(refusal_line(failure, NO_LEADER)))
+
+        self._log.read().addCallbacks(done, failed)
 
     def all(self) -> list[StoreFacts]:
         """Return the defined stores, sorted by name."""

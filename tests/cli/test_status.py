@@ -171,7 +171,7 @@ def test_unreachable_members_are_unknown_and_a_lost_majority_is_an_error(port: P
     result = run("--admin", port.address)
     states = [line.split()[:3] for line in result.output.splitlines()]
     assert [each for each in states if each[1] in "123"] == [["n1", "1", "up"], ["n2", "2", "unknown"], ["n3", "3", "unknown"]]
-    assert "cannot reach a majority" in result.stderr
+    assert "cannot reach a majority" in result.output
     assert result.exit_code == run("--admin", port.address, "--json").exit_code == 3
 
 

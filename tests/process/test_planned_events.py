@@ -108,7 +108,7 @@ def without_errors(cluster: Cluster) -> Iterator[None]:
         try:
             yield
         except redis.ResponseError as error:
-            errors.append(f"{LEVELS[store]} at node {index + 1}: {error!r}")
+            errors.append(f"{LEVELS[store]} at node {index + 1}: {type(error).__name__}: {error}")
 
     def work(index: int, store: int) -> None:
         keys = [f"{index}:{number}" for number in range(8)]
@@ -126,9 +126,7 @@ def without_errors(cluster: Cluster) -> Iterator[None]:
                     for key in keys:
                         pipeline.incr(key)
                     replies = pipeline.get(keys[0]).dbsize().execute(raise_on_error=False)
-                    errors.extend(
-                        f"{LEVELS[store]} at node {index + 1}: {each!r}" for each in replies if isinstance(each, Exception)
-                    )
+                    errors.extend(f"{LEVELS[store]} at node {index + 1}: {each}" for each in replies if isinstance(each, Exception))
                     for key, reply in zip(keys, replies, strict=False):
                         if isinstance(reply, int):
                             if reply <= acknowledged[store, key]:

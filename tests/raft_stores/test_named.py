@@ -7,7 +7,7 @@ from twisted.internet.task import Clock
 
 from hypercache.changes.version_vectors import Version
 from hypercache.errors import NotLeaderError, OutcomeUnknownError
-from hypercache.limits import STORE_NAME_MAX_BYTES
+from hypercache.limits import JOIN_TIMEOUT_SECONDS, STORE_NAME_MAX_BYTES
 from hypercache.raft_stores.machine import ClusterMachine
 from hypercache.raft_stores.named_stores import ClusterStores
 from hypercache.resp.replies import OK
@@ -251,9 +251,20 @@ def test_a_failure_says_whether_the_change_may_have_happened() -> None:
             node.log.fail(error)
             assert node.client.raw(b"").startswith(answer)
     node.client.raw(request("select", "s"))
-    node.clock.advance(0)
+    node.clock.advance(JOIN_TIMEOUT_SECONDS)
     node.log.fail(NotLeaderError(0))
     assert node.client.raw(b"").startswith(b"-CLUSTERDOWN ")
+
+
+def test_select_waits_while_the_node_is_joining() -> None:
+    node = RaftNode()
+    node.client.raw(request("select", "accounts"))
+    node.clock.advance(0)
+    node.log.fail(NotLeaderError(0))
+    assert node.client.raw(b"") == b""
+    node.create()
+    node.clock.advance(1)
+    assert node.rest() == OK
 
 
 def test_without_a_raft_group_only_numbered_stores_exist() -> None:
