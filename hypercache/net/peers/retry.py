@@ -41,7 +41,7 @@ RETRYABLE_CODES: Final = frozenset(
 _log = Logger()
 
 
-class RetrySender:
+class Retrying:
     """Sends requests and retries them when that is safe.
 
     A request that was written is retried only if its class is IDEMPOTENT; one that was never written can always be retried. The

@@ -25,7 +25,7 @@ from hypercache.net.peers.factory import LinkSettings, PeerFactory, ReceiveBudge
 from hypercache.net.peers.function_handler import FunctionHandler
 from hypercache.net.peers.handler_registry import Router
 from hypercache.net.peers.handlers import OneWayHandler
-from hypercache.net.peers.retry import RetrySender
+from hypercache.net.peers.retry import Retrying
 from hypercache.net.peers.write_queue import BatchLimits
 from hypercache.net.schema_handler import SchemaHandler
 from hypercache.net.services import Services
@@ -270,7 +270,7 @@ class Peering:
     def _services(self, membership: Membership) -> Services:
         links: Callable[[], list[PeerLink]] = membership.links
         cluster = self._settings.cluster
-        retrying = RetrySender(self._reactor, self._rng, attempts=cluster.request_attempts, timeout=cluster.request_timeout)
+        retrying = Retrying(self._reactor, self._rng, attempts=cluster.request_attempts, timeout=cluster.request_timeout)
 
         def request(node_id: int, message: Message) -> Deferred[Any]:
             return ensureDeferred(retrying.request(message, lambda: membership.link_to(node_id)))

@@ -12,7 +12,7 @@ from twisted.internet.task import Clock
 from hypercache.errors import BusyError, DeadlineError, LinkLostError, RefusedError, RequestError
 from hypercache.limits import REQUEST_ATTEMPTS_COUNT, REQUEST_RETRY_FIRST_SECONDS, REQUEST_RETRY_MAX_SECONDS
 from hypercache.net.peers.pending_requests import PendingRequests, RequestNumbers
-from hypercache.net.peers.retry import RetrySender
+from hypercache.net.peers.retry import Retrying
 from hypercache.wire.messages import GenericError, Heartbeat, HeartbeatResponse, ReplicateData, ReplicateResponse
 
 if TYPE_CHECKING:
@@ -74,7 +74,7 @@ class Asked:
         self.clock = Clock()
         self.link = Link(self.clock, *outcomes)
         within = options.pop("within", None)
-        self.retrying = RetrySender(self.clock, random.Random(7), **options)
+        self.retrying = Retrying(self.clock, random.Random(7), **options)
         self.result: Any = None
         self.ended: float | None = None
         find: Any = link_for or (lambda: self.link)
@@ -146,7 +146,7 @@ def test_request_waits_for_a_link_and_uses_the_current_one() -> None:
             raise link
         return link
 
-    retrying = RetrySender(clock, random.Random(1))
+    retrying = Retrying(clock, random.Random(1))
     results: list[Any] = []
     Deferred.fromCoroutine(retrying.request(ONCE, link_for)).addBoth(results.append)
     for _ in range(1000):
@@ -215,7 +215,7 @@ def test_default_deadline_is_attempts_times_timeout() -> None:
 def test_cancelled_request_is_not_retried() -> None:
     clock = Clock()
     link = Link(clock, LinkLostError("gone"))
-    retrying = RetrySender(clock, random.Random(1))
+    retrying = Retrying(clock, random.Random(1))
     results: list[Any] = []
     request = Deferred.fromCoroutine(retrying.request(IDEMPOTENT, lambda: link))  # type: ignore[arg-type,return-value]
     request.addBoth(results.append)
@@ -232,7 +232,7 @@ def test_response_after_cancellation_is_harmless() -> None:
     link = Link(clock, None)
     results: list[Any] = []
     request = Deferred.fromCoroutine(
-        RetrySender(clock, random.Random(1)).request(IDEMPOTENT, lambda: link)  # type: ignore[arg-type,return-value]
+        Retrying(clock, random.Random(1)).request(IDEMPOTENT, lambda: link)  # type: ignore[arg-type,return-value]
     )
     request.addBoth(results.append)
     request.cancel()
@@ -247,7 +247,7 @@ def test_extension_is_sent_with_every_attempt() -> None:
     extension: Any = object()
     results: list[Any] = []
     Deferred.fromCoroutine(
-        RetrySender(clock, random.Random(1)).request(IDEMPOTENT, lambda: link, extension=extension)  # type: ignore[arg-type,return-value]
+        Retrying(clock, random.Random(1)).request(IDEMPOTENT, lambda: link, extension=extension)  # type: ignore[arg-type,return-value]
     ).addBoth(results.append)
     for _ in range(100):
         clock.advance(0.01)
