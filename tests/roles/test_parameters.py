@@ -20,10 +20,10 @@ from hypercache.values.encoding_limits import Packing
 @pytest.fixture
 def parameters() -> Parameters:
     settings = load_settings()
-    observed = SimpleNamespace(tells_latencies=True, percentiles=())
+    monitor = SimpleNamespace(reports_latencies=True, percentiles=())
     users = SimpleNamespace(denials=None)
     server: Any = SimpleNamespace(
-        password=b"", packing=Packing(), observed=observed, events=None, scripting=None, trackers=None, users=users
+        password=b"", packing=Packing(), monitor=monitor, events=None, scripting=None, trackers=None, users=users
     )
     keyspace = Keyspace(origin=1, rng=random.Random(1))
     return node_parameters(settings, keyspace, server, client_limits(settings.resp), built_in_policies(), lambda _: 0)
