@@ -81,8 +81,10 @@ class Capability(IntFlag):
     """Understands QuorumPause, and closes its clients before it is removed from the cluster."""
     RELAY = 1 << 15
     """Relays the links of other nodes, and accepts relayed links."""
+
+    # The features of one release share a bit. Bits 16 to 31 belong to plug-ins.
     FIELD_OPTIONS = DRAINING
-    """Accepts the options of HEXPIRE, HGETEX and HSETEX in any order. Same release, same bit: bits 16 to 31 belong to plug-ins."""
+    """Accepts the options of HEXPIRE, HGETEX and HSETEX in any order."""
 
 
 class RelayKind(IntEnum):
