@@ -146,7 +146,7 @@ class NotLeaderError(RaftError):
     """
 
     def __init__(self, leader: int) -> None:
-        super().__init__(f"the leader is node {leader}" if leader else "there is no leader now")
+        super().__init__(f"the leader is node {leader}" if leader else "there is no leader")
         self.leader = leader
 
 

@@ -21,11 +21,11 @@ if TYPE_CHECKING:
 
 _PATHS: Final = {
     "/health": "200 while the node serves, 503 before that and while it shuts down",
-    "/health/live": "200 while the process works",
-    "/health/ready": "200 while clients are served here, else 503",
+    "/health/live": "200 while the process is alive",
+    "/health/ready": "200 while the node serves clients, otherwise 503",
     "/metrics": "Prometheus metrics",
     "/stats": "statistics as JSON",
-    "/status": "the cluster as the node knows it; 503 while it knows none",
+    "/status": "the node's view of the cluster; 503 before it has joined",
 }
 _NOT_FOUND: Final = (
     "The requested URL was not found on the server. If you entered the URL manually please check your spelling and try again."
@@ -81,7 +81,7 @@ class AdminResource(Resource):
         report = self._status()
         if report is None:
             request.setResponseCode(503)
-            report = {"error": "this node belongs to no cluster yet"}
+            report = {"error": "this node has not joined a cluster yet"}
         return _json(request, report)
 
     def _metrics(self, request: Request) -> bytes:

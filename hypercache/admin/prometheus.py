@@ -47,7 +47,7 @@ class NodeCollector(Collector):
         stats = self._stats()
         node = stats["node"]
         yield InfoMetricFamily(
-            figures.INFO.name, "Which node this is.", value={key: str(node[key]) for key in ("name", "id", "version")}
+            figures.INFO.name, "The node's identity.", value={key: str(node[key]) for key in ("name", "id", "version")}
         )
         yield _family(figures.BOOT, value=node["boot"])
         yield _family(figures.RESTING, value=node.get("resting", 0))

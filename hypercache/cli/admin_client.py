@@ -57,7 +57,7 @@ class AdminPort:
             ) from None
         report = _decoded(body)
         if "members" not in report:
-            raise ConfigurationError(f"what answers at {address} is not the admin port of a node")
+            raise ConfigurationError(f"{address} is not the admin port of a HyperCache node")
         return report
 
 

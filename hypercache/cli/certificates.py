@@ -26,8 +26,8 @@ _DAYS: Final = click.IntRange(1, 100 * 366)
 _CA: Final = "ca"
 
 _NODE_SETTINGS: Final = """\
-Into the TOML of node {node} (resp_tls and admin_tls take the same three files; with security.auth = "mtls" the certificate alone
-decides who may link):
+Add to the settings of node {node} (resp_tls and admin_tls take the same three files; with security.auth = "mtls" the certificate
+also authenticates the node):
 
 [node]
 id = {node}
@@ -134,7 +134,7 @@ def _authority(directory: Path) -> Authority:
     try:
         issued = Issued(*((directory / f"{_CA}.{suffix}").read_bytes() for suffix in ("pem", "key")))
     except FileNotFoundError:
-        raise ConfigurationError(f"there is no authority in {directory}; make one: hypercache certs ca --dir {directory}") from None
+        raise ConfigurationError(f"there is no CA in {directory}; create one: hypercache certs ca --dir {directory}") from None
     except OSError as error:
         raise ConfigurationError(f"{error.filename} cannot be read: {error.strerror}") from None
     return Authority(issued)

@@ -128,7 +128,7 @@ def _class_of(row: dict[str, Any], schema: Schema) -> type[Message] | None:
     if name is not None:
         cls = schema.by_name(name)
         if cls is None:
-            raise MalformedMessageError(f"no message is called {name!r}")
+            raise MalformedMessageError(f"unknown message {name!r}")
         return cls
     if not isinstance(number, int) or not 0 <= number <= 255:
         raise MalformedMessageError("a frame needs a name, or a type from 0 to 255")

@@ -22,7 +22,7 @@ _DAY_SECONDS: Final = 24 * 3600
 _LIFE_MAX_DAYS: Final = 100 * 366
 
 _SHARED: Final = """\
-Every node needs a copy of the file that its user alone can read (mode 600), and in its TOML:
+Copy the file to every node, readable only by the node's user (mode 600), and add to its settings:
 """
 
 _BOUND: Final = """\

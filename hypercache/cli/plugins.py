@@ -47,7 +47,7 @@ def as_text(plugins: Plugins) -> str:
             lines += [f"{state}  {plugin.name}{interface}{_origin(plugin)}", f"    {plugin.module}  {plugin.file}"]
             if plugin.reason:
                 lines.append(f"    {plugin.reason}")
-    return "\n".join([*(lines or ["There are no plug-ins."]), ""])
+    return "\n".join([*(lines or ["No plug-ins are installed."]), ""])
 
 
 def _origin(plugin: Plugin) -> str:

@@ -68,7 +68,7 @@ def show(report: dict[str, Any], console: Console) -> None:
     source = f"reported by {node['name'] or node['id']}: commit {node['commit']}, applied {node['applied']}"
     console.print(source, highlight=False, markup=False)
     if node["disk_full"]:
-        console.print("its disk is full: it takes no part in decisions", style="red", highlight=False)
+        console.print("its disk is full: it does not take part in Raft", style="red", highlight=False)
     _print_table(_members(report["members"], names), console)
     for link in report.get("dead_links", ()):
         one, other, relay = (names.get(each, str(each)) for each in (*link["between"], link["relay"]))
@@ -78,7 +78,7 @@ def show(report: dict[str, Any], console: Console) -> None:
     if report["ring"]:
         _print_table(_ring(report, names), console)
     if report["plan"] is not None:
-        console.print(f"plan {report['plan']['index']} is under way: {report['plan']['reason']}", highlight=False, markup=False)
+        console.print(f"plan {report['plan']['index']} is in progress: {report['plan']['reason']}", highlight=False, markup=False)
 
 
 def _print_table(table: Table, console: Console) -> None:

@@ -89,13 +89,13 @@ class Admission:
         """Remove a member permanently. The Deferred fires once the member is removed, or with the refusal."""
         if self.has_left(node_id):
             return succeed(NodeLeaveResponse(Status.SUCCESS, 0))
-        command = SetMemberState(node_id, MemberState.LEAVING, "it was asked to leave")
+        command = SetMemberState(node_id, MemberState.LEAVING, "its removal was requested")
         done: Deferred[NodeLeaveResponse] = Deferred()
 
         def answered(response: bytes) -> None:
             outcome = decode_outcome(response)
             if outcome.code is not Code.OK:
-                _log.warn("node {node} does not leave: {reason}", node=self._plane.state.shown(node_id), reason=outcome.text)
+                _log.warn("cannot remove node {node}: {reason}", node=self._plane.state.shown(node_id), reason=outcome.text)
                 done.callback(NodeLeaveResponse(Status.ERROR, ErrorCode.NOT_AUTHORIZED))
             elif node_id in self._plane.state.members:
                 self._leaving.setdefault(node_id, []).append(done)
@@ -156,13 +156,13 @@ class Admission:
         try:
             outcome: Outcome = decode_outcome(response)
         except MalformedMessageError as error:
-            _log.error("the answer to the wish of node {node} is none: {fault}", node=node, fault=error)
+            _log.error("invalid response to the request of node {node}: {fault}", node=node, fault=error)
             return NodeJoinResponse(Status.RETRY_LATER, 0, 0)
         if outcome.code is Code.OK:
             return NodeJoinResponse(Status.SUCCESS, 0, self._plane.identity.cluster_id)
         if outcome.code is Code.REJOIN:
             return NodeJoinResponse(Status.RETRY_LATER, 0, 0)
-        _log.warn("node {node} is not let in: {reason}", node=node, reason=outcome.text)
+        _log.warn("join of node {node} refused: {reason}", node=node, reason=outcome.text)
         code = ErrorCode.CLUSTER_FULL if outcome.code is Code.FULL else ErrorCode.NOT_AUTHORIZED
         return NodeJoinResponse(Status.ERROR, code, 0)
 

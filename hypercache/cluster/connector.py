@@ -65,7 +65,7 @@ class Connector:
         try:
             await self._introduce(link, address)
         except BaseException as error:
-            link.lose(str(error) or "the attempt was given up")
+            link.lose(str(error) or "the attempt was cancelled")
             raise
 
     def identified(self, address: str, node_id: int) -> None:
@@ -112,12 +112,12 @@ class Connector:
     async def _introduce(self, link: PeerLink, address: str) -> None:
         """Send a join request and admit the peer as a member. Raises HyperCacheError if either side refuses."""
         if self._stopped:
-            raise LinkLostError("this node shuts down")
+            raise LinkLostError("this node is shutting down")
         membership = self._membership
         identity = membership.identity
         response = await self._ask(link)
         if handle_duplicate_response(identity, link, response):
-            raise LinkLostError("another process runs as this node")
+            raise LinkLostError("another process is running with this node id")
         if response.status != Status.SUCCESS:
             peer_cluster_id = link.greeting.cluster_id if link.greeting is not None else 0
             expelled = response.error_code == ErrorCode.NOT_AUTHORIZED and 0 != peer_cluster_id == identity.cluster_id
@@ -126,7 +126,9 @@ class Connector:
             raise (PassingError if response.status == Status.RETRY_LATER else LinkLostError)(_refusal(response))
         peer_cluster_id = link.greeting.cluster_id if link.greeting is not None else 0
         if peer_cluster_id and response.cluster_id != peer_cluster_id:
-            raise LinkLostError(f"it says Hello for cluster {peer_cluster_id}, and lets this node join {response.cluster_id}")
+            raise LinkLostError(
+                f"its Hello names cluster {peer_cluster_id}, but its join response names cluster {response.cluster_id}"
+            )
         own = identity.cluster_id or identity.expected_cluster
         if own and response.cluster_id and response.cluster_id != own:
             raise LinkLostError(f"it belongs to cluster {response.cluster_id}, this node to {own}")
@@ -150,10 +152,10 @@ class Connector:
         """
         membership = self._membership
         if membership.identity.cluster_id and link.said is not None and not link.said.cluster_id:
-            raise PassingError("this node joined the cluster since it said Hello")
+            raise PassingError("this node has joined the cluster since it sent Hello")
         if not membership.identity.cluster_id:
             if self._asked is not None:
-                raise PassingError("another member is asked already")
+                raise PassingError("a join request to another member is pending")
             self._asked = link
         try:
             response: NodeJoinResponse = await link.request(membership.join_request(), timeout=JOIN_TIMEOUT_SECONDS)
@@ -165,7 +167,7 @@ class Connector:
 
 def _refusal(response: NodeJoinResponse) -> str:
     if response.status == Status.RETRY_LATER:
-        return "it belongs to no cluster yet, or wants Hello first; a node that is to found a cluster starts without --join"
+        return "it has not joined a cluster yet, or requires Hello; start the first node of a cluster without --join"
     return f"it refused: {response}"
 
 

@@ -133,7 +133,7 @@ class ControlPlane:
             if join:
                 return
             if identity.clustered:
-                raise _joins_anew("has left its cluster to be let in anew")
+                raise _joins_anew("has left its cluster in order to rejoin")
             identity.adopt_cluster(identity.expected_cluster or self._rng.randrange(1, 1 << 64))
             _log.info("founded cluster {id}", id=identity.cluster_id)
         if self._manifest is not None and identity.clustered and not self._disk.names():
@@ -146,7 +146,7 @@ class ControlPlane:
             return
         elif join:
             # The node lost entries that it may have acknowledged (rule 14), so it must be admitted again.
-            _log.warn("{path} is empty: the log of this node is lost, and it joins its cluster anew", path=self._disk.path)
+            _log.warn("{path} is empty: this node has lost its Raft log and rejoins its cluster", path=self._disk.path)
             identity.leave_cluster()
         else:
             raise _joins_anew(f"belongs to cluster {identity.cluster_id}, and its log is gone")
@@ -160,7 +160,7 @@ class ControlPlane:
         recovered = self._recovered
         assert recovered is not None, "it is opened"
         if not recovered.snapshot.configuration.voters:
-            _log.warn("{path} holds no snapshot: the one that this cluster began with is made anew", path=self._disk.path)
+            _log.warn("{path} has no snapshot: recreating the cluster's initial snapshot", path=self._disk.path)
             storage.save_snapshot(first, ())
             self._recovered = Recovered(recovered.hard_state, first, recovered.entries)
 
@@ -392,7 +392,7 @@ class ControlPlane:
         try:
             consensus.transfer(successor)
         except HyperCacheError as error:
-            _log.info("the leadership is not handed over: {reason}", reason=error)
+            _log.info("leadership transfer failed: {reason}", reason=error)
             done.callback(None)
             return done
         self._resigning = done
@@ -460,7 +460,7 @@ class ControlPlane:
         """Record that this node was removed from the cluster."""
         if not self._ended:
             self._ended = True
-            _log.critical("this node is no member of the cluster any more; with an empty data directory it can join anew")
+            _log.critical("this node was removed from the cluster; it can rejoin with an empty data directory")
             self.left()
 
     def turn(self) -> None:

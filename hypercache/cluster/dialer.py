@@ -106,7 +106,7 @@ class Dialer:
             else:
                 await link.negotiate()
         except BaseException as error:
-            link.lose(str(error) or "the attempt was given up")
+            link.lose(str(error) or "the attempt was cancelled")
             raise
         return link
 
@@ -149,7 +149,7 @@ class Reconnector:
         """Stop reconnecting, and close the current link gracefully."""
         self._stopped = True
         if self.link is not None:
-            self.link.retire("it is needed no more")
+            self.link.retire("it is no longer needed")
         else:
             self._keeping.cancel()
 
@@ -196,7 +196,7 @@ class Reconnector:
             await self._introduce(link, self.address)
         except BaseException as error:
             self._base_peer = False
-            link.lose(str(error) or "the attempt was given up")
+            link.lose(str(error) or "the attempt was cancelled")
             raise
         self.spoke_hello = link.extended
         return link
@@ -204,7 +204,7 @@ class Reconnector:
     async def _renew(self) -> None:
         link = await self._open()
         if self.link is None:
-            link.retire("it came too late to replace another")
+            link.retire("the link that it should replace has already closed")
         else:
             self._follow(link)
 
@@ -226,4 +226,4 @@ class Reconnector:
         transient = failure.check(PassingError) and self._dialer.reactor.seconds() < self._missing_since + JOIN_TIMEOUT_SECONDS
         if reason not in self._reported and not transient and not self._stopped:
             self._reported.append(reason)
-            _log.error("cannot link to {address}: {reason}", address=self.address, reason=reason)
+            _log.error("cannot connect to {address}: {reason}", address=self.address, reason=reason)

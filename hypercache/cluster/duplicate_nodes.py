@@ -52,7 +52,7 @@ def reject_own_id(identity: Identity, address: str, link: PeerLink) -> str:
         return "this is the node itself"
     if not identity.clustered and own > (greeting.boot, greeting.cluster_address):
         identity.yield_to_duplicate(link.address)
-    return "another process runs as this node"
+    return "another process is running with this node id"
 
 
 def _greeting(link: PeerLink) -> Hello | HelloReply | None:

@@ -88,7 +88,7 @@ class Heartbeats:
             if silence >= self._interval:
                 self._silent[link] = known.get(link, 0) + 1
             if silence > self._silence and 2 * self._silent.get(link, 0) * self._interval > self._silence:
-                link.cut(f"nothing was heard for {self._silence:g} seconds")
+                link.cut(f"nothing was received for {self._silence:g} seconds")
             elif send_to_all or silence >= self._interval or link.last_heard == self._answered.get(link):
                 link.request(message).addCallbacks(self._note_answer, _unanswered, callbackArgs=(link,))
 

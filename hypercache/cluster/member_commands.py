@@ -49,7 +49,7 @@ class MemberCommands:
             elif response.status == Status.RETRY_LATER:
                 done(error(NO_LEADER))
             else:
-                done(error(f"ERR node {node_id} is no member, or the last one that can vote; the node's log says which"))
+                done(error(f"ERR node {node_id} is not a member, or is the last voter; see the node's log"))
 
         self._plane.admission.leave(node_id).addCallback(answered)
 

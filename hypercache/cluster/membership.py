@@ -93,7 +93,7 @@ class Membership:
         self._rng = rng
         self._max_nodes = max_nodes  # member limit, including this node
         if not identity.cluster_id and not self._joining.seeds and facts.node_type != NodeType.CACHE:
-            raise ConfigurationError("only a cache node founds a cluster; give --join HOST:PORT of a member")
+            raise ConfigurationError("only a cache node can found a cluster; pass --join HOST:PORT of a member")
         if founds and not identity.cluster_id and not self._joining.seeds:
             # Only a node without seed addresses founds a cluster (consistency.md, rule 13).
             identity.adopt_cluster(identity.expected_cluster or rng.randrange(1, 1 << 64))
@@ -113,7 +113,7 @@ class Membership:
         links = self.links()
         self._joining.stop()
         for link in links:
-            link.retire("this node shuts down")
+            link.retire("this node is shutting down")
         return DeferredList([link.when_lost() for link in links])
 
     @property
@@ -188,14 +188,14 @@ class Membership:
         It is not authenticated yet, so members are not updated.
         """
         if self._stopped:
-            return "this node shuts down"
+            return "this node is shutting down"
         own = self.identity.cluster_id or self.identity.expected_cluster
         if greeting.cluster_id and own and greeting.cluster_id != own:
             return f"it belongs to cluster {greeting.cluster_id}, this node to {own}"
         if not supports_our_version(greeting):
             return f"it speaks versions {greeting.lowest_version} to {greeting.highest_version}, not {HIGHEST_VERSION}"
         if not greeting.node_id:
-            return "it says that it is node 0, and no node is"
+            return "it announced the invalid node id 0"
         link.node_id = greeting.node_id
         link.boot = greeting.boot
         return None
@@ -209,7 +209,7 @@ class Membership:
             return reject_own_id(self.identity, self.facts.cluster_address, link)
         self.has_met_peer = True
         if expected is not None and expected.node_id not in (0, link.node_id):
-            return f"node {link.node_id} is there, not {expected.node_id}"
+            return f"expected node {expected.node_id}, found node {link.node_id}"
         refusal = self._compare_history(link)
         if refusal is not None:
             return refusal
@@ -298,7 +298,7 @@ class Membership:
             member.link = None
             self.link_down(link)
             link.member = False
-            link.retire("this node is no member of the cluster any more")
+            link.retire("this node was removed from the cluster")
 
     def ring_updated(self, link: PeerLink, update: HashRingUpdate) -> None:
         """Learn members from a peer's ring update. Addresses of linked nodes are not overwritten."""
@@ -321,7 +321,7 @@ class Membership:
         if not link.connected_now:
             return
         if self.agreement is not None and self.agreement.has_left(link.node_id):
-            link.lose("it is no member of the cluster any more")
+            link.lose("it was removed from the cluster")
             return
         if link.greeting is not None:
             node_type = link.greeting.node_type
@@ -406,7 +406,7 @@ class Membership:
     def _lost(self, _: object, member: Member, link: PeerLink) -> None:
         if member.link is link:
             member.link = None
-            _log.info("node {node} at {address} is not linked any more", node=_shown(link), address=link.address)
+            _log.info("node {node} at {address} is disconnected", node=_shown(link), address=link.address)
             self.link_down(link)
 
     def _replace(self, old: PeerLink, new: PeerLink) -> None:
@@ -442,7 +442,7 @@ class Membership:
         return silent
 
 
-_DUPLICATE: Final = "there is a link to that node already"
+_DUPLICATE: Final = "a link to that node already exists"
 
 
 def _dialable(host: str) -> str:

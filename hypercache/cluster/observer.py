@@ -55,11 +55,11 @@ class ClusterObserver:
         try:
             state = decode_state(message.state)
         except MalformedMessageError as error:
-            _log.warn("what node {node} says of the cluster cannot be read: {reason}", node=self.state.shown(sender), reason=error)
+            _log.warn("cannot decode the cluster state from node {node}: {reason}", node=self.state.shown(sender), reason=error)
             return
         if state.cluster_id != self._identity.cluster_id or state.version != message.version:
             _log.warn(
-                "what node {node} says of the cluster is of another one, or contradicts itself", node=self.state.shown(sender)
+                "the cluster state from node {node} is inconsistent or belongs to another cluster", node=self.state.shown(sender)
             )
             return
         before, self.state = self.state, state
@@ -110,5 +110,5 @@ class ClusterObserver:
         """Record that this node was removed from the cluster."""
         if not self._ended:
             self._ended = True
-            _log.critical("this node is no member of the cluster any more; with an empty data directory it can join anew")
+            _log.critical("this node was removed from the cluster; it can rejoin with an empty data directory")
             self.left()

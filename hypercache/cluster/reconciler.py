@@ -309,11 +309,11 @@ class Reconciler:
         try:
             self._group.change_members(action.voters, action.learners)
         except HyperCacheError as error:
-            self._complain(f"cannot change the group to {action}: {error}")
+            self._complain(f"cannot change the Raft group to {action}: {error}")
         else:
             shown = self._state().shown
             voters, learners = shown(*action.voters), shown(*action.learners) or "none"
-            _log.info("the group becomes voters {voters}; learners {learners}", voters=voters, learners=learners)
+            _log.info("changing the Raft group: voters {voters}; learners {learners}", voters=voters, learners=learners)
 
     def _propose(self, command: Command) -> None:
         self._busy = True
@@ -327,15 +327,15 @@ class Reconciler:
         outcome = decode_outcome(result)
         if outcome.ok:
             self._complaint = ""
-            _log.info("agreed: {what}", what=_in_words(command, self._state()))
+            _log.info("cluster change: {what}", what=_in_words(command, self._state()))
         else:
-            self._complain(f"not agreed that {_in_words(command, self._state())}: {outcome.text}")
+            self._complain(f"cluster change failed ({_in_words(command, self._state())}): {outcome.text}")
 
     def _failed(self, failure: Failure, command: Command) -> None:
         """Log a failed proposal. The next check sees whether it was committed."""
         self._busy = False
         failure.trap(HyperCacheError)
-        self._complain(f"not agreed that {_in_words(command, self._state())}: {failure.getErrorMessage()}")
+        self._complain(f"cluster change failed ({_in_words(command, self._state())}): {failure.getErrorMessage()}")
 
     def _complain(self, complaint: str) -> None:
         """Log a warning unless it repeats the previous one."""
@@ -382,23 +382,23 @@ def always_true() -> bool:
 def _in_words(command: Command, state: ControlState) -> str:
     """Describe a command's effect for the log."""
     if isinstance(command, FoundCluster):
-        return f"node {format_node(command.founder.node_id, command.founder.name)} founds cluster {command.cluster_id}"
+        return f"node {format_node(command.founder.node_id, command.founder.name)} founded cluster {command.cluster_id}"
     if isinstance(command, AddMember):
         node = format_node(command.node_id, command.name)
-        return f"node {node} is at {command.address or 'no address'}, in its start {command.boot}"
+        return f"node {node} is at {command.address or 'no address'}, boot {command.boot}"
     if isinstance(command, SetMemberState):
         return f"node {state.shown(command.node_id)} is {command.state} ({command.reason})"
     if isinstance(command, RemoveMember):
-        return f"node {state.shown(command.node_id)} is no member any more"
+        return f"node {state.shown(command.node_id)} was removed"
     if isinstance(command, MemberLevel):
-        return f"node {state.shown(command.node_id)} {'is in sync' if command.level else 'steps down'} in its start {command.boot}"
+        return f"node {state.shown(command.node_id)} {'is in sync' if command.level else 'steps down'} (boot {command.boot})"
     if isinstance(command, UpdateMember):
-        where = command.cluster_client_address or "its port for all"
-        return f"clients of Redis Cluster reach node {state.shown(command.node_id)} at {where}"
+        where = command.cluster_client_address or "its plain client port"
+        return f"Redis Cluster clients reach node {state.shown(command.node_id)} at {where}"
     if isinstance(command, SetWeight):
         return f"node {state.shown(command.node_id)} has {command.vnodes} virtual nodes"
     if isinstance(command, BeginPlan):
-        return f"the ring is to change: {command.reason}"
+        return f"rebalancing started: {command.reason}"
     if isinstance(command, EndPlan):
-        return f"plan {command.index} is {'carried out' if command.done else 'given up'}"
+        return f"rebalancing {'finished' if command.done else 'abandoned'} (plan {command.index})"
     return str(command)

@@ -208,7 +208,7 @@ def decode_command(data: bytes) -> Command:
     try:
         return _decoder.decode(data)
     except (msgspec.MsgspecError, UnicodeDecodeError) as error:
-        raise MalformedMessageError(f"an entry of the control plane is no command: {error}") from None
+        raise MalformedMessageError(f"a control plane entry is not a valid command: {error}") from None
 
 
 def proposal(command: Command) -> bytes:
@@ -259,4 +259,4 @@ def decode_outcome(data: bytes) -> Outcome:
     try:
         return msgspec.msgpack.decode(data, type=Outcome)
     except (msgspec.MsgspecError, UnicodeDecodeError) as error:
-        raise MalformedMessageError(f"the answer to a command of the control plane is damaged: {error}") from None
+        raise MalformedMessageError(f"the result of a control plane command is damaged: {error}") from None

@@ -37,7 +37,7 @@ def create_store(state: ControlState, command: CreateStore, index: int) -> Effec
     if command.name in state.stores:
         return refused(state, Code.EXISTS, f"store '{command.name}' exists already")
     if len(state.stores) >= STORES_MAX_COUNT:
-        return refused(state, Code.FULL, f"there are {STORES_MAX_COUNT} stores already, and there cannot be more")
+        return refused(state, Code.FULL, f"the limit of {STORES_MAX_COUNT} stores is reached")
     store = StoreDefinition(
         command.name,
         _LEVELS[command.level],
@@ -54,7 +54,7 @@ def create_store(state: ControlState, command: CreateStore, index: int) -> Effec
 def drop_store(state: ControlState, command: DropStore) -> Effect:
     """Delete a store's definition."""
     if _RESERVED.fullmatch(command.name):
-        return refused(state, Code.RESERVED, f"store '{command.name}' is always there")
+        return refused(state, Code.RESERVED, f"store '{command.name}' is built in")
     if command.name not in state.stores:
         return refused(state, Code.UNKNOWN, f"no such store: {command.name[:STORE_NAME_MAX_BYTES]!r}")
     stores = {name: store for name, store in state.stores.items() if name != command.name}
@@ -78,7 +78,7 @@ def _quorum_store(state: ControlState, name: str) -> StoreDefinition | Effect:
     if known is None:
         return refused(state, Code.UNKNOWN, f"no such store: {name[:STORE_NAME_MAX_BYTES]!r}")
     if known.level is not Level.QUORUM:
-        return refused(state, Code.INVALID, f"store '{known.name}' is of level {known.level}, which waits for no majority")
+        return refused(state, Code.INVALID, f"store '{known.name}' is of level {known.level}, which does not wait for a majority")
     return known
 
 
@@ -98,11 +98,11 @@ def _store_fault(command: CreateStore) -> tuple[Code, str] | None:
             f"a store's name has 1 to {STORE_NAME_MAX_BYTES} characters: a letter, then letters, digits, and any of _ . : -"
         )
     if _RESERVED.fullmatch(command.name):
-        return Code.RESERVED, f"the name '{command.name}' belongs to a store that is always there"
+        return Code.RESERVED, f"the name '{command.name}' belongs to a built-in store"
     if command.level not in _LEVELS:
         return Code.INVALID, f"a store's level is one of {', '.join(_LEVELS)}"
     if not _POLICY.fullmatch(command.eviction):
-        return Code.INVALID, "that is no name of an eviction policy"
+        return Code.INVALID, "invalid eviction policy name"
     if command.level == Level.QUORUM and command.eviction != "none":
         return Code.UNSUPPORTED, (
             "a store of level quorum evicts nothing: at MAXMEMORY it refuses writes. Leave EVICTION out, or give its keys a TTL"
@@ -110,11 +110,11 @@ def _store_fault(command: CreateStore) -> tuple[Code, str] | None:
     if not 0 <= command.replicas <= STORE_REPLICAS_MAX_COUNT:
         return Code.INVALID, f"a store has at most {STORE_REPLICAS_MAX_COUNT} replicas"
     if command.level == Level.RAFT and command.replicas:
-        return Code.INVALID, "a store of level raft is held by every member of the group; leave REPLICAS out"
+        return Code.INVALID, "a store of level raft is replicated to every member of the Raft group; omit REPLICAS"
     if command.resolver and not is_resolver_name(command.resolver):
-        return Code.INVALID, "that is no name of a conflict resolver"
+        return Code.INVALID, "invalid conflict resolver name"
     if command.resolver and command.level != Level.ASYNC:
-        return Code.UNSUPPORTED, f"a store of level {command.level} has no concurrent writes; leave CONFLICT out"
+        return Code.UNSUPPORTED, f"a store of level {command.level} has no concurrent writes; omit CONFLICT"
     if not (0 <= command.maxmemory < _NUMBER_END and 0 <= command.ttl_ms < _NUMBER_END):
         return Code.INVALID, "a number of bytes or milliseconds is out of range"
     return None

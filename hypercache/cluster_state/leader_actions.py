@@ -89,7 +89,7 @@ def _judge_members(state: ControlState, view: GroupView, policy: Policy) -> SetM
         if suspected and member.lives:
             reporters = state.shown(*sorted(view.suspects[node_id]))
             becomes = MemberState.LEAVING if leaves else MemberState.DOWN
-            return SetMemberState(node_id, becomes, f"not heard by {reporters}", member.state, gone=leaves)
+            return SetMemberState(node_id, becomes, f"suspected by {reporters}", member.state, gone=leaves)
         if leaves:
             continue
         if not suspected and member.state is not MemberState.UP and _serves(view, policy, member):

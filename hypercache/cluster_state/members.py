@@ -32,16 +32,16 @@ _TEXTS: Final = ("address", "client_address", "cluster_client_address", "name")
 def found(state: ControlState, command: FoundCluster, index: int, when_ms: int) -> Effect:
     """Found the cluster. Repeating the command counts as a restart of the founder."""
     if not 0 < command.cluster_id < _ID_END:
-        return refused(state, Code.INVALID, f"{command.cluster_id} is no id of a cluster")
+        return refused(state, Code.INVALID, f"{command.cluster_id} is not a valid cluster id")
     if state.cluster_id not in (0, command.cluster_id):
-        return refused(state, Code.EXISTS, f"this is cluster {state.cluster_id} already")
+        return refused(state, Code.EXISTS, f"cluster {state.cluster_id} is already founded")
     if not 0 < command.replicas <= STORE_REPLICAS_MAX_COUNT:
         return refused(state, Code.INVALID, f"a store has 1 to {STORE_REPLICAS_MAX_COUNT} replicas")
     if command.placement not in tuple(Placement):
-        return refused(state, Code.INVALID, f"{command.placement} is no way for slots to lie in the ring")
+        return refused(state, Code.INVALID, f"{command.placement} is not a valid slot placement")
     founder = command.founder
     if not founder.vnodes:
-        return refused(state, Code.INVALID, "the founder of a cluster holds all slots, and so has a weight")
+        return refused(state, Code.INVALID, "the founder of a cluster holds all slots, so its weight cannot be 0")
     effect = add(state, founder, index, when_ms)
     if effect.code is not Code.OK or state.cluster_id:
         return effect
@@ -73,14 +73,14 @@ def add(state: ControlState, command: AddMember, index: int, when_ms: int) -> Ef
     if known is None:
         return _newcomer(state, command, index, when_ms)
     if known.extended and not command.extended:
-        return refused(state, Code.INVALID, f"node {command.node_id} has said Hello before, and is never taken for a base peer")
+        return refused(state, Code.INVALID, f"node {command.node_id} has sent Hello before, and cannot join as a base peer")
     lost_its_log = known.extended and (command.fresh or command.boot < known.boot or known.state is MemberState.REJOINING)
     if not lost_its_log:
         return _restarted(state, known, command)
     if state.in_group(command.node_id):
         # Its acknowledgements count until it is removed from the Raft group. Before that it must not start empty under the same id.
         rejoining = _in_state(known, MemberState.REJOINING, "it came back without its log", when_ms)
-        return Effect(_with(state, rejoining), Code.REJOIN, f"node {command.node_id} must leave the group first; ask again")
+        return Effect(_with(state, rejoining), Code.REJOIN, f"node {command.node_id} must leave the Raft group first; try again")
     vnodes, configured = _weights(known, command)
     member = msgspec.structs.replace(_member(command, index, when_ms), vnodes=vnodes, said_vnodes=configured)
     return Effect(_with(state, member), forget=(command.node_id,))
@@ -103,11 +103,11 @@ def set_state(state: ControlState, command: SetMemberState, when_ms: int) -> Eff
     if known is None:
         return _unknown(state, command.node_id)
     if command.was is not None and known.state is not command.was:
-        return refused(state, Code.STALE, f"node {known.node_id} is {known.state} by now")
+        return refused(state, Code.STALE, f"node {known.node_id} is now {known.state}")
     if known.state is MemberState.REJOINING:
-        return refused(state, Code.STALE, f"node {known.node_id} came back without its log, and must join anew")
+        return refused(state, Code.STALE, f"node {known.node_id} came back without its log, and must rejoin")
     if command.state in (MemberState.JOINING, MemberState.REJOINING):
-        return refused(state, Code.INVALID, f"a member is {command.state} by joining alone")
+        return refused(state, Code.INVALID, f"only a join can set a member to {command.state}")
     if command.state is MemberState.LEAVING and _is_last(state, known):
         return _last(state, known)
     if command.state is MemberState.LEAVING and is_last_holder(state, known):
@@ -221,7 +221,7 @@ def _last(state: ControlState, member: Member) -> Effect:
 
 
 def _unknown(state: ControlState, node_id: int) -> Effect:
-    return refused(state, Code.UNKNOWN, f"node {node_id} is no member")
+    return refused(state, Code.UNKNOWN, f"node {node_id} is not a member")
 
 
 def _too_long(text: str) -> bool:
@@ -231,13 +231,13 @@ def _too_long(text: str) -> bool:
 def _fault(command: AddMember) -> str:
     """Validate a node's description; return the error text, or an empty string."""
     if not 0 < command.node_id < _ID_END:
-        return f"{command.node_id} is no id of a node"
+        return f"{command.node_id} is not a valid node id"
     if command.node_type not in _KINDS:
-        return f"{command.node_type} is no type of a node"
+        return f"{command.node_type} is not a valid node type"
     if any(_too_long(getattr(command, field) or "") for field in _TEXTS):
         return f"addresses and names have at most {MEMBER_TEXT_MAX_BYTES} bytes"
     if not 0 <= command.boot < _ID_END:
-        return f"{command.boot} is no number of a start"
+        return f"{command.boot} is not a valid boot number"
     if not 0 <= command.vnodes <= VNODES_MAX_COUNT:
         return f"a weight is a number of virtual nodes from 0 to {VNODES_MAX_COUNT}"
     return ""

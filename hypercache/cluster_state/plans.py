@@ -33,7 +33,7 @@ def decode_plan(data: bytes) -> PlanData:
         raise MalformedMessageError(f"a rebalancing plan is damaged: {error}") from None
     ids = [each.node_id for each in plan.target]
     if not ids or ids != sorted(set(ids)) or not all(0 < each.vnodes <= VNODES_MAX_COUNT for each in plan.target):
-        raise MalformedMessageError("the target of a rebalancing plan is no ring")
+        raise MalformedMessageError("the target of a rebalancing plan is not a valid ring")
     return plan
 
 

@@ -147,7 +147,7 @@ def _reason(state: ControlState, wanted: Sequence[RingMember]) -> str:
     parts = [f"{state.name_of(node_id)} joins" for node_id in after if node_id not in before]
     parts += [f"{state.name_of(node_id)} {_going(state, node_id)}" for node_id in before if node_id not in after]
     parts += [
-        f"{state.name_of(node_id)} weighs {vnodes} instead of {before[node_id]}"
+        f"{state.name_of(node_id)} has weight {vnodes} instead of {before[node_id]}"
         for node_id, vnodes in after.items()
         if before.get(node_id, vnodes) != vnodes
     ]

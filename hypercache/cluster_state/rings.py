@@ -24,9 +24,9 @@ def member_level(state: ControlState, command: MemberLevel) -> Effect:
     """Mark a boot of a member as in sync, or clear the mark."""
     known = state.members.get(command.node_id)
     if known is None:
-        return refused(state, Code.UNKNOWN, f"node {command.node_id} is no member")
+        return refused(state, Code.UNKNOWN, f"node {command.node_id} is not a member")
     if command.boot != known.boot or known.state is MemberState.REJOINING:
-        return refused(state, Code.STALE, f"node {known.node_id} was in sync in its start {command.boot}, and has started again")
+        return refused(state, Code.STALE, f"node {known.node_id} was in sync in boot {command.boot}, but has restarted")
     if not command.level:
         demoted = msgspec.structs.replace(known, level_boot=0)
         return Effect(msgspec.structs.replace(state, members={**state.members, known.node_id: demoted}))
@@ -37,11 +37,11 @@ def set_weight(state: ControlState, command: SetWeight) -> Effect:
     """Set a member's weight. The leader then starts a plan."""
     known = state.members.get(command.node_id)
     if known is None:
-        return refused(state, Code.UNKNOWN, f"node {command.node_id} is no member")
+        return refused(state, Code.UNKNOWN, f"node {command.node_id} is not a member")
     if not 0 <= command.vnodes <= VNODES_MAX_COUNT or (command.said and not command.vnodes):
         return refused(state, Code.INVALID, f"a weight is a number of virtual nodes from 0 to {VNODES_MAX_COUNT}")
     if not known.may_vote:
-        return refused(state, Code.INVALID, f"node {known.node_id} is no cache node, and holds no slots")
+        return refused(state, Code.INVALID, f"node {known.node_id} is not a cache node, and holds no slots")
     if not command.vnodes and is_last_holder(state, known):
         return refused(state, Code.LAST, f"node {known.node_id} is the last one that can hold data, and cannot be drained")
     configured = command.vnodes if command.said else known.said_vnodes
@@ -56,7 +56,7 @@ def set_weight(state: ControlState, command: SetWeight) -> Effect:
 def begin_plan(state: ControlState, command: BeginPlan, index: int) -> Effect:
     """Start a plan. Only one can be in progress at a time."""
     if state.plan is not None:
-        return refused(state, Code.PENDING, f"plan {state.plan.index} is under way")
+        return refused(state, Code.PENDING, f"plan {state.plan.index} is in progress")
     if len(command.data) > PLAN_MAX_BYTES or len(command.reason.encode()) > MEMBER_TEXT_MAX_BYTES:
         return refused(state, Code.INVALID, f"a plan has at most {PLAN_MAX_BYTES} bytes, its reason {MEMBER_TEXT_MAX_BYTES}")
     try:
@@ -65,7 +65,7 @@ def begin_plan(state: ControlState, command: BeginPlan, index: int) -> Effect:
         return refused(state, Code.INVALID, str(error))
     non_member = _stranger(state, target)
     if non_member:
-        return refused(state, Code.UNKNOWN, f"node {non_member} is no member that could hold slots")
+        return refused(state, Code.UNKNOWN, f"node {non_member} is not a member that can hold slots")
     return Effect(msgspec.structs.replace(state, plan=Plan(index, command.reason, command.data)))
 
 
@@ -73,21 +73,21 @@ def end_plan(state: ControlState, command: EndPlan) -> Effect:
     """End the current plan. If it completed, its target becomes the active ring."""
     plan = state.plan
     if plan is None or plan.index != command.index:
-        return refused(state, Code.UNKNOWN, f"plan {command.index} is not under way")
+        return refused(state, Code.UNKNOWN, f"plan {command.index} is not in progress")
     if not command.done:
         return Effect(msgspec.structs.replace(state, plan=None))
     if command.view not in (0, state.ring_version):
         # The nodes' readiness was valid only in that ring version.
-        return refused(state, Code.STALE, f"version {command.view} of the ring is over")
+        return refused(state, Code.STALE, f"ring version {command.view} is outdated")
     target = decode_plan(plan.data).target
     non_member = _stranger(state, target)
     if non_member:
-        return refused(state, Code.STALE, f"node {non_member}, which plan {plan.index} gives slots to, is no member any more")
+        return refused(state, Code.STALE, f"node {non_member}, which plan {plan.index} gives slots to, is no longer a member")
     members = state.members
     restarted = next((node_id for node_id, boot in command.level if node_id not in members or members[node_id].boot != boot), 0)
     if restarted:
         # The node may have lost the slots that it gained, and their previous owners are about to drop them.
-        return refused(state, Code.STALE, f"node {restarted} has started again since it held all that plan {plan.index} gives it")
+        return refused(state, Code.STALE, f"node {restarted} has restarted since it received its slots for plan {plan.index}")
     synced = _with_level(state, command.level)
     return Effect(msgspec.structs.replace(synced, plan=None, ring=target))
 

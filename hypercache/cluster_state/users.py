@@ -30,7 +30,7 @@ def drop_user(state: ControlState, command: DropUser) -> Effect:
 def change_users(state: ControlState, command: ChangeUsers) -> Effect:
     """Create, change and delete users, if the changed users still have the rules that the proposer saw."""
     if any(state.users.get(each.name) != each.was for each in command.put):
-        return refused(state, Code.STALE, "another change of that user came before; try again")
+        return refused(state, Code.STALE, "that user was changed concurrently; try again")
     kept = {name: rules for name, rules in state.users.items() if name not in command.drop}
     return _put(state, {each.name: each.rules for each in command.put}, kept)
 
@@ -44,7 +44,7 @@ def _put(state: ControlState, users: dict[str, bytes], kept: dict[str, bytes] | 
             )
     merged = {**(state.users if kept is None else kept), **users}
     if len(merged) > max(USERS_MAX_COUNT, len(state.users)):
-        return refused(state, Code.FULL, f"there are {USERS_MAX_COUNT} users already, and there cannot be more")
+        return refused(state, Code.FULL, f"the limit of {USERS_MAX_COUNT} users is reached")
     return _with(state, merged)
 
 

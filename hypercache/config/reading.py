@@ -204,7 +204,7 @@ class _Collector:
             return
         if direct is not None and direct.value and direct.rank >= in_file.rank:
             if direct.rank == in_file.rank:
-                self._add_error(in_file.place, f"{name}_file gives what {name} says already{_at(direct.place)}; remove one of them")
+                self._add_error(in_file.place, f"{name}_file conflicts with {name}{_at(direct.place)}; remove one of them")
             del self._written[f"{name}_file"]
             return
         try:

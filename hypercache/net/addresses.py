@@ -34,7 +34,7 @@ def parse_address(text: str, *, lowest_port: int = 1) -> tuple[str, int]:
     elif ":" in host:
         host = ""
     if not colon or not host or not port.isdecimal() or not lowest_port <= int(port) < 65536:
-        raise ConfigurationError(f"{text!r} is no address; write HOST:PORT or [IPV6]:PORT")
+        raise ConfigurationError(f"{text!r} is not a valid address; write HOST:PORT or [IPV6]:PORT")
     return host, int(port)
 
 
@@ -56,7 +56,7 @@ def advertised_address(setting: str, port: int, what: str) -> str:
     address = format_address(host, port)
     is_host = host and host not in ANYWHERE and not host.isdecimal() and host.isprintable() and not set(host) & _NOT_IN_HOSTS
     if not is_host or len(address.encode()) > MEMBER_TEXT_MAX_BYTES:
-        raise ConfigurationError(f"{what} = {setting!r} is no address that others can reach; write HOST:PORT, or HOST alone")
+        raise ConfigurationError(f"{what} = {setting!r} is not an address that others can reach; write HOST:PORT, or HOST alone")
     return address
 
 

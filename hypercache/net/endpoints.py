@@ -29,12 +29,12 @@ def endpoint_string(setting: str, what: str) -> str | None:
         return None
     kind, _, rest = text.partition(":")
     if kind not in _ENDPOINT_TYPES:
-        text = _tcp(text, kind, rest, f"{what} = {setting!r} is no place to listen")
+        text = _tcp(text, kind, rest, f"{what} = {setting!r} is not a valid listen address")
     elif kind == "unix":
         text = f"unix:{at_home(rest)}"
     host = _interface(text)
     if host.replace(".", "").isdecimal() and _address(host) is None:
-        raise ConfigurationError(f"{what} = {setting!r} is no place to listen; {host} is no IP address")
+        raise ConfigurationError(f"{what} = {setting!r} is not a valid listen address; {host} is not an IP address")
     return text
 
 
@@ -68,11 +68,11 @@ def make_endpoint(setting: str, what: str, reactor: Any) -> Any:
     if endpoint.startswith("unix:"):
         directory = Path(endpoint.split(":")[1]).parent
         if not directory.is_dir():
-            raise ConfigurationError(f"{what} = {setting!r} is no place to listen; there is no directory {directory}")
+            raise ConfigurationError(f"{what} = {setting!r} is not a valid listen address; there is no directory {directory}")
     try:
         return serverFromString(reactor, endpoint)
     except Exception as error:
-        raise ConfigurationError(f"{what} = {setting!r} is no place to listen ({error}); {_USAGE}") from error
+        raise ConfigurationError(f"{what} = {setting!r} is not a valid listen address ({error}); {_USAGE}") from error
 
 
 def port_asked(endpoint: str) -> int:

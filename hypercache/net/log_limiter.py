@@ -44,7 +44,7 @@ class LogLimiter:
         self._count += 1
         if self._count == REPORTS_MAX_COUNT + 1:
             self._log.error(
-                "more than {count} {what} within {seconds:g} s: the next ones are counted and not logged",
+                "more than {count} {what} within {seconds:g} s: further ones are counted but not logged",
                 count=REPORTS_MAX_COUNT,
                 what=self._what,
                 seconds=REPORTS_SECONDS,

@@ -49,7 +49,7 @@ class Outage:
         self._count += 1
         if self._logged_at is not None and now < self._logged_at + wait:
             return
-        more = f" ({self._count} times since this was last said)" if self._count > 1 else ""
+        more = f" ({self._count} times since the last report)" if self._count > 1 else ""
         self._log.emit(level, "{fails}: {reason}{more}", fails=self._fails, reason=text, more=more)
         self._reason, self._logged_at, self._level, self._count = text, now, level, 0
 

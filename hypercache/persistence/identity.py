@@ -25,7 +25,7 @@ _COPY_SUFFIX: Final = ".copy"
 
 _LOCK_NAME: Final = "lock"
 _UINT64_MAX: Final = (1 << 64) - 1
-REPLACED: Final = "another process runs as this node: writes here would not be replicated"
+REPLACED: Final = "another process is running with this node id: writes here would not be replicated"
 FORKED: Final = "this node founded a second cluster with the id of an existing one"
 _HIGH_BOOT: Final = 1_000_000
 """Boot number suggested for a rebuilt identity. It must exceed that of every earlier start."""
@@ -142,7 +142,7 @@ class Identity:
         if not self.rival:
             self.rival = rival
             _log.critical(
-                "another process runs as node {id} (known from {rival}), on a copy of one data directory: this one takes no "
+                "another process runs as node {id} (known from {rival}), on a copy of one data directory: this one refuses "
                 "writes. Stop one of them; with an empty data directory it can start as a node of its own",
                 id=self.node_id,
                 rival=rival,

@@ -48,7 +48,7 @@ class Manifest:
         try:
             self._files = msgspec.json.decode(disk.read(name, 0, _READ_BYTES), type=_Files)
         except msgspec.DecodeError as error:
-            reason = f"it names the files that must be there ({error}); restore it, or remove it to go on with those that are"
+            reason = f"it lists the required files ({error}); restore it, or remove it to continue with the existing files"
             raise LogDamagedError(self.path, 0, reason) from None
 
     @property

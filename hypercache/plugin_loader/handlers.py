@@ -27,7 +27,7 @@ def plugin_handlers(plugins: Plugins, services: Services) -> list[Any]:
             handlers += _checked_handlers(factory, services)
         except Exception as error:
             detail = str(error) if isinstance(error, PluginError) else f"{type(error).__name__}: {error}"
-            reason = f"the plug-in {factory.name} makes no handlers: {detail}"
+            reason = f"the plug-in {factory.name} failed to create its handlers: {detail}"
             if services.settings.plugins.strict:
                 raise PluginError(reason) from error
             _log.failure("{reason}", reason=reason)
@@ -43,6 +43,6 @@ def _checked_handlers(factory: Any, services: Services) -> list[Any]:
         except Invalid as error:
             raise PluginError(violation(IMessageHandler, error)) from None
         if handler.message_type not in free:
-            raise PluginError(f"the type {handler.message_type:#04x} is none of its messages', or has a handler already")
+            raise PluginError(f"the type {handler.message_type:#04x} is not one of its message types, or already has a handler")
         free.remove(handler.message_type)
     return handlers

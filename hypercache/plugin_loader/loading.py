@@ -109,7 +109,7 @@ def load_plugins(settings: PluginSettings) -> Plugins:
 
 def complaint(plugin: Plugin) -> str:
     """Return a sentence that says why a plug-in is not loaded."""
-    return f"the plug-in {plugin.name} ({plugin.file}) is left out: {plugin.reason}"
+    return f"the plug-in {plugin.name} ({plugin.file}) is not loaded: {plugin.reason}"
 
 
 def log_plugins(plugins: Plugins) -> None:
@@ -140,7 +140,7 @@ class _Findings:
             for name, candidate, interfaces in candidates:
                 self._add_object(module, name, candidate, interfaces)
             if not candidates:
-                reason = "no object in it is a plug-in: one that provides twisted.plugin.IPlugin"
+                reason = "it has no object that provides twisted.plugin.IPlugin"
                 self.failed.append(_described(module, reason=reason))
 
     def _add_object(self, module: PluginModule, name: str, candidate: Any, interfaces: list[Any]) -> None:
@@ -149,7 +149,7 @@ class _Findings:
         elif not IPlugin.providedBy(candidate):
             self.failed.append(_described(module, name, interfaces[0], "it does not provide twisted.plugin.IPlugin"))
         elif not interfaces:
-            self.failed.append(_described(module, name, reason="it provides none of the interfaces that a plug-in may be of"))
+            self.failed.append(_described(module, name, reason="it provides no plug-in interface"))
         else:
             for interface in interfaces:
                 try:

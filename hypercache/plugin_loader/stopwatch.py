@@ -86,7 +86,7 @@ class Stopwatch:
         if now >= slow.silent_until:
             slow.silent_until = now + REPORTS_SECONDS
             _log.warn(
-                "the plug-in {name} took {ms} ms for one call, and the node did nothing else meanwhile; {count} such calls so far",
+                "the plug-in {name} took {ms} ms for one call, which blocked the node; {count} such calls so far",
                 name=name,
                 ms=round(elapsed * 1000),
                 count=slow.count,

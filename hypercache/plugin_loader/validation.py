@@ -88,22 +88,22 @@ class Admission:
         except PluginError:
             raise
         except Exception as error:  # noqa: BLE001 - a property may raise anything
-            raise PluginError(f"looking at it failed: {type(error).__name__}: {error}") from None
+            raise PluginError(f"inspecting it failed: {type(error).__name__}: {error}") from None
         self.taken[interface][name] = taken
         self._modules[interface, name] = module
 
     def _free_name(self, interface: Any, name: Any) -> str:
-        _require(isinstance(name, str) and name, f"its name must be a text, not {name!r}")
-        _require(name not in _BUILT_IN_NAMES[interface], f"the name {name!r} is HyperCache's own")
+        _require(isinstance(name, str) and name, f"its name must be a string, not {name!r}")
+        _require(name not in _BUILT_IN_NAMES[interface], f"the name {name!r} is built in")
         other = self._modules.get((interface, name))
         _require(other is None, f"the name {name!r} is taken by {other}")
         return str(name)
 
     def _check_messages(self, factory: Any) -> Any:
         messages = factory.messages
-        _require(isinstance(messages, tuple) and messages, "its messages must be a tuple of classes, one at least")
+        _require(isinstance(messages, tuple) and messages, "its messages must be a non-empty tuple of classes")
         for cls in messages:
-            _require(isinstance(cls, type) and issubclass(cls, Message), f"{cls!r} is no subclass of hypercache.wire.Message")
+            _require(isinstance(cls, type) and issubclass(cls, Message), f"{cls!r} is not a subclass of hypercache.wire.Message")
             _require(
                 cls.TYPE in PLUGIN_TYPES,
                 f"{cls.__name__}: the type {cls.TYPE:#04x} is outside of {PLUGIN_TYPES[0]:#04x} to {PLUGIN_TYPES[-1]:#04x}",
@@ -117,7 +117,7 @@ class Admission:
         return factory
 
     def _check_layer(self, factory: Any) -> Any:
-        _require(_is_integer(factory.order), f"its order must be a whole number, not {factory.order!r}")
+        _require(_is_integer(factory.order), f"its order must be an integer, not {factory.order!r}")
         _require(isinstance(factory.base_peers, bool), f"its base_peers must be True or False, not {factory.base_peers!r}")
         bit = factory.capability
         if bit != 0:
@@ -130,23 +130,24 @@ class Admission:
         name, arity, flags, keys = plugin.name, plugin.arity, plugin.flags, plugin.keys
         spelled_well = name.isascii() and name.isprintable() and name == name.lower() and not set(name) & set(" |")
         _require(spelled_well, f"the name {name!r} must be in lower case, without spaces and bars")
-        _require(_is_integer(arity) and arity != 0, f"its arity must be a whole number other than 0, not {arity!r}")
+        _require(_is_integer(arity) and arity != 0, f"its arity must be a non-zero integer, not {arity!r}")
         _require(
             isinstance(flags, frozenset | set) and all(isinstance(flag, str) for flag in flags),
-            f"its flags must be a set of texts, not {flags!r}",
+            f"its flags must be a set of strings, not {flags!r}",
         )
         _require(
             isinstance(keys, tuple) and len(keys) == 3 and all(map(_is_integer, keys)),
-            f"its keys must be a tuple of three whole numbers, not {keys!r}",
+            f"its keys must be a tuple of three integers, not {keys!r}",
         )
         texts = (plugin.group, plugin.since, plugin.summary)
-        _require(all(isinstance(text, str) for text in texts), "its group, since and summary must be texts")
+        _require(all(isinstance(text, str) for text in texts), "its group, since and summary must be strings")
         if isinstance(plugin, Command):
             needs = (plugin.needs, *plugin.options.values())
             _require(
-                all(isinstance(each, Needs) for each in needs), f"what it needs must be of hypercache.resp.table.Needs: {needs!r}"
+                all(isinstance(each, Needs) for each in needs),
+                f"its needs must be members of hypercache.resp.table.Needs: {needs!r}",
             )
-            _require(not (plugin.shares and keys[0]), "it is for all slots of a store, and names keys")
+            _require(not (plugin.shares and keys[0]), "it applies to a whole store, but names keys")
             return plugin
         return Command(name, plugin.function, arity, frozenset(flags), keys, *texts)
 
@@ -169,7 +170,7 @@ class Admission:
 def violation(interface: Any, error: Invalid) -> str:
     """Return, in one line, how an object violates its interface."""
     lacks = " ".join(str(error).split()).rpartition("has failed to implement interface ")[2]
-    return f"it is no {interface.__name__}: {lacks.partition(': ')[2] or lacks}"
+    return f"it does not implement {interface.__name__}: {lacks.partition(': ')[2] or lacks}"
 
 
 _RULES: Final[Mapping[Any, Callable[[Admission, Any], Any]]] = {

@@ -43,7 +43,7 @@ class Configuration(msgspec.Struct, frozen=True, array_like=True):
         """
         new, learning = set(voters), set(learners)
         if self.joint:
-            raise ConfigurationChangeError("a change of configuration is under way")
+            raise ConfigurationChangeError("a configuration change is in progress")
         if not new or new & learning or 0 in new | learning:
             raise ConfigurationChangeError("a configuration needs voters, none of them also a learner, none with id 0")
         if len(new) > RAFT_VOTERS_MAX_COUNT or len(new | learning) > RAFT_MEMBERS_MAX_COUNT:

@@ -89,10 +89,10 @@ class Leader:
         raft = self._raft
         log = raft.log
         if self._transferee:
-            raise TransferringError("the leadership is being handed over")
+            raise TransferringError("a leadership transfer is in progress")
         uncommitted = log.bytes_between(log.committed, log.last_index)
         if uncommitted and uncommitted + len(data) + ENTRY_OVERHEAD_BYTES > raft.options.uncommitted_max_bytes:
-            raise BusyError("too much is not yet committed")
+            raise BusyError("too many entries are uncommitted")
         index = log.add(LogEntry(raft.term, _DATA, _PROPOSAL.pack(client_id, sequence, lowest_unanswered) + data))
         proposer = self.progress.get(client_id)
         if proposer is not None:
@@ -122,7 +122,7 @@ class Leader:
     def _check_change(self) -> None:
         log = self._raft.log
         if self._transferee:
-            raise BusyError("the leadership is being handed over")
+            raise BusyError("a leadership transfer is in progress")
         if log.configuration_index > log.committed:
             raise ConfigurationChangeError("the last change of configuration is not committed yet")
         if not self._committed_in_term():
@@ -269,7 +269,7 @@ class Leader:
         if target not in raft.log.configuration.voters:
             raise RaftError(f"node {target} does not vote, and cannot lead")
         if self._transferee:
-            raise BusyError("the leadership is being handed over already")
+            raise BusyError("a leadership transfer is already in progress")
         self._transferee = target
         self._transfer_ticks = 0
         self._leases = False

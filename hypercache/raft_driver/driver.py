@@ -340,7 +340,7 @@ class Consensus:
         self.writes += 1
         if self._disk is Disk.FULL:
             self._disk = Disk.SOUND
-            _log.info("the disk takes the log again")
+            _log.info("the Raft log is writable again")
         self._note_written()
 
     def _note_written(self) -> None:
@@ -369,7 +369,7 @@ class Consensus:
         """Step down and acknowledge nothing until the disk has space. Retry the write periodically."""
         if self._disk is Disk.SOUND:
             self._disk = Disk.FULL
-            _log.critical("{reason}; this node takes no part in decisions until there is room", reason=error)
+            _log.critical("{reason}; this node does not take part in Raft until there is disk space", reason=error)
         self.raft.become_follower(self.raft.term, 0)
         self._waiting = self._writing + self._waiting
         self._writing = []

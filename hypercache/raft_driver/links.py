@@ -127,7 +127,7 @@ class Links:
     def _cut(self, peer: int, error: HyperCacheError) -> None:
         link = self._link_to(peer)
         if link is not None:
-            link.cut(f"its answer is none: {error}")
+            link.cut(f"it sent an invalid response: {error}")
 
     def receive(self, link: PeerLink, message: Message, promise: Any = None) -> Deferred[Message] | None:
         """Handle a request from a link's peer.
@@ -144,7 +144,7 @@ class Links:
             return response
         if len(self._asked) >= RAFT_ANSWERS_MAX_COUNT:
             # The oldest entries are requests that the core will never answer, such as those of a past term.
-            raise BusyError("too many requests of Raft wait for their answers")
+            raise BusyError("too many Raft requests are pending")
         self._numbers += 1
         number = self._numbers
         self._asked[number] = response, link
@@ -157,7 +157,7 @@ class Links:
 
 
 def _shutting_down() -> GenericError:
-    return GenericError(ErrorCode.SHUTTING_DOWN, 0, "this node shuts down")
+    return GenericError(ErrorCode.SHUTTING_DOWN, 0, "this node is shutting down")
 
 
 @implementer(IMessageHandler)
@@ -185,5 +185,5 @@ class RaftHandler(RaftFastPath):
         except BusyError as error:
             return GenericError(ErrorCode.RATE_LIMITED, 0, str(error))
         except MalformedMessageError as error:
-            link.factory.clock.callLater(0, link.lose, f"it sends what no member does: {error}")
+            link.factory.clock.callLater(0, link.lose, f"it sent an invalid Raft message: {error}")
             return GenericError(ErrorCode.MALFORMED_MESSAGE, 0, str(error))

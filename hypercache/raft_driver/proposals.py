@@ -55,7 +55,7 @@ class Proposals:
         have been.
         """
         if len(self._pending) >= RAFT_PROPOSALS_MAX_COUNT or (self._pending and self._bytes + len(data) > RAFT_PROPOSALS_MAX_BYTES):
-            return fail(BusyError("too many proposals of this node wait for their answers"))
+            return fail(BusyError("too many proposals of this node are pending"))
         sequence = sequence_of(self._boot, self._counter)
         self._counter += 1
         proposal = _Proposal(sequence, data, Deferred(), self._ticks + self._patience)
@@ -83,7 +83,7 @@ class Proposals:
         proposal.resend = self._ticks + 1
         if response.status == Status.RETRY_LATER and not proposal.copies:
             self._take(response.sequence)
-            proposal.answer.errback(BusyError("the leader holds too much that is not committed"))
+            proposal.answer.errback(BusyError("the leader has too many uncommitted entries"))
 
     def tick(self) -> None:
         """Advance by one tick: fail the proposals that timed out, and resend those that may be lost."""

@@ -52,7 +52,7 @@ class Reads:
     def read(self) -> Deferred[None]:
         """Wait until the local state machine may be read. The Deferred may fail with BusyError or NotLeaderError."""
         if self._count >= RAFT_READS_MAX_COUNT:
-            return fail(BusyError("too many reads wait"))
+            return fail(BusyError("too many reads are pending"))
         waiting = _PendingRead(Deferred(), self._ticks + self._patience)
         self._gathered.append(waiting)
         self._count += 1

@@ -23,7 +23,7 @@ def raft_options(settings: Settings) -> Options:
     if election < _ELECTION_HEARTBEATS_MIN_COUNT:
         raise ConfigurationError(
             f"raft.election = {raft.election:g} must be at least {_ELECTION_HEARTBEATS_MIN_COUNT} times "
-            f"raft.heartbeat = {raft.heartbeat:g}: a single heartbeat that is late must elect nobody"
+            f"raft.heartbeat = {raft.heartbeat:g}: one late heartbeat must not cause an election"
         )
     return Options(
         election_ticks=election,

@@ -64,7 +64,7 @@ class Snapshots:
         self._busy = False
         if isinstance(error, DiskFullError):
             self._wanted_bytes += self._limits.snapshot_after
-            _log.error("no snapshot of the log could be made: {reason}", reason=error)
+            _log.error("cannot write a Raft snapshot: {reason}", reason=error)
             return
         if error is not None:
             self._failed(error)

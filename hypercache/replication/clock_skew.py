@@ -24,8 +24,7 @@ if TYPE_CHECKING:
 _log = Logger()
 _HLC_BITS: Final = 16
 _AHEAD: Final = (
-    "CLOCKAHEAD the clock of this node is {seconds} seconds ahead of most others, which would refuse copies of what is written "
-    "here: set it right"
+    "CLOCKAHEAD the clock of this node is {seconds} seconds ahead of most others, which would reject its writes; correct the clock"
 )
 
 

@@ -48,8 +48,8 @@ class ConflictResolvers:
         resolver = self._resolvers.get(name)
         if resolver is None:
             _log.error(
-                "store {store} has the conflict resolver {resolver}, which this node lacks: it takes the later stamp "
-                "until the plug-in is installed and the node is started again",
+                "store {store} has the conflict resolver {resolver}, which this node lacks: the last write wins "
+                "until the plug-in is installed and the node is restarted",
                 store=store,
                 resolver=name,
             )

@@ -100,7 +100,7 @@ async def _listen(address: str, linking: _Linking) -> Listening:
     enforce_exposure(linking.settings, ["cluster"])
     endpoint = make_endpoint(address, "address", linking.reactor)
     if endpoint is None:
-        raise ConfigurationError(f"address: {address!r} is no place to listen at")
+        raise ConfigurationError(f"address: {address!r} is not a valid listen address")
     linking.start()
     try:
         return Listening(linking, await endpoint.listen(linking.port_factory))

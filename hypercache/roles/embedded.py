@@ -71,7 +71,7 @@ class Node(Commands):
     @property
     def _running(self) -> NodeService:
         if self._service is None:
-            raise LinkLostError("the node does not run")
+            raise LinkLostError("the node is not running")
         return self._service
 
     def start(self) -> Deferred[None]:
@@ -85,7 +85,7 @@ class Node(Commands):
 
     async def _start(self) -> None:
         if self._service is not None:
-            raise ConfigurationError("the node runs already")
+            raise ConfigurationError("the node is already running")
         reading = given_settings(self._given, self._config)
         free = {name: address for name, address in _PORTS.items() if name not in reading.origins}
         reading = given_settings({**free, **self._given}, self._config)

@@ -48,7 +48,7 @@ class ProxyService(Role):
     def __init__(self, settings: Settings, reactor: Any) -> None:
         super().__init__()
         if not settings.cluster.join:
-            raise ConfigurationError("a proxy has no keys of its own: name a node of the cluster, --join HOST:PORT")
+            raise ConfigurationError("a proxy needs a cluster: pass --join HOST:PORT of a member")
         self._basis = basis = RoleContext("proxy", settings, _SECTIONS, reactor)
         self.settings = settings = basis.settings
         self._reactor = reactor = basis.reactor

@@ -90,7 +90,7 @@ class StorageService(Role):
         self._health: dict[str, Any] = {}
         self._opening = Outage(_log, reactor, "the backend cannot be opened yet", "the backend is open")
         self._warning = Outage(_log, reactor, "the backend may lose records", "the backend keeps its records")
-        self._tending = Outage(_log, reactor, "the backend cannot be tended", "the backend can be tended again")
+        self._tending = Outage(_log, reactor, "backend maintenance is failing", "backend maintenance has resumed")
         self._collecting = PeriodicTask(self._collect, reactor)
 
     # Start

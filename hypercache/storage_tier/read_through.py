@@ -159,7 +159,7 @@ class ReadThrough:
         for slot, cursor in places:
             candidates = [link.node_id for link in links if self._is_authoritative({link.node_id}, slot)]
             if not candidates:
-                return fail(BackendUnavailableError(f"no storage node that can be reached is known to have all of slot {slot}"))
+                return fail(BackendUnavailableError(f"no reachable storage node is known to have all of slot {slot}"))
             by_node.setdefault(candidates[slot % len(candidates)], []).append((slot, cursor))
         floors = [floor_request for each in links if (floor_request := self._floor_of(each, store)) is not None]
         waiting: Deferred[Any] = DeferredList(floors, fireOnOneErrback=True, consumeErrors=True)

@@ -146,7 +146,7 @@ class ReceivedFilter:
             elif kind == DELTA:
                 self._apply_delta(data)
             else:
-                raise MalformedMessageError(f"a filter's update has no kind {kind}")
+                raise MalformedMessageError(f"a filter update has the unknown kind {kind}")
         except (struct.error, ValueError) as error:
             raise MalformedMessageError(f"a filter's update is malformed: {error}") from None
 
@@ -182,7 +182,7 @@ class ReceivedFilter:
         size = BUCKET_COUNT << _page_log2(log2)
         entries = held[1]
         if entries is None or held[0] != mask or len(entries) != page * size or len(entries) >= BUCKET_COUNT << log2:
-            raise ValueError("a page out of its turn")
+            raise ValueError("a page arrived out of order")
         entries += _unpacked(data[_PAGE_HEAD.size :], size)
         self._end(version, flags)
 

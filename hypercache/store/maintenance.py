@@ -52,7 +52,7 @@ class MaintainedStore(Versioned):
     __slots__ = ("_checks_left", "_own_count", "_pinned", "_policy", "_runners_up")
 
     evicted = table_property("evicted", "How many keys were evicted.")
-    samples = table_property("samples", "How many keys an eviction looks at.")
+    samples = table_property("samples", "How many keys an eviction samples.")
 
     def __init__(
         self, origin: int, rng: random.Random, tombstones: Tombstones, policy: EvictionPolicy, samples: int, memory: Any = None

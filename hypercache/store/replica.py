@@ -127,11 +127,11 @@ class Replica:
     )
 
     now_ms = table_property("now_ms", "The time of the current batch, Unix milliseconds; `advance` sets it.")
-    dirty = table_property("dirty", "The journal of keys that peers must hear of.")
+    dirty = table_property("dirty", "The journal of keys to replicate.")
     received = table_property("received", "The keys that changes from other nodes changed.")
     lapsed = table_property("lapsed", "The keys that have expired, or that a log has changed.")
     owned = table_property("owned", "1 for each slot whose primary this node is; None for all.")
-    alone = table_property("alone", "No other node holds any of this: nothing is remembered of deleted keys.")
+    alone = table_property("alone", "Whether the store has no replicas, and so keeps no tombstones.")
     expired = table_property("expired", "How many keys have expired.")
 
     def __init__(self, origin: int, rng: random.Random, tombstones: Tombstones, memory: Any = None) -> None:

@@ -167,7 +167,7 @@ class Store(FieldExpiry):
     source = Condition()
     pressure = Condition()
     ttl_ms = Condition()
-    maxmemory = table_property("limit", "This store's own bound, in bytes; 0 for none but the node's.")
+    maxmemory = table_property("limit", "The store's memory limit in bytes; 0 if only the node's limit applies.")
     hits = table_property("hits", "How many keys were found.")
     misses = table_property("misses", "How many were not.")
 

@@ -96,7 +96,7 @@ def type_coded(code: int) -> ValueType:
     try:
         return _by_code[code]
     except KeyError:
-        raise MalformedMessageError(f"no type of values has the code {code} here") from None
+        raise MalformedMessageError(f"unknown value type code {code}") from None
 
 
 class Encoded(bytes):

@@ -298,7 +298,7 @@ class Decoder:
     def _skip(self, data: bytes, pos: int, events: list[Event]) -> int:
         """Skip to the next magic number, or to a partial one at the end, and return its offset."""
         if self.strict:
-            self._break("bytes that are no frame", events)
+            self._break("bytes outside any frame", events)
             return pos
         found = data.find(MAGIC, pos + 1)
         if found < 0:
@@ -306,7 +306,7 @@ class Decoder:
         self._garbage += found - pos
         self._resync_bytes += found - pos
         if self._resync_bytes > self._resync_bytes_max:
-            self._break(f"more than {self._resync_bytes_max} bytes without a sound frame", events)
+            self._break(f"more than {self._resync_bytes_max} bytes without a valid frame", events)
         return found
 
     def _refuse(self, pos: int, event: TooLarge | BadChecksum, events: list[Event]) -> int:
@@ -331,7 +331,7 @@ class Decoder:
     def _count_error(self, events: list[Event]) -> None:
         self._errors += 1
         if self._errors > self._errors_max:
-            self._break(f"more than {self._errors_max} errors without a sound frame", events)
+            self._break(f"more than {self._errors_max} errors without a valid frame", events)
 
     def _malformed(self, message_type: int, error: MalformedMessageError, events: list[Event]) -> None:
         events.append(Malformed(message_type, str(error)))

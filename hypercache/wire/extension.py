@@ -240,7 +240,7 @@ def decode_extended(payload: bytes, max_frame: int, *, bare: bool = False) -> tu
     if flags & ~REPLY == CORRELATED and len(payload) >= _CORRELATED.size:
         return Extension(_CORRELATED.unpack_from(payload)[1], flags != CORRELATED), payload[_CORRELATED.size :]
     if bare and flags & (COMPRESSED | SIGNED):
-        raise MalformedMessageError("it is compressed or signed, and that was not agreed on")
+        raise MalformedMessageError("it is compressed or signed, and that was not negotiated")
     extension, pos, raw_length = read_extension(payload)
     if raw_length > max_frame:
         raise MalformedMessageError(f"a body that inflates to {raw_length} bytes exceeds the limit of {max_frame}")

@@ -56,7 +56,7 @@ def _read(owner: str, part: kinds.Part, value: Any) -> Any:
     if isinstance(part, kinds.Text | kinds.ShortText):
         if isinstance(value, str):
             return value
-        raise MalformedMessageError(f"{where} must be a text, not {value!r}")
+        raise MalformedMessageError(f"{where} must be a string, not {value!r}")
     if isinstance(part, kinds.Entries):
         if isinstance(value, list) and all(isinstance(entry, dict) for entry in value):
             return tuple(message_of(part.entry, entry) for entry in value)

@@ -117,7 +117,7 @@ async def test_probes_distinguish_liveness_from_readiness(admin: Admin) -> None:
 @pytest_twisted.ensureDeferred
 async def test_status_is_503_until_the_node_has_a_cluster(admin: Admin) -> None:
     status, _, body = await admin.get("/status")
-    assert (status, json.loads(body)) == (503, {"error": "this node belongs to no cluster yet"})
+    assert (status, json.loads(body)) == (503, {"error": "this node has not joined a cluster yet"})
     admin.report = {"cluster_id": 7}
     assert (await admin.get("/status"))[::2] == (200, b'{\n  "cluster_id": 7\n}\n')
 

@@ -173,16 +173,16 @@ def test_printed_settings_are_valid(certs: Path) -> None:
 def test_without_an_authority_the_next_step_is_named(tmp_path: Path) -> None:
     result = node(tmp_path)
     assert result.exit_code == 1
-    assert result.output == f"Error: there is no authority in {tmp_path}; make one: hypercache certs ca --dir {tmp_path}\n"
+    assert result.output == f"Error: there is no CA in {tmp_path}; create one: hypercache certs ca --dir {tmp_path}\n"
 
 
 @pytest.mark.parametrize(
     ("command", "options", "text"),
     [
         ("node", ("--cluster", "1", "--node", "1", "--host", "a..b"), "'a..b' is neither a host name nor an IP address"),
-        ("client", ("--name", "../evil"), "'../evil' is no name for a certificate"),
-        ("client", ("--name", ""), "'' is no name for a certificate"),
-        ("client", ("--name", "x" * 65), "is no name for a certificate"),
+        ("client", ("--name", "../evil"), "'../evil' is not a valid certificate name"),
+        ("client", ("--name", ""), "'' is not a valid certificate name"),
+        ("client", ("--name", "x" * 65), "is not a valid certificate name"),
     ],
 )
 def test_invalid_names_are_refused_and_nothing_is_written(certs: Path, command: str, options: tuple[str, ...], text: str) -> None:
@@ -211,7 +211,7 @@ def test_invalid_ca_is_refused(certs: Path) -> None:
     leaf = Issued((certs / "node-5.pem").read_bytes(), (certs / "node-5.key").read_bytes())
     own = Issued((certs / "ca.pem").read_bytes(), (certs / "ca.key").read_bytes())
     for issued, text in (
-        (leaf, "is no authority's"),
+        (leaf, "is not a CA certificate"),
         (Issued(own.certificate, leaf.key), "do not belong together"),
         (Issued(b"nothing", own.key), "damaged"),
         (Issued(own.certificate, b"nothing"), "damaged"),
@@ -222,5 +222,5 @@ def test_invalid_ca_is_refused(certs: Path) -> None:
 
 def test_expired_ca_cannot_sign() -> None:
     authority = Authority(make_authority("old", YEAR_2030, days=10))
-    with pytest.raises(ConfigurationError, match=r"ended at 2030-01-11; make a new authority"):
+    with pytest.raises(ConfigurationError, match=r"expired at 2030-01-11; make a new authority"):
         authority.issue_client("late", YEAR_2030 + 11 * 86400)

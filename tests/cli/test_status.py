@@ -192,10 +192,10 @@ def test_exit_status_without_and_with_strict(port: Port, view: dict[str, Any], c
 
 
 def test_a_node_that_knows_no_cluster_says_so(port: Port) -> None:
-    port.tell({"error": "this node belongs to no cluster yet"}, 503)
+    port.tell({"error": "this node has not joined a cluster yet"}, 503)
     result = run("--admin", port.address)
     assert result.exit_code == 1
-    assert result.output == f"Error: {port.address} answers 503: this node belongs to no cluster yet\n"
+    assert result.output == f"Error: {port.address} answers 503: this node has not joined a cluster yet\n"
 
 
 @pytest.mark.parametrize("body", [b"", b"<html>", b"[]", b'{"status": "serving"}', b"\xff"])

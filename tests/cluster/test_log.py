@@ -53,8 +53,8 @@ def test_unreachable_join_address_is_logged(net: Network) -> None:
         net.node(9, agrees=True, join=("10.0.0.1:7379",))
         net.run(60)
     assert len(first) == 1
-    assert first[0].startswith("cannot link to 10.0.0.9:7379: ")
-    assert any("10.0.0.9:7379: it belongs to no cluster yet" in formatEvent(event) for event in events)
+    assert first[0].startswith("cannot connect to 10.0.0.9:7379: ")
+    assert any("10.0.0.9:7379: it has not joined a cluster yet" in formatEvent(event) for event in events)
 
 
 @pytest.mark.parametrize("survivor", [0, 1], ids=["leader", "follower"])

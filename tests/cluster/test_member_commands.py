@@ -52,7 +52,7 @@ def test_remove_replies_after_the_member_is_gone(net: Network) -> None:
     assert gone not in nodes[0].agreed.members
     net.until(lambda: nodes[2].left)
     assert reply_to(net, members_of(nodes[0]).remove, gone) == b"+OK\r\n"
-    assert reply_to(net, members_of(nodes[0]).remove, 12345).startswith(b"-ERR node 12345 is no member")
+    assert reply_to(net, members_of(nodes[0]).remove, 12345).startswith(b"-ERR node 12345 is not a member")
 
 
 def test_node_removes_itself(net: Network) -> None:
@@ -97,7 +97,7 @@ def test_members_are_weighted_drained_and_listed_with_slot_counts(net: Network) 
     assert nodes[0].agreed.members[second].vnodes == 0
     refused = reply_to(net, members_of(nodes[0]).weigh, first, 0)
     assert refused.startswith(b"-ERR node") and b"the last one that can hold data" in refused
-    assert reply_to(net, members_of(nodes[0]).weigh, 12345, 1) == b"-ERR node 12345 is no member\r\n"
+    assert reply_to(net, members_of(nodes[0]).weigh, 12345, 1) == b"-ERR node 12345 is not a member\r\n"
 
 
 def test_weight_and_drain_commands_set_vnodes() -> None:

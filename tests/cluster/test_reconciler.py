@@ -142,7 +142,7 @@ def test_a_node_that_dies_is_down_within_seconds_and_up_when_it_is_back() -> Non
     net = three()
     net.nodes[3].kill()
     net.until(lambda: net.states()[3] is DOWN, 5)
-    assert net.leader.state.members[3].reason == "not heard by 1, 2"
+    assert net.leader.state.members[3].reason == "suspected by 1, 2"
     assert net.voters() == (1, 2, 3)
     net.nodes[3].start()
     net.until(lambda: net.states()[3] is UP, 5)

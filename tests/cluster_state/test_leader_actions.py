@@ -266,7 +266,7 @@ def test_majority_of_up_voters_marks_a_member_down(states: str, suspects: dict[i
     else:
         assert isinstance(found, SetMemberState)
         assert (found.node_id, found.state, found.was) == (3, MemberState.DOWN, STATES[states[2]])
-        assert found.reason.startswith("not heard by 1")
+        assert found.reason.startswith("suspected by 1")
 
 
 def test_unreachable_leaving_member_is_marked_gone_once() -> None:

@@ -17,7 +17,7 @@ from tests.cluster_state.plane import CLUSTER, founded, node
 def test_leader_report_has_all_fields() -> None:
     plane = founded(3)
     plane.apply(node(4, node_type=NodeKind.PROXY))
-    plane.apply(SetMemberState(3, MemberState.DOWN, "not heard by 1, 2"))
+    plane.apply(SetMemberState(3, MemberState.DOWN, "suspected by 1, 2"))
     plane.apply(CreateStore("bank", "raft", ttl_ms=5))
     target = (RingMember(1, 128), RingMember(2, 64))
     plane.apply(BeginPlan("a node joined", encode_plan(PlanData(target))))
@@ -58,7 +58,7 @@ def test_leader_report_has_all_fields() -> None:
         (4, "joining", "none", None, 0.0),
     ]
     assert report["members"][2]["suspected_by"] == [1, 2]
-    assert report["members"][2]["reason"] == "not heard by 1, 2"
+    assert report["members"][2]["reason"] == "suspected by 1, 2"
     assert report["members"][3]["type"] == "proxy"
     assert report["stores"] == [
         {"name": "bank", "level": "raft", "replicas": 0, "maxmemory": 0, "eviction": "none", "ttl_ms": 5, "resolver": ""},

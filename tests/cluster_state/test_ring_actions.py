@@ -146,7 +146,7 @@ def test_weight_change_begins_a_plan() -> None:
     duty = next_ring_action(state, view)
     assert isinstance(duty, BeginPlan)
     assert decode_plan(duty.data).target == ring_of("12", {2: 64})
-    assert duty.reason == "node 2 weighs 64 instead of 128"
+    assert duty.reason == "node 2 has weight 64 instead of 128"
 
 
 def test_no_plan_begins_for_an_empty_ring() -> None:

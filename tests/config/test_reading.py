@@ -220,7 +220,7 @@ def test_source_precedence_decides_between_a_secret_and_its_file(tmp_path: Path,
     assert (reading.settings.resp.password, reading.settings.resp.password_file) == ("plain", "")
     file.write_text(f'[resp]\npassword = "plain"\npassword_file = "{secret}"\n')
     [fault] = read_settings(str(file)).faults
-    assert fault == f"{file}:3: resp.password_file gives what resp.password says already ({file}:2); remove one of them"
+    assert fault == f"{file}:3: resp.password_file conflicts with resp.password ({file}:2); remove one of them"
 
 
 @pytest.mark.parametrize("content", [b"", b"\n", b"one\ntwo\n", b"caf\xe9\n"])

@@ -37,7 +37,7 @@ def test_outage_is_logged_at_start_periodically_and_at_recovery(watched: Watched
     assert watched.lines == ["it fails: the server is away"]
     watched.clock.advance(OUTAGE_REPEATED_SECONDS)
     watched.outage.failed("the server is away")
-    assert watched.lines[1:] == ["it fails: the server is away (3000 times since this was last said)"]
+    assert watched.lines[1:] == ["it fails: the server is away (3000 times since the last report)"]
     for _ in range(2):
         watched.outage.worked()
     assert watched.lines[2:] == ["it works again"]
@@ -53,7 +53,7 @@ def test_changed_reason_is_logged_sooner_than_a_repeat(watched: Watched) -> None
     watched.outage.failed("away")
     assert watched.lines == ["it fails: away"]
     watched.outage.failed("no rights", LogLevel.error)
-    assert watched.lines[1:] == ["it fails: no rights (3 times since this was last said)"]
+    assert watched.lines[1:] == ["it fails: no rights (3 times since the last report)"]
     assert watched.events[-1]["log_level"] is LogLevel.error
 
 

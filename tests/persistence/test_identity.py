@@ -74,7 +74,7 @@ def test_copied_data_directory_is_detected_while_the_original_runs(tmp_path: Pat
     second = open_identity(copy)
     assert (original.write_refusal, second.write_refusal) == (
         "",
-        "READONLY another process runs as this node: writes here would not be replicated",
+        "READONLY another process is running with this node id: writes here would not be replicated",
     )
     assert [line for line in log_lines if f"another process runs as node {original.node_id} (known from this machine)" in line]
     # Without the identity files, the copy is a new node.

@@ -193,29 +193,29 @@ def test_dropin_cache_is_neither_read_nor_written(plugin_module: Callable[..., P
         ("def broken(:", r"it cannot be imported: SyntaxError: .*bad\.py, line \d+"),
         ("raise SystemExit(3)", r"it cannot be imported: SystemExit: 3"),
         ("1 / 0", r"it cannot be imported: ZeroDivisionError: division by zero \(bad\.py, line \d+\)"),
-        ("x = 1", "no object in it is a plug-in: one that provides twisted.plugin.IPlugin"),
+        ("x = 1", "it has no object that provides twisted.plugin.IPlugin"),
         (policy("p").replace("IPlugin, ", ""), "it does not provide twisted.plugin.IPlugin"),
-        (policy("p").replace(", IEvictionPolicy", ""), "it provides none of the interfaces that a plug-in may be of"),
-        (policy("p").replace("(self, candidate)", "(self)"), r"it is no IEvictionPolicy: .*doesn't allow enough arguments"),
-        (policy("p").replace("counts_uses = False", ""), r"it is no IEvictionPolicy: .*counts_uses attribute was not provided"),
+        (policy("p").replace(", IEvictionPolicy", ""), "it provides no plug-in interface"),
+        (policy("p").replace("(self, candidate)", "(self)"), r"implement IEvictionPolicy: .*doesn't allow enough arguments"),
+        (policy("p").replace("counts_uses = False", ""), r"implement IEvictionPolicy: .*counts_uses attribute was not provided"),
         (policy("p").replace("evicts = True", "evicts = 1"), "its evicts must be True or False, not 1"),
-        (policy("p").replace('"p"', "7"), "its name must be a text, not 7"),
-        (policy("lru"), "the name 'lru' is HyperCache's own"),
-        (policy("allkeys-lru"), "the name 'allkeys-lru' is HyperCache's own"),
-        (RESOLVER.format(name="later-stamp"), "the name 'later-stamp' is HyperCache's own"),
+        (policy("p").replace('"p"', "7"), "its name must be a string, not 7"),
+        (policy("lru"), "the name 'lru' is built in"),
+        (policy("allkeys-lru"), "the name 'allkeys-lru' is built in"),
+        (RESOLVER.format(name="later-stamp"), "the name 'later-stamp' is built in"),
         (RESOLVER.format(name="two words"), "the name 'two words' must be a letter, then letters, digits and any of"),
-        (policy("p").replace('name = "p"', "name = property(lambda self: 1 / 0)"), "looking at it failed: ZeroDivisionError"),
-        (AUTH.format(name="hmac"), "the name 'hmac' is HyperCache's own"),
-        (command("get"), "the name 'get' is HyperCache's own"),
+        (policy("p").replace('name = "p"', "name = property(lambda self: 1 / 0)"), "inspecting it failed: ZeroDivisionError"),
+        (AUTH.format(name="hmac"), "the name 'hmac' is built in"),
+        (command("get"), "the name 'get' is built in"),
         (command("Test.Reverse"), "the name 'Test.Reverse' must be in lower case"),
         (command("test reverse"), "the name 'test reverse' must be in lower case, without spaces"),
-        (command("test.reverse", 0), "its arity must be a whole number other than 0, not 0"),
-        (command("test.reverse").replace("(1, 1, 1)", "(1, 1)"), r"its keys must be a tuple of three whole numbers, not \(1, 1\)"),
-        (command("test.reverse").replace("(1, 1, 1)", "(1, 1, 1), needs=2"), r"what it needs must be of .*Needs: \(2,\)"),
-        (command("test.reverse").replace("(1, 1, 1)", "(1, 1, 1), shares=print"), "it is for all slots of a store, and names keys"),
-        (command("test.reverse").replace("session, arg", "arg"), "it is no IRESPCommand: .*doesn't allow enough arguments"),
-        (layer("signing"), "the name 'signing' is HyperCache's own"),
-        (layer("l", order='"low"'), "its order must be a whole number, not 'low'"),
+        (command("test.reverse", 0), "its arity must be a non-zero integer, not 0"),
+        (command("test.reverse").replace("(1, 1, 1)", "(1, 1)"), r"its keys must be a tuple of three integers, not \(1, 1\)"),
+        (command("test.reverse").replace("(1, 1, 1)", "(1, 1, 1), needs=2"), r"its needs must be members of .*Needs: \(2,\)"),
+        (command("test.reverse").replace("(1, 1, 1)", "(1, 1, 1), shares=print"), "it applies to a whole store, but names keys"),
+        (command("test.reverse").replace("session, arg", "arg"), "implement IRESPCommand: .*doesn't allow enough arguments"),
+        (layer("signing"), "the name 'signing' is built in"),
+        (layer("l", order='"low"'), "its order must be an integer, not 'low'"),
         (layer("l", capability=1 << 4), "its capability must be 0 or one of the bits 16 to 31, not 16"),
         (layer("l", capability=3 << 16), "its capability must be 0 or one of the bits 16 to 31"),
         (messages(message_type=0x7F), "Test: the type 0x7f is outside of 0x80 to 0xef"),
@@ -226,9 +226,9 @@ def test_dropin_cache_is_neither_read_nor_written(plugin_module: Callable[..., P
         (messages(answer=0x91), "Test: no message has the type 0x91 of its answer"),
         (messages(parts='short_text("x"), u8("y"),', fields="x: str; y: int"), "parts of a fixed size must stand before all"),
         (messages(parts='rest("x"), short_text("y"),', fields="x: bytes; y: str"), "nothing can follow 'x', which takes the rest"),
-        (messages().replace("(Test,)", "[Test]"), "its messages must be a tuple of classes"),
-        (messages().replace("(Test,)", "()"), "its messages must be a tuple of classes, one at least"),
-        (messages().replace("(Test,)", "(int,)"), "<class 'int'> is no subclass of hypercache.wire.Message"),
+        (messages().replace("(Test,)", "[Test]"), "its messages must be a non-empty tuple of classes"),
+        (messages().replace("(Test,)", "()"), "its messages must be a non-empty tuple of classes"),
+        (messages().replace("(Test,)", "(int,)"), "<class 'int'> is not a subclass of hypercache.wire.Message"),
     ],
 )  # fmt: skip
 def test_a_broken_plugin_is_named_with_the_reason_and_others_are_used(
@@ -242,7 +242,7 @@ def test_a_broken_plugin_is_named_with_the_reason_and_others_are_used(
     assert (failed.module, failed.file) == ("hypercache.plugins.bad", str(file))
     assert re.search(reason, failed.reason), failed.reason
     assert "\n" not in failed.reason
-    with pytest.raises(PluginError, match="is left out: "):
+    with pytest.raises(PluginError, match="is not loaded: "):
         load_plugins(PluginSettings(strict=True))
 
 
@@ -347,7 +347,7 @@ def test_disabled_plugin_frees_its_name(plugin_module: Callable[..., Path]) -> N
 def test_strict_names_all_that_failed(plugin_module: Callable[..., Path]) -> None:
     plugin_module("a", "1 / 0")
     plugin_module("b", policy("lru"))
-    with pytest.raises(PluginError, match=r"a \(.*ZeroDivisionError.*; the plug-in lru \(.*b\.py\) is left out: the name 'lru'"):
+    with pytest.raises(PluginError, match=r"a \(.*ZeroDivisionError.*; the plug-in lru \(.*b\.py\) is not loaded: the name 'lru'"):
         load_plugins(PluginSettings(strict=True))
 
 

@@ -185,7 +185,7 @@ def test_wrong_passphrase_and_reflected_proof_are_rejected() -> None:
 def test_a_certificate_must_name_the_node() -> None:
     provider = PassphraseProvider(b"correct horse battery")
     _, listener_sees = handshakes(CertificateIdentity(1, 8))
-    with pytest.raises(AuthenticationError, match="its certificate is node 8's"):
+    with pytest.raises(AuthenticationError, match="its certificate names node 8"):
         provider.authenticate(listener_sees)
 
 

@@ -95,11 +95,14 @@ def test_plugin_handlers_get_the_node_services_and_register_in_the_router() -> N
 @pytest.mark.parametrize(
     ("make", "reason"),
     [
-        (lambda services: 1 / 0, "the plug-in bad makes no handlers: ZeroDivisionError: division by zero"),
-        (lambda services: None, "the plug-in bad makes no handlers: TypeError: "),
-        (lambda services: [object()], "the plug-in bad makes no handlers: it is no IMessageHandler: "),
-        (lambda services: [PingHandler(0x32)], "the type 0x32 is none of its messages'"),
-        (lambda services: [PingHandler(), PingHandler()], "the type 0x90 is none of its messages', or has a handler already"),
+        (lambda services: 1 / 0, "the plug-in bad failed to create its handlers: ZeroDivisionError: division by zero"),
+        (lambda services: None, "the plug-in bad failed to create its handlers: TypeError: "),
+        (lambda services: [object()], "the plug-in bad failed to create its handlers: it does not implement IMessageHandler: "),
+        (lambda services: [PingHandler(0x32)], "the type 0x32 is not one of its message types"),
+        (
+            lambda services: [PingHandler(), PingHandler()],
+            "the type 0x90 is not one of its message types, or already has a handler",
+        ),
     ],
 )
 def test_a_factory_that_fails_is_logged_and_others_are_used(make: Callable[[Any], Any], reason: str, failures: list[str]) -> None:
@@ -107,7 +110,7 @@ def test_a_factory_that_fails_is_logged_and_others_are_used(make: Callable[[Any]
     assert made(Factory("bad", make), Factory("good", lambda services: [good])) == [good]
     (logged,) = failures
     assert reason in logged
-    with pytest.raises(PluginError, match="the plug-in bad makes no handlers"):
+    with pytest.raises(PluginError, match="the plug-in bad failed to create its handlers"):
         made(Factory("bad", make), strict=True)
 
 

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 def test_empty_list_without_plugins(plugin_module: Callable[..., Path]) -> None:
     result = CliRunner().invoke(main, ["plugins"])
-    assert (result.exit_code, result.output) == (0, "There are no plug-ins.\n")
+    assert (result.exit_code, result.output) == (0, "No plug-ins are installed.\n")
     result = CliRunner().invoke(main, ["plugins", "--json"])
     assert json.loads(result.output) == {"found": [], "disabled": [], "failed": []}
 
@@ -33,10 +33,7 @@ def test_failed_plugins_are_listed_with_the_reason_and_exit_code_1(plugin_module
     file = plugin_module("bad", policy("lru"))
     result = CliRunner().invoke(main, ["plugins"])
     assert result.exit_code == 1
-    assert (
-        f"FAILED  lru  IEvictionPolicy\n    hypercache.plugins.bad  {file}\n    the name 'lru' is HyperCache's own\n"
-        in result.output
-    )
+    assert f"FAILED  lru  IEvictionPolicy\n    hypercache.plugins.bad  {file}\n    the name 'lru' is built in\n" in result.output
     result = CliRunner().invoke(main, ["plugins", "--json", "--set", "plugins.strict=true"])
     assert result.exit_code == 1
     listed = json.loads(result.output)
@@ -49,7 +46,7 @@ def test_failed_plugins_are_listed_with_the_reason_and_exit_code_1(plugin_module
             "file": str(file),
             "distribution": "",
             "version": "",
-            "reason": "the name 'lru' is HyperCache's own",
+            "reason": "the name 'lru' is built in",
         }
     ]
 

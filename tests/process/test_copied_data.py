@@ -49,7 +49,7 @@ def test_duplicate_node_refuses_writes_and_says_why(start_node: Callable[..., No
                 ("FLUSHALL",),
                 ("EVAL", "redis.call('set', 'k', 1)", "0"),
             ):
-                with pytest.raises(redis.RedisError, match="another process runs as this node"):
+                with pytest.raises(redis.RedisError, match="another process is running with this node id"):
                     other.execute_command(*command)
             assert other.info("replication")["hypercache_replaced"] == 1
         assert "another process runs as node" in copy.log.read_text()

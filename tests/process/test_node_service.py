@@ -114,8 +114,8 @@ key = "{files.key}"
     node.process.send_signal(signal.SIGHUP)
     said(node, "changed: resp.password, resp.idle_timeout, memory.maxmemory, memory.policy")
     said(node, "raft.keep: taken at the next start")
-    said(node, "admin_tls: took new certificates")
-    said(node, "read 2 keys again")
+    said(node, "admin_tls: loaded new certificates")
+    said(node, "reloaded 2 keys")
     with redis.Redis(port=node.resp_port, password="secret", decode_responses=True) as client:
         assert client.config_get("maxmemory", "maxmemory-policy", "maxmemory-samples") == {
             "maxmemory": str(64 << 20),
@@ -125,7 +125,7 @@ key = "{files.key}"
         assert client.config_get("timeout") == {"timeout": "300"}
         config.write_text("[memory]\nmaxmemry = 1")
         node.process.send_signal(signal.SIGHUP)
-        said(node, "the settings stay as they were: ")
+        said(node, "keeping the current settings: ")
         assert client.ping()
 
 

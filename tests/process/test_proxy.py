@@ -152,7 +152,7 @@ def test_named_stores_are_created_selected_and_dropped_through_a_proxy(cluster: 
         assert other.execute_command("HYPERCACHE.STORE", "DROP", "catalog") == b"OK"
         with pytest.raises(redis.ResponseError, match="no such store"):
             other.execute_command("SELECT", "catalog")
-        with pytest.raises(redis.ResponseError, match="always there"):
+        with pytest.raises(redis.ResponseError, match=r"built.in"):
             client.execute_command("HYPERCACHE.STORE", "DROP", "default")
 
 

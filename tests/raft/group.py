@@ -148,7 +148,7 @@ class Group:
         self.collect()
         while self.queue:
             rounds -= 1
-            assert rounds, "the group does not come to rest"
+            assert rounds, "the group does not become idle"
             self.deliver(*self.queue.pop(0))
             self.collect()
 

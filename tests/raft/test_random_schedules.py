@@ -290,7 +290,7 @@ def test_a_group_recovers_once_the_network_does(number: int) -> None:
                 return
             sender, outbound = schedule.network.pop(0)
             schedule.nodes[outbound.to].raft.step(sender, outbound.message, outbound.exchange)
-        raise AssertionError("the group does not come to rest")
+        raise AssertionError("the group does not become idle")
 
     for _ in range(60):
         for node in nodes:

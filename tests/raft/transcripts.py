@@ -294,7 +294,7 @@ class Transcript:
             if not self.network:
                 return
             self.step(*self.network.pop(0))
-        raise AssertionError("the group does not come to rest")
+        raise AssertionError("the group does not become idle")
 
     def do_cut(self, *pairs: str) -> None:
         self.cuts |= {(int(sender), int(to)) for sender, to in (pair.split(">") for pair in pairs)}

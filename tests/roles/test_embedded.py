@@ -120,7 +120,7 @@ async def test_persisted_data_survives_a_stop(make):
     await node.start()
     await node.set("kept", "value")
     await node.stop()
-    with pytest.raises(LinkLostError, match="does not run"):
+    with pytest.raises(LinkLostError, match="is not running"):
         await node.get("kept")
     await node.start()
     assert await node.get("kept") == b"value"

@@ -154,7 +154,7 @@ def test_single_node_starts_without_missing_files_after_raft_json_is_removed(tmp
     (tmp_path / "raft.json").unlink()
     assert begun(tmp_path) == who
     assert (tmp_path / "raft/snapshot-0-0.hc").exists()
-    assert [line for line in log_lines if "made anew" in line]
+    assert [line for line in log_lines if "recreating the cluster's initial snapshot" in line]
     shutil.rmtree(tmp_path / "raft")
     (tmp_path / "raft.json").unlink()
     assert begun(tmp_path) == who

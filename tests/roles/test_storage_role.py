@@ -23,7 +23,7 @@ def run(directory: Path, *options: str) -> str:
 
 
 def test_storage_node_cannot_found_a_cluster(tmp_path: Path) -> None:
-    assert "only a cache node founds a cluster; give --join" in run(tmp_path)
+    assert "only a cache node can found a cluster; pass --join" in run(tmp_path)
 
 
 def test_missing_or_invalid_settings_are_named(tmp_path: Path) -> None:

@@ -70,31 +70,34 @@ def test_valid_settings_have_no_errors(folder: Path, text: str) -> None:
         ('[security]\nauth = "hmac"\nkey_file = "kyes"\n', "node.toml:3: security.key_file: kyes is missing; did you mean keys?"),
         (
             '[security]\nauth = "hmac"\nkey_file = "keys"\nsigning = false\n',
-            "node.toml:4: security.signing = false is for TLS alone",
+            "node.toml:4: security.signing = false requires TLS",
         ),
         ('[security]\nauth = "mtls"\n', "node.toml:2: security.auth = 'mtls' needs cluster_tls.certificate"),
         (
             '[cluster]\njoin = ["localhost"]\n',
-            "node.toml:2: cluster.join: 'localhost' is no address; write HOST:PORT or [IPV6]:PORT; ",
+            "node.toml:2: cluster.join: 'localhost' is not a valid address; write HOST:PORT or [IPV6]:PORT; ",
         ),
         ('[cluster]\njoin = ["localhost"]\n', "did you mean localhost:7379?"),
-        ('[cluster]\njoin = [""]\n', "node.toml:2: cluster.join: '' is no address"),
+        ('[cluster]\njoin = [""]\n', "node.toml:2: cluster.join: '' is not a valid address"),
         ("[tracing]\nsample = 2.0\n", "node.toml:2: tracing.sample = 2.0: must be at most 1"),
-        ('[tracing]\nexport = "otlp"\nendpoint = "collector:4318"\n', "node.toml:3: tracing.endpoint = 'collector:4318' is no URL"),
+        (
+            '[tracing]\nexport = "otlp"\nendpoint = "collector:4318"\n',
+            "node.toml:3: tracing.endpoint = 'collector:4318' is not a URL",
+        ),
         ('[resp_tls]\ncertificate = "key"\nkey = "keys"\n', "node.toml:2: resp_tls.certificate: key cannot be read: No such file"),
         ('[resp_tls]\nkey = "keys"\n', "node.toml:2: resp_tls.certificate: is missing, while resp_tls.key is set"),
         ('[cluster_tls]\ncertificate = "a"\nkey = "b"\n', "node.toml:2: cluster_tls.ca: is missing"),
-        ('[resp]\nlisten = "nonsense"\n', "node.toml:2: resp.listen = 'nonsense' is no place to listen"),
+        ('[resp]\nlisten = "nonsense"\n', "node.toml:2: resp.listen = 'nonsense' is not a valid listen address"),
         (
             '[resp]\nlisten = "tcp:abc:interface=127.0.0.1"\n',
-            "node.toml:2: resp.listen = 'tcp:abc:interface=127.0.0.1' is no place",
+            "node.toml:2: resp.listen = 'tcp:abc:interface=127.0.0.1' is not a valid listen address",
         ),
         ('[resp]\nlisten = "unix:nowhere/resp"\n', "there is no directory nowhere"),
         ("[cluster]\nlisten = 6379\n", "node.toml:2: cluster.listen = '6379' is where resp.listen is already; choose another port"),
         ('[resp]\nstores = ["0=jobs"]\n', "node.toml:2: resp.stores: '0=jobs' is not of the form"),
         ('[resp]\nlisten = ":6379"\n', "can be reached from other machines without any protection"),
-        ('[resp]\nadvertise = "redis://cache1"\n', "node.toml:2: resp.advertise = 'redis://cache1' is no address"),
-        ('[node]\nadvertise = "0.0.0.0:7379"\n', "node.toml:2: node.advertise = '0.0.0.0:7379' is no address"),
+        ('[resp]\nadvertise = "redis://cache1"\n', "node.toml:2: resp.advertise = 'redis://cache1' is not an address"),
+        ('[node]\nadvertise = "0.0.0.0:7379"\n', "node.toml:2: node.advertise = '0.0.0.0:7379' is not an address"),
         ('[node]\ndata_dir = "keys/data"\n', "node.toml:2: node.data_dir: the data directory keys/data cannot be used: "),
         ("[raft]\nelection = 0.1\n", "node.toml:2: raft.election = 0.1 must be at least 3 times raft.heartbeat"),
         (
@@ -112,8 +115,8 @@ def test_errors_have_a_location_and_a_suggestion(folder: Path, text: str, said: 
 
 
 def test_each_role_validates_only_the_settings_it_uses(folder: Path) -> None:
-    assert "proxy has no keys of its own" in faults("", "proxy")[0]
-    assert "only a cache node founds a cluster" in faults("", "storage")[0]
+    assert "proxy needs a cluster" in faults("", "proxy")[0]
+    assert "only a cache node can found a cluster" in faults("", "storage")[0]
     join = '[cluster]\njoin = ["localhost:7379"]\n'
     [wrong] = faults(f'{join}[proxy]\nread_from_stores = ["a"]\n[storage]\nbackend = "floppy"\n', "proxy")
     assert "node.toml:4: proxy.read_from_stores" in wrong

@@ -16,7 +16,7 @@ def test_type_is_found_by_class_and_by_code() -> None:
 
 
 def test_unknown_type_code_is_rejected() -> None:
-    with pytest.raises(MalformedMessageError, match="no type of values has the code 77 here"):
+    with pytest.raises(MalformedMessageError, match="unknown value type code 77"):
         type_coded(77)
 
 

@@ -39,7 +39,7 @@ class NodeCredential(msgspec.Struct, frozen=True, gc=False):
 
     def __post_init__(self) -> None:
         if not 0 < len(self.key_id.encode()) <= _KEY_ID_MAX_BYTES or not self.key_id.isprintable():
-            raise ConfigurationError(f"the id of a key must have 1 to {_KEY_ID_MAX_BYTES} bytes that can be printed")
+            raise ConfigurationError(f"a key id must have 1 to {_KEY_ID_MAX_BYTES} printable bytes")
         if not 0 <= self.node_id <= _NODE_ID_MAX:
             raise ConfigurationError(f"key {self.key_id!r}: the node must be a node's id, or 0 for any member")
         if len(self.key) != KEY_BYTES:
@@ -131,9 +131,7 @@ def parse_keys(data: bytes, source: str) -> Keyring:
         if not text or text.startswith("#"):
             continue
         if len(credentials) == CREDENTIALS_MAX_COUNT:
-            raise ConfigurationError(
-                f"{source} has more than {CREDENTIALS_MAX_COUNT} keys; take out those that are not valid any more"
-            )
+            raise ConfigurationError(f"{source} has more than {CREDENTIALS_MAX_COUNT} keys; remove the expired ones")
         try:
             given = decode(text)
             each = NodeCredential(given.id, given.node, given.key, given.valid_from.timestamp(), given.valid_to.timestamp())
@@ -142,7 +140,7 @@ def parse_keys(data: bytes, source: str) -> Keyring:
         first = lines.setdefault(each.key_id, number)
         if first != number:
             raise ConfigurationError(
-                f"{source}, line {number}: the key of line {first} has the id {each.key_id!r} too; give one another"
+                f"{source}, line {number}: the key of line {first} has the id {each.key_id!r} too; ids must be unique"
             )
         credentials.append(each)
     return Keyring(credentials)

@@ -121,7 +121,7 @@ class SharedKeyProvider:
         peer_signs = bool(handshake.peer.capabilities & Capability.SIGNING)
         if handshake.secure:
             if len(handshake.binding) != _BINDING_BYTES:
-                raise AuthenticationError("TLS gives nothing that binds the proofs to its session")
+                raise AuthenticationError("the TLS session has no channel binding for the proofs")
             return own_signs and peer_signs and self._signing
         if not (own_signs and peer_signs):
             raise AuthenticationError(f"{'it' if own_signs else 'this node'} does not sign frames, and there is no TLS instead")
@@ -142,7 +142,7 @@ class SharedKeyProvider:
         if not credential.valid(now, skew):
             raise AuthenticationError(f"key {key_id!r} expired at {instant(credential.valid_to)}")
         if credential.node_id not in (ANY_NODE, dialler):
-            raise AuthenticationError(f"key {key_id!r} is node {credential.node_id}'s, and node {dialler} uses it")
+            raise AuthenticationError(f"key {key_id!r} belongs to node {credential.node_id}, but node {dialler} uses it")
         if credential.node_id == ANY_NODE and keys.bound(dialler, now, skew):
             raise AuthenticationError(f"node {dialler} has a key of its own, and uses the shared key {key_id!r}")
         return credential

@@ -21,7 +21,7 @@ def mismatch(handshake: Handshake, cluster_id: int = 0) -> str | None:
         return None
     peer = handshake.peer
     if certificate.node_id != peer.node_id:
-        return f"its certificate is node {certificate.node_id}'s, and it says that it is node {peer.node_id}"
+        return f"its certificate names node {certificate.node_id}, but it claims to be node {peer.node_id}"
     for known in (peer.cluster_id, handshake.own.cluster_id, cluster_id):
         if known and certificate.cluster_id != known:
             return f"its certificate is for cluster {certificate.cluster_id}, not {known}"

@@ -71,7 +71,7 @@ class Authority:
         except (ValueError, TypeError) as error:
             raise ConfigurationError(f"the authority's certificate or key is damaged or encrypted: {error}") from None
         if not isinstance(key, ec.EllipticCurvePrivateKey):
-            raise ConfigurationError("the authority's key is for no elliptic curve, and only those are made here")
+            raise ConfigurationError("the CA's key is not an elliptic-curve key; only those are supported")
         if key.public_key() != self._certificate.public_key():
             raise ConfigurationError("the authority's certificate and key do not belong together")
         self._key = key
@@ -81,7 +81,7 @@ class Authority:
         except x509.ExtensionNotFound:
             constraints = None
         if constraints is None or not constraints.ca:
-            raise ConfigurationError("the certificate is no authority's: it may not sign others")
+            raise ConfigurationError("the certificate is not a CA certificate")
         self._key_id = x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(key_id)
 
     def issue_node(
@@ -112,7 +112,7 @@ class Authority:
         start, end = _validity(now, days)
         end = min(end, self._certificate.not_valid_after_utc)
         if end.timestamp() <= now:
-            raise ConfigurationError(f"the authority's certificate ended at {end:%Y-%m-%d}; make a new authority")
+            raise ConfigurationError(f"the authority's certificate expired at {end:%Y-%m-%d}; make a new authority")
         key = ec.generate_private_key(ec.SECP256R1())
         builder = (
             _builder(_subject(name), self._certificate.subject, key, start, end)
@@ -128,7 +128,7 @@ class Authority:
 def _subject(name: str) -> x509.Name:
     if not _NAME.fullmatch(name):
         raise ConfigurationError(
-            f"{name!r} is no name for a certificate; use up to 64 letters, digits, spaces and . _ @ -, a letter or digit first"
+            f"{name!r} is not a valid certificate name; use up to 64 letters, digits, spaces and . _ @ -, a letter or digit first"
         )
     return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
 

@@ -55,15 +55,15 @@ class KeyFile:
             # Retry at each check, because the error may be transient, such as a lack of file descriptors.
             if self._reported != (state, str(error)):
                 self._reported = state, str(error)
-                _log.error("the keys stay as they were: {reason}", reason=str(error))
+                _log.error("keeping the current keys: {reason}", reason=str(error))
         else:
             self._state = state
-            _log.info("read {count} keys again from {path}", count=len(self._keys), path=self.path)
+            _log.info("reloaded {count} keys from {path}", count=len(self._keys), path=self.path)
 
     def _read(self) -> Keyring:
         keys, mode = read_keys(self.path)
         if mode & _GROUP_ACCESS:
-            _log.warn("{path} can be used by its group; unless that is wanted: chmod 600 {path}", path=self.path)
+            _log.warn("{path} is accessible to its group; unless that is intended: chmod 600 {path}", path=self.path)
         return keys
 
 
@@ -99,7 +99,9 @@ def _contents(path: Path) -> tuple[bytes, os.stat_result]:
             if not stat.S_ISREG(status.st_mode):
                 raise ConfigurationError(f"{path} is no file")
             if status.st_mode & _WORLD_ACCESS:
-                raise ConfigurationError(f"{path} can be used by anybody on this machine; keep the keys secret: chmod 600 {path}")
+                raise ConfigurationError(
+                    f"{path} is accessible to all users of this machine; keep the keys secret: chmod 600 {path}"
+                )
             with open(descriptor, "rb", closefd=False) as file:
                 data = file.read(CREDENTIALS_FILE_MAX_BYTES + 1)
         finally:
@@ -111,7 +113,7 @@ def _contents(path: Path) -> tuple[bytes, os.stat_result]:
         raise ConfigurationError(f"{path} cannot be read: {error.strerror}") from None
     if len(data) > CREDENTIALS_FILE_MAX_BYTES:
         limit_mib = CREDENTIALS_FILE_MAX_BYTES // MIB
-        raise ConfigurationError(f"{path} is longer than {limit_mib} MiB; take out keys that are not valid any more")
+        raise ConfigurationError(f"{path} is longer than {limit_mib} MiB; remove expired keys")
     return data, status
 
 

@@ -23,7 +23,7 @@ class MutualTLSProvider(NoAuthProvider):
     def authenticate(self, handshake: Handshake) -> Unproven:
         """Compare the peer's certificate with its Hello. Raises AuthenticationError if it is missing or names another node."""
         if not handshake.secure:
-            raise AuthenticationError("it came without TLS, and certificates decide here (security.auth = mtls)")
+            raise AuthenticationError("it connected without TLS, but security.auth = mtls requires a certificate")
         if handshake.certificate is None:
             raise AuthenticationError("it has no certificate that names a node (URI hypercache://CLUSTER/NODE)")
         return super().authenticate(handshake)

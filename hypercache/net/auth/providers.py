@@ -69,7 +69,7 @@ class SharedKeyFactory:
         if not settings.security.key_file:
             raise ConfigurationError("security.auth = 'hmac' needs security.key_file; make one with: hypercache keygen FILE")
         if not settings.security.signing and not settings.cluster_tls.certificate:
-            raise ConfigurationError("security.signing = false is for TLS alone: set cluster_tls.certificate, or leave signing on")
+            raise ConfigurationError("security.signing = false requires TLS: set cluster_tls.certificate, or leave signing on")
         return Path(settings.security.key_file)
 
 

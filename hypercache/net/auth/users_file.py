@@ -32,7 +32,7 @@ class UsersFile:
         """
         users: dict[str, User] = {}
         problems = []
-        for number, line in enumerate(read_text(self._path, "the file of users").splitlines(), 1):
+        for number, line in enumerate(read_text(self._path, "the users file").splitlines(), 1):
             words = line.split()
             if not words or words[0].startswith("#"):
                 continue
@@ -40,7 +40,7 @@ class UsersFile:
             if words[0].lower() != "user" or len(words) < 2:
                 problem = f"a line begins with the word user and a name, as in: {_EXAMPLE}"
             elif words[1] in users:
-                problem = f"user {words[1]!r} is there twice; put all of its rules into one line"
+                problem = f"user {words[1]!r} is defined twice; put all of its rules on one line"
             else:
                 try:
                     users[words[1]] = changed(User(), [word.encode() for word in words[2:]], catalogue)

@@ -80,11 +80,11 @@ def cost_table(entries: Iterable[str], schema: Schema, burst: int) -> CostTable:
     for entry in entries:
         message_type, cost = _parsed(entry, schema)
         if message_type in given:
-            raise ConfigurationError(f"rate.costs: {entry!r} gives the type a cost that {given[message_type]!r} has given already")
+            raise ConfigurationError(f"rate.costs: {entry!r} conflicts with {given[message_type]!r}")
         if message_type in _FREE_IN_ORDER or message_type in _FREE_OVERTAKING:
             raise ConfigurationError(f"rate.costs: {entry!r}: this type is for the link itself, and always free")
         if cost > burst:
-            raise ConfigurationError(f"rate.costs: {entry!r}: more than rate.burst = {burst} can never be paid")
+            raise ConfigurationError(f"rate.costs: {entry!r}: more than rate.burst = {burst} can never be admitted")
         given[message_type] = entry
         tokens[message_type] = cost
     responses = frozenset(cls.ANSWER for cls in schema if cls.ANSWER >= 0) - _FREE_IN_ORDER
@@ -105,7 +105,7 @@ def cost_table(entries: Iterable[str], schema: Schema, burst: int) -> CostTable:
 def _parsed(entry: str, schema: Schema) -> tuple[int, int]:
     match = _ENTRY.fullmatch(entry)
     if match is None:
-        raise ConfigurationError(f"rate.costs: {entry!r} is no cost; write Name=cost or 0x80=cost")
+        raise ConfigurationError(f"rate.costs: {entry!r} is not a valid cost; write Name=cost or 0x80=cost")
     name, cost = match[1], int(match[2])
     if name[:2] in ("0x", "0X"):
         return int(name, 16), cost

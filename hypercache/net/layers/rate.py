@@ -73,7 +73,7 @@ class RateFactory:
         schema: Schema = SCHEMA,
     ) -> None:
         if not isfinite(per_second) or per_second <= 0:
-            raise ConfigurationError(f"rate.per_second = {per_second} is no rate")
+            raise ConfigurationError(f"rate.per_second = {per_second} is not a valid rate")
         if policy not in (PAUSE, REJECT):
             raise ConfigurationError(f"rate.policy = {policy!r}: must be one of {PAUSE}, {REJECT}")
         self._per_second = per_second
@@ -214,8 +214,6 @@ class RejectingLayer(_RateLayer):
                 continue
             refused += 1
             retry_after_ms = min(-(-bucket.wait(cost) // _NANOSECONDS_PER_MS), _RETRY_AFTER_MAX_MS)
-            result.append(
-                RefusedFrame(frame, ErrorCode.RATE_LIMITED, "more than the rate limit of this link allows", retry_after_ms)
-            )
+            result.append(RefusedFrame(frame, ErrorCode.RATE_LIMITED, "the rate limit of this link is exceeded", retry_after_ms))
         self._count(refused)
         self.above.receive(result)

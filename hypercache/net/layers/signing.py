@@ -103,7 +103,7 @@ class SigningLayer(FrameLayer):
         too.
         """
         if self._broken:
-            raise SignatureError("a frame before did not verify")
+            raise SignatureError("an earlier frame failed verification")
         verified: list[Frame] = []
         add, new_hmac, sequence, equal = verified.append, self._new_verifier, self._received, hmac.compare_digest
         for message_type, payload in frames:

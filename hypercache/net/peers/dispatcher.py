@@ -112,7 +112,7 @@ class Dispatcher:
         if isinstance(error, SignatureError):
             # Send no error: an attacker must learn nothing, and the peer did not send this frame.
             self._factory.reports.error(
-                "a frame from {address} was changed on the way: {reason}", address=link.address, reason=str(error)
+                "a frame from {address} was altered in transit: {reason}", address=link.address, reason=str(error)
             )
         else:
             self.answering.refuse(FrameError(message_type, error.code, str(error)))
@@ -297,7 +297,7 @@ class Dispatcher:
         if link.state in (LinkState.HANDSHAKING, LinkState.AUTHENTICATING):
             # Version 0x02 frames are invalid until the handshake has negotiated that version.
             assert link.negotiation is not None
-            link.negotiation.fail(LinkLostError("a version 0x02 frame came before the handshake was over"))
+            link.negotiation.fail(LinkLostError("a version 0x02 frame arrived before the end of the handshake"))
             return index + 1
         cls = received[index].message.__class__
         start = index

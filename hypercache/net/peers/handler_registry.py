@@ -44,7 +44,7 @@ class Router:
         """
         verifyObject(IMessageHandler, handler)
         if handler.message_type in self._handlers:
-            raise SchemaError(f"the type 0x{handler.message_type:02x} has a handler already")
+            raise SchemaError(f"the type 0x{handler.message_type:02x} already has a handler")
         self._handlers[handler.message_type] = handler
         self.answers -= {handler.message_type}
 

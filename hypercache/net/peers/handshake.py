@@ -123,14 +123,14 @@ class Negotiation:
         elif isinstance(message, AuthResult) and state is LinkState.AUTHENTICATING and self._link.dialled:
             self._on_auth_result(message)
         else:
-            self.fail(LinkLostError(f"{type(message).__name__} came out of turn"))
+            self.fail(LinkLostError(f"{type(message).__name__} arrived out of order"))
 
     def refused(self, error: GenericError) -> None:
         """Handle a GenericError received during the handshake."""
         if self._link.state is LinkState.AUTHENTICATING or error.error_code == ErrorCode.NOT_AUTHORIZED:
             self.fail(AuthenticationError(f"the peer refuses to authenticate this node (0x{error.error_code:04x})"))
         elif error.error_code == ErrorCode.UNKNOWN_MESSAGE_TYPE:
-            self.fail(HelloUnsupportedError("it does not know Hello"))
+            self.fail(HelloUnsupportedError("it does not support Hello"))
         else:
             self.fail(LinkLostError(f"it answers Hello with the error 0x{error.error_code:04x}: {error.message}"))
 
@@ -141,7 +141,7 @@ class Negotiation:
         elif self._link.dialled and self._outcome is not None:
             self.fail(HelloUnsupportedError("it did not answer Hello"))
         else:
-            self.fail(LinkLostError("it did not say Hello in time"))
+            self.fail(LinkLostError("it did not send Hello in time"))
 
     def fail(self, error: Exception) -> None:
         """Close the link and fail the handshake with ``error``."""
@@ -186,7 +186,7 @@ class Negotiation:
     def _on_auth_proof(self, proof: AuthProof) -> None:
         rejection = self._rejection
         if rejection is None and not self._authentication.verify(proof.proof):
-            rejection = "its proof is wrong: another key, or the greeting was changed on the way"
+            rejection = "its proof is wrong: another key, or the greeting was altered in transit"
         if rejection is not None:
             self._refuse(rejection, AuthResult(Status.ERROR, ErrorCode.NOT_AUTHORIZED, bytes(PROOF_BYTES)))
             return

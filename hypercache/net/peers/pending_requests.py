@@ -219,7 +219,7 @@ class PendingRequests:
         """
         if now < self.earliest:
             return 0
-        error = DeadlineError("no answer came in time")
+        error = DeadlineError("the request timed out")
         expired = [number for number, batch in self.numbered.items() if batch.deadline <= now]
         overdue = sum(batch.count - batch.answered for batch in self._batches if batch.deadline <= now)
         self.earliest = min((batch.deadline for batch in self.numbered.values() if batch.deadline > now), default=inf)

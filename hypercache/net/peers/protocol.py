@@ -497,7 +497,7 @@ class PeerLink(SendingLink):
             self._on_state_timeout()
         elif self.state is LinkState.CONNECTED:
             if wall >= self.expires:
-                self.retire("its credentials have ended", ErrorCode.NOT_AUTHORIZED)
+                self.retire("its credentials have expired", ErrorCode.NOT_AUTHORIZED)
             elif wall >= self.expires - RENEWAL_SECONDS:
                 self.factory.renew(self)
             elif not self.member and self.silence(now) > self.factory.settings.idle_timeout:
@@ -512,7 +512,7 @@ class PeerLink(SendingLink):
     def _on_state_timeout(self) -> None:
         self._deadline = inf
         if self.state is LinkState.CLOSING:
-            self.cut("it did not say goodbye in time")
+            self.cut("it did not send Goodbye in time")
         elif self.state is LinkState.ERROR:
             self.lose(self.ending)
         elif self.state is LinkState.HANDSHAKING and not self.dialled and self.may_be_base and (self.secured or not self.secure):

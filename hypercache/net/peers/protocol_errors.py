@@ -87,7 +87,7 @@ def _refused(event: RefusedFrame) -> FrameError:
 
 
 def _version(event: events.BadVersion) -> FrameError:
-    text = f"version {event.version} is not spoken here"
+    text = f"version {event.version} is not supported"
     return FrameError(event.type, ErrorCode.INVALID_VERSION, text, HIGHEST_VERSION, in_order=False)
 
 

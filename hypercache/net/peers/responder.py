@@ -104,7 +104,7 @@ class Responder:
                 link.check_size(answer.TYPE, len(payload) + REPLY_HEAD_BYTES)
                 link.put_frame(answer.TYPE, Pieces(head, payload))
             except MessageTooLargeError:
-                text = f"the answer of {len(payload)} bytes exceeds what this link carries"
+                text = f"the answer of {len(payload)} bytes exceeds the frame limit of this link"
                 answer = GenericError(ErrorCode.MESSAGE_TOO_LARGE, link.longest[answer.TYPE], text)
             except RequestError:
                 answer = GenericError(ErrorCode.MESSAGE_TOO_LARGE, 0, "too much data is in flight to send such a large response")

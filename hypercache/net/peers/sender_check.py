@@ -18,5 +18,5 @@ def check_sender(link: PeerLink, node_id: int) -> GenericError | None:
     """
     if not link.extended or link.node_id == node_id:
         return None
-    link.factory.clock.callLater(0, link.lose, f"it speaks in the name of node {node_id}")
-    return GenericError(ErrorCode.NOT_AUTHORIZED, 0, f"this link is node {link.node_id}'s")
+    link.factory.clock.callLater(0, link.lose, f"it claims to be node {node_id}")
+    return GenericError(ErrorCode.NOT_AUTHORIZED, 0, f"this link belongs to node {link.node_id}")

@@ -44,7 +44,7 @@ class GracefulShutdown:
         """Handle the peer's Goodbye: stop sending requests, but finish responding to the peer's."""
         link = self._link
         if not link.ending:
-            link.ending = f"the peer says goodbye: {goodbye.reason}"
+            link.ending = f"the peer sent Goodbye: {goodbye.reason}"
         self._received = True
         if not self._sent:
             self._send_goodbye(goodbye.code, "goodbye")

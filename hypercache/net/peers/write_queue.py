@@ -318,7 +318,11 @@ class WriteQueue:
         self._reported_full = True
         self._on_room()
         if self.waiting_bytes > PEER_OUTPUT_MAX_BYTES and self._open:
-            _log.warn("cutting {address}: it does not read, {count} bytes wait", address=self._address, count=self.waiting_bytes)
+            _log.warn(
+                "aborting the link to {address}: the peer does not read, and {count} bytes are pending",
+                address=self._address,
+                count=self.waiting_bytes,
+            )
             self._on_overflow()
             self.abort()
 
@@ -393,7 +397,7 @@ class WriteQueue:
         try:
             data = self.encode(batch)
         except Exception:  # noqa: BLE001 - a layer failed, and the link cannot continue without these frames
-            _log.failure("cutting {address}: its frames cannot be encoded", address=self._address)
+            _log.failure("aborting the link to {address}: its frames cannot be encoded", address=self._address)
             self.abort()
             return
         if data and self._open:

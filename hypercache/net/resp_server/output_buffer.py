@@ -100,7 +100,7 @@ class OutputBuffer:
         self._waiting += replies
         self.waiting_bytes += sum(map(len, replies))
         if has_backlog and self.waiting_bytes > self._limits.output_max:
-            self._on_disconnect(f"over {self._limits.output_max} bytes of replies wait for it")
+            self._on_disconnect(f"over {self._limits.output_max} bytes of replies are pending")
         else:
             self._pump()
 

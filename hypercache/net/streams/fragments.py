@@ -191,7 +191,7 @@ class Reassembler:
         if body is not None:
             self._drop(stream_id)
         if refused:
-            raise BusyError("too many messages arrive in parts")
+            raise BusyError("too many fragmented messages are in progress")
         if body is None or not assembly.wanted:
             return None
         cls = self._link.factory.router.schema.by_type(event.type)

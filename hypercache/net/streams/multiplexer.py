@@ -107,7 +107,7 @@ class Streams:
             raise LinkLostError("the link is lost")
         if len(self._open) - self._peer_opened >= self._max_open:
             self.metrics.refused_requests += 1
-            raise BusyError(f"{self._max_open} streams are open already")
+            raise BusyError(f"{self._max_open} streams are already open")
         number = self._next
         while number in self._open:
             number = self._next_id(number)
@@ -196,7 +196,7 @@ class Streams:
             return None
         if self._peer_opened >= self._max_open:
             self.metrics.refused_stream_messages += 1
-            self.send_urgent(StreamReset(stream_id, REFUSED, f"{self._max_open} streams are open already"))
+            self.send_urgent(StreamReset(stream_id, REFUSED, f"{self._max_open} streams are already open"))
             return None
         stream = self._open[stream_id] = Stream(self, stream_id, opened_here=False)
         self._peer_opened += 1
@@ -205,7 +205,7 @@ class Streams:
     def _abort(self, stream: Stream, code: int, reason: str) -> None:
         """Reset a stream because of a message received on it."""
         # Debug level, because a peer can trigger this any number of times.
-        _log.debug("stream {id} is given up: {reason}", id=stream.stream_id, reason=reason)
+        _log.debug("stream {id} was aborted: {reason}", id=stream.stream_id, reason=reason)
         self.metrics.refused_stream_messages += 1
         stream.reset(code, reason)
         stream.notify_end(code)

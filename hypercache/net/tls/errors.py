@@ -24,14 +24,14 @@ _RESP: Final = re.compile(rb"\*[0-9]")
 _REASONS: Final = {
     "unsupported protocol": "it speaks only TLS versions older than the oldest that is allowed here",
     "version too low": "it speaks only TLS versions older than the oldest that is allowed here",
-    "wrong version number": "what it sends is no TLS, or of a version that nobody knows",
+    "wrong version number": "it does not speak TLS, or uses an unknown version",
     "http request": "it speaks plain HTTP, and this port speaks TLS",
     "https proxy request": "it takes this port for an HTTP proxy",
     "peer did not return a certificate": "it shows no certificate, and must",
     "no shared cipher": "no cipher is known to both sides",
     "no suitable signature algorithm": "no signature algorithm is known to both sides",
     "certificate verify failed": "its certificate is not valid here",
-    "decryption failed or bad record mac": "a record was changed on the way",
+    "decryption failed or bad record mac": "a record was altered in transit",
 }
 
 _ALERTS: Final = {

@@ -179,7 +179,7 @@ class PortTLS:
         remaining = self._not_after.timestamp() - self._wall()
         if remaining < TLS_EXPIRY_WARNING_SECONDS:
             _log.warn(
-                "{section}.certificate: {subject} {ends} at {end}; put a new one in its place",
+                "{section}.certificate: {subject} {ends} at {end}; replace it",
                 section=self._section,
                 subject=self._subject,
                 ends="ends" if remaining > 0 else "has ended",
@@ -193,12 +193,12 @@ class PortTLS:
             # Log each error once, although every poll retries the reload.
             if str(error) != self._reported:
                 self._reported = str(error)
-                _log.error("new certificates are not taken, the old ones stay in use: {reason}", reason=str(error))
+                _log.error("cannot load the new certificates, keeping the old ones: {reason}", reason=str(error))
             return False
         self._reported = ""
         self.reloads += 1
         _log.info(
-            "{section}: took new certificates: {subject}, until {end}; connections that are open stay as they are",
+            "{section}: loaded new certificates: {subject}, until {end}; open connections are not affected",
             section=self._section,
             subject=self._subject,
             end=_format_time(self._not_after),

@@ -213,7 +213,7 @@ class Handshakes:
             oldest, timer = self._open.popitem(last=False)
             timer.cancel()
             self.dropped += 1
-            oldest.refuse(f"more than {self._limit} connections shake hands, and it is the oldest")
+            oldest.refuse(f"more than {self._limit} TLS handshakes are in progress, and this is the oldest")
 
     def end(self, transport: BasicTLSTransport) -> None:
         """Stop tracking a connection."""

@@ -54,7 +54,7 @@ class OTLPExporter:
     ) -> None:
         parts = urlsplit(endpoint)
         if endpoint and not (parts.scheme in ("http", "https") and parts.hostname):
-            raise ConfigurationError(f"tracing.endpoint = {endpoint!r} is no URL; write http://HOST:4318/v1/traces")
+            raise ConfigurationError(f"tracing.endpoint = {endpoint!r} is not a URL; write http://HOST:4318/v1/traces")
         self._endpoint = endpoint
         self._reactor = reactor
         self._sender = sender  # sends batches, in the SDK's thread; None for OTLP over HTTP

@@ -44,7 +44,7 @@ class Tracer:
         exporter: Exporter | None = None,
     ) -> None:
         if not 0 <= settings.sample <= 1:
-            raise ConfigurationError(f"tracing.sample = {settings.sample:g} is no share; it must be from 0 to 1")
+            raise ConfigurationError(f"tracing.sample = {settings.sample:g} must be from 0 to 1")
         # Samples commands; None if only commands that request it are traced.
         self.sampler = Sampler(settings.sample, rng) if settings.sample else None
         self.replicates = False  # whether changes are replicated, so that traced keys must be remembered

@@ -231,7 +231,7 @@ class RaftStorage:
 
     def _fail(self, error: BaseException) -> NoReturn:
         self._broken = self._broken or error
-        raise StorageError(f"{self._disk.path} failed ({error}): its content is unknown, and this process must end") from error
+        raise StorageError(f"{self._disk.path} failed ({error}): its content is unknown, and this process must exit") from error
 
 
 def _is_small(readies: Sequence[Ready]) -> bool:

@@ -71,7 +71,7 @@ def read_records(disk: Disk, name: str) -> Iterator[tuple[int, Record]]:
         if len(data) - pos >= HEADER_BYTES:
             magic, version, kind, length, checksum = HEADER.unpack_from(data, pos)
             if magic != MAGIC_NUMBER or version != BASE_VERSION or kind not in RECORD_TYPES or not length:
-                raise BadRecord(base + pos, "no record of a log begins here")
+                raise BadRecord(base + pos, "no valid log record at this offset")
             needed += length
             if len(data) - pos >= needed:
                 payload = data[pos + HEADER_BYTES : pos + needed]

@@ -56,7 +56,7 @@ class _Reader:
             found.leftovers.append(numbers.pop())
         if not numbers:
             if self._snapshot is not None or found.leftovers not in ([], [1]):
-                reason = "the log is missing: with it the node's vote, and what it has acknowledged"
+                reason = "the log is missing, and with it the node's vote and acknowledged entries"
                 raise damaged(disk, segment_name(1), 0, reason)
             return found
         heads = [(number, self._head(number)) for number in _consecutive_tail(numbers)]

@@ -243,7 +243,7 @@ class Snapshots:
                 raise damaged(self._disk, name, pos, "the snapshot is cut short")
             magic, version, kind, length, _ = HEADER.unpack_from(head)
             if (magic, version, kind) != (MAGIC_NUMBER, BASE_VERSION, InstallSnapshot.TYPE) or length < FIXED_BYTES - HEADER_BYTES:
-                raise damaged(self._disk, name, pos, "no record of a snapshot begins here")
+                raise damaged(self._disk, name, pos, "no valid snapshot record at this offset")
             data_bytes = length + HEADER_BYTES - FIXED_BYTES
             record = InstallSnapshot.decode_payload(head[HEADER_BYTES:-4] + bytes(4))
             if (record.last_included_index, record.last_included_term, record.offset) != (index, term, frame_index.size):

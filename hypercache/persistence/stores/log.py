@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from hypercache.store.replica import Record
 
 _log = Logger()
-NOT_KEPT: Final = "MISCONF the log of the stores cannot be written, the disk is full: whether this command will last is not known"
+NOT_KEPT: Final = "MISCONF the log of the stores cannot be written, the disk is full: this command may not be durable"
 """Error reply for a write that has run in memory. It reaches the disk once there is space, if the node survives."""
 
 _TTL_ONLY_MIN_BYTES: Final = 1024
@@ -255,7 +255,7 @@ class StoreLog(Sink):
             if self.full:
                 self.full = False
                 self.fault = ""
-                _log.info("the log of the stores is written again")
+                _log.info("the log of the stores is writable again")
             if self._fsync == EVERYSEC and self._sync_timer is None:
                 self._sync_timer = self._clock.callLater(PERSIST_SYNC_SECONDS, self._sync_later)
         elif isinstance(error, DiskFullError):

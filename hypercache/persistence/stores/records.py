@@ -262,7 +262,7 @@ class StoreReader:
             return HEADER_BYTES
         magic, version, kind, length, _ = HEADER.unpack_from(self.data, self.at)
         if magic != MAGIC_NUMBER or (version, kind) not in KINDS or not 0 < length <= PERSIST_RECORD_MAX_BYTES:
-            raise BadRecord(self.offset, "no record of a store begins here")
+            raise BadRecord(self.offset, "no valid store record at this offset")
         return HEADER_BYTES + int(length)
 
 

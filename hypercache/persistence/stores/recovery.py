@@ -422,7 +422,7 @@ class StoreRecovery:
         if operation == _APPLY and more is not None and more.follows:
             local_stamp = store.table.stamp_of(key)
             if store.apply_commands(key, message.value, deadline_of(message.ttl, stamp), stamp, more.follows, self._replay) is None:
-                _require(local_stamp != more.follows, offset, "a command that changed a value, and cannot run here")
+                _require(local_stamp != more.follows, offset, "a logged command cannot be replayed")
                 self.orphans += 1
                 store.apply_delete(key, stamp)
         elif operation == _APPLY:

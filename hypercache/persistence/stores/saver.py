@@ -250,7 +250,7 @@ class Saver(Sink):
         self._ended_at = self._timer()
         self.last_seconds = self._ended_at - self._began_at
         if failure is not None:
-            _log.error("no snapshot of the stores could be made: {reason}", reason=failure)
+            _log.error("cannot write a snapshot of the stores: {reason}", reason=failure)
         callbacks, self._callbacks, self._next_callbacks = self._callbacks, self._next_callbacks, []
         again, self.scheduled = self.scheduled, False
         if again:

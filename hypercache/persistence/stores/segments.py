@@ -201,4 +201,4 @@ class StoreSegments(SegmentedLog):
             raise self._failed(error) from error
 
     def _failed(self, error: BaseException) -> StorageError:
-        return StorageError(f"{self._disk.path} failed ({error}): its content is unknown, and this process must end")
+        return StorageError(f"{self._disk.path} failed ({error}): its content is unknown, and this process must exit")

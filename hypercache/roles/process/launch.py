@@ -160,6 +160,6 @@ class Launch(Service):
                 self._role.reload(self._settings, settings)
             self._settings = settings
         except ConfigurationError as error:
-            _log.error("the settings stay as they were: {reason}", reason=error)
+            _log.error("keeping the current settings: {reason}", reason=error)
         if self._serves:
             self._manager.ready()

@@ -32,9 +32,9 @@ async def hand_over(server: ServerContext, control: ControlPlane, clock: Any) ->
         answer.addTimeout(PARTING_SECONDS, clock).addErrback(lambda _: b"")
     found = await DeferredList(answers)
     if all(reply.startswith(b":") for _, reply in found):
-        _log.info("others serve what this node served")
+        _log.info("other nodes have taken over this node's slots")
     else:
-        _log.warn("not all that this node served is served by others yet; it stops all the same")
+        _log.warn("other nodes have not taken over all of this node's slots; stopping anyway")
 
 
 def _served(server: ServerContext, name: str, clock: Any) -> Deferred[bytes]:

@@ -126,9 +126,9 @@ def _check_tls(settings: Settings, section: str) -> None:
 def _check_membership(settings: Settings, role: str) -> None:
     belongs = check_directory(Path(settings.node.data_dir), settings.node.id, settings.cluster.id)
     if role == "proxy" and not settings.cluster.join:
-        raise ConfigurationError("a proxy has no keys of its own: name a node of the cluster, --join HOST:PORT")
+        raise ConfigurationError("a proxy needs a cluster: pass --join HOST:PORT of a member")
     if role == "storage" and not settings.cluster.join and not belongs:
-        raise ConfigurationError("only a cache node founds a cluster; give --join HOST:PORT of a member")
+        raise ConfigurationError("only a cache node can found a cluster; pass --join HOST:PORT of a member")
 
 
 def _check_users(path: str, plugins: Plugins) -> None:

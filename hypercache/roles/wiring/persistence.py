@@ -248,13 +248,13 @@ class LocalPersistence:
 
     def _tell_loaded(self, recovery: StoreRecovery) -> None:
         _log.info(
-            "the stores are read: {records} records of {bytes} bytes in {seconds:.1f} seconds{cut}{orphans}{homeless}",
+            "loaded the stores: {records} records of {bytes} bytes in {seconds:.1f} seconds{cut}{orphans}{homeless}",
             records=recovery.records,
             bytes=recovery.bytes_total,
             seconds=self._load_seconds,
-            cut=f"; {recovery.cut_bytes} bytes at the end were never whole" if recovery.cut_bytes else "",
-            orphans=f"; {recovery.orphans} changes were of records that were not there" if recovery.orphans else "",
-            homeless=f"; {recovery.homeless} records are of too many stores, and lost" if recovery.homeless else "",
+            cut=f"; {recovery.cut_bytes} incomplete bytes at the end were discarded" if recovery.cut_bytes else "",
+            orphans=f"; {recovery.orphans} changes referred to missing records" if recovery.orphans else "",
+            homeless=f"; {recovery.homeless} records were dropped because there are too many stores" if recovery.homeless else "",
         )
 
     # Stop
@@ -411,4 +411,4 @@ def _as_storage_error(work: Callable[[], _Result]) -> _Result:
     try:
         return work()
     except OSError as error:
-        raise StorageError(f"what is kept of the stores cannot be used: {error}") from error
+        raise StorageError(f"the persisted stores cannot be used: {error}") from error

@@ -104,8 +104,8 @@ class Ports:
             except ConfigurationError as error:
                 await self.close(CLUSTER_CLIENTS)
                 _log.warn(
-                    "there is no port for clients of Redis Cluster ({reason}): they are told the one for all clients, where each "
-                    "node counts the keys of all. Set resp_cluster.listen to a free port, or to off",
+                    "cannot open the port for Redis Cluster clients ({reason}): they are directed to the plain client port, "
+                    "where each node counts the keys of all. Set resp_cluster.listen to a free port, or to off",
                     reason=error,
                 )
 
@@ -127,7 +127,7 @@ class Ports:
         }
         port = self.port_of("resp") + CLUSTER_CLIENTS_PORT_STEP if configured["resp"] else 0
         if port and port in configured.values():
-            raise ConfigurationError(f"port {port} is to be another one of this node")
+            raise ConfigurationError(f"port {port} is configured as another port of this node")
         return format_address(self.host_of("resp").host, port)
 
     def reread(self) -> None:

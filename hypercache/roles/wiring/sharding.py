@@ -250,7 +250,7 @@ class ShardingWiring:
         self._server.write_refusal = self.clocks.refusal()
 
     def _give_way(self) -> None:
-        """Refuse writes, and in a cluster all requests: another process runs as this node, or its history has forked."""
+        """Refuse writes, and in a cluster all requests: another process is running with this node id, or its history has forked."""
         self._server.write_refusal = self._identity.write_refusal
         if self._identity.forked or not self._alone:
             self.router.halted = f"CLUSTERDOWN {FORKED if self._identity.forked else REPLACED}"
@@ -276,7 +276,7 @@ class ShardingWiring:
         if missing == SLOTS and not self.ring.view.version:
             return _NOT_JOINED
         if missing == SLOTS or (missing and not led):
-            return f"it answers CLUSTERDOWN: it knows of nobody who serves {missing} of the {SLOTS} slots"
+            return f"it answers CLUSTERDOWN: {missing} of the {SLOTS} slots have no primary"
         return "" if self._alone else self._missing_replicas()
 
     def _missing_replicas(self) -> str:

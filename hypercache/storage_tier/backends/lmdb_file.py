@@ -17,8 +17,8 @@ if TYPE_CHECKING:
 
 _MARKER: Final = "holds-data"
 _MARKER_TEXT: Final = """\
-The file data.mdb in this folder holds data of HyperCache. As long as this file is beside it, HyperCache does not begin without it.
-To begin anew, remove the whole folder.
+The file data.mdb in this folder holds data of HyperCache. As long as this file is beside it, HyperCache does not start without it.
+To start empty, remove the whole folder.
 """
 
 

@@ -313,7 +313,7 @@ class OriginSource:
         """Recover from an exception in this class or in a waiter."""
         _log.failure("cannot store a loaded key", failure)
         if not load.finished:
-            self._end(load, "LOADERR the value could not be kept")
+            self._end(load, "LOADERR the value could not be stored")
         self._finished()
 
     def _on_timeout(self, load: _Load) -> None:
@@ -321,7 +321,7 @@ class OriginSource:
         self.timeouts += 1
         late = f"within {self._settings.timeout:g} seconds"
         self._outage.failed(f"no response {late}", LogLevel.error)
-        self._end(load, f"LOADERR the origin gave no answer {late}")
+        self._end(load, f"LOADERR the origin did not respond {late}")
 
     def _end(self, load: _Load, error: str | None) -> None:
         """Notify all waiters. A call that is still running is cancelled and its result discarded."""

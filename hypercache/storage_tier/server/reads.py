@@ -48,7 +48,7 @@ PARTS: Final = b"HYPERCACHE.PARTS"
 FLOOR: Final = b"HYPERCACHE.FLOOR"
 STAMPS: Final = b"HYPERCACHE.STAMPS"
 FILLED: Final = b"HYPERCACHE.FILLED"
-TOO_LARGE: Final = "TOOLARGE the answer fits no frame: ask for less"
+TOO_LARGE: Final = "TOOLARGE the response exceeds the frame limit; request less"
 """Error reply that makes the requester retry with fewer keys."""
 
 _FRAME_ROOM_BYTES: Final = 1024

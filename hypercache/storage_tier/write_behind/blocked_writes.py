@@ -123,14 +123,14 @@ class BlockedWrites:
         if self._is_stalled(now):
             return self._stalled_error()
         if now >= waiter.since + STORAGE_WAITING_MAX_SECONDS:
-            return f"OOM the storage tier is too slow: {STORAGE_WAITING_MAX_SECONDS:g} seconds have made no room"
+            return f"OOM the storage tier is too slow: {STORAGE_WAITING_MAX_SECONDS:g} seconds of waiting freed no memory"
         return NOT_YET if waiter.until and now >= waiter.until else None
 
     def _is_stalled(self, now: float) -> bool:
         return self._blocked_at is not None and now >= self._blocked_at + self._timeout
 
     def _stalled_error(self) -> str:
-        return f"OOM there is no room, and the storage tier has taken nothing for {self._timeout:g} seconds: {self._trouble()}"
+        return f"OOM memory is full, and the storage tier has accepted nothing for {self._timeout:g} seconds: {self._trouble()}"
 
     def _set_timer(self) -> None:
         if self._waiting and not self._closed and (self._timer is None or not self._timer.active()):

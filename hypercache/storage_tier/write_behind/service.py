@@ -45,7 +45,7 @@ if TYPE_CHECKING:
     Done = Callable[[str | None], None]
 
 _log = Logger()
-NOT_DURABLE: Final = "MISCONF the queue for the storage tier cannot be written: whether this command will last is not known"
+NOT_DURABLE: Final = "MISCONF the queue for the storage tier cannot be written: this command may not be durable"
 """Error reply for a write that has run but could not be made durable."""
 
 REFUSED: Final = "MISCONF the queue for the storage tier cannot be written: the command was not run"
@@ -200,7 +200,7 @@ class WriteBehind(Sink):
             return "no storage node is a member of the cluster"
         troubles = [trouble for sender in self.senders.values() if (trouble := sender.trouble)]
         if self.rejected:
-            troubles.append(f"{len(self.rejected)} records are refused, which its log names")
+            troubles.append(f"{len(self.rejected)} records were rejected; see its log")
         return "; ".join(troubles) or "it does not answer"
 
     def oldest_stamp(self) -> int:

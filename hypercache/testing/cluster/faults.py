@@ -180,7 +180,7 @@ class ClusterNemesis:
         if len(members) > _NODES_MIN and not self._world.leaving:
             leaving = self._random.choice(members)
             self._world.leaving.add(leaving.number)
-            self._propose(SetMemberState(leaving.number, MemberState.LEAVING, "an operator wishes it"))
+            self._propose(SetMemberState(leaving.number, MemberState.LEAVING, "an operator requested it"))
 
     def _drain(self) -> None:
         members = self._members()

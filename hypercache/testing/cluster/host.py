@@ -36,7 +36,7 @@ class MemoryIdentity(msgspec.Struct):
         self.clustered = self.clustered or joined
 
     def yield_to_duplicate(self, rival: str) -> None:
-        """Record that another process runs as this node."""
+        """Record that another process is running with this node id."""
         self.rival = rival
 
     def record_clustered(self) -> None:

@@ -186,7 +186,7 @@ class SimulatedNode:
         invariants = self._invariants
         self._events += 1
         if self._events > _EVENTS_MAX_COUNT:
-            invariants.broken(f"node {self.id} does not come to rest")
+            invariants.broken(f"node {self.id} does not become idle")
         if invariants.violation is not None:
             raise invariants.violation
         if self._doom is not None:

@@ -55,14 +55,14 @@ class TestUnderEveryProvider:
         judge.authenticate(handshakes(secure=True, certificate=RIGHT)[1])
 
     def test_a_certificate_of_another_node_is_refused(self, judge: Any) -> None:
-        assert refusal(judge, CertificateIdentity(CLUSTER, 6)) == "its certificate is node 6's, and it says that it is node 5"
+        assert refusal(judge, CertificateIdentity(CLUSTER, 6)) == "its certificate names node 6, but it claims to be node 5"
 
     def test_a_certificate_of_another_cluster_is_refused(self, judge: Any) -> None:
         assert refusal(judge, CertificateIdentity(78, DIALLER_ID)) == "its certificate is for cluster 78, not 77"
 
     def test_listener_certificate_is_checked_against_its_hello_reply(self, judge: Any) -> None:
         dialler, _ = handshakes(secure=True)
-        with pytest.raises(AuthenticationError, match=r"^its certificate is node 5's, and it says that it is node 9$"):
+        with pytest.raises(AuthenticationError, match=r"^its certificate names node 5, but it claims to be node 9$"):
             judge.authenticate(msgspec.structs.replace(dialler, certificate=RIGHT))
 
 
@@ -73,7 +73,7 @@ def test_certificate_is_optional_without_mtls(judge: Any, secure: bool) -> None:
 
 
 def test_under_mtls_a_peer_needs_tls_and_a_certificate_that_names_a_node() -> None:
-    assert refusal(MutualTLSProvider(), secure=False) == "it came without TLS, and certificates decide here (security.auth = mtls)"
+    assert refusal(MutualTLSProvider(), secure=False) == "it connected without TLS, but security.auth = mtls requires a certificate"
     assert refusal(MutualTLSProvider(), None) == "it has no certificate that names a node (URI hypercache://CLUSTER/NODE)"
 
 

@@ -198,7 +198,7 @@ def test_without_tls_a_side_that_does_not_sign_is_refused() -> None:
 
 def test_tls_without_channel_binding_is_refused() -> None:
     side = msgspec.structs.replace(handshakes(secure=True)[1], binding=b"")
-    with pytest.raises(AuthenticationError, match=r"^TLS gives nothing that binds the proofs to its session$"):
+    with pytest.raises(AuthenticationError, match=r"^the TLS session has no channel binding for the proofs$"):
         provider([key()]).authenticate(side)
 
 
@@ -248,8 +248,8 @@ def test_clock_difference_within_the_skew_never_fails_authentication() -> None:
 
 def test_a_key_of_another_node_is_refused_by_both_sides() -> None:
     bound = key("six", 6)
-    assert refusal([bound], "six") == "key 'six' is node 6's, and node 5 uses it"
-    assert refusal([bound], "six", dialled=True) == "key 'six' is node 6's, and node 5 uses it"
+    assert refusal([bound], "six") == "key 'six' belongs to node 6, but node 5 uses it"
+    assert refusal([bound], "six", dialled=True) == "key 'six' belongs to node 6, but node 5 uses it"
 
 
 def test_per_node_key_authenticates_the_dialer() -> None:
@@ -270,7 +270,7 @@ def test_shared_key_cannot_impersonate_a_node_with_its_own_key() -> None:
 
 def test_a_certificate_of_another_node_is_refused_although_the_key_is_right() -> None:
     certificate = CertificateIdentity(CLUSTER, 6)
-    assert refusal([key()], certificate=certificate) == "its certificate is node 6's, and it says that it is node 5"
+    assert refusal([key()], certificate=certificate) == "its certificate names node 6, but it claims to be node 5"
 
 
 # Rotation

@@ -63,7 +63,7 @@ def test_changed_file_is_reloaded_after_a_second(path: Path, wall: Wall, logged:
     assert ids(file) == ["a"]
     wall.now += 0.1
     assert ids(file) == ["a", "b"]
-    assert logged() == [(LogLevel.info, f"read 2 keys again from {path}")]
+    assert logged() == [(LogLevel.info, f"reloaded 2 keys from {path}")]
 
 
 def test_file_is_polled_once_a_second_and_read_only_if_changed(path: Path, wall: Wall, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -98,7 +98,7 @@ def test_a_broken_file_is_logged_once_and_the_old_keys_stay(path: Path, wall: Wa
         assert ids(file) == ["a"]
     ((level, text),) = logged()
     assert level is LogLevel.error
-    assert text.startswith(f"the keys stay as they were: {path}, line 2: ")
+    assert text.startswith(f"keeping the current keys: {path}, line 2: ")
     path.write_bytes(good + b"oops again\n")
     wall.now += 1
     assert ids(file) == ["a"]
@@ -151,7 +151,7 @@ def test_retargeted_symlink_triggers_reload(path: Path, wall: Wall, tmp_path: Pa
 @pytest.mark.parametrize("mode", [0o604, 0o602, 0o666, 0o777])
 def test_world_accessible_file_is_refused(path: Path, wall: Wall, mode: int) -> None:
     path.chmod(mode)
-    with pytest.raises(ConfigurationError, match=f"^{path} can be used by anybody.*chmod 600 {path}$"):
+    with pytest.raises(ConfigurationError, match=f"^{path} is accessible to all users.*chmod 600 {path}$"):
         KeyFile(path, wall)
 
 
@@ -160,7 +160,7 @@ def test_permissions_are_checked_again_on_reload(path: Path, wall: Wall, logged:
     path.chmod(0o644)
     wall.now += 1
     assert ids(file) == ["a"]
-    assert "can be used by anybody" in logged()[0][1]
+    assert "is accessible to all users" in logged()[0][1]
 
 
 @pytest.mark.parametrize("mode", [0o640, 0o660])
@@ -169,7 +169,7 @@ def test_group_accessible_file_logs_a_warning(path: Path, wall: Wall, mode: int,
     assert ids(KeyFile(path, wall)) == ["a"]
     ((level, text),) = logged()
     assert level is LogLevel.warn
-    assert f"{path} can be used by its group" in text
+    assert f"{path} is accessible to its group" in text
 
 
 def test_unreadable_or_special_file_is_refused_immediately(tmp_path: Path, wall: Wall) -> None:

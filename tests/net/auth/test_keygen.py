@@ -120,7 +120,7 @@ def test_from_days_and_id_options(tmp_path: Path, text: str, seconds: int) -> No
     [
         (("--from", "soon"), "'soon' is not a date; write 2027-01-01"),
         (("--from", "2027-01-01T00:00:00"), "has no time zone; end it with Z"),
-        (("--id", ""), "1 to 255 bytes"),
+        (("--id", ""), "1 to 255 printable bytes"),
         (("--from", "9999-12-01"), "between the years 1970 and 9999"),
     ],
 )

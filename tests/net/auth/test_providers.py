@@ -65,7 +65,7 @@ def test_hmac_provider_uses_the_settings(tmp_path: Path) -> None:
     [
         ("hmac", None, {}, r"^security.auth = 'hmac' needs security.key_file; make one with: hypercache keygen FILE$"),
         ("hmac", None, {"key_file": "/none"}, r"^/none is missing; make it with: hypercache keygen /none$"),
-        ("hmac", None, {"key_file": "x", "signing": False}, r"^security.signing = false is for TLS alone"),
+        ("hmac", None, {"key_file": "x", "signing": False}, r"^security.signing = false requires TLS"),
         ("mtls", None, {}, r"needs cluster_tls.certificate, key and ca; make them with: hypercache certs$"),
         ("mtls", msgspec.structs.replace(TLS, ca=""), {}, r"needs cluster_tls.certificate, key and ca"),
         ("mtls", msgspec.structs.replace(TLS, clients="none"), {}, r"set cluster_tls.clients = \"require\"$"),

@@ -41,7 +41,7 @@ def test_encoding_line_endings_and_case_do_not_matter(tmp_path: Path, data: byte
     ("line", "fault"),
     [
         ("billing on", "a line begins with the word user and a name"),
-        ("user ada on", "user 'ada' is there twice"),
+        ("user ada on", "user 'ada' is defined twice"),
         ("user u +gett", "'+gett': Unknown command or category name in ACL; did you mean get?"),
         ("user u -@dangerus", "did you mean @dangerous?"),
         ("user u (+get", "Unmatched parenthesis"),

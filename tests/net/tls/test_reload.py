@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
     from hypercache.net.reactor.epoll import EpollReactor
 
-TOOK = "cluster_tls: took new certificates: CN=node 1, until "
+TOOK = "cluster_tls: loaded new certificates: CN=node 1, until "
 
 
 class Reloading:
@@ -119,7 +119,7 @@ async def test_broken_files_are_logged_once_and_the_old_certificates_stay_until_
     trusted.ca.write_bytes(authority)
     break_them(reloading.files)
     (line,) = reloading.look(6)
-    assert line.startswith("new certificates are not taken, the old ones stay in use: cluster_tls.")
+    assert line.startswith("cannot load the new certificates, keeping the old ones: cluster_tls.")
     assert text in line
     assert await reloading.serial(doors, trusted) == before
     reloading.files.ca.write_bytes(authority)

@@ -158,7 +158,7 @@ def test_tampered_record_closes_the_connection_after_the_valid_ones(files: Files
         assert pair.near_wire.disconnecting
         pair.near_end.connectionLost(Exception("unused"))
     assert pair.near.reads == [b"sound"]
-    assert lines == ["cluster_tls: TLS with 192.0.2.1:9 failed: a record was changed on the way"]
+    assert lines == ["cluster_tls: TLS with 192.0.2.1:9 failed: a record was altered in transit"]
 
 
 @pytest_twisted.ensureDeferred
@@ -230,7 +230,7 @@ async def test_oldest_handshake_is_dropped_at_the_limit(doors: Doors, lean: Epol
     tls = PortTLS(files.settings(), "resp_tls", clock=reactor, handshakes_max=10)
     port = await doors.listen(PLACE, tls.server(Nears()), lean)
     halves: list[Remote] = []
-    with logged("shake hands") as lines:
+    with logged("TLS handshakes are in progress") as lines:
         for _ in range(30):
             halves.append(await doors.dial(port))
             await until(lambda: len(tls.handshakes) + tls.handshakes.dropped == len(halves))
@@ -240,7 +240,7 @@ async def test_oldest_handshake_is_dropped_at_the_limit(doors: Doors, lean: Epol
         await until(lambda: sum(half.lost for half in halves) == 21)
     assert [half.lost for half in halves] == [True] * 21 + [False] * 9
     assert (tls.handshakes.dropped, len(tls.handshakes), len(lines)) == (21, 9, 21)
-    assert lines[0].endswith("more than 10 connections shake hands, and it is the oldest")
+    assert lines[0].endswith("more than 10 TLS handshakes are in progress, and this is the oldest")
 
 
 @pytest_twisted.ensureDeferred

@@ -205,7 +205,7 @@ def test_unknown_value_type_is_rejected_with_its_offset() -> None:
     batch = Batch()
     batch.put(b"default", b"key", Encoded(b"\x4dvalue"), 0, EPOCH_MS << 80 | NODE)
     segments.write(batch.take())
-    with pytest.raises(LogDamagedError, match=f"at byte {begin}: no type of values has the code 77 here"):
+    with pytest.raises(LogDamagedError, match=f"at byte {begin}: unknown value type code 77"):
         StoreNode(disk, *LOG, boot=2)
 
 

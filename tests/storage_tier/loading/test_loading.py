@@ -228,7 +228,7 @@ def test_slow_origin_times_out() -> None:
     cache.advance(1.9)
     assert outcome == []
     cache.advance(0.1)
-    assert outcome == ["LOADERR the origin gave no answer within 2 seconds"]
+    assert outcome == ["LOADERR the origin did not respond within 2 seconds"]
     assert cache.origin.cancelled == [b"a"]
     figures = cache.loading.figures()
     assert (figures["loading_timeouts"], figures["loading_failures"], figures["loading_running"]) == (1, 0, 0)

@@ -147,7 +147,7 @@ def test_stalled_tier_rejects_writes_with_the_reason(
     kept = told.count(OK)
     assert 100 < kept < 600
     assert set(told[kept:]) == {
-        error("OOM there is no room, and the storage tier has taken nothing for 10 seconds: storage node 100 says: retry later")
+        error("OOM memory is full, and the storage tier has accepted nothing for 10 seconds: storage node 100 says: retry later")
     }
     # Further writes fail immediately.
     began = reactor.seconds()
@@ -315,7 +315,7 @@ def test_blocked_write_times_out_if_no_memory_is_freed(reactor: ThreadlessReacto
         waiters.room.look()
         reactor.pump([0.1] * 10)
     reactor.pump([0.1] * 5)
-    assert waiters.told == ["OOM the storage tier is too slow: 60 seconds have made no room"]
+    assert waiters.told == ["OOM the storage tier is too slow: 60 seconds of waiting freed no memory"]
 
 
 def test_memory_freed_elsewhere_is_noticed_soon(reactor: ThreadlessReactor) -> None:

@@ -188,7 +188,7 @@ async def test_rate_limit_applies_to_base_peers_and_loses_no_response(nodes: Nod
     else:
         refused = [each for each in beats if each != HeartbeatResponse(1, 0)]
         assert refused
-        assert all((each.error_code, each.message) == (7, "more than the rate limit of this link allows") for each in refused)
+        assert all((each.error_code, each.message) == (7, "the rate limit of this link is exceeded") for each in refused)
         assert {each.status for each in writes} == {0, 2}
     assert one.metrics.rate_limited
     assert is_base_alone(peer)

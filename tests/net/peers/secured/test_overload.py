@@ -420,7 +420,7 @@ async def test_node_keeps_serving_during_a_flood(siege: Siege, what: str) -> Non
 async def test_flood_of_goodbyes_gets_one_goodbye(siege: Siege) -> None:
     stranger = await siege.stranger()
     stranger.transport.write(b"".join(stranger.frame(Goodbye(0, "bye")) for _ in range(5000)))
-    await siege.ended(stranger, "the peer says goodbye: bye")
+    await siege.ended(stranger, "the peer sent Goodbye: bye")
     assert [each for each in stranger.messages if isinstance(each, Goodbye)] == stranger.messages
     assert len(stranger.messages) == 1
 

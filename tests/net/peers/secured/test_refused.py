@@ -53,7 +53,7 @@ NEW = credential("new", start=HOUR, end=DAY_SECONDS)
 BOUND = credential("sixth", node_id=6)
 WITH_KEYS = {
     "another key": Case(
-        "failed: its proof is wrong: another key, or the greeting was changed on the way", (credential("main", seed=2),)
+        "failed: its proof is wrong: another key, or the greeting was altered in transit", (credential("main", seed=2),)
     ),
     "another key, as the dialler hears": Case(
         "failed: the peer refuses this node's proof: another key, or one that is not valid there", (credential("main", seed=2),)
@@ -61,9 +61,11 @@ WITH_KEYS = {
     "an unknown key": Case("failed: key 'other' is unknown here", (credential("other"),)),
     "an expired key": Case("failed: key 'old' expired at ", (OLD,), behind=2 * HOUR),
     "a key that is not valid yet": Case("failed: key 'new' is not valid before ", (NEW,), behind=-2 * HOUR),
-    "the key of another node": Case("failed: key 'sixth' is node 6's, and node 5 uses it", (credential("sixth"),)),
+    "the key of another node": Case("failed: key 'sixth' belongs to node 6, but node 5 uses it", (credential("sixth"),)),
     "no valid key": Case("failed: this node has no key that is valid now", (OLD,)),
-    "another cluster": Case("cannot link to 127.0.0.1:{port}: it belongs to cluster 77, this node to 78", (), ("cluster.id=78",)),
+    "another cluster": Case(
+        "cannot connect to 127.0.0.1:{port}: it belongs to cluster 77, this node to 78", (), ("cluster.id=78",)
+    ),
     "no authentication": Case("failed: it did not authenticate in time", (), ("security.auth=none",)),
 }
 
@@ -120,7 +122,7 @@ def foreign(directory: Path) -> Files:
 
 WITH_CERTIFICATES: dict[str, Case] = {
     "the certificate of another node": Case(
-        "failed: its certificate is node 6's, and it says that it is node 5", files=lambda ca, path: ca.node(6)
+        "failed: its certificate names node 6, but it claims to be node 5", files=lambda ca, path: ca.node(6)
     ),
     "the certificate of another cluster": Case(
         "failed: its certificate is for cluster 78, not 77", files=lambda ca, path: ca.node(5, cluster=78)
@@ -159,7 +161,7 @@ async def test_dialer_refuses_a_listener_with_an_invalid_certificate(what: str, 
     authority = TestAuthority(nodes.directory / "ca")
     settings = ("security.auth=mtls", IN_CLUSTER)
     if what == "another node":
-        files, line = authority.node(6), "failed: its certificate is node 6's, and it says that it is node 1"
+        files, line = authority.node(6), "failed: its certificate names node 6, but it claims to be node 1"
     elif what == "an expired one":
         files, line = authority.node(1, start_days=-3, days=1), "failed: its certificate (CN=node 1) expired at "
     else:

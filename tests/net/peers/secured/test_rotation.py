@@ -160,7 +160,7 @@ async def test_link_closes_when_its_last_key_expires(nodes: Nodes, log: list[str
     shift = 101.0
     await until(lambda: not one.membership.links() and not two.membership.links())
     await until(lambda: any("this node has no key that is valid now" in line for line in log))
-    assert any("its credentials have ended" in line for line in log)
+    assert any("its credentials have expired" in line for line in log)
     # With a new key, the nodes reconnect without a restart.
     add_key(nodes.directory / "keys", credential("new", end=100_000, seed=2))
     shift = 105.0
@@ -177,7 +177,7 @@ def put(path: Path, data: bytes) -> None:
 
 async def taken(log: list[str], count: int) -> None:
     """Wait until certificates have been reloaded `count` times."""
-    await until(lambda: sum("took new certificates" in line for line in log) >= count)
+    await until(lambda: sum("loaded new certificates" in line for line in log) >= count)
 
 
 def serial(link: PeerLink) -> int:
