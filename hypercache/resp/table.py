@@ -136,6 +136,11 @@ class Command(msgspec.Struct):
         reaches: if a request reads keys that it does not name, returns the error text for users who may not read all keys;
             otherwise "".
         between_nodes: whether it is an internal node-to-node command, which restricted users may not run.
+        syntax: its arguments for COMMAND DOCS, in the notation of `hypercache.resp.metadata.syntax`.
+        tips: its tips for COMMAND INFO, separated by spaces (`hypercache.resp.metadata.tips`).
+        key_specs: key specifications for movable keys, in the notation of `hypercache.resp.metadata.key_specs`.
+        direct: whether the compiled engine may call the function of this keyless command directly: ``quiet`` if it does not change
+            how later commands run, ``reload`` if the engine must then reload its cached state.
         logged: whether it may enter a Raft log. All members then run it with the log's clock and random numbers. `CommandTable.of`
             sets this only for built-in writes, because a member may lack a plug-in.
         calls: the number of calls.
@@ -188,6 +193,10 @@ class Command(msgspec.Struct):
     durations: Durations = msgspec.field(default_factory=Durations)
     failures: int = 0
     rejections: int = 0
+    syntax: str = ""
+    tips: str = ""
+    key_specs: str = ""
+    direct: Literal["", "quiet", "reload"] = ""
 
     def __post_init__(self) -> None:
         # A plug-in may pass malformed keys; the plug-in loader reports that.
@@ -274,6 +283,10 @@ def command(
     find_access: Callable[[Sequence[bytes]], str] | None = None,
     reaches: Callable[[Sequence[bytes]], str] | None = None,
     between_nodes: bool = False,
+    syntax: str = "",
+    tips: str = "",
+    key_specs: str = "",
+    direct: Literal["", "quiet", "reload"] = "",
 ) -> Callable[[CommandFunction], Command]:
     """Declare the decorated function as a command. `Command` documents the parameters."""
     if wants is None and group in _TYPED_GROUPS and "write" in flags.split():
@@ -309,6 +322,10 @@ def command(
             find_access=find_access,
             reaches=reaches,
             between_nodes=between_nodes,
+            syntax=syntax,
+            tips=tips,
+            key_specs=key_specs,
+            direct=direct,
         )
 
     return declare

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 import secrets
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
@@ -31,14 +31,14 @@ _SPACE: Final = re.compile(rb"[\s\0]")
 
 
 def _subcommand(
-    name: str, arity: int, summary: str, flags: str = _ADMIN, since: str = "6.0.0"
+    name: str, arity: int, summary: str, flags: str = _ADMIN, since: str = "6.0.0", **more: Any
 ) -> Callable[[CommandFunction], Command]:
-    return command(f"acl|{name}", arity, flags, summary, group="server", since=since)
+    return command(f"acl|{name}", arity, flags, summary, group="server", since=since, **more)
 
 
-def _write_subcommand(name: str, summary: str, arity: int = -3) -> Callable[[CommandFunction], Command]:
+def _write_subcommand(name: str, summary: str, arity: int = -3, **more: Any) -> Callable[[CommandFunction], Command]:
     """Declare a command that changes users. All members must support users: an older one would enforce no permissions."""
-    return command(f"acl|{name}", arity, _ADMIN, summary, group="server", since="6.0.0", wants=lambda request: "USERS")
+    return command(f"acl|{name}", arity, _ADMIN, summary, group="server", since="6.0.0", wants=lambda request: "USERS", **more)
 
 
 def _check_count(args: list[bytes], max_args: int) -> None:
@@ -47,7 +47,7 @@ def _check_count(args: list[bytes], max_args: int) -> None:
         raise CommandError(f"ERR unknown subcommand or wrong number of arguments for '{subcommand}'. Try ACL HELP.")
 
 
-@_write_subcommand("setuser", "Creates and modifies an ACL user and its rules.")
+@_write_subcommand("setuser", "Creates and modifies an ACL user and its rules.", syntax="username [rule...]")
 def setuser(session: Session, args: list[bytes]) -> bytes | None:
     """Create or modify a user: ``SETUSER name [rule …]``."""
     if _SPACE.search(args[2]):
@@ -60,7 +60,7 @@ def setuser(session: Session, args: list[bytes]) -> bytes | None:
     return users.change(session, lambda: Change(put=(users.changed(name, args[3:]),)))
 
 
-@_write_subcommand("deluser", "Deletes ACL users, and terminates their connections.")
+@_write_subcommand("deluser", "Deletes ACL users, and terminates their connections.", syntax="username...")
 def deluser(session: Session, args: list[bytes]) -> bytes | None:
     """Delete users and reply with the number deleted."""
     users = session.server.users
@@ -76,7 +76,7 @@ def deluser(session: Session, args: list[bytes]) -> bytes | None:
     return users.change(session, make, lambda: integer(len(deleted)))
 
 
-@_subcommand("getuser", 3, "Lists the ACL rules of a user.")
+@_subcommand("getuser", 3, "Lists the ACL rules of a user.", syntax="username", direct="quiet")
 def getuser(session: Session, args: list[bytes]) -> bytes:
     account = session.server.users.get(args[2])
     if account is None:
@@ -106,22 +106,24 @@ def line_of(name: str, user: User) -> bytes:
     return b"user %b %b" % (name.encode(), user.format())
 
 
-@_subcommand("list", 2, "Dumps the effective rules in ACL file format.")
+@_subcommand("list", 2, "Dumps the effective rules in ACL file format.", direct="quiet")
 def list_(session: Session, args: list[bytes]) -> bytes:
     return bulks([line_of(name, user) for name, user in session.server.users.all()])
 
 
-@_subcommand("users", 2, "Lists all ACL users.")
+@_subcommand("users", 2, "Lists all ACL users.", direct="quiet")
 def users(session: Session, args: list[bytes]) -> bytes:
     return array([text(name) for name, _ in session.server.users.all()])
 
 
-@_subcommand("whoami", 2, "Returns the authenticated username of the current connection.", _FLAGS)
+@_subcommand("whoami", 2, "Returns the authenticated username of the current connection.", _FLAGS, direct="quiet")
 def whoami(session: Session, args: list[bytes]) -> bytes:
     return nil(session.resp) if session.account is NODE else text(session.account.name)
 
 
-@_subcommand("cat", -2, "Lists the ACL categories, or the commands inside a category.", _FLAGS)
+@_subcommand(
+    "cat", -2, "Lists the ACL categories, or the commands inside a category.", _FLAGS, syntax="[categoryname]", direct="quiet"
+)
 def cat(session: Session, args: list[bytes]) -> bytes:
     """List the categories, or the commands in one category."""
     _check_count(args, 3)
@@ -135,7 +137,14 @@ def cat(session: Session, args: list[bytes]) -> bytes:
     return array([text(each.name) for each in entries if category.lower() in each.categories])
 
 
-@_subcommand("genpass", -2, "Generates a pseudorandom, secure password that can be used to identify ACL users.", _FLAGS)
+@_subcommand(
+    "genpass",
+    -2,
+    "Generates a pseudorandom, secure password that can be used to identify ACL users.",
+    _FLAGS,
+    syntax="[#bits]",
+    direct="quiet",
+)
 def genpass(session: Session, args: list[bytes]) -> bytes:
     """Generate a password: ``GENPASS [bits]``."""
     _check_count(args, 3)
@@ -149,7 +158,9 @@ def genpass(session: Session, args: list[bytes]) -> bytes:
     return bulk(secrets.token_hex((digits + 1) // 2)[:digits].encode())
 
 
-@_subcommand("log", -2, "Lists recent security events generated due to ACL rules.")
+@_subcommand(
+    "log", -2, "Lists recent security events generated due to ACL rules.", syntax="[operation=(#count|RESET)]", direct="quiet"
+)
 def log(session: Session, args: list[bytes]) -> bytes:
     """List this node's recent ACL denials: ``LOG [count|RESET]``."""
     _check_count(args, 3)
@@ -161,7 +172,14 @@ def log(session: Session, args: list[bytes]) -> bytes:
     return denials.format(session.resp, session.keyspace.now_ms, max(0, count))
 
 
-@_subcommand("dryrun", -4, "Simulates the execution of a command by a user, without executing the command.", since="7.0.0")
+@_subcommand(
+    "dryrun",
+    -4,
+    "Simulates the execution of a command by a user, without executing the command.",
+    since="7.0.0",
+    syntax="username command [arg...]",
+    direct="quiet",
+)
 def dryrun(session: Session, args: list[bytes]) -> bytes:
     """Check whether a user may run a command: ``DRYRUN name command [argument …]``."""
     server, request = session.server, args[3:]

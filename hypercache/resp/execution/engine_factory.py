@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from functools import cache
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any
 
 from hypercache.core import COMPILED
 from hypercache.limits import FORWARD_REPLIES_SLICE_BYTES, REPLIES_PER_READ_MAX_BYTES
@@ -17,24 +17,6 @@ if TYPE_CHECKING:
     from hypercache.resp.parser import RequestParser
     from hypercache.resp.session import Session
     from hypercache.resp.table import CommandFunction, CommandTable
-
-
-_QUIET: Final = frozenset(
-    (
-        "acl|cat", "acl|dryrun", "acl|genpass", "acl|getuser", "acl|list", "acl|log", "acl|users", "acl|whoami",
-        "client|getname", "client|getredir", "client|id", "client|no-evict", "client|setinfo", "client|setname",
-        "client|trackinginfo", "command|count", "command|docs", "command|getkeys", "command|getkeysandflags", "command|info",
-        "command|list", "config|get", "echo", "function|dump", "function|list", "function|stats", "info", "lastsave",
-        "latency|doctor", "latency|histogram", "latency|history", "latency|latest", "latency|reset", "lolwut", "memory|doctor",
-        "memory|stats", "module|list",
-        "pubsub|channels", "pubsub|numpat", "pubsub|numsub", "pubsub|shardchannels", "pubsub|shardnumsub", "role",
-        "script|exists", "script|load", "slowlog|get", "slowlog|len", "slowlog|reset", "time", "unwatch", "wait", "watch",
-    )
-)  # fmt: skip
-"""Keyless commands that do not change how later commands run."""
-
-_SIMPLE: Final = _QUIET | {"client|info", "client|list", "config|set", "discard", "hello", "select", "swapdb"}
-"""Keyless commands that the compiled engine may call directly, because their functions need no special handling."""
 
 
 def engine_for(session: Session, table: CommandTable, parser: RequestParser, on_ready: Callable[[], None] = lambda: None) -> Any:
@@ -67,6 +49,9 @@ def _core_for(server: ServerContext) -> Any:
     built_in = _built_in_functions()
     served = {name: entry for name, entry in server.table.commands.items() if entry.function is built_in.get(name)}
     core = SharedState(server, server.keyspace, getattr(server.keyspace, "memory", None), explain)
-    core.serve(served, server.table.commands.values(), _SIMPLE, _QUIET)
+    entries = [each for entry in server.table.commands.values() for each in (entry, *entry.subcommands.values())]
+    direct = frozenset(each.name for each in entries if each.direct)
+    quiet = frozenset(each.name for each in entries if each.direct == "quiet")
+    core.serve(served, server.table.commands.values(), direct, quiet)
     server.channels.fan_out = core.fan_out
     return core

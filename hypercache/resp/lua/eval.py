@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from functools import partial, wraps
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.errors import CommandError
 from hypercache.resp.arguments import parse_int
@@ -37,7 +37,7 @@ def script_key_indexes(request: Sequence[bytes]) -> Sequence[int]:
     return range(3, 3 + count) if count <= len(request) - 3 else ()
 
 
-def runs_script(name: str, summary: str, since: str) -> Callable[[CommandFunction], Command]:
+def runs_script(name: str, summary: str, since: str, **more: Any) -> Callable[[CommandFunction], Command]:
     """Declare a command that calls a script or function. A name that ends in ``_ro`` is read-only."""
     reads_only = name.endswith("_ro")
     return command(
@@ -49,6 +49,7 @@ def runs_script(name: str, summary: str, since: str) -> Callable[[CommandFunctio
         group=_GROUP,
         since=since,
         runs_script=True,
+        **more,
     )
 
 
@@ -144,24 +145,48 @@ def fetch_from_peers(session: Session, digests: Sequence[bytes], then: Callable[
     next_one()
 
 
-@runs_script("eval", "Executes a server-side Lua script.", _SINCE)
+@runs_script(
+    "eval",
+    "Executes a server-side Lua script.",
+    _SINCE,
+    syntax="script #numkeys [&key...] [arg...]",
+    key_specs="RW access update @2 keynum",
+)
 def eval_(session: Session, args: list[bytes]) -> bytes | None:
     """Run a script: ``EVAL script numkeys key … argument …``."""
     return _evaluate(session, args, reads_only=False)
 
 
-@runs_script("eval_ro", "Executes a read-only server-side Lua script.", "7.0.0")
+@runs_script(
+    "eval_ro",
+    "Executes a read-only server-side Lua script.",
+    "7.0.0",
+    syntax="script #numkeys [&key...] [arg...]",
+    key_specs="RO access @2 keynum",
+)
 def eval_ro(session: Session, args: list[bytes]) -> bytes | None:
     return _evaluate(session, args, reads_only=True)
 
 
-@runs_script("evalsha", "Executes a server-side Lua script by SHA1 digest.", _SINCE)
+@runs_script(
+    "evalsha",
+    "Executes a server-side Lua script by SHA1 digest.",
+    _SINCE,
+    syntax="sha1 #numkeys [&key...] [arg...]",
+    key_specs="RW access update @2 keynum",
+)
 def evalsha(session: Session, args: list[bytes]) -> bytes | None:
     """Run a cached script by its digest."""
     return _evaluate_sha(session, args, reads_only=False)
 
 
-@runs_script("evalsha_ro", "Executes a read-only server-side Lua script by SHA1 digest.", "7.0.0")
+@runs_script(
+    "evalsha_ro",
+    "Executes a read-only server-side Lua script by SHA1 digest.",
+    "7.0.0",
+    syntax="sha1 #numkeys [&key...] [arg...]",
+    key_specs="RO access @2 keynum",
+)
 def evalsha_ro(session: Session, args: list[bytes]) -> bytes | None:
     return _evaluate_sha(session, args, reads_only=True)
 
@@ -185,14 +210,32 @@ def script_forget(session: Session, args: list[bytes]) -> bytes:
     return OK
 
 
-@_command("script|load", 3, _FLAGS, "Loads a server-side Lua script.", since=_SINCE)
+@_command(
+    "script|load",
+    3,
+    _FLAGS,
+    "Loads a server-side Lua script.",
+    since=_SINCE,
+    syntax="script",
+    tips="request_policy:all_nodes response_policy:all_succeeded",
+    direct="quiet",
+)
 @forward_from_proxy
 def load(session: Session, args: list[bytes]) -> bytes:
     """Cache a script and reply with its digest."""
     return bulk(session.server.scripting.scripts.of(args[2], stays=True).name)
 
 
-@_command("script|exists", -3, _FLAGS, "Determines whether scripts are known.", since=_SINCE)
+@_command(
+    "script|exists",
+    -3,
+    _FLAGS,
+    "Determines whether scripts are known.",
+    since=_SINCE,
+    syntax="sha1...",
+    tips="request_policy:all_shards response_policy:agg_logical_and",
+    direct="quiet",
+)
 @forward_from_proxy
 def exists(session: Session, args: list[bytes]) -> bytes | None:
     """Reply for each digest whether any node has the script."""
@@ -207,7 +250,15 @@ def exists(session: Session, args: list[bytes]) -> bytes | None:
     return None
 
 
-@_command("script|flush", -2, _FLAGS, "Removes all scripts, at all nodes.", since=_SINCE)
+@_command(
+    "script|flush",
+    -2,
+    _FLAGS,
+    "Removes all scripts, at all nodes.",
+    since=_SINCE,
+    syntax="[async=(ASYNC|SYNC)]",
+    tips="request_policy:all_nodes response_policy:all_succeeded",
+)
 @forward_from_proxy
 def flush(session: Session, args: list[bytes]) -> bytes | None:
     """Flush the script caches of all nodes: ``FLUSH [ASYNC|SYNC]``."""
@@ -245,7 +296,14 @@ def kill_anywhere(session: Session, kind: bytes) -> bytes | None:
     return None
 
 
-@_command("script|kill", 2, f"{_FLAGS} allow_busy", "Terminates the running script.", since=_SINCE)
+@_command(
+    "script|kill",
+    2,
+    f"{_FLAGS} allow_busy",
+    "Terminates the running script.",
+    since=_SINCE,
+    tips="request_policy:all_shards response_policy:one_succeeded",
+)
 @forward_from_proxy
 def kill(session: Session, args: list[bytes]) -> bytes | None:
     """Kill the running script, unless it has written."""
@@ -262,7 +320,7 @@ script_between = container(
 )
 
 
-@_command("script|debug", 3, "noscript", "Sets the debug mode of scripts.", since="3.2.0")
+@_command("script|debug", 3, "noscript", "Sets the debug mode of scripts.", since="3.2.0", syntax="mode=(YES|SYNC|NO)")
 def debug(session: Session, args: list[bytes]) -> bytes:
     """Accept only NO, because there is no debugger."""
     if args[2].upper() not in (b"YES", b"SYNC", b"NO"):

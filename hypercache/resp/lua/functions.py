@@ -69,10 +69,15 @@ def read_library(session: Session, code: bytes, check_name: Callable[[str], str]
 
 
 _command = partial(command, group=_GROUP, since="7.0.0")
-_changes_libraries = partial(_command, belongs="scripting write", wants=lambda request: "FUNCTIONS")
+_changes_libraries = partial(
+    _command,
+    belongs="scripting write",
+    wants=lambda request: "FUNCTIONS",
+    tips="request_policy:all_shards response_policy:all_succeeded",
+)
 
 
-@_changes_libraries("function|load", -3, f"{_FLAGS} denyoom", "Creates a library.")
+@_changes_libraries("function|load", -3, f"{_FLAGS} denyoom", "Creates a library.", syntax="[REPLACE] function-code")
 @forward_from_proxy
 def load(session: Session, args: list[bytes]) -> None:
     """Create a library: ``LOAD [REPLACE] code``."""
@@ -101,7 +106,7 @@ def load(session: Session, args: list[bytes]) -> None:
     session.later = start
 
 
-@_changes_libraries("function|delete", 3, _FLAGS, "Deletes a library and its functions.")
+@_changes_libraries("function|delete", 3, _FLAGS, "Deletes a library and its functions.", syntax="library-name")
 @forward_from_proxy
 def delete(session: Session, args: list[bytes]) -> None:
     libraries = _libraries(session)
@@ -111,7 +116,7 @@ def delete(session: Session, args: list[bytes]) -> None:
     session.later = partial(libraries.change, drop=[name], of_all=session.clustered)
 
 
-@_changes_libraries("function|flush", -2, _FLAGS, "Deletes all libraries and functions.")
+@_changes_libraries("function|flush", -2, _FLAGS, "Deletes all libraries and functions.", syntax="[async=(ASYNC|SYNC)]")
 @forward_from_proxy
 def flush(session: Session, args: list[bytes]) -> bytes | None:
     """Delete all libraries: ``FLUSH [ASYNC|SYNC]``."""
@@ -126,7 +131,15 @@ def flush(session: Session, args: list[bytes]) -> bytes | None:
     return None
 
 
-@_command("function|list", -2, _FLAGS, "Returns information about all libraries.")
+@_command(
+    "function|list",
+    -2,
+    _FLAGS,
+    "Returns information about all libraries.",
+    syntax="[LIBRARYNAME:library-name-pattern] [WITHCODE]",
+    tips="nondeterministic_output_order",
+    direct="quiet",
+)
 @forward_from_proxy
 def list_(session: Session, args: list[bytes]) -> bytes:
     """List libraries: ``LIST [LIBRARYNAME pattern] [WITHCODE]``."""
@@ -174,14 +187,27 @@ def _function_reply(resp: int, function: LibraryFunction) -> bytes:
     )
 
 
-@_command("function|kill", 2, _WHILE_BUSY, "Terminates the running function.")
+@_command(
+    "function|kill",
+    2,
+    _WHILE_BUSY,
+    "Terminates the running function.",
+    tips="request_policy:all_shards response_policy:one_succeeded",
+)
 @forward_from_proxy
 def kill(session: Session, args: list[bytes]) -> bytes | None:
     """Kill the running function, unless it has written."""
     return kill_anywhere(session, b"function")
 
 
-@_command("function|stats", 2, _WHILE_BUSY, "Describes the running function.")
+@_command(
+    "function|stats",
+    2,
+    _WHILE_BUSY,
+    "Describes the running function.",
+    tips="request_policy:all_shards response_policy:special nondeterministic_output",
+    direct="quiet",
+)
 @forward_from_proxy
 def stats(session: Session, args: list[bytes]) -> bytes:
     """Reply with the running function and the numbers of libraries and functions."""
@@ -211,13 +237,21 @@ def _call(session: Session, args: list[bytes], *, reads_only: bool) -> bytes | N
     return scripting.run(session, function, args, reads_only=reads_only)
 
 
-@runs_script("fcall", "Invokes a function.", "7.0.0")
+@runs_script(
+    "fcall", "Invokes a function.", "7.0.0", syntax="function #numkeys [&key...] [arg...]", key_specs="RW access update @2 keynum"
+)
 def fcall(session: Session, args: list[bytes]) -> bytes | None:
     """Call a function: ``FCALL function numkeys key … argument …``."""
     return _call(session, args, reads_only=False)
 
 
-@runs_script("fcall_ro", "Invokes a read-only function.", "7.0.0")
+@runs_script(
+    "fcall_ro",
+    "Invokes a read-only function.",
+    "7.0.0",
+    syntax="function #numkeys [&key...] [arg...]",
+    key_specs="RO access @2 keynum",
+)
 def fcall_ro(session: Session, args: list[bytes]) -> bytes | None:
     return _call(session, args, reads_only=True)
 
@@ -225,13 +259,19 @@ def fcall_ro(session: Session, args: list[bytes]) -> bytes | None:
 _POLICIES: Final = (b"FLUSH", b"APPEND", b"REPLACE")
 
 
-@_command("function|dump", 2, _FLAGS, "Dumps all libraries.")
+@_command("function|dump", 2, _FLAGS, "Dumps all libraries.", direct="quiet")
 @forward_from_proxy
 def dump(session: Session, args: list[bytes]) -> bytes:
     return bulk(dump_libraries([library.code for library in _libraries(session).all().values()], crc64))
 
 
-@_changes_libraries("function|restore", -3, f"{_FLAGS} denyoom", "Restores libraries from a dump.")
+@_changes_libraries(
+    "function|restore",
+    -3,
+    f"{_FLAGS} denyoom",
+    "Restores libraries from a dump.",
+    syntax="serialized-value [policy=(FLUSH|APPEND|REPLACE)]",
+)
 @forward_from_proxy
 def restore(session: Session, args: list[bytes]) -> None:
     """Restore libraries from a dump: ``RESTORE dump [FLUSH|APPEND|REPLACE]``."""

@@ -1,4 +1,9 @@
-"""Key specifications for COMMAND INFO. Redis Cluster clients use them to find a command's keys."""
+"""Key specifications for COMMAND INFO. Redis Cluster clients use them to find a command's keys.
+
+They are derived from `Command.keys`, unless `Command.key_specs` lists them, separated by commas. Each has the key's access flags,
+then ``@INDEX``, ``@KEYWORD/FROM_INDEX`` or ``@?`` for where the search begins, then optionally one of `_FINDERS`. For example:
+``OW update @1, RO access @2 keynum``.
+"""
 
 from __future__ import annotations
 
@@ -6,27 +11,6 @@ from typing import TYPE_CHECKING, Any, Final
 
 if TYPE_CHECKING:
     from hypercache.resp.table import Command
-
-_SOURCES: Final = "OW update @1, RO access @2 keynum"
-_GEORADIUS: Final = "RO access @1, OW update @STORE/{at}, OW update @STOREDIST/{at}"
-_MOVABLE: Final = {
-    "blmpop": "RW access delete @2 keynum",
-    "bzmpop": "RW access delete @2 keynum",
-    **dict.fromkeys(("eval", "evalsha", "fcall"), "RW access update @2 keynum"),
-    **dict.fromkeys(("eval_ro", "evalsha_ro", "fcall_ro"), "RO access @2 keynum"),
-    "georadius": _GEORADIUS.format(at=6),
-    "georadiusbymember": _GEORADIUS.format(at=5),
-    **dict.fromkeys(("lmpop", "zmpop"), "RW access delete @1 keynum"),
-    **dict.fromkeys(("sintercard", "zdiff", "zinter", "zintercard", "zunion"), "RO access @1 keynum"),
-    **dict.fromkeys(("georadius_ro", "georadiusbymember_ro"), "RO access @1"),
-    "migrate": "RW access delete @3, RW access delete incomplete @KEYS/-2 all",
-    "sort": "RO access @1, RO access @?, OW update @?",
-    "sort_ro": "RO access @1, RO access @?",
-    "xread": "RO access @STREAMS/1 streams",
-    "xreadgroup": "RO access @STREAMS/4 streams",
-    **dict.fromkeys(("zdiffstore", "zinterstore", "zunionstore"), _SOURCES),
-}
-"""Commands with movable keys: the access flags of each key, and its position as an index or after a keyword."""
 
 _FINDERS: Final[dict[str, tuple[str, dict[str, int]]]] = {
     "": ("range", {"lastkey": 0, "keystep": 1, "limit": 0}),
@@ -38,8 +22,8 @@ _FINDERS: Final[dict[str, tuple[str, dict[str, int]]]] = {
 
 def specs_of(entry: Command) -> list[dict[str, Any]]:
     """Return a command's key specifications in the format of COMMAND INFO."""
-    if entry.name in _MOVABLE:
-        return [_parse_spec(part.strip()) for part in _MOVABLE[entry.name].split(",")]
+    if entry.key_specs:
+        return [_parse_spec(part.strip()) for part in entry.key_specs.split(",")]
     first, last, step = entry.keys
     if not first:
         return [_parse_spec("RW access update @?")] if entry.find_keys is not None else []
@@ -55,7 +39,7 @@ def specs_of(entry: Command) -> list[dict[str, Any]]:
 
 def legacy_range(entry: Command) -> tuple[int, int, int]:
     """Return first key, last key and step, or zeros if they vary between requests."""
-    if any(entry.keys) or entry.name not in _MOVABLE:
+    if any(entry.keys) or not entry.key_specs:
         return entry.keys
     begin = specs_of(entry)[0]
     simple = begin["begin_search"]["type"] == "index" and begin["find_keys"]["type"] == "range"

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import Final, Literal
+from typing import Any, Final, Literal
 
 from hypercache.errors import CommandError
 from hypercache.resp.glob import Glob
@@ -34,7 +34,7 @@ def _count(session: Session, kind: int) -> int:
     return session.listens[SHARD] if kind == SHARD else len(session.channels) - session.listens[SHARD]
 
 
-def _subscribe_command(name: str, kind: int, since: str, summary: str) -> Command:
+def _subscribe_command(name: str, kind: int, since: str, summary: str, **more: Any) -> Command:
     def subscribe(session: Session, args: list[bytes]) -> bytes:
         replies = []
         for channel in args[1:]:
@@ -44,10 +44,10 @@ def _subscribe_command(name: str, kind: int, since: str, summary: str) -> Comman
 
     keys = (1, -1, 1) if kind == SHARD else (0, 0, 0)
     channels: Literal["patterns", "subscribe"] = "patterns" if kind == PATTERN else "subscribe"
-    return command(name, -2, _FLAGS, summary, keys=keys, group=_GROUP, since=since, channels=channels)(subscribe)
+    return command(name, -2, _FLAGS, summary, keys=keys, group=_GROUP, since=since, channels=channels, **more)(subscribe)
 
 
-def _unsubscribe_command(name: str, kind: int, since: str, summary: str) -> Command:
+def _unsubscribe_command(name: str, kind: int, since: str, summary: str, **more: Any) -> Command:
     def unsubscribe(session: Session, args: list[bytes]) -> bytes:
         named = args[1:] or [each for of, each in session.channels if of == kind]
         replies = []
@@ -60,24 +60,43 @@ def _unsubscribe_command(name: str, kind: int, since: str, summary: str) -> Comm
         )
 
     keys = (1, -1, 1) if kind == SHARD else (0, 0, 0)
-    return command(name, -1, _FLAGS, summary, keys=keys, group=_GROUP, since=since, channels="leave")(unsubscribe)
+    return command(name, -1, _FLAGS, summary, keys=keys, group=_GROUP, since=since, channels="leave", **more)(unsubscribe)
 
 
-subscribe = _subscribe_command("subscribe", CHANNEL, "2.0.0", "Listens for messages published to channels.")
-psubscribe = _subscribe_command("psubscribe", PATTERN, "2.0.0", "Listens for messages published to channels that match patterns.")
-ssubscribe = _subscribe_command("ssubscribe", SHARD, "7.0.0", "Listens for messages published to shard channels.")
-unsubscribe = _unsubscribe_command("unsubscribe", CHANNEL, "2.0.0", "Stops listening to messages posted to channels.")
-punsubscribe = _unsubscribe_command(
-    "punsubscribe", PATTERN, "2.0.0", "Stops listening to messages posted to channels that match patterns."
+subscribe = _subscribe_command("subscribe", CHANNEL, "2.0.0", "Listens for messages published to channels.", syntax="channel...")
+psubscribe = _subscribe_command(
+    "psubscribe",
+    PATTERN,
+    "2.0.0",
+    "Listens for messages published to channels that match patterns.",
+    syntax="pattern={~pattern}...",
 )
-sunsubscribe = _unsubscribe_command("sunsubscribe", SHARD, "7.0.0", "Stops listening to messages posted to shard channels.")
+ssubscribe = _subscribe_command(
+    "ssubscribe", SHARD, "7.0.0", "Listens for messages published to shard channels.", syntax="shardchannel..."
+)
+unsubscribe = _unsubscribe_command(
+    "unsubscribe", CHANNEL, "2.0.0", "Stops listening to messages posted to channels.", syntax="[channel...]"
+)
+punsubscribe = _unsubscribe_command(
+    "punsubscribe", PATTERN, "2.0.0", "Stops listening to messages posted to channels that match patterns.", syntax="[~pattern...]"
+)
+sunsubscribe = _unsubscribe_command(
+    "sunsubscribe", SHARD, "7.0.0", "Stops listening to messages posted to shard channels.", syntax="[shardchannel...]"
+)
 
 
 _command = partial(command, group=_GROUP)
 
 
 @_command(
-    "publish", 3, "pubsub loading stale fast", "Posts a message to a channel.", since="2.0.0", channels="publish", cluster_wide=True
+    "publish",
+    3,
+    "pubsub loading stale fast",
+    "Posts a message to a channel.",
+    since="2.0.0",
+    channels="publish",
+    cluster_wide=True,
+    syntax="channel message",
 )
 def publish(session: Session, args: list[bytes]) -> bytes:
     """Publish to subscribers on all nodes and reply with their number."""
@@ -93,6 +112,7 @@ def publish(session: Session, args: list[bytes]) -> bytes:
     since="7.0.0",
     channels="publish",
     cluster_wide=True,
+    syntax="shardchannel message",
 )
 def spublish(session: Session, args: list[bytes]) -> bytes:
     return integer(session.server.channels.publish(SHARD, args[1], args[2]))
@@ -101,8 +121,8 @@ def spublish(session: Session, args: list[bytes]) -> bytes:
 # PUBSUB
 
 
-def _subcommand(name: str, arity: int, since: str, summary: str) -> Callable[[CommandFunction], Command]:
-    return command(f"pubsub|{name}", arity, "pubsub loading stale", summary, group=_GROUP, since=since, cluster_wide=True)
+def _subcommand(name: str, arity: int, since: str, summary: str, **more: Any) -> Callable[[CommandFunction], Command]:
+    return command(f"pubsub|{name}", arity, "pubsub loading stale", summary, group=_GROUP, since=since, cluster_wide=True, **more)
 
 
 def _list_channels(session: Session, args: list[bytes], kind: int) -> bytes:
@@ -118,27 +138,29 @@ def _subscriber_counts(session: Session, args: list[bytes], kind: int) -> bytes:
     return array([part for name in args[2:] for part in (bulk(name), integer(channels.count((kind, name), here=here)))])
 
 
-@_subcommand("channels", -2, "2.8.0", "Returns the active channels.")
+@_subcommand("channels", -2, "2.8.0", "Returns the active channels.", syntax="[~pattern]", direct="quiet")
 def pubsub_channels(session: Session, args: list[bytes]) -> bytes:
     return _list_channels(session, args, CHANNEL)
 
 
-@_subcommand("shardchannels", -2, "7.0.0", "Returns the active shard channels.")
+@_subcommand("shardchannels", -2, "7.0.0", "Returns the active shard channels.", syntax="[~pattern]", direct="quiet")
 def pubsub_shardchannels(session: Session, args: list[bytes]) -> bytes:
     return _list_channels(session, args, SHARD)
 
 
-@_subcommand("numsub", -2, "2.8.0", "Returns a count of subscribers to channels.")
+@_subcommand("numsub", -2, "2.8.0", "Returns a count of subscribers to channels.", syntax="[channel...]", direct="quiet")
 def pubsub_numsub(session: Session, args: list[bytes]) -> bytes:
     return _subscriber_counts(session, args, CHANNEL)
 
 
-@_subcommand("shardnumsub", -2, "7.0.0", "Returns the count of subscribers of shard channels.")
+@_subcommand(
+    "shardnumsub", -2, "7.0.0", "Returns the count of subscribers of shard channels.", syntax="[shardchannel...]", direct="quiet"
+)
 def pubsub_shardnumsub(session: Session, args: list[bytes]) -> bytes:
     return _subscriber_counts(session, args, SHARD)
 
 
-@_subcommand("numpat", 2, "2.8.0", "Returns a count of unique pattern subscriptions.")
+@_subcommand("numpat", 2, "2.8.0", "Returns a count of unique pattern subscriptions.", direct="quiet")
 def pubsub_numpat(session: Session, args: list[bytes]) -> bytes:
     return integer(len(session.server.channels.names(PATTERN, here=session.clustered)))
 

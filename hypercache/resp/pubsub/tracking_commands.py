@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.errors import CommandError
 from hypercache.resp.arguments import parse_int
@@ -19,10 +19,10 @@ _MODE_SWITCH_HINT: Final = "before disabling tracking for this client, and then 
 
 
 def client_command(
-    name: str, arity: int, summary: str, since: str = "2.4.0", flags: str = _FLAGS
+    name: str, arity: int, summary: str, since: str = "2.4.0", flags: str = _FLAGS, **more: Any
 ) -> Callable[[CommandFunction], Command]:
     """Declare a subcommand of CLIENT."""
-    return command(f"client|{name}", arity, flags, summary, group="connection", since=since)
+    return command(f"client|{name}", arity, flags, summary, group="connection", since=since, **more)
 
 
 def redirect_of(session: Session) -> int:
@@ -30,13 +30,17 @@ def redirect_of(session: Session) -> int:
     return -1 if session.tracking is None else session.tracking.redirect
 
 
-@client_command("getredir", 2, "Returns the client ID to which the connection's tracking notifications are redirected.", "6.0.0")
+@client_command(
+    "getredir", 2, "Returns the client ID to which the connection's tracking notifications are redirected.", "6.0.0", direct="quiet"
+)
 def client_getredir(session: Session, args: list[bytes]) -> bytes:
     """Reply with the client ID of the redirect target, 0 if there is none, or -1 if tracking is off."""
     return integer(redirect_of(session))
 
 
-@client_command("trackinginfo", 2, "Returns information about server-assisted client-side caching for the connection.", "6.2.0")
+@client_command(
+    "trackinginfo", 2, "Returns information about server-assisted client-side caching for the connection.", "6.2.0", direct="quiet"
+)
 def client_trackinginfo(session: Session, args: list[bytes]) -> bytes:
     tracking = session.tracking
     flags = [b"off"]
@@ -60,7 +64,9 @@ def client_trackinginfo(session: Session, args: list[bytes]) -> bytes:
     )
 
 
-@client_command("caching", 3, "Instructs the server whether to track the keys in the next request.", "6.0.0")
+@client_command(
+    "caching", 3, "Instructs the server whether to track the keys in the next request.", "6.0.0", syntax="mode=(YES|NO)"
+)
 def client_caching(session: Session, args: list[bytes]) -> bytes:
     """Set whether the reads of the next command or transaction are tracked."""
     tracking = session.tracking
@@ -79,7 +85,13 @@ def client_caching(session: Session, args: list[bytes]) -> bytes:
     return OK
 
 
-@client_command("tracking", -3, "Controls server-assisted client-side caching for the connection.", "6.0.0")
+@client_command(
+    "tracking",
+    -3,
+    "Controls server-assisted client-side caching for the connection.",
+    "6.0.0",
+    syntax="status=(ON|OFF) [REDIRECT:#client-id] [PREFIX:prefix++] [BCAST] [OPTIN] [OPTOUT] [NOLOOP]",
+)
 def client_tracking(session: Session, args: list[bytes]) -> bytes:
     """Enable or disable invalidation messages for the keys that the client reads, or for key prefixes."""
     options, prefixes, target = _options(session, args)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.resp.replies import array, bulk, integer, mapping, text, verbatim
 from hypercache.resp.table import Command, CommandFunction, command, container
@@ -51,32 +51,58 @@ class Latencies:
 
 
 def _latency(
-    name: str, arity: int, summary: str, flags: str = "admin noscript loading stale", since: str = "2.8.13"
+    name: str, arity: int, summary: str, flags: str = "admin noscript loading stale", since: str = "2.8.13", **more: Any
 ) -> Callable[[CommandFunction], Command]:
-    return command(f"latency|{name}", arity, flags, summary, group=_GROUP, since=since)
+    return command(f"latency|{name}", arity, flags, summary, group=_GROUP, since=since, **more)
 
 
-@_latency("latest", 2, "Returns the latest latency samples for all events.")
+@_latency(
+    "latest",
+    2,
+    "Returns the latest latency samples for all events.",
+    tips="request_policy:all_nodes response_policy:special nondeterministic_output",
+    direct="quiet",
+)
 def latency_latest(session: Session, args: list[bytes]) -> bytes:
     """Reply with the latest and the maximum sample of each event."""
     rows = session.server.monitor.latencies.latest()
     return array([array([text(event), *map(integer, numbers)]) for event, *numbers in rows])
 
 
-@_latency("history", 3, "Returns timestamp-latency samples for an event.")
+@_latency(
+    "history",
+    3,
+    "Returns timestamp-latency samples for an event.",
+    syntax="event",
+    tips="request_policy:all_nodes response_policy:special nondeterministic_output",
+    direct="quiet",
+)
 def latency_history(session: Session, args: list[bytes]) -> bytes:
     samples = session.server.monitor.latencies.events.get(args[2].decode(errors="replace"), ())
     return array([array([integer(when), integer(took)]) for when, took in samples])
 
 
-@_latency("reset", -2, "Resets the latency data for one or more events.")
+@_latency(
+    "reset",
+    -2,
+    "Resets the latency data for one or more events.",
+    syntax="[event...]",
+    tips="request_policy:all_nodes response_policy:all_succeeded",
+    direct="quiet",
+)
 def latency_reset(session: Session, args: list[bytes]) -> bytes:
     """Reset the named events, or all, and reply with their number."""
     latencies = session.server.monitor.latencies
     return integer(latencies.forget([name.decode(errors="replace") for name in args[2:]] or list(latencies.events)))
 
 
-@_latency("doctor", 2, "Returns a human-readable latency analysis report.")
+@_latency(
+    "doctor",
+    2,
+    "Returns a human-readable latency analysis report.",
+    tips="request_policy:all_nodes response_policy:special nondeterministic_output",
+    direct="quiet",
+)
 def latency_doctor(session: Session, args: list[bytes]) -> bytes:
     """Reply with a summary of the events and pointers to further data."""
     latencies = session.server.monitor.latencies
@@ -91,7 +117,15 @@ def latency_doctor(session: Session, args: list[bytes]) -> bytes:
     return verbatim(session.resp, f"{report}See SLOWLOG GET for slow commands, and /metrics on the admin port for all latencies.\n")
 
 
-@_latency("histogram", -2, "Returns the cumulative distribution of latencies of commands.", since="7.0.0")
+@_latency(
+    "histogram",
+    -2,
+    "Returns the cumulative distribution of latencies of commands.",
+    since="7.0.0",
+    syntax="[command...]",
+    tips="request_policy:all_nodes response_policy:special nondeterministic_output",
+    direct="quiet",
+)
 def latency_histogram(session: Session, args: list[bytes]) -> bytes:
     """Reply with call counts and cumulative histograms in microseconds, for the named commands or all."""
     server = session.server

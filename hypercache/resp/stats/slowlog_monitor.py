@@ -179,7 +179,15 @@ def monitor(session: Session, args: list[bytes]) -> bytes:
     return OK
 
 
-@_command("slowlog|get", -2, _FLAGS, "Returns the slow log's entries.")
+@_command(
+    "slowlog|get",
+    -2,
+    _FLAGS,
+    "Returns the slow log's entries.",
+    syntax="[#count]",
+    tips="request_policy:all_nodes nondeterministic_output",
+    direct="quiet",
+)
 def slowlog_get(session: Session, args: list[bytes]) -> bytes:
     """Reply with the latest slow commands: ``SLOWLOG GET [count]``."""
     count = parse_int(args[2]) if len(args) > 2 else 10
@@ -189,12 +197,26 @@ def slowlog_get(session: Session, args: list[bytes]) -> bytes:
     return array(entries if count == -1 else entries[:count])
 
 
-@_command("slowlog|len", 2, _FLAGS, "Returns the number of entries in the slow log.")
+@_command(
+    "slowlog|len",
+    2,
+    _FLAGS,
+    "Returns the number of entries in the slow log.",
+    tips="request_policy:all_nodes response_policy:agg_sum nondeterministic_output",
+    direct="quiet",
+)
 def slowlog_len(session: Session, args: list[bytes]) -> bytes:
     return integer(len(session.server.monitor.entries))
 
 
-@_command("slowlog|reset", 2, _FLAGS, "Clears all entries from the slow log.")
+@_command(
+    "slowlog|reset",
+    2,
+    _FLAGS,
+    "Clears all entries from the slow log.",
+    tips="request_policy:all_nodes response_policy:all_succeeded",
+    direct="quiet",
+)
 def slowlog_reset(session: Session, args: list[bytes]) -> bytes:
     session.server.monitor.entries.clear()
     return OK

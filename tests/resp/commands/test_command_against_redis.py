@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING, Any
 import hiredis
 import pytest
 
-from hypercache.resp.metadata.syntax import SYNTAX
 from tests.resp.exchange import EngineClient, SocketClient
 
 if TYPE_CHECKING:
@@ -116,8 +115,9 @@ def test_every_command_with_arguments_documents_its_syntax() -> None:
         for entry in entries
         if not entry.name.startswith("hypercache.")
         and not entry.subcommands
+        and not entry.syntax
         and entry.arity not in (1, -1, 2 if "|" in entry.name else 1)
-    } - SYNTAX.keys()
+    }
     assert silent == set()
 
 

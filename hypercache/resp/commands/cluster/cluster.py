@@ -7,7 +7,7 @@ therefore see only primaries: each node appears as a master with its slots, and 
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.errors import CommandError
 from hypercache.resp.arguments import parse_int
@@ -64,7 +64,7 @@ def _slots(resp: int, topology: Topology) -> bytes:
 _command = partial(command, group=_GROUP, since="3.0.0")
 
 
-@_command("cluster|slots", 2, _FLAGS, "Returns the mapping of slots to nodes.")
+@_command("cluster|slots", 2, _FLAGS, "Returns the mapping of slots to nodes.", tips="nondeterministic_output")
 def slots(session: Session, args: list[bytes]) -> bytes:
     return _cached_reply(session, _topology(session), "slots", _slots)
 
@@ -94,7 +94,7 @@ def _shards(resp: int, topology: Topology) -> bytes:
     return array(shards)
 
 
-@_command("cluster|shards", 2, _FLAGS, "Returns the mapping of slots to shards.", since="7.0.0")
+@_command("cluster|shards", 2, _FLAGS, "Returns the mapping of slots to shards.", since="7.0.0", tips="nondeterministic_output")
 def shards(session: Session, args: list[bytes]) -> bytes:
     """Reply with every node and its primary slots."""
     return _cached_reply(session, _topology(session), "shards", _shards)
@@ -136,7 +136,7 @@ def _standalone_line(node: TopologyNode, version: int) -> str:
     return f"{own} {node.host}:{node.plain_port}@{node.cluster_port} myself,slave {master} 0 0 {version} connected"
 
 
-@_command("cluster|nodes", 2, _FLAGS, "Returns the nodes as lines of text.")
+@_command("cluster|nodes", 2, _FLAGS, "Returns the nodes as lines of text.", tips="nondeterministic_output")
 def nodes(session: Session, args: list[bytes]) -> bytes:
     """Reply with one line per node, including its primary slots."""
     topology = _topology(session)
@@ -166,7 +166,7 @@ def _info(resp: int, topology: Topology) -> bytes:
     return verbatim(resp, "".join(f"{name}:{value}\r\n" for name, value in fields.items()))
 
 
-@_command("cluster|info", 2, _FLAGS, "Returns information about the cluster.")
+@_command("cluster|info", 2, _FLAGS, "Returns information about the cluster.", tips="nondeterministic_output")
 def info(session: Session, args: list[bytes]) -> bytes:
     """Reply with slot and node counts. The epoch fields contain the ring version."""
     return _info(session.resp, _topology(session))
@@ -187,7 +187,7 @@ def myshardid(session: Session, args: list[bytes]) -> bytes:
     return bulk(format_node_id(_topology(session).own_id))
 
 
-@_command("cluster|links", 2, _FLAGS, "Returns the links between nodes.", since="7.0.0")
+@_command("cluster|links", 2, _FLAGS, "Returns the links between nodes.", since="7.0.0", tips="nondeterministic_output")
 def links(session: Session, args: list[bytes]) -> bytes:
     """Reply with the links to other nodes: one bidirectional link per peer."""
     return array(
@@ -213,20 +213,22 @@ def _check_known(session: Session, hex_id: bytes) -> None:
         raise CommandError(f"ERR Unknown node {hex_id.decode('utf-8', 'surrogateescape')}")
 
 
-@_command("cluster|replicas", 3, _ADMIN, "Lists the replicas of a node.", since="5.0.0")
+@_command(
+    "cluster|replicas", 3, _ADMIN, "Lists the replicas of a node.", since="5.0.0", syntax="node-id", tips="nondeterministic_output"
+)
 def replicas(session: Session, args: list[bytes]) -> bytes:
     """Reply with an empty list, because every node is a primary."""
     _check_known(session, args[2])
     return array([])
 
 
-@_command("cluster|slaves", 3, _ADMIN, "Lists the replicas of a node.")
+@_command("cluster|slaves", 3, _ADMIN, "Lists the replicas of a node.", syntax="node-id", tips="nondeterministic_output")
 def slaves(session: Session, args: list[bytes]) -> bytes:
     _check_known(session, args[2])
     return array([])
 
 
-@_command("cluster|count-failure-reports", 3, _ADMIN, "Counts failure reports.")
+@_command("cluster|count-failure-reports", 3, _ADMIN, "Counts failure reports.", syntax="node-id", tips="nondeterministic_output")
 def count_failure_reports(session: Session, args: list[bytes]) -> bytes:
     """Reply with 0: failure reports go to the leader, and members do not count them."""
     _check_known(session, args[2])
@@ -236,12 +238,12 @@ def count_failure_reports(session: Session, args: list[bytes]) -> bytes:
 # Keys
 
 
-@_command("cluster|keyslot", 3, _FLAGS, "Returns the slot of a key.")
+@_command("cluster|keyslot", 3, _FLAGS, "Returns the slot of a key.", syntax="key")
 def keyslot(session: Session, args: list[bytes]) -> bytes:
     return integer(slot_of(args[2]))
 
 
-@_command("cluster|countkeysinslot", 3, _FLAGS, "Counts the keys in a slot.")
+@_command("cluster|countkeysinslot", 3, _FLAGS, "Counts the keys in a slot.", syntax="#slot")
 def countkeysinslot(session: Session, args: list[bytes]) -> bytes:
     """Count this node's keys in a slot of the selected store."""
     slot = parse_int(args[2])
@@ -250,7 +252,7 @@ def countkeysinslot(session: Session, args: list[bytes]) -> bytes:
     return integer(session.store.count_in_slot(slot))
 
 
-@_command("cluster|getkeysinslot", 4, _FLAGS, "Returns keys in a slot.")
+@_command("cluster|getkeysinslot", 4, _FLAGS, "Returns keys in a slot.", syntax="#slot #count", tips="nondeterministic_output")
 def getkeysinslot(session: Session, args: list[bytes]) -> bytes:
     """List this node's keys in a slot of the selected store."""
     slot, count = parse_int(args[2]), parse_int(args[3])
@@ -263,34 +265,40 @@ def getkeysinslot(session: Session, args: list[bytes]) -> bytes:
 
 _WEIGHTS: Final = "slots are assigned by member weight; use HYPERCACHE.NODE WEIGHT"
 _EPOCHS: Final = "the ring version replaces epochs"
-_UNSUPPORTED: Final = {
-    "addslots": (-3, _WEIGHTS),
-    "addslotsrange": (-4, _WEIGHTS),
-    "bumpepoch": (2, _EPOCHS),
-    "delslots": (-3, _WEIGHTS),
-    "delslotsrange": (-4, _WEIGHTS),
-    "failover": (-2, "the first live node of a slot is its primary; HYPERCACHE.NODE DRAIN moves a node's slots away"),
-    "flushslots": (2, _WEIGHTS),
-    "forget": (3, "use HYPERCACHE.NODE REMOVE"),
-    "meet": (-4, "start the new node with --join HOST:PORT"),
-    "replicate": (3, "every node holds replicas; set their number with HYPERCACHE.STORE CREATE"),
-    "reset": (-2, "use HYPERCACHE.NODE LEAVE"),
-    "saveconfig": (2, "every change is saved when it is committed"),
-    "set-config-epoch": (3, _EPOCHS),
-    "setslot": (-4, _WEIGHTS),
-}
 
 
-def _unsupported(name: str, arity: int, hint: str) -> Command:
+def _unsupported(name: str, arity: int, hint: str, **more: Any) -> Command:
     flags = f"{_ADMIN} noscript" if name == "reset" else _ADMIN
 
-    @command(f"cluster|{name}", arity, flags, f"Not served: {hint}.", group=_GROUP, since="3.0.0")
+    @command(f"cluster|{name}", arity, flags, f"Not served: {hint}.", group=_GROUP, since="3.0.0", **more)
     def refuse(session: Session, args: list[bytes]) -> bytes:
         """Reply with an error that names the alternative."""
         raise CommandError(f"ERR CLUSTER {name.upper()} is not served: {hint}")
 
     return refuse
 
+
+_UNSUPPORTED: Final = (
+    _unsupported("addslots", -3, _WEIGHTS, syntax="#slot..."),
+    _unsupported("addslotsrange", -4, _WEIGHTS, syntax="start-slot_end-slot={#start-slot #end-slot}..."),
+    _unsupported("bumpepoch", 2, _EPOCHS, tips="nondeterministic_output"),
+    _unsupported("delslots", -3, _WEIGHTS, syntax="#slot..."),
+    _unsupported("delslotsrange", -4, _WEIGHTS, syntax="start-slot_end-slot={#start-slot #end-slot}..."),
+    _unsupported(
+        "failover",
+        -2,
+        "the first live node of a slot is its primary; HYPERCACHE.NODE DRAIN moves a node's slots away",
+        syntax="[options=(FORCE|TAKEOVER)]",
+    ),
+    _unsupported("flushslots", 2, _WEIGHTS),
+    _unsupported("forget", 3, "use HYPERCACHE.NODE REMOVE", syntax="node-id"),
+    _unsupported("meet", -4, "start the new node with --join HOST:PORT", syntax="ip #port [#cluster_bus_port]"),
+    _unsupported("replicate", 3, "every node holds replicas; set their number with HYPERCACHE.STORE CREATE", syntax="node-id"),
+    _unsupported("reset", -2, "use HYPERCACHE.NODE LEAVE", syntax="[hard_soft=(HARD|SOFT)]"),
+    _unsupported("saveconfig", 2, "every change is saved when it is committed"),
+    _unsupported("set-config-epoch", 3, _EPOCHS, syntax="#config-epoch"),
+    _unsupported("setslot", -4, _WEIGHTS, syntax="#slot subcommand=(IMPORTING:node-id|MIGRATING:node-id|NODE:node-id|STABLE)"),
+)
 
 cluster = container(
     "cluster",
@@ -309,7 +317,7 @@ cluster = container(
         keyslot,
         countkeysinslot,
         getkeysinslot,
-        *(_unsupported(name, arity, hint) for name, (arity, hint) in _UNSUPPORTED.items()),
+        *_UNSUPPORTED,
     ),
     group=_GROUP,
     since="3.0.0",

@@ -140,7 +140,17 @@ def _min_count(replies: list[bytes]) -> int:
 _command = partial(command, group="generic")
 
 
-@_command("wait", 3, "noscript", "Waits until writes have reached replicas.", since="3.0.0", belongs="connection")
+@_command(
+    "wait",
+    3,
+    "noscript",
+    "Waits until writes have reached replicas.",
+    since="3.0.0",
+    belongs="connection",
+    syntax="#numreplicas #timeout",
+    tips="request_policy:all_shards response_policy:agg_min",
+    direct="quiet",
+)
 def wait(session: Session, args: list[bytes]) -> bytes | None:
     """Wait for replicas: ``WAIT numreplicas milliseconds``. Replies with their number, at once if there can be none."""
     count = parse_int(args[1])

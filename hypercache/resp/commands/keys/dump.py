@@ -28,7 +28,14 @@ if TYPE_CHECKING:
 _command = partial(command, group="generic", keys=(1, 1, 1), since="2.6.0")
 
 
-@_command("dump", 2, "readonly", "Returns a serialized representation of the value stored at a key.")
+@_command(
+    "dump",
+    2,
+    "readonly",
+    "Returns a serialized representation of the value stored at a key.",
+    syntax="&key",
+    tips="nondeterministic_output",
+)
 def dump_(session: Session, args: list[bytes]) -> bytes:
     value = look_up(session, args[1])
     return nil(session.resp) if value is None else bulk(dump(value, crc64))
@@ -48,6 +55,7 @@ def _required_feature(request: Sequence[bytes]) -> str:
     access="OW update",
     needs=Needs.KEY,
     wants=_required_feature,
+    syntax="&key #ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME:#seconds] [FREQ:#frequency]",
 )
 def restore_(session: Session, args: list[bytes]) -> bytes:
     """Create a key from a dump: ``RESTORE key milliseconds value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ uses]``."""

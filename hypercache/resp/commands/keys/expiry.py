@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.errors import CommandError
 from hypercache.resp.arguments import INT64_MAX, INT64_MIN, parse_int
@@ -66,25 +66,51 @@ def _set_expiry(session: Session, args: list[bytes], name: str, *, seconds: bool
     return ONE
 
 
-def _setter(name: str, since: str, summary: str, *, seconds: bool, relative: bool) -> Command:
+def _setter(name: str, since: str, summary: str, *, seconds: bool, relative: bool, **more: Any) -> Command:
     def expire(session: Session, args: list[bytes]) -> bytes:
         return _set_expiry(session, args, name, seconds=seconds, relative=relative)
 
     declare = command(
-        name, -3, "write fast", summary, keys=(1, 1, 1), group=_GROUP, since=since, access="RW update", needs=Needs.KEY
+        name, -3, "write fast", summary, keys=(1, 1, 1), group=_GROUP, since=since, access="RW update", needs=Needs.KEY, **more
     )
     return declare(expire)
 
 
-EXPIRE = _setter("expire", "1.0.0", "Sets the expiration time of a key in seconds.", seconds=True, relative=True)
-PEXPIRE = _setter("pexpire", "2.6.0", "Sets the expiration time of a key in milliseconds.", seconds=False, relative=True)
-EXPIREAT = _setter("expireat", "1.2.0", "Sets the expiration time of a key to a Unix timestamp.", seconds=True, relative=False)
+EXPIRE = _setter(
+    "expire",
+    "1.0.0",
+    "Sets the expiration time of a key in seconds.",
+    seconds=True,
+    relative=True,
+    syntax="&key #seconds [condition=(NX|XX|GT|LT)]",
+)
+PEXPIRE = _setter(
+    "pexpire",
+    "2.6.0",
+    "Sets the expiration time of a key in milliseconds.",
+    seconds=False,
+    relative=True,
+    syntax="&key #milliseconds [condition=(NX|XX|GT|LT)]",
+)
+EXPIREAT = _setter(
+    "expireat",
+    "1.2.0",
+    "Sets the expiration time of a key to a Unix timestamp.",
+    seconds=True,
+    relative=False,
+    syntax="&key @unix-time-seconds [condition=(NX|XX|GT|LT)]",
+)
 PEXPIREAT = _setter(
-    "pexpireat", "2.6.0", "Sets the expiration time of a key to a Unix milliseconds timestamp.", seconds=False, relative=False
+    "pexpireat",
+    "2.6.0",
+    "Sets the expiration time of a key to a Unix milliseconds timestamp.",
+    seconds=False,
+    relative=False,
+    syntax="&key @unix-time-milliseconds [condition=(NX|XX|GT|LT)]",
 )
 
 
-def _getter(name: str, since: str, summary: str, *, seconds: bool, relative: bool) -> Command:
+def _getter(name: str, since: str, summary: str, *, seconds: bool, relative: bool, **more: Any) -> Command:
     def ttl(session: Session, args: list[bytes]) -> bytes:
         store = session.store
         deadline = store.deadline(args[1])
@@ -98,17 +124,38 @@ def _getter(name: str, since: str, summary: str, *, seconds: bool, relative: boo
         result_ms = max(0, deadline - read_time(session)) if relative else deadline
         return integer((result_ms + 500) // 1000 if seconds else result_ms)
 
-    declare = command(name, 2, "readonly fast", summary, keys=(1, 1, 1), group=_GROUP, since=since, needs=Needs.KEY)
+    declare = command(name, 2, "readonly fast", summary, keys=(1, 1, 1), group=_GROUP, since=since, needs=Needs.KEY, **more)
     return declare(ttl)
 
 
-TTL = _getter("ttl", "1.0.0", "Returns the expiration time in seconds of a key.", seconds=True, relative=True)
-PTTL = _getter("pttl", "2.6.0", "Returns the expiration time in milliseconds of a key.", seconds=False, relative=True)
+TTL = _getter(
+    "ttl",
+    "1.0.0",
+    "Returns the expiration time in seconds of a key.",
+    seconds=True,
+    relative=True,
+    syntax="&key",
+    tips="nondeterministic_output",
+)
+PTTL = _getter(
+    "pttl",
+    "2.6.0",
+    "Returns the expiration time in milliseconds of a key.",
+    seconds=False,
+    relative=True,
+    syntax="&key",
+    tips="nondeterministic_output",
+)
 EXPIRETIME = _getter(
-    "expiretime", "7.0.0", "Returns the expiration time of a key as a Unix timestamp.", seconds=True, relative=False
+    "expiretime", "7.0.0", "Returns the expiration time of a key as a Unix timestamp.", seconds=True, relative=False, syntax="&key"
 )
 PEXPIRETIME = _getter(
-    "pexpiretime", "7.0.0", "Returns the expiration time of a key as a Unix milliseconds timestamp.", seconds=False, relative=False
+    "pexpiretime",
+    "7.0.0",
+    "Returns the expiration time of a key as a Unix milliseconds timestamp.",
+    seconds=False,
+    relative=False,
+    syntax="&key",
 )
 
 
@@ -122,6 +169,7 @@ PEXPIRETIME = _getter(
     since="2.2.0",
     access="RW update",
     needs=Needs.KEY,
+    syntax="&key",
 )
 def persist(session: Session, args: list[bytes]) -> bytes:
     """Remove a key's deadline. Replies with 1 if it had one."""

@@ -52,7 +52,18 @@ def _delete(session: Session, key: bytes) -> bool:
 _command = partial(command, group=_GROUP)
 
 
-@_command("del", -2, "write", "Deletes one or more keys.", keys=(1, -1, 1), access="RM delete", needs=Needs.KEY, joiner=added)
+@_command(
+    "del",
+    -2,
+    "write",
+    "Deletes one or more keys.",
+    keys=(1, -1, 1),
+    access="RM delete",
+    needs=Needs.KEY,
+    joiner=added,
+    syntax="&key...",
+    tips="request_policy:multi_shard response_policy:agg_sum",
+)
 def del_(session: Session, args: list[bytes]) -> bytes:
     return integer(sum([_delete(session, key) for key in args[1:]]))
 
@@ -67,6 +78,8 @@ def del_(session: Session, args: list[bytes]) -> bytes:
     access="RM delete",
     needs=Needs.KEY,
     joiner=added,
+    syntax="&key...",
+    tips="request_policy:multi_shard response_policy:agg_sum",
 )
 def unlink(session: Session, args: list[bytes]) -> bytes:
     """Same as DEL: a value is a single object, and freeing it is too fast to be worth deferring."""
@@ -82,6 +95,8 @@ def unlink(session: Session, args: list[bytes]) -> bytes:
     access="RO",
     needs=Needs.KEY,
     joiner=added,
+    syntax="&key...",
+    tips="request_policy:multi_shard response_policy:agg_sum",
 )
 def exists(session: Session, args: list[bytes]) -> bytes:
     """Count the keys that exist. A key named twice counts twice."""
@@ -93,7 +108,16 @@ def exists(session: Session, args: list[bytes]) -> bytes:
     return integer(found)
 
 
-@_command("type", 2, "readonly fast", "Determines the type of value stored at a key.", keys=(1, 1, 1), access="RO", needs=Needs.KEY)
+@_command(
+    "type",
+    2,
+    "readonly fast",
+    "Determines the type of value stored at a key.",
+    keys=(1, 1, 1),
+    access="RO",
+    needs=Needs.KEY,
+    syntax="&key",
+)
 def type_(session: Session, args: list[bytes]) -> bytes:
     """Reply with the type name, or ``none`` for a missing key."""
     value = look_up(session, args[1])
@@ -110,6 +134,8 @@ def type_(session: Session, args: list[bytes]) -> bytes:
     access="RO",
     needs=Needs.KEY,
     joiner=added,
+    syntax="&key...",
+    tips="request_policy:multi_shard response_policy:agg_sum",
 )
 def touch(session: Session, args: list[bytes]) -> bytes:
     """Update the keys' LRU/LFU state and reply with the number that exist."""
@@ -129,7 +155,13 @@ def _move(store: StoreLike, source: bytes, target_store: StoreLike, target: byte
 
 
 @_command(
-    "rename", 3, "write", "Renames a key and overwrites the destination.", keys=(1, 2, 1), access="RW access delete, OW update"
+    "rename",
+    3,
+    "write",
+    "Renames a key and overwrites the destination.",
+    keys=(1, 2, 1),
+    access="RW access delete, OW update",
+    syntax="&key &newkey",
 )
 def rename(session: Session, args: list[bytes]) -> bytes:
     """Rename a key, overwriting the destination."""
@@ -147,6 +179,7 @@ def rename(session: Session, args: list[bytes]) -> bytes:
     "Renames a key only when the target key name doesn't exist.",
     keys=(1, 2, 1),
     access="RW access delete, OW insert",
+    syntax="&key &newkey",
 )
 def renamenx(session: Session, args: list[bytes]) -> bytes:
     """Rename a key if the destination does not exist."""
@@ -173,6 +206,7 @@ def _numbered_store(session: Session, argument: bytes) -> StoreLike:
     keys=(1, 2, 1),
     since="6.2.0",
     access="RO access, OW update",
+    syntax="&source &destination [DB:#destination-db] [REPLACE]",
 )
 def copy(session: Session, args: list[bytes]) -> bytes:
     """Copy a record: ``COPY source destination [DB number] [REPLACE]``."""
@@ -200,7 +234,7 @@ def copy(session: Session, args: list[bytes]) -> bytes:
     return ONE
 
 
-@_command("move", 3, "write fast", "Moves a key to another database.", keys=(1, 1, 1))
+@_command("move", 3, "write fast", "Moves a key to another database.", keys=(1, 1, 1), syntax="&key #db")
 def move(session: Session, args: list[bytes]) -> bytes:
     """Move a key to another numbered store, unless it exists there."""
     target = _numbered_store(session, args[2])
@@ -215,13 +249,23 @@ def move(session: Session, args: list[bytes]) -> bytes:
 _object = partial(command, group=_GROUP, keys=(2, 2, 1), since="2.2.3", access="RO", needs=Needs.KEY)
 
 
-@_object("object|encoding", 3, "readonly", "Returns the internal encoding of a value.")
+@_object(
+    "object|encoding", 3, "readonly", "Returns the internal encoding of a value.", syntax="&key", tips="nondeterministic_output"
+)
 def object_encoding(session: Session, args: list[bytes]) -> bytes:
     value = look_up(session, args[2])
     return nil(session.resp) if value is None else text(type_of(value).encoding(value, session.server.packing))
 
 
-@_object("object|freq", 3, "readonly", "Returns the logarithmic access frequency counter.", since="4.0.0")
+@_object(
+    "object|freq",
+    3,
+    "readonly",
+    "Returns the logarithmic access frequency counter.",
+    since="4.0.0",
+    syntax="&key",
+    tips="nondeterministic_output",
+)
 def object_freq(session: Session, args: list[bytes]) -> bytes:
     """Reply with the access counter, which only LFU policies maintain."""
     if look_up(session, args[2]) is None:
@@ -232,7 +276,7 @@ def object_freq(session: Session, args: list[bytes]) -> bytes:
     return integer(frequency)
 
 
-@_object("object|idletime", 3, "readonly", "Returns the time since the last access.")
+@_object("object|idletime", 3, "readonly", "Returns the time since the last access.", syntax="&key", tips="nondeterministic_output")
 def object_idletime(session: Session, args: list[bytes]) -> bytes:
     if look_up(session, args[2]) is None:
         return nil(session.resp)
@@ -241,7 +285,7 @@ def object_idletime(session: Session, args: list[bytes]) -> bytes:
     return integer(session.store.idle_seconds(args[2]) or 0)
 
 
-@_object("object|refcount", 3, "readonly", "Returns the reference count of a value.")
+@_object("object|refcount", 3, "readonly", "Returns the reference count of a value.", syntax="&key", tips="nondeterministic_output")
 def object_refcount(session: Session, args: list[bytes]) -> bytes:
     """Emulate Redis, which shares small integers between keys unless an LRU or LFU policy is active."""
     value = look_up(session, args[2])

@@ -46,7 +46,14 @@ _command = partial(command, group="server", belongs="keyspace dangerous")
 
 
 @_command(
-    "randomkey", 1, "readonly", "Returns a random key name from the database.", group=_GROUP, belongs="", shares=_random_shares
+    "randomkey",
+    1,
+    "readonly",
+    "Returns a random key name from the database.",
+    group=_GROUP,
+    belongs="",
+    shares=_random_shares,
+    tips="request_policy:all_shards nondeterministic_output",
 )
 def randomkey(session: Session, args: list[bytes]) -> bytes:
     return bulk_or_nil(session.resp, session.store.random_key())
@@ -85,7 +92,17 @@ def _walk_keys(session: Session, args: list[bytes]) -> Walk:
         yield None
 
 
-@_command("keys", 2, "readonly", "Returns all key names that match a pattern.", group=_GROUP, shares=_key_shares, steps=_walk_keys)
+@_command(
+    "keys",
+    2,
+    "readonly",
+    "Returns all key names that match a pattern.",
+    group=_GROUP,
+    shares=_key_shares,
+    steps=_walk_keys,
+    syntax="~pattern",
+    tips="request_policy:all_shards nondeterministic_output_order",
+)
 def keys(session: Session, args: list[bytes]) -> bytes:
     return run_to_completion(_walk_keys(session, args))
 
@@ -166,6 +183,8 @@ def _walk_scan(session: Session, args: list[bytes]) -> Walk:
     belongs="",
     shares=_scan_shares,
     steps=_walk_scan,
+    syntax="#cursor [MATCH:~pattern] [COUNT:#count] [TYPE:type]",
+    tips="request_policy:special nondeterministic_output",
 )
 def scan(session: Session, args: list[bytes]) -> bytes:
     return run_to_completion(_walk_scan(session, args))
@@ -179,7 +198,15 @@ def _size_shares(session: Session, args: list[bytes]) -> Shares:
     return Shares(share_count, [], lambda replies: integer(_sum(replies)))
 
 
-@_command("dbsize", 1, "readonly fast", "Returns the number of keys in the database.", belongs="keyspace", shares=_size_shares)
+@_command(
+    "dbsize",
+    1,
+    "readonly fast",
+    "Returns the number of keys in the database.",
+    belongs="keyspace",
+    shares=_size_shares,
+    tips="request_policy:all_shards response_policy:agg_sum",
+)
 def dbsize(session: Session, args: list[bytes]) -> bytes:
     return integer(len(session.store))
 
@@ -191,14 +218,30 @@ def check_flush(args: list[bytes]) -> None:
         raise CommandError(SYNTAX_ERROR)
 
 
-@_command("flushdb", -1, "write", "Removes all keys from the current database.", flushes="store")
+@_command(
+    "flushdb",
+    -1,
+    "write",
+    "Removes all keys from the current database.",
+    flushes="store",
+    syntax="[async=(ASYNC|SYNC)]",
+    tips="request_policy:all_shards response_policy:all_succeeded",
+)
 def flushdb(session: Session, args: list[bytes]) -> bytes:
     check_flush(args)
     session.store.flush()
     return OK
 
 
-@_command("flushall", -1, "write", "Removes all keys from all databases.", flushes="all")
+@_command(
+    "flushall",
+    -1,
+    "write",
+    "Removes all keys from all databases.",
+    flushes="all",
+    syntax="[async=(ASYNC|SYNC)]",
+    tips="request_policy:all_shards response_policy:all_succeeded",
+)
 def flushall(session: Session, args: list[bytes]) -> bytes:
     """Flush every store except quorum and Raft stores. A Raft store is flushed if it is the selected one."""
     check_flush(args)
@@ -209,7 +252,7 @@ def flushall(session: Session, args: list[bytes]) -> bytes:
     return OK
 
 
-@_command("swapdb", 3, "write fast", "Swaps two databases.", since="4.0.0")
+@_command("swapdb", 3, "write fast", "Swaps two databases.", since="4.0.0", syntax="#index1 #index2", direct="reload")
 def swapdb(session: Session, args: list[bytes]) -> bytes:
     """Swap two stores. Only a standalone node can, because other nodes could not swap at the same moment."""
     keyspace, router = session.keyspace, session.server.router

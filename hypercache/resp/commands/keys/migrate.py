@@ -209,6 +209,12 @@ def _parse(args: list[bytes]) -> _MigrateRequest:
     access="RW access delete",
     belongs="keyspace dangerous",
     answers_later=True,
+    syntax=(
+        'host #port key_or_empty_string=(&key|"") #destination-db #timeout [COPY] [REPLACE] '
+        "[authentication=([AUTH:password]|[AUTH2:username_password={username password}])] [KEYS:&key...]"
+    ),
+    tips="nondeterministic_output",
+    key_specs="RW access delete @3, RW access delete incomplete @KEYS/-2 all",
 )
 def migrate(session: Session, args: list[bytes]) -> bytes | None:
     """Move keys to another server.

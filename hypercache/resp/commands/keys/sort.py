@@ -182,6 +182,11 @@ _command = partial(command, group=_GROUP, belongs="set sortedset list dangerous"
     access="RO access, OW update",
     wants=lambda request: "TYPES" if len(_keys_of(request)) > 1 else "",
     reaches=_pattern_acl_error,
+    syntax=(
+        "&key [BY:~pattern] [LIMIT:offset_count={#offset #count}] [GET:~pattern++] [order=(ASC|DESC)] [sorting=ALPHA] "
+        "[STORE:&destination]"
+    ),
+    key_specs="RO access @1, RO access @?, OW update @?",
 )
 def sort(session: Session, args: list[bytes]) -> bytes:
     """Reply with the sorted elements, or store them.
@@ -199,6 +204,8 @@ def sort(session: Session, args: list[bytes]) -> bytes:
     keys=(1, 1, 1),
     since="7.0.0",
     reaches=_pattern_acl_error,
+    syntax="&key [BY:~pattern] [LIMIT:offset_count={#offset #count}] [GET:~pattern++] [order=(ASC|DESC)] [sorting=ALPHA]",
+    key_specs="RO access @1, RO access @?",
 )
 def sort_ro(session: Session, args: list[bytes]) -> bytes:
     """SORT without the STORE option."""

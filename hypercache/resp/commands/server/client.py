@@ -119,24 +119,31 @@ def describe(client: Client, asked: Sequence[bytes] = ()) -> str:
     )
 
 
-@client_command("id", 2, "Returns the unique client ID of the connection.", "5.0.0")
+@client_command("id", 2, "Returns the unique client ID of the connection.", "5.0.0", direct="quiet")
 def client_id(session: Session, args: list[bytes]) -> bytes:
     return integer(session.client_id)
 
 
-@client_command("getname", 2, "Returns the name of the connection.", "2.6.9")
+@client_command("getname", 2, "Returns the name of the connection.", "2.6.9", direct="quiet")
 def client_getname(session: Session, args: list[bytes]) -> bytes:
     return bulk(session.name) if session.name else nil(session.resp)
 
 
-@client_command("setname", 3, "Sets the connection name.", "2.6.9")
+@client_command("setname", 3, "Sets the connection name.", "2.6.9", syntax="connection-name", direct="quiet")
 def client_setname(session: Session, args: list[bytes]) -> bytes:
     check_name(args[2])
     session.name = args[2]
     return OK
 
 
-@client_command("setinfo", 4, "Sets information specific to the client or connection.", "7.2.0")
+@client_command(
+    "setinfo",
+    4,
+    "Sets information specific to the client or connection.",
+    "7.2.0",
+    syntax="attr=(LIB-NAME:libname|LIB-VER:libver)",
+    direct="quiet",
+)
 def client_setinfo(session: Session, args: list[bytes]) -> bytes:
     attribute = args[2].upper()
     if any(not 0x21 <= byte <= 0x7E for byte in args[3]):
@@ -150,13 +157,21 @@ def client_setinfo(session: Session, args: list[bytes]) -> bytes:
     return OK
 
 
-@client_command("info", 2, "Returns information about the connection.", "6.2.0")
+@client_command("info", 2, "Returns information about the connection.", "6.2.0", tips="nondeterministic_output", direct="reload")
 def client_info(session: Session, args: list[bytes]) -> bytes:
     client = session.server.clients.get(session.client_id)
     return verbatim(session.resp, describe(client, args) if client is not None and client.session is session else "")
 
 
-@client_command("list", -2, "Lists open connections.", flags=_ADMIN)
+@client_command(
+    "list",
+    -2,
+    "Lists open connections.",
+    flags=_ADMIN,
+    syntax="[TYPE:normal_master_replica_pubsub=(NORMAL|MASTER|REPLICA|PUBSUB)] [ID:id={#client-id...}]",
+    tips="nondeterministic_output",
+    direct="reload",
+)
 def client_list(session: Session, args: list[bytes]) -> bytes:
     chosen = list(session.server.clients)
     if len(args) > 2:
@@ -175,7 +190,15 @@ def client_list(session: Session, args: list[bytes]) -> bytes:
     return verbatim(session.resp, "".join(lines))
 
 
-@client_command("kill", -3, "Terminates open connections.", flags=_ADMIN)
+@client_command(
+    "kill",
+    -3,
+    "Terminates open connections.",
+    flags=_ADMIN,
+    syntax=(
+        "filter=(ip:port|new-format=([ID:#client-id]|[TYPE:type=(NORMAL|MASTER|SLAVE|REPLICA|PUBSUB)]|[USER:username]|[ADDR:ip:port]|[LADDR:ip:port]|[SKIPME:yes/no]|[MAXAGE:#maxage])...)"
+    ),
+)
 def client_kill(session: Session, args: list[bytes]) -> bytes:
     """Close connections by address or by filters."""
     if len(args) == 3:
@@ -243,7 +266,7 @@ def _kill(session: Session, clients: list[Client]) -> None:
             client.kill()
 
 
-@client_command("pause", -3, "Suspends commands processing.", "3.0.0", _ADMIN)
+@client_command("pause", -3, "Suspends commands processing.", "3.0.0", _ADMIN, syntax="#timeout [mode=(WRITE|ALL)]")
 def client_pause(session: Session, args: list[bytes]) -> bytes:
     """Pause all commands, or only writes, for a number of milliseconds."""
     timeout = parse_int(args[2], "timeout is not an integer or out of range")
@@ -268,7 +291,7 @@ def client_unpause(session: Session, args: list[bytes]) -> bytes:
     return OK
 
 
-@client_command("reply", 3, "Instructs the server whether to reply to commands.", "3.2.0")
+@client_command("reply", 3, "Instructs the server whether to reply to commands.", "3.2.0", syntax="on_off_skip=(ON|OFF|SKIP)")
 def client_reply(session: Session, args: list[bytes]) -> bytes:
     mode = args[2].lower()
     if mode == b"on":
@@ -289,20 +312,35 @@ def _switch(argument: bytes) -> bool:
     return argument.lower() == b"on"
 
 
-@client_command("no-evict", 3, "Sets the client eviction mode of the connection.", "7.0.0", _ADMIN)
+@client_command(
+    "no-evict", 3, "Sets the client eviction mode of the connection.", "7.0.0", _ADMIN, syntax="enabled=(ON|OFF)", direct="quiet"
+)
 def client_no_evict(session: Session, args: list[bytes]) -> bytes:
     """Record the flag. Clients are never evicted for memory anyway."""
     session.no_evict = _switch(args[2])
     return OK
 
 
-@client_command("no-touch", 3, "Controls whether commands sent by the client affect the LRU/LFU of accessed keys.", "7.2.0")
+@client_command(
+    "no-touch",
+    3,
+    "Controls whether commands sent by the client affect the LRU/LFU of accessed keys.",
+    "7.2.0",
+    syntax="enabled=(ON|OFF)",
+)
 def client_no_touch(session: Session, args: list[bytes]) -> bytes:
     session.no_touch = _switch(args[2])
     return OK
 
 
-@client_command("unblock", -3, "Unblocks a client blocked by a blocking command from a different connection.", "5.0.0", _ADMIN)
+@client_command(
+    "unblock",
+    -3,
+    "Unblocks a client blocked by a blocking command from a different connection.",
+    "5.0.0",
+    _ADMIN,
+    syntax="#client-id [timeout_error=(TIMEOUT|ERROR)]",
+)
 def client_unblock(session: Session, args: list[bytes]) -> bytes:
     """Unblock a client with a timeout reply or an error. Replies with 1 if it was blocked."""
     number = parse_int(args[2])

@@ -9,7 +9,7 @@ from hypercache.errors import CommandError
 from hypercache.resp.glob import Glob
 from hypercache.resp.metadata.key_specs import legacy_range, specs_of
 from hypercache.resp.metadata.syntax import arguments_of
-from hypercache.resp.metadata.tips import TIPS
+from hypercache.resp.metadata.tips import tips_of
 from hypercache.resp.placement import key_places
 from hypercache.resp.replies import array, bulk, described, integer, mapping, nil, set_of, simple, text
 from hypercache.resp.reply_limit import check_repeats
@@ -57,7 +57,7 @@ def command_info(resp: int, entry: Command) -> bytes:
             set_of(resp, [simple(flag.encode()) for flag in _reported_flags(entry)]),
             *(integer(number) for number in legacy_range(entry)),
             set_of(resp, [simple(f"@{category}".encode()) for category in entry.categories]),
-            set_of(resp, [bulk(tip) for tip in TIPS.get(entry.name, ())]),
+            set_of(resp, [bulk(tip) for tip in tips_of(entry)]),
             _encode(resp, specs_of(entry)),
             array([command_info(resp, sub) for sub in entry.subcommands.values()]),
         ]
@@ -65,15 +65,15 @@ def command_info(resp: int, entry: Command) -> bytes:
 
 
 @lru_cache(maxsize=_ARGUMENTS_MAX_COUNT)
-def _arguments(resp: int, name: str) -> bytes:
+def _arguments(resp: int, syntax: str) -> bytes:
     """Encode a command's argument descriptions; empty if it has none."""
-    arguments = arguments_of(name)
+    arguments = arguments_of(syntax)
     return _encode(resp, arguments) if arguments else b""
 
 
 def _docs(resp: int, entry: Command) -> bytes:
     docs: dict[str, int | str | bytes] = {"summary": entry.summary, "since": entry.since, "group": entry.group}
-    arguments = _arguments(resp, entry.name)
+    arguments = _arguments(resp, entry.syntax)
     if arguments:
         docs["arguments"] = arguments
     if entry.subcommands:
@@ -103,12 +103,21 @@ def _entry_of(session: Session, args: list[bytes]) -> Command:
 _command = partial(command, group="server", belongs="connection")
 
 
-@_command("command|count", 2, _FLAGS, "Returns a count of commands.", since="2.8.13")
+@_command("command|count", 2, _FLAGS, "Returns a count of commands.", since="2.8.13", direct="quiet")
 def command_count(session: Session, args: list[bytes]) -> bytes:
     return integer(len(session.server.table.commands))
 
 
-@_command("command|info", -2, _FLAGS, "Returns information about commands.", since="2.8.13")
+@_command(
+    "command|info",
+    -2,
+    _FLAGS,
+    "Returns information about commands.",
+    since="2.8.13",
+    syntax="[command-name...]",
+    tips="nondeterministic_output_order",
+    direct="quiet",
+)
 def command_info_command(session: Session, args: list[bytes]) -> bytes:
     """Describe the named commands, or all."""
     table = session.server.table
@@ -127,7 +136,16 @@ def _cached(session: Session, entry: Command, describe: Callable[[int, Command],
     return cache[key]
 
 
-@_command("command|docs", -2, _FLAGS, "Returns documentation of commands.", since="7.0.0")
+@_command(
+    "command|docs",
+    -2,
+    _FLAGS,
+    "Returns documentation of commands.",
+    since="7.0.0",
+    syntax="[command-name...]",
+    tips="nondeterministic_output_order",
+    direct="quiet",
+)
 def command_docs(session: Session, args: list[bytes]) -> bytes:
     """Reply with the documentation of the named commands, or of all."""
     table = session.server.table
@@ -138,7 +156,16 @@ def command_docs(session: Session, args: list[bytes]) -> bytes:
     return mapping(session.resp, pairs)
 
 
-@_command("command|list", -2, _FLAGS, "Returns a list of command names.", since="7.0.0")
+@_command(
+    "command|list",
+    -2,
+    _FLAGS,
+    "Returns a list of command names.",
+    since="7.0.0",
+    syntax="[FILTERBY:filterby=(MODULE:module-name|ACLCAT:category|PATTERN:~pattern)]",
+    tips="nondeterministic_output_order",
+    direct="quiet",
+)
 def command_list(session: Session, args: list[bytes]) -> bytes:
     """List command names, optionally filtered by pattern, category or module."""
     entries = [each for entry in session.server.table.commands.values() for each in (entry, *entry.subcommands.values())]
@@ -159,13 +186,29 @@ def command_list(session: Session, args: list[bytes]) -> bytes:
     return array([text(entry.name) for entry in entries])
 
 
-@_command("command|getkeys", -4, _FLAGS, "Extracts the key names from a command.", since="2.8.13")
+@_command(
+    "command|getkeys",
+    -4,
+    _FLAGS,
+    "Extracts the key names from a command.",
+    since="2.8.13",
+    syntax="command [arg...]",
+    direct="quiet",
+)
 def command_getkeys(session: Session, args: list[bytes]) -> bytes:
     inner = args[2:]
     return array([bulk(inner[position]) for position in key_positions(_entry_of(session, inner), inner)])
 
 
-@_command("command|getkeysandflags", -4, _FLAGS, "Extracts the key names and access flags.", since="7.0.0")
+@_command(
+    "command|getkeysandflags",
+    -4,
+    _FLAGS,
+    "Extracts the key names and access flags.",
+    since="7.0.0",
+    syntax="command [arg...]",
+    direct="quiet",
+)
 def command_getkeysandflags(session: Session, args: list[bytes]) -> bytes:
     """Reply with the keys of a complete command, each with its access flags."""
     inner = args[2:]

@@ -45,7 +45,14 @@ _GREETINGS: Final = {
 _command = partial(command, group=_GROUP)
 
 
-@_command("ping", -1, "fast", "Returns the server's liveliness response.")
+@_command(
+    "ping",
+    -1,
+    "fast",
+    "Returns the server's liveliness response.",
+    syntax="[message]",
+    tips="request_policy:all_shards response_policy:all_succeeded",
+)
 def ping(session: Session, args: list[bytes]) -> bytes:
     """Reply with PONG, or echo the argument."""
     if len(args) > 2:
@@ -55,12 +62,14 @@ def ping(session: Session, args: list[bytes]) -> bytes:
     return bulk(args[1]) if len(args) == 2 else PONG
 
 
-@_command("echo", 2, "fast", "Returns the given string.")
+@_command("echo", 2, "fast", "Returns the given string.", syntax="message", direct="quiet")
 def echo(session: Session, args: list[bytes]) -> bytes:
     return bulk(args[1])
 
 
-@_command("auth", -2, "noscript loading stale fast no_auth allow_busy", "Authenticates the connection.")
+@_command(
+    "auth", -2, "noscript loading stale fast no_auth allow_busy", "Authenticates the connection.", syntax="[username] password"
+)
 def auth(session: Session, args: list[bytes]) -> bytes:
     """Authenticate: ``AUTH [username] password``."""
     if len(args) > 3:
@@ -75,7 +84,15 @@ def auth(session: Session, args: list[bytes]) -> bytes:
     return OK
 
 
-@_command("hello", -1, "noscript loading stale fast no_auth", "Handshakes with the server.", since="6.0.0")
+@_command(
+    "hello",
+    -1,
+    "noscript loading stale fast no_auth",
+    "Handshakes with the server.",
+    since="6.0.0",
+    syntax="[arguments={#protover [AUTH:username_password={username password}] [SETNAME:clientname]}]",
+    direct="reload",
+)
 def hello(session: Session, args: list[bytes]) -> bytes:
     """Choose the protocol version: ``HELLO [2|3 [AUTH user password] [SETNAME name]]``."""
     version = session.resp
@@ -114,7 +131,7 @@ def hello(session: Session, args: list[bytes]) -> bytes:
     return greeting + integer(session.client_id) + rest
 
 
-@_command("select", 2, "loading stale fast", "Changes the selected database.")
+@_command("select", 2, "loading stale fast", "Changes the selected database.", syntax="#index", direct="reload")
 def select(session: Session, args: list[bytes]) -> bytes | None:
     stores, name = session.server.stores, args[1]
     if stores is not None and is_integer(name):

@@ -239,7 +239,14 @@ def debug_command(allowed: str, sleep: Callable[[float], None], log: Callable[[s
         b"stringmatch-len": (2, 2, lambda session, args: integer(1 if Glob(args[0]).matches(args[1]) else 0)),
     }
 
-    @command("debug", -2, "admin noscript loading stale protected", "A container for debugging commands.", group="server")
+    @command(
+        "debug",
+        -2,
+        "admin noscript loading stale protected",
+        "A container for debugging commands.",
+        group="server",
+        syntax="subcommand [arg...]",
+    )
     def debug(session: Session, args: list[bytes]) -> bytes:
         """Dispatch to the subcommand."""
         if allowed == "local" and not session.scripted and not session.address.startswith(_LOCAL):

@@ -30,7 +30,16 @@ _CLIENT_BYTES: Final = 200 << 10
 _command = partial(command, group=_GROUP, since="4.0.0")
 
 
-@_command("memory|usage", -3, "readonly", "Estimates the memory usage of a key.", keys=(2, 2, 1), access="RO", needs=Needs.KEY)
+@_command(
+    "memory|usage",
+    -3,
+    "readonly",
+    "Estimates the memory usage of a key.",
+    keys=(2, 2, 1),
+    access="RO",
+    needs=Needs.KEY,
+    syntax="&key [SAMPLES:#count]",
+)
 def memory_usage(session: Session, args: list[bytes]) -> bytes:
     if len(args) not in (3, 5) or (len(args) == 5 and args[3].upper() != b"SAMPLES"):
         raise CommandError("ERR syntax error")
@@ -48,7 +57,14 @@ def _process_memory(session: Session) -> Mapping[str, str | int | float]:
     return {} if section is None else section()
 
 
-@_command("memory|stats", 2, "", "Returns details about memory usage.")
+@_command(
+    "memory|stats",
+    2,
+    "",
+    "Returns details about memory usage.",
+    tips="request_policy:all_shards response_policy:special nondeterministic_output",
+    direct="quiet",
+)
 def memory_stats(session: Session, args: list[bytes]) -> bytes:
     """Reply with the memory usage of the stores and the process."""
     keyspace, resp, process = session.keyspace, session.resp, _process_memory(session)
@@ -73,7 +89,14 @@ def memory_stats(session: Session, args: list[bytes]) -> bytes:
     return mapping(resp, pairs + [(text(name), double(resp, float(ratio))) for name, ratio in ratios.items() if ratio is not None])
 
 
-@_command("memory|doctor", 2, "", "Outputs a memory problems report.")
+@_command(
+    "memory|doctor",
+    2,
+    "",
+    "Outputs a memory problems report.",
+    tips="request_policy:all_shards response_policy:special nondeterministic_output",
+    direct="quiet",
+)
 def memory_doctor(session: Session, args: list[bytes]) -> bytes:
     keyspace, process = session.keyspace, _process_memory(session)
     used, peak, limit = keyspace.used_bytes(), keyspace.peak_bytes, keyspace.maxmemory
@@ -97,12 +120,20 @@ def memory_doctor(session: Session, args: list[bytes]) -> bytes:
     return verbatim(session.resp, "".join(f"{line}\n" for line in found))
 
 
-@_command("memory|malloc-stats", 2, "", "Returns the allocator statistics.")
+@_command(
+    "memory|malloc-stats",
+    2,
+    "",
+    "Returns the allocator statistics.",
+    tips="request_policy:all_shards response_policy:special nondeterministic_output",
+)
 def memory_malloc_stats(session: Session, args: list[bytes]) -> bytes:
     return bulk(b"Stats not supported for the current allocator")
 
 
-@_command("memory|purge", 2, "", "Asks the allocator to release memory.")
+@_command(
+    "memory|purge", 2, "", "Asks the allocator to release memory.", tips="request_policy:all_shards response_policy:all_succeeded"
+)
 def memory_purge(session: Session, args: list[bytes]) -> bytes:
     """Return free heap memory to the operating system, if the C library supports it (glibc)."""
     if (trim := getattr(ctypes.CDLL(None), "malloc_trim", None)) is not None:

@@ -79,7 +79,7 @@ def save(session: Session, args: list[bytes]) -> None:
     session.later = start
 
 
-@_command("bgsave", -1, _ADMIN, "Asynchronously saves the stores to disk.")
+@_command("bgsave", -1, _ADMIN, "Asynchronously saves the stores to disk.", syntax="[SCHEDULE]")
 def bgsave(session: Session, args: list[bytes]) -> bytes:
     """Start a snapshot: ``BGSAVE [SCHEDULE]``."""
     if len(args) > 2 or (len(args) == 2 and args[1].upper() != b"SCHEDULE"):
@@ -103,14 +103,28 @@ def bgrewriteaof(session: Session, args: list[bytes]) -> bytes:
     )
 
 
-@_command("lastsave", 1, "loading stale fast", "Returns the Unix time of the last successful save.", belongs="admin dangerous")
+@_command(
+    "lastsave",
+    1,
+    "loading stale fast",
+    "Returns the Unix time of the last successful save.",
+    belongs="admin dangerous",
+    tips="nondeterministic_output",
+    direct="quiet",
+)
 def lastsave(session: Session, args: list[bytes]) -> bytes:
     """Reply with the time of the last snapshot in Unix seconds."""
     saving = session.server.saving
     return integer((session.server.started_ms if saving is None else saving.last_save_ms) // 1000)
 
 
-@_command("shutdown", -1, "admin noscript loading stale no_multi allow_busy", "Saves the stores to disk and stops the node.")
+@_command(
+    "shutdown",
+    -1,
+    "admin noscript loading stale no_multi allow_busy",
+    "Saves the stores to disk and stops the node.",
+    syntax="[nosave_save=(NOSAVE|SAVE)] [NOW] [FORCE] [ABORT]",
+)
 def shutdown(session: Session, args: list[bytes]) -> bytes:
     """Stop the node: ``SHUTDOWN [NOSAVE|SAVE] [NOW] [FORCE]``. Replies only on error."""
     options = [arg.upper() for arg in args[1:]]

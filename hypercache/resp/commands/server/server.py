@@ -22,20 +22,39 @@ _ADMIN: Final = "admin noscript loading stale"
 _command = partial(command, group=_GROUP)
 
 
-@_command("info", -1, "loading stale", "Returns information and statistics about the server.", belongs="dangerous")
+@_command(
+    "info",
+    -1,
+    "loading stale",
+    "Returns information and statistics about the server.",
+    belongs="dangerous",
+    syntax="[section...]",
+    tips="request_policy:all_shards response_policy:special nondeterministic_output",
+    direct="quiet",
+)
 def info(session: Session, args: list[bytes]) -> bytes:
     """Reply with the default or the named INFO sections."""
     wanted = {arg.lower().decode(errors="replace") for arg in args[1:]} or {"default"}
     return verbatim(session.resp, info_text(session, wanted))
 
 
-@_command("time", 1, "loading stale fast", "Returns the server time.", since="2.6.0")
+@_command(
+    "time", 1, "loading stale fast", "Returns the server time.", since="2.6.0", tips="nondeterministic_output", direct="quiet"
+)
 def time(session: Session, args: list[bytes]) -> bytes:
     seconds, microseconds = divmod(session.server.microseconds(), 1_000_000)
     return bulks((b"%d" % seconds, b"%d" % microseconds))
 
 
-@_command("config|get", -3, _ADMIN, "Returns the effective values of parameters.", since="2.0.0")
+@_command(
+    "config|get",
+    -3,
+    _ADMIN,
+    "Returns the effective values of parameters.",
+    since="2.0.0",
+    syntax="parameter={parameter}...",
+    direct="quiet",
+)
 def config_get(session: Session, args: list[bytes]) -> bytes:
     """Reply with the settings whose names match any of the patterns."""
     parameters = session.server.parameters.all()
@@ -52,7 +71,16 @@ def config_get(session: Session, args: list[bytes]) -> bytes:
     return mapping(session.resp, chosen)
 
 
-@_command("config|set", -4, _ADMIN, "Sets parameters in-flight.", since="2.0.0")
+@_command(
+    "config|set",
+    -4,
+    _ADMIN,
+    "Sets parameters in-flight.",
+    since="2.0.0",
+    syntax="parameter_value={parameter value}...",
+    tips="request_policy:all_nodes response_policy:all_succeeded",
+    direct="reload",
+)
 def config_set(session: Session, args: list[bytes]) -> bytes:
     """Change settings atomically."""
     if len(args) % 2:
@@ -108,6 +136,7 @@ config = container(
     since="2.8.13",
     belongs="connection",
     subcommands=COMMAND_SUBCOMMANDS,
+    tips="nondeterministic_output_order",
 )
 def command_command(session: Session, args: list[bytes]) -> bytes | None:
     """Reply as COMMAND INFO does for all commands."""

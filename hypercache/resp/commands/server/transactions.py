@@ -70,7 +70,7 @@ def multi(session: Session, args: list[bytes]) -> bytes:
     return OK
 
 
-@_command("discard", 1, _FLAGS, "Discards a transaction.", since="2.0.0")
+@_command("discard", 1, _FLAGS, "Discards a transaction.", since="2.0.0", direct="reload")
 def discard(session: Session, args: list[bytes]) -> bytes:
     """Discard the transaction and unwatch all keys."""
     if session.transaction is None:
@@ -80,7 +80,7 @@ def discard(session: Session, args: list[bytes]) -> bytes:
     return OK
 
 
-@_command("unwatch", 1, _FLAGS, "Forgets about watched keys of a transaction.", since="2.2.0")
+@_command("unwatch", 1, _FLAGS, "Forgets about watched keys of a transaction.", since="2.2.0", direct="quiet")
 def unwatch(session: Session, args: list[bytes]) -> bytes:
     session.watched = {}
     return OK
@@ -94,6 +94,8 @@ def unwatch(session: Session, args: list[bytes]) -> bytes:
     keys=(1, -1, 1),
     since="2.2.0",
     access="RO",
+    syntax="&key...",
+    direct="quiet",
 )
 def watch(session: Session, args: list[bytes]) -> bytes | None:
     """Make EXEC abort if one of the keys changes before it."""

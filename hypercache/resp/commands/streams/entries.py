@@ -96,7 +96,18 @@ def xadd_options(args: list[bytes]) -> tuple[Trim, bool, int]:
     return trim, creates, i
 
 
-@stream_command("xadd", -5, "write denyoom fast", "Appends a new message to a stream.", access="RW update")
+@stream_command(
+    "xadd",
+    -5,
+    "write denyoom fast",
+    "Appends a new message to a stream.",
+    access="RW update",
+    syntax=(
+        "&key [NOMKSTREAM] [trim={strategy=(MAXLEN|MINID) [operator=(equal==|approximately=~)] threshold [LIMIT:#count]}]"
+        " id_or_auto=(auto_id=*|id) field_value={field value}..."
+    ),
+    tips="nondeterministic_output",
+)
 def xadd(session: Session, args: list[bytes]) -> bytes:
     """Add an entry: ``XADD key [NOMKSTREAM] [MAXLEN|MINID [=|~] threshold [LIMIT count]] *|id field value …``."""
     trim, creates, i = xadd_options(args)
@@ -140,7 +151,15 @@ def _next_id(value: Stream, wanted: Id, *, choose: bool) -> Id | None:
     return following if choose or (following is not None and following[0] == wanted[0]) else None
 
 
-@stream_command("xtrim", -4, "write", "Deletes messages from the beginning of a stream.", access="RW delete")
+@stream_command(
+    "xtrim",
+    -4,
+    "write",
+    "Deletes messages from the beginning of a stream.",
+    access="RW delete",
+    syntax="&key trim={strategy=(MAXLEN|MINID) [operator=(equal==|approximately=~)] threshold [LIMIT:#count]}",
+    tips="nondeterministic_output",
+)
 def xtrim(session: Session, args: list[bytes]) -> bytes:
     """Remove the oldest entries: ``XTRIM key MAXLEN|MINID [=|~] threshold [LIMIT count]``."""
     trim = Trim()
@@ -160,7 +179,14 @@ def xtrim(session: Session, args: list[bytes]) -> bytes:
     return integer(removed)
 
 
-@stream_command("xdel", -3, "write fast", "Returns the number of messages after removing them from a stream.", access="RW delete")
+@stream_command(
+    "xdel",
+    -3,
+    "write fast",
+    "Returns the number of messages after removing them from a stream.",
+    access="RW delete",
+    syntax="&key id...",
+)
 def xdel(session: Session, args: list[bytes]) -> bytes:
     """Delete entries and reply with the number deleted."""
     value = own(session, args[1], Stream)
@@ -172,7 +198,7 @@ def xdel(session: Session, args: list[bytes]) -> bytes:
     return integer(deleted)
 
 
-@stream_command("xlen", 2, "readonly fast", "Returns the number of messages in a stream.", access="RO")
+@stream_command("xlen", 2, "readonly fast", "Returns the number of messages in a stream.", access="RO", syntax="&key")
 def xlen(session: Session, args: list[bytes]) -> bytes:
     value = look_up(session, args[1], Stream)
     return integer(0 if value is None else len(value))
@@ -191,18 +217,33 @@ def _range(session: Session, args: list[bytes], first: bytes, last: bytes, *, re
     return null_array(session.resp) if not count else entries_reply(value.range(begin, end, max(count, 0), reverse=reverse))
 
 
-@stream_command("xrange", -4, "readonly", "Returns the messages from a stream within a range of IDs.")
+@stream_command(
+    "xrange", -4, "readonly", "Returns the messages from a stream within a range of IDs.", syntax="&key start end [COUNT:#count]"
+)
 def xrange(session: Session, args: list[bytes]) -> bytes:
     """Reply with the entries in an ID range: ``XRANGE key first last [COUNT count]``."""
     return _range(session, args, args[2], args[3], reverse=False)
 
 
-@stream_command("xrevrange", -4, "readonly", "Returns the messages from a stream within a range of IDs in reverse order.")
+@stream_command(
+    "xrevrange",
+    -4,
+    "readonly",
+    "Returns the messages from a stream within a range of IDs in reverse order.",
+    syntax="&key end start [COUNT:#count]",
+)
 def xrevrange(session: Session, args: list[bytes]) -> bytes:
     return _range(session, args, args[3], args[2], reverse=True)
 
 
-@stream_command("xsetid", -3, "write denyoom fast", "An internal command for replicating stream values.", access="RW update")
+@stream_command(
+    "xsetid",
+    -3,
+    "write denyoom fast",
+    "An internal command for replicating stream values.",
+    access="RW update",
+    syntax="&key last-id [ENTRIESADDED:#entries_added] [MAXDELETEDID:max_deleted_entry_id]",
+)
 def xsetid(session: Session, args: list[bytes]) -> bytes:
     """Set a stream's metadata: ``XSETID key last-id [ENTRIESADDED count] [MAXDELETEDID id]``."""
     last_id = parse_id(args[2])

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.errors import CommandError
 from hypercache.resp.arguments import SYNTAX_ERROR, parse_int
@@ -33,9 +33,9 @@ def _text(argument: bytes) -> str:
 # XGROUP
 
 
-def _group(name: str, arity: int, summary: str, since: str = "5.0.0") -> Callable[[CommandFunction], Command]:
+def _group(name: str, arity: int, summary: str, since: str = "5.0.0", **more: Any) -> Callable[[CommandFunction], Command]:
     return command(
-        f"xgroup|{name}", arity, "write denyoom", summary, keys=(2, 2, 1), group="stream", since=since, access="RW update"
+        f"xgroup|{name}", arity, "write denyoom", summary, keys=(2, 2, 1), group="stream", since=since, access="RW update", **more
     )
 
 
@@ -79,7 +79,7 @@ def _group_of(session: Session, key: bytes, name: bytes) -> tuple[Stream, Group]
     return value, group
 
 
-@_group("create", -5, "Creates a consumer group.")
+@_group("create", -5, "Creates a consumer group.", syntax="&key groupname id=(id|new_id=$) [MKSTREAM] [ENTRIESREAD:#entries_read]")
 def xgroup_create(session: Session, args: list[bytes]) -> bytes:
     """Create a group: ``XGROUP CREATE key group id|$ [MKSTREAM] [ENTRIESREAD count]``."""
     mkstream, read = _options(args, creates=True)
@@ -94,7 +94,12 @@ def xgroup_create(session: Session, args: list[bytes]) -> bytes:
     return OK
 
 
-@_group("setid", -5, "Sets the last-delivered ID of a consumer group.")
+@_group(
+    "setid",
+    -5,
+    "Sets the last-delivered ID of a consumer group.",
+    syntax="&key groupname id=(id|new_id=$) [ENTRIESREAD:#entries_read]",
+)
 def xgroup_setid(session: Session, args: list[bytes]) -> bytes:
     """Set a group's last delivered ID: ``XGROUP SETID key group id|$ [ENTRIESREAD count]``."""
     _, read = _options(args, creates=False)
@@ -105,7 +110,7 @@ def xgroup_setid(session: Session, args: list[bytes]) -> bytes:
     return OK
 
 
-@_group("destroy", 4, "Destroys a consumer group.")
+@_group("destroy", 4, "Destroys a consumer group.", syntax="&key groupname")
 def xgroup_destroy(session: Session, args: list[bytes]) -> bytes:
     value = _stream_of(session, args[2])
     if value.groups.pop(args[3], None) is None:
@@ -114,7 +119,7 @@ def xgroup_destroy(session: Session, args: list[bytes]) -> bytes:
     return ONE
 
 
-@_group("createconsumer", 5, "Creates a consumer in a consumer group.", "6.2.0")
+@_group("createconsumer", 5, "Creates a consumer in a consumer group.", "6.2.0", syntax="&key groupname consumername")
 def xgroup_createconsumer(session: Session, args: list[bytes]) -> bytes:
     """Create a consumer. Replies with 1 if it is new."""
     value, group = _group_of(session, args[2], args[3])
@@ -125,7 +130,7 @@ def xgroup_createconsumer(session: Session, args: list[bytes]) -> bytes:
     return ONE
 
 
-@_group("delconsumer", 5, "Deletes a consumer from a consumer group.")
+@_group("delconsumer", 5, "Deletes a consumer from a consumer group.", syntax="&key groupname consumername")
 def xgroup_delconsumer(session: Session, args: list[bytes]) -> bytes:
     """Delete a consumer and reply with the number of its pending entries."""
     value, group = _group_of(session, args[2], args[3])
@@ -164,7 +169,12 @@ xgroup = container(
 
 
 @stream_command(
-    "xack", -4, "write fast", "Returns the number of messages that were acknowledged by the consumer group.", access="RW update"
+    "xack",
+    -4,
+    "write fast",
+    "Returns the number of messages that were acknowledged by the consumer group.",
+    access="RW update",
+    syntax="&key group id...",
 )
 def xack(session: Session, args: list[bytes]) -> bytes:
     """Acknowledge entries and reply with the number that were pending."""
@@ -179,7 +189,12 @@ def xack(session: Session, args: list[bytes]) -> bytes:
 
 
 @stream_command(
-    "xpending", -3, "readonly", "Returns the information and entries from a stream consumer group's pending entries list."
+    "xpending",
+    -3,
+    "readonly",
+    "Returns the information and entries from a stream consumer group's pending entries list.",
+    syntax="&key group [filters={[IDLE:#min-idle-time] start end #count [consumer]}]",
+    tips="nondeterministic_output",
 )
 def xpending(session: Session, args: list[bytes]) -> bytes:
     """List pending entries: ``XPENDING key group [[IDLE milliseconds] first last count [consumer]]``."""
@@ -272,7 +287,18 @@ class _Claim:
             at += 1
 
 
-@stream_command("xclaim", -6, "write fast", "Changes, or acquires, ownership of a message in a consumer group.", access="RW update")
+@stream_command(
+    "xclaim",
+    -6,
+    "write fast",
+    "Changes, or acquires, ownership of a message in a consumer group.",
+    access="RW update",
+    syntax=(
+        "&key group consumer min-idle-time id... [IDLE:#ms] [TIME:@unix-time-milliseconds] [RETRYCOUNT:#count] [FORCE] "
+        "[JUSTID] [LASTID:id]"
+    ),
+    tips="nondeterministic_output",
+)
 def xclaim(session: Session, args: list[bytes]) -> bytes:
     """Claim pending entries: ``XCLAIM key group consumer idle-milliseconds id … [option …]``."""
     value, group = _claimable(session, args)
@@ -319,6 +345,8 @@ def xclaim(session: Session, args: list[bytes]) -> bytes:
     "Changes, or acquires, ownership of messages in a consumer group as if they were delivered.",
     since="6.2.0",
     access="RW delete",
+    syntax="&key group consumer min-idle-time start [COUNT:#count] [JUSTID]",
+    tips="nondeterministic_output",
 )
 def xautoclaim(session: Session, args: list[bytes]) -> bytes:
     """Claim idle pending entries: ``XAUTOCLAIM key group consumer idle-milliseconds first [COUNT count] [JUSTID]``."""

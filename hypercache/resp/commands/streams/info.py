@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from itertools import islice
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from hypercache.errors import CommandError
 from hypercache.resp.arguments import parse_int
@@ -20,8 +20,8 @@ if TYPE_CHECKING:
     from hypercache.resp.session import Session
 
 
-def _info(name: str, arity: int, summary: str) -> Callable[[CommandFunction], Command]:
-    return command(f"xinfo|{name}", arity, "readonly", summary, keys=(2, 2, 1), group="stream", since="5.0.0")
+def _info(name: str, arity: int, summary: str, **more: Any) -> Callable[[CommandFunction], Command]:
+    return command(f"xinfo|{name}", arity, "readonly", summary, keys=(2, 2, 1), group="stream", since="5.0.0", **more)
 
 
 def _stream(session: Session, key: bytes) -> Stream:
@@ -37,7 +37,9 @@ def _counts(resp: int, value: Stream, group: Group) -> dict[str, bytes]:
     return {"entries-read": nil(resp) if read == UNKNOWN else integer(read), "lag": nil(resp) if lag is None else integer(lag)}
 
 
-@_info("consumers", 4, "Returns a list of the consumers in a consumer group.")
+@_info(
+    "consumers", 4, "Returns a list of the consumers in a consumer group.", syntax="&key groupname", tips="nondeterministic_output"
+)
 def xinfo_consumers(session: Session, args: list[bytes]) -> bytes:
     group = _stream(session, args[2]).groups.get(args[3])
     if group is None:
@@ -54,7 +56,7 @@ def xinfo_consumers(session: Session, args: list[bytes]) -> bytes:
     )
 
 
-@_info("groups", 3, "Returns a list of the consumer groups of a stream.")
+@_info("groups", 3, "Returns a list of the consumer groups of a stream.", syntax="&key")
 def xinfo_groups(session: Session, args: list[bytes]) -> bytes:
     value, resp = _stream(session, args[2]), session.resp
     return array(
@@ -109,7 +111,7 @@ def _full_group(resp: int, value: Stream, name: bytes, group: Group, count: int 
     )
 
 
-@_info("stream", -3, "Returns information about a stream.")
+@_info("stream", -3, "Returns information about a stream.", syntax="&key [FULL:full={[COUNT:#count]}]")
 def xinfo_stream(session: Session, args: list[bytes]) -> bytes:
     """Describe a stream: ``XINFO STREAM key [FULL [COUNT count]]``."""
     value, resp = _stream(session, args[2]), session.resp

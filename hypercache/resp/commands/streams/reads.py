@@ -143,6 +143,8 @@ def last_ids(session: Session, args: list[bytes]) -> bytes:
     "Returns messages from multiple streams with IDs greater than the ones requested, or waits for some.",
     find_keys=_keys_of,
     blocks=Blocks("stream", _seconds_of, shared=True, settle=_resolve_last_ids),
+    syntax="[COUNT:#count] [BLOCK:#milliseconds] STREAMS:streams={&key... id...}",
+    key_specs="RO access @STREAMS/1 streams",
 )
 def xread(session: Session, args: list[bytes]) -> bytes:
     """Reply with the entries after the given IDs. The engine does the blocking."""
@@ -175,6 +177,8 @@ def xread(session: Session, args: list[bytes]) -> bytes:
     find_keys=_keys_of,
     access="RO access",
     blocks=Blocks("stream", _seconds_of, shared=True, gone="UNBLOCKED the stream key no longer exists"),
+    syntax=("GROUP:group_consumer={group consumer} [COUNT:#count] [BLOCK:#milliseconds] [NOACK] STREAMS:streams={&key... id...}"),
+    key_specs="RO access @STREAMS/4 streams",
 )
 def xreadgroup(session: Session, args: list[bytes]) -> bytes:
     """Deliver new entries to a consumer, or replay its pending entries. The engine does the blocking."""

@@ -192,11 +192,23 @@ _command = partial(command, group=_GROUP, keys=(1, 1, 1))
     "Performs arbitrary bitfield integer operations on strings.",
     since="3.2.0",
     find_access=_access_of,
+    syntax=(
+        "&key [operation=(GET:encoding_offset={encoding #offset}|write={[OVERFLOW:wrap_sat_fail=(WRAP|SAT|FAIL)] "
+        "write_operation=(SET:encoding_offset_value={encoding #offset #value}|INCRBY:encoding_offset_increment={encoding "
+        "#offset #increment})})...]"
+    ),
 )
 def bitfield(session: Session, args: list[bytes]) -> bytes:
     return _run(session, args, read_only=False)
 
 
-@_command("bitfield_ro", -2, "readonly fast", "Performs arbitrary read-only bitfield integer operations on strings.", since="6.0.0")
+@_command(
+    "bitfield_ro",
+    -2,
+    "readonly fast",
+    "Performs arbitrary read-only bitfield integer operations on strings.",
+    since="6.0.0",
+    syntax="&key [GET:encoding_offset={encoding #offset}++]",
+)
 def bitfield_ro(session: Session, args: list[bytes]) -> bytes:
     return _run(session, args, read_only=True)

@@ -37,7 +37,14 @@ def parse_bit_offset(session: Session, argument: bytes) -> int:
 _command = partial(command, group=_GROUP, keys=_KEY)
 
 
-@_command("setbit", 4, "write denyoom", "Sets or clears the bit at offset of the string value.", since="2.2.0")
+@_command(
+    "setbit",
+    4,
+    "write denyoom",
+    "Sets or clears the bit at offset of the string value.",
+    since="2.2.0",
+    syntax="&key #offset #value",
+)
 def setbit(session: Session, args: list[bytes]) -> bytes:
     """Set a bit and reply with its old value."""
     offset = parse_bit_offset(session, args[2])
@@ -61,7 +68,7 @@ def setbit(session: Session, args: list[bytes]) -> bytes:
     return ONE if byte & mask else ZERO
 
 
-@_command("getbit", 3, "readonly fast", "Returns a bit value by offset.", since="2.2.0")
+@_command("getbit", 3, "readonly fast", "Returns a bit value by offset.", since="2.2.0", syntax="&key #offset")
 def getbit(session: Session, args: list[bytes]) -> bytes:
     """Reply with a bit. Bits past the end of the string are 0."""
     offset = parse_bit_offset(session, args[2])
@@ -92,7 +99,14 @@ def _count(value: bytes, low: int, high: int) -> Walk:
     return integer(count - before.bit_count() - after.bit_count())
 
 
-@_command("bitcount", -2, "readonly", "Counts the number of set bits in a string.", since="2.6.0")
+@_command(
+    "bitcount",
+    -2,
+    "readonly",
+    "Counts the number of set bits in a string.",
+    since="2.6.0",
+    syntax="&key [index={#start #end [index_unit=(BYTE|BIT)]}]",
+)
 def bitcount(session: Session, args: list[bytes]) -> bytes | None:
     """Count set bits: ``BITCOUNT key [start end [BYTE|BIT]]``."""
     value = session.store.get(args[1])
@@ -119,7 +133,14 @@ def _run(session: Session, args: list[bytes], size: int, walk: Walk) -> bytes | 
     return run_to_completion(walk) if size <= WORK_AT_ONCE_BYTES else run_incrementally(session, args, walk)
 
 
-@_command("bitpos", -3, "readonly", "Finds the first set or clear bit in a string.", since="2.8.7")
+@_command(
+    "bitpos",
+    -3,
+    "readonly",
+    "Finds the first set or clear bit in a string.",
+    since="2.8.7",
+    syntax="&key #bit [index={#start [end_index={#end [index_unit=(BYTE|BIT)]}]}]",
+)
 def bitpos(session: Session, args: list[bytes]) -> bytes | None:
     """Find a bit: ``BITPOS key bit [start [end [BYTE|BIT]]]``."""
     bit = parse_int(args[2])
@@ -173,6 +194,7 @@ def _find(value: bytes, bit: int, low: int, high: int, not_found: int) -> Walk:
     keys=(2, -1, 1),
     since="2.6.0",
     access="OW update, RO access",
+    syntax="operation &destkey &key...",
 )
 def bitop(session: Session, args: list[bytes]) -> bytes | None:
     """Combine strings and reply with the result's length: ``BITOP AND|OR|XOR|NOT destination key …``."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
@@ -51,7 +51,14 @@ def _length(meters: float) -> bytes:
     return bulk(b"%.4f" % meters)
 
 
-@_command("geoadd", -5, "write denyoom", "Adds one or more members to a geospatial index.", access="RW update")
+@_command(
+    "geoadd",
+    -5,
+    "write denyoom",
+    "Adds one or more members to a geospatial index.",
+    access="RW update",
+    syntax="&key [condition=(NX|XX)] [change=CH] longitude_latitude_member={%longitude %latitude member}...",
+)
 def geoadd(session: Session, args: list[bytes]) -> bytes:
     """Add locations: ``GEOADD key [NX|XX] [CH] longitude latitude member …``."""
     i = 2
@@ -69,7 +76,9 @@ def _scores(session: Session, key: bytes) -> Mapping[bytes, float]:
     return look_up(session, key, SortedSet) or {}
 
 
-@_command("geopos", -2, "readonly", "Returns the longitude and latitude of members from a geospatial index.")
+@_command(
+    "geopos", -2, "readonly", "Returns the longitude and latitude of members from a geospatial index.", syntax="&key member..."
+)
 def geopos(session: Session, args: list[bytes]) -> bytes:
     value = _scores(session, args[1])
     return array(
@@ -82,7 +91,7 @@ def geopos(session: Session, args: list[bytes]) -> bytes:
     )
 
 
-@_command("geohash", -2, "readonly", "Returns members from a geospatial index as geohash strings.")
+@_command("geohash", -2, "readonly", "Returns members from a geospatial index as geohash strings.", syntax="&key member...")
 def geohash_(session: Session, args: list[bytes]) -> bytes:
     """Reply with the standard geohash strings of members."""
     value = _scores(session, args[1])
@@ -91,7 +100,13 @@ def geohash_(session: Session, args: list[bytes]) -> bytes:
     )
 
 
-@_command("geodist", -4, "readonly", "Returns the distance between two members of a geospatial index.")
+@_command(
+    "geodist",
+    -4,
+    "readonly",
+    "Returns the distance between two members of a geospatial index.",
+    syntax="&key member1 member2 [unit=(M|KM|FT|MI)]",
+)
 def geodist(session: Session, args: list[bytes]) -> bytes:
     """Reply with the distance between two members: ``GEODIST key member member [unit]``."""
     if len(args) > 5:
@@ -251,7 +266,18 @@ def _geosearch(session: Session, args: list[bytes], first: int, *, stores: bool)
     return search.answer(session, value, "geosearchstore")
 
 
-@_command("geosearch", -7, "readonly", "Queries a geospatial index for members inside an area of a box or a circle.", since="6.2.0")
+@_command(
+    "geosearch",
+    -7,
+    "readonly",
+    "Queries a geospatial index for members inside an area of a box or a circle.",
+    since="6.2.0",
+    syntax=(
+        "&key from=(FROMMEMBER:member|FROMLONLAT:longitude_latitude={%longitude %latitude}) by=(circle={BYRADIUS:%radius "
+        "unit=(M|KM|FT|MI)}|box={BYBOX:%width %height unit=(M|KM|FT|MI)}) [order=(ASC|DESC)] [count={COUNT:#count [ANY]}]"
+        " [WITHCOORD] [WITHDIST] [WITHHASH]"
+    ),
+)
 def geosearch(session: Session, args: list[bytes]) -> bytes:
     return _geosearch(session, args, 1, stores=False)
 
@@ -264,6 +290,11 @@ def geosearch(session: Session, args: list[bytes]) -> bytes:
     keys=(1, 2, 1),
     since="6.2.0",
     access="OW update, RO access",
+    syntax=(
+        "&destination &source from=(FROMMEMBER:member|FROMLONLAT:longitude_latitude={%longitude %latitude}) "
+        "by=(circle={BYRADIUS:%radius unit=(M|KM|FT|MI)}|box={BYBOX:%width %height unit=(M|KM|FT|MI)}) [order=(ASC|DESC)]"
+        " [count={COUNT:#count [ANY]}] [STOREDIST]"
+    ),
 )
 def geosearchstore(session: Session, args: list[bytes]) -> bytes:
     return _geosearch(session, args, 2, stores=True)
@@ -295,7 +326,7 @@ def _within_radius(session: Session, args: list[bytes], *, by_member: bool, stor
     return search.answer(session, value, "georadiusstore")
 
 
-def _radius(name: str, since: str, summary: str, *, by_member: bool, stores: bool) -> Command:
+def _radius(name: str, since: str, summary: str, *, by_member: bool, stores: bool, **more: Any) -> Command:
     first = 5 if by_member else 6
 
     def keys_of(request: Sequence[bytes]) -> Sequence[int]:
@@ -315,16 +346,54 @@ def _radius(name: str, since: str, summary: str, *, by_member: bool, stores: boo
         since=since,
         access="RO access, OW update" if stores else "",
         wants=(lambda request: "TYPES" if len(keys_of(request)) > 1 else "") if stores else None,
+        **more,
     )(handler)
 
 
 georadius = _radius(
-    "georadius", "3.2.0", "Queries an index for members within a distance from a coordinate.", by_member=False, stores=True
+    "georadius",
+    "3.2.0",
+    "Queries an index for members within a distance from a coordinate.",
+    by_member=False,
+    stores=True,
+    syntax=(
+        "&key %longitude %latitude %radius unit=(M|KM|FT|MI) [WITHCOORD] [WITHDIST] [WITHHASH] [count={COUNT:#count "
+        "[ANY]}] [order=(ASC|DESC)] [STORE:&key] [STOREDIST:&key]"
+    ),
+    key_specs="RO access @1, OW update @STORE/6, OW update @STOREDIST/6",
 )
-georadius_ro = _radius("georadius_ro", "3.2.10", "Read-only variant of GEORADIUS.", by_member=False, stores=False)
+georadius_ro = _radius(
+    "georadius_ro",
+    "3.2.10",
+    "Read-only variant of GEORADIUS.",
+    by_member=False,
+    stores=False,
+    syntax=(
+        "&key %longitude %latitude %radius unit=(M|KM|FT|MI) [WITHCOORD] [WITHDIST] [WITHHASH] [count={COUNT:#count "
+        "[ANY]}] [order=(ASC|DESC)]"
+    ),
+    key_specs="RO access @1",
+)
 georadiusbymember = _radius(
-    "georadiusbymember", "3.2.0", "Queries an index for members within a distance from a member.", by_member=True, stores=True
+    "georadiusbymember",
+    "3.2.0",
+    "Queries an index for members within a distance from a member.",
+    by_member=True,
+    stores=True,
+    syntax=(
+        "&key member %radius unit=(M|KM|FT|MI) [WITHCOORD] [WITHDIST] [WITHHASH] [count={COUNT:#count [ANY]}] "
+        "[order=(ASC|DESC)] [STORE:&key] [STOREDIST:&key]"
+    ),
+    key_specs="RO access @1, OW update @STORE/5, OW update @STOREDIST/5",
 )
 georadiusbymember_ro = _radius(
-    "georadiusbymember_ro", "3.2.10", "Read-only variant of GEORADIUSBYMEMBER.", by_member=True, stores=False
+    "georadiusbymember_ro",
+    "3.2.10",
+    "Read-only variant of GEORADIUSBYMEMBER.",
+    by_member=True,
+    stores=False,
+    syntax=(
+        "&key member %radius unit=(M|KM|FT|MI) [WITHCOORD] [WITHDIST] [WITHHASH] [count={COUNT:#count [ANY]}] [order=(ASC|DESC)]"
+    ),
+    key_specs="RO access @1",
 )

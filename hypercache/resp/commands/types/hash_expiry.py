@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.errors import CommandError
 from hypercache.resp.arguments import EXPIRY_UNITS, parse_int
@@ -47,7 +47,7 @@ def _required_feature(request: Sequence[bytes]) -> str:
 
 
 def _field_command(
-    name: str, arity: int, flags: str, summary: str, since: str = "7.4.0", access: str = "RW update"
+    name: str, arity: int, flags: str, summary: str, since: str = "7.4.0", access: str = "RW update", **more: Any
 ) -> Callable[[CommandFunction], Command]:
     return command(
         name,
@@ -59,6 +59,7 @@ def _field_command(
         since=since,
         access=access,
         wants=None if "readonly" in flags else _required_feature,
+        **more,
     )
 
 
@@ -219,7 +220,7 @@ def _condition_holds(condition: bytes, before: int, moment: int) -> bool:
     return condition != b"LT" or not before or moment < before
 
 
-def _setter(name: str, summary: str, *, seconds: bool, relative: bool) -> Command:
+def _setter(name: str, summary: str, *, seconds: bool, relative: bool, **more: Any) -> Command:
     def expire(session: Session, args: list[bytes]) -> bytes:
         value = own(session, args[1], Hash)
         now_ms = session.store.now_ms
@@ -241,22 +242,40 @@ def _setter(name: str, summary: str, *, seconds: bool, relative: bool) -> Comman
             _expire_fields(session, args[1], value, list(chosen), moment)
         return _numbers(replies)
 
-    return _field_command(name, -6, "write denyoom fast", summary)(expire)
+    return _field_command(name, -6, "write denyoom fast", summary, **more)(expire)
 
 
-HEXPIRE = _setter("hexpire", "Set expiry for hash field using relative time to expire (seconds)", seconds=True, relative=True)
+HEXPIRE = _setter(
+    "hexpire",
+    "Set expiry for hash field using relative time to expire (seconds)",
+    seconds=True,
+    relative=True,
+    syntax="&key #seconds [condition=(NX|XX|GT|LT)] FIELDS:fields={#numfields field...}",
+)
 HPEXPIRE = _setter(
-    "hpexpire", "Set expiry for hash field using relative time to expire (milliseconds)", seconds=False, relative=True
+    "hpexpire",
+    "Set expiry for hash field using relative time to expire (milliseconds)",
+    seconds=False,
+    relative=True,
+    syntax="&key #milliseconds [condition=(NX|XX|GT|LT)] FIELDS:fields={#numfields field...}",
 )
 HEXPIREAT = _setter(
-    "hexpireat", "Set expiry for hash field using an absolute Unix timestamp (seconds)", seconds=True, relative=False
+    "hexpireat",
+    "Set expiry for hash field using an absolute Unix timestamp (seconds)",
+    seconds=True,
+    relative=False,
+    syntax="&key @unix-time-seconds [condition=(NX|XX|GT|LT)] FIELDS:fields={#numfields field...}",
 )
 HPEXPIREAT = _setter(
-    "hpexpireat", "Set expiry for hash field using an absolute Unix timestamp (milliseconds)", seconds=False, relative=False
+    "hpexpireat",
+    "Set expiry for hash field using an absolute Unix timestamp (milliseconds)",
+    seconds=False,
+    relative=False,
+    syntax="&key @unix-time-milliseconds [condition=(NX|XX|GT|LT)] FIELDS:fields={#numfields field...}",
 )
 
 
-def _getter(name: str, summary: str, *, seconds: bool, relative: bool) -> Command:
+def _getter(name: str, summary: str, *, seconds: bool, relative: bool, **more: Any) -> Command:
     def ttl(session: Session, args: list[bytes]) -> bytes:
         value = look_up(session, args[1], Hash)
         since = read_time(session) if relative else 0
@@ -272,20 +291,46 @@ def _getter(name: str, summary: str, *, seconds: bool, relative: bool) -> Comman
 
         return _numbers(map(field_ttl, _fields(args)))
 
-    return _field_command(name, -5, "readonly fast", summary, access="RO access")(ttl)
+    return _field_command(name, -5, "readonly fast", summary, access="RO access", **more)(ttl)
 
 
-HTTL = _getter("httl", "Returns the TTL in seconds of a hash field.", seconds=True, relative=True)
-HPTTL = _getter("hpttl", "Returns the TTL in milliseconds of a hash field.", seconds=False, relative=True)
+HTTL = _getter(
+    "httl",
+    "Returns the TTL in seconds of a hash field.",
+    seconds=True,
+    relative=True,
+    syntax="&key FIELDS:fields={#numfields field...}",
+)
+HPTTL = _getter(
+    "hpttl",
+    "Returns the TTL in milliseconds of a hash field.",
+    seconds=False,
+    relative=True,
+    syntax="&key FIELDS:fields={#numfields field...}",
+)
 HEXPIRETIME = _getter(
-    "hexpiretime", "Returns the expiration time of a hash field as a Unix timestamp, in seconds.", seconds=True, relative=False
+    "hexpiretime",
+    "Returns the expiration time of a hash field as a Unix timestamp, in seconds.",
+    seconds=True,
+    relative=False,
+    syntax="&key FIELDS:fields={#numfields field...}",
 )
 HPEXPIRETIME = _getter(
-    "hpexpiretime", "Returns the expiration time of a hash field as a Unix timestamp, in msec.", seconds=False, relative=False
+    "hpexpiretime",
+    "Returns the expiration time of a hash field as a Unix timestamp, in msec.",
+    seconds=False,
+    relative=False,
+    syntax="&key FIELDS:fields={#numfields field...}",
 )
 
 
-@_field_command("hpersist", -5, "write fast", "Removes the expiration time for each specified field")
+@_field_command(
+    "hpersist",
+    -5,
+    "write fast",
+    "Removes the expiration time for each specified field",
+    syntax="&key FIELDS:fields={#numfields field...}",
+)
 def hpersist(session: Session, args: list[bytes]) -> bytes:
     """Remove the deadlines of fields and reply with a status per field."""
     value = own(session, args[1], Hash)
@@ -304,7 +349,13 @@ def hpersist(session: Session, args: list[bytes]) -> bytes:
 
 
 @_field_command(
-    "hgetdel", -5, "write fast", "Returns the value of a field and deletes it from the hash.", "8.0.0", "RW access delete"
+    "hgetdel",
+    -5,
+    "write fast",
+    "Returns the value of a field and deletes it from the hash.",
+    "8.0.0",
+    "RW access delete",
+    syntax="&key FIELDS:fields={#numfields field...}",
 )
 def hgetdel(session: Session, args: list[bytes]) -> bytes:
     """Reply with the values of fields and delete them."""
@@ -324,6 +375,10 @@ def hgetdel(session: Session, args: list[bytes]) -> bytes:
     "Get the value of one or more fields of a given hash key, and optionally set their expiration.",
     "8.0.0",
     "RW access update",
+    syntax=(
+        "&key [expiration=(EX:#seconds|PX:#milliseconds|EXAT:@unix-time-seconds|PXAT:@unix-time-milliseconds|PERSIST)] "
+        "FIELDS:fields={#numfields field...}"
+    ),
 )
 def hgetex(session: Session, args: list[bytes]) -> bytes:
     """Get fields and change their expiry: ``HGETEX key [EX s|PX ms|EXAT s|PXAT ms|PERSIST] FIELDS numfields field …``."""
@@ -346,6 +401,11 @@ def hgetex(session: Session, args: list[bytes]) -> bytes:
     "write denyoom fast",
     "Set the value of one or more fields of a given hash key, and optionally set their expiration.",
     "8.0.0",
+    syntax=(
+        "&key [condition=(FNX|FXX)] "
+        "[expiration=(EX:#seconds|PX:#milliseconds|EXAT:@unix-time-seconds|PXAT:@unix-time-milliseconds|KEEPTTL)] "
+        "FIELDS:fields={#numfields data={field value}...}"
+    ),
 )
 def hsetex(session: Session, args: list[bytes]) -> bytes:
     """Set fields: ``HSETEX key [FNX|FXX] [EX s|PX ms|EXAT s|PXAT ms|KEEPTTL] FIELDS numfields field value [field value …]``."""

@@ -45,19 +45,35 @@ def _set(session: Session, args: list[bytes], name: str) -> int:
     return new
 
 
-@_command("hset", -4, _WRITE, "Creates or modifies the value of a field in a hash.", access="RW update")
+@_command(
+    "hset",
+    -4,
+    _WRITE,
+    "Creates or modifies the value of a field in a hash.",
+    access="RW update",
+    syntax="&key field_value={field value}...",
+)
 def hset(session: Session, args: list[bytes]) -> bytes:
     """Set fields and reply with the number of new ones."""
     return integer(_set(session, args, "hset"))
 
 
-@_command("hmset", -4, _WRITE, "Sets the values of multiple fields.", access="RW update")
+@_command(
+    "hmset", -4, _WRITE, "Sets the values of multiple fields.", access="RW update", syntax="&key field_value={field value}..."
+)
 def hmset(session: Session, args: list[bytes]) -> bytes:
     _set(session, args, "hmset")
     return OK
 
 
-@_command("hsetnx", 4, _WRITE, "Sets the value of a field in a hash only when the field doesn't exist.", access="RW insert")
+@_command(
+    "hsetnx",
+    4,
+    _WRITE,
+    "Sets the value of a field in a hash only when the field doesn't exist.",
+    access="RW insert",
+    syntax="&key field value",
+)
 def hsetnx(session: Session, args: list[bytes]) -> bytes:
     value = own(session, args[1], Hash)
     if value is None:
@@ -69,52 +85,54 @@ def hsetnx(session: Session, args: list[bytes]) -> bytes:
     return ONE
 
 
-@_command("hget", 3, _READ, "Returns the value of a field in a hash.")
+@_command("hget", 3, _READ, "Returns the value of a field in a hash.", syntax="&key field")
 def hget(session: Session, args: list[bytes]) -> bytes:
     value = look_up(session, args[1], Hash)
     return bulk_or_nil(session.resp, None if value is None else value.get(args[2]))
 
 
-@_command("hmget", -3, _READ, "Returns the values of all fields in a hash.")
+@_command("hmget", -3, _READ, "Returns the values of all fields in a hash.", syntax="&key field...")
 def hmget(session: Session, args: list[bytes]) -> bytes:
     value = _fields(session, args[1])
     check_repeats(session, args[2:], lambda field: len(value.get(field) or b""))
     return array([bulk_or_nil(session.resp, value.get(field)) for field in args[2:]])
 
 
-@_command("hgetall", 2, "readonly", "Returns all fields and values in a hash.")
+@_command("hgetall", 2, "readonly", "Returns all fields and values in a hash.", syntax="&key", tips="nondeterministic_output_order")
 def hgetall(session: Session, args: list[bytes]) -> bytes:
     value = _fields(session, args[1])
     return mapping(session.resp, [(bulk(field), bulk(data)) for field, data in value.items()])
 
 
-@_command("hkeys", 2, "readonly", "Returns all fields in a hash.")
+@_command("hkeys", 2, "readonly", "Returns all fields in a hash.", syntax="&key", tips="nondeterministic_output_order")
 def hkeys(session: Session, args: list[bytes]) -> bytes:
     return bulks(list(_fields(session, args[1])))
 
 
-@_command("hvals", 2, "readonly", "Returns all values in a hash.")
+@_command("hvals", 2, "readonly", "Returns all values in a hash.", syntax="&key", tips="nondeterministic_output_order")
 def hvals(session: Session, args: list[bytes]) -> bytes:
     return bulks(list(_fields(session, args[1]).values()))
 
 
-@_command("hlen", 2, _READ, "Returns the number of fields in a hash.", access="RO")
+@_command("hlen", 2, _READ, "Returns the number of fields in a hash.", access="RO", syntax="&key")
 def hlen(session: Session, args: list[bytes]) -> bytes:
     return integer(len(_fields(session, args[1])))
 
 
-@_command("hexists", 3, _READ, "Determines whether a field exists in a hash.", access="RO")
+@_command("hexists", 3, _READ, "Determines whether a field exists in a hash.", access="RO", syntax="&key field")
 def hexists(session: Session, args: list[bytes]) -> bytes:
     return ONE if args[2] in _fields(session, args[1]) else ZERO
 
 
-@_command("hstrlen", 3, _READ, "Returns the length of the value of a field.", since="3.2.0", access="RO")
+@_command("hstrlen", 3, _READ, "Returns the length of the value of a field.", since="3.2.0", access="RO", syntax="&key field")
 def hstrlen(session: Session, args: list[bytes]) -> bytes:
     """Reply with the length of a field's value, or 0 if it is missing."""
     return integer(len(_fields(session, args[1]).get(args[2], b"")))
 
 
-@_command("hdel", -3, "write fast", "Deletes one or more fields and their values from a hash.", access="RW delete")
+@_command(
+    "hdel", -3, "write fast", "Deletes one or more fields and their values from a hash.", access="RW delete", syntax="&key field..."
+)
 def hdel(session: Session, args: list[bytes]) -> bytes:
     """Delete fields and reply with the number deleted."""
     value = own(session, args[1], Hash)
@@ -124,7 +142,7 @@ def hdel(session: Session, args: list[bytes]) -> bytes:
     return integer(removed)
 
 
-@_command("hincrby", 4, _WRITE, "Increments the integer value of a field in a hash by a number.")
+@_command("hincrby", 4, _WRITE, "Increments the integer value of a field in a hash by a number.", syntax="&key field #increment")
 def hincrby(session: Session, args: list[bytes]) -> bytes:
     increment = parse_int(args[3])
     value = own(session, args[1], Hash)
@@ -138,7 +156,14 @@ def hincrby(session: Session, args: list[bytes]) -> bytes:
     return integer(total)
 
 
-@_command("hincrbyfloat", 4, _WRITE, "Increments the floating point value of a field by a number.", since="2.6.0")
+@_command(
+    "hincrbyfloat",
+    4,
+    _WRITE,
+    "Increments the floating point value of a field by a number.",
+    since="2.6.0",
+    syntax="&key field %increment",
+)
 def hincrbyfloat(session: Session, args: list[bytes]) -> bytes:
     """Add to a number, with the precision of Redis' long double."""
     if parse_float(args[3]) is None:
@@ -157,13 +182,29 @@ def hincrbyfloat(session: Session, args: list[bytes]) -> bytes:
     return bulk(total)
 
 
-@_command("hscan", -3, "readonly", "Iterates over fields and values of a hash.", since="2.8.0")
+@_command(
+    "hscan",
+    -3,
+    "readonly",
+    "Iterates over fields and values of a hash.",
+    since="2.8.0",
+    syntax="&key #cursor [MATCH:~pattern] [COUNT:#count] [NOVALUES]",
+    tips="nondeterministic_output",
+)
 def hscan(session: Session, args: list[bytes]) -> bytes:
     """Reply with the next cursor, a batch of fields and, unless NOVALUES is given, their values."""
     return scan(session, args, Hash, lambda value: value.fields, lambda value, field: (field, value[field]), knows_novalues=True)
 
 
-@_command("hrandfield", -2, "readonly", "Returns one or more random fields from a hash.", since="6.2.0")
+@_command(
+    "hrandfield",
+    -2,
+    "readonly",
+    "Returns one or more random fields from a hash.",
+    since="6.2.0",
+    syntax="&key [options={#count [WITHVALUES]}]",
+    tips="nondeterministic_output",
+)
 def hrandfield(session: Session, args: list[bytes]) -> bytes:
     """Reply with random fields: ``HRANDFIELD key [count [WITHVALUES]]``."""
     if len(args) == 2:

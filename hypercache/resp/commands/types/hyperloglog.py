@@ -27,7 +27,15 @@ _ERROR: Final = 0.0081
 _command = partial(command, group="hyperloglog", since="2.8.9")
 
 
-@_command("pfadd", -2, "write denyoom fast", "Adds elements to a HyperLogLog key.", keys=(1, 1, 1), access="RW insert")
+@_command(
+    "pfadd",
+    -2,
+    "write denyoom fast",
+    "Adds elements to a HyperLogLog key.",
+    keys=(1, 1, 1),
+    access="RW insert",
+    syntax="&key [element...]",
+)
 def pfadd(session: Session, args: list[bytes]) -> bytes:
     """Add elements. Replies with 1 if the HyperLogLog changed."""
     key = args[1]
@@ -72,6 +80,7 @@ def _merged(session: Session, keys: list[bytes]) -> tuple[bytes, bool]:
     "Returns the approximated cardinality of the sets observed by the HyperLogLog keys.",
     keys=(1, -1, 1),
     access="RW access",
+    syntax="&key...",
 )
 def pfcount(session: Session, args: list[bytes]) -> bytes:
     """Reply with the estimated cardinality of the union of the keys."""
@@ -94,6 +103,7 @@ def _cached_estimate(value: bytes) -> int:
     "Merges one or more HyperLogLog values into a single key.",
     keys=(1, -1, 1),
     access="RW access insert, RO access",
+    syntax="&destkey &sourcekey...",
 )
 def pfmerge(session: Session, args: list[bytes]) -> bytes:
     """Merge all keys, including the destination, into the destination."""
@@ -123,6 +133,7 @@ def pfselftest(session: Session, args: list[bytes]) -> bytes:
     "Shows the registers or the encoding of a HyperLogLog.",
     keys=(2, 2, 1),
     access="RW access",
+    syntax="subcommand &key",
 )
 def pfdebug(session: Session, args: list[bytes]) -> bytes:
     """Inspect or convert the encoding, for tests: ``PFDEBUG GETREG|ENCODING|TODENSE key``."""

@@ -121,7 +121,16 @@ def ranges_of(pairs: list[tuple[int, int]]) -> list[Match]:
     return ranges
 
 
-@command("lcs", -3, "readonly", "Finds the longest common substring.", keys=(1, 2, 1), group="string", since="7.0.0")
+@command(
+    "lcs",
+    -3,
+    "readonly",
+    "Finds the longest common substring.",
+    keys=(1, 2, 1),
+    group="string",
+    since="7.0.0",
+    syntax="&key1 &key2 [LEN] [IDX] [MINMATCHLEN:#len] [WITHMATCHLEN]",
+)
 def lcs(session: Session, args: list[bytes]) -> bytes:
     """Reply with the longest common subsequence of two strings, its length, or its ranges."""
     first, second = (b"" if value is None else value for value in map(session.store.get, args[1:3]))

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from functools import partial
 from itertools import islice
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.errors import CommandError
 from hypercache.resp.arguments import INT64_MAX, SYNTAX_ERROR, parse_float, parse_int
@@ -88,25 +88,39 @@ def _push(session: Session, args: list[bytes], *, left: bool, only_there: bool =
     return integer(count)
 
 
-@_command("lpush", -3, _WRITE, "Prepends one or more elements to a list.", access="RW insert")
+@_command("lpush", -3, _WRITE, "Prepends one or more elements to a list.", access="RW insert", syntax="&key element...")
 def lpush(session: Session, args: list[bytes]) -> bytes:
     return _push(session, args, left=True)
 
 
-@_command("rpush", -3, _WRITE, "Appends one or more elements to a list.", access="RW insert")
+@_command("rpush", -3, _WRITE, "Appends one or more elements to a list.", access="RW insert", syntax="&key element...")
 def rpush(session: Session, args: list[bytes]) -> bytes:
     return _push(session, args, left=False)
 
 
 @_command(
-    "lpushx", -3, _WRITE, "Prepends one or more elements to a list only when the list exists.", since="2.2.0", access="RW insert"
+    "lpushx",
+    -3,
+    _WRITE,
+    "Prepends one or more elements to a list only when the list exists.",
+    since="2.2.0",
+    access="RW insert",
+    syntax="&key element...",
 )
 def lpushx(session: Session, args: list[bytes]) -> bytes:
     """Prepend elements to an existing list."""
     return _push(session, args, left=True, only_there=True)
 
 
-@_command("rpushx", -3, _WRITE, "Appends elements to a list only when the list exists.", since="2.2.0", access="RW insert")
+@_command(
+    "rpushx",
+    -3,
+    _WRITE,
+    "Appends elements to a list only when the list exists.",
+    since="2.2.0",
+    access="RW insert",
+    syntax="&key element...",
+)
 def rpushx(session: Session, args: list[bytes]) -> bytes:
     """Append elements to an existing list."""
     return _push(session, args, left=False, only_there=True)
@@ -141,22 +155,31 @@ def positive(argument: bytes, refusal: str = _NOT_POSITIVE) -> int:
     return number
 
 
-@_command("lpop", -2, "write fast", "Returns the first elements in a list after removing it.", access="RW access delete")
+@_command(
+    "lpop",
+    -2,
+    "write fast",
+    "Returns the first elements in a list after removing it.",
+    access="RW access delete",
+    syntax="&key [#count]",
+)
 def lpop(session: Session, args: list[bytes]) -> bytes:
     return _pop(session, args, left=True)
 
 
-@_command("rpop", -2, "write fast", "Returns and removes the last elements of a list.", access="RW access delete")
+@_command(
+    "rpop", -2, "write fast", "Returns and removes the last elements of a list.", access="RW access delete", syntax="&key [#count]"
+)
 def rpop(session: Session, args: list[bytes]) -> bytes:
     return _pop(session, args, left=False)
 
 
-@_command("llen", 2, "readonly fast", "Returns the length of a list.", access="RO")
+@_command("llen", 2, "readonly fast", "Returns the length of a list.", access="RO", syntax="&key")
 def llen(session: Session, args: list[bytes]) -> bytes:
     return integer(len(look_up(session, args[1], List) or ()))
 
 
-@_command("lindex", 3, "readonly", "Returns an element from a list by its index.")
+@_command("lindex", 3, "readonly", "Returns an element from a list by its index.", syntax="&key #index")
 def lindex(session: Session, args: list[bytes]) -> bytes:
     """Reply with one element. A negative index counts from the tail."""
     value = look_up(session, args[1], List)
@@ -166,14 +189,21 @@ def lindex(session: Session, args: list[bytes]) -> bytes:
     return bulk(value[index]) if -len(value) <= index < len(value) else nil(session.resp)
 
 
-@_command("lrange", 4, "readonly", "Returns a range of elements from a list.")
+@_command("lrange", 4, "readonly", "Returns a range of elements from a list.", syntax="&key #start #stop")
 def lrange(session: Session, args: list[bytes]) -> bytes:
     first, last = parse_int(args[2]), parse_int(args[3])
     value = look_up(session, args[1], List)
     return EMPTY_ARRAY if value is None else bulks(value.cut(*_bounds(first, last, len(value))))
 
 
-@_command("lset", 4, "write denyoom", "Sets the value of an element in a list by its index.", access="RW update")
+@_command(
+    "lset",
+    4,
+    "write denyoom",
+    "Sets the value of an element in a list by its index.",
+    access="RW update",
+    syntax="&key #index element",
+)
 def lset(session: Session, args: list[bytes]) -> bytes:
     value = own(session, args[1], List)
     if value is None:
@@ -193,6 +223,7 @@ def lset(session: Session, args: list[bytes]) -> bytes:
     "Inserts an element before or after another element in a list.",
     since="2.2.0",
     access="RW insert",
+    syntax="&key where=(BEFORE|AFTER) pivot element",
 )
 def linsert(session: Session, args: list[bytes]) -> bytes:
     where = args[2].upper()
@@ -207,7 +238,7 @@ def linsert(session: Session, args: list[bytes]) -> bytes:
     return integer(len(value))
 
 
-@_command("lrem", 4, "write", "Removes elements from a list.", access="RW delete")
+@_command("lrem", 4, "write", "Removes elements from a list.", access="RW delete", syntax="&key #count element")
 def lrem(session: Session, args: list[bytes]) -> bytes:
     count = parse_int(args[2])
     value = own(session, args[1], List)
@@ -217,7 +248,7 @@ def lrem(session: Session, args: list[bytes]) -> bytes:
     return integer(removed)
 
 
-@_command("ltrim", 4, "write", "Removes elements from both ends a list.", access="RW delete")
+@_command("ltrim", 4, "write", "Removes elements from both ends a list.", access="RW delete", syntax="&key #start #stop")
 def ltrim(session: Session, args: list[bytes]) -> bytes:
     first, last = parse_int(args[2]), parse_int(args[3])
     value = own(session, args[1], List)
@@ -229,7 +260,14 @@ def ltrim(session: Session, args: list[bytes]) -> bytes:
     return OK
 
 
-@_command("lpos", -3, "readonly", "Returns the index of matching elements in a list.", since="6.0.6")
+@_command(
+    "lpos",
+    -3,
+    "readonly",
+    "Returns the index of matching elements in a list.",
+    since="6.0.6",
+    syntax="&key element [RANK:#rank] [COUNT:#num-matches] [MAXLEN:#len]",
+)
 def lpos(session: Session, args: list[bytes]) -> bytes:
     """Reply with the indexes of matching elements: ``LPOS key element [RANK rank] [COUNT count] [MAXLEN length]``."""
     rank, count, max_length = 1, None, 0
@@ -297,20 +335,32 @@ def _move(session: Session, source: bytes, target: bytes, *, from_left: bool, to
 
 
 def _move_command(
-    name: str, arity: int, flags: str, summary: str, since: str, blocks: Blocks | None = None
+    name: str, arity: int, flags: str, summary: str, since: str, blocks: Blocks | None = None, **more: Any
 ) -> Callable[[CommandFunction], Command]:
     access = "RW access delete, RW insert"
-    return command(name, arity, flags, summary, keys=(1, 2, 1), group="list", since=since, access=access, blocks=blocks)
+    return command(name, arity, flags, summary, keys=(1, 2, 1), group="list", since=since, access=access, blocks=blocks, **more)
 
 
-@_move_command("lmove", 5, "write denyoom", "Returns an element after popping it from one list and pushing it to another.", "6.2.0")
+@_move_command(
+    "lmove",
+    5,
+    "write denyoom",
+    "Returns an element after popping it from one list and pushing it to another.",
+    "6.2.0",
+    syntax="&source &destination wherefrom=(LEFT|RIGHT) whereto=(LEFT|RIGHT)",
+)
 def lmove(session: Session, args: list[bytes]) -> bytes:
     from_left, to_left = _is_left(args[3]), _is_left(args[4])
     return _move(session, args[1], args[2], from_left=from_left, to_left=to_left)
 
 
 @_move_command(
-    "rpoplpush", 3, "write denyoom", "Returns the last element of a list after removing and pushing it to another list.", "1.2.0"
+    "rpoplpush",
+    3,
+    "write denyoom",
+    "Returns the last element of a list after removing and pushing it to another list.",
+    "1.2.0",
+    syntax="&source &destination",
 )
 def rpoplpush(session: Session, args: list[bytes]) -> bytes:
     """Move the last element of a list to the head of another."""
@@ -324,6 +374,7 @@ def rpoplpush(session: Session, args: list[bytes]) -> bytes:
     "Pops an element from a list, pushes it to another list and returns it.",
     "6.2.0",
     waits("list", 5),
+    syntax="&source &destination wherefrom=(LEFT|RIGHT) whereto=(LEFT|RIGHT) %timeout",
 )
 def blmove(session: Session, args: list[bytes]) -> bytes:
     """LMOVE with a timeout. The engine does the blocking."""
@@ -339,6 +390,7 @@ def blmove(session: Session, args: list[bytes]) -> bytes:
     "Pops an element from a list, pushes it to another list and returns it.",
     "2.2.0",
     waits("list", 3),
+    syntax="&source &destination %timeout",
 )
 def brpoplpush(session: Session, args: list[bytes]) -> bytes:
     """RPOPLPUSH with a timeout. The engine does the blocking."""
@@ -358,7 +410,7 @@ def _pop_first(session: Session, keys: Sequence[bytes], count: int | None, *, le
     return null_array(session.resp)
 
 
-def _blocking_pop(name: str, summary: str) -> Callable[[CommandFunction], Command]:
+def _blocking_pop(name: str, summary: str, **more: Any) -> Callable[[CommandFunction], Command]:
     return command(
         name,
         -3,
@@ -369,17 +421,18 @@ def _blocking_pop(name: str, summary: str) -> Callable[[CommandFunction], Comman
         since="2.0.0",
         access="RW access delete",
         blocks=waits("list", -1),
+        **more,
     )
 
 
-@_blocking_pop("blpop", "Removes and returns the first element in a list.")
+@_blocking_pop("blpop", "Removes and returns the first element in a list.", syntax="&key... %timeout")
 def blpop(session: Session, args: list[bytes]) -> bytes:
     """Pop the head of the first non-empty list. The engine does the blocking."""
     parse_timeout(args[-1])
     return _pop_first(session, args[1:-1], None, left=True)
 
 
-@_blocking_pop("brpop", "Removes and returns the last element in a list.")
+@_blocking_pop("brpop", "Removes and returns the last element in a list.", syntax="&key... %timeout")
 def brpop(session: Session, args: list[bytes]) -> bytes:
     """Pop the tail of the first non-empty list. The engine does the blocking."""
     parse_timeout(args[-1])
@@ -421,6 +474,8 @@ def _mpop(session: Session, args: list[bytes], index: int) -> bytes:
     since="7.0.0",
     find_keys=counted_keys(1),
     access="RW access delete",
+    syntax="#numkeys &key... where=(LEFT|RIGHT) [COUNT:#count]",
+    key_specs="RW access delete @1 keynum",
 )
 def lmpop(session: Session, args: list[bytes]) -> bytes:
     return _mpop(session, args, 1)
@@ -436,6 +491,8 @@ def lmpop(session: Session, args: list[bytes]) -> bytes:
     find_keys=counted_keys(2),
     access="RW access delete",
     blocks=waits("list", 1),
+    syntax="%timeout #numkeys &key... where=(LEFT|RIGHT) [COUNT:#count]",
+    key_specs="RW access delete @2 keynum",
 )
 def blmpop(session: Session, args: list[bytes]) -> bytes:
     """LMPOP with a timeout. The engine does the blocking."""

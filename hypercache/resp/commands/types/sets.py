@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.errors import CommandError
 from hypercache.resp.arguments import SYNTAX_ERROR, parse_int
@@ -29,7 +29,7 @@ _GROUP: Final = "set"
 _command = partial(command, group=_GROUP, keys=(1, 1, 1))
 
 
-@_command("sadd", -3, "write denyoom fast", "Adds one or more members to a set.", access="RW insert")
+@_command("sadd", -3, "write denyoom fast", "Adds one or more members to a set.", access="RW insert", syntax="&key member...")
 def sadd(session: Session, args: list[bytes]) -> bytes:
     """Add members and reply with the number of new ones."""
     value = own(session, args[1], Set)
@@ -41,7 +41,7 @@ def sadd(session: Session, args: list[bytes]) -> bytes:
     return integer(added)
 
 
-@_command("srem", -3, "write fast", "Removes one or more members from a set.", access="RW delete")
+@_command("srem", -3, "write fast", "Removes one or more members from a set.", access="RW delete", syntax="&key member...")
 def srem(session: Session, args: list[bytes]) -> bytes:
     """Remove members and reply with the number removed."""
     value = own(session, args[1], Set)
@@ -51,23 +51,30 @@ def srem(session: Session, args: list[bytes]) -> bytes:
     return integer(removed)
 
 
-@_command("scard", 2, "readonly fast", "Returns the number of members in a set.", access="RO")
+@_command("scard", 2, "readonly fast", "Returns the number of members in a set.", access="RO", syntax="&key")
 def scard(session: Session, args: list[bytes]) -> bytes:
     return integer(len(look_up(session, args[1], Set) or ()))
 
 
-@_command("sismember", 3, "readonly fast", "Determines whether a member belongs to a set.", access="RO")
+@_command("sismember", 3, "readonly fast", "Determines whether a member belongs to a set.", access="RO", syntax="&key member")
 def sismember(session: Session, args: list[bytes]) -> bytes:
     return ONE if args[2] in (look_up(session, args[1], Set) or ()) else ZERO
 
 
-@_command("smismember", -3, "readonly fast", "Determines whether multiple members belong to a set.", since="6.2.0")
+@_command(
+    "smismember",
+    -3,
+    "readonly fast",
+    "Determines whether multiple members belong to a set.",
+    since="6.2.0",
+    syntax="&key member...",
+)
 def smismember(session: Session, args: list[bytes]) -> bytes:
     value: Collection[bytes] = look_up(session, args[1], Set) or ()
     return array([ONE if member in value else ZERO for member in args[2:]])
 
 
-@_command("smembers", 2, "readonly", "Returns all members of a set.")
+@_command("smembers", 2, "readonly", "Returns all members of a set.", syntax="&key", tips="nondeterministic_output_order")
 def smembers(session: Session, args: list[bytes]) -> bytes:
     value = look_up(session, args[1], Set)
     return _set_reply(session, [] if value is None else value.shown(session.server.packing))
@@ -77,12 +84,27 @@ def _set_reply(session: Session, members: Sequence[bytes]) -> bytes:
     return set_of(session.resp, [bulk(member) for member in members])
 
 
-@_command("sscan", -3, "readonly", "Iterates over members of a set.", since="2.8.0")
+@_command(
+    "sscan",
+    -3,
+    "readonly",
+    "Iterates over members of a set.",
+    since="2.8.0",
+    syntax="&key #cursor [MATCH:~pattern] [COUNT:#count]",
+    tips="nondeterministic_output",
+)
 def sscan(session: Session, args: list[bytes]) -> bytes:
     return scan(session, args, Set, lambda value: value, lambda value, member: (member,))
 
 
-@_command("srandmember", -2, "readonly", "Returns one or more random members from a set.")
+@_command(
+    "srandmember",
+    -2,
+    "readonly",
+    "Returns one or more random members from a set.",
+    syntax="&key [#count]",
+    tips="nondeterministic_output",
+)
 def srandmember(session: Session, args: list[bytes]) -> bytes:
     """Reply with random members: ``SRANDMEMBER key [count]``."""
     if len(args) > 3:
@@ -101,7 +123,15 @@ def srandmember(session: Session, args: list[bytes]) -> bytes:
     return bulks(drawn(session.server.rng, value, count))
 
 
-@_command("spop", -2, "write fast", "Returns one or more random members from a set after removing them.", access="RW access delete")
+@_command(
+    "spop",
+    -2,
+    "write fast",
+    "Returns one or more random members from a set after removing them.",
+    access="RW access delete",
+    syntax="&key [#count]",
+    tips="nondeterministic_output",
+)
 def spop(session: Session, args: list[bytes]) -> bytes:
     """Pop random members: ``SPOP key [count]``."""
     if len(args) > 3:
@@ -118,7 +148,15 @@ def spop(session: Session, args: list[bytes]) -> bytes:
     return bulk(popped[0]) if count is None else _set_reply(session, popped)
 
 
-@_command("smove", 4, "write fast", "Moves a member from one set to another.", keys=(1, 2, 1), access="RW access delete, RW insert")
+@_command(
+    "smove",
+    4,
+    "write fast",
+    "Moves a member from one set to another.",
+    keys=(1, 2, 1),
+    access="RW access delete, RW insert",
+    syntax="&source &destination member",
+)
 def smove(session: Session, args: list[bytes]) -> bytes:
     _, source, target, member = args
     value = own(session, source, Set)
@@ -171,30 +209,40 @@ def _difference(session: Session, keys: Sequence[bytes]) -> list[bytes]:
     return [member for member in first or () if not any(member in (each or ()) for each in others)]
 
 
-def _combine_command(name: str, summary: str, combine: Combine) -> Command:
+def _combine_command(name: str, summary: str, combine: Combine, **more: Any) -> Command:
     def handler(session: Session, args: list[bytes]) -> bytes:
         return _set_reply(session, Set(combine(session, args[1:])).shown(session.server.packing))
 
-    declare = command(name, -2, "readonly", summary, keys=(1, -1, 1), group=_GROUP)
+    declare = command(name, -2, "readonly", summary, keys=(1, -1, 1), group=_GROUP, **more)
     return declare(handler)
 
 
-def _store_command(name: str, summary: str, combine: Combine) -> Command:
+def _store_command(name: str, summary: str, combine: Combine, **more: Any) -> Command:
     def store(session: Session, args: list[bytes]) -> bytes:
         value = Set(combine(session, args[2:]))
         stored(session, args[1], value, "s", name)
         return integer(len(value))
 
     access = "RW update, RO access" if name == "sinterstore" else "OW update, RO access"
-    return command(name, -3, "write denyoom", summary, keys=(1, -1, 1), group=_GROUP, access=access)(store)
+    return command(name, -3, "write denyoom", summary, keys=(1, -1, 1), group=_GROUP, access=access, **more)(store)
 
 
-sinter = _combine_command("sinter", "Returns the intersect of multiple sets.", _intersection)
-sunion = _combine_command("sunion", "Returns the union of multiple sets.", _union)
-sdiff = _combine_command("sdiff", "Returns the difference of multiple sets.", _difference)
-sinterstore = _store_command("sinterstore", "Stores the intersect of multiple sets in a key.", _intersection)
-sunionstore = _store_command("sunionstore", "Stores the union of multiple sets in a key.", _union)
-sdiffstore = _store_command("sdiffstore", "Stores the difference of multiple sets in a key.", _difference)
+sinter = _combine_command(
+    "sinter", "Returns the intersect of multiple sets.", _intersection, syntax="&key...", tips="nondeterministic_output_order"
+)
+sunion = _combine_command(
+    "sunion", "Returns the union of multiple sets.", _union, syntax="&key...", tips="nondeterministic_output_order"
+)
+sdiff = _combine_command(
+    "sdiff", "Returns the difference of multiple sets.", _difference, syntax="&key...", tips="nondeterministic_output_order"
+)
+sinterstore = _store_command(
+    "sinterstore", "Stores the intersect of multiple sets in a key.", _intersection, syntax="&destination &key..."
+)
+sunionstore = _store_command("sunionstore", "Stores the union of multiple sets in a key.", _union, syntax="&destination &key...")
+sdiffstore = _store_command(
+    "sdiffstore", "Stores the difference of multiple sets in a key.", _difference, syntax="&destination &key..."
+)
 
 
 def counted(args: list[bytes], index: int, refusal: str = "numkeys should be greater than 0") -> int:
@@ -218,6 +266,8 @@ def counted(args: list[bytes], index: int, refusal: str = "numkeys should be gre
     keys=(0, 0, 0),
     since="7.0.0",
     find_keys=counted_keys(1),
+    syntax="#numkeys &key... [LIMIT:#limit]",
+    key_specs="RO access @1 keynum",
 )
 def sintercard(session: Session, args: list[bytes]) -> bytes:
     """Reply with the size of an intersection: ``SINTERCARD numkeys key … [LIMIT limit]``."""

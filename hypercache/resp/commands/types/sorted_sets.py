@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from functools import partial
 from math import isnan
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.errors import CommandError
 from hypercache.resp.arguments import INT64_MAX, SYNTAX_ERROR, parse_int
@@ -76,7 +76,12 @@ def _add(session: Session, args: list[bytes], pairs: list[tuple[float, bytes]], 
 
 
 @_command(
-    "zadd", -4, "write denyoom fast", "Adds one or more members to a sorted set, or updates their scores.", access="RW update"
+    "zadd",
+    -4,
+    "write denyoom fast",
+    "Adds one or more members to a sorted set, or updates their scores.",
+    access="RW update",
+    syntax="&key [condition=(NX|XX)] [comparison=(GT|LT)] [change=CH] [increment=INCR] score_member={%score member}...",
 )
 def zadd(session: Session, args: list[bytes]) -> bytes:
     """Set scores: ``ZADD key [NX|XX] [GT|LT] [CH] [INCR] score member …``."""
@@ -97,12 +102,12 @@ def zadd(session: Session, args: list[bytes]) -> bytes:
     return _add(session, args, pairs, options)
 
 
-@_command("zincrby", 4, "write denyoom fast", "Increments the score of a member in a sorted set.")
+@_command("zincrby", 4, "write denyoom fast", "Increments the score of a member in a sorted set.", syntax="&key #increment member")
 def zincrby(session: Session, args: list[bytes]) -> bytes:
     return _add(session, args, [(parse_double(args[2]), args[3])], {b"INCR"})
 
 
-@_command("zrem", -3, "write fast", "Removes one or more members from a sorted set.", access="RW delete")
+@_command("zrem", -3, "write fast", "Removes one or more members from a sorted set.", access="RW delete", syntax="&key member...")
 def zrem(session: Session, args: list[bytes]) -> bytes:
     """Remove members and reply with the number removed."""
     value = own(session, args[1], SortedSet)
@@ -112,19 +117,26 @@ def zrem(session: Session, args: list[bytes]) -> bytes:
     return integer(removed)
 
 
-@_command("zcard", 2, "readonly fast", "Returns the number of members in a sorted set.", access="RO")
+@_command("zcard", 2, "readonly fast", "Returns the number of members in a sorted set.", access="RO", syntax="&key")
 def zcard(session: Session, args: list[bytes]) -> bytes:
     return integer(len(look_up(session, args[1], SortedSet) or ()))
 
 
-@_command("zscore", 3, "readonly fast", "Returns the score of a member in a sorted set.")
+@_command("zscore", 3, "readonly fast", "Returns the score of a member in a sorted set.", syntax="&key member")
 def zscore(session: Session, args: list[bytes]) -> bytes:
     value = look_up(session, args[1], SortedSet)
     score = None if value is None else value.get(args[2])
     return nil(session.resp) if score is None else double(session.resp, score)
 
 
-@_command("zmscore", -3, "readonly fast", "Returns the score of one or more members in a sorted set.", since="6.2.0")
+@_command(
+    "zmscore",
+    -3,
+    "readonly fast",
+    "Returns the score of one or more members in a sorted set.",
+    since="6.2.0",
+    syntax="&key member...",
+)
 def zmscore(session: Session, args: list[bytes]) -> bytes:
     value = look_up(session, args[1], SortedSet)
     scores = [None if value is None else value.get(member) for member in args[2:]]
@@ -145,26 +157,54 @@ def _rank(session: Session, args: list[bytes], *, reverse: bool) -> bytes:
     return array([integer(rank), double(session.resp, value[args[2]])]) if with_score else integer(rank)
 
 
-@_command("zrank", -3, "readonly fast", "Returns the index of a member in a sorted set ordered by ascending scores.", since="2.0.0")
+@_command(
+    "zrank",
+    -3,
+    "readonly fast",
+    "Returns the index of a member in a sorted set ordered by ascending scores.",
+    since="2.0.0",
+    syntax="&key member [WITHSCORE]",
+)
 def zrank(session: Session, args: list[bytes]) -> bytes:
     """Reply with a member's rank: ``ZRANK key member [WITHSCORE]``."""
     return _rank(session, args, reverse=False)
 
 
 @_command(
-    "zrevrank", -3, "readonly fast", "Returns the index of a member in a sorted set ordered by descending scores.", since="2.0.0"
+    "zrevrank",
+    -3,
+    "readonly fast",
+    "Returns the index of a member in a sorted set ordered by descending scores.",
+    since="2.0.0",
+    syntax="&key member [WITHSCORE]",
 )
 def zrevrank(session: Session, args: list[bytes]) -> bytes:
     return _rank(session, args, reverse=True)
 
 
-@_command("zscan", -3, "readonly", "Iterates over members and scores of a sorted set.", since="2.8.0")
+@_command(
+    "zscan",
+    -3,
+    "readonly",
+    "Iterates over members and scores of a sorted set.",
+    since="2.8.0",
+    syntax="&key #cursor [MATCH:~pattern] [COUNT:#count]",
+    tips="nondeterministic_output",
+)
 def zscan(session: Session, args: list[bytes]) -> bytes:
     """Reply with the next cursor and a batch of members with their scores."""
     return scan(session, args, SortedSet, lambda value: value.members, lambda value, member: (member, b"%.17g" % value[member]))
 
 
-@_command("zrandmember", -2, "readonly", "Returns one or more random members from a sorted set.", since="6.2.0")
+@_command(
+    "zrandmember",
+    -2,
+    "readonly",
+    "Returns one or more random members from a sorted set.",
+    since="6.2.0",
+    syntax="&key [options={#count [WITHSCORES]}]",
+    tips="nondeterministic_output",
+)
 def zrandmember(session: Session, args: list[bytes]) -> bytes:
     """Reply with random members: ``ZRANDMEMBER key [count [WITHSCORES]]``."""
     if len(args) == 2:
@@ -249,25 +289,61 @@ def _range_pairs(session: Session, key: bytes, first: bytes, last: bytes, query:
     return type(found)(count - found.end, count - found.begin).of(value, reverse=True)
 
 
-def _range_command(name: str, since: str, summary: str, find: FindRange | None, *, reverse: bool | None) -> Command:
+def _range_command(name: str, since: str, summary: str, find: FindRange | None, *, reverse: bool | None, **more: Any) -> Command:
     def handler(session: Session, args: list[bytes]) -> bytes:
         query = _parse_range_query(args, 4, find, reverse=reverse)
         return pairs_reply(session.resp, _range_pairs(session, args[1], args[2], args[3], query), with_scores=query.with_scores)
 
-    return _command(name, -4, "readonly", summary, since=since)(handler)
+    return _command(name, -4, "readonly", summary, since=since, **more)(handler)
 
 
-zrange = _range_command("zrange", "1.2.0", "Returns members in a sorted set within a range of indexes.", None, reverse=None)
+zrange = _range_command(
+    "zrange",
+    "1.2.0",
+    "Returns members in a sorted set within a range of indexes.",
+    None,
+    reverse=None,
+    syntax="&key start stop [sortby=(BYSCORE|BYLEX)] [REV] [LIMIT:offset_count={#offset #count}] [WITHSCORES]",
+)
 zrevrange = _range_command(
-    "zrevrange", "1.2.0", "Returns members within a range of indexes in reverse order.", by_rank, reverse=True
+    "zrevrange",
+    "1.2.0",
+    "Returns members within a range of indexes in reverse order.",
+    by_rank,
+    reverse=True,
+    syntax="&key #start #stop [WITHSCORES]",
 )
-zrangebyscore = _range_command("zrangebyscore", "1.0.5", "Returns members within a range of scores.", by_score, reverse=False)
+zrangebyscore = _range_command(
+    "zrangebyscore",
+    "1.0.5",
+    "Returns members within a range of scores.",
+    by_score,
+    reverse=False,
+    syntax="&key %min %max [WITHSCORES] [LIMIT:offset_count={#offset #count}]",
+)
 zrevrangebyscore = _range_command(
-    "zrevrangebyscore", "2.2.0", "Returns members within a range of scores in reverse order.", by_score, reverse=True
+    "zrevrangebyscore",
+    "2.2.0",
+    "Returns members within a range of scores in reverse order.",
+    by_score,
+    reverse=True,
+    syntax="&key %max %min [WITHSCORES] [LIMIT:offset_count={#offset #count}]",
 )
-zrangebylex = _range_command("zrangebylex", "2.8.9", "Returns members within a lexicographical range.", by_lex, reverse=False)
+zrangebylex = _range_command(
+    "zrangebylex",
+    "2.8.9",
+    "Returns members within a lexicographical range.",
+    by_lex,
+    reverse=False,
+    syntax="&key min max [LIMIT:offset_count={#offset #count}]",
+)
 zrevrangebylex = _range_command(
-    "zrevrangebylex", "2.8.9", "Returns members within a lexicographical range in reverse order.", by_lex, reverse=True
+    "zrevrangebylex",
+    "2.8.9",
+    "Returns members within a lexicographical range in reverse order.",
+    by_lex,
+    reverse=True,
+    syntax="&key max min [LIMIT:offset_count={#offset #count}]",
 )
 
 
@@ -279,6 +355,7 @@ zrevrangebylex = _range_command(
     keys=(1, 2, 1),
     since="6.2.0",
     access="OW update, RO access",
+    syntax="&dst &src min max [sortby=(BYSCORE|BYLEX)] [REV] [LIMIT:offset_count={#offset #count}]",
 )
 def zrangestore(session: Session, args: list[bytes]) -> bytes:
     query = _parse_range_query(args, 5, None, reverse=None, stores=True)
@@ -287,20 +364,24 @@ def zrangestore(session: Session, args: list[bytes]) -> bytes:
     return integer(len(found))
 
 
-def _count_command(name: str, since: str, summary: str, find: FindRange) -> Command:
+def _count_command(name: str, since: str, summary: str, find: FindRange, **more: Any) -> Command:
     def handler(session: Session, args: list[bytes]) -> bytes:
         find(args[2], args[3], None)
         found = find(args[2], args[3], look_up(session, args[1], SortedSet))
         return integer(found.end - found.begin)
 
-    return _command(name, 4, "readonly fast", summary, since=since)(handler)
+    return _command(name, 4, "readonly fast", summary, since=since, **more)(handler)
 
 
-zcount = _count_command("zcount", "2.0.0", "Returns the count of members that have scores within a range.", by_score)
-zlexcount = _count_command("zlexcount", "2.8.9", "Returns the number of members within a lexicographical range.", by_lex)
+zcount = _count_command(
+    "zcount", "2.0.0", "Returns the count of members that have scores within a range.", by_score, syntax="&key %min %max"
+)
+zlexcount = _count_command(
+    "zlexcount", "2.8.9", "Returns the number of members within a lexicographical range.", by_lex, syntax="&key min max"
+)
 
 
-def _remove_command(name: str, since: str, summary: str, find: FindRange) -> Command:
+def _remove_command(name: str, since: str, summary: str, find: FindRange, **more: Any) -> Command:
     def handler(session: Session, args: list[bytes]) -> bytes:
         find(args[2], args[3], None)
         value = own(session, args[1], SortedSet)
@@ -313,12 +394,18 @@ def _remove_command(name: str, since: str, summary: str, find: FindRange) -> Com
             changed(session, args[1], value, "z", name, args)
         return integer(len(removed))
 
-    return _command(name, 4, "write", summary, since=since, access="RW delete")(handler)
+    return _command(name, 4, "write", summary, since=since, access="RW delete", **more)(handler)
 
 
-zremrangebyrank = _remove_command("zremrangebyrank", "2.0.0", "Removes members within a range of indexes.", by_rank)
-zremrangebyscore = _remove_command("zremrangebyscore", "1.2.0", "Removes members within a range of scores.", by_score)
-zremrangebylex = _remove_command("zremrangebylex", "2.8.9", "Removes members within a lexicographical range.", by_lex)
+zremrangebyrank = _remove_command(
+    "zremrangebyrank", "2.0.0", "Removes members within a range of indexes.", by_rank, syntax="&key #start #stop"
+)
+zremrangebyscore = _remove_command(
+    "zremrangebyscore", "1.2.0", "Removes members within a range of scores.", by_score, syntax="&key %min %max"
+)
+zremrangebylex = _remove_command(
+    "zremrangebylex", "2.8.9", "Removes members within a lexicographical range.", by_lex, syntax="&key min max"
+)
 
 
 # Pops
@@ -344,7 +431,13 @@ def _pop(session: Session, args: list[bytes], *, highest: bool) -> bytes:
 
 
 @_command(
-    "zpopmin", -2, "write fast", "Returns the lowest-scoring members after removing them.", since="5.0.0", access="RW access delete"
+    "zpopmin",
+    -2,
+    "write fast",
+    "Returns the lowest-scoring members after removing them.",
+    since="5.0.0",
+    access="RW access delete",
+    syntax="&key [#count]",
 )
 def zpopmin(session: Session, args: list[bytes]) -> bytes:
     return _pop(session, args, highest=False)
@@ -357,6 +450,7 @@ def zpopmin(session: Session, args: list[bytes]) -> bytes:
     "Returns the highest-scoring members after removing them.",
     since="5.0.0",
     access="RW access delete",
+    syntax="&key [#count]",
 )
 def zpopmax(session: Session, args: list[bytes]) -> bytes:
     return _pop(session, args, highest=True)
@@ -370,7 +464,7 @@ def _first_of(session: Session, keys: Sequence[bytes]) -> tuple[bytes, SortedSet
     return None
 
 
-def _blocking_pop(name: str, summary: str, *, highest: bool) -> Command:
+def _blocking_pop(name: str, summary: str, *, highest: bool, **more: Any) -> Command:
     def handler(session: Session, args: list[bytes]) -> bytes:
         parse_timeout(args[-1])
         first = _first_of(session, args[1:-1])
@@ -389,11 +483,16 @@ def _blocking_pop(name: str, summary: str, *, highest: bool) -> Command:
         since="5.0.0",
         access="RW access delete",
         blocks=waits("zset", -1),
+        **more,
     )(handler)
 
 
-bzpopmin = _blocking_pop("bzpopmin", "Removes and returns the member with the lowest score, or waits for one.", highest=False)
-bzpopmax = _blocking_pop("bzpopmax", "Removes and returns the member with the highest score, or waits for one.", highest=True)
+bzpopmin = _blocking_pop(
+    "bzpopmin", "Removes and returns the member with the lowest score, or waits for one.", highest=False, syntax="&key... %timeout"
+)
+bzpopmax = _blocking_pop(
+    "bzpopmax", "Removes and returns the member with the highest score, or waits for one.", highest=True, syntax="&key... %timeout"
+)
 
 
 def _mpop(session: Session, args: list[bytes], index: int) -> bytes:
@@ -414,6 +513,8 @@ def _mpop(session: Session, args: list[bytes], index: int) -> bytes:
     since="7.0.0",
     find_keys=counted_keys(1),
     access="RW access delete",
+    syntax="#numkeys &key... where=(MIN|MAX) [COUNT:#count]",
+    key_specs="RW access delete @1 keynum",
 )
 def zmpop(session: Session, args: list[bytes]) -> bytes:
     """Pop members from the first non-empty sorted set."""
@@ -430,6 +531,8 @@ def zmpop(session: Session, args: list[bytes]) -> bytes:
     find_keys=counted_keys(2),
     access="RW access delete",
     blocks=waits("zset", 1),
+    syntax="%timeout #numkeys &key... where=(MIN|MAX) [COUNT:#count]",
+    key_specs="RW access delete @2 keynum",
 )
 def bzmpop(session: Session, args: list[bytes]) -> bytes:
     """ZMPOP with a timeout. The engine does the blocking."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.errors import CommandError
 from hypercache.limits import WORK_AT_ONCE_BYTES
@@ -71,7 +71,7 @@ def check_length(session: Session, length: int) -> None:
 _command = partial(command, group=_GROUP, keys=_KEY)
 
 
-@_command("get", 2, "readonly fast", "Returns the string value of a key.")
+@_command("get", 2, "readonly fast", "Returns the string value of a key.", syntax="&key")
 def get(session: Session, args: list[bytes]) -> bytes:
     return bulk_or_nil(session.resp, read(session, args[1]))
 
@@ -89,6 +89,10 @@ def _access_of_set(request: Sequence[bytes]) -> str:
     find_access=_access_of_set,
     needs=Needs.NOTHING,
     options=_READING_OPTIONS,
+    syntax=(
+        "&key value [condition=(NX|XX)] [GET] "
+        "[expiration=(EX:#seconds|PX:#milliseconds|EXAT:@unix-time-seconds|PXAT:@unix-time-milliseconds|KEEPTTL)]"
+    ),
 )
 def set_(session: Session, args: list[bytes]) -> bytes:
     """Set a value: ``SET key value [NX|XX] [GET] [EX s|PX ms|EXAT s|PXAT ms|KEEPTTL]``."""
@@ -118,7 +122,14 @@ def set_(session: Session, args: list[bytes]) -> bytes:
     return bulk_or_nil(session.resp, old) if returns_old else OK
 
 
-@_command("getex", -2, "write fast", "Returns the string value of a key after setting its expiration time.", since="6.2.0")
+@_command(
+    "getex",
+    -2,
+    "write fast",
+    "Returns the string value of a key after setting its expiration time.",
+    since="6.2.0",
+    syntax="&key [expiration=(EX:#seconds|PX:#milliseconds|EXAT:@unix-time-seconds|PXAT:@unix-time-milliseconds|PERSIST)]",
+)
 def getex(session: Session, args: list[bytes]) -> bytes:
     """Get a value and change its expiry: ``GETEX key [EX s|PX ms|EXAT s|PXAT ms|PERSIST]``."""
     _, _, expiry, argument = set_options(args, 2, GETEX_OPTIONS)
@@ -137,7 +148,13 @@ def getex(session: Session, args: list[bytes]) -> bytes:
 
 
 @_command(
-    "getdel", 2, "write fast", "Returns the string value of a key after deleting the key.", since="6.2.0", access="RW access delete"
+    "getdel",
+    2,
+    "write fast",
+    "Returns the string value of a key after deleting the key.",
+    since="6.2.0",
+    access="RW access delete",
+    syntax="&key",
 )
 def getdel(session: Session, args: list[bytes]) -> bytes:
     value = session.store.get(args[1])
@@ -148,7 +165,13 @@ def getdel(session: Session, args: list[bytes]) -> bytes:
     return bulk_or_nil(session.resp, value)
 
 
-@_command("getset", 3, "write denyoom fast", "Returns the previous string value of a key after setting it to a new value.")
+@_command(
+    "getset",
+    3,
+    "write denyoom fast",
+    "Returns the previous string value of a key after setting it to a new value.",
+    syntax="&key value",
+)
 def getset(session: Session, args: list[bytes]) -> bytes:
     """Set a value, clear its deadline, and reply with the old value."""
     old = session.store.get(args[1])
@@ -166,6 +189,7 @@ def getset(session: Session, args: list[bytes]) -> bytes:
     "Sets the string value of a key only when the key doesn't exist.",
     access="OW insert",
     needs=Needs.KEY,
+    syntax="&key value",
 )
 def setnx(session: Session, args: list[bytes]) -> bytes:
     if session.store.contains(args[1]):
@@ -191,6 +215,7 @@ def _set_expiring(session: Session, args: list[bytes], name: str, *, seconds: bo
     since="2.0.0",
     access="OW update",
     needs=Needs.NOTHING,
+    syntax="&key #seconds value",
 )
 def setex(session: Session, args: list[bytes]) -> bytes:
     return _set_expiring(session, args, "setex", seconds=True)
@@ -204,12 +229,22 @@ def setex(session: Session, args: list[bytes]) -> bytes:
     since="2.6.0",
     access="OW update",
     needs=Needs.NOTHING,
+    syntax="&key #milliseconds value",
 )
 def psetex(session: Session, args: list[bytes]) -> bytes:
     return _set_expiring(session, args, "psetex", seconds=False)
 
 
-@_command("mget", -2, "readonly fast", "Returns the string values of one or more keys.", keys=(1, -1, 1), joiner=in_their_places)
+@_command(
+    "mget",
+    -2,
+    "readonly fast",
+    "Returns the string values of one or more keys.",
+    keys=(1, -1, 1),
+    joiner=in_their_places,
+    syntax="&key...",
+    tips="request_policy:multi_shard",
+)
 def mget(session: Session, args: list[bytes]) -> bytes:
     """Reply with the values of several keys. A key of another type yields nil."""
     get = session.store.peek if session.no_touch else session.store.get
@@ -238,6 +273,8 @@ def _pairs(args: list[bytes], name: str) -> list[tuple[bytes, bytes]]:
     access="OW update",
     needs=Needs.NOTHING,
     joiner=all_ok,
+    syntax="key_value={&key value}...",
+    tips="request_policy:multi_shard response_policy:all_succeeded",
 )
 def mset(session: Session, args: list[bytes]) -> bytes:
     put = session.store.put
@@ -256,6 +293,8 @@ def mset(session: Session, args: list[bytes]) -> bytes:
     since="1.0.1",
     access="OW insert",
     needs=Needs.KEY,
+    syntax="key_value={&key value}...",
+    tips="request_policy:multi_shard response_policy:agg_min",
 )
 def msetnx(session: Session, args: list[bytes]) -> bytes:
     """Set several values, or none if any of the keys exists."""
@@ -281,23 +320,23 @@ def _increment(session: Session, key: bytes, amount: int) -> bytes:
     return integer(number)
 
 
-def _counter(name: str, summary: str, sign: int) -> Command:
+def _counter(name: str, summary: str, sign: int, **more: Any) -> Command:
     def step(session: Session, args: list[bytes]) -> bytes:
         return _increment(session, args[1], sign)
 
-    return command(name, 2, "write denyoom fast", summary, keys=_KEY, group=_GROUP)(step)
+    return command(name, 2, "write denyoom fast", summary, keys=_KEY, group=_GROUP, **more)(step)
 
 
-INCR = _counter("incr", "Increments the integer value of a key by one.", 1)
-DECR = _counter("decr", "Decrements the integer value of a key by one.", -1)
+INCR = _counter("incr", "Increments the integer value of a key by one.", 1, syntax="&key")
+DECR = _counter("decr", "Decrements the integer value of a key by one.", -1, syntax="&key")
 
 
-@_command("incrby", 3, "write denyoom fast", "Increments the integer value of a key by a number.")
+@_command("incrby", 3, "write denyoom fast", "Increments the integer value of a key by a number.", syntax="&key #increment")
 def incrby(session: Session, args: list[bytes]) -> bytes:
     return _increment(session, args[1], parse_int(args[2]))
 
 
-@_command("decrby", 3, "write denyoom fast", "Decrements a number from the integer value of a key.")
+@_command("decrby", 3, "write denyoom fast", "Decrements a number from the integer value of a key.", syntax="&key #decrement")
 def decrby(session: Session, args: list[bytes]) -> bytes:
     amount = parse_int(args[2])
     if amount == INT64_MIN:
@@ -305,7 +344,14 @@ def decrby(session: Session, args: list[bytes]) -> bytes:
     return _increment(session, args[1], -amount)
 
 
-@_command("incrbyfloat", 3, "write denyoom fast", "Increments the floating point value of a key by a number.", since="2.6.0")
+@_command(
+    "incrbyfloat",
+    3,
+    "write denyoom fast",
+    "Increments the floating point value of a key by a number.",
+    since="2.6.0",
+    syntax="&key %increment",
+)
 def incrbyfloat(session: Session, args: list[bytes]) -> bytes:
     """Add to a number, with the precision of Redis' long double."""
     value = session.store.peek(args[1])
@@ -317,7 +363,15 @@ def incrbyfloat(session: Session, args: list[bytes]) -> bytes:
     return bulk(result)
 
 
-@_command("append", 3, "write denyoom fast", "Appends a string to the value of a key.", since="2.0.0", access="RW insert")
+@_command(
+    "append",
+    3,
+    "write denyoom fast",
+    "Appends a string to the value of a key.",
+    since="2.0.0",
+    access="RW insert",
+    syntax="&key value",
+)
 def append(session: Session, args: list[bytes]) -> bytes:
     """Append to a string, creating it if necessary, and reply with its length."""
     length = _length_of(session, args[1])
@@ -333,7 +387,7 @@ def _length_of(session: Session, key: bytes) -> int:
     return len(value if type(value) is bytes else missing_string(value))
 
 
-@_command("strlen", 2, "readonly fast", "Returns the length of a string value.", since="2.2.0", access="RO")
+@_command("strlen", 2, "readonly fast", "Returns the length of a string value.", since="2.2.0", access="RO", syntax="&key")
 def strlen(session: Session, args: list[bytes]) -> bytes:
     return integer(len(read(session, args[1]) or b""))
 
@@ -359,13 +413,13 @@ def _large_substring(value: bytes, low: int, high: int) -> Walk:
     return pieces
 
 
-@_command("getrange", 4, "readonly", "Returns a substring of the string stored at a key.", since="2.4.0")
+@_command("getrange", 4, "readonly", "Returns a substring of the string stored at a key.", since="2.4.0", syntax="&key #start #end")
 def getrange(session: Session, args: list[bytes]) -> bytes | None:
     """Reply with a substring. Both ends are inclusive."""
     return _range(session, args)
 
 
-@_command("substr", 4, "readonly", "Returns a substring from a string value.")
+@_command("substr", 4, "readonly", "Returns a substring from a string value.", syntax="&key #start #end")
 def substr(session: Session, args: list[bytes]) -> bytes | None:
     """The old name of GETRANGE."""
     return _range(session, args)
@@ -378,6 +432,7 @@ def substr(session: Session, args: list[bytes]) -> bytes | None:
     "Overwrites a part of a string value with another by an offset.",
     since="2.2.0",
     access="RW update",
+    syntax="&key #offset value",
 )
 def setrange(session: Session, args: list[bytes]) -> bytes:
     """Overwrite part of a string, padding with zero bytes, and reply with its length."""

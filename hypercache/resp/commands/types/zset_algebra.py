@@ -126,20 +126,20 @@ def _difference(sources: _Sources) -> Scores:
     return {member: score for member, score in first.items() if not any(member in scores for scores in others)}
 
 
-def _combine_command(name: str, summary: str, combine: Callable[[_Sources], Scores]) -> Command:
+def _combine_command(name: str, summary: str, combine: Callable[[_Sources], Scores], **more: Any) -> Command:
     def handler(session: Session, args: list[bytes]) -> bytes:
         sources = _sources(session, args, 1, name, weighs=combine is not _difference, stores=False, counts=False)
         found = sorted((score, member) for member, score in combine(sources).items())
         return pairs_reply(session.resp, found, with_scores=sources.with_scores)
 
-    return command(name, -3, "readonly", summary, find_keys=counted_keys(1), group=_GROUP, since="6.2.0")(handler)
+    return command(name, -3, "readonly", summary, find_keys=counted_keys(1), group=_GROUP, since="6.2.0", **more)(handler)
 
 
 def _target_and_sources(request: Sequence[bytes]) -> Sequence[int]:
     return [1, *counted_keys(2)(request)]
 
 
-def _store_command(name: str, since: str, summary: str, combine: Callable[[_Sources], Scores]) -> Command:
+def _store_command(name: str, since: str, summary: str, combine: Callable[[_Sources], Scores], **more: Any) -> Command:
     def store(session: Session, args: list[bytes]) -> bytes:
         sources = _sources(session, args, 2, name, weighs=combine is not _difference, stores=True, counts=False)
         found = SortedSet(combine(sources).items())
@@ -147,16 +147,63 @@ def _store_command(name: str, since: str, summary: str, combine: Callable[[_Sour
         return integer(len(found))
 
     return command(
-        name, -4, "write denyoom", summary, find_keys=_target_and_sources, group=_GROUP, since=since, access="OW update, RO access"
+        name,
+        -4,
+        "write denyoom",
+        summary,
+        find_keys=_target_and_sources,
+        group=_GROUP,
+        since=since,
+        access="OW update, RO access",
+        **more,
     )(store)
 
 
-zunion = _combine_command("zunion", "Returns the union of multiple sorted sets.", _union)
-zinter = _combine_command("zinter", "Returns the intersect of multiple sorted sets.", _intersection)
-zdiff = _combine_command("zdiff", "Returns the difference between multiple sorted sets.", _difference)
-zunionstore = _store_command("zunionstore", "2.0.0", "Stores the union of multiple sorted sets in a key.", _union)
-zinterstore = _store_command("zinterstore", "2.0.0", "Stores the intersect of multiple sorted sets in a key.", _intersection)
-zdiffstore = _store_command("zdiffstore", "6.2.0", "Stores the difference of multiple sorted sets in a key.", _difference)
+zunion = _combine_command(
+    "zunion",
+    "Returns the union of multiple sorted sets.",
+    _union,
+    syntax="#numkeys &key... [WEIGHTS:#weight...] [AGGREGATE:aggregate=(SUM|MIN|MAX)] [WITHSCORES]",
+    key_specs="RO access @1 keynum",
+)
+zinter = _combine_command(
+    "zinter",
+    "Returns the intersect of multiple sorted sets.",
+    _intersection,
+    syntax="#numkeys &key... [WEIGHTS:#weight...] [AGGREGATE:aggregate=(SUM|MIN|MAX)] [WITHSCORES]",
+    key_specs="RO access @1 keynum",
+)
+zdiff = _combine_command(
+    "zdiff",
+    "Returns the difference between multiple sorted sets.",
+    _difference,
+    syntax="#numkeys &key... [WITHSCORES]",
+    key_specs="RO access @1 keynum",
+)
+zunionstore = _store_command(
+    "zunionstore",
+    "2.0.0",
+    "Stores the union of multiple sorted sets in a key.",
+    _union,
+    syntax="&destination #numkeys &key... [WEIGHTS:#weight...] [AGGREGATE:aggregate=(SUM|MIN|MAX)]",
+    key_specs="OW update @1, RO access @2 keynum",
+)
+zinterstore = _store_command(
+    "zinterstore",
+    "2.0.0",
+    "Stores the intersect of multiple sorted sets in a key.",
+    _intersection,
+    syntax="&destination #numkeys &key... [WEIGHTS:#weight...] [AGGREGATE:aggregate=(SUM|MIN|MAX)]",
+    key_specs="OW update @1, RO access @2 keynum",
+)
+zdiffstore = _store_command(
+    "zdiffstore",
+    "6.2.0",
+    "Stores the difference of multiple sorted sets in a key.",
+    _difference,
+    syntax="&destination #numkeys &key...",
+    key_specs="OW update @1, RO access @2 keynum",
+)
 
 
 @command(
@@ -167,6 +214,8 @@ zdiffstore = _store_command("zdiffstore", "6.2.0", "Stores the difference of mul
     find_keys=counted_keys(1),
     group=_GROUP,
     since="7.0.0",
+    syntax="#numkeys &key... [LIMIT:#limit]",
+    key_specs="RO access @1 keynum",
 )
 def zintercard(session: Session, args: list[bytes]) -> bytes:
     """Reply with the size of an intersection: ``ZINTERCARD numkeys key … [LIMIT limit]``."""
