@@ -10,6 +10,7 @@ if TYPE_CHECKING:
     from hypercache.changes.outbox import Change
     from hypercache.changes.traced_keys import TracedKeys
     from hypercache.core import contracts
+    from hypercache.net.layers.pipeline import LayerPipeline
     from hypercache.net.metrics import MessageMetrics, Meter
     from hypercache.net.peers.factory import LinkSettings, PeerFactory
     from hypercache.net.peers.fast_path import FastPath
@@ -125,6 +126,7 @@ if TYPE_CHECKING:
     request_batch: list[contracts.RequestBatchLike] = [instance(RequestBatch)]
     pending_requests: list[contracts.PendingRequestsLike] = [instance(PendingRequests)]
     write_queue: list[contracts.WriteQueueLike] = [instance(WriteQueue)]
+    layers: list[contracts.LayersLike] = [instance(LayerPipeline)]
     fragmenter: list[contracts.FragmenterLike] = [instance(Fragmenter)]
     responder: list[contracts.ResponderLike] = [instance(Responder)]
     transport: list[contracts.TransportLike] = [instance(DirectServer), instance(DirectClient)]

@@ -1,7 +1,8 @@
 # Peer receive fast path: parses and verifies frames, and handles the frequent message types without entering Python.
 #
-# A link without frame layers passes its input here, or has the event loop read its socket. Frames that `PeerConnection.handle`
-# declines go to Python in order: other types, rare extensions, damaged frames, and everything before the peer is a member.
+# A link passes its input here, or has the event loop read its socket. If it has frame layers, the frames go through them first
+# (`layers.pxi`). Frames that `PeerConnection.handle` declines go to Python in order: other types, rare extensions, damaged frames,
+# and everything before the peer is a member.
 # `hypercache.wire.decoder` and `hypercache.net.peers.dispatcher` are the reference implementation.
 #
 # To handle another message type here:
@@ -89,6 +90,13 @@ cdef class PeerConnection(Sender):
         """
         self.receive(PyBytes_AS_STRING(data), PyBytes_GET_SIZE(data), now_ms)
 
+    def handle_frames(self, frames):
+        """Handle the frames that the highest layer passed up. Return False, with nothing done, unless the core is calling the layers."""
+        if self.in_layers:
+            handle_layer_output(self, frames if type(frames) is list else list(frames))
+            return True
+        return False
+
     cdef int receive_sealed(self, char* data, size_t size, int64_t now_ms) except -1:
         """Verify the seals on data that the event loop has read, then process it."""
         cdef size_t verified, at = open_seals(self.unsealer, data, size, &verified)
@@ -140,7 +148,7 @@ cdef class PeerConnection(Sender):
             self.peer.note_unfinished(self.buffered_size, self.needed, progress=False)
             return 0
         self.needed = 0
-        used = self.run(data, size)
+        used = self.run(data, size) if self.layers is None else receive_through_layers(self, data, size)
         if was_held:
             self.buffered_size = size - used
             memmove(self.buffered, self.buffered + used, self.buffered_size)
@@ -181,11 +189,7 @@ cdef class PeerConnection(Sender):
                 self.count_handled()
                 return size
             status = self.read(data + at, size - at, &frame)
-            if status == PARSE_COMPLETE and frame.type != self.handled_type:
-                self.count_handled()
-                self.handled_type = frame.type
-            if status == PARSE_COMPLETE and self.has_fast_path(frame.type) and self.handle(&frame):
-                self.handled_count += 1
+            if status == PARSE_COMPLETE and self.has_fast_path(frame.type) and self.handle_and_count(&frame):
                 at += frame.length
                 continue
             if status == PARSE_INCOMPLETE and self.has_fast_path(frame.type):
@@ -213,45 +217,62 @@ cdef class PeerConnection(Sender):
 
     cdef int read(self, const char* data, size_t size, Frame* frame) except -2:
         """Parse one frame. Return PARSE_COMPLETE or PARSE_INCOMPLETE with `frame.type` set, or PARSE_UNUSUAL."""
-        cdef const uint8_t* at = <const uint8_t*>data
-        cdef size_t length, head
-        if size < FRAME_HEAD_BYTES or hc_u32(at) != MAGIC or at[4] != self.version:
+        cdef int status = self.read_header(data, size, frame)
+        if status != PARSE_COMPLETE or not self.has_fast_path(frame.type):
+            # Python checks the rest.
+            return status
+        if not has_valid_checksum(data, frame):
             return PARSE_UNUSUAL
-        frame.type = at[5]
-        length = hc_u32(at + 6)
+        if not self.read_payload(<const uint8_t*>data + FRAME_HEAD_BYTES, frame.length - FRAME_HEAD_BYTES, frame):
+            return PARSE_UNUSUAL
+        return PARSE_COMPLETE
+
+    cdef inline int read_header(self, const char* data, size_t size, Frame* frame) noexcept:
+        """Set a frame's type and length. The result is as for `read`."""
+        cdef const uint8_t* ptr = <const uint8_t*>data
+        cdef size_t length
+        if size < FRAME_HEAD_BYTES or hc_u32(ptr) != MAGIC or ptr[4] != self.version:
+            return PARSE_UNUSUAL
+        frame.type = ptr[5]
+        length = hc_u32(ptr + 6)
         if not length or length > self.longest[frame.type]:
             return PARSE_UNUSUAL
         frame.length = FRAME_HEAD_BYTES + length
-        if size < frame.length:
-            return PARSE_INCOMPLETE
-        if not self.has_fast_path(frame.type):
-            # Python checks the rest.
-            return PARSE_COMPLETE
-        if crc32_of(at + FRAME_HEAD_BYTES, length) != hc_u32(at + 10):
-            return PARSE_UNUSUAL
-        at += FRAME_HEAD_BYTES
-        head = self.version == EXTENDED
-        frame.flags = at[0] if head else 0
+        return PARSE_INCOMPLETE if size < frame.length else PARSE_COMPLETE
+
+    cdef inline bint read_payload(self, const uint8_t* payload, size_t size, Frame* frame) noexcept:
+        """Set a frame's extension fields and body from a payload that is not empty. Return False if it is truncated."""
+        cdef size_t head = self.version == EXTENDED
+        frame.flags = payload[0] if head else 0
         frame.exchange = 0
         frame.hlc = frame.origin = 0
         if frame.flags & IS_NUMBERED:
-            if length < head + 4:
-                return PARSE_UNUSUAL
-            frame.exchange = hc_u32(at + head)
+            if size < head + 4:
+                return False
+            frame.exchange = hc_u32(payload + head)
             head += 4
         if frame.flags & IS_STAMPED:
-            if length < head + 16:
-                return PARSE_UNUSUAL
-            frame.hlc, frame.origin = hc_u64(at + head), hc_u64(at + head + 8)
+            if size < head + 16:
+                return False
+            frame.hlc, frame.origin = hc_u64(payload + head), hc_u64(payload + head + 8)
             head += 16
-        frame.body = at + head
-        frame.size = length - head
-        return PARSE_COMPLETE
+        frame.body = payload + head
+        frame.size = size - head
+        return True
 
     cdef inline bint has_fast_path(self, uint8_t type) noexcept:
         if self.version == BASE:
             return type == REPLICATE_DATA
         return type in (COMMAND, COMMAND_REPLY, REPLICATE_DATA, RECORDS_TAKEN) or is_raft_request(type) or is_raft_response(type)
+
+    cdef inline bint handle_and_count(self, Frame* frame) except -1:
+        if frame.type != self.handled_type:
+            self.count_handled()
+            self.handled_type = frame.type
+        if not self.handle(frame):
+            return False
+        self.handled_count += 1
+        return True
 
     cdef bint handle(self, Frame* frame) except -1:
         """Handle a message. Return False, with nothing done, to fall back to Python."""
@@ -310,6 +331,11 @@ cdef class PeerConnection(Sender):
             self.meter(REPLICATE_RESPONSE).sent += self.handled_count
         self.handled_count, self.since_ns = 0, now
         return 0
+
+
+cdef inline bint has_valid_checksum(const char* data, Frame* frame) except -1:
+    cdef const uint8_t* ptr = <const uint8_t*>data
+    return crc32_of(ptr + FRAME_HEAD_BYTES, frame.length - FRAME_HEAD_BYTES) == hc_u32(ptr + 10)
 
 
 cdef inline bint is_named(bytes name, const uint8_t* ptr, size_t size) noexcept:

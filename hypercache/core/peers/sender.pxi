@@ -33,6 +33,9 @@ cdef class Sender:
     """The sending half of a link. See `PeerConnection` for the arguments."""
 
     cdef object link, peer, outgoing, exchanges, numbers, transport, sealer
+    # The link's `LayerPipeline` if it has frame layers, otherwise None; and whether the core is passing a read through them.
+    cdef object layers
+    cdef bint in_layers
     # The clock function, and the constructor of a pending request.
     cdef object seconds, make_run
     # Metrics by message type; None until first used.
@@ -58,6 +61,7 @@ cdef class Sender:
         self.link, self.peer = link, link.peer
         self.outgoing, self.exchanges, self.transport = self.peer.outgoing, self.peer.exchanges, self.peer.transport
         self.queued, self.awaited, self.sealer = self.outgoing.frames, self.exchanges.numbered, self.peer.sealer
+        self.layers = self.peer.layering if self.peer.layering.has_layers else None
         factory = self.peer.factory
         self.numbers, self.seconds, self.make_run = factory.numbers, factory.clock.seconds, link.RUN
         self.meters = [None] * 256
@@ -97,6 +101,16 @@ cdef class Sender:
         self.add_acks()
         self.send(not self.outgoing.batching)
         return False
+
+    def write_through_layers(self, list frames not None):
+        """Pass frames down through the layers and write the result. `WriteQueue.write_direct` calls this."""
+        cdef OutputBuffer out = OutputBuffer(NULL, 0, 0)
+        try:
+            encode_layer_output(self.layers.send(frames), &out)
+            if out.size and not self.write(&out):
+                self.outgoing.write_now(PyBytes_FromStringAndSize(out.ptr, out.size))
+        finally:
+            free(out.ptr)
 
     cdef object meter(self, uint8_t type):
         if self.meters[type] is None:
@@ -188,27 +202,33 @@ cdef class Sender:
 
     cdef int send(self, bint at_once) except -1:
         """Write the frames now, or with the other output of this reactor iteration."""
-        cdef size_t size
-        cdef ssize_t sent
         if not self.complete_size:
             return 0
         if self.unacked.size:
             self.add_acks()
-        size, self.complete_size = self.complete_size, 0
-        self.out.size = size
-        if not (at_once and self.fd >= 0 and self.is_clear() and self.is_drained() and self.seal()):
-            self.outgoing.put_made(PyBytes_FromStringAndSize(self.out.ptr, size), at_once=at_once)
-            return 0
-        sent = max(<ssize_t>0, send(self.fd, self.out.ptr, self.out.size, MSG_NOSIGNAL | MSG_DONTWAIT))
-        if <size_t>sent < self.out.size:
-            # The transport gets the same error, or buffers the rest.
-            self.transport.write(PyBytes_FromStringAndSize(self.out.ptr + sent, self.out.size - sent))
+        self.out.size, self.complete_size = self.complete_size, 0
+        # A layer gets no frames to send while it is passing frames up.
+        at_once = at_once and not self.in_layers
+        if at_once and self.is_clear():
+            if self.layers is not None and self.peer.extended:
+                self.outgoing.write_direct(self.write_through_layers, split_frames(self.out.ptr, self.out.size))
+                return 0
+            if self.write(&self.out):
+                return 0
+        self.outgoing.put_made(PyBytes_FromStringAndSize(self.out.ptr, self.out.size), at_once=at_once)
         return 0
+
+    cdef bint write(self, OutputBuffer* out) except -1:
+        """Seal frames and write them to the socket. Return False, with nothing done, if the transport must write them."""
+        cdef ssize_t sent
+        if self.fd < 0 or not self.is_drained() or not (self.sealer is None or put_seal(self.sealer, out)):
+            return False
+        sent = max(<ssize_t>0, send(self.fd, out.ptr, out.size, MSG_NOSIGNAL | MSG_DONTWAIT))
+        if <size_t>sent < out.size:
+            # The transport gets the same error, or buffers the rest.
+            self.transport.write(PyBytes_FromStringAndSize(out.ptr + sent, out.size - sent))
+        return True
 
     cdef bint is_drained(self) except -1:
         """Return whether the transport is open and has no buffered data (`hypercache.net.reactor.direct_send`)."""
         return self.transport.connected and self.transport.is_drained
-
-    cdef bint seal(self) except -1:
-        """Seal the frames if the link uses seals. Return False if they are too large for one seal."""
-        return self.sealer is None or put_seal(self.sealer, &self.out)

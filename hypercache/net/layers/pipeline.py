@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from hypercache.net.layers.stack import LinkView, Stack
-from hypercache.net.peers.write_queue import encode_frames
+from hypercache.net.peers.write_queue import encode_frames, split_encoded
 
 if TYPE_CHECKING:
     from hypercache.net.peers.protocol import PeerLink
@@ -20,7 +20,7 @@ class LayerPipeline:
     def __init__(self, link: PeerLink) -> None:
         self._link = link
         self._stack: Stack | None = None
-        # Collects the output of the lowest layer during `_encode`.
+        # Collects the output of the lowest layer during `send`.
         self._collected: list[Any] | None = None
 
     def build(self, version: int, keys: tuple[bytes, bytes] | None, max_frame: int) -> None:
@@ -78,25 +78,33 @@ class LayerPipeline:
         assert self._stack is not None
         self._stack.receive(frames)
 
+    def send(self, frames: list[Frame]) -> list[Frame]:
+        """Pass the frames of one write to the highest layer. Return those that left the lowest; they must be written next."""
+        assert self._stack is not None
+        collected: list[Frame] = []
+        self._collected = collected
+        try:
+            self._stack.send(frames)
+        finally:
+            self._collected = None
+        return collected
+
     def close(self) -> None:
         """Close the layers, because the link is lost."""
         if self._stack is not None:
             self._stack.close()
 
-    def _encode(self, frames: list[Any]) -> bytes:
-        """Pass frames down through the layers and encode the result. Handshake frames bypass the layers."""
-        assert self._stack is not None
+    def _encode(self, entries: list[Any]) -> bytes:
+        """Pass entries of the write queue down through the layers and encode the result. Handshake frames bypass the layers."""
+        frames = split_encoded(entries)
         first = 0
         while first < len(frames) and frames[first].__class__ is bytes:
             first += 1
-        self._collected = frames[:first]
-        self._stack.send(frames[first:] if first else frames)
-        collected, self._collected = self._collected, None
-        return encode_frames(collected)
+        return encode_frames(frames[:first] + self.send(frames[first:]) if first else self.send(frames))
 
     def _write_from_layers(self, frames: list[Frame]) -> None:
         if self._collected is not None:
             self._collected += frames
         elif self._link.connected_now:
-            # Not inside `_encode`: a layer delayed these frames.
+            # Not inside `send`: a layer delayed these frames.
             self._link.outgoing.write_now(encode_frames(frames))

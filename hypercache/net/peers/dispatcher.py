@@ -14,7 +14,7 @@ from hypercache.net.peers.lifecycle import LinkState
 from hypercache.net.peers.protocol_errors import FRAME_ERRORS, FrameError, unknown_type
 from hypercache.net.peers.responder import Responder
 from hypercache.wire import ErrorCode, events
-from hypercache.wire.extension import PLAIN_HEAD, TraceLoopError, reply_head
+from hypercache.wire.extension import TraceLoopError
 from hypercache.wire.header import BASE_VERSION, EXTENDED_VERSION
 from hypercache.wire.messages import GenericError, Goodbye, HashRingUpdate, Hello, KeepAlive, StreamReset, WindowUpdate
 
@@ -105,7 +105,7 @@ class Dispatcher:
             self.layers_failed(error, received[start][0])
         return index
 
-    def layers_failed(self, error: WireError, message_type: int = KeepAlive.TYPE) -> None:
+    def layers_failed(self, error: WireError, message_type: int) -> None:
         """Close the link because a layer rejected a frame."""
         link = self._link
         self._factory.metrics.links_broken += 1
@@ -118,20 +118,10 @@ class Dispatcher:
             self.answering.refuse(FrameError(message_type, error.code, str(error)))
         link.close_after_pending(str(error))
 
-    def out_of_layers(self, frames: list[Any]) -> None:
-        """Decode and dispatch the frames that the layers passed up."""
+    def dispatch_frames(self, frames: list[Any], now_ms: int = 0) -> None:
+        """Decode and dispatch the frames that the layers passed up. Without ``now_ms``, they belong to the current read."""
         link = self._link
-        decoded = link.decoder.open_all(EXTENDED_VERSION if link.extended else BASE_VERSION, frames)
-        if link.outgoing.batching:
-            self.dispatch(decoded, self._now_ms)
-            return
-        # Not inside a read: a layer delayed these frames.
-        link.outgoing.batching = True
-        try:
-            self.dispatch(decoded, int(self._factory.wall() * 1000))
-        finally:
-            link.outgoing.batching = False
-        link.outgoing.settle()
+        self.dispatch(link.decoder.open_all(EXTENDED_VERSION if link.extended else BASE_VERSION, frames), now_ms or self._now_ms)
 
     # Base peers and the handshake
 
@@ -292,87 +282,76 @@ class Dispatcher:
 
     def _dispatch_extended(self, received: list[Any], index: int) -> int:
         """Handle consecutive version 0x02 requests or responses of one type. Return the index after the last one."""
-        link, factory, answering = self._link, self._factory, self.answering
-        metrics = factory.metrics
+        link = self._link
         if link.state in (LinkState.HANDSHAKING, LinkState.AUTHENTICATING):
             # Version 0x02 frames are invalid until the handshake has negotiated that version.
             assert link.negotiation is not None
             link.negotiation.fail(LinkLostError("a version 0x02 frame arrived before the end of the handshake"))
             return index + 1
         cls = received[index].message.__class__
+        # `start` advances for each message that is counted elsewhere.
         start = index
         handler: Any = None
         started = time.perf_counter()
-        add = link.outgoing.frames.append
-        repeated = deferred = 0
+        deferred = 0
         while index < len(received) and not link.ended:
             event = received[index]
             if event.__class__ is not events.Extended or event.message.__class__ is not cls:
                 break
             index += 1
-            message, extension = event.message, event.extension
-            exchange = extension.exchange
+            extension = event.extension
             if extension.reply:
-                retry_after = extension.more.retry_after if extension.more is not None else None
-                if exchange is None or not link.exchanges.answer(exchange, message, retry_after):
-                    metrics.unexpected_answers += 1
+                self._deliver_numbered(event.message, extension)
                 continue
             stream: Stream | None = None
             if extension.stream:
                 stream = self._receive_on_stream(event)
                 if stream is None:
                     continue
-            if handler is None:
-                if cls.TYPE in _LINK_TYPES or cls.TYPE in factory.router.answers:
-                    self._handle_link_message(message)
-                    # `_deliver_response` has already counted a GenericError.
-                    start += cls is GenericError
-                    if stream is not None:
-                        stream.consumed(event.size)
-                    continue
-                handler = self._handler(cls.TYPE, extension)
-                if handler is None:
-                    start += 1
-                    if stream is not None:
-                        stream.consumed(event.size)
-                    continue
-            try:
-                context = self._context(link, self._now_ms, extension, stream)
-                if extension.trace is None or factory.tracer is None:
-                    response = handler.handle(context, message)
-                else:
-                    response = factory.tracer.serve(handler.handle, context, message)
-            except TraceLoopError as loop:
-                # The request has already passed through this node. Reject it, but keep the link.
-                answering.refuse(FrameError(cls.TYPE, loop.code, f"malformed message: {loop}"), extension)
-                response = None
-            except Exception:  # noqa: BLE001 - a handler bug must not close the link; the peer gets an error
-                response = answering.internal_error(cls.TYPE, extension=extension)
-            if response is None:
-                pass
-            elif response is answering.last_payload_of:
-                add(
-                    (
-                        response.TYPE,
-                        PLAIN_HEAD + answering.last_payload if exchange is None else reply_head(exchange) + answering.last_payload,
-                    )
-                )
-                repeated += 1
-            elif response.__class__ is Deferred:
+            if handler is None and (cls.TYPE in _LINK_TYPES or cls.TYPE in self._factory.router.answers):
+                self._handle_link_message(event.message)
+                start += cls is GenericError
+            elif handler is None and (handler := self._handler(cls.TYPE, extension)) is None:
+                start += 1
+            elif self._serve(handler, event, stream):
                 deferred += 1
-                repeated = answering.count_repeated(repeated)
-                answering.reply_later(
-                    response, cls.TYPE, extension, partial(stream.consumed, event.size) if stream is not None else None
-                )
                 continue
-            else:
-                repeated = answering.count_repeated(repeated)
-                answering.reply(response, cls.TYPE, extension)
             if stream is not None:
                 stream.consumed(event.size)
-        answering.count_repeated(repeated)
-        metrics.meter(cls.TYPE).handled(index - start, time.perf_counter() - started, deferred)
+        self._factory.metrics.meter(cls.TYPE).handled(index - start, time.perf_counter() - started, deferred)
         return index
+
+    def _deliver_numbered(self, response: Message, extension: Extension) -> None:
+        """Deliver a response to the request whose number it has."""
+        retry_after = extension.more.retry_after if extension.more is not None else None
+        if extension.exchange is None or not self._link.exchanges.answer(extension.exchange, response, retry_after):
+            self._factory.metrics.unexpected_answers += 1
+
+    def _serve(self, handler: Any, event: events.Extended, stream: Stream | None) -> bool:
+        """Pass a request to its handler and respond. Return True if the response is deferred; it releases the stream credit."""
+        message, extension, answering, tracer = event.message, event.extension, self.answering, self._factory.tracer
+        try:
+            context = self._context(self._link, self._now_ms, extension, stream)
+            if extension.trace is None or tracer is None:
+                response = handler.handle(context, message)
+            else:
+                response = tracer.serve(handler.handle, context, message)
+        except TraceLoopError as loop:
+            # The request has already passed through this node. Reject it, but keep the link.
+            answering.refuse(FrameError(message.TYPE, loop.code, f"malformed message: {loop}"), extension)
+            return False
+        except Exception:  # noqa: BLE001 - a handler bug must not close the link; the peer gets an error
+            response = answering.internal_error(message.TYPE, extension=extension)
+        if response.__class__ is Deferred:
+            answering.reply_later(
+                response, message.TYPE, extension, None if stream is None else partial(stream.consumed, event.size)
+            )
+            return True
+        if response is answering.last_payload_of:
+            answering.repeat(extension.exchange)
+        elif response is not None:
+            answering.reply(response, message.TYPE, extension)
+        return False
 
     def _fragment_received(self, event: events.PartArrived) -> None:
         """Buffer a fragment, and dispatch the message when its last fragment arrives."""

@@ -1,8 +1,7 @@
 """Python side of the compiled receive path of a link (`hypercache/core/peers/receiver.pxi`).
 
-The compiled core handles common frames from cluster members and from base peers (those that speak only protocol version 0x01),
-provided that the link has no frame layers. It passes all other frames, in order, to `PeerLink.receive`, which can handle every
-frame.
+The compiled core handles common frames from cluster members and from base peers (those that speak only protocol version 0x01). It
+passes all other frames, in order, to `PeerLink.receive`, or to `PeerLink.receive_frames` if they have passed through frame layers.
 """
 
 from __future__ import annotations

@@ -38,6 +38,7 @@ from hypercache.net.streams.fragments import Reassembler
 from hypercache.net.tls.port import explain, looks_like_http, looks_like_tls
 from hypercache.wire import Capability, ErrorCode
 from hypercache.wire.header import BASE_VERSION, EXTENDED_VERSION, length_limits
+from hypercache.wire.messages import KeepAlive
 from hypercache.wire.seals import Sealer, Unsealer
 
 if TYPE_CHECKING:
@@ -118,7 +119,7 @@ class PeerLink(SendingLink):
         self._tls_waiters: list[Deferred[None]] = []
         self.reassembler = Reassembler(self)
         self._dispatcher = Dispatcher(self)
-        # The compiled receive path, which sees frames first; None if the link cannot use it.
+        # The compiled receive path, which sees frames first; None without the compiled core.
         self._taking: FastPath | None = None
         self.sealer: Sealer | None = None
         self.unsealer: Unsealer | None = None
@@ -235,8 +236,7 @@ class PeerLink(SendingLink):
         self.machine.trust()
 
     def _enable_fast_path(self) -> None:
-        if not self.layering.has_layers:
-            self._taking = fast_path_for(self, self._dispatcher.answering)
+        self._taking = fast_path_for(self, self._dispatcher.answering)
         if self._taking is not None and self.extended:
             self.line = self._taking.line
 
@@ -390,12 +390,29 @@ class PeerLink(SendingLink):
             factory.before_responses()
         finally:
             outgoing.batching = False
-        # Queue the resulting changes now, so that they are written together with the responses.
-        factory.after_read()
-        outgoing.end_read()
+        self._end_read()
         if decoder.pending_bytes or self._partial_frame.held:
             self.note_unfinished(decoder.pending_bytes, decoder.awaited_bytes, progress=bool(decoded))
-        if self._dispatcher.pending >= PENDING_ANSWERS_MAX_COUNT or outgoing.waiting_bytes or self._pauses:
+
+    def receive_frames(self, frames: list[Any]) -> None:
+        """Like `receive`, for frames that have passed through the layers: the core declined them, or a layer delayed them."""
+        if self.ended:
+            return
+        factory, outgoing = self.factory, self.outgoing
+        self.exchanges.now = factory.clock.seconds()
+        outgoing.batching = True
+        try:
+            self._dispatcher.dispatch_frames(frames, int(factory.wall() * 1000))
+            factory.before_responses()
+        finally:
+            outgoing.batching = False
+        self._end_read()
+
+    def _end_read(self) -> None:
+        # Queue the resulting changes now, so that they are written together with the responses.
+        self.factory.after_read()
+        self.outgoing.end_read()
+        if self._dispatcher.pending >= PENDING_ANSWERS_MAX_COUNT or self.outgoing.waiting_bytes or self._pauses:
             self.update_reading()
         if self.shutdown.begun:
             self.shutdown.check()
@@ -411,11 +428,14 @@ class PeerLink(SendingLink):
 
     def out_of_layers(self, frames: list[Any]) -> None:
         """Dispatch the frames that the layers passed up."""
-        self._dispatcher.out_of_layers(frames)
+        if self.outgoing.batching:
+            self._dispatcher.dispatch_frames(frames)
+        elif self._taking is None or not self._taking.line.handle_frames(frames):
+            self.receive_frames(frames)
 
-    def layers_failed(self, error: WireError) -> None:
-        """Close the link because a layer rejected a frame outside a read."""
-        self._dispatcher.layers_failed(error)
+    def layers_failed(self, error: WireError, message_type: int = KeepAlive.TYPE) -> None:
+        """Close the link because a layer rejected a frame."""
+        self._dispatcher.layers_failed(error, message_type)
 
     # Flow control and closing
 

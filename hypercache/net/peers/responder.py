@@ -116,11 +116,13 @@ class Responder:
         self._factory.metrics.meter(answer.TYPE).sent += 1
         link.put_frame(answer.TYPE, head + payload)
 
-    def count_repeated(self, count: int) -> int:
-        """Count responses that reused `last_payload`. Return 0, the caller's new count."""
-        if count:
-            self._factory.metrics.meter(self.last_payload_of.TYPE).sent += count
-        return 0
+    def repeat(self, exchange: int | None) -> None:
+        """Send `last_payload` again, during a read. Most requests of a batch get the same response object."""
+        message_type = self.last_payload_of.TYPE
+        self._factory.metrics.meter(message_type).sent += 1
+        self._link.outgoing.frames.append(
+            (message_type, (PLAIN_HEAD if exchange is None else reply_head(exchange)) + self.last_payload)
+        )
 
     def reply_later(
         self, response: Deferred[Any], message_type: int, extension: Extension, done: Callable[[], None] | None

@@ -47,8 +47,7 @@ class SendingLink(Protocol):
         streams: the multiplexer for bulk transfers.
         departures: fragments and sends messages that exceed one frame.
         kept: large forwarded commands that both ends retain.
-        line: the compiled sender (`hypercache/core/peers/sender.pxi`). None without the compiled core, for a base peer, or if the
-            link has frame layers.
+        line: the compiled sender (`hypercache/core/peers/sender.pxi`). None without the compiled core and for a base peer.
     """
 
     transport: Any

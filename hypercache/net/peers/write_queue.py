@@ -83,6 +83,14 @@ def frames_in(data: bytes) -> list[tuple[int, bytes]]:
     return found
 
 
+def split_encoded(entries: list[Any]) -> list[Any]:
+    """Return entries of a write queue with the pre-encoded version 0x02 frames converted to (type, payload) tuples."""
+    for entry in entries:
+        if entry.__class__ is bytes:
+            return [frame for each in entries for frame in (frames_in(each) if _is_encoded(each) else (each,))]
+    return entries
+
+
 @implementer(IPushProducer)
 class WriteQueue:
     """The write queue of one link. Entries are encoded frames (bytes) or version 0x02 (type, payload) tuples.
@@ -206,7 +214,8 @@ class WriteQueue:
         """
         if not self._open:
             return
-        if at_once and self.writable and not (self.frames or self._urgent or self._backlog or self._writing):
+        is_idle = self.writable and not (self.frames or self._urgent or self._backlog or self._writing)
+        if at_once and is_idle and self.encode is encode_frames:
             self._send(frames)
             return
         self.frames.append(frames)
@@ -253,8 +262,28 @@ class WriteQueue:
         elif self.frames or self._urgent:
             self._backlog_frames()
 
+    def write_direct(self, write: Callable[[list[Any]], None], frames: list[Any]) -> None:
+        """Have ``write`` pass frames through the layers and write them. The queue must be empty.
+
+        Frames that are queued meanwhile wait, because frames must be written in the order in which they leave the layers.
+        """
+        if not self._open:
+            return
+        if self._writing:
+            self.frames += frames
+            return
+        self._writing = True
+        try:
+            write(frames)
+        except Exception:  # noqa: BLE001 - a layer failed, and the link cannot continue without these frames
+            self._encoding_failed()
+        finally:
+            self._writing = False
+        if self.frames or self._urgent or self._closing or not self.writable:
+            self._flush()
+
     def write_now(self, data: bytes) -> None:
-        """Write data that a layer had delayed, bypassing the queue."""
+        """Write data that has already passed through the layers, bypassing the queue."""
         if self._open:
             self._send(data)
 
@@ -314,7 +343,7 @@ class WriteQueue:
 
     def _backlog_frames(self) -> None:
         """Move the frames to the backlog and enforce its limits."""
-        self._put_off()
+        self._move_to_backlog()
         self._reported_full = True
         self._on_room()
         if self.waiting_bytes > PEER_OUTPUT_MAX_BYTES and self._open:
@@ -326,9 +355,9 @@ class WriteQueue:
             self._on_overflow()
             self.abort()
 
-    def _put_off(self) -> None:
+    def _move_to_backlog(self) -> None:
         # Split pre-encoded frames into tuples, so that urgent frames can overtake them.
-        frames = [each for frame in self.frames for each in (frames_in(frame) if _is_encoded(frame) else (frame,))]
+        frames = split_encoded(self.frames)
         self.waiting_bytes += _size(frames)
         self._backlog += frames
         self.frames.clear()
@@ -383,7 +412,7 @@ class WriteQueue:
             self._batch_bytes = self.patient = 0
             return batch
         if frames:
-            self._put_off()
+            self._move_to_backlog()
         batch = []
         size = 0
         while waiting and size < limits.bytes and len(batch) < limits.frames:
@@ -397,11 +426,14 @@ class WriteQueue:
         try:
             data = self.encode(batch)
         except Exception:  # noqa: BLE001 - a layer failed, and the link cannot continue without these frames
-            _log.failure("aborting the link to {address}: its frames cannot be encoded", address=self._address)
-            self.abort()
+            self._encoding_failed()
             return
         if data and self._open:
             self._send(data)
+
+    def _encoding_failed(self) -> None:
+        _log.failure("aborting the link to {address}: its frames cannot be encoded", address=self._address)
+        self.abort()
 
     # IPushProducer, called by the transport
 

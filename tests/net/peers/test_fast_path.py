@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import random
+from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 
 import pytest
+from twisted.logger import capturedLogs
 
 from hypercache.core import COMPILED, REASON
-from hypercache.errors import DeadlineError, LinkLostError
+from hypercache.errors import DeadlineError, LinkLostError, MalformedMessageError
 from hypercache.limits import LARGE_REPLY_BYTES
+from hypercache.net.layers.stack import FrameLayer
 from hypercache.net.peers import fast_path
 from hypercache.resp.replies import OK, bulk
 from hypercache.wire import Capability, Extension, More, events
@@ -21,30 +24,36 @@ from tests.resp.exchange import request
 from tests.routing.routes import Net
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Iterable, Sequence
 
+    from hypercache.net.layers.stack import LinkView
     from hypercache.net.peers.protocol import PeerLink
     from tests.net.peers.stubs import Wire
     from tests.routing.routes import Node
 
 
-@pytest.fixture(params=["python", "compiled"])
+@pytest.fixture(params=["python", "compiled", "layered"])
 def kind(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> str:
-    """Select the Python or the compiled frame path."""
+    """Select the Python or the compiled frame path, the latter also with a frame layer."""
     name: str = request.param
-    if name == "compiled" and not COMPILED:
+    if name != "python" and not COMPILED:
         pytest.skip(REASON)
-    monkeypatch.setattr(fast_path, "COMPILED", name == "compiled")
+    monkeypatch.setattr(fast_path, "COMPILED", name != "python")
+    if name == "layered":
+        layer = SimpleNamespace(name="pass", order=50, capability=0, base_peers=True, layer=lambda link: FrameLayer())
+        monkeypatch.setattr(Served, "layers", [layer])
     return name
 
 
 class Served:
     """A node's side of a link to another member."""
 
+    layers: Sequence[Any] = ()
+
     def __init__(self) -> None:
         self.net = Net(1)
         self.node: Node = self.net.nodes[1]
-        self.factory = peer_factory(self.node.handler, clock=self.net.clock)  # type: ignore[arg-type]
+        self.factory = peer_factory(self.node.handler, clock=self.net.clock, layers=self.layers)  # type: ignore[arg-type]
         self.factory.wall = self.net.wall
         self.link: PeerLink
         self.wire: Wire
@@ -227,3 +236,54 @@ def test_response_never_exceeds_the_peers_frame_limit(kind: str) -> None:
     served.link.dataReceived(command(2, "GET", "a"))
     served.net.clock.advance(0.01)
     assert 0 < max(map(len, served.wire.writes)) < 8000
+
+
+class Faulty(FrameLayer):
+    """Rejects a frame that contains "bad", delays one that contains "late", and fails to send one that contains "boom"."""
+
+    def __init__(self, link: LinkView) -> None:
+        self._clock = link.clock
+
+    def receive(self, frames: list[Any]) -> None:
+        for frame in frames:
+            if b"bad" in frame[1]:
+                raise MalformedMessageError("a bad frame")
+            if b"late" in frame[1]:
+                self._clock.callLater(1, self.above.receive, [frame])
+            else:
+                self.above.receive([frame])
+
+    def send(self, frames: list[Any]) -> None:
+        if any(b"boom" in payload for _, payload in frames):
+            raise ZeroDivisionError
+        self.below.send([(kind, bytearray(payload)) for kind, payload in frames])
+
+
+@pytest.fixture
+def faulty(kind: str, monkeypatch: pytest.MonkeyPatch) -> Served:
+    monkeypatch.setattr(Served, "layers", [*Served.layers, SimpleNamespace(order=60, capability=0, layer=Faulty)])
+    return Served()
+
+
+def test_frame_that_a_layer_rejects_closes_the_link_after_earlier_responses(faulty: Served) -> None:
+    found = faulty.read(command(1, "SET", "a", "1") + command(2, "SET", "a", "bad") + command(3, "SET", "a", "3"))
+    assert [(number, type(answer)) for number, answer in found] == [(1, CommandReply), (None, GenericError)]
+    assert faulty.wire.disconnecting
+    assert faulty.node.client().run("GET", "a") == bulk(b"1")
+
+
+def test_frame_that_a_layer_delays_is_handled_later_with_the_hooks_of_a_read(faulty: Served) -> None:
+    assert faulty.read(command(1, "SET", "a", "late") + command(2, "GET", "a")) == [(2, CommandReply(b"$-1\r\n"))]
+    hooks: list[str] = []
+    faulty.factory.before_responses = lambda: hooks.append("before")
+    faulty.factory.after_read = lambda: hooks.append("after")
+    faulty.net.clock.advance(1)
+    assert faulty.read() == [(1, CommandReply(OK))]
+    assert hooks == ["before", "after"]
+
+
+def test_layer_that_fails_to_send_aborts_the_link(faulty: Served) -> None:
+    with capturedLogs() as logged:
+        assert faulty.read(command(1, "ECHO", "boom")) == []
+    assert faulty.wire.aborted
+    assert any(each.get("log_failure") and each["log_failure"].check(ZeroDivisionError) for each in logged)

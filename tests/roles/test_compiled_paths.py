@@ -1,0 +1,117 @@
+"""Forwarding, replication and Raft stay on the compiled path whatever is configured. The tests count what Python handles."""
+
+from __future__ import annotations
+
+from collections import Counter
+from itertools import count
+from types import SimpleNamespace
+
+import pytest
+import pytest_twisted
+from twisted.internet import reactor
+from twisted.internet.defer import succeed
+from twisted.internet.task import deferLater
+
+from hypercache import Node
+from hypercache.cluster.control_plane import ControlPlane
+from hypercache.core import COMPILED, REASON
+from hypercache.net.layers.built_in import built_in_layers
+from hypercache.net.layers.stack import FrameLayer
+from hypercache.net.peers.dispatcher import Dispatcher
+from hypercache.net.peers.sender import SendingLink
+from hypercache.roles.wiring import cluster_port
+from hypercache.wire import events
+from hypercache.wire.messages import SCHEMA
+from tests.net.peers.secured.nodes import credential, hmac
+from tests.net.sockets import until
+
+pytestmark = pytest.mark.skipif(not COMPILED, reason=REASON or "it is there")
+
+COUNT = 40
+# The first request on a link, and a few during a sync, take the Python path.
+FEW = COUNT // 5
+TEXT = b"a line that occurs again and again, " * 60
+FREQUENT = ("Command", "CommandReply", "ReplicateData", "AppendEntries", "Propose")
+
+
+@pytest.fixture
+def in_python(monkeypatch):
+    """Count the messages that Python receives or sends, by name."""
+    counts = Counter()
+    dispatch, expect = Dispatcher.dispatch, SendingLink._expect
+
+    def counting_dispatch(self, received, now_ms):
+        counts.update(type(each.message).__name__ for each in received if isinstance(each, events.Extended))
+        dispatch(self, received, now_ms)
+
+    def counting_expect(self, message_type, *arguments):
+        counts[SCHEMA.by_type(message_type).__name__] += 1
+        expect(self, message_type, *arguments)
+
+    monkeypatch.setattr(Dispatcher, "dispatch", counting_dispatch)
+    monkeypatch.setattr(SendingLink, "_expect", counting_expect)
+    return counts
+
+
+@pytest.fixture
+def pair(tmp_path, monkeypatch):
+    """Return a function that starts a cluster of two nodes."""
+    nodes = []
+
+    async def start(*overrides):
+        given = dict(each.split("=", 1) for each in overrides)
+        for name in ("first", "second"):
+            join = {"cluster.join": [nodes[0].address]} if nodes else {}
+            nodes.append(Node({"node.data_dir": tmp_path / name, **given, **join}))
+            await nodes[-1].start()
+        routers = [node._running.clients.server.router for node in nodes]
+        await until(lambda: all(len(set(router.view.primaries)) == 2 and router.waiting is None for router in routers))
+        return nodes
+
+    yield start
+    # The last node would wait for another to take over its slots.
+    monkeypatch.setattr(ControlPlane, "step_back", lambda self: succeed(False))
+    for node in reversed(nodes):
+        pytest_twisted.blockon(node.stop())
+
+
+async def write_and_read(node, value):
+    for number in range(COUNT):
+        assert await node.set(f"key:{number}", value + b"%d" % number)
+        assert await node.get(f"key:{number}") == value + b"%d" % number
+        await deferLater(reactor, 0)
+
+
+class Numbering(FrameLayer):
+    """Appends a sequence number to each frame, so that the link fails if a frame bypasses the layer or changes its position."""
+
+    def __init__(self):
+        self._sent, self._received = count(), count()
+
+    def send(self, frames):
+        self.below.send([(kind, payload + next(self._sent).to_bytes(4)) for kind, payload in frames])
+
+    def receive(self, frames):
+        assert [payload[-4:] for _, payload in frames] == [next(self._received).to_bytes(4) for _ in frames]
+        self.above.receive([(kind, payload[:-4]) for kind, payload in frames])
+
+
+@pytest.mark.parametrize("signature", ["aes-gmac", "hmac-sha256"])
+@pytest_twisted.ensureDeferred
+async def test_links_stay_compiled_with_every_layer(pair, in_python, tmp_path, monkeypatch, signature):
+    plugin = SimpleNamespace(name="numbering", order=50, capability=0, base_peers=False, layer=lambda link: Numbering())
+    monkeypatch.setattr(cluster_port, "built_in_layers", lambda *args, **kwargs: [*built_in_layers(*args, **kwargs), plugin])
+    first, second = await pair(
+        *hmac(tmp_path / "keys", credential()),
+        f"security.signature={signature}",
+        "compression.codec=zstd",
+        "rate.per_second=1000000",
+    )
+    await first.execute("HYPERCACHE.STORE", "CREATE", "jobs", "LEVEL", "raft")
+    await write_and_read(second, b"warm")
+    in_python.clear()
+    await write_and_read(second, TEXT)
+    await second.execute("SELECT", "jobs")
+    await write_and_read(second, TEXT)
+    assert {name: in_python[name] for name in FREQUENT if in_python[name] > FEW} == {}
+    await until(lambda: all(node._running.keyspace.stores["default"].peek(b"key:7") == TEXT + b"7" for node in (first, second)))
