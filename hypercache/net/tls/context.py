@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from functools import partial
+from math import inf
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
@@ -13,17 +15,24 @@ from OpenSSL import SSL, crypto
 
 from hypercache.config.saved_text import did_you_mean_file, in_utf8
 from hypercache.errors import ConfigurationError
-from hypercache.limits import TLS_FILE_MAX_BYTES
+from hypercache.limits import TLS_FILE_MAX_BYTES, TLS_SESSION_SECONDS
 from hypercache.net.tls.errors import TLSRefusedError, verdict
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from hypercache.config import TLSSettings
 
 _CIPHERS: Final = b"ECDHE+AESGCM:ECDHE+CHACHA20"
 """TLS 1.2 cipher suites: only those with forward secrecy and AEAD. All TLS 1.3 suites have both."""
 
-_OPTIONS: Final = SSL.OP_NO_COMPRESSION | SSL.OP_NO_RENEGOTIATION | SSL.OP_NO_TICKET
+_OPTIONS: Final = SSL.OP_NO_COMPRESSION | SSL.OP_NO_RENEGOTIATION
 _MIN_VERSIONS: Final = {"1.2": SSL.TLS1_2_VERSION, "1.3": SSL.TLS1_3_VERSION}
+_VERIFY_MODES: Final = {
+    "none": SSL.VERIFY_NONE,
+    "optional": SSL.VERIFY_PEER,
+    "require": SSL.VERIFY_PEER | SSL.VERIFY_FAIL_IF_NO_PEER_CERT,
+}
 
 
 class Certificates(msgspec.Struct, frozen=True):
@@ -66,7 +75,9 @@ def check_settings(settings: TLSSettings, section: str, *, dials: bool) -> None:
         raise ConfigurationError(f"{section}.ca: is missing; name the file with the CAs that sign the nodes' certificates")
 
 
-def make_contexts(settings: TLSSettings, section: str, *, dials: bool) -> tuple[x509.Certificate, SSL.Context, SSL.Context | None]:
+def make_contexts(
+    settings: TLSSettings, section: str, *, dials: bool
+) -> tuple[x509.Certificate, ServerContext, SSL.Context | None]:
     """Read a port's files and build its TLS contexts. The arguments are as for `check_settings`.
 
     Returns:
@@ -76,7 +87,7 @@ def make_contexts(settings: TLSSettings, section: str, *, dials: bool) -> tuple[
         ConfigurationError: the files are invalid.
     """
     certificates = read_certificates(settings, section)
-    accepting = server_context(certificates, settings, section)
+    accepting = ServerContext(certificates, settings, section)
     return certificates.chain[0], accepting, client_context(certificates, settings, section) if dials else None
 
 
@@ -97,18 +108,33 @@ def read_certificates(settings: TLSSettings, section: str) -> Certificates:
     return Certificates(chain, key, authorities)
 
 
-def server_context(certificates: Certificates, settings: TLSSettings, section: str) -> SSL.Context:
-    """Return the context for incoming connections.
+class ServerContext:
+    """The context for incoming connections, which is replaced whenever its sessions must no longer be resumed.
+
+    Clients resume sessions with tickets, which only the context that issued them can decrypt. OpenSSL does not verify the
+    certificates of a resumed session again. So a context ends when the first certificate that it has verified expires, and at the
+    latest after `TLS_SESSION_SECONDS`, which also limits how much traffic one ticket key protects.
 
     Raises:
         ConfigurationError: OpenSSL rejects the certificates.
     """
-    modes = {
-        "none": SSL.VERIFY_NONE,
-        "optional": SSL.VERIFY_PEER,
-        "require": SSL.VERIFY_PEER | SSL.VERIFY_FAIL_IF_NO_PEER_CERT,
-    }
-    return _context(certificates, settings, section, modes[settings.clients])
+
+    def __init__(self, certificates: Certificates, settings: TLSSettings, section: str) -> None:
+        self._build = partial(_context, certificates, settings, section, _VERIFY_MODES[settings.clients], self._on_verified)
+        self._context = self._build()
+        # In Unix seconds; infinite until the first connection.
+        self._first_used = self._expires = inf
+
+    def current(self, now: float) -> SSL.Context:
+        """Return the context for a connection that starts at ``now``, in Unix seconds."""
+        if self._first_used == inf:
+            self._first_used = now
+        elif not self._first_used <= now < min(self._expires, self._first_used + TLS_SESSION_SECONDS):
+            self._context, self._first_used, self._expires = self._build(), now, inf
+        return self._context
+
+    def _on_verified(self, certificate: crypto.X509) -> None:
+        self._expires = min(self._expires, certificate.to_cryptography().not_valid_after_utc.timestamp())
 
 
 def client_context(certificates: Certificates, settings: TLSSettings, section: str) -> SSL.Context:
@@ -117,17 +143,20 @@ def client_context(certificates: Certificates, settings: TLSSettings, section: s
     Raises:
         ConfigurationError: OpenSSL rejects the certificates.
     """
-    return _context(certificates, settings, section, SSL.VERIFY_PEER)
+    return _context(certificates, settings, section, SSL.VERIFY_PEER, lambda certificate: None)
 
 
-def _context(certificates: Certificates, settings: TLSSettings, section: str, mode: int) -> SSL.Context:
+def _context(
+    certificates: Certificates, settings: TLSSettings, section: str, mode: int, on_verified: Callable[[crypto.X509], None]
+) -> SSL.Context:
     context = SSL.Context(SSL.TLS_METHOD)
     context.set_min_proto_version(_MIN_VERSIONS[settings.minimum])
     context.set_cipher_list(_CIPHERS)
     context.set_options(_OPTIONS)
     context.set_mode(SSL.MODE_RELEASE_BUFFERS)
-    # A resumed session is not verified again, so it could outlive the certificate's expiry or the removal of its CA.
+    # Tickets keep the sessions at the clients, so they take no memory here.
     context.set_session_cache_mode(SSL.SESS_CACHE_OFF)
+    context.set_timeout(TLS_SESSION_SECONDS)
     context.set_session_id(section.encode())
     try:
         leaf, *intermediates = certificates.chain
@@ -146,6 +175,7 @@ def _context(certificates: Certificates, settings: TLSSettings, section: str, mo
     def verify(connection: SSL.Connection, certificate: crypto.X509, code: int, depth: int, is_valid: int) -> bool:
         if not is_valid:
             raise TLSRefusedError(verdict(certificate.to_cryptography(), code, depth, f"{section}.ca"))
+        on_verified(certificate)
         return True
 
     context.set_verify(mode, verify)

@@ -149,6 +149,10 @@ class PortTLS:
             raise ConfigurationError(f"{self._section}: is for a port that only listens")
         return self._wrap(_ClientConnectionCreator(self, _server_name(host)), factory, dialled=True)
 
+    def server_context(self) -> SSL.Context:
+        """Return the context for a new incoming connection."""
+        return self.accepting.current(self._wall())
+
     def _wrap(self, creator: Any, factory: Any, *, dialled: bool) -> TLSFactory:
         return TLSFactory(creator, factory, dialled=dialled, clock=self._clock, handshakes=self.handshakes, report=self._report)
 
@@ -221,7 +225,7 @@ class _ServerConnectionCreator:
         self._port = port
 
     def serverConnectionForTLS(self, tlsProtocol: Any) -> SSL.Connection:  # noqa: N803 - Twisted's name
-        return SSL.Connection(self._port.accepting, None)
+        return SSL.Connection(self._port.server_context(), None)
 
 
 @implementer(IOpenSSLClientConnectionCreator)
