@@ -70,6 +70,8 @@ WATCHED := tests/core tests/resp/execution/test_engine_parity.py tests/resp/exec
 WATCHED += tests/resp/commands/types/test_large_collections.py
 WATCHED += tests/net/peers/test_fast_path.py tests/net/peers/test_fast_path_sockets.py tests/raft_driver/test_links_fast_path.py
 WATCHED += tests/replication/stream/test_change_sender.py tests/routing/test_bundles_over_links.py tests/routing/test_reply_barrier.py
+WATCHED += tests/net/tls/test_compiled.py tests/net/tls/test_transport.py tests/net/resp_server/test_close.py
+WATCHED += tests/net/resp_server/test_protocol.py tests/net/resp_server/test_disconnected_clients.py
 watched: $(VENV)/.installed-dev
 	@CC=gcc $(BIN)/python tools/build_core.py --sanitize $(SANITIZED); test $$? = 69 || \
 		$(MAKE) --no-print-directory sanitize ARGS="-q -n $$(nproc) --dist worksteal -k 'not python' $(WATCHED)"

@@ -23,6 +23,7 @@ if TYPE_CHECKING:
     from hypercache.net.reactor.epoll import DirectServer, EpollReactor
     from hypercache.net.resp_server.protocol import ClientProtocol
     from hypercache.net.streams.fragments import Fragmenter
+    from hypercache.net.tls.transport import CompiledTLSTransport
     from hypercache.persistence.stores.fsync_guard import LogGuard
     from hypercache.proxy.batches import Batches
     from hypercache.proxy.forwarding import ProxyForwarding
@@ -129,7 +130,8 @@ if TYPE_CHECKING:
     layers: list[contracts.LayersLike] = [instance(LayerPipeline)]
     fragmenter: list[contracts.FragmenterLike] = [instance(Fragmenter)]
     responder: list[contracts.ResponderLike] = [instance(Responder)]
-    transport: list[contracts.TransportLike] = [instance(DirectServer), instance(DirectClient)]
+    transport: list[contracts.TransportLike] = [instance(DirectServer), instance(DirectClient), instance(CompiledTLSTransport)]
+    tls_transport: list[contracts.TLSTransportLike] = [instance(CompiledTLSTransport)]
     link_settings: list[contracts.LinkSettingsLike] = [instance(LinkSettings)]
     peer_factory: list[contracts.PeerFactoryLike] = [instance(PeerFactory)]
     link: list[contracts.LinkLike] = [instance(PeerLink)]

@@ -9,7 +9,9 @@ from __future__ import annotations
 import contextlib
 import random
 import sys
+import tempfile
 from importlib.util import module_from_spec, spec_from_file_location
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import atheris
@@ -162,8 +164,22 @@ def links() -> Callable[[bytes], None]:
     return run
 
 
+def tls() -> Callable[[bytes], None]:
+    """Let the input decide how a TLS client splits, delays and damages its records."""
+    from tests.net.tls.random_client import RandomClient, Server
+
+    with tempfile.TemporaryDirectory() as directory:
+        server = Server(Path(directory))
+
+    def run(data: bytes) -> None:
+        with contextlib.suppress(OutOfLuckError):
+            RandomClient(server).play(Luck(data))
+
+    return run
+
+
 TARGETS: dict[str, Callable[[], Callable[[bytes], None]]] = {
-    each.__name__: each for each in (requests, pipelines, tables, messages, links)
+    each.__name__: each for each in (requests, pipelines, tables, messages, links, tls)
 }
 
 

@@ -27,7 +27,7 @@ from tests.resp.execution.test_engine_parity import FAULTS, ODD
 
 SECONDS = 20
 LONG_SECONDS = 300
-INPUT_MAX_BYTES = {"requests": 4096, "pipelines": 500, "tables": 1000, "messages": 500, "links": 600}
+INPUT_MAX_BYTES = {"requests": 4096, "pipelines": 500, "tables": 1000, "messages": 500, "links": 600, "tls": 150}
 REPORT_MAX_BYTES = 4000
 TIMEOUT_SECONDS = 300
 """The timeout per input, with headroom for a loaded machine."""
@@ -63,7 +63,7 @@ def seeds(target: str) -> list[bytes]:
     return [rng.randbytes(size) for size in (10, 100, INPUT_MAX_BYTES[target]) for _ in range(10)]
 
 
-@pytest.mark.parametrize("target", ["requests", "pipelines", "tables", "messages", "links"])
+@pytest.mark.parametrize("target", ["requests", "pipelines", "tables", "messages", "links", "tls"])
 def test_fuzzing_finds_no_errors_in_the_core(
     target: str, fuzzed: Path, tmp_path: Path, seed: int, request: pytest.FixtureRequest
 ) -> None:

@@ -5,9 +5,12 @@ from typing import TYPE_CHECKING, Any
 import pytest
 import pytest_twisted
 from twisted.internet import reactor
+from twisted.internet.task import Clock
 from twisted.logger import capturedLogs
 
 from hypercache.net.reactor.epoll import EpollReactor
+from hypercache.net.tls.port import PortTLS
+from tests.certificates import TestAuthority
 from tests.net.sockets import Doors
 
 if TYPE_CHECKING:
@@ -15,8 +18,11 @@ if TYPE_CHECKING:
 
 
 @pytest_twisted.async_yield_fixture
-async def doors() -> AsyncIterator[Doors]:
-    opened = Doors()
+async def doors(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[Doors]:
+    tls = None
+    if getattr(request, "param", "") == "tls":
+        tls = PortTLS(TestAuthority(tmp_path_factory.mktemp("tls")).node(1).settings(), "resp_tls", clock=Clock(), dials=True)
+    opened = Doors(tls)
     yield opened
     await opened.close()
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import datetime
 from typing import TYPE_CHECKING, Any
 
+import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
@@ -12,14 +13,18 @@ from cryptography.x509.oid import NameOID
 from twisted.internet import reactor
 from twisted.internet.defer import Deferred
 from twisted.internet.endpoints import clientFromString, connectProtocol, serverFromString
-from twisted.internet.protocol import Protocol
+from twisted.internet.protocol import Factory, Protocol
 from twisted.internet.task import deferLater
 
 if TYPE_CHECKING:
     from collections.abc import Callable
     from pathlib import Path
 
+    from hypercache.net.tls.port import PortTLS
+
 SECONDS = 180.0
+plain_and_tls = pytest.mark.parametrize("doors", ["plain", "tls"], indirect=True)
+"""Runs a test a second time with TLS on all ports and connections of its ``doors`` fixture."""
 
 
 async def until(condition: Callable[[], object], seconds: float = SECONDS) -> None:
@@ -65,23 +70,27 @@ class Remote(Protocol):
 
 
 class Doors:
-    """The ports and connections of one test; `close` closes them all."""
+    """The ports and connections of one test; `close` closes them all. With ``tls``, both ends use it."""
 
-    def __init__(self) -> None:
+    def __init__(self, tls: PortTLS | None = None) -> None:
+        self.tls = tls
         self._ports: list[Any] = []
         self._remotes: list[Remote] = []
 
     async def listen(self, description: str, factory: Any, using: Any = reactor) -> Any:
         """Listen at an endpoint string; return the port."""
-        port = await serverFromString(using, description).listen(factory)
+        port = await serverFromString(using, description).listen(factory if self.tls is None else self.tls.server(factory))
         self._ports.append(port)
         return port
 
     async def connect(self, description: str, protocol: Any = None, using: Any = reactor) -> Any:
         """Connect to an endpoint string."""
         remote = protocol or Remote()
-        await connectProtocol(clientFromString(using, description), remote)
+        outer = remote if self.tls is None else self.tls.client(Factory.forProtocol(lambda: remote), "").buildProtocol(None)
+        await connectProtocol(clientFromString(using, description), outer)
         self._remotes.append(remote)
+        if self.tls is not None:
+            await until(lambda: outer._handshakeDone or not outer.connected)
         return remote
 
     async def dial(self, port: Any) -> Any:

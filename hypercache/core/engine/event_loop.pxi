@@ -2,16 +2,11 @@
 #
 # The sockets are in a separate epoll instance, which the reactor treats as one reader (`hypercache.net.reactor.epoll`). Python
 # handles everything else, such as disconnects, partial writes and stalled requests, and gets that socket's events until it is
-# resolved. `peers/receiver.pxi` processes peer frames.
+# resolved. `peers/receiver.pxi` processes peer frames, and `tls.pxi` the records of TLS connections.
 #
 # A round reads each ready socket once. An iteration is one call of `EventLoop.serve` and has one or more rounds.
 
 from cpython.exc cimport PyErr_SetFromErrno
-
-cdef extern from "sys/socket.h" nogil:
-    ssize_t recv(int fd, void* buffer, size_t size, int flags)
-    ssize_t send(int fd, const void* buffer, size_t size, int flags)
-    int MSG_NOSIGNAL, MSG_DONTWAIT
 
 cdef extern from "sys/epoll.h" nogil:
     ctypedef union epoll_data_t:
@@ -109,10 +104,12 @@ cdef class ClientConnection:
         engine: runs its requests.
         protocol: the Python fallback. `served(rest)` gets unsent replies, `dataReceived(data)` gets input that did not run, and
             `failed(error)` gets unexpected exceptions.
+        tls: its TLS records; None without TLS.
     """
 
     cdef Engine engine
     cdef object protocol
+    cdef TLSRecords tls
     # Sequence number of a busy client's last read; 0 if it is not busy.
     cdef int64_t busy
     # The event loop that served it last.
@@ -122,9 +119,10 @@ cdef class ClientConnection:
     cdef const char* buffered
     cdef size_t buffered_size
 
-    def __cinit__(self, Engine engine, protocol):
+    def __cinit__(self, Engine engine, protocol, TLSRecords tls=None):
         self.engine = engine
         self.protocol = protocol
+        self.tls = tls
 
     def push(self, bytes message not None):
         """Send a push message. Anything that cannot be sent now goes to `protocol.push`."""
@@ -144,10 +142,16 @@ cdef class ClientConnection:
 
     cdef ssize_t write(self, const char* data, size_t size) except -1:
         """Send data and return the number of bytes sent. After a partial write, the protocol takes over the connection."""
-        cdef ssize_t sent = max(<ssize_t>0, send(self.fd, data, size, MSG_NOSIGNAL | MSG_DONTWAIT))
+        cdef ssize_t sent = self.send(data, size)
         if <size_t>sent < size:
-            self.loop.clients[self.fd] = None
             self.protocol.push(PyBytes_FromStringAndSize(data + sent, size - sent))
+        return sent
+
+    cdef inline ssize_t send(self, const char* data, size_t size) except -1:
+        """Send what the socket accepts and return its size. If the socket is full, Python serves the connection from now on."""
+        cdef ssize_t sent = send_some(self.fd, self.tls, data, size)
+        if <size_t>sent < size or (self.tls is not None and self.tls.has_queued):
+            self.loop.clients[self.fd] = None
         return sent
 
     cdef inline bint is_open(self):
@@ -172,7 +176,7 @@ cdef class EventLoop:
     # Client and peer connections, indexed by descriptor.
     cdef list clients, peers
     # Reads that have not run yet, their connections, and the bytes that they use in the buffer.
-    cdef char[READ_BATCH_BYTES + READ_BYTES] buffer
+    cdef char[READ_BATCH_BYTES + READ_BYTES + TLS_RECORD_BYTES] buffer
     cdef Read[READS_MAX_COUNT] reads
     cdef list readers
     cdef size_t read_size
@@ -222,16 +226,20 @@ cdef class EventLoop:
             close(self.timer)
 
     def open(self, int fd, ClientConnection line):
-        """Start serving a client connection."""
+        """Start serving a client connection, unless Python must handle its TLS."""
+        if fd < 0 or (line.tls is not None and not line.tls.is_open):
+            return
         while len(self.clients) <= fd:
             self.clients.append(None)
         self.clients[fd] = line
         line.loop, line.fd = self, fd
 
     def open_peer(self, int fd, PeerConnection line):
-        """Start reading a peer connection."""
+        """Start reading a peer connection, unless Python must handle its TLS."""
+        if fd < 0 or (line.tls is not None and not line.tls.is_open):
+            return
         if self.peer_buffer == NULL:
-            self.peer_buffer = <char*>malloc(PEER_READ_BYTES)
+            self.peer_buffer = <char*>malloc(PEER_READ_BYTES + TLS_RECORD_BYTES)
             if self.peer_buffer == NULL:
                 raise MemoryError
         while len(self.peers) <= fd:
@@ -241,10 +249,10 @@ cdef class EventLoop:
 
     def close(self, int fd):
         """Stop serving a connection; its events go to Python."""
-        if fd < len(self.clients) and self.clients[fd] is not None:
+        if 0 <= fd < len(self.clients) and self.clients[fd] is not None:
             (<ClientConnection>self.clients[fd]).release()
             self.clients[fd] = None
-        if fd < len(self.peers) and self.peers[fd] is not None:
+        if 0 <= fd < len(self.peers) and self.peers[fd] is not None:
             (<PeerConnection>self.peers[fd]).fd = -1
             self.peers[fd] = None
 
@@ -456,14 +464,34 @@ cdef class EventLoop:
         cdef object conn = self.clients[event.data.fd]
         return 0 if conn is None else (<ClientConnection>conn).busy
 
+    cdef inline ssize_t receive(self, int fd, TLSRecords tls, char* buffer, size_t size) except -2:
+        """Read up to `size` bytes from a socket, and decrypt them unless `tls` is None. Return the number of bytes to process.
+
+        With TLS, the result may be 0, or exceed `size` by up to `TLS_RECORD_BYTES`; the buffer must have that much more space.
+        It is -1 on EOF or an error, which Python handles.
+        """
+        cdef ssize_t received = recv(fd, buffer, size, MSG_DONTWAIT) if tls is None or tls.is_open else -1
+        if received <= 0:
+            return -1
+        if tls is not None:
+            received = tls.decrypt(buffer, received, buffer, size + TLS_RECORD_BYTES)
+            # Python may have finished the read.
+            self.fast_path_only = self.fast_path_only and received > 0
+        return received
+
     cdef bint read(self, int fd, ClientConnection line) except -1:
         """Read from a client for `run_reads`. Return False on EOF or an error, which Python handles."""
         cdef Read* read = &self.reads[len(self.readers)]
         cdef char* ptr = &self.buffer[self.read_size]
-        cdef ssize_t size = recv(fd, ptr, READ_BYTES, MSG_DONTWAIT)
+        cdef ssize_t size = 0
         cdef Argument key
+        try:
+            size = self.receive(fd, line.tls, ptr, READ_BYTES)
+        except BaseException as error:
+            self.clients[fd] = None
+            line.protocol.failed(error)
         if size <= 0:
-            return False
+            return size == 0
         line.busy = 0
         if size >= BUSY_READ_BYTES:
             self.busy_reads += 1
@@ -505,11 +533,12 @@ cdef class EventLoop:
 
     cdef bint serve_peer(self, int fd, PeerConnection conn) except -1:
         """Read and process a peer's frames. Return False on EOF or an error, which Python handles."""
-        cdef ssize_t size = recv(fd, self.peer_buffer, PEER_READ_BYTES, MSG_DONTWAIT)
-        if size <= 0:
-            return False
-        conn.loop = self
+        cdef ssize_t size
         try:
+            size = self.receive(fd, conn.tls, self.peer_buffer, PEER_READ_BYTES)
+            if size <= 0:
+                return size == 0
+            conn.loop = self
             if conn.unsealer is None:
                 conn.receive(self.peer_buffer, size, wall_ms())
             else:
@@ -549,7 +578,7 @@ cdef class EventLoop:
                     self.append_to_buffer(line, &out)
                     sent = out.size
                 else:
-                    sent = max(<ssize_t>0, send(fd, out.ptr, out.size, MSG_NOSIGNAL | MSG_DONTWAIT))
+                    sent = line.send(out.ptr, out.size)
                     engine.core.sent += out.size
             if <size_t>sent < out.size or engine.closing or engine.large or (engine.waits and (pending is None or engine.buffered_size)):
                 self.clients[fd] = None

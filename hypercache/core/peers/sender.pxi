@@ -47,6 +47,8 @@ cdef class Sender:
     cdef uint32_t[256] max_payload
     # The socket while the event loop reads it, which guarantees that it belongs to this link; otherwise -1.
     cdef int fd
+    # The link's TLS records; None without TLS.
+    cdef TLSRecords tls
     # Frames waiting to be sent, and the end of the last complete one.
     cdef OutputBuffer out
     cdef size_t complete_size
@@ -65,7 +67,7 @@ cdef class Sender:
         factory = self.peer.factory
         self.numbers, self.seconds, self.make_run = factory.numbers, factory.clock.seconds, link.RUN
         self.meters = [None] * 256
-        self.fd = -1
+        self.fd, self.tls = -1, link.tls
         for type in range(256):
             self.max_payload[type] = min(<uint64_t>self.peer.longest[type], <uint64_t>0xFFFFFFFF)
 
@@ -223,7 +225,7 @@ cdef class Sender:
         cdef ssize_t sent
         if self.fd < 0 or not self.is_drained() or not (self.sealer is None or put_seal(self.sealer, out)):
             return False
-        sent = max(<ssize_t>0, send(self.fd, out.ptr, out.size, MSG_NOSIGNAL | MSG_DONTWAIT))
+        sent = send_some(self.fd, self.tls, out.ptr, out.size)
         if <size_t>sent < out.size:
             # The transport gets the same error, or buffers the rest.
             self.transport.write(PyBytes_FromStringAndSize(out.ptr + sent, out.size - sent))

@@ -18,7 +18,8 @@ from hypercache.core import COMPILED
 from hypercache.limits import HEADER_BYTES, PENDING_ANSWERS_MAX_COUNT
 from hypercache.net.peers.lifecycle import LinkState
 from hypercache.net.peers.pending_requests import RequestBatch, report_sink
-from hypercache.net.reactor.direct_send import DirectSend
+from hypercache.net.reactor.direct_send import event_loop_of
+from hypercache.net.tls.transport import direct_socket
 from hypercache.wire import Extension
 from hypercache.wire.messages import CommandReply
 
@@ -36,13 +37,14 @@ class FastPath:
         peer: the link.
         answering: sends the link's responses.
         line: the compiled connection, which decodes frames and encodes some.
+        tls: the compiled side of the link's TLS connection; None without TLS.
     """
 
     REPLY: Final = CommandReply
     TAKEN: Final = DONE
     RUN: Final = RequestBatch
 
-    __slots__ = ("_decoder", "_door", "_factory", "answering", "line", "peer")
+    __slots__ = ("_decoder", "_door", "_factory", "answering", "line", "peer", "tls")
 
     sink_failed = staticmethod(report_sink)
 
@@ -53,11 +55,10 @@ class FastPath:
         self._factory = link.factory
         self._decoder = link.decoder
         self.answering = answering
+        socket, self.tls = direct_socket(link.transport)
         self.line: Any = PeerConnection(self)
-        transport = link.transport
-        is_socket = isinstance(transport, DirectSend) and link.factory.wall is time.time
         # The compiled event loop, which can also read the socket. None if there is none or the transport is wrapped.
-        self._door: Any = getattr(transport.reactor, "door", None) if is_socket else None
+        self._door: Any = event_loop_of(socket) if link.factory.wall is time.time else None
 
     def feed(self, data: bytes) -> None:
         """Handle received bytes, and let the compiled event loop do the next reads if possible."""

@@ -80,6 +80,11 @@ class DirectSend(tcp.Connection):
         self.write(b"".join(pieces))
 
 
+def event_loop_of(transport: Any) -> Any:
+    """Return the compiled event loop that can read and write a transport's socket; None if there is none."""
+    return getattr(transport.reactor, "door", None) if isinstance(transport, DirectSend) else None
+
+
 class DirectClient(DirectSend, tcp.Client):
     """The client side of a `DirectSend` connection."""
 

@@ -25,6 +25,7 @@ _TLS_ATTRIBUTES: Final = (
     "_reason",
     "_shutdownTLS",
     "_tlsShutdownFinished",
+    "_unbufferPendingWrites",
     "_write",
 )
 _SELF_CONTAINED_REACTORS: Final = tuple(f"twisted.internet.{name}reactor" for name in ("epoll", "poll", "select"))

@@ -25,11 +25,12 @@ from hypercache.limits import (
     VALUE_MAX_BYTES,
 )
 from hypercache.net.reactor.close import hang_up
-from hypercache.net.reactor.epoll import DirectServer, DirectUnixServer
+from hypercache.net.reactor.direct_send import event_loop_of
 from hypercache.net.reactor.periodic import PeriodicTask
 from hypercache.net.resp_server.output_buffer import OutputBuffer
 from hypercache.net.resp_server.sockets import is_closed_by_peer, set_keepalive
 from hypercache.net.tls.port import peer_certificate
+from hypercache.net.tls.transport import direct_socket
 from hypercache.resp import CommandTable, RequestParser, ServerContext, Session, engine_for
 
 if TYPE_CHECKING:
@@ -88,7 +89,11 @@ class ClientProtocol(Protocol):
         self._finishing = False
         self._killed = False
         self._rejection_timer: Any = None
+        # The compiled event loop, its object for this connection, and the socket's own transport; None if Python serves it.
+        self._event_loop: Any = None
         self._line: Any = None
+        self._socket: Any = None
+        self._has_read = False
         self._addresses = ("?:0", "?:0")
 
     def connectionMade(self) -> None:
@@ -130,12 +135,13 @@ class ClientProtocol(Protocol):
 
     def _compiled_connection(self, transport: Any) -> Any:
         """Return the connection object for the compiled event loop; None if there is no loop or the socket is wrapped."""
-        event_loop = getattr(transport.reactor, "door", None) if type(transport) in (DirectServer, DirectUnixServer) else None
-        if event_loop is None or self.factory.wall is not time.time:
+        self._socket, tls = direct_socket(transport)
+        self._event_loop = event_loop_of(self._socket)
+        if self._event_loop is None or self.factory.wall is not time.time:
             return None
         from hypercache.core._compiled import ClientConnection
 
-        return ClientConnection(self._engine, self)
+        return ClientConnection(self._engine, self, tls)
 
     def connectionLost(self, reason: Failure) -> None:  # type: ignore[override]
         """Release the connection's resources."""
@@ -143,7 +149,7 @@ class ClientProtocol(Protocol):
             self._served = False
             # Lets commands that are still running for this client stop.
             self.session.closing = True
-            self._line = None
+            self._line = self._socket = None
             self._engine.close()
             self._backlog.clear()
             # Break the reference cycle.
@@ -167,6 +173,7 @@ class ClientProtocol(Protocol):
         """Execute the received commands and send all replies in one write."""
         if not self._served or self.session.closing or self._finishing:
             return
+        self._has_read = True
         self.factory.fed_bytes += len(data)
         if not (self._reads_ahead or self._backlog):
             self._feed(data)
@@ -200,9 +207,14 @@ class ClientProtocol(Protocol):
 
     def _enter_fast_path(self) -> None:
         """Let the compiled event loop serve the next reads, if possible."""
-        if self._line is not None and self._reading and not (self._finishing or self._backlog) and self._replies.is_idle:
-            transport: Any = self.transport
-            transport.reactor.door.open(transport.fileno(), self._line)
+        if (
+            self._line is not None
+            and self._has_read
+            and self._reading
+            and not (self._finishing or self._backlog)
+            and self._replies.is_idle
+        ):
+            self._event_loop.open(self._socket.fileno(), self._line)
 
     def push(self, message: bytes) -> None:
         """Send a push message through the Python path."""
@@ -247,7 +259,7 @@ class ClientProtocol(Protocol):
         if self._killed:
             return
         if self._line is not None:
-            self.transport.reactor.door.close(self.transport.fileno())
+            self._event_loop.close(self._socket.fileno())
             self._line = None
         if not self._replies:
             # The TLS shutdown completes only after the client's close_notify is read.
@@ -336,7 +348,7 @@ class ClientProtocol(Protocol):
     def look_again(self) -> None:
         """Take the connection out of the compiled loop, so that it reloads session state that other code has changed."""
         if self._line is not None:
-            self.transport.reactor.door.close(self.transport.fileno())
+            self._event_loop.close(self._socket.fileno())
 
     def finish(self, stall: float | None = None) -> None:
         """Close the connection once all replies are sent. Used at shutdown and on idle timeout.

@@ -1,8 +1,13 @@
-"""TLS transport wrapper that batches records per read and per write, and limits unfinished handshakes."""
+"""TLS transports, which wrap any protocol, and the limit on unfinished handshakes.
+
+`TLSFactory` uses the fastest transport that the installed libraries allow: `CompiledTLSTransport`, `TLSTransport` or
+`BasicTLSTransport`. Each extends the next.
+"""
 
 from __future__ import annotations
 
 from collections import OrderedDict
+from functools import cached_property
 from typing import TYPE_CHECKING, Any, Final
 
 from OpenSSL.SSL import Error, WantReadError, ZeroReturnError
@@ -11,11 +16,15 @@ from twisted.protocols.tls import TLSMemoryBIOFactory, TLSMemoryBIOProtocol
 from twisted.python.failure import Failure
 
 from hypercache.limits import TLS_WRITE_BYTES
+from hypercache.net.reactor.direct_send import DirectSend, event_loop_of
 from hypercache.net.reactor.twisted_internals import missing_tls_internals
+from hypercache.net.tls.binding import load_binding, raise_read_error
 from hypercache.net.tls.errors import TLSRefusedError, explain, plain_text
 
 if TYPE_CHECKING:
     from collections.abc import Callable
+
+    from hypercache.core._compiled import TLSRecords
 
 _RECORD_BYTES: Final = 1 << 14
 # Upper limit for the TLS overhead per record (RFC 8446, 5.2; RFC 5246, 6.2.3).
@@ -125,34 +134,36 @@ class TLSTransport(BasicTLSTransport):
 
     def _flushReceiveBIO(self) -> None:
         """Deliver all decrypted data in one `dataReceived` call."""
+        self._read_records([], 1)
+
+    def _read_records(self, chunks: list[bytes], result: int) -> None:
+        """Continue a read that has produced ``chunks`` so far, and whose last SSL_read returned ``result``."""
         connection = self.getHandle()
-        chunks = []
-        ended = False
-        end = None
-        while not self._lostTLSConnection:
-            try:
+        is_closed = False
+        try:
+            raise_read_error(connection, result)
+            while not self._lostTLSConnection:
                 chunks.append(connection.recv(_RECORD_BYTES))
-            except WantReadError:
-                break
-            except ZeroReturnError:
-                ended = True
-                break
-            except Error:
-                ended = True
-                end = Failure()
-                break
-        if end is not None:
+        except WantReadError:
+            pass
+        except ZeroReturnError:
+            is_closed = True
+        except Error:
             # Record the failure before delivering the data: replies can no longer be sent, and trying would hide the cause.
-            self._tlsShutdownFinished(end)
+            self._tlsShutdownFinished(Failure())
+        self._before_delivery()
         if chunks and not self._aborted:
             self.wrappedProtocol.dataReceived(chunks[0] if len(chunks) == 1 else b"".join(chunks))
-        if ended and end is None:
+        if is_closed:
             self._shutdownTLS()
             self._tlsShutdownFinished(None)
         elif not chunks:
             # The read held only TLS messages (handshake end, tickets, key updates), which may need a response. If it also held
             # data, that response goes out with the next write; skipping the check saves 10% of a small read.
             self._flushSendBIO()
+
+    def _before_delivery(self) -> None:
+        """Do nothing. It is called when Python has decrypted a read."""
 
     def _write(self, data: bytes) -> None:
         """Encrypt and send data in steps of `TLS_WRITE_BYTES`, which limits memory use."""
@@ -183,6 +194,107 @@ class TLSTransport(BasicTLSTransport):
         if len(records) == limit:
             # Handshake data preceded these records, so more may be pending.
             self._flushSendBIO()
+
+
+class CompiledTLSTransport(TLSTransport):
+    """Variant whose records the compiled core encrypts and decrypts, from the end of the handshake until the shutdown.
+
+    If the wrapped protocol has a compiled side, the event loop serves the socket without calling this class (`direct_socket`).
+    """
+
+    _is_ending = False
+    _has_buffered_writes = False
+
+    @cached_property
+    def records(self) -> TLSRecords:
+        """The compiled side of the connection."""
+        assert self.factory.binding is not None
+        return self.factory.binding.records(self.getHandle())
+
+    @property
+    def is_drained(self) -> bool:
+        """Whether nothing is queued, so that the core may write to the socket."""
+        return self.records.is_open and self.transport.is_drained
+
+    def dataReceived(self, data: bytes) -> None:
+        """Decrypt received bytes and deliver them."""
+        records = self.records
+        if not records.is_open:
+            super().dataReceived(data)
+        elif plaintext := records.read(data):
+            self.wrappedProtocol.dataReceived(plaintext)
+
+    def finish_read(self, plaintext: bytes, result: int) -> None:
+        """Finish a read in which the core met a close, an error, or a message that needs a response.
+
+        Args:
+            plaintext: what the core decrypted before that.
+            result: what SSL_read returned last.
+        """
+        self._read_records([plaintext] if plaintext else [], result)
+        if plaintext and not self._lostTLSConnection:
+            self._flushSendBIO()
+
+    def _before_delivery(self) -> None:
+        if self.records.is_open:
+            # The protocol returns to the event loop if its replies fit in the socket.
+            self._leave_event_loop()
+        elif not (self._is_ending or self._has_buffered_writes):
+            self.records.open(self, self.transport)
+
+    def _leave_event_loop(self) -> None:
+        """Make the event loop send the replies that it has buffered, and pass the socket's events to Python."""
+        event_loop = event_loop_of(self.transport)
+        if event_loop is not None and self.transport.connected:
+            event_loop.close(self.transport.fileno())
+
+    def _write(self, data: bytes) -> None:
+        taken = self.records.write(data)
+        if taken < len(data):
+            super()._write(data[taken:])
+
+    def _bufferedWrite(self, octets: bytes) -> None:
+        # Later writes must not overtake this one.
+        self._has_buffered_writes = True
+        self.records.close()
+        super()._bufferedWrite(octets)
+        self._leave_event_loop()
+
+    def _unbufferPendingWrites(self) -> None:
+        self._has_buffered_writes = False
+        super()._unbufferPendingWrites()
+
+    def _shutdownTLS(self) -> None:
+        self._leave_event_loop()
+        self._end_records()
+        super()._shutdownTLS()
+
+    def _tlsShutdownFinished(self, reason: Failure | None) -> None:
+        self._end_records()
+        super()._tlsShutdownFinished(reason)
+
+    def connectionLost(self, reason: Failure) -> None:  # type: ignore[override]
+        """Release the compiled side."""
+        self._end_records()
+        # Twisted stores this transport there. The cycle would keep OpenSSL's buffers until a garbage collection.
+        self.getHandle().set_app_data(None)
+        super().connectionLost(reason)
+
+    def _end_records(self) -> None:
+        self._is_ending = True
+        self.records.close()
+
+
+def direct_socket(transport: Any) -> tuple[DirectSend | None, TLSRecords | None]:
+    """Return the socket that the core may read and write in place of a transport, and its TLS records if it has TLS.
+
+    Both are None if any other wrapper is involved, because its code must see the data.
+    """
+    if isinstance(transport, DirectSend):
+        return transport, None
+    if isinstance(transport, CompiledTLSTransport) and isinstance(transport.transport, DirectSend):
+        return transport.transport, transport.records
+    return None, None
 
 
 class Handshakes:
@@ -234,6 +346,10 @@ class TLSFactory(TLSMemoryBIOFactory):
         wrapped: the factory of the application protocol.
         handshakes: limits the handshakes of protocols that do not limit their own.
         report: called with the peer's address and the reason when TLS fails for such a protocol.
+
+    Attributes:
+        binding: the compiled core's access to OpenSSL; None if Python handles the records.
+        fallback_reason: why ``binding`` is None; otherwise empty.
     """
 
     protocol: type[BasicTLSTransport] = TLSTransport
@@ -250,8 +366,11 @@ class TLSFactory(TLSMemoryBIOFactory):
         report: Callable[[Any, str], None],
     ) -> None:
         super().__init__(creator, dialled, wrapped, clock)
+        self.binding, self.fallback_reason = load_binding()
         if missing_tls_internals():
             self.protocol = BasicTLSTransport
+        elif self.binding is not None:
+            self.protocol = CompiledTLSTransport
         self.dialled = dialled
         self.handshakes = handshakes
         self.report = report

@@ -12,13 +12,14 @@ import pytest
 import pytest_twisted
 
 from hypercache.core import COMPILED, REASON
+from hypercache.net.tls.transport import direct_socket
 from hypercache.resp.replies import bulk
 from hypercache.wire import Capability, Extension
 from hypercache.wire.extension import encode_extended
 from hypercache.wire.messages import Command, CommandReply, Heartbeat
 from hypercache.wire.seals import SEAL_BYTES, Sealer, Unsealer
 from tests.net.peers.stubs import MAX_FRAME, RemotePeer, extend, hello, peer_factory
-from tests.net.sockets import Doors, until
+from tests.net.sockets import Doors, plain_and_tls, until
 from tests.resp.exchange import request
 from tests.routing.routes import Net
 
@@ -78,6 +79,7 @@ async def linked(doors: Doors, lean: EpollReactor, *, sealed: bool = False) -> L
     return Linked(next(iter(factory.links)), remote, sealed=sealed)
 
 
+@plain_and_tls
 @pytest_twisted.ensureDeferred
 async def test_only_the_first_read_goes_through_python(doors: Doors, lean: EpollReactor) -> None:
     both = await linked(doors, lean)
@@ -92,6 +94,7 @@ async def test_only_the_first_read_goes_through_python(doors: Doors, lean: Epoll
     assert both.link.last_heard > heard
 
 
+@plain_and_tls
 @pytest_twisted.ensureDeferred
 async def test_paused_link_reads_nothing_until_resumed(doors: Doors, lean: EpollReactor) -> None:
     both = await linked(doors, lean)
@@ -108,6 +111,7 @@ async def test_paused_link_reads_nothing_until_resumed(doors: Doors, lean: Epoll
     assert both.reads == 2
 
 
+@plain_and_tls
 @pytest_twisted.ensureDeferred
 async def test_close_is_detected_and_the_descriptor_can_be_reused(doors: Doors, lean: EpollReactor) -> None:
     for _ in range(3):
@@ -119,11 +123,12 @@ async def test_close_is_detected_and_the_descriptor_can_be_reused(doors: Doors, 
 
 
 @pytest.mark.parametrize("sealed", [False, True])
+@plain_and_tls
 @pytest_twisted.ensureDeferred
 async def test_unsent_output_is_written_later_in_order(doors: Doors, lean: EpollReactor, sealed: bool) -> None:
     both, value = await linked(doors, lean, sealed=sealed), bytes(15_000)
     await both.ask(1, "SET", "a", value)
-    transport, meter, count = both.link.transport, both.link.factory.metrics.meter(Command.TYPE), 1
+    transport, meter, count = direct_socket(both.link.transport)[0], both.link.factory.metrics.meter(Command.TYPE), 1
 
     async def ask_again() -> None:
         nonlocal count
@@ -147,6 +152,7 @@ async def test_unsent_output_is_written_later_in_order(doors: Doors, lean: Epoll
     ]
 
 
+@plain_and_tls
 @pytest_twisted.ensureDeferred
 async def test_complete_seals_are_verified_in_the_core_and_partial_ones_in_python(doors: Doors, lean: EpollReactor) -> None:
     both = await linked(doors, lean, sealed=True)
@@ -166,6 +172,7 @@ async def test_complete_seals_are_verified_in_the_core_and_partial_ones_in_pytho
 
 
 @pytest.mark.parametrize("change", ["header", "checksum", "signature", "frame", "dropped", "doubled"])
+@plain_and_tls
 @pytest_twisted.ensureDeferred
 async def test_nothing_runs_from_the_first_out_of_sequence_write(doors: Doors, lean: EpollReactor, change: str) -> None:
     both = await linked(doors, lean, sealed=True)
@@ -185,6 +192,7 @@ async def test_nothing_runs_from_the_first_out_of_sequence_write(doors: Doors, l
     assert [each.message for each in events] == [CommandReply(b":2\r\n")]
 
 
+@plain_and_tls
 @pytest_twisted.ensureDeferred
 async def test_paused_socket_is_not_handed_to_the_event_loop_which_would_miss_its_close(doors: Doors, lean: EpollReactor) -> None:
     both = await linked(doors, lean)

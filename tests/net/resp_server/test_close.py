@@ -11,10 +11,10 @@ import pytest
 import pytest_twisted
 from twisted.internet import reactor, ssl
 from twisted.internet.endpoints import HostnameEndpoint, connectProtocol, wrapClientTLS
-from twisted.internet.error import ConnectionDone
+from twisted.internet.error import ConnectionDone, ConnectionLost
 
 from tests.net.client_port import bulk, client_factory, request
-from tests.net.sockets import Doors, Remote, turns, until, write_certificate
+from tests.net.sockets import Doors, Remote, plain_and_tls, turns, until, write_certificate
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -46,6 +46,7 @@ WAYS = [kill, stop, time_out, quit_]
 
 
 @pytest.mark.parametrize("end", WAYS)
+@plain_and_tls
 @pytest_twisted.ensureDeferred
 async def test_idle_client_reads_eof(doors: Doors, lean: EpollReactor, end: Callable[[ClientFactory, Any], None]) -> None:
     factory = client_factory()
@@ -59,6 +60,7 @@ async def test_idle_client_reads_eof(doors: Doors, lean: EpollReactor, end: Call
 
 
 @pytest.mark.parametrize("end", WAYS)
+@plain_and_tls
 @pytest_twisted.ensureDeferred
 async def test_pending_replies_arrive_before_eof(
     doors: Doors, lean: EpollReactor, end: Callable[[ClientFactory, Any], None]
@@ -78,6 +80,7 @@ async def test_pending_replies_arrive_before_eof(
     assert bytes(remote.data[: len(bulk(value))]) == bulk(value)
 
 
+@plain_and_tls
 @pytest_twisted.ensureDeferred
 async def test_subscriber_gets_published_messages_before_shutdown(doors: Doors, lean: EpollReactor) -> None:
     factory = client_factory()
@@ -93,6 +96,7 @@ async def test_subscriber_gets_published_messages_before_shutdown(doors: Doors, 
     assert bytes(remote.data) == b"*3\r\n" + bulk(b"message") + bulk(b"a") + bulk(b"last")
 
 
+@plain_and_tls
 @pytest_twisted.ensureDeferred
 async def test_disconnected_slow_reader_gets_the_sent_data_and_eof(doors: Doors, lean: EpollReactor) -> None:
     factory = client_factory(output_pause=1 << 20, output_stall=0.2)
@@ -105,7 +109,8 @@ async def test_disconnected_slow_reader_gets_the_sent_data_and_eof(doors: Doors,
     await until(lambda: not len(factory))
     remote.transport.resumeProducing()
     await until(lambda: remote.lost)
-    assert remote.reason.check(ConnectionDone)
+    # TLS reports that the data is truncated.
+    assert remote.reason.check(ConnectionLost if doors.tls else ConnectionDone)
     assert 0 < len(remote.data) < len(value)
     assert bulk(value).startswith(bytes(remote.data))
 

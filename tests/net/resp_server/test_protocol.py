@@ -17,7 +17,7 @@ from hypercache.limits import OUTPUT_PIECE_BYTES
 from hypercache.net.resp_server.output_buffer import _unsent_bytes
 from hypercache.net.resp_server.protocol import ClientFactory
 from tests.net.client_port import FULL, bulk, client_factory, request
-from tests.net.sockets import Doors, Remote, turns, until, write_certificate
+from tests.net.sockets import Doors, Remote, plain_and_tls, turns, until, write_certificate
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -67,6 +67,7 @@ def store_of(factory: ClientFactory) -> Any:
 
 
 @pytest.mark.parametrize("place", [PLACE, "tcp6:0:interface=\\:\\:1"])
+@plain_and_tls
 @pytest_twisted.ensureDeferred
 async def test_commands_are_served_over_ipv4_and_ipv6(doors: Doors, lean: EpollReactor, place: str) -> None:
     factory = client_factory()
@@ -94,6 +95,7 @@ def test_command_sent_byte_by_byte_runs_when_complete() -> None:
     assert wire.value() == b"+OK\r\n"
 
 
+@plain_and_tls
 @pytest_twisted.ensureDeferred
 async def test_64_mib_go_both_ways_and_others_are_served_meanwhile(doors: Doors, lean: EpollReactor) -> None:
     factory = client_factory()
@@ -112,6 +114,7 @@ async def test_64_mib_go_both_ways_and_others_are_served_meanwhile(doors: Doors,
     assert factory.cut == 0
 
 
+@plain_and_tls
 @pytest_twisted.ensureDeferred
 async def test_client_that_never_reads_is_paused_and_then_disconnected(doors: Doors, lean: EpollReactor) -> None:
     factory = client_factory(output_pause=MIB, output_max=64 * MIB, output_stall=0.3)
@@ -189,6 +192,7 @@ def test_slow_reader_is_disconnected_only_if_it_stops_making_progress() -> None:
     assert factory.cut == 1
 
 
+@plain_and_tls
 @pytest_twisted.ensureDeferred
 async def test_very_slow_reader_is_not_disconnected(doors: Doors, lean: EpollReactor) -> None:
     # The reader is too slow to make the socket writable; only the kernel's unsent byte count shows progress.
@@ -230,6 +234,7 @@ def test_quit_closes_after_all_replies(blocked: bool) -> None:
     assert wire.value() == bulk(bytes(MIB)) + b"+OK\r\n"
 
 
+@plain_and_tls
 @pytest_twisted.ensureDeferred
 async def test_quit_after_a_large_reply_closes_a_slow_readers_connection(doors: Doors, lean: EpollReactor) -> None:
     factory = client_factory()
@@ -273,6 +278,7 @@ def test_closing_client_that_does_not_read_is_aborted() -> None:
     assert wire.aborted
 
 
+@plain_and_tls
 @pytest_twisted.ensureDeferred
 async def test_clients_over_max_clients_get_an_error_and_are_closed(doors: Doors, lean: EpollReactor) -> None:
     factory = client_factory(max_clients=2)

@@ -7,14 +7,13 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 import pytest_twisted
-from OpenSSL import SSL
 from twisted.internet import reactor
 from twisted.internet.address import IPv4Address
 from twisted.internet.task import Clock
 from twisted.internet.testing import StringTransport
 
 from hypercache.limits import REPORTS_MAX_COUNT, REPORTS_SECONDS, TLS_HANDSHAKE_SECONDS, TLS_WRITE_BYTES
-from hypercache.net.tls import context as tls_context
+from hypercache.net.tls import transport
 from hypercache.net.tls.port import PortTLS
 from tests.certificates import TestAuthority
 from tests.net.peers.stubs import peer_factory
@@ -31,6 +30,13 @@ if TYPE_CHECKING:
 @pytest.fixture
 def files(tmp_path: Path) -> Files:
     return TestAuthority(tmp_path).node(1)
+
+
+@pytest.fixture(autouse=True, params=["compiled", "python"])
+def records(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Run each test with the core's records, if there is a core, and with pyOpenSSL's."""
+    if request.param == "python":
+        monkeypatch.setattr(transport, "load_binding", lambda: (None, "disabled"))
 
 
 class Sink(StringTransport):
@@ -116,11 +122,7 @@ def test_writes_before_the_handshake_are_sent_after_it_in_order(files: Files) ->
     assert b"".join(pair.far.reads) == b"first" + value + b"last"
 
 
-def test_read_with_handshake_end_and_data_delivers_the_data_and_flushes_tickets(
-    files: Files, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    # Without tickets, newer OpenSSL servers send nothing at the end of the handshake.
-    monkeypatch.setattr(tls_context, "_OPTIONS", tls_context._OPTIONS & ~SSL.OP_NO_TICKET)
+def test_read_with_handshake_end_and_data_delivers_the_data_and_flushes_tickets(files: Files) -> None:
     pair = Pair(files, Quiet())
     pair.near_end.dataReceived(pair.far_wire.take())
     pair.far_end.dataReceived(pair.near_wire.take())
