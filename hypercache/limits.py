@@ -520,6 +520,8 @@ STALL_SECONDS: Final = SUSPICION_PAUSE_SECONDS
 STALL_CONFIRM_SECONDS: Final = 4.0
 STALL_CONFIRM_RETRY_SECONDS: Final = 0.1
 PLAN_REPORT_SECONDS: Final = 3.0
+# How long a command waits for a store to become sharded or unsharded. The switch itself continues.
+SHARDING_SWITCH_SECONDS: Final = 60.0
 
 # Scripts
 SCRIPT_MEMORY_BYTES: Final = 256 * MIB

@@ -25,7 +25,7 @@ from hypercache.cluster.state_push import StatePusher
 from hypercache.cluster_state.commands import AddMember, FoundCluster
 from hypercache.cluster_state.leader_actions import Policy
 from hypercache.cluster_state.report import GroupStatus, status_report
-from hypercache.cluster_state.state import MemberState, format_node
+from hypercache.cluster_state.state import MemberState, Sharding, format_node
 from hypercache.errors import ConfigurationError, HyperCacheError, NotLeaderError
 from hypercache.limits import PARTING_SECONDS, RAFT_ANSWER_SECONDS, RAFT_RESIGN_SECONDS
 from hypercache.net.peers.handlers import OneWayHandler
@@ -245,11 +245,12 @@ class ControlPlane:
             self._own,
             accounts=self._accounts,
             clock=self._clock,
-            heard_at=self._heard_at,
+            heard_at=self.last_heard,
             tell=self._tell,
-            policy=Policy(settings.raft.voters, settings.raft.out_after),
+            policy=Policy(settings.raft.voters, settings.raft.out_after, databases=settings.resp.databases),
             detector=FailureDetector(interval=settings.cluster.heartbeat),
             interval=settings.cluster.heartbeat,
+            sharding=Sharding(settings.cluster.sharding),
         )
         reconciler.plans.figures = lambda plan: self.plan_figures(plan)
         # Until a member's restart is committed it looks in sync, and this node may have compared with an empty copy.
@@ -423,6 +424,10 @@ class ControlPlane:
             # Announce the commit at once: commands on moving slots wait while nodes use different rings, and a new ACL user may
             # connect to any node.
             self.consensus.send_commits()
+        if state.plan is not None and before.plan != state.plan:
+            self.report_progress()
+        if (before.sharding, before.default_sharding) != (state.sharding, state.default_sharding) and self._reconciler is not None:
+            self._reconciler.poke()
         if (before.members, before.removed, before.ring_version) == (state.members, state.removed, state.ring_version):
             return
         if self._stepping_back is not None:
@@ -438,6 +443,11 @@ class ControlPlane:
             self.end_membership()
         elif own in state.members and state.members[own].state is MemberState.LEAVING and not state.in_ring(own):
             self._drain()
+
+    def report_progress(self) -> None:
+        """Report this node's progress on the current plan without waiting for the next heartbeat."""
+        if self._reconciler is not None and self.state.plan is not None:
+            self._reconciler.report_progress()
 
     def _drain(self) -> None:
         """Close the clients while this node still has its links, which commands in progress need."""
@@ -530,7 +540,9 @@ class ControlPlane:
             vnodes=self._settings.cluster.vnodes,
             cluster_client_address=facts.cluster_client_address,
         )
-        return FoundCluster(identity.cluster_id, founder, self._settings.replication.replicas, Placement.IN_ORDER)
+        return FoundCluster(
+            identity.cluster_id, founder, self._settings.replication.replicas, Placement.IN_ORDER, eager_sharding=True
+        )
 
     def _changed(self) -> None:
         self._log_leadership()
@@ -565,8 +577,11 @@ class ControlPlane:
     def _reported(self, sender: int, report: PlanReport) -> None:
         if self._reconciler is not None:
             self._reconciler.plans.take(sender, report)
+            if report.slots_done >= report.slots_total:
+                self._reconciler.poke()
 
-    def _heard_at(self, node_id: int) -> float | None:
+    def last_heard(self, node_id: int) -> float | None:
+        """Return the clock time of a member's last traffic; None if it is not linked."""
         link = self._link_to(node_id)
         return None if link is None else link.last_heard
 

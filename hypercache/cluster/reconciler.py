@@ -22,6 +22,7 @@ from hypercache.cluster_state.commands import (
     FoundCluster,
     MemberLevel,
     RemoveMember,
+    SetDefaultSharding,
     SetMemberState,
     SetWeight,
     UpdateMember,
@@ -29,7 +30,8 @@ from hypercache.cluster_state.commands import (
     proposal,
 )
 from hypercache.cluster_state.leader_actions import ChangeGroup, GroupView, Policy, next_action
-from hypercache.cluster_state.state import ControlState, Member, MemberState, NodeKind, format_node
+from hypercache.cluster_state.sharding import is_supported
+from hypercache.cluster_state.state import ControlState, Member, MemberState, NodeKind, Sharding, format_node
 from hypercache.errors import HyperCacheError
 from hypercache.limits import HEARTBEAT_INTERVAL_SECONDS, LEAVE_DRAIN_SECONDS, SUSPICION_REPORT_SECONDS
 from hypercache.net.reactor.periodic import PeriodicTask
@@ -82,6 +84,7 @@ class Reconciler:
         policy: Policy | None = None,
         detector: FailureDetector | None = None,
         interval: float = HEARTBEAT_INTERVAL_SECONDS,
+        sharding: Sharding = Sharding.AUTO,
     ) -> None:
         self.suspects: frozenset[int] = frozenset()
         # The nodes' progress on the current rebalancing plan.
@@ -106,6 +109,7 @@ class Reconciler:
         self._policy = policy or Policy()
         self._detector = detector or FailureDetector(interval=interval)
         self._interval = interval  # seconds between checks; the heartbeat interval
+        self._sharding = sharding  # this node's `cluster.sharding`
         self._looked = 0.0
         self._told: tuple[int, frozenset[int]] = (0, frozenset())
         # Leader state: each member's suspects with the time of the report, and since when each member has been down.
@@ -139,6 +143,13 @@ class Reconciler:
                 self._tell_leader()
         elif self._poked is None:
             self._poked = self._clock.callLater(0, self._tend_now)
+
+    def report_progress(self) -> None:
+        """Let the leader know this node's progress on the current plan now."""
+        if self._leads:
+            self.poke()
+        elif self._looking.running:
+            self.plans.send(self._group.raft.leader)
 
     def speak(self) -> None:
         """Propose this node's pending update about itself now, if there is one."""
@@ -234,11 +245,11 @@ class Reconciler:
             self._tell(leader, Suspicion(tuple(SuspectedNode(node) for node in sorted(suspects))))
         self._told = (leader, suspects)
 
-    def _own_word(self, state: ControlState) -> UpdateMember | SetWeight | MemberLevel | SetMemberState | None:
+    def _own_word(self, state: ControlState) -> Command | None:
         """Return the next update about this node that the cluster state lacks and that Hello does not carry.
 
-        In order: its address for Redis Cluster clients, which must precede its slots; its configured weight; that it has closed its
-        clients, if it is leaving; and whether it is in sync.
+        In order: its address for Redis Cluster clients, which must precede its slots; its configured weight and sharding; that it
+        has closed its clients, if it is leaving; and whether it is in sync.
         """
         own = self._own().founder
         known = state.members.get(own.node_id)
@@ -248,6 +259,8 @@ class Reconciler:
             return UpdateMember(own.node_id, cluster_client_address=own.cluster_client_address)
         if known.said_vnodes != own.vnodes:
             return SetWeight(own.node_id, own.vnodes, said=True)
+        if known.configured_sharding is not self._sharding and is_supported(state):
+            return SetDefaultSharding(own.node_id, self._sharding)
         if _is_draining(state, known) and self.is_drained():
             return SetMemberState(own.node_id, MemberState.LEAVING, "it has closed its clients", MemberState.LEAVING, gone=True)
         if not state.in_ring(own.node_id):
@@ -397,6 +410,8 @@ def _in_words(command: Command, state: ControlState) -> str:
         return f"Redis Cluster clients reach node {state.shown(command.node_id)} at {where}"
     if isinstance(command, SetWeight):
         return f"node {state.shown(command.node_id)} has {command.vnodes} virtual nodes"
+    if isinstance(command, SetDefaultSharding):
+        return f"the default sharding of stores is {command.mode}, as node {state.shown(command.node_id)} is configured"
     if isinstance(command, BeginPlan):
         return f"rebalancing started: {command.reason}"
     if isinstance(command, EndPlan):

@@ -21,8 +21,9 @@ if TYPE_CHECKING:
     from twisted.internet.interfaces import IDelayedCall
     from twisted.python.failure import Failure
 
+    from hypercache.cluster.majority_fence import MajorityFence
     from hypercache.replication.ring_view import RingView
-    from hypercache.replication.sync.handover import Handover
+    from hypercache.replication.sync.groups import SyncGroups
 
 _log = Logger()
 
@@ -46,14 +47,17 @@ class StallFence:
     """Detects stalls of this node, and holds its slots until its view is confirmed.
 
     A node that finds no leader within `STALL_CONFIRM_SECONDS` counts as cut off. It then serves if ``serves_alone``
-    (``on_partition = "serve"``), and refuses otherwise.
+    (``on_partition = "serve"``), and refuses otherwise. Unsharded stores are left to ``majority``.
     """
 
-    def __init__(self, log: Log, ring: RingView, handover: Handover, *, clock: Any, serves_alone: bool) -> None:
+    def __init__(
+        self, log: Log, ring: RingView, handover: SyncGroups, majority: MajorityFence, *, clock: Any, serves_alone: bool
+    ) -> None:
         self.stalls = 0  # stalls after which the view had to be confirmed
         self._log = log
         self._ring = ring
         self._handover = handover
+        self._majority = majority
         self._clock = clock
         self._serves_alone = serves_alone
         self._ticked_at: float = clock.seconds()
@@ -69,6 +73,8 @@ class StallFence:
         """Note that timers run, and so heartbeats are sent. Call it from a timer, at least twice per `STALL_SECONDS`."""
         self.check()
         self._ticked_at = self._clock.seconds()
+        if not self._handover.holding:
+            self._majority.check()
 
     def check(self) -> None:
         """Detect a stall: one long pause, or many commands with no `tick` between them. Call it before commands run."""
@@ -79,6 +85,8 @@ class StallFence:
             self.stalls += 1
             _log.warn("this node stalled for {seconds:.1f} s; it confirms its view before it serves its slots", seconds=gap)
             self.confirm()
+        elif now > self._majority.valid_until and not self._handover.holding:
+            self._majority.check()
         self._term = self._log.term
 
     def confirm(self) -> None:
@@ -111,6 +119,7 @@ class StallFence:
             _log.warn("no leader has confirmed the view of this node; it counts as cut off from the majority")
             if not self._serves_alone:
                 self._ring.refuse(refusing=True)
+            self._majority.hold()
             self._release()
             return
         self._schedule(STALL_CONFIRM_RETRY_SECONDS)

@@ -8,6 +8,7 @@ from hypercache.cluster_state.state import ControlState, Member, NodeKind
 from hypercache.errors import ConfigurationError
 from hypercache.net.addresses import ANYWHERE, parse_address
 from hypercache.resp.topology import TopologyLink, TopologyNode
+from hypercache.store import DEFAULT_STORE
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, MutableMapping, Sequence
@@ -34,7 +35,10 @@ class ClusterTopology:
         state: Callable[[], ControlState],
         links: Callable[[], Sequence[PeerLink]],
         reached_at: Callable[[], ClientAddresses] | None = None,
+        store: str = DEFAULT_STORE,
     ) -> None:
+        self._store = store
+        self._others: dict[str, ClusterTopology] = {}
         self.own_id = ring.own_id
         self._ring = ring
         self._state = state
@@ -51,7 +55,7 @@ class ClusterTopology:
     @property
     def primaries(self) -> Sequence[int]:
         """The primary of each slot; 0 for none."""
-        return self._ring.view.primaries
+        return self._ring.view.of(self._store).primaries
 
     @property
     def shown(self) -> MutableMapping[tuple[str, int], bytes]:
@@ -60,6 +64,14 @@ class ClusterTopology:
         if self._shown_of[0] is not view or self._shown_of[1] is not state or self._shown_of[2] != moved:
             self._shown, self._shown_of = {}, (view, state, moved)
         return self._shown
+
+    def of(self, store: str) -> ClusterTopology:
+        """Return the topology for the clients of a store."""
+        if store == self._store:
+            return self
+        if store not in self._others:
+            self._others[store] = ClusterTopology(self._ring, self._state, self._links, self._reached_at, store)
+        return self._others[store]
 
     def nodes(self) -> list[TopologyNode]:
         """Return the cache nodes and this node, sorted by id."""

@@ -54,7 +54,7 @@ class RemoteTracking:
 
     def ring_changed(self, before: View, after: View) -> None:
         """Invalidate the clients' caches if any primary changed: the old primary may not see further writes."""
-        if before.primaries != after.primaries:
+        if not after.has_same_primaries(before):
             self._trackers.forget()
 
     # Incoming messages

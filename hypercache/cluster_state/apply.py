@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from hypercache.cluster_state import definitions, libraries, members, rings, users
+from hypercache.cluster_state import definitions, libraries, members, rings, sharding, users
 from hypercache.cluster_state.commands import (
     AcceptLoss,
     AddMember,
@@ -25,8 +25,12 @@ from hypercache.cluster_state.commands import (
     FoundCluster,
     MemberLevel,
     Outcome,
+    RecordUse,
     RemoveMember,
+    SetAnchor,
+    SetDefaultSharding,
     SetMemberState,
+    SetSharding,
     SetUser,
     SetWeight,
     UpdateMember,
@@ -102,6 +106,10 @@ _RULES: Final[Mapping[type, Callable[[ControlState, Any, int, int], Effect]]] = 
     AcceptLoss: lambda state, command, index, when_ms: definitions.accept_loss(state, command, index),
     EmptyStore: lambda state, command, index, when_ms: definitions.empty_store(state, command, index),
     DropStore: lambda state, command, index, when_ms: definitions.drop_store(state, command),
+    SetSharding: lambda state, command, index, when_ms: sharding.set_sharding(state, command),
+    SetDefaultSharding: lambda state, command, index, when_ms: sharding.set_default_sharding(state, command),
+    RecordUse: lambda state, command, index, when_ms: sharding.record_use(state, command),
+    SetAnchor: lambda state, command, index, when_ms: sharding.set_anchor(state, command),
     SetUser: lambda state, command, index, when_ms: users.set_user(state, command),
     DropUser: lambda state, command, index, when_ms: users.drop_user(state, command),
     ChangeUsers: lambda state, command, index, when_ms: users.change_users(state, command),

@@ -7,7 +7,7 @@ from enum import StrEnum
 import msgspec
 
 from hypercache.cluster_state.entries import EntryKind, with_blank_header
-from hypercache.cluster_state.state import MemberState, NodeKind
+from hypercache.cluster_state.state import MemberState, NodeKind, Sharding, Use
 from hypercache.errors import MalformedMessageError
 from hypercache.limits import MAX_NODES_COUNT, REPLICAS_COUNT, VNODES_COUNT
 from hypercache.scripting.libraries import Library
@@ -43,6 +43,7 @@ class FoundCluster(_Command, frozen=True):
     founder: AddMember
     replicas: int = REPLICAS_COUNT  # the default replica count of stores
     placement: int = Placement.SCATTERED  # how slots map to the ring (`hypercache.slots.Placement`)
+    eager_sharding: bool = False  # see `hypercache.cluster_state.state.ControlState`
 
 
 class UpdateMember(_Command, frozen=True):
@@ -100,6 +101,36 @@ class CreateStore(_Command, frozen=True):
     eviction: str = "none"
     ttl_ms: int = 0
     resolver: str = ""
+    sharding: Sharding | None = None  # None for the cluster's default
+    eager_sharding: bool = False  # see `hypercache.cluster_state.state.StoreSharding`
+
+
+class SetSharding(_Command, frozen=True):
+    """Choose whether a store is sharded. A plan then carries out the choice."""
+
+    name: str
+    mode: Sharding
+
+
+class SetDefaultSharding(_Command, frozen=True):
+    """Report a member's `cluster.sharding`. It becomes the cluster's default if it differs from the member's previous report."""
+
+    node_id: int
+    mode: Sharding
+
+
+class RecordUse(_Command, frozen=True):
+    """Record how clients use a store in mode ``auto``."""
+
+    name: str
+    use: Use
+
+
+class SetAnchor(_Command, frozen=True):
+    """Choose a store's anchor slot, and so its primary. A plan then carries out the choice."""
+
+    name: str
+    slot: int
 
 
 class DropStore(_Command, frozen=True):
@@ -185,6 +216,10 @@ Command = (
     | MemberLevel
     | SetWeight
     | CreateStore
+    | SetSharding
+    | SetDefaultSharding
+    | RecordUse
+    | SetAnchor
     | DropStore
     | EmptyStore
     | SetUser

@@ -14,7 +14,7 @@ import msgspec
 from hypercache.cluster_state.commands import BeginPlan, EndPlan, RemoveMember, SetMemberState
 from hypercache.cluster_state.ring_actions import PlanProgress, RingView, next_ring_action
 from hypercache.cluster_state.state import MemberState
-from hypercache.limits import RAFT_LEVEL_ENTRIES_COUNT, RAFT_OUT_AFTER_SECONDS, RAFT_VOTERS_MAX_COUNT
+from hypercache.limits import DATABASES_COUNT, RAFT_LEVEL_ENTRIES_COUNT, RAFT_OUT_AFTER_SECONDS, RAFT_VOTERS_MAX_COUNT
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -31,6 +31,7 @@ class Policy(msgspec.Struct, frozen=True):
     # How long a node may be down before it loses its vote and its slots to other nodes.
     out_after_seconds: float = RAFT_OUT_AFTER_SECONDS
     level_entries: int = RAFT_LEVEL_ENTRIES_COUNT  # a follower at most this many entries short of the commit index is in sync
+    databases: int = DATABASES_COUNT  # the number of numbered stores
 
 
 class GroupView(msgspec.Struct, frozen=True):
@@ -67,7 +68,7 @@ def next_action(state: ControlState, view: GroupView, policy: Policy) -> LeaderA
         # The founder is not a member until its own entry is applied. A removed leader's proposals are ignored, so it can only leave
         # the Raft configuration.
         return _change_group(state, view, policy) if view.node_id in state.removed else None
-    seen = RingView(view.heard, view.down_seconds, policy.out_after_seconds, view.progress)
+    seen = RingView(view.heard, view.down_seconds, policy.out_after_seconds, view.progress, policy.databases)
     return (
         _judge_members(state, view, policy)
         or _change_group(state, view, policy)

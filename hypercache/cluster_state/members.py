@@ -55,6 +55,7 @@ def found(state: ControlState, command: FoundCluster, index: int, when_ms: int) 
         ring=(RingMember(founder.node_id, synced.vnodes),),
         replicas=command.replicas,
         placement=command.placement,
+        eager_sharding=command.eager_sharding,
         history=xxhash.xxh64_intdigest(f"{when_ms} {founder.node_id} {founder.address}".encode()) or 1,
     )
     return Effect(founded, forget=effect.forget)

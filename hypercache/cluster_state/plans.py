@@ -6,9 +6,10 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from hypercache.cluster_state.state import RingMember
+from hypercache.cluster_state.state import Layout, RingMember
 from hypercache.errors import MalformedMessageError
 from hypercache.limits import VNODES_MAX_COUNT
+from hypercache.slots import SLOTS
 
 if TYPE_CHECKING:
     from hypercache.cluster_state.state import ControlState
@@ -18,6 +19,7 @@ class PlanData(msgspec.Struct, frozen=True):
     """The payload of a rebalancing plan."""
 
     target: tuple[RingMember, ...]  # the target ring, sorted by id; never empty
+    layout: Layout = Layout()  # the target layout
 
 
 def encode_plan(plan: PlanData) -> bytes:
@@ -34,9 +36,16 @@ def decode_plan(data: bytes) -> PlanData:
     ids = [each.node_id for each in plan.target]
     if not ids or ids != sorted(set(ids)) or not all(0 < each.vnodes <= VNODES_MAX_COUNT for each in plan.target):
         raise MalformedMessageError("the target of a rebalancing plan is not a valid ring")
+    if not all(0 <= slot < SLOTS for _, slot in plan.layout.anchors):
+        raise MalformedMessageError("an anchor slot of a rebalancing plan is out of range")
     return plan
 
 
 def target_of(state: ControlState) -> tuple[RingMember, ...] | None:
     """Return the target ring of the current plan, or None if there is no plan."""
     return None if state.plan is None else decode_plan(state.plan.data).target
+
+
+def target_layout_of(state: ControlState) -> Layout:
+    """Return the layout after the current plan, or the active one if there is no plan."""
+    return state.layout if state.plan is None else decode_plan(state.plan.data).layout

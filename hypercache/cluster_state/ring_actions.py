@@ -12,14 +12,15 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from hypercache.cluster_state.commands import BeginPlan, EndPlan
-from hypercache.cluster_state.plans import PlanData, encode_plan, target_of
+from hypercache.cluster_state.plans import PlanData, encode_plan, target_layout_of, target_of
+from hypercache.cluster_state.sharding import changed_stores, desired_layout, is_async, is_held_by_all
 from hypercache.cluster_state.state import MemberState, RingMember
-from hypercache.limits import MEMBER_TEXT_MAX_BYTES
+from hypercache.limits import DATABASES_COUNT, MEMBER_TEXT_MAX_BYTES
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from hypercache.cluster_state.state import ControlState, Member
+    from hypercache.cluster_state.state import ControlState, Layout, Member
 
 
 class PlanProgress(msgspec.Struct, frozen=True):
@@ -47,6 +48,7 @@ class RingView(msgspec.Struct, frozen=True):
     away_seconds: Mapping[int, float]
     out_after_seconds: float  # a node that is unavailable this long loses its slots
     progress: Mapping[int, PlanProgress]  # recent progress reports
+    databases: int = DATABASES_COUNT  # the number of numbered stores
 
 
 def next_ring_action(state: ControlState, view: RingView) -> BeginPlan | EndPlan | None:
@@ -55,7 +57,12 @@ def next_ring_action(state: ControlState, view: RingView) -> BeginPlan | EndPlan
     if target is None:
         return _begin(state, view)
     assert state.plan is not None
-    if _is_lost(state, view, target):
+    layout = target_layout_of(state)
+    if layout != desired_layout(state, target, view.databases):
+        return EndPlan(state.plan.index, done=False)
+    if target == state.ring and _moves_no_data(state, layout):
+        return _end_switch(state, view)
+    if _is_lost(state, view, target) or (target != state.ring and _urgent_switch(state, view) is not None):
         return EndPlan(state.plan.index, done=False)
     return _end(state, view, target)
 
@@ -85,14 +92,39 @@ def _may_come(view: RingView, member: Member) -> bool:
 
 
 def _begin(state: ControlState, view: RingView) -> BeginPlan | None:
+    switch = _urgent_switch(state, view)
+    if switch is not None:
+        return BeginPlan(_reason(state, state.ring, switch), encode_plan(PlanData(state.ring, switch)))
     wanted = desired_ring(state, view)
-    if wanted == state.ring:
+    layout = desired_layout(state, wanted, view.databases)
+    if (wanted, layout) == (state.ring, state.layout):
         return None
     # Wait until an unavailable node returns or is out. A plan with it would be aborted, and one without it may move data
     # needlessly.
     if not all(_may_come(view, state.members[each.node_id]) for each in wanted):
         return None
-    return BeginPlan(_reason(state, wanted), encode_plan(PlanData(wanted)))
+    return BeginPlan(_reason(state, wanted, layout), encode_plan(PlanData(wanted, layout)))
+
+
+def _urgent_switch(state: ControlState, view: RingView) -> Layout | None:
+    """Return the desired layout if it differs from the active one but moves no data.
+
+    Such a switch is quick and commands may wait for it, so it precedes ring changes and does not wait for nodes that are down.
+    """
+    layout = desired_layout(state, state.ring, view.databases)
+    return layout if layout != state.layout and _moves_no_data(state, layout) else None
+
+
+def _moves_no_data(state: ControlState, layout: Layout) -> bool:
+    """Return True if a switch to a layout changes only primaries. A store that was dropped has no data."""
+    changed = (name for name in changed_stores(state.layout, layout) if is_async(state, name))
+    return all(is_held_by_all(state, name, state.ring) for name in changed)
+
+
+def _end_switch(state: ControlState, view: RingView) -> EndPlan | None:
+    """Return the command that completes a plan that moves no data, once the new primaries have compared their slots."""
+    assert state.plan is not None
+    return EndPlan(state.plan.index, done=True) if all(_is_ready(state, view, each.node_id) for each in state.ring) else None
 
 
 def _is_lost(state: ControlState, view: RingView, target: Sequence[RingMember]) -> bool:
@@ -140,7 +172,7 @@ def _is_ready(state: ControlState, view: RingView, node_id: int) -> bool:
     return progress.is_done and (not state.has_quorum or progress.view == state.ring_version)
 
 
-def _reason(state: ControlState, wanted: Sequence[RingMember]) -> str:
+def _reason(state: ControlState, wanted: Sequence[RingMember], layout: Layout) -> str:
     """Describe the purpose of a plan for operators."""
     before = {each.node_id: each.vnodes for each in state.ring}
     after = {each.node_id: each.vnodes for each in wanted}
@@ -151,6 +183,10 @@ def _reason(state: ControlState, wanted: Sequence[RingMember]) -> str:
         for node_id, vnodes in after.items()
         if before.get(node_id, vnodes) != vnodes
     ]
+    active = state.layout
+    parts += [f"store {name} is unsharded" for name in layout.unsharded if name not in active.unsharded]
+    parts += [f"store {name} is sharded" for name in active.unsharded if name not in layout.unsharded]
+    parts += [f"store {name} gets another primary" for name in sorted(dict({*layout.anchors} ^ {*active.anchors}))]
     return ", ".join(parts).encode()[:MEMBER_TEXT_MAX_BYTES].decode(errors="ignore")
 
 

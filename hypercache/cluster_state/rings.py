@@ -8,7 +8,7 @@ import msgspec
 
 from hypercache.cluster_state.commands import Code
 from hypercache.cluster_state.effects import Effect, refused
-from hypercache.cluster_state.plans import decode_plan
+from hypercache.cluster_state.plans import decode_plan, target_layout_of
 from hypercache.cluster_state.state import MemberState, Plan
 from hypercache.errors import MalformedMessageError
 from hypercache.limits import MEMBER_TEXT_MAX_BYTES, PLAN_MAX_BYTES, VNODES_MAX_COUNT
@@ -70,7 +70,7 @@ def begin_plan(state: ControlState, command: BeginPlan, index: int) -> Effect:
 
 
 def end_plan(state: ControlState, command: EndPlan) -> Effect:
-    """End the current plan. If it completed, its target becomes the active ring."""
+    """End the current plan. If it completed, its target ring and layout become the active ones."""
     plan = state.plan
     if plan is None or plan.index != command.index:
         return refused(state, Code.UNKNOWN, f"plan {command.index} is not in progress")
@@ -89,7 +89,7 @@ def end_plan(state: ControlState, command: EndPlan) -> Effect:
         # The node may have lost the slots that it gained, and their previous owners are about to drop them.
         return refused(state, Code.STALE, f"node {restarted} has restarted since it received its slots for plan {plan.index}")
     synced = _with_level(state, command.level)
-    return Effect(msgspec.structs.replace(synced, plan=None, ring=target))
+    return Effect(msgspec.structs.replace(synced, plan=None, ring=target, layout=target_layout_of(state)))
 
 
 def is_last_holder(state: ControlState, leaving: Member) -> bool:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from enum import StrEnum
+from enum import IntEnum, StrEnum
 from typing import Final
 
 import msgspec
@@ -16,6 +16,9 @@ from hypercache.slots import Placement
 
 ORDERED_SLOTS: Final = 1 << 10
 """The capability that every member needs if the cluster uses ordered slot placement."""
+
+UNSHARDED_STORES: Final = 1 << 14
+"""The capability that every cache node and proxy needs before a store is unsharded."""
 
 
 class MemberState(StrEnum):
@@ -49,6 +52,24 @@ class Level(StrEnum):
     RAFT = levels.RAFT
 
 
+class Sharding(StrEnum):
+    """Whether a store's slots are spread over the nodes (docs/guide/stores.md)."""
+
+    AUTO = "auto"
+    ON = "on"
+    OFF = "off"
+
+
+class Use(IntEnum):
+    """The most demanding use of a store that the cluster has recorded."""
+
+    NONE = 0
+    SCRIPT = 1
+    """It runs scripts, which may access any key."""
+    CROSS_SLOT = 2
+    """A command, transaction or script has accessed several slots atomically."""
+
+
 class Member(msgspec.Struct, frozen=True):
     """A node of the cluster."""
 
@@ -69,6 +90,7 @@ class Member(msgspec.Struct, frozen=True):
     level_boot: int = 0  # the boot whose data is known to be in sync; 0 for none
     gone: bool = False  # it is leaving and dead, so no node waits for its data
     cluster_client_address: str = ""  # address for Redis Cluster clients; empty to use `client_address`
+    configured_sharding: Sharding = Sharding.AUTO  # the last `cluster.sharding` that it reported
 
     @property
     def may_vote(self) -> bool:
@@ -118,6 +140,23 @@ class StoreDefinition(msgspec.Struct, frozen=True):
     resolver: str = ""
 
 
+class StoreSharding(msgspec.Struct, frozen=True):
+    """The choices that determine whether a store of level ``async`` is to be unsharded, and where."""
+
+    name: str
+    mode: Sharding | None = None  # None for the cluster's default
+    use: Use = Use.NONE
+    eager: bool = False  # whether ``auto`` unshards it before its first script; False if an earlier release created it
+    anchor: int | None = None  # the anchor slot, if it is not the one that the name selects
+
+
+class Layout(msgspec.Struct, frozen=True):
+    """The stores that use the replica list of one slot, their anchor slot, for all their slots."""
+
+    unsharded: tuple[str, ...] = ()  # their names, sorted
+    anchors: tuple[tuple[str, int], ...] = ()  # the anchor slots that names do not select, sorted by name
+
+
 class Plan(msgspec.Struct, frozen=True):
     """A rebalancing plan in progress."""
 
@@ -148,6 +187,10 @@ class ControlState(msgspec.Struct, frozen=True):
     placement: int = Placement.SCATTERED  # how slots map to the ring (`hypercache.slots.Placement`); fixed likewise
     # Identifies the founding, which a configured cluster id does not; 0 if the state comes from a snapshot of an earlier release.
     history: int = 0
+    layout: Layout = Layout()  # like the ring, it changes only at the end of a plan
+    sharding: Mapping[str, StoreSharding] = {}  # by name; see `hypercache.cluster_state.sharding.sharding_of`
+    default_sharding: Sharding = Sharding.AUTO
+    eager_sharding: bool = False  # `StoreSharding.eager` of the numbered stores; fixed when the cluster is founded
 
     def name_of(self, node_id: int) -> str:
         """Return a node's name, or "node <id>" if it has none."""
@@ -208,6 +251,10 @@ class _Stored(msgspec.Struct, frozen=True):
     libraries: tuple[Library, ...] = ()
     placement: int = Placement.SCATTERED
     history: int = 0
+    layout: Layout = Layout()
+    sharding: tuple[StoreSharding, ...] = ()
+    default_sharding: Sharding = Sharding.AUTO
+    eager_sharding: bool = False
 
 
 def encode_state(state: ControlState) -> bytes:
@@ -229,6 +276,10 @@ def encode_state(state: ControlState) -> bytes:
             tuple(state.libraries[name] for name in sorted(state.libraries)),
             state.placement,
             state.history,
+            state.layout,
+            tuple(state.sharding[name] for name in sorted(state.sharding)),
+            state.default_sharding,
+            state.eager_sharding,
         )
     )
 
@@ -255,4 +306,8 @@ def decode_state(data: bytes) -> ControlState:
         {library.name: library for library in stored.libraries},
         stored.placement,
         stored.history,
+        stored.layout,
+        {each.name: each for each in stored.sharding},
+        stored.default_sharding,
+        stored.eager_sharding,
     )

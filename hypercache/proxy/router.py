@@ -133,7 +133,7 @@ class ProxyRouter(Router):
             # The proxy has not received the ring yet.
             self._put_off(session, list(pieces))
             return
-        view, count = self.view, self.count_of(store)
+        view, count = self.view.of(store.name), self.count_of(store)
         is_async = store.level == ASYNC
         written = written_keys(pieces) if is_async else set()
         # Tracking clients must read from the primary, which sends the invalidations.

@@ -7,7 +7,9 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 from hypercache.cluster.member_commands import member_facts
-from hypercache.raft_stores.named_stores import request_of
+from hypercache.cluster_state.sharding import sharding_of
+from hypercache.raft_stores.named_stores import await_switch, request_of
+from hypercache.raft_stores.state_waiters import StateWaiters
 from hypercache.raft_stores.stores import dropped_log
 from hypercache.resp.acl.account import NODE, Account
 from hypercache.resp.definitions import MemberFacts, StoreFacts, StoreRequest
@@ -50,7 +52,7 @@ class ClusterClient:
         self._follower = follower
         self._clock = clock
         self._timeout = timeout
-        self._waiting: list[_Waiter] = []
+        self.waiters = StateWaiters(lambda: self.state, clock)
 
     @property
     def state(self) -> ControlState:
@@ -68,37 +70,15 @@ class ClusterClient:
 
     def when(self, predicate: Callable[[ControlState], bool], then: Callable[[], None]) -> None:
         """Call ``then`` once the cluster state satisfies a predicate, or after the timeout."""
-        if predicate(self.state):
-            then()
-            return
-        waiting = _Waiter(predicate, then)
-        self._waiting.append(waiting)
-        waiting.timer = self._clock.callLater(self._timeout, self._end, waiting)
+        self.waiters.when(predicate, then, self._timeout)
 
     def applied(self, state: ControlState) -> None:
         """Wake the waiters that a new cluster state satisfies."""
-        for waiting in [each for each in self._waiting if each.predicate(state)]:
-            self._end(waiting)
+        self.waiters.applied(state)
 
     def stop(self) -> None:
         """Wake all waiters."""
-        for waiting in list(self._waiting):
-            self._end(waiting)
-
-    def _end(self, waiting: _Waiter) -> None:
-        if waiting in self._waiting:
-            self._waiting.remove(waiting)
-            if waiting.timer.active():
-                waiting.timer.cancel()
-            waiting.then()
-
-
-class _Waiter(msgspec.Struct, eq=False):
-    """A callback that waits for a cluster state."""
-
-    predicate: Callable[[ControlState], bool]
-    then: Callable[[], None]
-    timer: Any = None
+        self.waiters.stop()
 
 
 class ProxyStores:
@@ -120,6 +100,7 @@ class ProxyStores:
             (b"TTL", "ttl_ms"),
             (b"CONFLICT", "conflict"),
             (b"RESOLVER", "resolver"),
+            (b"SHARDING", "sharding"),
         ):
             value = str(values.pop(name)).encode()
             command += [option, value] if value else []
@@ -129,6 +110,15 @@ class ProxyStores:
     def drop(self, name: str, done: Done) -> None:
         """Drop a store, and call ``done`` with the reply once this proxy has seen the change."""
         self._change([b"hypercache.store", b"drop", name.encode()], lambda state: name not in state.stores, done)
+
+    def set_sharding(self, name: str, mode: str, done: Done) -> None:
+        """Choose whether a store is sharded, and call ``done`` with the reply once this proxy has seen the choice."""
+        command = [b"hypercache.store", b"set", name.encode(), b"SHARDING", mode.encode()]
+        self._change(command, lambda state: sharding_of(state, name).mode == mode, done)
+
+    def await_switch(self, name: str, done: Done) -> None:
+        """Call ``done`` with the reply once no switch of a store is due."""
+        await_switch(self._questions.waiters, name, done)
 
     def recover(self, name: str, done: Done) -> None:
         """Recover a store from its remaining replicas, accepting data loss, and call ``done`` with the reply."""

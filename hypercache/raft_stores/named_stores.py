@@ -14,11 +14,22 @@ from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
 from hypercache.changes.version_vectors import LaterStamp
-from hypercache.cluster_state.commands import AcceptLoss, Command, CreateStore, DropStore, EmptyStore, decode_outcome, proposal
-from hypercache.cluster_state.state import ControlState, Level, StoreDefinition
+from hypercache.cluster_state.commands import (
+    AcceptLoss,
+    Command,
+    CreateStore,
+    DropStore,
+    EmptyStore,
+    SetSharding,
+    decode_outcome,
+    proposal,
+)
+from hypercache.cluster_state.sharding import is_switched
+from hypercache.cluster_state.state import ControlState, Level, Sharding, StoreDefinition
 from hypercache.errors import ConfigurationError, MalformedMessageError, NotLeaderError
-from hypercache.limits import JOIN_TIMEOUT_SECONDS, READY_POLL_SECONDS
+from hypercache.limits import JOIN_TIMEOUT_SECONDS, READY_POLL_SECONDS, SHARDING_SWITCH_SECONDS
 from hypercache.raft_stores.gateway import NO_LEADER, Log, refusal_line
+from hypercache.raft_stores.state_waiters import StateWaiters
 from hypercache.raft_stores.stores import dropped_log
 from hypercache.replication.resolvers import ConflictResolvers
 from hypercache.resp.definitions import LATER_STAMP, VERSION_VECTOR, StoreFacts, StoreRequest
@@ -59,6 +70,7 @@ class ClusterStores:
         self._policies = policies
         # Fires when a quorum store may be created: the boots of recently started nodes are committed.
         self.starts_known: Callable[[], Deferred[None]] = lambda: deferLater(clock, 0)
+        self.waiters = StateWaiters(lambda: machine.control.state, clock)
         keyspace.logged = machine.stores.stores
 
     # Client commands
@@ -84,7 +96,17 @@ class ClusterStores:
             if refusal:
                 self._clock.callLater(0, done, error(f"ERR {refusal}"))
                 return
-        command = CreateStore(request.name, request.level, request.replicas, request.maxmemory, eviction, request.ttl_ms, resolver)
+        command = CreateStore(
+            request.name,
+            request.level,
+            request.replicas,
+            request.maxmemory,
+            eviction,
+            request.ttl_ms,
+            resolver,
+            Sharding(request.sharding) if request.sharding else None,
+            eager_sharding=True,
+        )
         if request.level == Level.QUORUM:
             self._propose_for_quorum(command, done)
         else:
@@ -93,6 +115,14 @@ class ClusterStores:
     def drop(self, name: str, done: Callable[[bytes], None]) -> None:
         """Drop a store. ``done`` is called later with the reply."""
         self._clock.callLater(0, self._propose, DropStore(name), done)
+
+    def set_sharding(self, name: str, mode: str, done: Callable[[bytes], None]) -> None:
+        """Choose whether a store is sharded. ``done`` is called later with the reply."""
+        self._clock.callLater(0, self._propose, SetSharding(name, Sharding(mode)), done)
+
+    def await_switch(self, name: str, done: Callable[[bytes], None]) -> None:
+        """Call ``done`` with the reply once no switch of a store is due."""
+        await_switch(self.waiters, name, done)
 
     def find(self, name: str, done: Callable[[bytes | None], None]) -> None:
         """Catch up with the log. ``done`` is called later with None, or with an error reply on failure."""
@@ -178,6 +208,16 @@ class ClusterStores:
         )
         if not defined:
             _log.error("there are too many stores for {name}; a restart frees those that were dropped", name=name)
+
+
+def await_switch(waiters: StateWaiters, name: str, done: Callable[[bytes], None]) -> None:
+    """Call ``done`` with OK once no switch of a store's sharding is due, or with an error after a timeout."""
+
+    def reply() -> None:
+        pending = f"TRYAGAIN store '{name}' is still being switched; hypercache status shows the progress"
+        done(OK if is_switched(waiters.state(), name) else error(pending))
+
+    waiters.when(lambda state: is_switched(state, name), reply, SHARDING_SWITCH_SECONDS)
 
 
 def request_of(definition: StoreDefinition) -> StoreRequest:

@@ -41,7 +41,7 @@ class RemoteEviction:
         # Cache for the current view, by member and replication factor: this node's primary slots, and those of them that the member
         # holds. Reusing the same objects keeps the store's cached counts for them valid.
         self._view: View | None = None
-        self._shared: dict[tuple[int, int], tuple[bytes | bytearray, bytes]] = {}
+        self._shared: dict[tuple[int, View, int], tuple[bytes | bytearray, bytes]] = {}
         self._reported: set[int] = set()
 
     def want(self, node_id: int, store: str, count: int) -> None:
@@ -87,11 +87,11 @@ class RemoteEviction:
         view = self._ring.view
         if view is not self._view:
             self._view, self._shared = view, {}
-        count = self._replicas_of(store)
+        view, count = view.of(store.name), self._replicas_of(store)
         owned = view.owned_by(count) if store.owned is None else store.owned
-        known = self._shared.get((node_id, count))
+        known = self._shared.get((node_id, view, count))
         if known is not None and known[0] is owned:
             return known[1]
         shared = (view.shared_with(node_id, count) & int.from_bytes(owned)).to_bytes(SLOTS)
-        self._shared[node_id, count] = owned, shared
+        self._shared[node_id, view, count] = owned, shared
         return shared

@@ -5,21 +5,26 @@ from __future__ import annotations
 from array import array
 from typing import TYPE_CHECKING, Final
 
-from hypercache.cluster_state.plans import target_of
+from hypercache.cluster_state.plans import target_layout_of, target_of
+from hypercache.cluster_state.sharding import anchor_slot, is_async
+from hypercache.cluster_state.state import Layout
 from hypercache.limits import VNODES_COUNT
 from hypercache.ring import RingMember, SlotTable, View, changed_slots
 from hypercache.slots import SLOTS, slots_in
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Collection
+    from collections.abc import Callable, Collection, Mapping
 
     from hypercache.cluster_state.state import ControlState
     from hypercache.cluster_state.state import RingMember as StatedMember
 
     Subscriber = Callable[[View, View], None]
     _Tables = dict[tuple[tuple[StatedMember, ...], int, int], SlotTable]
+    _Placement = tuple[SlotTable, SlotTable | None]
+    """A current and a pending table."""
 
 _EMPTY_TABLE: Final = SlotTable.of((), 1)
+_PAIR: Final = 2
 _UNNUMBERED_MAX_COUNT: Final = 4
 """Above this many changes without a `view_of` call, they are numbered as a single change."""
 
@@ -30,6 +35,9 @@ class RingView:
     `committed` depends only on the committed state, and stores of level ``quorum`` use it. `view` also excludes the nodes that this
     node suspects, and stores of level ``async`` use it if ``on_partition`` is ``serve`` (consistency.md, rule 6). Without suspects
     both are the same object.
+
+    An unsharded store must never have two primaries, so it ignores suspicions: while this node has suspects, and so is cut off from
+    the majority, the store has no primary in `view`. A cluster of two nodes has no majority after a failure, and is exempt.
 
     Until the first state is committed, no slot has a primary.
     """
@@ -47,6 +55,18 @@ class RingView:
         # Changes not yet reflected in `_numbers`, which is updated lazily because it is rarely read.
         self._unnumbered: list[tuple[View, View]] = []
         self._tables: _Tables = {}
+        self._layout = Layout()
+        self._replicas: Mapping[str, int] = {}  # the replica count of each store that has a view of its own
+        self._stores_moved = 0  # the last ring version in which such a store's primaries changed
+        self.needs_majority = False  # whether an unsharded store is served only on the side of the majority
+
+    def anchor_of(self, store: str) -> int:
+        """Return the slot whose replica list a store uses while it is unsharded."""
+        return anchor_slot(self._layout, store)
+
+    def primary_of(self, store: str) -> int:
+        """Return the primary of an unsharded store, or that of a sharded store's anchor slot; `NOBODY` if there is none."""
+        return self.view.of(store).primaries[self.anchor_of(store)]
 
     def begin_alone(self) -> None:
         """Assign all slots to this node until a state is committed. Used by a node that is about to found a cluster."""
@@ -56,13 +76,26 @@ class RingView:
     def applied(self, state: ControlState) -> None:
         """Update the views from a committed state. Must be called with each state, in order."""
         before = self.committed
-        if state.ring_version == before.version:
+        target_layout = target_layout_of(state)
+        # A store that was dropped stays in the layout until the next plan.
+        names = sorted({*state.layout.unsharded, *target_layout.unsharded})
+        replicas = {name: state.replicas_of(name) for name in names if is_async(state, name)}
+        if state.ring_version == before.version and replicas == self._replicas:
             return
+        self._layout, self._replicas = state.layout, replicas
+        self.needs_majority = sum(member.may_vote for member in state.members.values()) > _PAIR
         length, placement = state.longest_list(), state.placement
         tables: _Tables = {}
         table = self._table(tables, state.ring, length, placement)
         target = target_of(state)
         pending = None if target is None else self._table(tables, target, length, placement)
+        placements: dict[str, _Placement] = {
+            name: (
+                self._store_table(tables, state, state.ring, state.layout, name),
+                None if target is None else self._store_table(tables, state, target, target_layout, name),
+            )
+            for name in replicas
+        }
         self._tables = tables
         up = {member.node_id for member in state.members.values() if member.lives and member.extended}
         live = {member.node_id for member in state.members.values() if member.may_be_primary}
@@ -73,8 +106,14 @@ class RingView:
             live = {member.node_id for member in state.members.values() if member.extended and not member.gone}
             live.discard(self.own_id)
         syncing = up - live
-        after = View(table, self.own_id, live, syncing=syncing, pending=pending, version=state.ring_version, before=before)
-        self._unnumbered.append((before, after))
+        stores = self._store_views(placements, lambda _: (live, syncing), state.ring_version, before)
+        after = View(
+            table, self.own_id, live, syncing=syncing, pending=pending, version=state.ring_version, before=before, stores=stores
+        )
+        if (stores or before.stores) and (after.version != before.version + 1 or not after.has_same_primaries(before)):
+            self._stores_moved = after.version
+        if after.version != before.version:
+            self._unnumbered.append((before, after))
         if len(self._unnumbered) > _UNNUMBERED_MAX_COUNT:
             self._unnumbered = []
             self._numbers = array("Q", (after.version,)) * SLOTS
@@ -103,6 +142,10 @@ class RingView:
             self._number()
         return self._numbers[slot]
 
+    def latest_view_of(self, slot: int) -> int:
+        """Like `view_of`, but the number also increases if the slot gets another primary in a store with a view of its own."""
+        return max(self.view_of(slot), self._stores_moved)
+
     def slots_held(self) -> dict[int, int]:
         """Return how many slots each node holds in the active ring."""
         held: dict[int, int] = {}
@@ -119,6 +162,38 @@ class RingView:
         tables[key] = table
         return table
 
+    def _store_table(
+        self, tables: _Tables, state: ControlState, ring: tuple[StatedMember, ...], layout: Layout, name: str
+    ) -> SlotTable:
+        """Return a store's slot table on a ring. Its lists are as long as the store's replica count."""
+        count = state.replicas_of(name)
+        if name not in layout.unsharded:
+            return self._table(tables, ring, count, state.placement)
+        return self._table(tables, ring, state.longest_list(), state.placement).anchored_at(anchor_slot(layout, name), count)
+
+    def _store_views(
+        self,
+        placements: Mapping[str, _Placement],
+        nodes_for: Callable[[SlotTable], tuple[Collection[int], Collection[int]]],
+        version: int,
+        before: View,
+    ) -> dict[str, View]:
+        """Return the views of stores. ``nodes_for`` returns the live and the syncing nodes. Equal placements share a view."""
+        views: dict[_Placement, View] = {}
+        for name, (table, pending) in placements.items():
+            if (table, pending) not in views:
+                live, syncing = nodes_for(table)
+                views[table, pending] = View(
+                    table, self.own_id, live, syncing=syncing, pending=pending, version=version, before=before.of(name)
+                )
+        return {name: views[placement] for name, placement in placements.items()}
+
+    def _unsuspected(self, table: SlotTable) -> tuple[Collection[int], Collection[int]]:
+        """Return the live and the syncing nodes of `view` for the stores with this table."""
+        if self.refusing or (table.anchored and self.needs_majority):
+            return (), ()
+        return self.committed.live - self.suspects, self.committed.syncing - self.suspects
+
     def _number(self) -> None:
         unnumbered, self._unnumbered = self._unnumbered, []
         for before, after in unnumbered:
@@ -134,15 +209,17 @@ class RingView:
         old_view, old_committed = self.view, self.committed
         self.committed = self.view = committed
         if self.suspects or self.refusing:
-            none: frozenset[int] = frozenset()
+            live, syncing = self._unsuspected(committed.table)
+            placements = {name: (view.table, view.pending) for name, view in committed.stores.items()}
             self.view = View(
                 committed.table,
                 self.own_id,
-                none if self.refusing else committed.live - self.suspects,
-                syncing=none if self.refusing else committed.syncing - self.suspects,
+                live,
+                syncing=syncing,
                 pending=committed.pending,
                 version=committed.version,
                 before=old_view,
+                stores=self._store_views(placements, self._unsuspected, committed.version, old_view),
             )
         if committed is not old_committed:
             for callback in self.committed_changed:

@@ -12,9 +12,8 @@ from hypercache.replication.stream.feed import Feed
 from hypercache.replication.stream.handler import ReplicateHandler
 from hypercache.replication.stream.replicator import RingReplicator
 from hypercache.replication.sync.anti_entropy import AntiEntropy
-from hypercache.replication.sync.catch_up import CatchUp
+from hypercache.replication.sync.groups import SyncGroups
 from hypercache.replication.sync.handlers import sync_handlers
-from hypercache.replication.sync.handover import Handover
 from hypercache.replication.sync.handover_source import HandoverSource
 from hypercache.replication.sync.repair import Repair
 from hypercache.wire.messages import RecordsTaken
@@ -41,8 +40,8 @@ class Replication:
         changes: dispatches the stores' changes.
         replicator: sends them to the members.
         anti_entropy: syncs this node with members.
-        catching_up: the slots that this node still has to sync.
-        handover: the slots that it still has to take over from their old primaries.
+        groups: the slots that this node still has to sync, or to take over from their old primaries.
+        catching_up, handover: the parts of ``groups`` for the sharded stores.
         repair: the background comparison.
     """
 
@@ -85,8 +84,8 @@ class Replication:
         if ring is None:
             self.replicator.met = full_mesh.met
         self.anti_entropy = AntiEntropy(keyspace, self.replicator, clock=clock, wall=wall, rate=settings.rebalance_rate)
-        self.catching_up = CatchUp(self.replicator.ring, self.anti_entropy, clock=clock)
-        self.handover = Handover(self.replicator.ring, self.anti_entropy, self.catching_up, clock=clock)
+        self.groups = SyncGroups(self.replicator.ring, self.anti_entropy, clock=clock)
+        _, self.catching_up, self.handover = self.groups.sharded
         self._handover_source = HandoverSource(self.replicator.ring, self.changes, self.anti_entropy, clock=clock)
         self.repair = Repair(self.anti_entropy, wall=wall, interval=settings.repair_interval)
 
@@ -113,9 +112,9 @@ class Replication:
             "hypercache_levelling_members": len(self.anti_entropy.jobs),
             "hypercache_levelled_records": self.anti_entropy.records,
             "hypercache_levelled_bytes": self.anti_entropy.pace.spent_bytes,
-            "hypercache_slots_behind": self.catching_up.behind,
-            "hypercache_slots_taken_over": self.handover.taken,
-            "hypercache_slots_taken_unheard": self.handover.given_up,
+            "hypercache_slots_behind": self.groups.behind,
+            "hypercache_slots_taken_over": self.groups.taken,
+            "hypercache_slots_taken_unheard": self.groups.given_up,
             "hypercache_slots_mended": self.repair.mended,
             "hypercache_slots_dropped": self.repair.dropped,
             "hypercache_relief_evictions": self.replicator.remote_eviction.evicted,
@@ -132,11 +131,11 @@ class Replication:
 
     def start(self) -> None:
         """Start catch-up and background repair."""
-        self.catching_up.start()
+        self.groups.start()
         self.repair.start()
 
     def stop(self) -> None:
         """Stop all synchronization."""
         self.repair.stop()
-        self.catching_up.stop()
+        self.groups.stop()
         self.anti_entropy.slices.stop()

@@ -78,7 +78,7 @@ class ReplicaAcks:
 
     def _min_replicas(self, store: Any, in_sync: set[int]) -> int:
         """Return the minimum, over this node's slots, of the number of other replicas that are in ``in_sync``."""
-        view = self._replicator.ring.view
+        view = self._replicator.ring.view.of(store.name)
         most = self.most(store)
         if in_sync.issuperset(view.everyone()):
             return most

@@ -134,6 +134,12 @@ class NamedStores(Protocol):
     def drop(self, name: str, done: Callable[[bytes], None]) -> None:
         """Drop a store. ``done`` is called later with the reply."""
 
+    def set_sharding(self, name: str, mode: str, done: Callable[[bytes], None]) -> None:
+        """Choose whether a store is sharded. ``done`` is called later with the reply, possibly before the switch has ended."""
+
+    def await_switch(self, name: str, done: Callable[[bytes], None]) -> None:
+        """Call ``done``, now or later, with OK once no switch of a store's sharding is due, or with an error after a timeout."""
+
     def recover(self, name: str, done: Callable[[bytes], None]) -> None:
         """Accept a store's surviving data as complete. ``done`` is called later with the reply."""
 

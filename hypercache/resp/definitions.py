@@ -10,6 +10,7 @@ from hypercache.levels import ASYNC
 
 LATER_STAMP: Final = "later-stamp"
 VERSION_VECTOR: Final = "version-vector"
+SHARDING_MODES: Final = ("auto", "on", "off")
 
 
 class StoreRequest(msgspec.Struct, frozen=True):
@@ -24,6 +25,7 @@ class StoreRequest(msgspec.Struct, frozen=True):
     # How concurrent writes are resolved: ``later-stamp``, or ``version-vector`` to use a resolver.
     conflict: str = LATER_STAMP
     resolver: str = ""  # the resolver's name; empty for the default one
+    sharding: str = ""  # ``auto``, ``on`` or ``off``; empty for the cluster's default
 
 
 class StoreFacts(msgspec.Struct, frozen=True):

@@ -59,6 +59,9 @@ class Topology(Protocol):
     def shown(self) -> MutableMapping[tuple[str, int], bytes]:
         """Cache of encoded replies. It is replaced whenever anything except the links changes."""
 
+    def of(self, store: str) -> Topology:
+        """Return the topology for the clients of a store. This one is that of the default store."""
+
     def nodes(self) -> Sequence[TopologyNode]:
         """Return the nodes, ordered by ID."""
 
@@ -80,6 +83,10 @@ class StandaloneTopology:
     def shown(self) -> MutableMapping[tuple[str, int], bytes]:
         """Cache nothing: the port may change, and a single slot range is cheap to encode."""
         return {}
+
+    def of(self, store: str) -> StandaloneTopology:
+        """Return this topology: all stores have the same."""
+        return self
 
     def nodes(self) -> list[TopologyNode]:
         """Return this node."""

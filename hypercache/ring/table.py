@@ -51,7 +51,7 @@ class SlotTable:
     and `paint`.
     """
 
-    __slots__ = ("_lists", "_painted", "_spread", "length", "members", "orders", "placement", "places", "sizes")
+    __slots__ = ("_lists", "_painted", "_spread", "anchored", "length", "members", "orders", "placement", "places", "sizes")
 
     def __init__(
         self,
@@ -61,7 +61,10 @@ class SlotTable:
         orders: tuple[Replicas, ...],
         sizes: tuple[int, ...],
         places: tuple[int, ...],
+        *,
+        anchored: bool = False,
     ) -> None:
+        self.anchored = anchored  # whether it is the table of an unsharded store (`anchored_at`)
         # The nodes that have tokens, sorted by id.
         self.members = members
         self.length = length  # maximum length of a replica list
@@ -101,6 +104,12 @@ class SlotTable:
         orders = tuple([tuple([ids[rank] for rank in ranks]) for ranks in found])
         return cls(tuple(ordered), length, placement, orders, tuple(sizes), places.by_slot(walked))
 
+    def anchored_at(self, slot: int, count: int) -> SlotTable:
+        """Return the table in which every slot has the first ``count`` replicas of one slot of this table."""
+        order = self.orders[self.places[slot]][:count]
+        members = tuple(each for each in self.members if each.node_id in order)
+        return SlotTable(members, count, self.placement, (order,), (SLOTS,), (0,) * SLOTS, anchored=True)
+
     def __eq__(self, other: object) -> bool:
         # These determine everything else.
         return isinstance(other, SlotTable) and self._key == other._key
@@ -109,8 +118,8 @@ class SlotTable:
         return hash(self._key)
 
     @property
-    def _key(self) -> tuple[tuple[RingMember, ...], int, int]:
-        return self.members, self.length, self.placement
+    def _key(self) -> tuple[tuple[RingMember, ...], int, int, Replicas | None]:
+        return self.members, self.length, self.placement, self.orders[0] if self.anchored else None
 
     @property
     def lists(self) -> tuple[Replicas, ...]:

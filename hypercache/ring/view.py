@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, Final
 from hypercache.slots import SLOTS, flags_of, slots_in
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Container, Sequence
+    from collections.abc import Collection, Container, Mapping, Sequence
 
     from hypercache.ring.table import Replicas, SlotTable
 
@@ -28,6 +28,8 @@ class View:
 
     ``count`` arguments are a store's number of replicas: the store uses the first ``count`` nodes of each list, or all if the list
     is shorter. Results that still hold are reused from ``before``, the previous view.
+
+    This view places the sharded stores. A store that is unsharded, or is being switched, has a view of its own: use `of`.
     """
 
     __slots__ = (
@@ -44,9 +46,11 @@ class View:
         "owned",
         "pending",
         "primaries",
+        "stores",
         "syncing",
         "table",
         "uniform",
+        "unsharded",
         "version",
     )
 
@@ -60,7 +64,10 @@ class View:
         pending: SlotTable | None = None,
         version: int = 0,
         before: View | None = None,
+        stores: Mapping[str, View] | None = None,
     ) -> None:
+        self.stores = stores or {}  # the views of the stores that have their own, by name
+        self.unsharded = table.anchored  # whether all slots have the same replica list, and so the same primary, by design
         self.table = table
         self.own_id = own_id
         self.live = frozenset(live)  # in-sync nodes, which may be primary
@@ -96,6 +103,22 @@ class View:
             self._acting = before._acting
             self._primaries = before._primaries
             self._owned = before._owned
+
+    # Stores
+
+    def of(self, store: str) -> View:
+        """Return the view that places the slots of a store of level ``async``."""
+        return self.stores.get(store, self)
+
+    def has_same_primaries(self, other: View) -> bool:
+        """Return whether every slot of every store has the same primary in another view."""
+        names = self.stores.keys() | other.stores.keys()
+        return self.primaries == other.primaries and not any(moved_slots(other.of(name), self.of(name)) for name in names)
+
+    @property
+    def tables(self) -> tuple[object, ...]:
+        """A value that is equal for views in which every slot of every store has the same current and pending replicas."""
+        return self.table, self.pending, {name: (view.table, view.pending) for name, view in self.stores.items()}
 
     # Single slots
 

@@ -302,7 +302,7 @@ class NodeService(Role):
         yield ensureDeferred(self._finish_script())
         if self.clients.server.scheduler.abandoned:
             # A handover would give the script's writes to other nodes.
-            self.replication.catching_up.stop()
+            self.replication.groups.stop()
         else:
             yield ensureDeferred(last_copy.around(self._step_down))
         yield ensureDeferred(self._drain_clients())
@@ -327,8 +327,8 @@ class NodeService(Role):
         yield super().stopService()
 
     async def _step_down(self) -> None:
-        self.replication.catching_up.stop()
-        await hand_over(self.clients.server, self.agreement.control, self._reactor)
+        self.replication.groups.stop()
+        await hand_over(self.clients.server, self.agreement.control, self.sharing.ring, self._reactor)
 
     async def _drain_clients(self) -> None:
         """Stop accepting clients, close each one after its last reply, and flush pending changes to the replicas."""

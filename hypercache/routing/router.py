@@ -33,7 +33,7 @@ if TYPE_CHECKING:
     from hypercache.net.tracing import Tracer
     from hypercache.replication.quorum.manager import QuorumStores
     from hypercache.replication.quorum.store import QuorumStore
-    from hypercache.replication.sync.handover import Handover
+    from hypercache.replication.sync.groups import SyncGroups
     from hypercache.resp import ServerContext
     from hypercache.resp.session import Session
     from hypercache.resp.table import Command
@@ -97,14 +97,14 @@ class Router:
         client_address: Callable[[int], tuple[str, int] | None],
         timeout: float = FORWARD_TIMEOUT_SECONDS,
         tracer: Tracer | None = None,
-        handover: Handover | None = None,
+        handover: SyncGroups | None = None,
         quorum: QuorumStores | None = None,
     ) -> None:
         self._ring = ring
         self.halted = ""
         self._quorum = quorum
         self._handover = handover
-        self._seen_waiting: bytearray | None = None
+        self._seen_waiting: object = None
         self._replicas = replicas
         self._clock = clock
         self._redirect = redirect
@@ -118,7 +118,7 @@ class Router:
         self.everywhere = ScatterGather(self, link_to, clock)
         self.ask_others = self.everywhere.ask_others
         self._seen: View | None = None
-        self._owned: dict[int, bytearray | None] = {}
+        self._owned: dict[tuple[str, int], bytearray | None] = {}
         # Retry timers, in order, to fire early when this node starts to serve more slots.
         self._held: WeakKeyDictionary[Any, None] = WeakKeyDictionary()
 
@@ -134,9 +134,9 @@ class Router:
 
     def division(self, store: Store) -> int:
         """Return a fingerprint of a store's slot assignment. It is equal on nodes with the same ring and the same suspects."""
-        view, count = self._ring.view, self.count_of(store)
+        view, count = self._ring.view.of(store.name), self.count_of(store)
         acting = view.acting(count)
-        if self._quorum_of(store) is not None or acting == self._ring.committed.acting(count):
+        if self._quorum_of(store) is not None or acting == self._ring.committed.of(store.name).acting(count):
             return view.version
         return view.version + (crc32(repr(acting).encode()) << _VERSION_BITS)
 
@@ -144,16 +144,19 @@ class Router:
         """Return a store's replica count."""
         return store.replicas or self._replicas
 
-    @property
-    def waiting(self) -> bytearray | None:
-        """A slot map with 1 for slots that the ring assigns to this node but that await handover; None if there are none."""
-        return self._handover.waiting if self._handover is not None else None
+    def is_unsharded(self, store: Store) -> bool:
+        """Return whether all slots of a store have the same primary by design, so that commands may span slots."""
+        return self._ring.view.of(store.name).unsharded
+
+    def waiting_of(self, store: Store) -> bytearray | None:
+        """Return a slot map with 1 for the slots of an `async` store that await their handover here; None if there are none."""
+        return self._handover.waiting_of(store.name) if self._handover is not None else None
 
     def unserved(self, store: Store) -> bytearray | None:
         """Return a slot map with 1 for the store's slots that are assigned here but not served now; None if there are none."""
         quorum = self._quorum_of(store)
         if quorum is None or self._quorum is None:
-            return self.waiting
+            return self.waiting_of(store)
         unserved = self._quorum.unserved(quorum)
         return unserved if 1 in unserved else None
 
@@ -164,28 +167,28 @@ class Router:
 
     def owned(self, store: Store) -> bytearray | None:
         """Return a slot map with 1 for the store's slots whose commands run locally; None if all do."""
-        # Called once per client read. `_quorum_of` and `waiting` are inlined, because the calls would be half its cost.
+        # Called once per client read. `_quorum_of` is inlined, because the call would be a large part of its cost.
         if self._quorum is not None and store.level != ASYNC:
             quorum = self._quorum.of(store)
             if quorum is not None:
                 return quorum.primary.owned
         handover = self._handover
-        view, waiting = self._ring.view, handover.waiting if handover is not None else None
-        if view is not self._seen or waiting is not self._seen_waiting:
-            self._seen, self._seen_waiting = view, waiting
+        view, token = self._ring.view, handover.waiting if handover is not None else None
+        if view is not self._seen or token is not self._seen_waiting:
+            self._seen, self._seen_waiting = view, token
             self._owned = {}
         count = store.replicas or self._replicas
         try:
-            return self._owned[count]
+            return self._owned[store.name, count]
         except KeyError:
-            owned = view.owned_by(count)
+            owned, waiting = view.of(store.name).owned_by(count), self.waiting_of(store)
             if waiting is not None:
                 owned = bytearray((int.from_bytes(owned) & ~int.from_bytes(waiting)).to_bytes(SLOTS))
-            found = self._owned[count] = owned if 0 in owned else None
+            found = self._owned[store.name, count] = owned if 0 in owned else None
             return found
 
     @property
-    def decisive(self) -> tuple[Ring, Handover | None]:
+    def decisive(self) -> tuple[Ring, SyncGroups | None]:
         """The inputs of `owned` for `async` stores. Its result is unchanged while their ``view`` and ``waiting`` are."""
         return self._ring, self._handover
 
@@ -242,7 +245,7 @@ class Router:
         store: Any = session.store
         if store.level != ASYNC or store.guard is not None or store.source is not None:
             return ()
-        if self._redirects(session) or self.waiting is not None:
+        if self._redirects(session) or self.waiting_of(store) is not None:
             return ()
         if session.forwarded or session.readonly or session.trace is not None or session.reply_mode != REPLY_ON:
             return ()
@@ -258,7 +261,7 @@ class Router:
         # Commands of several clients share one response, so a slot without a majority would delay the other clients.
         may_bundle = not (session.forwarded or self._redirects(session))
         if store.level == ASYNC:
-            if self.waiting is not None:
+            if self.waiting_of(store) is not None:
                 return ()
         elif self._quorum is None or not self._quorum.serves_all(store):
             return ()
@@ -307,7 +310,7 @@ class Router:
         quorum = self._quorum_of(store)
         if quorum is not None and self._quorum is not None:
             return self._quorum.primaries(quorum)
-        return self._ring.view.primaries_by(store.replicas or self._replicas)
+        return self._ring.view.of(store.name).primaries_by(store.replicas or self._replicas)
 
     def ask_any(self, session: Session, entry: Command, request: list[bytes], done: Callable[[bytes], None]) -> None:
         """Raise AssertionError. Only a proxy delegates such commands; a node runs them itself."""
@@ -337,7 +340,7 @@ class Router:
                 refuse(tasks, TOO_MANY_PENDING)
                 return
         else:
-            waiting = self.waiting
+            waiting = self.waiting_of(store)
         deferred: list[CommandTask] = []
         redirects = self._redirects(session)
         for task in tasks:
@@ -417,7 +420,7 @@ class Router:
         """Return whether a READONLY client may run this command on the local replica."""
         if "readonly" not in entry.flags or store.level == QUORUM:
             return False
-        view = self._ring.view
+        view = self._ring.view.of(store.name)
         return view.own_id in view.holders(slot, self.count_of(store))
 
     def _spread(

@@ -85,6 +85,8 @@ class Capability(IntFlag):
     # The features of one release share a bit. Bits 16 to 31 belong to plug-ins.
     FIELD_OPTIONS = DRAINING
     """Accepts the options of HEXPIRE, HGETEX and HSETEX in any order."""
+    UNSHARDED = DRAINING
+    """Supports unsharded stores."""
 
 
 class RelayKind(IntEnum):

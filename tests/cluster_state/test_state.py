@@ -29,7 +29,17 @@ from hypercache.cluster_state.commands import (
 )
 from hypercache.cluster_state.machine import ControlMachine
 from hypercache.cluster_state.plans import PlanData, encode_plan
-from hypercache.cluster_state.state import ControlState, MemberState, RingMember, decode_state, encode_state
+from hypercache.cluster_state.state import (
+    ControlState,
+    Layout,
+    MemberState,
+    RingMember,
+    Sharding,
+    StoreSharding,
+    Use,
+    decode_state,
+    encode_state,
+)
 from hypercache.errors import MalformedMessageError
 from hypercache.scripting.libraries import Library, LibraryFunction
 from hypercache.slots import Placement
@@ -89,6 +99,13 @@ def test_a_snapshot_holds_all_of_the_state() -> None:
     ):
         plane.apply(command)
     state = msgspec.structs.replace(plane.state, voters=(1, 2), learners=(4,), placement=Placement.IN_ORDER)
+    state = msgspec.structs.replace(
+        state,
+        layout=Layout(("db1",), (("default", 7),)),
+        sharding={"db1": StoreSharding("db1", Sharding.AUTO, Use.SCRIPT, eager=True, anchor=7)},
+        default_sharding=Sharding.OFF,
+        eager_sharding=True,
+    )
     # Every field is set, so that a lost one is detected.
     assert all(getattr(state, field) for field in state.__struct_fields__)
     assert decode_state(encode_state(state)) == state

@@ -223,7 +223,7 @@ def test_select_accepts_numbers_and_names_of_numbered_stores() -> None:
             b"-ERR a store of level quorum has no",
         ),
         (("create", "s", "level", "raft", "conflict", "version-vector"), b"-ERR a store of level raft has no"),
-        (("create", "db3"), b"-ERR the name 'db3' belongs to a store"),
+        (("create", "db3"), b"-ERR the name 'db3' belongs to a built-in store"),
         (("create", "3"), b"-ERR a store's name has"),
         (("create", "x" * (STORE_NAME_MAX_BYTES + 1)), b"-ERR a store's name has at most"),
         (("create", "there"), b"-ERR store 'there' exists already"),

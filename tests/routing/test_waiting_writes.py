@@ -135,6 +135,9 @@ class Handover:
         for key in keys:
             self.waiting[slot_of(key)] = 1
 
+    def waiting_of(self, store: str) -> bytearray | None:
+        return self.waiting
+
 
 @pytest.mark.parametrize("asked", [1, 2])
 def test_nothing_overtakes_a_command_that_waits_for_the_slot_of_another_key(asked: int) -> None:

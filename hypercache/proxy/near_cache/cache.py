@@ -171,10 +171,8 @@ class NearCache:
 
     def ring_changed(self, before: View, after: View) -> None:
         """Drop the values of slots whose primary has changed."""
-        if not self._stores or before.primaries == after.primaries:
-            return
-        for slot in slots_in(moved_slots(before, after)):
-            for entries in self._stores.values():
+        for name, entries in self._stores.items():
+            for slot in slots_in(moved_slots(before.of(name), after.of(name))):
                 entries.forget_slot(slot)
 
     def used_bytes(self) -> int:

@@ -153,7 +153,7 @@ class Invalidator(Sink):
 
     def ring_changed(self, before: View, after: View) -> None:
         """Invalidate everything if any slot's primary has changed."""
-        if before.primaries == after.primaries:
+        if after.has_same_primaries(before):
             return
         for by_store in self._subscribers.values():
             for state in by_store.values():

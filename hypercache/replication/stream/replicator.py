@@ -305,9 +305,9 @@ class RingReplicator(Sink):
         whole = self._send_compiled(store, whole)
         if not (whole or deadlines):
             return
-        view = self.ring.view
-        count = self.replicas_of(store)
         name = store.name
+        view = self.ring.view.of(name)
+        count = self.replicas_of(store)
         shared = view.alike(count)
         if shared is not None:
             self._changed_for(shared, store, whole, deadlines)
@@ -355,9 +355,10 @@ class RingReplicator(Sink):
         everyone = view.everyone()
         if not everyone or peers.keys() != set(everyone) or not all(peer.is_steady for peer in peers.values()):
             return None
-        listeners = {node_id: _compiled.ReplicaSender(self._sender, peers[node_id]) for node_id in everyone}
-        count = self.replicas_of(store)
-        return _compiled.ReplicationPlan(store, listeners, None if view.alike(count) else view.targets_by(count))
+        view, count = view.of(store.name), self.replicas_of(store)
+        common = view.alike(count)
+        listeners = {node_id: _compiled.ReplicaSender(self._sender, peers[node_id]) for node_id in common or everyone}
+        return _compiled.ReplicationPlan(store, listeners, None if common else view.targets_by(count))
 
     def _send_compiled(self, store: Store, whole: Mapping[bytes, Change]) -> Mapping[bytes, Change]:
         """Send changed keys through the compiled core, and let it send future ones if it can. Returns the unsent keys."""
@@ -469,7 +470,7 @@ class RingReplicator(Sink):
         self.poke()
 
     def _needs_key(self, node_id: int, name: str, key: bytes) -> bool:
-        view = self.ring.view
+        view = self.ring.view.of(name)
         store = self._keyspace.stores[name]
         count = self.replicas_of(store)
         slot = slot_of(key)
@@ -481,7 +482,7 @@ class RingReplicator(Sink):
     def _trace(self, store: Store, key: bytes, trace: Trace) -> None:
         """Attach a trace to the change for members that support tracing. A trace that may not propagate further ends here."""
         assert self.tracer is not None
-        targets = self.ring.view.targets(slot_of(key), self.replicas_of(store))
+        targets = self.ring.view.of(store.name).targets(slot_of(key), self.replicas_of(store))
         for peer in self._peers.values():
             link = peer.link
             if link is not None and link.capabilities & Capability.TRACING and peer.node_id in targets:

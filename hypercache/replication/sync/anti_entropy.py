@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
     from hypercache.changes.apply import Applier
     from hypercache.replication.stream.replicator import RingReplicator
-    from hypercache.ring import SlotTable
+    from hypercache.ring import View
     from hypercache.store import Keyspace, Store
     from hypercache.wire import Message
     from hypercache.wire.messages import (
@@ -51,8 +51,8 @@ class AntiEntropy:
     Attributes:
         pace: the rate limiter.
         slices: runs the work in slices, so that clients are not blocked.
-        awaited: returns the slots that this node is to serve but has not yet received from their old primary, as a bit set
-            (`hypercache.slots.slots_in`).
+        awaited: returns the slots of a store that this node is to serve but has not yet received from their old primary, as a bit
+            set (`hypercache.slots.slots_in`).
         records: number of records sent or received by syncs.
         jobs: the running jobs by member.
     """
@@ -64,14 +64,15 @@ class AntiEntropy:
         self._wall = wall
         self.pace = RateLimit(rate, clock.seconds())
         self.slices = SliceScheduler(clock, self.pace)
-        self.awaited: Callable[[], int] = _none
+        self.awaited: Callable[[str], int] = _none
         self.records = 0
         self.jobs: dict[int, list[SyncJob]] = {}
         self._served: dict[int, int] = {}
-        self._resyncing: set[int] = set()
+        # The jobs that `meet` has started and that are still running, by member.
+        self._resyncing: dict[int, set[SyncJob]] = {}
         # Members that missed changes, with the ring at that time. After a ring change, this node may no longer sync all affected
         # slots.
-        self._missed: dict[int, tuple[SlotTable, SlotTable | None]] = {}
+        self._missed: dict[int, tuple[object, ...]] = {}
         replicator.on_sync_needed = self.meet
         replicator.on_link_lost = self._abort_jobs
 
@@ -119,32 +120,42 @@ class AntiEntropy:
             return
         overflowed, peer.feed.overflowed = peer.feed.overflowed, False
         if overflowed:
-            self._missed[node_id] = view.table, view.pending
+            self._missed[node_id] = view.tables
         if not known and not {node_id, view.own_id}.isdisjoint(view.syncing):
             return
         if not known and not overflowed and node_id < view.own_id:
             return
-        slots = self._shared(node_id)
-        if slots:
-            self._resyncing.add(node_id)
-            self.sync(node_id, slots, self._resync_done)
+        jobs = {
+            self.sync(node_id, list(slots_in(slots)), self._resync_done, stores=names) for slots, names in self._shared(node_id)
+        }
+        if jobs:
+            self._resyncing[node_id] = jobs
 
     def _resync_done(self, job: SyncJob, in_sync: bool) -> None:
-        self._resyncing.discard(job.node_id)
-        if in_sync:
-            view = self.replicator.ring.view
-            if self._missed.get(job.node_id) == (view.table, view.pending):
-                del self._missed[job.node_id]
-        else:
-            peer = self.replicator.peers.get(job.node_id)
+        node_id = job.node_id
+        jobs = self._resyncing.get(node_id, set())
+        if job not in jobs:
+            return
+        jobs.remove(job)
+        if not in_sync:
+            del self._resyncing[node_id]
+            for other in jobs:
+                other.give_up()
+            peer = self.replicator.peers.get(node_id)
             if peer is not None:
                 # This restarts the sync when the member reconnects.
                 peer.feed.overflowed = True
+        elif not jobs:
+            del self._resyncing[node_id]
+            if self._missed.get(node_id) == self.replicator.ring.view.tables:
+                del self._missed[node_id]
 
-    def _shared(self, node_id: int) -> list[int]:
-        """Return the slots that both this node and a member hold or are about to hold."""
-        view = self.replicator.ring.view
-        return list(slots_in(view.shared_with(node_id, view.table.length)))
+    def _shared(self, node_id: int) -> list[tuple[int, list[str]]]:
+        """Return the slots that both this node and a member hold or are about to hold, as (slot set, stores)."""
+        by_view: dict[View, list[str]] = {}
+        for name in self.store_names():
+            by_view.setdefault(self.replicator.ring.view.of(name), []).append(name)
+        return [(slots, names) for view, names in by_view.items() if (slots := view.shared_with(node_id, view.table.length))]
 
     def has_missed(self, node_id: int) -> bool:
         """Return True if a member may have missed changes."""
@@ -221,9 +232,9 @@ class AntiEntropy:
         store = self._store(request.store)
         if not request.slots:
             # Include slots that are still being handed over: they may yet get data, so the requester must check them.
-            nonempty = self.slots_of(request.store) | (self.awaited() if store is not None else 0)
+            nonempty = self.slots_of(request.store) | (self.awaited(request.store) if store is not None else 0)
             return DigestResponse(nonempty.to_bytes(SLOTS) if nonempty else b"")
-        if self._is_awaited(request.slots):
+        if self._is_awaited(request.store, request.slots):
             return GenericError(ErrorCode.STALE_RING, 0, "these slots are still being handed over to this node")
         if store is None:
             return DigestResponse(bytes([bool(each.digest) for each in request.slots]))
@@ -238,7 +249,7 @@ class AntiEntropy:
         The arguments are those of `answer_digests`.
         """
         slots = numbers_in(request.slots)
-        if self._has_older_ring(view) or max(slots, default=0) >= SLOTS or self.awaited():
+        if self._has_older_ring(view) or max(slots, default=0) >= SLOTS or self.awaited(request.store):
             return DigestResponse(b"\1")
         store = self._store(request.store)
         digest = 0 if store is None else store.joint_digest(slots, REPAIR_RECORDS_COUNT)
@@ -287,7 +298,7 @@ class AntiEntropy:
             return SlotPullResponse(Status.RETRY_LATER, ErrorCode.STALE_RING & 0xFF, 0, False, ())
         if max([each.slot for each in request.slots], default=SLOTS) >= SLOTS:
             return SlotPullResponse(Status.ERROR, ErrorCode.MALFORMED_MESSAGE & 0xFF, 0, False, ())
-        if self._is_awaited(request.slots):
+        if self._is_awaited(request.store, request.slots):
             return SlotPullResponse(Status.RETRY_LATER, ErrorCode.STALE_RING & 0xFF, 0, False, ())
         served = self._served.get(node_id, 0)
         if served >= ANTI_ENTROPY_SERVED_MAX_COUNT:
@@ -333,9 +344,9 @@ class AntiEntropy:
         """Return True if a member has a newer ring than this node, which may then not be replicating to it yet."""
         return view is not None and view > self.replicator.ring.view.version
 
-    def _is_awaited(self, slots: Iterable[SlotDigest] | Iterable[PulledSlot]) -> bool:
+    def _is_awaited(self, name: str, slots: Iterable[SlotDigest] | Iterable[PulledSlot]) -> bool:
         """Return True if a slot is still being handed over to this node. A sync now would permanently miss the rest of it."""
-        awaited = self.awaited()
+        awaited = self.awaited(name)
         return bool(awaited) and bool(awaited & flags_of(each.slot for each in slots if each.slot < SLOTS))
 
     def _store(self, name: str) -> Store | None:
@@ -343,7 +354,7 @@ class AntiEntropy:
         return store if store is not None and is_synced(store) else None
 
 
-def _none() -> int:
+def _none(name: str) -> int:
     """Default `AntiEntropy.awaited` callback: no slots."""
     return 0
 

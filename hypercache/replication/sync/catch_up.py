@@ -14,8 +14,6 @@ from itertools import islice
 from operator import or_
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from twisted.logger import Logger
-
 from hypercache.limits import ANTI_ENTROPY_RETRY_FIRST_SECONDS
 from hypercache.ring import NOBODY, moved_slots
 from hypercache.slots import flags_of, slots_in
@@ -28,7 +26,6 @@ if TYPE_CHECKING:
     from hypercache.replication.sync.job import SyncJob
     from hypercache.ring import View
 
-_log = Logger()
 _SLOTS_AT_ONCE: Final = 4096
 """Slots per sync job. The whole job is repeated if its source disconnects."""
 
@@ -56,12 +53,18 @@ class _Inputs(NamedTuple):
 class CatchUp:
     """Tracks and syncs the slots of this node that are not in sync yet.
 
+    Args:
+        stores: returns the stores that ``ring`` places.
+
     Attributes:
         on_in_sync: called when this node has caught up after its start.
+        on_complete: called when a sync has left no slot missing.
     """
 
-    def __init__(self, ring: Ring, anti_entropy: AntiEntropy, *, clock: Any) -> None:
+    def __init__(self, ring: Ring, anti_entropy: AntiEntropy, *, clock: Any, stores: Callable[[], list[str]]) -> None:
         self.on_in_sync: Callable[[], None] = _noop
+        self.on_complete: Callable[[], None] = _noop
+        self._stores = stores
         self._ring = ring
         self._anti_entropy = anti_entropy
         self._clock = clock
@@ -224,13 +227,12 @@ class CatchUp:
             if source not in self._in_flight and self._anti_entropy.replicator.link_to(source) is not None:
                 some = list(islice(slots_in(slots), _SLOTS_AT_ONCE))
                 self._in_flight[source] = flags_of(some)
-                self._anti_entropy.sync(source, some, self._job_done)
+                self._anti_entropy.sync(source, some, self._job_done, stores=self._stores())
         if self._missing:
             # Retry sources that are offline or whose job failed.
             self._timer = self._clock.callLater(ANTI_ENTROPY_RETRY_FIRST_SECONDS, lambda: self._refresh(self._ring.view))
         elif self._syncing and self._kept and not self._reported:
             self._reported = True
-            _log.info("this node has caught up on all its slots")
             self.on_in_sync()
 
     def _job_done(self, job: SyncJob, in_sync: bool) -> None:
@@ -243,6 +245,8 @@ class CatchUp:
             if not self._missing[source]:
                 del self._missing[source]
             self._request_missing()
+            if not self._missing:
+                self.on_complete()
 
 
 def _noop() -> None:

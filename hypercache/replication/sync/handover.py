@@ -11,6 +11,8 @@ old primary, so that an empty node does not answer for keys that another node ho
 
 The wait ends after `HANDOVER_MAX_SECONDS` without progress: stores of level ``async`` continue without an unresponsive node.
 
+An unsharded store is served all or nothing. Otherwise a script could write, and then reach a slot that is not served yet.
+
 A node that was stalled takes its own slots back in the same way (`Handover.hold`, `Handover.release`).
 """
 
@@ -49,6 +51,9 @@ _SLOTS_AT_ONCE: Final = 1024
 class Handover:
     """The slots whose primary is this node according to the ring, but which it does not serve yet.
 
+    Args:
+        stores: returns the stores that ``ring`` places.
+
     Attributes:
         waiting: 1 for each such slot; None if there are none. It is replaced on each change, never modified.
         changed: callbacks, called when `waiting` is replaced, unless a ring change notification is about to follow.
@@ -58,7 +63,9 @@ class Handover:
         holding: whether all slots are waiting, between `hold` and `release`.
     """
 
-    def __init__(self, ring: Ring, anti_entropy: AntiEntropy, catching_up: CatchUp, *, clock: Any) -> None:
+    def __init__(
+        self, ring: Ring, anti_entropy: AntiEntropy, catching_up: CatchUp, *, clock: Any, stores: Callable[[], list[str]]
+    ) -> None:
         self.waiting: bytearray | None = None
         self.changed: list[Callable[[], None]] = []
         self.taken = 0
@@ -66,6 +73,7 @@ class Handover:
         self.given_up = 0
         self.holding = False
         self._ring = ring
+        self._stores = stores
         self._anti_entropy = anti_entropy
         self._catching_up = catching_up
         self._clock = clock
@@ -77,8 +85,14 @@ class Handover:
         self._retries: dict[int, Any] = {}
         # Slots that this node takes back after `hold` (`slots_in`). Its copy lacks only the changes that are queued for it.
         self._reclaimed = 0
-        anti_entropy.awaited = lambda: int.from_bytes(self.waiting or b"")
         ring.changed.append(self._ring_changed)
+
+    def inherit(self, other: Handover) -> None:
+        """Wait for the same slots as the handover that was responsible for the stores until now."""
+        self._by_source = dict(other._by_source)
+        self._refresh()
+        for source in self._by_source:
+            self._schedule_retry(source)
 
     def hold(self) -> None:
         """Make commands on all slots wait until `release`: the view may be outdated, and peers may have closed their links."""
@@ -123,7 +137,7 @@ class Handover:
             added[source] = added.get(source, 0) | slots & ~known.get(source, 0)
         sources = (before.keys() | added.keys()) & up - {own}
         self._by_source = {source: slots for source in sources if (slots := before.get(source, 0) & owned | added.get(source, 0))}
-        if self._by_source != before:
+        if self._by_source != before or new.unsharded != old.unsharded:
             self._refresh()
         for source in sorted(sources):
             if added.get(source):
@@ -172,7 +186,7 @@ class Handover:
         """Sync the next batch of slots that were not already synced with the old primary."""
         slots = list(islice(slots_in(self._by_source.get(source, 0)), _SLOTS_AT_ONCE))
         if slots and source not in self._jobs:
-            self._jobs[source] = self._anti_entropy.sync(source, slots, self._compared, urgent=True)
+            self._jobs[source] = self._anti_entropy.sync(source, slots, self._compared, stores=self._stores(), urgent=True)
 
     def _compared(self, job: SyncJob, in_sync: bool) -> None:
         source = job.node_id
@@ -224,7 +238,7 @@ class Handover:
                     timer.cancel()
         waiting = self._awaited()
         self._reclaimed &= waiting
-        if self.holding:
+        if self.holding or (waiting and self._ring.view.unsharded):
             self.waiting = bytearray(b"\1" * SLOTS)
         else:
             self.waiting = bytearray(waiting.to_bytes(SLOTS)) if waiting else None

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from twisted.internet.defer import Deferred
 
-from hypercache.limits import HANDOVER_MAX_SECONDS
+from hypercache.limits import HANDOVER_MAX_SECONDS, STORES_MAX_COUNT
 from hypercache.wire import ErrorCode
 from hypercache.wire.messages import GenericError, HandoverResponse
 
@@ -31,8 +31,8 @@ class HandoverSource:
         self._changes = changes
         self._anti_entropy = anti_entropy
         self._clock = clock
-        # Requests that name a ring this node has not applied yet, by member: the ring version and the pending response.
-        self._early: dict[int, tuple[int, Deferred[Message]]] = {}
+        # Responses that wait for a ring version, each with the member and that version. A member sends one per group of stores.
+        self._early: dict[Deferred[Message], tuple[int, int]] = {}
         ring.changed.append(self._ring_changed)
 
     def answer(self, node_id: int, version: int) -> Deferred[Message]:
@@ -44,24 +44,24 @@ class HandoverSource:
         """
         answer: Deferred[Message] = Deferred()
         if version > self._ring.view.version:
-            self._give_up(node_id)
-            self._early[node_id] = version, answer
-            self._clock.callLater(HANDOVER_MAX_SECONDS, self._give_up, node_id, answer)
+            waiting = [each for each, (member, _) in self._early.items() if member == node_id]
+            if len(waiting) > STORES_MAX_COUNT:
+                self._give_up(waiting[0])
+            self._early[answer] = node_id, version
+            self._clock.callLater(HANDOVER_MAX_SECONDS, self._give_up, answer)
         else:
             self._begin(node_id, answer)
         return answer
 
-    def _give_up(self, node_id: int, only: Deferred[Message] | None = None) -> None:
-        """Fail a waiting request so that the member retries: the ring did not arrive in time, or a newer request replaces it."""
-        _, answer = self._early.get(node_id, (0, None))
-        if answer is not None and only in (None, answer):
-            del self._early[node_id]
+    def _give_up(self, answer: Deferred[Message]) -> None:
+        """Fail a waiting request so that the member retries: the ring did not arrive in time, or too many requests wait."""
+        if self._early.pop(answer, None) is not None:
             answer.callback(GenericError(ErrorCode.STALE_RING, 0, "this node has not applied that ring version yet"))
 
     def _ring_changed(self, old: View, new: View) -> None:
-        for node_id, (version, answer) in list(self._early.items()):
+        for answer, (node_id, version) in list(self._early.items()):
             if version <= new.version:
-                del self._early[node_id]
+                del self._early[answer]
                 # Other components apply the new ring later in this iteration. Only after that are no more writes accepted.
                 self._clock.callLater(0, self._begin, node_id, answer)
 

@@ -90,8 +90,8 @@ class Repair:
         # Generator that plans the chunks of a round.
         self._planning: Generator[None, None, None] | None = None
         self._total = 0
-        # Cache until the ring changes, by replication factor: this node's primary slots, grouped by their other replicas.
-        self._planned: dict[int, dict[Replicas, list[int]]] = {}
+        # Cache until the ring changes, by view and replication factor: this node's primary slots, grouped by their other replicas.
+        self._planned: dict[tuple[View, int], dict[Replicas, list[int]]] = {}
         self._planned_by: View | None = None  # the ring that this round was planned with
         # Number of requests in flight.
         self._open = 0
@@ -122,7 +122,7 @@ class Repair:
 
     def suspect(self, store: Store, key: bytes) -> None:
         """Repair a key's slot immediately, because a replica was seen with a different version of the key."""
-        view = self._replicator.ring.view
+        view = self._replicator.ring.view.of(store.name)
         count = self._replicator.replicas_of(store)
         slot = slot_of(key)
         primary = view.primaries_by(count)[slot]
@@ -134,7 +134,7 @@ class Repair:
     def _ring_changed(self, old: View, new: View) -> None:
         self._planned.clear()
         # The new replicas of each slot must first be seen in sync.
-        if old.table is not new.table or old.pending is not new.pending or old.primaries is not new.primaries:
+        if old.tables != new.tables or old.primaries is not new.primaries or not new.has_same_primaries(old):
             self._unseen.clear()
             self._settled.clear()
 
@@ -190,7 +190,7 @@ class Repair:
     def _plan(self) -> Generator[None, None, None]:
         """Start a round: plan which slots to compare with which members, a few slots per step."""
         self.rounds += 1
-        view = self._planned_by = self._replicator.ring.view
+        planned_by = self._planned_by = self._replicator.ring.view
         seen_until = self.deletions_seen_until()
         settled_ms = int(self._wall() * 1000) - _SETTLE_MS
         stamp = make_stamp(max(0, settled_ms if seen_until is None else min(settled_ms, seen_until)), 0)
@@ -202,7 +202,8 @@ class Repair:
             self._unseen[name] = {}
             self._settled.setdefault(name, {})
             count = self._replicator.replicas_of(store)
-            planned = self._planned.get(count)
+            view = planned_by.of(name)
+            planned = self._planned.get((view, count))
             if planned is None:
                 planned = {}
                 for number, slot in enumerate(slots_in(int.from_bytes(view.owned_by(count)))):
@@ -210,8 +211,8 @@ class Repair:
                         yield
                     if members := view.targets(slot, count):
                         planned.setdefault(members, []).append(slot)
-                if view is self._replicator.ring.view:
-                    self._planned[count] = planned
+                if planned_by is self._replicator.ring.view:
+                    self._planned[view, count] = planned
             for members, slots in planned.items():
                 parts = range(0, len(slots), REPAIR_JOINT_SLOTS_COUNT)
                 self._chunks += ((name, slots[i : i + REPAIR_JOINT_SLOTS_COUNT], members, True) for i in parts)
@@ -356,7 +357,7 @@ class Repair:
         store, unseen = self._keyspace.stores.get(name), self._unseen.get(name)
         if store is None or unseen is None:
             return
-        view, count = self._replicator.ring.view, self._replicator.replicas_of(store)
+        view, count = self._replicator.ring.view.of(name), self._replicator.replicas_of(store)
         stamp, settled = self._stamps[name], self._settled[name]
         remembers = bool(store.tombstones)
         for slot in slots:
@@ -401,7 +402,7 @@ class Repair:
 
     def _drop(self, store: Store, primary: int, slots: deque[int]) -> int:
         """Drop a slice of the slots whose primary has all their data."""
-        view = self._replicator.ring.view
+        view = self._replicator.ring.view.of(store.name)
         count = self._replicator.replicas_of(store)
         primaries = view.primaries_by(count)
         for _ in range(min(len(slots), ANTI_ENTROPY_SLICE_COUNT)):

@@ -102,7 +102,7 @@ class LastCopy:
 
     def _at_risk(self, trusted: set[int]) -> tuple[int, set[int]]:
         """Return how many slots have too few complete copies elsewhere, and the nodes that could change that."""
-        state, table, own = self._control.state, self._ring.committed.table, self._ring.own_id
+        state, own = self._control.state, self._ring.own_id
         in_sync = trusted | self._in_sync(state)
         others = (each for node, each in state.members.items() if node != own and (each.wants_slots or state.in_ring(node)))
         behind = {each.node_id for each in others if self._waits and not self._is_stopping(each)} - in_sync
@@ -112,6 +112,7 @@ class LastCopy:
         for store in self._keyspace.all_stores():
             if store.log is not None:
                 continue
+            table = self._ring.committed.of(store.name).table
             lists = [order[: state.replicas_of(store.name)] for order in table.orders]
             quorum = store.level == QUORUM
             short = [own in each and len(in_sync.intersection(each)) <= (len(each) // 2 if quorum else 0) for each in lists]

@@ -7,26 +7,29 @@ from typing import TYPE_CHECKING, Any
 from twisted.internet.defer import Deferred, DeferredList
 from twisted.logger import Logger
 
-from hypercache.levels import QUORUM
+from hypercache.levels import ASYNC, QUORUM
 from hypercache.limits import PARTING_SECONDS
 from hypercache.resp import RequestParser, ServerContext, Session, engine_for
-from hypercache.store import DEFAULT_STORE
 
 if TYPE_CHECKING:
     from hypercache.cluster.control_plane import ControlPlane
+    from hypercache.replication.ring_view import RingView
 
 _log = Logger()
 _COUNT = b"*1\r\n$6\r\nDBSIZE\r\n"
 
 
-async def hand_over(server: ServerContext, control: ControlPlane, clock: Any) -> None:
+async def hand_over(server: ServerContext, control: ControlPlane, ring: RingView, clock: Any) -> None:
     """Hand this node's slots to other nodes, and wait up to `PARTING_SECONDS` until they serve them.
 
     DBSIZE is the probe: it is answered only when every slot of the store is served.
     """
     if not await control.step_back():
         return
-    names = [DEFAULT_STORE, *(store.name for store in server.keyspace.all_stores() if store.level == QUORUM)]
+    stores, separate = server.keyspace.all_stores(), ring.view.stores
+    # The sharded stores of level async are handed over together, so one stands for all.
+    sharded = [store.name for store in stores if store.level == ASYNC and store.log is None and store.name not in separate]
+    names = [*sharded[:1], *separate, *(store.name for store in stores if store.level == QUORUM)]
     answers = [_served(server, name, clock) for name in names]
     for answer in answers:
         answer.addTimeout(PARTING_SECONDS, clock).addErrback(lambda _: b"")

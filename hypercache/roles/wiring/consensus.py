@@ -104,6 +104,7 @@ class ConsensusWiring:
         """Stop participating in the Raft group."""
         self._upkeep.stop()
         self.users.stop()
+        self.stores.waiters.stop()
         self.control.stop()
 
     def _agreed(self, before: ControlState, after: ControlState) -> None:
@@ -116,3 +117,4 @@ class ConsensusWiring:
         self.applied(after)
         self.control.agreed(before, after)
         self.settled(before, after)
+        self.stores.waiters.applied(after)

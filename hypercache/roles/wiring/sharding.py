@@ -5,10 +5,12 @@ from __future__ import annotations
 import time
 from typing import TYPE_CHECKING, Any, Final
 
+from hypercache.cluster.majority_fence import MajorityFence
 from hypercache.cluster.stall_fence import StallFence
 from hypercache.cluster.topology import ClusterTopology
+from hypercache.cluster_state.plans import target_of
 from hypercache.cluster_state.state import ControlState
-from hypercache.limits import CLOCK_SKEW_MAX_SECONDS, TOMBSTONE_SETTLE_SECONDS
+from hypercache.limits import CLOCK_SKEW_MAX_SECONDS, SUSPICION_PAUSE_SECONDS, TOMBSTONE_SETTLE_SECONDS
 from hypercache.net.peers.handlers import OneWayHandler
 from hypercache.persistence.identity import FORKED, REPLACED, Identity
 from hypercache.proxy.filtering.filtering import Filtering
@@ -82,7 +84,7 @@ class ShardingWiring:
             ring=self.ring,
             tracer=tracer,
         )
-        self.handover = self.replication.handover  # slots still to be taken over from their previous primary
+        self.handover = self.replication.groups  # slots still to be taken over from their previous primary
         # Measures clock skew against the other nodes.
         self.clocks = ClockSkewMonitor(
             keyspace,
@@ -143,7 +145,7 @@ class ShardingWiring:
         acks = ReplicaAcks(replication.changes, replication.anti_entropy, clock=self._reactor, voters=lambda: control.state.voters)
         server.copies = WaitService(server, acks, self._reactor)
         server.sections["quorum"] = self.quorum.figures
-        server.near = near = Invalidator(self.replication.changes, clock=self._reactor, view_of=self.ring.view_of)
+        server.near = near = Invalidator(self.replication.changes, clock=self._reactor, view_of=self.ring.latest_view_of)
         server.sections["near"] = near.figures
         filtering = Filtering(self.ring, clock=self._reactor, keyspace=self._keyspace, changes=self.replication.changes)
         server.sections["filters"] = filtering.figures
@@ -168,12 +170,15 @@ class ShardingWiring:
         self.ring.changed += (moved, near.ring_changed, remote_tracking.ring_changed)
         self.quorum.opened = lambda: self._keyspace.own_slots(router.owned)
         self._lease(peering, control)
+        self.replication.groups.caught_up = control.report_progress
         self.replication.repair.deletions_seen_until = self._heard_until
         self.handover.changed += (lambda: self._keyspace.own_slots(router.owned), router.wake)
         if server.waiting is not None:
             self.handover.changed.append(server.waiting.moved)
+        silence = cluster.heartbeat + SUSPICION_PAUSE_SECONDS
+        majority = MajorityFence(control, self.ring, self.handover, clock=self._reactor, silence=silence)
         self.fence = StallFence(
-            control, self.ring, self.handover, clock=self._reactor, serves_alone=cluster.on_partition == "serve"
+            control, self.ring, self.handover, majority, clock=self._reactor, serves_alone=cluster.on_partition == "serve"
         )
         self._keyspace.before_advance = self.fence.check
         moved(self.ring.view, self.ring.view)
@@ -258,7 +263,11 @@ class ShardingWiring:
 
     def plan_figures(self, plan: int) -> tuple[int, int, int, int] | None:
         """Return this node's progress on a rebalancing plan (`ControlPlane.plan_figures`)."""
-        done, total, records, size = self.replication.catching_up.progress()
+        done, total, records, size = self.replication.groups.progress()
+        state = self._state()
+        if target_of(state) == state.ring:
+            # Only the layout changes, which does not concern quorum stores.
+            return done, total, records, size
         # A slot whose primary is not ready for the plan keeps it from becoming active (consistency.md, rule 12).
         return done, total + self.quorum.unready(plan), records, size
 
@@ -292,12 +301,12 @@ class ShardingWiring:
             return ""
         elif state.plan is None:
             return "it has not been given slots yet"
-        behind = self.replication.catching_up.behind + self.quorum.lacking()
+        behind = self.replication.groups.behind + self.quorum.lacking()
         return f"it is catching up: {behind} slots behind, {self.replication.anti_entropy.records} records copied"
 
     def is_in_sync(self) -> bool:
         """Return whether this boot of the node holds all the data that the ring assigns to it."""
-        return self.replication.catching_up.is_in_sync and self.quorum.is_in_sync()
+        return self.replication.groups.is_in_sync and self.quorum.is_in_sync()
 
     def slots_held(self) -> Mapping[int, int]:
         """Return how many slots each node holds."""

@@ -171,7 +171,7 @@ class SimulatedLog:
     def found(self, members: Sequence[AddMember], replicas: int) -> None:
         """Bootstrap the cluster with members that are up, in sync and have their share of slots."""
         ids = tuple(member.node_id for member in members)
-        self._append(FoundCluster(CLUSTER_ID, members[0], replicas))
+        self._append(FoundCluster(CLUSTER_ID, members[0], replicas, eager_sharding=True))
         for member in members[1:]:
             self._append(member)
         for member in members:

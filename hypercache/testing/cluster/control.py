@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 
 from hypercache.cluster.control_plane import ControlPlane
@@ -17,10 +18,13 @@ if TYPE_CHECKING:
 
 
 class _Machine:
-    """The part of the state machine that `ControlPlane` uses."""
+    """The part of the state machine that `ControlPlane` and `ClusterStores` use. It has no stores of level raft."""
+
+    applying_index = 0
 
     def __init__(self) -> None:
         self.control = ControlMachine()
+        self.stores = SimpleNamespace(stores={})
 
 
 class SimulatedControl(ControlPlane):
@@ -41,9 +45,9 @@ class SimulatedControl(ControlPlane):
         self._seat = GroupMember(log, identity.node_id)
         self._agreed_on = agreed
         self._since = since  # the last entry on its disk; 0 for none
-        machine: Any = _Machine()
+        self.machine: Any = _Machine()
         nothing: Any = None
-        super().__init__(settings, identity, nothing, machine, clock=clock, rng=rng, journals=(), failed=_fail)  # type: ignore[arg-type]
+        super().__init__(settings, identity, nothing, self.machine, clock=clock, rng=rng, journals=(), failed=_fail)  # type: ignore[arg-type]
 
     @property
     def last_control_index(self) -> int:

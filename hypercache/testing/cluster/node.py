@@ -12,6 +12,7 @@ from hypercache.cluster.member_commands import MemberCommands
 from hypercache.net.reactor.periodic import PeriodicTask
 from hypercache.net.tracing import Tracer
 from hypercache.plugin_loader import Plugins
+from hypercache.raft_stores.named_stores import ClusterStores
 from hypercache.resp import RequestParser, ServerContext, Session, built_in_commands, engine_for
 from hypercache.resp.execution.blocking import WaitQueues
 from hypercache.resp.replies import bulks
@@ -81,6 +82,7 @@ class SimulatedNode:
         control.plan_figures, control.is_in_sync = self.sharing.plan_figures, self.sharing.is_in_sync
         control.slots_held, control.suspects_changed = self.sharing.slots_held, self.sharing.suspects_changed
         control.left = lambda: host.hand(world.shut_down_removed, host)
+        self._stores = ClusterStores(control, control.machine, self.keyspace, built_in_policies(), clock)
         applier = Applier(self.keyspace, int(replication.clock_skew_max * 1000))
         applier.refuses_quorum = True
         self.peering = Peering(
@@ -111,6 +113,7 @@ class SimulatedNode:
         )
         server.table = _TABLE
         server.waiting = WaitQueues(server, clock)
+        server.stores = self._stores
         server.members = MemberCommands(control, clock)
         self.sharing.serve(server, self.peering, control)
         self._tending = PeriodicTask(self._tend, clock)
@@ -147,9 +150,11 @@ class SimulatedNode:
 
     def _agreed(self, before: ControlState, state: ControlState) -> None:
         # In the order of `hypercache.roles.wiring.consensus`.
+        self._stores.changed(before, state)
         self.sharing.ring.applied(state)
         self.control.agreed(before, state)
         self.sharing.quorum.applied(before, state)
+        self._stores.waiters.applied(state)
 
     def _tend(self) -> None:
         self.sharing.tend(led=bool(self.control.leader), level=self.control.vouches)

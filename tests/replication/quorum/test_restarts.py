@@ -112,7 +112,7 @@ def test_stopping_node_hands_over_its_slots_first(cluster: Cluster) -> None:
     client = cluster.nodes[0].client()
     assert client.run("set", key, 0) == b"+OK\r\n"
     done: list[object] = []
-    ensureDeferred(hand_over(leaving.server, leaving.control, leaving.clock)).addBoth(done.append)
+    ensureDeferred(hand_over(leaving.server, leaving.control, leaving.ring, leaving.clock)).addBoth(done.append)
     longest, number = 0.0, 0
     while not done:
         began, number = net.clock.seconds(), number + 1

@@ -227,6 +227,9 @@ class Waiting:
         for key in keys:
             self.waiting[slot_of(key)] = 1
 
+    def waiting_of(self, store: str) -> bytearray | None:
+        return self.waiting
+
 
 @pytest.fixture
 def routed() -> tuple[Net, bytes, bytes, Any]:

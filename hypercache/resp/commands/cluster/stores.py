@@ -1,4 +1,4 @@
-"""HYPERCACHE.STORE: create, drop and inspect named stores."""
+"""HYPERCACHE.STORE: create, change, drop and inspect stores."""
 
 from __future__ import annotations
 
@@ -9,18 +9,26 @@ from typing import TYPE_CHECKING, Final
 from hypercache.errors import CommandError
 from hypercache.limits import STORE_NAME_MAX_BYTES
 from hypercache.resp.arguments import INT64_MAX, SYNTAX_ERROR, parse_int
-from hypercache.resp.definitions import LATER_STAMP, VERSION_VECTOR, StoreFacts, StoreRequest
+from hypercache.resp.definitions import LATER_STAMP, SHARDING_MODES, VERSION_VECTOR, StoreFacts, StoreRequest
 from hypercache.resp.parameters import parse_memory
-from hypercache.resp.replies import array, described, text
+from hypercache.resp.replies import OK, array, described, text
 from hypercache.resp.table import command, container
 
 if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+
     from hypercache.resp.contracts import NamedStores
     from hypercache.resp.session import Session
 
 _GROUP: Final = "server"
 _ADMIN: Final = "admin noscript loading stale"
-_STRING_OPTIONS: Final = {b"LEVEL": "level", b"EVICTION": "eviction", b"CONFLICT": "conflict", b"RESOLVER": "resolver"}
+_STRING_OPTIONS: Final = {
+    b"LEVEL": "level",
+    b"EVICTION": "eviction",
+    b"CONFLICT": "conflict",
+    b"RESOLVER": "resolver",
+    b"SHARDING": "sharding",
+}
 _NUMBER_OPTIONS: Final = {b"REPLICAS": "replicas", b"MAXMEMORY": "maxmemory", b"TTL": "ttl_ms"}
 
 
@@ -49,6 +57,38 @@ def _bytes(argument: bytes) -> int:
     return parse_int(argument)
 
 
+def _numbered_or_named(session: Session, argument: bytes) -> str:
+    """Return the name of the store that an argument selects. A numbered store may be given as ``3`` or ``db3``."""
+    name = _name(argument)
+    digits = name.removeprefix("db")
+    if not (digits.isascii() and digits.isdecimal()):
+        return name
+    store = session.keyspace.by_index(int(digits))
+    if store is None:
+        raise CommandError("ERR DB index is out of range")
+    return store.name
+
+
+def _check_mode(mode: str) -> None:
+    if mode not in SHARDING_MODES:
+        raise CommandError("ERR SHARDING is auto, on or off")
+
+
+def _wants_unsharded(request: Sequence[bytes]) -> str:
+    options = zip(request[3::2], request[4::2], strict=False)
+    return "UNSHARDED" if any((name.upper(), value.lower()) == (b"SHARDING", b"off") for name, value in options) else ""
+
+
+def _then_await_switch(session: Session, name: str, change: Callable[[Callable[[bytes], None]], None]) -> None:
+    """Make a change, and reply when the switch that it causes has ended. A proxy waits for that itself."""
+    stores = _stores(session)
+
+    def start(done: Callable[[bytes], None]) -> None:
+        change(lambda reply: stores.await_switch(name, done) if reply == OK and not session.forwarded else done(reply))
+
+    session.later = start
+
+
 def _request(args: list[bytes]) -> StoreRequest:
     """Parse ``CREATE name [option value …]``. Raises CommandError for an unknown, repeated or invalid option."""
     values: dict[str, str | int] = {}
@@ -66,6 +106,8 @@ def _request(args: list[bytes]) -> StoreRequest:
             if not 0 <= number < INT64_MAX:
                 raise CommandError("ERR value is out of range, must be positive")
             values[field] = number
+    if "sharding" in values:
+        _check_mode(str(values["sharding"]))
     request = StoreRequest(_name(args[2]), **values)  # type: ignore[arg-type]
     if request.conflict not in (LATER_STAMP, VERSION_VECTOR):
         raise CommandError(f"ERR CONFLICT is {LATER_STAMP} or {VERSION_VECTOR}")
@@ -77,10 +119,21 @@ def _request(args: list[bytes]) -> StoreRequest:
 _command = partial(command, group=_GROUP, since="7.0.0")
 
 
-@_command("hypercache.store|create", -3, _ADMIN, "Creates a store on every member.")
+@_command("hypercache.store|create", -3, _ADMIN, "Creates a store on every member.", wants=_wants_unsharded)
 def create(session: Session, args: list[bytes]) -> None:
     """Create a store: ``CREATE name [option value …]``. The usage text lists the options."""
-    session.later = partial(_stores(session).create, _request(args))
+    request = _request(args)
+    _then_await_switch(session, request.name, partial(_stores(session).create, request))
+
+
+@_command("hypercache.store|set", 5, _ADMIN, "Chooses whether a store is sharded.", wants=lambda _: "UNSHARDED")
+def set_(session: Session, args: list[bytes]) -> None:
+    """Choose whether a store is sharded: ``SET name SHARDING auto|on|off``."""
+    if args[3].upper() != b"SHARDING":
+        raise CommandError(SYNTAX_ERROR)
+    name, mode = _numbered_or_named(session, args[2]), _text(args[4]).lower()
+    _check_mode(mode)
+    _then_await_switch(session, name, partial(_stores(session).set_sharding, name, mode))
 
 
 @_command("hypercache.store|drop", 3, _ADMIN, "Drops a store on every member.")
@@ -144,15 +197,17 @@ def _conflict_fields(facts: StoreFacts) -> dict[str, int | str | bytes]:
 store = container(
     "hypercache.store",
     "A container for commands about named stores.",
-    (create, drop, recover, list_, info),
+    (create, set_, drop, recover, list_, info),
     flags=_ADMIN,
     group=_GROUP,
     since="7.0.0",
     cluster_wide=True,
     usage=(
         "CREATE <name> [LEVEL async|quorum|raft] [REPLICAS <n>] [MAXMEMORY <bytes>] [EVICTION <policy>] [TTL <milliseconds>]",
-        "    [CONFLICT later-stamp|version-vector [RESOLVER <name>]]",
+        "    [CONFLICT later-stamp|version-vector [RESOLVER <name>]] [SHARDING auto|on|off]",
         "    Create a store on every member.",
+        "SET <name> SHARDING auto|on|off",
+        "    Spread a store over the nodes (on), give it one primary (off), or switch when a command needs that (auto).",
         "DROP <name>",
         "    Drop a store and its data.",
         "RECOVER <name> ACCEPT-LOSS",

@@ -1,0 +1,174 @@
+"""Which stores are unsharded: the choices that the cluster records, and the layout that follows from them.
+
+A choice takes effect through a rebalancing plan, which the leader starts when `desired_layout` differs from the active layout. Only
+plans change the ring version, so a member of an earlier release, which ignores these commands, still counts it correctly.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+
+from hypercache.cluster_state.commands import Code
+from hypercache.cluster_state.effects import Effect, refused
+from hypercache.cluster_state.state import UNSHARDED_STORES, Layout, Level, NodeKind, Sharding, StoreSharding, Use
+from hypercache.limits import STORE_NAME_MAX_BYTES, STORES_MAX_COUNT
+from hypercache.slots import SLOTS, slot_of
+
+if TYPE_CHECKING:
+    from collections.abc import Sized
+
+    from hypercache.cluster_state.commands import RecordUse, SetAnchor, SetDefaultSharding, SetSharding
+    from hypercache.cluster_state.state import ControlState
+
+_DEFAULT_STORE: Final = "default"
+_NUMBERED: Final = re.compile(r"default|db[1-9][0-9]{0,2}")
+LEVEL_ERROR: Final = "only a store of level async has a choice of SHARDING; for durable transactions across slots use level raft"
+
+
+# Queries
+
+
+def is_numbered(name: str) -> bool:
+    """Return True for the stores that SELECT selects by number."""
+    return _NUMBERED.fullmatch(name) is not None
+
+
+def is_async(state: ControlState, name: str) -> bool:
+    """Return True if a store exists and has level ``async``."""
+    definition = state.stores.get(name)
+    return is_numbered(name) if definition is None else definition.level is Level.ASYNC
+
+
+def anchor_slot(layout: Layout, name: str) -> int:
+    """Return the slot whose replica list a store uses while it is unsharded. All numbered stores have the same one."""
+    owner = _anchor_owner(name)
+    return dict(layout.anchors).get(owner, slot_of(owner.encode()))
+
+
+def sharding_of(state: ControlState, name: str) -> StoreSharding:
+    """Return what the cluster has recorded about a store's sharding."""
+    return state.sharding.get(name) or StoreSharding(name, eager=state.eager_sharding and is_numbered(name))
+
+
+def mode_of(state: ControlState, name: str) -> Sharding:
+    """Return a store's own mode or, if it has none, the cluster's default."""
+    return sharding_of(state, name).mode or state.default_sharding
+
+
+def is_supported(state: ControlState) -> bool:
+    """Return True if all members that route commands support unsharded stores."""
+    routers = (each for each in state.members.values() if each.extended and each.node_type != NodeKind.STORAGE)
+    return all(each.capabilities & UNSHARDED_STORES for each in routers)
+
+
+def is_held_by_all(state: ControlState, name: str, ring: Sized) -> bool:
+    """Return True if every node of a ring holds all keys of a store, so that a switch moves no data."""
+    return len(ring) <= state.replicas_of(name)
+
+
+def should_be_unsharded(state: ControlState, name: str, ring: Sized) -> bool:
+    """Return True if a store is to be unsharded on a ring."""
+    if not is_async(state, name) or not is_supported(state):
+        return False
+    mode = mode_of(state, name)
+    if mode is not Sharding.AUTO:
+        return mode is Sharding.OFF
+    use = sharding_of(state, name).use
+    return use is Use.CROSS_SLOT or (use is Use.SCRIPT and is_held_by_all(state, name, ring))
+
+
+def is_switched(state: ControlState, name: str) -> bool:
+    """Return True if no switch of a store is due on the active ring."""
+    return (name in state.layout.unsharded) is should_be_unsharded(state, name, state.ring)
+
+
+def desired_layout(state: ControlState, ring: Sized, databases: int) -> Layout:
+    """Return the layout that the recorded choices call for on a ring. ``databases`` is the number of numbered stores."""
+    if not is_supported(state):
+        return Layout()
+    names = set(state.sharding)
+    if state.default_sharding is Sharding.OFF:
+        names.update(state.stores, [_DEFAULT_STORE], (f"db{index}" for index in range(1, databases)))
+    return Layout(
+        tuple(sorted(name for name in names if should_be_unsharded(state, name, ring))),
+        tuple(sorted((name, each.anchor) for name, each in state.sharding.items() if each.anchor is not None)),
+    )
+
+
+def changed_stores(before: Layout, after: Layout) -> set[str]:
+    """Return the stores whose slots have other replica lists under ``after``, on the same ring."""
+    moved = (name for name in after.unsharded if anchor_slot(before, name) != anchor_slot(after, name))
+    return set(before.unsharded).symmetric_difference(after.unsharded).union(moved)
+
+
+# State transitions
+
+
+def set_sharding(state: ControlState, command: SetSharding) -> Effect:
+    """Set a store's mode. ``on`` also clears the record of its use."""
+    refusal = _refusal(state, command.name)
+    if refusal is not None:
+        return refusal
+    known = sharding_of(state, command.name)
+    use = Use.NONE if command.mode is Sharding.ON else known.use
+    return _with(state, msgspec.structs.replace(known, mode=command.mode, use=use, eager=True))
+
+
+def set_default_sharding(state: ControlState, command: SetDefaultSharding) -> Effect:
+    """Adopt a member's `cluster.sharding`, if it differs from the one that the member reported before."""
+    known = state.members.get(command.node_id)
+    if known is None:
+        return refused(state, Code.UNKNOWN, f"node {command.node_id} is no member")
+    if known.configured_sharding is command.mode:
+        return Effect(state)
+    members = {**state.members, known.node_id: msgspec.structs.replace(known, configured_sharding=command.mode)}
+    return Effect(msgspec.structs.replace(state, members=members, default_sharding=command.mode))
+
+
+def record_use(state: ControlState, command: RecordUse) -> Effect:
+    """Record that a store in mode ``auto`` runs scripts or accesses several slots atomically."""
+    name = command.name
+    refusal = _refusal(state, name)
+    if refusal is not None:
+        return refusal
+    known = sharding_of(state, name)
+    if known.use >= command.use:
+        return Effect(state)
+    if not may_record_use(state, name):
+        return refused(state, Code.UNSUPPORTED, f"store '{name}' cannot be unsharded automatically")
+    return _with(state, msgspec.structs.replace(known, use=command.use))
+
+
+def may_record_use(state: ControlState, name: str) -> bool:
+    """Return True if a store is in mode ``auto``, and is unsharded or can be without moving data."""
+    if not is_async(state, name) or mode_of(state, name) is not Sharding.AUTO or not is_supported(state):
+        return False
+    return name in state.layout.unsharded or is_held_by_all(state, name, state.ring)
+
+
+def set_anchor(state: ControlState, command: SetAnchor) -> Effect:
+    """Choose another anchor slot for a store, and so another primary."""
+    owner = _anchor_owner(command.name)
+    if not 0 <= command.slot < SLOTS:
+        return refused(state, Code.INVALID, f"{command.slot} is not a slot")
+    refusal = _refusal(state, command.name)
+    return refusal or _with(state, msgspec.structs.replace(sharding_of(state, owner), anchor=command.slot))
+
+
+def _anchor_owner(name: str) -> str:
+    return _DEFAULT_STORE if is_numbered(name) else name
+
+
+def _refusal(state: ControlState, name: str) -> Effect | None:
+    if name not in state.stores and not (is_numbered(name) and int(name.removeprefix("default")[2:] or 0) < STORES_MAX_COUNT):
+        return refused(state, Code.UNKNOWN, f"no such store: {name[:STORE_NAME_MAX_BYTES]!r}")
+    return None if is_async(state, name) else refused(state, Code.UNSUPPORTED, LEVEL_ERROR)
+
+
+def _with(state: ControlState, sharding: StoreSharding) -> Effect:
+    if sharding == sharding_of(state, sharding.name):
+        return Effect(state)
+    return Effect(msgspec.structs.replace(state, sharding={**state.sharding, sharding.name: sharding}))

@@ -1,0 +1,222 @@
+"""Catch-up and handover for all stores of level ``async``, by group of stores that share their primaries.
+
+The sharded stores form one group. A store with a view of its own (`hypercache.ring.View.of`) forms another, from the start of the
+plan that unshards it until after the plan that shards it again.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from twisted.logger import Logger
+
+from hypercache.replication.sync.catch_up import CatchUp
+from hypercache.replication.sync.handover import Handover
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from hypercache.replication.stream.replicator import Ring
+    from hypercache.replication.sync.anti_entropy import AntiEntropy
+    from hypercache.ring import View
+
+_log = Logger()
+
+
+class StoreRing:
+    """The ring as one store sees it (`hypercache.replication.stream.replicator.Ring`).
+
+    While this node is cut off, an unsharded store has no primary here. This ring shows the committed one instead, so that a primary
+    that changes meanwhile still hands the store over.
+    """
+
+    def __init__(self, ring: Ring, name: str, before: View) -> None:
+        self.changed: list[Callable[[View, View], None]] = []
+        self.view = before
+        self._ring = ring
+        self._name = name
+
+    @property
+    def committed(self) -> View:
+        """The store's committed view."""
+        return self._ring.committed.of(self._name)
+
+    def update(self) -> None:
+        """Follow a change of the ring."""
+        old, new = self.view, self._ring.view.of(self._name)
+        self.view = new if new.live or new.syncing else self.committed
+        for callback in self.changed:
+            callback(old, self.view)
+
+
+class Group(NamedTuple):
+    """The synchronization of some stores."""
+
+    ring: Ring
+    catch_up: CatchUp
+    handover: Handover
+
+
+class SyncGroups:
+    """All groups of a node.
+
+    Attributes:
+        sharded: the group of all stores that have none of their own.
+        changed: callbacks, called when the result of `waiting_of` changes, unless a ring change notification is about to follow.
+        waiting: an opaque object that is replaced before `changed` is called. The compiled core compares it.
+        caught_up: called when a group has no more slots to sync.
+    """
+
+    def __init__(self, ring: Ring, anti_entropy: AntiEntropy, *, clock: Any) -> None:
+        self.changed: list[Callable[[], None]] = []
+        self.waiting = object()
+        self.caught_up: Callable[[], None] = lambda: None
+        self._ring = ring
+        self._anti_entropy = anti_entropy
+        self._clock = clock
+        self._started = False
+        self._holding_unsharded = False
+        self._rings: dict[str, StoreRing] = {}
+        self._separate: dict[str, Group] = {}
+        # Handover counters of the groups that have ended.
+        self._taken = self._given_up = 0
+        # This runs before the sharded group sees a change, so that the group no longer includes the stores that leave it.
+        ring.changed.append(self._ring_changed)
+        self.sharded = self._new_group(ring, None)
+        anti_entropy.awaited = lambda name: int.from_bytes(self.waiting_of(name) or b"")
+
+    def of(self, name: str) -> Group:
+        """Return a store's group."""
+        return self._separate.get(name, self.sharded)
+
+    def start(self) -> None:
+        """Start catching up."""
+        self._started = True
+        for group in self._all():
+            group.catch_up.start()
+
+    def stop(self) -> None:
+        """Stop catching up."""
+        self._started = False
+        for group in self._all():
+            group.catch_up.stop()
+
+    # Handover
+
+    def waiting_of(self, name: str) -> bytearray | None:
+        """Return the slots of a store that this node does not serve yet (`Handover.waiting`)."""
+        return self._separate.get(name, self.sharded).handover.waiting
+
+    @property
+    def taken(self) -> int:
+        """Number of slots taken over from other nodes."""
+        return self._taken + sum(group.handover.taken for group in self._all())
+
+    @property
+    def given_up(self) -> int:
+        """Number of slots served without a response from the old primary."""
+        return self._given_up + sum(group.handover.given_up for group in self._all())
+
+    @property
+    def holding(self) -> bool:
+        """Whether all stores wait, between `hold` and `release`."""
+        return self.sharded.handover.holding
+
+    def hold(self) -> None:
+        """Make commands on all stores wait (`Handover.hold`)."""
+        for group in self._all():
+            group.handover.hold()
+
+    def release(self, *, reclaim: bool) -> None:
+        """End `hold` (`Handover.release`)."""
+        for group in self._all():
+            if not self._must_hold(group):
+                group.handover.release(reclaim=reclaim)
+
+    def hold_unsharded(self, *, holding: bool) -> None:
+        """Make commands on the unsharded stores of which this node is the primary wait, or let them run again."""
+        self._holding_unsharded = holding
+        self._update_holds()
+
+    def _must_hold(self, group: Group) -> bool:
+        view = group.ring.view
+        return self._holding_unsharded and view.unsharded and view.primaries[0] == view.own_id
+
+    def _update_holds(self) -> None:
+        for group in self._separate.values():
+            holding = self.holding or self._must_hold(group)
+            if holding and not group.handover.holding:
+                group.handover.hold()
+            elif group.handover.holding and not holding:
+                group.handover.release(reclaim=False)
+
+    # Catch-up
+
+    @property
+    def is_in_sync(self) -> bool:
+        """Whether this boot has all data that the active ring assigns to it."""
+        return all(group.catch_up.is_in_sync for group in self._all())
+
+    @property
+    def behind(self) -> int:
+        """Number of slots not yet in sync, summed over the groups."""
+        return sum(group.catch_up.behind for group in self._all())
+
+    def progress(self) -> tuple[int, int, int, int]:
+        """Return the progress on a plan (`CatchUp.progress`). Records and bytes are counted per node, not per group."""
+        found = [group.catch_up.progress() for group in self._all()]
+        done, total, records, size = zip(*([each for each in found if each[1]] or found[:1]), strict=True)
+        return sum(done), sum(total), max(records), max(size)
+
+    # Internals
+
+    def _all(self) -> list[Group]:
+        return [self.sharded, *self._separate.values()]
+
+    def _new_group(self, ring: Ring, name: str | None) -> Group:
+        stores = partial(self._stores_of, name)
+        catch_up = CatchUp(ring, self._anti_entropy, clock=self._clock, stores=stores)
+        catch_up.on_in_sync = self._on_in_sync
+        catch_up.on_complete = lambda: self.caught_up()
+        handover = Handover(ring, self._anti_entropy, catch_up, clock=self._clock, stores=stores)
+        handover.changed.append(self._publish)
+        return Group(ring, catch_up, handover)
+
+    def _stores_of(self, name: str | None) -> list[str]:
+        """Return the stores of a store's own group, or of the sharded group if ``name`` is None."""
+        names = self._anti_entropy.store_names()
+        return [each for each in names if (each not in self._separate if name is None else each == name)]
+
+    def _ring_changed(self, old: View, new: View) -> None:
+        for name in [name for name in self._separate if self._may_rejoin(name, old, new)]:
+            group = self._separate.pop(name)
+            del self._rings[name]
+            group.catch_up.stop()
+            self._taken += group.handover.taken
+            self._given_up += group.handover.given_up
+        added = sorted(new.stores.keys() - self._separate.keys())
+        for name in added:
+            ring = self._rings[name] = StoreRing(self._ring, name, old)
+            group = self._separate[name] = self._new_group(ring, name)
+            group.handover.inherit(self.sharded.handover)
+        for ring in self._rings.values():
+            ring.update()
+        for name in added if self._started else ():
+            self._separate[name].catch_up.start()
+        self._update_holds()
+
+    def _may_rejoin(self, name: str, old: View, new: View) -> bool:
+        """Return True if a store is sharded again and its group has nothing left to do."""
+        group = self._separate[name]
+        is_steady = old.pending is None and old.own_id in old.live and name not in old.stores and name not in new.stores
+        return is_steady and group.handover.waiting is None and not group.catch_up.behind
+
+    def _on_in_sync(self) -> None:
+        if self.is_in_sync:
+            _log.info("this node has caught up on all its slots")
+
+    def _publish(self) -> None:
+        self.waiting = object()
+        for callback in self.changed:
+            callback()
