@@ -14,6 +14,8 @@ MIB: Final = 1024 * KIB
 HEADER_BYTES: Final = 14
 MAX_FRAME_BYTES: Final = 64 * MIB
 SMALL_FRAME_BYTES: Final = 64 * KIB
+# The data that fits in such a frame next to the headers and a signature.
+SMALL_MESSAGE_BYTES: Final = SMALL_FRAME_BYTES - 256
 RESYNC_MAX_BYTES: Final = 1 * MIB
 ERRORS_MAX_COUNT: Final = 16
 FRAME_TIMEOUT_SECONDS: Final = 10.0
@@ -514,6 +516,9 @@ SUSPICION_WINDOW_COUNT: Final = 100
 SUSPICION_DEVIATION_MIN_SECONDS: Final = 0.1
 SUSPICION_PAUSE_SECONDS: Final = 1.0
 SUSPICION_REPORT_SECONDS: Final = 3.0
+# A reply waits at most this long for a member that is heard but does not catch up. Silent members are looked for this often.
+BARRIER_MAX_SECONDS: Final = 3.0
+BARRIER_CHECK_SECONDS: Final = 0.05
 # A node that has not run for this long confirms its view before it serves. No shorter silence makes others suspect it.
 STALL_SECONDS: Final = SUSPICION_PAUSE_SECONDS
 # How long it waits for a leader if it may serve without one, and how often it asks. Held commands time out later than that.
@@ -551,6 +556,8 @@ FAILED_STOP_SECONDS: Final = 30.0
 READY_ALONE_SECONDS: Final = 3.0
 READY_NO_LEADER_SECONDS: Final = 10.0
 READY_STALLED_SECONDS: Final = 90.0
+# A new proxy waits this long for its links to the other members, without which its messages miss their subscribers.
+READY_LINKS_SECONDS: Final = 2.0
 READY_POLL_SECONDS: Final = 0.02
 READY_REPORT_SECONDS: Final = 10.0
 DRAIN_SECONDS: Final = 10.0

@@ -43,6 +43,7 @@ DIFFERENCES = {
     "client|tracking": "works for [keys on any node](../guide/clients.md#client-side-caching)",
     "cluster|addslots": "is refused, because slots are assigned automatically",
     "config|rewrite": "is refused; a node never edits its configuration file",
+    "config|set": "changes [parameters that concern data](../guide/configuration.md#config-get-and-config-set) on all nodes",
     "eval": "runs on LuaJIT; see [Lua scripts](../guide/scripting.md)",
     "flushall": "empties the `async` stores, or the selected `quorum` or `raft` store. ASYNC and SYNC both return immediately",
     "geosearch": "and GEORADIUS may order equally distant results differently from Redis when COUNT is given",
@@ -60,6 +61,7 @@ DIFFERENCES = {
     "script|debug": "accepts only NO; there is no debugger",
     "script|load": "makes the script available on all nodes",
     "slowlog|get": "lists the commands that this node ran",
+    "subscribe": "is confirmed when [all nodes know](../guide/clients.md#changes-that-concern-all-nodes) the subscription",
     "swapdb": "works only on a single node without a storage tier, and only for `async` stores",
     "wait": "covers [all earlier writes to the store](../guide/stores.md#level-async), on all nodes",
     "watch": (
@@ -83,8 +85,8 @@ HyperCache implements the commands of Redis 7, plus the hash field expiry comman
 command, and the tables show where it runs. "One slot" means that the keys must share a hash slot (use a `{hash tag}`), or the
 command fails with `-CROSSSLOT`. Differences from Redis are listed below each table.
 
-HyperCache adds [HYPERCACHE.STORE](../guide/stores.md), [HYPERCACHE.NODE](../guide/operating.md#add-and-remove-nodes) and
-[HYPERCACHE.TRACE](../guide/tracing.md).
+HyperCache adds [HYPERCACHE.STORE](../guide/stores.md), [HYPERCACHE.NODE](../guide/operating.md#add-and-remove-nodes),
+[HYPERCACHE.CONFIG](../guide/configuration.md#cluster-wide-values-and-the-settings) and [HYPERCACHE.TRACE](../guide/tracing.md).
 """
 
 

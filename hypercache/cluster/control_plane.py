@@ -334,6 +334,11 @@ class ControlPlane:
         return 0 if self.consensus is None else self.consensus.applying.applied
 
     @property
+    def control_index(self) -> int:
+        """The index of the last applied control plane entry."""
+        return self._machine.control_index
+
+    @property
     def last_control_index(self) -> int:
         """The index of the last control plane entry in this node's log, committed or not."""
         if self.consensus is None:
@@ -420,9 +425,9 @@ class ControlPlane:
         if membership is None:
             return
         self._telling.changed()
-        if self.consensus is not None and (before.ring_version != state.ring_version or before.users is not state.users):
-            # Announce the commit at once: commands on moving slots wait while nodes use different rings, and a new ACL user may
-            # connect to any node.
+        if self.consensus is not None:
+            # Announce the commit at once: commands on moving slots wait while nodes use different rings, and the client that made
+            # the change waits until all nodes have applied it.
             self.consensus.send_commits()
         if state.plan is not None and before.plan != state.plan:
             self.report_progress()

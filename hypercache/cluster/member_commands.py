@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 from hypercache.cluster_state.commands import SetWeight, decode_outcome, proposal
 from hypercache.cluster_state.state import ControlState, Member, NodeKind
 from hypercache.errors import HyperCacheError
-from hypercache.raft_stores.gateway import NO_LEADER, UNKNOWN, refusal_line
+from hypercache.raft_stores.gateway import NO_LEADER, UNKNOWN, Log, refusal_line
 from hypercache.resp.definitions import MemberFacts
 from hypercache.resp.replies import OK, error
 from hypercache.wire import Status
@@ -24,8 +24,9 @@ if TYPE_CHECKING:
 class MemberCommands:
     """Runs the membership commands of clients against the control plane."""
 
-    def __init__(self, plane: ControlPlane, clock: Any) -> None:
+    def __init__(self, plane: ControlPlane, clock: Any, log: Log | None = None) -> None:
         self._plane = plane
+        self._log = log or plane
         self._clock = clock
 
     def all(self) -> list[MemberFacts]:
@@ -77,7 +78,7 @@ class MemberCommands:
         def failed(failure: Failure) -> None:
             done(error(refusal_line(failure, UNKNOWN)))
 
-        self._plane.propose(proposal(command)).addCallbacks(answered, failed)
+        self._log.propose(proposal(command)).addCallbacks(answered, failed)
 
 
 def member_facts(state: ControlState, member: Member, slots: int, *, own_id: int, leader: int = 0) -> MemberFacts:

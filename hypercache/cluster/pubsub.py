@@ -2,13 +2,15 @@
 
 Each node sends its subscriber counts per channel and pattern to all other nodes. Messages therefore go only to nodes with
 subscribers, and PUBLISH can return the number of receivers. A node delivers a received message to its own clients and never
-forwards it.
+forwards it. A subscription is confirmed to its client after a barrier (`hypercache.cluster.barrier`), when all nodes know it.
 """
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
+from hypercache.cluster.barrier import serves_clients
+from hypercache.limits import SMALL_MESSAGE_BYTES
 from hypercache.net.peers.handlers import OneWayHandler
 from hypercache.resp.glob import Glob
 from hypercache.resp.pubsub.channels import AWAITED, CHANNEL, PATTERN, PREFIX, Channels, Name
@@ -16,9 +18,12 @@ from hypercache.wire.codes import Capability
 from hypercache.wire.messages import Interest, Interests, Publish
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator
+    from collections.abc import Callable, Iterable, Iterator, Sequence
 
     from hypercache.net.peers.protocol import PeerLink
+
+_GLOBS_MAX_COUNT: Final = 10_000
+_INTEREST_HEAD_BYTES: Final = 9
 
 
 class ClusterPubSub:
@@ -34,28 +39,27 @@ class ClusterPubSub:
         self._globs: dict[bytes, Glob] = {}
         # Local subscriber counts that have changed and are not sent yet.
         self._changed: dict[Name, int] = {}
-        self._turn: Any = None
         # Called with a link, a key prefix and the number of that node's clients that track the prefix.
         self.interested: Callable[[PeerLink, bytes, int], None] = lambda *_: None
         self.heard: Callable[[bytes], None] = lambda _: None  # called with the changed keys that match a tracked prefix
-        channels.changed = self._note
+        channels.changed = self._count_changed
         channels.elsewhere = self._publish
         channels.has_remote_subscribers = lambda kind, channel: any(self._count(link, kind, channel) for link in self._interests)
         channels.remote_count = lambda name: sum([names.get(name, 0) for names in self._interests.values()])
         channels.remote_names = self._names
-        channels.notify_node = _tell_node
+        channels.notify_node = _notify_node
 
     def handlers(self) -> list[object]:
         """Return the handlers for Publish and Interests messages."""
-        return [OneWayHandler(Publish, self._take_message), OneWayHandler(Interests, self._take_interests)]
+        return [OneWayHandler(Publish, self._on_publish), OneWayHandler(Interests, self._on_interests)]
 
     # Links
 
     def link_up(self, link: PeerLink) -> None:
         """Send all local subscriber counts to a newly linked node."""
-        if link.capabilities & Capability.TYPES:
+        if link.capabilities & Capability.TYPES and serves_clients(link):
             self._interests.setdefault(link, {})
-            self._tell([link], self._channels.counts().items())
+            send_interests([link], self._channels.counts().items())
 
     def link_down(self, link: PeerLink) -> None:
         """Discard the node's subscriptions."""
@@ -68,7 +72,7 @@ class ClusterPubSub:
         self.link_down(old)
         self.link_up(new)
 
-    def _take_message(self, sender: PeerLink, message: Publish) -> None:
+    def _on_publish(self, sender: PeerLink, message: Publish) -> None:
         if message.kind == PREFIX:
             self.heard(message.message)
         elif message.kind == AWAITED:
@@ -78,7 +82,7 @@ class ClusterPubSub:
         else:
             self._channels.publish_local(message.kind, message.channel, message.message)
 
-    def _take_interests(self, link: PeerLink, message: Interests) -> None:
+    def _on_interests(self, link: PeerLink, message: Interests) -> None:
         names = self._interests.setdefault(link, {})
         patterns = self._patterns.setdefault(link, {})
         for each in message.interests:
@@ -99,21 +103,15 @@ class ClusterPubSub:
 
     # Local subscriptions and messages
 
-    def _note(self, name: Name, count: int) -> None:
+    def _count_changed(self, name: Name, count: int) -> None:
+        if not self._changed:
+            self._clock.callLater(0, self.flush)
         self._changed[name] = count
-        if self._turn is None:
-            self._turn = self._clock.callLater(0, self._flush)
 
-    def _flush(self) -> None:
-        self._turn = None
+    def flush(self) -> None:
+        """Send the subscriber counts that have changed."""
         changed, self._changed = self._changed, {}
-        self._tell(list(self._interests), changed.items())
-
-    def _tell(self, links: Iterable[PeerLink], counts: Iterable[tuple[Name, int]]) -> None:
-        interests = tuple([Interest(kind, count, name) for (kind, name), count in counts])
-        if interests:
-            for link in links:
-                link.send(Interests(interests))
+        send_interests(list(self._interests), changed.items())
 
     def _names(self) -> Iterator[Name]:
         for names in self._interests.values():
@@ -143,9 +141,28 @@ class ClusterPubSub:
         return glob.matches_all or bool(glob.matches(channel))
 
 
-def _tell_node(link: PeerLink, store: str, key: bytes, kind: str, found: str) -> None:
+def send_interests(links: Sequence[PeerLink], counts: Iterable[tuple[Name, int]]) -> None:
+    """Send subscriber counts over links, in as many messages as they need."""
+    batch: list[Interest] = []
+    size = 0
+
+    def send() -> None:
+        message = Interests(tuple(batch))
+        for link in links:
+            # Only a single name can exceed the limit. An earlier release would close the link.
+            if size <= SMALL_MESSAGE_BYTES or link.capabilities & Capability.BARRIERS:
+                link.send(message)
+
+    for (kind, name), count in counts:
+        if batch and size + _INTEREST_HEAD_BYTES + len(name) > SMALL_MESSAGE_BYTES:
+            send()
+            batch, size = [], 0
+        batch.append(Interest(kind, count, name))
+        size += _INTEREST_HEAD_BYTES + len(name)
+    if batch:
+        send()
+
+
+def _notify_node(link: PeerLink, store: str, key: bytes, kind: str, found: str) -> None:
     if link.usable:
         link.send(Publish(AWAITED, key, f"{kind} {found} {store}".encode()))
-
-
-_GLOBS_MAX_COUNT = 10_000

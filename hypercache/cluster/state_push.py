@@ -4,13 +4,19 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
+from twisted.logger import Logger
+
 from hypercache.cluster_state.state import ControlState, encode_state
+from hypercache.limits import SMALL_MESSAGE_BYTES
+from hypercache.wire import Capability
 from hypercache.wire.messages import ClusterState
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
     from hypercache.net.peers.protocol import PeerLink
+
+_log = Logger()
 
 
 class StatePusher:
@@ -28,7 +34,7 @@ class StatePusher:
     def greet(self, link: PeerLink) -> None:
         """Send the state to a newly linked member."""
         if link.extended and self._state().cluster_id:
-            link.send(self._current())
+            self._send(link)
 
     def changed(self) -> None:
         """Schedule a push. Changes within one reactor iteration are coalesced."""
@@ -45,7 +51,18 @@ class StatePusher:
         state = self._state()
         for link in self._links():
             if link.extended and not state.in_group(link.node_id):
-                link.send(self._current())
+                self._send(link)
+
+    def _send(self, link: PeerLink) -> None:
+        message = self._current()
+        if len(message.state) <= SMALL_MESSAGE_BYTES or link.capabilities & Capability.BARRIERS:
+            link.send(message)
+        elif not self._state().in_group(link.node_id):
+            _log.warn(
+                "the cluster state has {size} bytes, which is too large for the release that node {node} runs; upgrade that node",
+                size=len(message.state),
+                node=self._state().shown(link.node_id),
+            )
 
     def _current(self) -> ClusterState:
         state = self._state()

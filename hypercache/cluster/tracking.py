@@ -9,14 +9,13 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from hypercache.cluster.pubsub import send_interests
 from hypercache.resp.pubsub.channels import PREFIX
 from hypercache.resp.reply_scanner import elements, text_of
 from hypercache.wire.codes import Capability
-from hypercache.wire.messages import Interest, Interests, Invalidate
+from hypercache.wire.messages import Invalidate
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
-
     from hypercache.net.peers.protocol import PeerLink
     from hypercache.resp.pubsub.tracking import Trackers
     from hypercache.ring import View
@@ -79,11 +78,6 @@ class RemoteTracking:
     def _tell(self, link: PeerLink) -> None:
         prefixes = self._trackers.prefixes.keys()
         sent = self._told[link]
-        interests = [*_interests(prefixes - sent, 1), *_interests(sent - prefixes, 0)]
-        if interests:
+        if prefixes != sent:
             self._told[link] = frozenset(prefixes)
-            link.send(Interests(tuple(interests)))
-
-
-def _interests(prefixes: Iterable[bytes], count: int) -> list[Interest]:
-    return [Interest(PREFIX, count, prefix) for prefix in prefixes]
+            send_interests([link], [((PREFIX, prefix), int(prefix in prefixes)) for prefix in prefixes ^ sent])

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from functools import cache
 from types import MappingProxyType
-from typing import TYPE_CHECKING, Annotated, Any, get_type_hints
+from typing import TYPE_CHECKING, Annotated, Any, Final, get_type_hints
 
 import msgspec
 
@@ -13,6 +13,8 @@ from hypercache.config.bounds import Spec
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
+
+_INT_MAX: Final = (1 << 31) - 1
 
 
 class _Section(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -48,6 +50,9 @@ class RespSettings(_Section, frozen=True):
     output_max: Annotated[int, Spec(unit="bytes", min=1024)] = limits.OUTPUT_BUFFER_MAX_BYTES
     output_stall: Annotated[float, Spec(unit="seconds", min=0.1)] = limits.OUTPUT_STALL_SECONDS
     tcp_keepalive: Annotated[int, Spec(max=(1 << 31) - 1)] = limits.TCP_KEEPALIVE_SECONDS
+    notify_keyspace_events: str = ""
+    busy_reply_threshold: Annotated[float, Spec(unit="seconds", max=_INT_MAX // 1000)] = limits.BUSY_SECONDS
+    acl_pubsub_default: Annotated[str, Spec(choices=("resetchannels", "allchannels"))] = "resetchannels"
 
 
 class RespClusterSettings(_Section, frozen=True):
@@ -106,6 +111,20 @@ class MemorySettings(_Section, frozen=True):
     policy: str = "none"
     samples: Annotated[int, Spec(min=1, max=(1 << 31) - 1)] = limits.EVICTION_SAMPLES_COUNT
     expiry_budget: Annotated[float, Spec(unit="seconds", min=0.0001)] = limits.EXPIRY_TICK_BUDGET_SECONDS
+
+
+class EncodingSettings(_Section, frozen=True):
+    """``[encoding]``: the limits of Redis' compact encodings (`hypercache.values.encoding_limits.Packing`)."""
+
+    hash_max_listpack_entries: Annotated[int, Spec(max=_INT_MAX)] = 128
+    hash_max_listpack_value: Annotated[int, Spec(unit="bytes", max=_INT_MAX)] = 64
+    zset_max_listpack_entries: Annotated[int, Spec(max=_INT_MAX)] = 128
+    zset_max_listpack_value: Annotated[int, Spec(unit="bytes", max=_INT_MAX)] = 64
+    set_max_intset_entries: Annotated[int, Spec(max=_INT_MAX)] = 512
+    list_max_listpack_size: Annotated[int, Spec(min=-5, max=_INT_MAX)] = -2
+    stream_node_max_entries: Annotated[int, Spec(max=_INT_MAX)] = 100
+    stream_node_max_bytes: Annotated[int, Spec(unit="bytes", max=_INT_MAX)] = 4096
+    hll_sparse_max_bytes: Annotated[int, Spec(unit="bytes", max=_INT_MAX)] = 3000
 
 
 class ReplicationSettings(_Section, frozen=True):
@@ -267,6 +286,7 @@ class Settings(_Section, frozen=True):
     rate: RateSettings = RateSettings()
     tracing: TracingSettings = TracingSettings()
     plugins: PluginSettings = PluginSettings()
+    encoding: EncodingSettings = EncodingSettings()
 
 
 @cache

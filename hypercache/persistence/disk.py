@@ -106,6 +106,19 @@ class Disk(Protocol):
         """Make creations, renames and removals durable."""
 
 
+def replace_durably(disk: Disk, name: str, data: bytes) -> None:
+    """Replace a small file, so that a crash leaves either the old or the new content. Raises OSError."""
+    temporary = name + ".part"
+    file = disk.create(temporary)
+    try:
+        file.append(data)
+        file.sync()
+    finally:
+        file.close()
+    disk.replace(temporary, name)
+    disk.sync()
+
+
 class DirectoryDisk:
     """A `Disk` on a real directory. Raises OSError if the directory cannot be created."""
 

@@ -14,7 +14,7 @@ from typing import Any, Final
 import msgspec
 
 from hypercache.errors import LogDamagedError
-from hypercache.persistence.disk import Disk, translate_error
+from hypercache.persistence.disk import Disk, replace_durably, translate_error
 
 _READ_BYTES: Final = 1 << 30
 _NUMBER: Final = re.compile(r"\d+")
@@ -109,16 +109,7 @@ class Manifest:
             self._files = _Files()
 
     def _write(self, files: _Files) -> None:
-        # Write a temporary file, sync and rename it, so that a crash leaves either the old or the new content.
-        temporary = self._name + ".part"
-        file = self._disk.create(temporary)
-        try:
-            file.append(msgspec.json.encode(files))
-            file.sync()
-        finally:
-            file.close()
-        self._disk.replace(temporary, self._name)
-        self._disk.sync()
+        replace_durably(self._disk, self._name, msgspec.json.encode(files))
 
 
 def _rank(name: str) -> tuple[Any, ...]:

@@ -54,6 +54,7 @@ _COMMAND_MODULES: Final = (
     "stats.tracing",
     "commands.cluster.stores",
     "commands.cluster.nodes",
+    "commands.cluster.config",
     "commands.cluster.cluster",
     "commands.cluster.wait",
     "commands.server.save",

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from hypercache.resp.commands.cluster.wait import WaitService
     from hypercache.resp.commands.keys.migrate import MigrationPool
     from hypercache.resp.commands.server.save import Persistence
-    from hypercache.resp.contracts import Clients, ClusterMembers, KeyspaceLike, Libraries, NamedStores, Router
+    from hypercache.resp.contracts import Barrier, Clients, ClusterMembers, KeyspaceLike, Libraries, NamedStores, Overrides, Router
     from hypercache.resp.execution.blocking import WaitQueues
     from hypercache.resp.execution.incremental import StepScheduler
     from hypercache.resp.parameters import Parameters
@@ -90,6 +90,8 @@ class ServerContext:
         self.stores: NamedStores | None = None  # the cluster's named stores; None without a cluster
         self.members: ClusterMembers | None = None  # None without a cluster
         self.libraries: Libraries | None = None
+        self.overrides: Overrides | None = None  # if None, all parameters are local
+        self.barrier: Barrier | None = None  # None without a cluster
         self.users = Users(self, password)
         self.scripting = Scripting(self)
         self.wall: Callable[[], int] | None = None  # returns Unix microseconds; if None, the command time is used

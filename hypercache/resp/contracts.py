@@ -125,6 +125,36 @@ class Router(Protocol):
         """
 
 
+class Barrier(Protocol):
+    """Waits for the other nodes and proxies. Implemented by `hypercache.cluster.barrier.ClusterBarrier`."""
+
+    @property
+    def has_peers(self) -> bool:
+        """Whether there is any member to wait for."""
+
+    def wait(self, done: Callable[[], None], *, near_caches: bool = False) -> None:
+        """Call ``done`` later, once the live members have handled all messages sent so far. It never fails.
+
+        With ``near_caches``, proxies also have the invalidations that any node has sent.
+        """
+
+
+class Overrides(Protocol):
+    """The cluster-wide values from CONFIG SET. Implemented by `hypercache.cluster.overrides.ClusterOverrides`."""
+
+    def all(self) -> Mapping[str, str]:
+        """Return the values by parameter name."""
+
+    def share(self, names: Iterable[str]) -> bool:
+        """Send this node's values of these parameters to all others. Return False if none is cluster-wide."""
+
+    def reset(self, names: Iterable[str]) -> int:
+        """Return every node to its own settings, and return how many values that removes. Raises CommandError."""
+
+    def reconfigured(self, name: str, text: str | None) -> None:
+        """Record that a reload has changed a parameter. ``text`` is its new setting, or None for the default."""
+
+
 class NamedStores(Protocol):
     """Manages the cluster's named stores."""
 

@@ -23,6 +23,7 @@ class Parameter(msgspec.Struct, frozen=True):
     read: Callable[[], str]  # returns the value as text
     # Sets the value from text, and raises ValueError with the reason if it is invalid. None for an immutable setting.
     write: Callable[[str], None] | None = None
+    alias_of: str = ""  # the main name, if this is an older one
 
 
 class Parameters:
@@ -37,6 +38,11 @@ class Parameters:
     def all(self) -> Mapping[str, Parameter]:
         """Return the settings by name."""
         return self._by_name
+
+    def main_name(self, name: str) -> str:
+        """Return the main name of a parameter in lower case, given any of its names."""
+        parameter = self._by_name.get(name.lower())
+        return name if parameter is None else parameter.alias_of or parameter.name
 
     def set_all(self, pairs: Sequence[tuple[str, str]]) -> None:
         """Change several settings atomically. Raises CommandError for an unknown, repeated or immutable name, or a bad value."""

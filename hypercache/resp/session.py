@@ -45,6 +45,8 @@ class Session:
         "draft",
         "foreign",
         "forwarded",
+        "hold_output",
+        "holds",
         "is_disconnected",
         "keyspace",
         "last_command",
@@ -100,6 +102,9 @@ class Session:
         self.listens = [0, 0, 0]  # subscription counts: channels, patterns and shard channels
         self.push: Callable[[bytes], None] = lambda _: None  # sends an out-of-band message to the client
         self.is_disconnected: Callable[[], bool] = lambda: False  # whether the client has closed, even if EOF is unread
+        # Holds back all further output until the returned function is called; None if the session has no connection of its own.
+        self.hold_output: Callable[[], Callable[[], None]] | None = None
+        self.holds = 0  # how many of those functions have not been called yet
         # CLIENT TRACKING state; None if tracking is off.
         self.tracking: Tracking | None = None
         # To defer its reply, a command sets this and returns None. The engine calls it once, with a callback that takes the reply.
@@ -113,7 +118,7 @@ class Session:
     @property
     def is_plain(self) -> bool:
         """Whether the session has no mode, apart from MULTI, that changes how commands run or reply."""
-        plain = self.reply_mode == REPLY_ON and self.trace is None
+        plain = self.reply_mode == REPLY_ON and self.trace is None and not self.holds
         return plain and not self.no_touch and not self.in_subscriber_mode and (self.tracking is None or self.tracking.is_plain)
 
     @property

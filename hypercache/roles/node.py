@@ -41,7 +41,7 @@ from hypercache.roles.process.step_down import hand_over
 from hypercache.roles.process.tuning import log_script_message, log_shutdown_timeout, report_failure
 from hypercache.roles.role import Role
 from hypercache.roles.settings.exposure import enforce_exposure
-from hypercache.roles.wiring.client_port import close_clients_gracefully, make_client_factory, make_server
+from hypercache.roles.wiring.client_port import close_clients_gracefully, make_client_factory, make_server, share_parameters
 from hypercache.roles.wiring.consensus import ConsensusWiring
 from hypercache.roles.wiring.persistence import LocalPersistence
 from hypercache.roles.wiring.ports import CLUSTER_CLIENTS
@@ -94,6 +94,7 @@ class NodeService(Role):
         self.clients = self.door = make_client_factory(basis)
         self.clients.after_feed = self.replication.changes.look
         self.peering = self._make_peering()
+        self.agreement.confirmed_log.attach(self.peering.barrier)
 
         # Statistics, and the context that commands run in.
         self.figures = NodeStats(basis.name, self.identity, self.keyspace, self.clients, self.replication, self.peering, control)
@@ -231,6 +232,7 @@ class NodeService(Role):
             "cluster": lambda: {"cluster_enabled": 1},
         }
         server = make_server(self._basis, self.clients, self.keyspace, self.process, policies, sections)
+        share_parameters(self._basis, server, self.peering)
         server.stores = self.agreement.stores
         server.members = self.agreement.members
         server.libraries = self.agreement.libraries

@@ -18,7 +18,7 @@ from hypercache.net.reactor.periodic import PeriodicTask
 from hypercache.plugin_loader import log_plugins
 from hypercache.roles.base import RoleContext
 from hypercache.roles.role import Role
-from hypercache.roles.wiring.client_port import close_clients_gracefully, make_client_factory, make_server
+from hypercache.roles.wiring.client_port import close_clients_gracefully, make_client_factory, make_server, share_parameters
 from hypercache.roles.wiring.proxy import ProxyWiring
 from hypercache.roles.wiring.stats import (
     ProcessStats,
@@ -86,7 +86,9 @@ class ProxyService(Role):
             # Clients see a single server that has all keys.
             "cluster": lambda: {"cluster_enabled": 0},
         }
-        server = make_server(basis, self.clients, self.keyspace, self.process, built_in_policies(), sections)
+        policies = {**built_in_policies(), **basis.plugins.policies}
+        server = make_server(basis, self.clients, self.keyspace, self.process, policies, sections)
+        share_parameters(basis, server, self.peering)
         self.proxying.serve(server, self.peering)
 
         # The admin port.

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.changes.stamps import milliseconds_of
@@ -19,7 +20,7 @@ from hypercache.routing.forwarding import CommandTask, Forwarding, refuse
 from hypercache.store import STAMP_STEP
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Mapping
 
     from hypercache.net.peers.protocol import PeerLink
     from hypercache.resp.session import Session
@@ -132,8 +133,8 @@ class ScatterGather:
                 task.refuse(_UNREACHABLE)
             return
 
-        def clocks(replies: list[bytes]) -> None:
-            stamps = [int(reply.split(b"\r\n")[1]) for reply in replies]
+        def clocks(replies: Mapping[int, bytes]) -> None:
+            stamps = [int(reply.split(b"\r\n")[1]) for reply in replies.values()]
             skew_ms = milliseconds_of(max(stamps)) - milliseconds_of(min(stamps))
             if skew_ms > self.skew_max_ms:
                 # All nodes would have to adopt the fastest clock, and other nodes would then reject their writes.
@@ -141,10 +142,17 @@ class ScatterGather:
                 return
             stamp = max(stamps) + STAMP_STEP
             request = shard_queries.share_request(shard_queries.share_flush, which, b"%d" % stamp)
-            self._gather(session, task, nodes, shard_queries.share_flush, request, lambda replies: task.answer(OK), task.answer)
+            self._gather_from_live(session, task, list(replies), shard_queries.share_flush, request, flushed)
+
+        def flushed(_: Mapping[int, bytes]) -> None:
+            barrier = session.server.barrier
+            if barrier is None or not barrier.has_peers:
+                task.answer(OK)
+            else:
+                barrier.wait(lambda: task.answer(OK), near_caches=True)
 
         request = shard_queries.share_request(shard_queries.share_clock, which)
-        self._gather(session, task, nodes, shard_queries.share_clock, request, clocks, task.answer)
+        self._gather_from_live(session, task, nodes, shard_queries.share_clock, request, clocks)
 
     def _flush_own_slots(self, session: Session, task: CommandTask, which: bytes) -> None:
         """Delete the keys in this node's primary slots, once it serves all of them."""
@@ -226,6 +234,54 @@ class ScatterGather:
                 self._run_here(session, subtask)
             else:
                 self._forwarding.send(node, session, [subtask])
+
+    def _gather_from_live(
+        self,
+        session: Session,
+        task: CommandTask,
+        nodes: list[int],
+        entry: Command,
+        request: list[bytes],
+        callback: Callable[[Mapping[int, bytes]], None],
+    ) -> None:
+        """Run an idempotent command on each node, until that node has replied or counts as down. ``callback`` gets the replies.
+
+        The task fails on an error that a retry cannot resolve, and at its deadline.
+        """
+        replies: dict[int, bytes] = {}
+        in_flight: set[int] = set()
+        timer: Any = None
+
+        def missing() -> list[int]:
+            return [node for node in self._reachable() if node in nodes and node not in replies]
+
+        def on_reply(node: int, reply: list[bytes] | bytes) -> None:
+            in_flight.discard(node)
+            if not timer.active():
+                return
+            if isinstance(reply, list):
+                replies[node] = reply[0]
+                if not missing():
+                    timer.cancel()
+                    callback(replies)
+            elif not reply.startswith(_RETRIED):
+                timer.cancel()
+                task.answer(reply)
+
+        def attempt(*, may_expire: bool) -> None:
+            nonlocal timer
+            waiting = missing()
+            if replies and not waiting:
+                callback(replies)
+            elif may_expire and self._clock.seconds() >= task.sink.deadline:
+                task.refuse(_UNREACHABLE)
+            else:
+                timer = self._clock.callLater(FORWARD_RETRY_MAX_SECONDS, attempt, may_expire=True)
+                for node in [each for each in waiting if each not in in_flight]:
+                    in_flight.add(node)
+                    self._gather(session, task, [node], entry, request, partial(on_reply, node), partial(on_reply, node))
+
+        attempt(may_expire=False)
 
     def _run_here(self, session: Session, task: CommandTask) -> None:
         """Run the query for this node's own slots. The reply waits for the same guarantees as any other."""

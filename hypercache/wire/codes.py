@@ -83,6 +83,8 @@ class Capability(IntFlag):
     """Relays the links of other nodes, and accepts relayed links."""
 
     # The features of one release share a bit. Bits 16 to 31 belong to plug-ins.
+    BARRIERS = DRAINING
+    """Understands Barrier and ParameterOverrides, and accepts ClusterState and Interests above 64 KiB."""
     FIELD_OPTIONS = DRAINING
     """Accepts the options of HEXPIRE, HGETEX and HSETEX in any order."""
     UNSHARDED = DRAINING

@@ -17,7 +17,9 @@ HIGHEST_VERSION: Final = EXTENDED_VERSION
 HEADER: Final = struct.Struct(">IBBII")
 assert HEADER.size == HEADER_BYTES
 
-LONG_TYPES: Final = frozenset((0x12, 0x14, 0x19, *range(0x20, 0x25), *range(0x50, 0x55), *range(0x6B, 0x6E), *range(0x80, 0xF0)))
+LONG_TYPES: Final = frozenset(
+    (0x12, 0x14, 0x19, *range(0x20, 0x25), 0x42, *range(0x50, 0x55), *range(0x6B, 0x6E), 0x73, *range(0x80, 0xF0))
+)
 """Message types that may fill a frame, or exceed one as fragments."""
 
 

@@ -8,6 +8,7 @@ import termios
 from collections import deque
 from typing import TYPE_CHECKING, Any
 
+import msgspec
 from twisted.internet.interfaces import IPushProducer
 from zope.interface import implementer
 
@@ -17,6 +18,13 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from hypercache.net.resp_server.protocol import ClientLimits
+
+
+class Hold(msgspec.Struct):
+    """The output that was written after one call of `OutputBuffer.hold` and before the next."""
+
+    replies: list[bytes]
+    released: bool = False
 
 
 @implementer(IPushProducer)
@@ -30,13 +38,14 @@ class OutputBuffer:
         on_cut: called with the reason if the client must be disconnected.
 
     Attributes:
-        waiting_bytes: the bytes buffered because the transport is full.
+        waiting_bytes: the bytes buffered because the transport is full or the output is held.
         blocked: the transport is full.
     """
 
     __slots__ = (
         "_clock",
         "_closing",
+        "_held",
         "_limits",
         "_offset",
         "_on_disconnect",
@@ -60,6 +69,7 @@ class OutputBuffer:
         self._on_room = on_room
         self._on_disconnect = on_cut
         self._waiting: deque[bytes] = deque()
+        self._held: deque[Hold] | None = None  # in order; None if no output is held
         # The bytes of the first buffered reply that are already written.
         self._offset = 0
         self.waiting_bytes = 0
@@ -73,7 +83,7 @@ class OutputBuffer:
         transport.registerProducer(self, True)
 
     def __len__(self) -> int:
-        return len(self._waiting)
+        return len(self._waiting) + len(self._held or ())
 
     @property
     def crowded(self) -> bool:
@@ -83,7 +93,7 @@ class OutputBuffer:
     @property
     def is_idle(self) -> bool:
         """Whether everything has been sent, so that the next reply may be written directly to the socket."""
-        return not (self.blocked or self._waiting or self._closing) and getattr(self._transport, "is_drained", False)
+        return not (self.blocked or self._waiting or self._held or self._closing) and getattr(self._transport, "is_drained", False)
 
     def write(self, replies: bytes | list[bytes]) -> None:
         """Write the replies to one read, and buffer those that do not fit. A large reply may be passed as a list of chunks.
@@ -91,25 +101,40 @@ class OutputBuffer:
         If replies are already buffered and the total exceeds the limit, the client is disconnected. A single reply may exceed the
         limit, so that a client can always read a large value.
         """
-        has_backlog = bool(self._waiting)
+        has_backlog = bool(self.waiting_bytes)
         if isinstance(replies, bytes):
-            if not self.blocked and not has_backlog and len(replies) <= OUTPUT_PIECE_BYTES:
+            if not (self.blocked or has_backlog or self._held) and len(replies) <= OUTPUT_PIECE_BYTES:
                 self._transport.write(replies)
                 return
             replies = [replies]
-        self._waiting += replies
+        (self._held[-1].replies if self._held else self._waiting).extend(replies)
         self.waiting_bytes += sum(map(len, replies))
         if has_backlog and self.waiting_bytes > self._limits.output_max:
             self._on_disconnect(f"over {self._limits.output_max} bytes of replies are pending")
         else:
             self._pump()
 
+    def hold(self) -> Hold:
+        """Buffer all later writes until this hold and the earlier ones are released."""
+        if self._held is None:
+            self._held = deque()
+        self._held.append(Hold([]))
+        return self._held[-1]
+
+    def release(self, hold: Hold) -> None:
+        """End a hold, and write the output that no other hold covers."""
+        hold.released = True
+        while self._held and self._held[0].released:
+            self._waiting += self._held.popleft().replies
+        self._held = self._held or None
+        self._pump()
+
     def close(self) -> None:
         """Close the connection once the buffer is empty."""
         if not self._closing:
             self._closing = True
             self._start_stall_timer()
-        if not self._waiting:
+        if not self:
             # Unregister first: a transport does not close while it has a producer.
             self._transport.unregisterProducer()
             self._transport.loseConnection()
@@ -124,6 +149,7 @@ class OutputBuffer:
     def drop(self) -> None:
         """Discard the buffer and cancel the timers, because the connection is lost or being aborted."""
         self._waiting.clear()
+        self._held = None
         self.waiting_bytes = 0
         self._stop_stall_timer()
         if self._turn is not None and self._turn.active():

@@ -27,7 +27,7 @@ from hypercache.limits import (
 from hypercache.net.reactor.close import hang_up
 from hypercache.net.reactor.direct_send import event_loop_of
 from hypercache.net.reactor.periodic import PeriodicTask
-from hypercache.net.resp_server.output_buffer import OutputBuffer
+from hypercache.net.resp_server.output_buffer import Hold, OutputBuffer
 from hypercache.net.resp_server.sockets import is_closed_by_peer, set_keepalive
 from hypercache.net.tls.port import peer_certificate
 from hypercache.net.tls.transport import direct_socket
@@ -124,6 +124,7 @@ class ClientProtocol(Protocol):
         )
         factory.clients[self.session.client_id] = self
         self.session.push = self.push
+        self.session.hold_output = self._hold_output
         self._served = True
         if factory.user_of is not None:
             # The certificate is available only after the TLS handshake, so check it at the first read.
@@ -152,8 +153,9 @@ class ClientProtocol(Protocol):
             self._line = self._socket = None
             self._engine.close()
             self._backlog.clear()
-            # Break the reference cycle.
+            # Break the reference cycles.
             self.session.push = _discard_push
+            self.session.hold_output = None
             self._replies.end()
             self.factory.forget(self)
         elif self._rejection_timer is not None:
@@ -223,6 +225,20 @@ class ClientProtocol(Protocol):
         if not (self.session.closing or self._engine.stalled):
             self._enter_fast_path()
 
+    def _hold_output(self) -> Callable[[], None]:
+        """Hold back all further output, and return the function that releases it (`Session.hold_output`)."""
+        # The compiled loop writes to the socket directly.
+        self.look_again()
+        self.session.holds += 1
+        return partial(self._release_output, self._replies.hold())
+
+    def _release_output(self, hold: Hold) -> None:
+        self.session.holds -= 1
+        if self._served:
+            self._replies.release(hold)
+            if not self.session.holds:
+                self._resume()
+
     def changed(self) -> None:
         """Run the `after_feed` hook, because commands in the compiled loop changed data."""
         self.factory.after_feed()
@@ -242,7 +258,7 @@ class ClientProtocol(Protocol):
         elif not waiting or engine.behind or self._backlog:
             # Pause only if more input is queued. A client that waits for each reply then causes no epoll changes.
             self._stop_reading()
-        if not (waiting or self._replies.blocked):
+        if not (waiting or self._replies.blocked or self.session.holds):
             factory.hold_back(self)
 
     def _ready(self) -> None:

@@ -382,7 +382,7 @@ class Engine(Executor):
         session = self._session
         store = session.store
         log = store.log
-        if self._due or session.trace is not None or session.server.halts or session.tracking is not None:
+        if self._due or session.trace is not None or session.server.halts or session.tracking is not None or session.holds:
             return False
         name, size = requests[0][0], len(requests[0])
         if size == 3 and name in _SETS:

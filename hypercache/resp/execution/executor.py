@@ -226,6 +226,15 @@ class Executor:
 
     def _for_session(self) -> Callable[[list[bytes]], bytes | None]:
         """Return the execute function for the session's current mode."""
+        return self._execute_unconfirmed if self._session.holds else self._for_output()
+
+    def _execute_unconfirmed(self, request: list[bytes]) -> bytes | None:
+        """Run a subscription command. Others wait until the cluster has confirmed the connection's earlier commands."""
+        entry = self._table.resolve(request)
+        return self._for_output()(request) if entry is not None and entry.name in ALLOWED else None
+
+    def _for_output(self) -> Callable[[list[bytes]], bytes | None]:
+        """Return the execute function for the session's subscriptions and reply mode."""
         session = self._session
         return self._execute_with_push if session.channels or session.reply_mode != REPLY_ON else self._for_store()
 

@@ -1,6 +1,7 @@
 """EVAL, EVALSHA, their read-only variants, and SCRIPT.
 
-A script runs on the node that owns its keys. If that node does not know a digest, it fetches the source from the other nodes.
+A script runs on the node that owns its keys. SCRIPT LOAD sends the source to all nodes. A node that does not know a digest, for
+example after a restart, fetches the source from the others.
 """
 
 from __future__ import annotations
@@ -13,6 +14,7 @@ from typing import TYPE_CHECKING, Any, Final
 from hypercache.errors import CommandError
 from hypercache.resp.arguments import parse_int
 from hypercache.resp.execution.call import call
+from hypercache.resp.execution.confirmation import confirmed
 from hypercache.resp.execution.internal_request import submit
 from hypercache.resp.replies import OK, ONE, ZERO, array, bulk, bulk_or_nil
 from hypercache.resp.reply_scanner import text_of
@@ -210,6 +212,20 @@ def script_forget(session: Session, args: list[bytes]) -> bytes:
     return OK
 
 
+@_command(f"{_INTERNAL}|load", 3, _FLAGS, "Caches a script, for another node.", between_nodes=True)
+def load_here(session: Session, args: list[bytes]) -> bytes:
+    session.server.scripting.scripts.of(args[2], stays=True)
+    return OK
+
+
+def _run_on_peers(session: Session, entry: Command, *arguments: bytes, reply: bytes) -> bytes | None:
+    """Send an internal command to the other nodes, and reply once the live ones have run it."""
+    router = session.server.router
+    if router is not None:
+        router.ask_others(session, entry, [*entry.name.encode().split(b"|"), *arguments], lambda _: None)
+    return confirmed(session, reply)
+
+
 @_command(
     "script|load",
     3,
@@ -218,12 +234,18 @@ def script_forget(session: Session, args: list[bytes]) -> bytes:
     since=_SINCE,
     syntax="script",
     tips="request_policy:all_nodes response_policy:all_succeeded",
-    direct="quiet",
+    direct="reload",
 )
 @forward_from_proxy
-def load(session: Session, args: list[bytes]) -> bytes:
-    """Cache a script and reply with its digest."""
-    return bulk(session.server.scripting.scripts.of(args[2], stays=True).name)
+def load(session: Session, args: list[bytes]) -> bytes | None:
+    """Cache a script on all nodes and reply with its digest."""
+    scripts = session.server.scripting.scripts
+    script = scripts.of(args[2])
+    if script.stays:
+        # Some clients load a script before each call.
+        return bulk(script.name)
+    scripts.of(args[2], stays=True)
+    return _run_on_peers(session, load_here, args[2], reply=bulk(script.name))
 
 
 @_command(
@@ -265,11 +287,7 @@ def flush(session: Session, args: list[bytes]) -> bytes | None:
     if len(args) > 3 or (len(args) == 3 and args[2].upper() not in (b"ASYNC", b"SYNC")):
         raise CommandError("ERR SCRIPT FLUSH only support SYNC|ASYNC option")
     session.server.scripting.scripts.flush()
-    router = session.server.router
-    if router is None:
-        return OK
-    session.later = lambda done: router.ask_others(session, script_forget, [_INTERNAL.encode(), b"flush"], lambda _: done(OK))
-    return None
+    return _run_on_peers(session, script_forget, reply=OK)
 
 
 @_command(
@@ -313,7 +331,7 @@ def kill(session: Session, args: list[bytes]) -> bytes | None:
 script_between = container(
     _INTERNAL,
     "Internal node-to-node commands for scripts.",
-    (script_text, script_forget, kill_here),
+    (script_text, load_here, script_forget, kill_here),
     flags=_FLAGS,
     group=_GROUP,
     cluster_wide=True,

@@ -7,6 +7,7 @@ from functools import partial
 from typing import Any, Final, Literal
 
 from hypercache.errors import CommandError
+from hypercache.resp.execution.confirmation import confirmed
 from hypercache.resp.glob import Glob
 from hypercache.resp.pubsub.channels import CHANNEL, PATTERN, SHARD, subscription_reply
 from hypercache.resp.replies import array, bulk, bulks, integer, nil
@@ -21,11 +22,12 @@ ALLOWED: Final = frozenset(
 """Commands allowed for a subscribed RESP2 client, which cannot distinguish replies from messages."""
 
 
-def _confirm(session: Session, *parts: bytes) -> bytes:
-    """Send (un)subscribe confirmations. They are push messages, so CLIENT REPLY does not suppress them."""
-    if session.reply_mode == REPLY_ON:
-        return b"".join(parts)
-    session.push(b"".join(parts))
+def _confirm(session: Session, *parts: bytes) -> bytes | None:
+    """Send (un)subscribe confirmations once all nodes know. They are push messages, so CLIENT REPLY does not suppress them."""
+    reply = confirmed(session, b"".join(parts))
+    if reply is None or session.reply_mode == REPLY_ON:
+        return reply
+    session.push(reply)
     return b""
 
 
@@ -35,7 +37,7 @@ def _count(session: Session, kind: int) -> int:
 
 
 def _subscribe_command(name: str, kind: int, since: str, summary: str, **more: Any) -> Command:
-    def subscribe(session: Session, args: list[bytes]) -> bytes:
+    def subscribe(session: Session, args: list[bytes]) -> bytes | None:
         replies = []
         for channel in args[1:]:
             session.server.channels.listen(session, (kind, channel))
@@ -48,7 +50,7 @@ def _subscribe_command(name: str, kind: int, since: str, summary: str, **more: A
 
 
 def _unsubscribe_command(name: str, kind: int, since: str, summary: str, **more: Any) -> Command:
-    def unsubscribe(session: Session, args: list[bytes]) -> bytes:
+    def unsubscribe(session: Session, args: list[bytes]) -> bytes | None:
         named = args[1:] or [each for of, each in session.channels if of == kind]
         replies = []
         for channel in named:

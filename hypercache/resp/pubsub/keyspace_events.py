@@ -17,6 +17,14 @@ _CLASSES: Final = "g$lshzxetdnKEm"
 """All event classes, in the order in which Redis prints them."""
 
 
+def parse_event_classes(classes: str) -> frozenset[str]:
+    """Parse a value of ``notify-keyspace-events``. Raises ValueError if it is invalid."""
+    enabled = frozenset(classes.replace("A", _ALL))
+    if not enabled <= frozenset(_CLASSES):
+        raise ValueError("Invalid event class character. Use 'Ag$lshzxeKEtmdn'.")
+    return enabled
+
+
 def notify(session: Session, family: str, event: str, key: bytes) -> None:
     """Report that a command changed a key (`hypercache.store.store.Events`)."""
     events = session.store.events
@@ -40,10 +48,7 @@ class KeyspaceEvents:
 
     @classes.setter
     def classes(self, classes: str) -> None:
-        enabled = frozenset(classes.replace("A", _ALL))
-        if not enabled <= frozenset(_CLASSES):
-            raise ValueError("Invalid event class character. Use 'Ag$lshzxeKEtmdn'.")
-        self._chosen = enabled
+        self._chosen = enabled = parse_event_classes(classes)
         self._keyspace.events = self if enabled & {"K", "E"} else None
 
     def happened(self, store: Any, family: str, event: str, key: bytes) -> None:

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.errors import CommandError
 from hypercache.resp.arguments import parse_int
+from hypercache.resp.execution.confirmation import confirmed
 from hypercache.resp.replies import OK, bulk, bulks, described, integer, set_of
 from hypercache.resp.table import Command, CommandFunction, command
 
@@ -92,7 +93,7 @@ def client_caching(session: Session, args: list[bytes]) -> bytes:
     "6.0.0",
     syntax="status=(ON|OFF) [REDIRECT:#client-id] [PREFIX:prefix++] [BCAST] [OPTIN] [OPTOUT] [NOLOOP]",
 )
-def client_tracking(session: Session, args: list[bytes]) -> bytes:
+def client_tracking(session: Session, args: list[bytes]) -> bytes | None:
     """Enable or disable invalidation messages for the keys that the client reads, or for key prefixes."""
     options, prefixes, target = _options(session, args)
     switch = args[2].lower()
@@ -110,7 +111,8 @@ def client_tracking(session: Session, args: list[bytes]) -> bytes:
     tracking.mode, tracking.noloop = mode, b"NOLOOP" in options
     tracking.target, tracking.broken = target, False
     tracking.redirect = 0 if target is None else target.client_id
-    return OK
+    # Every primary must know the prefixes. In the other modes, each read registers its own keys.
+    return confirmed(session, OK) if prefixes else OK
 
 
 def _options(session: Session, args: list[bytes]) -> tuple[set[bytes], list[bytes], Session | None]:

@@ -40,7 +40,7 @@ def node_parameters(
     return Parameters(
         [
             *_of_memory(keyspace, policies),
-            *_of_clients(server, limits, settings.cluster.handshakes_max),
+            *_of_clients(server, limits, settings),
             *_of_scripts(server.scripting),
             *_of_users(server),
             _number("slowlog-log-slower-than", server.monitor, "slower_than", -1),
@@ -65,6 +65,10 @@ def _number(name: str, owner: object, field: str, lowest: int = 0, highest: int 
     return Parameter(name, lambda: str(int(getattr(owner, field))), write)
 
 
+def _alias(parameter: Parameter, name: str) -> Parameter:
+    return Parameter(name, parameter.read, parameter.write, parameter.name)
+
+
 def _of_memory(keyspace: Keyspace, policies: Mapping[str, EvictionPolicy]) -> list[Parameter]:
     redis_names = {ours: redis for redis, ours in REDIS_NAMES.items()}
 
@@ -84,16 +88,17 @@ def _of_memory(keyspace: Keyspace, policies: Mapping[str, EvictionPolicy]) -> li
     ]
 
 
-def _of_clients(server: ServerContext, limits: ClientLimits, handshakes: int) -> list[Parameter]:
+def _of_clients(server: ServerContext, limits: ClientLimits, settings: Settings) -> list[Parameter]:
     def set_max_clients(value: str) -> None:
         wanted = parse_integer(value, 1, _INT_MAX)
-        fitting = clients_that_fit(wanted, handshakes)
+        fitting = clients_that_fit(wanted, settings.cluster.handshakes_max)
         if fitting < wanted:
             raise ValueError(f"so many files may not be open (ulimit -n); there is room for {fitting} clients")
         limits.max_clients = wanted
 
     def set_value_max(value: str) -> None:
-        limits.value_max = server.value_max_bytes = max(1024 * 1024, parse_memory(value))
+        # A lower setting stays reachable, for a reset.
+        limits.value_max = server.value_max_bytes = max(min(1024 * 1024, settings.resp.value_max), parse_memory(value))
 
     def set_query_buffer(value: str) -> None:
         limits.query_buffer = max(1024 * 1024, parse_memory(value))
@@ -128,8 +133,8 @@ def _of_scripts(scripting: Scripting) -> list[Parameter]:
     def set_busy_after(value: str) -> None:
         scripting.busy_after = parse_integer(value, 0, _INT_MAX) / 1000
 
-    names = ("busy-reply-threshold", "lua-time-limit")
-    return [Parameter(name, lambda: str(int(scripting.busy_after * 1000)), set_busy_after) for name in names]
+    threshold = Parameter("busy-reply-threshold", lambda: str(round(scripting.busy_after * 1000)), set_busy_after)
+    return [threshold, _alias(threshold, "lua-time-limit")]
 
 
 def _of_latencies(monitor: CommandMonitor) -> list[Parameter]:
@@ -176,8 +181,8 @@ def _of_users(server: ServerContext) -> list[Parameter]:
 
 def _packing(packing: Packing) -> list[Parameter]:
     """Return the listpack size limits, including their older ziplist names."""
-    return [
-        _number(name, packing, field, -5 if field == "list_max_listpack_size" else 0)
+    limits = [
+        _number(field.replace("_", "-"), packing, field, -5 if field == "list_max_listpack_size" else 0)
         for field in packing.__struct_fields__
-        for name in dict.fromkeys((field.replace("_", "-"), field.replace("_", "-").replace("listpack", "ziplist")))
     ]
+    return [*limits, *(_alias(each, each.name.replace("listpack", "ziplist")) for each in limits if "listpack" in each.name)]

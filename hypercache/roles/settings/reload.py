@@ -1,31 +1,41 @@
-"""Settings reload: applies the changes that can take effect at run time, and logs those that require a restart."""
+"""The settings that are also CONFIG SET parameters, and the settings reload, which applies what can change at run time."""
 
 from __future__ import annotations
 
+from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Final
 
 from msgspec.structs import asdict
 from twisted.logger import Logger
 
+from hypercache.config import EncodingSettings, Settings
 from hypercache.errors import CommandError
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from hypercache.config import Settings
     from hypercache.net.resp_server.protocol import ClientFactory
 
 _log = Logger()
 
-PARAMETERS: Final = {
-    "memory.maxmemory": "maxmemory",
+CLUSTER_WIDE: Final = {
     "memory.policy": "maxmemory-policy",
     "memory.samples": "maxmemory-samples",
+    "resp.value_max": "proto-max-bulk-len",
+    "resp.notify_keyspace_events": "notify-keyspace-events",
+    "resp.busy_reply_threshold": "busy-reply-threshold",
+    "resp.acl_pubsub_default": "acl-pubsub-default",
+    **{f"encoding.{key}": key.replace("_", "-") for key in EncodingSettings.__struct_fields__},
+}
+"""The settings that concern data, and their CONFIG SET names. CONFIG SET changes these on all nodes."""
+
+PARAMETERS: Final = {
+    **CLUSTER_WIDE,
+    "memory.maxmemory": "maxmemory",
     "resp.max_clients": "maxclients",
     "resp.idle_timeout": "timeout",
     "resp.tcp_keepalive": "tcp-keepalive",
     "resp.password": "requirepass",
-    "resp.value_max": "proto-max-bulk-len",
     "resp.query_buffer": "client-query-buffer-limit",
 }
 """Reloadable settings and their CONFIG SET names."""
@@ -34,26 +44,41 @@ LIMITS: Final = {"resp.output_pause": "output_pause", "resp.output_max": "output
 """Reloadable settings and their attributes in `ClientLimits`."""
 
 
+def parameter_text(settings: Settings, name: str) -> str:
+    """Return a setting in the format of CONFIG SET."""
+    value = attrgetter(name)(settings)
+    if name == "resp.busy_reply_threshold":
+        return str(round(value * 1000))
+    return f"{value:g}" if isinstance(value, float) else str(value)
+
+
+def configured_text(settings: Settings, name: str) -> str | None:
+    """Return a setting in the format of CONFIG SET, or None if it has its default."""
+    text = parameter_text(settings, name)
+    return None if text == parameter_text(Settings(), name) else text
+
+
 def apply_settings(before: Settings, after: Settings, clients: ClientFactory | None) -> None:
     """Apply the changed settings. A value from CONFIG SET stays unless its setting has changed too."""
-    taken, left = [], []
+    applied, postponed = [], []
     for name, value in _differing(before, after):
         if clients is not None and name in LIMITS:
             setattr(clients.limits, LIMITS[name], value)
         elif clients is not None and name in PARAMETERS:
-            text = f"{value:g}" if isinstance(value, float) else str(value)
             try:
-                clients.server.parameters.set_all([(PARAMETERS[name], text)])
+                clients.server.parameters.set_all([(PARAMETERS[name], parameter_text(after, name))])
             except CommandError as refusal:
                 _log.error("{name} stays as it was: {reason}", name=name, reason=refusal.line)
                 continue
+            if name in CLUSTER_WIDE and clients.server.overrides is not None:
+                clients.server.overrides.reconfigured(PARAMETERS[name], configured_text(after, name))
         else:
-            left.append(name)
+            postponed.append(name)
             continue
-        taken.append(name)
-    _log.info("read the settings again; changed: {taken}", taken=", ".join(taken) or "nothing")
-    if left:
-        _log.warn("{left}: taken at the next start", left=", ".join(left))
+        applied.append(name)
+    _log.info("read the settings again; changed: {applied}", applied=", ".join(applied) or "nothing")
+    if postponed:
+        _log.warn("{postponed}: taken at the next start", postponed=", ".join(postponed))
 
 
 def _differing(before: Settings, after: Settings) -> Iterator[tuple[str, Any]]:

@@ -32,7 +32,7 @@ from hypercache.raft_driver.settings import raft_options
 from hypercache.resp import built_in_commands
 from hypercache.resp.acl.catalogue import Catalogue
 from hypercache.roles.settings.exposure import check_exposure
-from hypercache.roles.wiring.client_port import stores_by_number
+from hypercache.roles.wiring.client_port import event_classes, stores_by_number
 from hypercache.roles.wiring.ports import CLUSTER_CLIENTS
 from hypercache.storage_tier.backends.registry import backend_named
 from hypercache.store import built_in_policies, policy_named
@@ -76,6 +76,7 @@ def _checks(settings: Settings, role: str, plugins: Plugins, reactor: Any) -> It
         yield partial(_check_tls, settings, section)
     if role != "storage":
         yield partial(stores_by_number, settings.resp)
+        yield partial(event_classes, settings.resp)
     if role == "node" and settings.resp_cluster.listen.strip():
         # Otherwise it uses the interface of ``resp``.
         yield partial(make_endpoint, settings.resp_cluster.listen, f"{CLUSTER_CLIENTS}.listen", reactor)

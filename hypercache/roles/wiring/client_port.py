@@ -5,25 +5,31 @@ from __future__ import annotations
 import secrets
 import time
 from functools import partial
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import msgspec
 from twisted.internet.defer import Deferred, DeferredList
 from twisted.logger import Logger
 
+from hypercache.cluster.overrides import ClusterOverrides
 from hypercache.errors import ConfigurationError
 from hypercache.limits import DRAIN_SECONDS
 from hypercache.net.auth.certificates import user_in
 from hypercache.net.resp_server.migrate_pool import TargetConnections
 from hypercache.net.resp_server.protocol import ClientFactory, ClientLimits
+from hypercache.persistence.overrides import OverridesFile
 from hypercache.plugin_loader.commands import checked_command
 from hypercache.resp import ServerContext, built_in_commands
 from hypercache.resp.commands.server.debug import debug_command
 from hypercache.resp.execution.blocking import WaitQueues
 from hypercache.resp.execution.incremental import StepScheduler
+from hypercache.resp.pubsub.keyspace_events import parse_event_classes
 from hypercache.roles.process.tuning import log_shutdown_timeout, report_failure
 from hypercache.roles.settings.parameters import node_parameters
+from hypercache.roles.settings.reload import CLUSTER_WIDE, configured_text
 from hypercache.roles.wiring.stats import ProcessStats, client_info, cpu_info
+from hypercache.values.encoding_limits import Packing
 from hypercache.version import __version__
 
 if TYPE_CHECKING:
@@ -32,6 +38,7 @@ if TYPE_CHECKING:
     from hypercache.config import RespSettings
     from hypercache.resp.table import Command
     from hypercache.roles.base import RoleContext
+    from hypercache.roles.wiring.cluster_port import Peering
     from hypercache.store import EvictionPolicy, Keyspace
 
 _log = Logger()
@@ -82,9 +89,27 @@ def make_server(
     server.steps = StepScheduler(reactor, time.perf_counter)
     server.output_max = lambda: clients.limits.output_max
     server.value_max_bytes = settings.resp.value_max
+    server.packing = msgspec.convert(settings.encoding, Packing, from_attributes=True)
+    server.events.classes = event_classes(settings.resp)
+    server.scripting.busy_after = settings.resp.busy_reply_threshold
+    server.users.all_channels = settings.resp.acl_pubsub_default == "allchannels"
     server.stores_by_number = stores_by_number(settings.resp)
     server.parameters = node_parameters(settings, keyspace, server, clients.limits, policies, basis.ports.port_of)
     return server
+
+
+def share_parameters(basis: RoleContext, server: ServerContext, peering: Peering) -> None:
+    """Apply the saved cluster-wide values from CONFIG SET, and exchange them with the other members."""
+    settings = basis.settings
+    server.overrides = overrides = ClusterOverrides(
+        server.parameters,
+        {parameter: configured_text(settings, name) for name, parameter in CLUSTER_WIDE.items()},
+        OverridesFile(Path(settings.node.data_dir)),
+        own_id=basis.identity.node_id,
+        wall=time.time,
+    )
+    peering.watch_links(overrides)
+    peering.handle_with(overrides.handler())
 
 
 async def close_clients_gracefully(clients: ClientFactory, clock: Any, *others: Deferred[Any]) -> None:
@@ -104,6 +129,16 @@ def debugging(settings: RespSettings) -> list[Command]:
     if settings.debug_command == "no":
         return []
     return [debug_command(settings.debug_command, time.sleep, lambda text: _log.info("DEBUG LOG: {text}", text=text))]
+
+
+def event_classes(settings: RespSettings) -> str:
+    """Return the classes of keyspace events to publish. Raises ConfigurationError if one is unknown."""
+    classes = settings.notify_keyspace_events
+    try:
+        parse_event_classes(classes)
+    except ValueError as error:
+        raise ConfigurationError(f"resp.notify_keyspace_events = {classes!r}: {error}") from None
+    return classes
 
 
 def stores_by_number(settings: RespSettings) -> dict[int, str]:

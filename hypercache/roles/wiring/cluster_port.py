@@ -9,6 +9,7 @@ from msgspec import convert
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred, ensureDeferred
 
+from hypercache.cluster.barrier import ClusterBarrier
 from hypercache.cluster.dialer import Dialer
 from hypercache.cluster.handlers import membership_handlers
 from hypercache.cluster.heartbeats import Heartbeats
@@ -122,6 +123,7 @@ class Peering:
         # Called with a member's id and its clock (Unix milliseconds) from each heartbeat. Set before `join`.
         self.clock_heard: Callable[[int, int], None] = lambda *_: None
         self.membership: Membership | None = None  # None until `join`
+        self.barrier = ClusterBarrier(reactor, settings.cluster.heartbeat)  # used by the roles that have clients
         self._heartbeats: Heartbeats | None = None
         self._may_relay = settings.cluster.relay and control is not None and node_type == NodeType.CACHE
         self._relays: Relays | None = None

@@ -6,6 +6,7 @@ import time
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from hypercache.cluster.confirmed_log import ConfirmedLog
 from hypercache.cluster.control_plane import ControlPlane
 from hypercache.cluster.features import FeatureGate
 from hypercache.cluster.member_commands import MemberCommands
@@ -82,11 +83,12 @@ class ConsensusWiring:
             failed=failed,
         )
         resolver_registry = ConflictResolvers(resolvers, reactor, tiered=settings.persistence.mode == "storage")
-        self.stores = ClusterStores(self.control, machine, keyspace, policies, reactor, resolver_registry)
+        self.confirmed_log = log = ConfirmedLog(self.control)
+        self.stores = ClusterStores(log, machine, keyspace, policies, reactor, resolver_registry)
         self.stores.starts_known = self.control.starts.known
-        self.members = MemberCommands(self.control, reactor)
-        self.libraries = ClusterLibraries(self.control, machine, reactor)
-        self.users = ClusterUsers(self.control, machine, reactor, self.control.last_users())
+        self.members = MemberCommands(self.control, reactor, log)
+        self.libraries = ClusterLibraries(log, machine, reactor)
+        self.users = ClusterUsers(log, machine, reactor, self.control.last_users())
         machine.on_control = self._agreed
         raft_stores.events = lambda: keyspace.events if self.control.leads else None
         self.features = FeatureGate(identity.node_id)

@@ -1,4 +1,4 @@
-"""Construction of cluster-wide client notifications: pub/sub messages and invalidations of tracked keys."""
+"""Construction of cluster-wide client notifications: pub/sub messages, invalidations of tracked keys, and barriers."""
 
 from __future__ import annotations
 
@@ -20,6 +20,10 @@ def connect_notifications(server: ServerContext, peering: Peering, clock: Any) -
     publishing.heard = tracked.heard
     peering.watch_links(publishing)
     peering.watch_links(tracked)
-    for handler in publishing.handlers():
+    server.barrier = barrier = peering.barrier
+    barrier.before_round = publishing.flush
+    # Last: on a new link, its requests must follow the messages of the others.
+    peering.watch_links(barrier)
+    for handler in (*publishing.handlers(), barrier.handler()):
         peering.handle_with(handler)
     return publishing, tracked

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from hypercache.cluster_state.state import ControlState, NodeKind
-from hypercache.limits import REPLICA_RECENT_MAX_COUNT, REPLICA_RECENT_SECONDS
+from hypercache.limits import READY_LINKS_SECONDS, REPLICA_RECENT_MAX_COUNT, REPLICA_RECENT_SECONDS
 from hypercache.net.peers.handlers import OneWayHandler
 from hypercache.proxy.any_node import AnyNode
 from hypercache.proxy.circuit_breaker import CircuitBreakers
@@ -19,12 +20,13 @@ from hypercache.proxy.stores import ClusterClient, ProxyMembers, ProxyStores
 from hypercache.proxy.users import ProxyUsers
 from hypercache.replication.ring_view import RingView
 from hypercache.roles.wiring.notifications import connect_notifications
-from hypercache.wire.messages import Invalidate
+from hypercache.wire.messages import Barrier, Invalidate
 
 if TYPE_CHECKING:
     import random
-    from collections.abc import Mapping
+    from collections.abc import Callable, Mapping
 
+    from hypercache.cluster.barrier import ClusterBarrier
     from hypercache.cluster.observer import ClusterObserver
     from hypercache.cluster.tracking import RemoteTracking
     from hypercache.config import Settings
@@ -60,6 +62,7 @@ class ProxyWiring:
         self._reactor = reactor
         self._tracer = tracer
         self._peering: Peering | None = None
+        self._links_due = 0.0  # until then, the start waits for the links to all live members
         proxy = settings.proxy
         self.ring = RingView(identity.node_id, identity.boot)  # the primary of each slot
         self.near = NearCache(
@@ -122,6 +125,7 @@ class ProxyWiring:
         server.members = ProxyMembers(self._questions, self._own_id, self.ring.slots_held)
         self._users = ProxyUsers(self._questions, server.users)
         self._follower.applied = self._agreed
+        peering.barrier.catch_up = partial(self._catch_up, peering.barrier)
 
     def figures(self) -> Mapping[str, int]:
         """Return the proxy's statistics."""
@@ -147,11 +151,18 @@ class ProxyWiring:
             return "it has not joined the cluster yet"
         if not any(self._link_to(node_id) is not None for node_id in self._cache_nodes()):
             return "it answers CLUSTERDOWN: no cache node can be reached"
+        if self._reactor.seconds() < self._links_due:
+            members = self._follower.state.members.values()
+            if any(each.lives and each.node_id != self._own_id and self._link_to(each.node_id) is None for each in members):
+                return "it is connecting to the other members"
+            self._links_due = 0.0
         return ""
 
     # Cluster state
 
     def _agreed(self, before: ControlState, after: ControlState) -> None:
+        if not before.version:
+            self._links_due = self._reactor.seconds() + READY_LINKS_SECONDS
         for name in self._stores.changed(before, after):
             self.near.drop(name)
         self.router.follow(after.replicas)
@@ -159,6 +170,13 @@ class ProxyWiring:
         self._users.applied(after)
         self.ring.applied(after)
         self._questions.applied(after)
+
+    def _catch_up(self, barrier: ClusterBarrier, request: Barrier, done: Callable[[], None]) -> None:
+        """Call ``done`` once this proxy has what another member's barrier demands."""
+        if request.near_caches and self._settings.proxy.near_cache:
+            # Each node's response follows the invalidations that it has sent.
+            done = partial(barrier.wait, done)
+        self._questions.when(lambda state: state.version >= request.version, done)
 
     def _cache_nodes(self) -> list[int]:
         """Return the ids of the live cache nodes, sorted."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from hypercache.wire.kinds import count, entries, length, reserved, rest, short_text, text, u8, u16, u32, u64
+from hypercache.wire.kinds import count, entries, flag, length, reserved, rest, short_text, text, u8, u16, u32, u64
 from hypercache.wire.schema import Message
 
 
@@ -105,6 +105,41 @@ class PlanReport(Message, frozen=True, gc=False):
     records: int  # records received for them
     bytes: int
     view: int = 0  # the ring version that the report refers to, if there are quorum stores; else 0
+
+
+class Barrier(Message, frozen=True, gc=False):
+    """Asks for a response once the receiver has handled the sender's earlier messages and reached a cluster state."""
+
+    TYPE, ANSWER, IDEMPOTENT = 0x76, 0x77, True
+    PARTS = (u64("index"), u64("version"), flag("near_caches"))
+    index: int  # the log index that a cache node must have applied
+    version: int  # the version of the cluster state that a proxy must have
+    near_caches: bool  # a proxy must have the invalidations that any node has sent so far
+
+
+class BarrierPassed(Message, frozen=True, gc=False):
+    """Response to Barrier."""
+
+    TYPE = 0x77
+
+
+class ParameterOverride(Message, frozen=True, gc=False):
+    """The latest cluster-wide CONFIG SET or reset of one parameter. The higher stamp wins, then the higher origin."""
+
+    PARTS = (u64("stamp"), u64("origin"), flag("is_set"), short_text("name"), short_text("value"))
+    stamp: int  # Unix milliseconds, or higher to follow an earlier change
+    origin: int  # the member that made the change
+    is_set: bool  # False after a reset
+    name: str
+    value: str
+
+
+class ParameterOverrides(Message, frozen=True, gc=False):
+    """Cluster-wide values from CONFIG SET: all on a new link, then the changes; never answered."""
+
+    TYPE = 0x78
+    PARTS = (count("overrides", 4), entries("overrides", ParameterOverride))
+    overrides: tuple[ParameterOverride, ...]
 
 
 class RingNode(Message, frozen=True, gc=False):

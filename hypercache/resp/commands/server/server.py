@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Final
 from hypercache.errors import CommandError
 from hypercache.resp.commands.server.command import COMMAND_SUBCOMMANDS, command_info_command
 from hypercache.resp.commands.server.info import info_text
+from hypercache.resp.execution.confirmation import confirmed
 from hypercache.resp.glob import Glob
 from hypercache.resp.replies import OK, bulk, bulks, mapping, text, verbatim
 from hypercache.resp.table import command, container
@@ -81,13 +82,14 @@ def config_get(session: Session, args: list[bytes]) -> bytes:
     tips="request_policy:all_nodes response_policy:all_succeeded",
     direct="reload",
 )
-def config_set(session: Session, args: list[bytes]) -> bytes:
-    """Change settings atomically."""
+def config_set(session: Session, args: list[bytes]) -> bytes | None:
+    """Change parameters atomically: the cluster-wide ones on all nodes, and the others on this one."""
     if len(args) % 2:
         raise CommandError("ERR syntax error")
     words = [arg.decode("utf-8", "surrogateescape") for arg in args[2:]]
     session.server.parameters.set_all(list(zip(words[::2], words[1::2], strict=True)))
-    return OK
+    overrides = session.server.overrides
+    return confirmed(session, OK) if overrides is not None and overrides.share(words[::2]) else OK
 
 
 @_command("config|resetstat", 2, _ADMIN, "Resets the server's statistics.", since="2.0.0")

@@ -1,0 +1,163 @@
+"""The cluster barrier: waits until every live node and proxy acts on a change that this member has made.
+
+A round sends one Barrier request over each link. Links deliver in order, so a response proves that the peer has handled this
+member's earlier messages, such as its subscriptions. The request may also name a cluster state that the peer must reach first.
+
+A barrier never fails. It stops waiting for a member when its link is lost or silent for as long as the failure detector tolerates,
+and later rounds skip that member until it is heard again. Members of earlier releases are not waited for.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+import msgspec
+from twisted.internet.defer import Deferred
+from twisted.logger import Logger
+
+from hypercache.limits import BARRIER_CHECK_SECONDS, BARRIER_MAX_SECONDS, SUSPICION_PAUSE_SECONDS
+from hypercache.net.peers.function_handler import FunctionHandler
+from hypercache.wire import Capability, NodeType
+from hypercache.wire.messages import Barrier, BarrierPassed
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from hypercache.net.peers.factory import PeerContext
+    from hypercache.net.peers.protocol import PeerLink
+
+_log = Logger()
+
+
+def serves_clients(link: PeerLink) -> bool:
+    """Return whether a link leads to a cache node or a proxy."""
+    return link.greeting is not None and link.greeting.node_type != NodeType.STORAGE
+
+
+class _Round(msgspec.Struct, eq=False):
+    """The callers that share one request to each member."""
+
+    request: Barrier
+    callbacks: list[Callable[[], None]]
+    deadline: float
+    pending: dict[int, PeerLink]  # the members that have not responded, each with the link that carries the request
+
+
+class ClusterBarrier:
+    """Runs this member's barriers, and responds to those of other members (`hypercache.resp.contracts.Barrier`).
+
+    ``heartbeat`` is the heartbeat interval in seconds. Callers of one reactor iteration share a round.
+    """
+
+    def __init__(self, clock: Any, heartbeat: float) -> None:
+        self.before_round: Callable[[], None] = lambda: None  # sends the messages that the round must cover
+        # Takes another member's request, and calls the callback once this member has done what it demands.
+        self.catch_up: Callable[[Barrier, Callable[[], None]], None] = lambda _, done: done()
+        self._clock = clock
+        # A live member is heard at least every 2 heartbeats.
+        self._silence_max = SUSPICION_PAUSE_SECONDS + 2 * heartbeat
+        self._links: dict[int, PeerLink] = {}
+        self._queued: dict[Barrier, list[Callable[[], None]]] = {}
+        self._rounds: dict[_Round, None] = {}
+        self._suspects: dict[int, float] = {}  # when each suspected member was last heard
+        self._checking = False
+
+    @property
+    def has_peers(self) -> bool:
+        """Whether there is any member to wait for."""
+        return bool(self._links)
+
+    def wait(self, done: Callable[[], None], *, index: int = 0, version: int = 0, near_caches: bool = False) -> None:
+        """Call ``done`` later, once the live members have handled all messages sent so far.
+
+        Cache nodes also apply the log up to ``index``, and proxies wait for the cluster state ``version``. With ``near_caches``,
+        proxies first receive the invalidations that any node has sent them.
+        """
+        if not self._queued:
+            self._clock.callLater(0, self._start_rounds)
+        self._queued.setdefault(Barrier(index, version, near_caches), []).append(done)
+
+    def handler(self) -> FunctionHandler:
+        """Return the handler for Barrier requests."""
+        return FunctionHandler(Barrier.TYPE, self._respond, requires_auth=True)
+
+    def _respond(self, context: PeerContext, request: Barrier) -> BarrierPassed | Deferred[BarrierPassed]:
+        if not (context.member and (request.index or request.version or request.near_caches)):
+            return BarrierPassed()
+        response: Deferred[BarrierPassed] = Deferred()
+        self.catch_up(request, lambda: response.callback(BarrierPassed()))
+        return response
+
+    # Links
+
+    def link_up(self, link: PeerLink) -> None:
+        """Include a member in later rounds."""
+        if link.capabilities & Capability.BARRIERS and serves_clients(link):
+            self._links[link.node_id] = link
+
+    def link_down(self, link: PeerLink) -> None:
+        """Exclude a member from later rounds. Its pending requests fail when the link closes."""
+        self._links.pop(link.node_id, None)
+        self._suspects.pop(link.node_id, None)
+
+    def link_moved(self, old: PeerLink, new: PeerLink) -> None:
+        """Repeat the pending requests on the new link, over which this member has sent its subscriptions again."""
+        self.link_down(old)
+        self.link_up(new)
+        for round_ in list(self._rounds):
+            if new.node_id in round_.pending:
+                round_.pending[new.node_id] = new
+                self._request(round_, new)
+
+    # Rounds
+
+    def _start_rounds(self) -> None:
+        queued, self._queued = self._queued, {}
+        self.before_round()
+        links = {node_id: link for node_id, link in self._links.items() if self._suspects.get(node_id) != link.last_heard}
+        for request, callbacks in queued.items():
+            round_ = _Round(request, callbacks, self._clock.seconds() + BARRIER_MAX_SECONDS, dict(links))
+            self._rounds[round_] = None
+            for link in links.values():
+                self._request(round_, link)
+            self._finish_if_complete(round_)
+        if self._rounds and not self._checking:
+            self._checking = True
+            self._clock.callLater(BARRIER_CHECK_SECONDS, self._check, set())
+
+    def _request(self, round_: _Round, link: PeerLink) -> None:
+        link.request(round_.request, timeout=BARRIER_MAX_SECONDS).addBoth(self._responded, round_, link)
+
+    def _responded(self, _: object, round_: _Round, link: PeerLink) -> None:
+        """Stop waiting for a member that has responded, or whose request has failed."""
+        if round_.pending.get(link.node_id) is link:
+            del round_.pending[link.node_id]
+            self._finish_if_complete(round_)
+
+    def _check(self, silent_before: set[int]) -> None:
+        """Stop waiting for silent members, and end the rounds that have reached their deadline.
+
+        A member must be silent in two checks in a row. After a stall of this process every link looks silent until it is read.
+        """
+        now = self._clock.seconds()
+        silent = {node_id for node_id, link in self._links.items() if link.silence(now) > self._silence_max}
+        suspects = silent & silent_before
+        self._suspects.update({node_id: self._links[node_id].last_heard for node_id in suspects})
+        for round_ in list(self._rounds):
+            for node_id in list(round_.pending):
+                if node_id in suspects or node_id not in self._links or now >= round_.deadline:
+                    del round_.pending[node_id]
+            self._finish_if_complete(round_)
+        self._checking = bool(self._rounds)
+        if self._checking:
+            self._clock.callLater(BARRIER_CHECK_SECONDS, self._check, silent)
+
+    def _finish_if_complete(self, round_: _Round) -> None:
+        if round_.pending or round_ not in self._rounds:
+            return
+        del self._rounds[round_]
+        for callback in round_.callbacks:
+            try:
+                callback()
+            except Exception:  # noqa: BLE001 - one client's error must not leave the others of the round waiting
+                _log.failure("a reply that waited for the cluster could not be sent")

@@ -1,0 +1,54 @@
+"""The Raft log for client commands that change the cluster state: a proposal ends when every live member has applied it."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from twisted.internet.defer import Deferred
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from hypercache.cluster.barrier import ClusterBarrier
+    from hypercache.cluster.control_plane import ControlPlane
+    from hypercache.wire.messages import Barrier
+
+
+class ConfirmedLog:
+    """Adds a cluster barrier to each proposal (`hypercache.raft_stores.gateway.Log`)."""
+
+    def __init__(self, plane: ControlPlane) -> None:
+        self._plane = plane
+        self._barrier: ClusterBarrier | None = None
+
+    def attach(self, barrier: ClusterBarrier) -> None:
+        """Use a barrier from now on, and respond to the barriers of other members."""
+        self._barrier = barrier
+        barrier.catch_up = self._catch_up
+
+    def propose(self, data: bytes) -> Deferred[bytes]:
+        """Propose an entry. The Deferred fires with its result once the live nodes and proxies have applied it."""
+        return self._plane.propose(data).addCallback(self._confirm)
+
+    def read(self) -> Deferred[None]:
+        """Fire when the applied state is safe for a linearizable read."""
+        return self._plane.read()
+
+    def turn(self) -> None:
+        """Process the pending proposals and reads now."""
+        self._plane.turn()
+
+    def _confirm(self, result: bytes) -> bytes | Deferred[bytes]:
+        if self._barrier is None or not self._barrier.has_peers:
+            return result
+        confirmed: Deferred[bytes] = Deferred()
+        plane = self._plane
+        self._barrier.wait(lambda: confirmed.callback(result), index=plane.control_index, version=plane.state.version)
+        return confirmed
+
+    def _catch_up(self, request: Barrier, done: Callable[[], None]) -> None:
+        if self._plane.applied >= request.index:
+            done()
+        else:
+            # The entry is committed, so a linearizable read includes it. If the read fails, the sender has stopped waiting.
+            self._plane.read().addBoth(lambda _: done())

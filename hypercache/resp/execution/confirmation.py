@@ -1,0 +1,26 @@
+"""Delays the reply to a command that has run locally until the other nodes and proxies act on it too."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from hypercache.resp.session import Session
+
+
+def confirmed(session: Session, reply: bytes) -> bytes | None:
+    """Return what a command must return so that its reply is sent after a cluster barrier.
+
+    For a client this holds the connection's output, so it works inside a transaction, and published messages cannot overtake the
+    confirmation of their subscription. Further subscriptions take effect at once, because many clients do not wait for their
+    confirmations. All other commands wait (`Session.holds`).
+    """
+    barrier = session.server.barrier
+    if barrier is None or not barrier.has_peers:
+        return reply
+    if session.hold_output is not None:
+        barrier.wait(session.hold_output())
+    elif session.forwarded:
+        session.later = lambda done: barrier.wait(lambda: done(reply))
+        return None
+    return reply
