@@ -51,12 +51,15 @@ if TYPE_CHECKING:
     from hypercache.resp.session import Session
     from hypercache.resp.stats.histogram import Durations
     from hypercache.resp.stats.slowlog_monitor import CommandMonitor
+    from hypercache.resp.stats.tracing import Sampler
     from hypercache.resp.table import Blocks, Command
     from hypercache.routing.bundles import Bundles
     from hypercache.routing.command_handler import CommandHandler, _CommandRunner
     from hypercache.routing.forwarding import Forwarding
     from hypercache.routing.reply_budget import ReplyBudget
     from hypercache.routing.router import Router
+    from hypercache.storage_tier.loading.read_through import OriginSource, _Freshness
+    from hypercache.storage_tier.write_behind.back_pressure import BackPressure
     from hypercache.store.guards import Guards
     from hypercache.store.keyspace import Keyspace
     from hypercache.store.missing_keys import MissingKeys
@@ -83,6 +86,11 @@ if TYPE_CHECKING:
     operation_log: list[contracts.OperationLogLike] = [instance(OperationLog)]
     guard: list[contracts.GuardLike] = [instance(Guards), instance(QuorumGuard), instance(LogGuard)]
     store_log: list[contracts.StoreLogLike] = [instance(_StoreLog), instance(RefusingLog)]
+    pressure: list[contracts.PressureLike] = [instance(BackPressure)]
+    freshness: list[contracts.FreshnessLike] = [instance(_Freshness)]
+    origin: list[contracts.OriginLike] = [instance(OriginSource)]
+    sampler: list[contracts.SamplerLike] = [instance(Sampler)]
+    proxy_router: list[contracts.ProxyRouterLike] = [instance(ProxyRouter)]
     store: list[contracts.StoreLike] = [instance(Store)]
     keyspace: list[contracts.KeyspaceLike] = [instance(Keyspace)]
     histogram: list[contracts.HistogramLike] = [instance(Durations)]

@@ -39,6 +39,12 @@ class Table:
     alone: bool
     direct: bool
     guarded: bool
+    readable: bool
+    backed: bool
+    source_needs: int
+    origin: contracts.OriginLike | None
+    refresh_window_ms: int
+    pinned: dict[bytes, int] | None
     logged: bool
     counts_uses: bool
     copies: int
@@ -428,7 +434,7 @@ class Sender:
 class PeerConnection(Sender):
     def __init__(self, link: contracts.FastPathLike) -> None: ...
     def feed(self, data: bytes, now_ms: int) -> None: ...
-    def handle_frames(self, frames: Sequence[Any]) -> bool: ...
+    def handle_frames(self, frames: list[Any]) -> bool: ...
 
 class ReplicaSender:
     def __init__(self, teller: ChangeSender, peer: contracts.PeerFeedLike) -> None: ...

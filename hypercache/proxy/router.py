@@ -100,7 +100,7 @@ class ProxyRouter(Router):
     def passes_on(self, session: Session) -> tuple[int, ...]:
         """Return the primary of each slot if the compiled core may forward single-key commands, otherwise an empty tuple."""
         store: Any = session.store
-        if self.batches is None or store.level == RAFT or session.server.scheduler.suspended or session.tracking is not None:
+        if store.level == RAFT or session.server.scheduler.suspended or session.tracking is not None:
             return ()
         return self.primaries(store)
 

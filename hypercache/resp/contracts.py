@@ -49,7 +49,11 @@ class Guard(Protocol):
 
 
 class Source(Protocol):
-    """Loads the keys that are missing from a store."""
+    """Loads the keys that are missing from a store.
+
+    A source may have the attributes ``needs``, the least `hypercache.resp.table.Needs` for which it fetches a key, and ``origin``
+    (`hypercache.core.contracts.OriginLike`). The compiled core then runs the commands whose keys are present without `prepare`.
+    """
 
     def prepare(
         self, store: Any, entries: Sequence[Command], requests: Sequence[list[bytes]], done: Callable[[str | None], None]

@@ -228,7 +228,7 @@ class Router:
         self, session: Session, entries: Sequence[Command], requests: Sequence[list[bytes]], pending: PendingBatch
     ) -> bool:
         """Route a batch of single-key commands on the fast path. Return False, having done nothing, if it does not qualify."""
-        primaries = self.passes_on(session)
+        primaries = self.passes_on(session) if session.store.source is None else ()
         nodes = spread(entries, requests, primaries) if primaries else None
         if nodes is None:
             return False
@@ -243,7 +243,7 @@ class Router:
     def passes_on(self, session: Session) -> tuple[int, ...]:
         """Return the primary of each slot if the client's single-key commands need no special handling; otherwise ``()``."""
         store: Any = session.store
-        if store.level != ASYNC or store.guard is not None or store.source is not None:
+        if store.level != ASYNC or store.guard is not None:
             return ()
         if self._redirects(session) or self.waiting_of(store) is not None:
             return ()
@@ -369,7 +369,7 @@ class Router:
                     task.refuse(self._moved(slot, node))
                 else:
                     remote.setdefault(node, []).append(task)
-            elif not key_places(entry, request):
+            elif not key_places(entry, request) or (not redirects and self.owned(store) is None):
                 here.append(task)
             elif redirects or not may_split(entry):
                 task.refuse(CROSS_SLOT)

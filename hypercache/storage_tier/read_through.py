@@ -76,6 +76,8 @@ class ReadThrough:
     reactor iteration are batched.
     """
 
+    needs: Final = Needs.KEY
+
     def __init__(
         self,
         links: Callable[[], list[PeerLink]],
@@ -113,7 +115,7 @@ class ReadThrough:
         queue = self._queue
         missing = [
             key
-            for key in missing_keys(store, entries, requests, Needs.KEY)
+            for key in missing_keys(store, entries, requests, self.needs)
             # A key that is missing here but has a queued change was deleted.
             if not queue.has_newer(store.name, key)
         ]

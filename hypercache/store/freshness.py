@@ -8,6 +8,9 @@ stampede, one reader of a popular value refreshes it at a random moment shortly 
 from __future__ import annotations
 
 from math import log
+from typing import Final
+
+_NEGLIGIBLE: Final = log(1e-9)
 
 
 def is_refresh_due(age: float, ttl: float, delta: float, beta: float, draw: float) -> bool:
@@ -26,3 +29,8 @@ def is_refresh_due(age: float, ttl: float, delta: float, beta: float, draw: floa
         return False
     # 1 - draw is never 0, so the logarithm is defined.
     return age - delta * beta * log(1.0 - draw) >= ttl
+
+
+def earliest_refresh(ttl: float, delta: float, beta: float) -> float:
+    """Return the age in seconds before which fewer than 1 in a billion reads would trigger a refresh."""
+    return max(0.0, ttl + delta * beta * _NEGLIGIBLE)

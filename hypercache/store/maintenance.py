@@ -63,6 +63,7 @@ class MaintainedStore(Versioned):
         self._own_count = self._checks_left = 0
         # Pin count per key.
         self._pinned: dict[bytes, int] = {}
+        self.table.pinned = self._pinned
         self.policy = policy
 
     @property

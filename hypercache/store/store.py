@@ -201,13 +201,16 @@ class Store(FieldExpiry):
 
     def update_fast_path(self) -> None:
         """Recompute the table's fast-path flags: whether commands run directly, need only a guard, or go through a log."""
-        table = self.table
-        simple = not self._ttl_ms and all(
-            each is None for each in (self._events, self._log, self._source, self._conflict_resolver, self._backing)
-        )
-        table.direct = simple and self._expires_alone and self._guard is None and self._pressure is None
-        table.guarded = simple and self._guard is not None
-        table.logged = self._log is not None
+        table, source = self.table, self._source
+        table.logged, table.backed = self._log is not None, self._backing is not None
+        table.source_needs, table.origin = getattr(source, "needs", 0), getattr(source, "origin", None)
+        # A source that does not declare what it acts on must see every command.
+        simple_reads = self._events is None and not table.logged and (source is None or table.source_needs > 0)
+        simple_writes = not self._ttl_ms and self._conflict_resolver is None
+        is_immediate = self._expires_alone and self._guard is None and self._pressure is None and not table.backed
+        table.direct = simple_reads and simple_writes and is_immediate
+        table.readable = simple_reads and not simple_writes and is_immediate
+        table.guarded = simple_reads and simple_writes and self._guard is not None and (source is not None or not table.backed)
 
     @property
     def is_bare(self) -> bool:

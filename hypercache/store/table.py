@@ -135,7 +135,10 @@ class Table:
         self.lapsed: dict[bytes, int] | None = None
         self.owned: Sequence[int] | None = None
         self.tombstones: Any = None
-        self.alone = self.direct = self.guarded = self.logged = False
+        self.alone = self.direct = self.guarded = self.logged = self.readable = self.backed = False
+        self.source_needs = self.refresh_window_ms = 0
+        self.origin: Any = None
+        self.pinned: dict[bytes, int] | None = None
         self.hits = self.misses = self.expired = self.evicted = 0
         self.policy, self.samples, self.limit = 0, 5, 0
         self._missing: MissingKeys | None = None

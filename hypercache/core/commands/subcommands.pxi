@@ -89,6 +89,8 @@ cdef bint run_swapdb(Engine engine, Argument* a, OutputBuffer* out) except -1:
     one, other = keyspace.by_index(first), keyspace.by_index(second)
     if one is None or other is None or not (<Table>one.table).direct or not (<Table>other.table).direct:
         return False
+    if (<Table>one.table).source_needs or (<Table>other.table).source_needs:
+        return False
     if one is not other:
         one.exchange(other)
         if waiting is not None:

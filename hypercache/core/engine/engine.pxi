@@ -48,6 +48,11 @@ cdef class Engine:
     cdef size_t arrived
     # `relays`: the session qualifies for the fast path, but the router forwards all commands (a proxy).
     cdef bint plain, relays, clustered, scripted, authenticated, resp3, waits, closing, large, finishing, listens, tracks
+    # On a proxy, whether GETs are simply forwarded too. Otherwise they go to Python, for its near cache or replica reads.
+    cdef bint relays_gets
+    # The sampler for tracing, or None; and how many of `runs` it has counted.
+    cdef object sampler
+    cdef int64_t sampled_runs
     # True while `run_and_flush` flushes the pending batch.
     cdef bint feeding
     cdef int64_t runs, last_ms
@@ -64,6 +69,7 @@ cdef class Engine:
         self.session = session
         self.python_engine = other
         self.parser = parser
+        self.sampler = other.sampler
         self.reader = RequestParser()
         self.last_op = -1
         other.in_pieces = True
@@ -117,6 +123,9 @@ cdef class Engine:
         """Copy the command count, the last command and its time to the session."""
         session = self.session
         if self.runs:
+            if self.sampler is not None:
+                self.commands_until_sample()
+                self.sampled_runs = 0
             session.commands += self.runs
             if self.last_op >= 0:
                 session.last_command = self.core.entries[self.last_op].name
@@ -207,6 +216,8 @@ cdef class Engine:
             self.append_to_buffer(data, size)
             data, size = self.buffered, self.buffered_size
         used = self.run_all(data, size, out)
+        if self.sampler is not None:
+            self.commands_until_sample()
         if used:
             # The large arguments belonged to the first request.
             self.reader.large_args = None
@@ -294,9 +305,9 @@ cdef class Engine:
                     continue
                 if others is None and self.try_pending_batch(base, size, requests, i, found):
                     return reader.leave(self.pending.end_at)
-                # On a sharded store, once a request has fallen back the following ones do too, so that forwarded requests are
-                # batched and stay in order.
-                mine = self.runs_here(&requests[i]) and not (others and self.owns != NULL)
+                # On a sharded store or one with a source, once a request has fallen back the following ones do too, so that they are
+                # forwarded or loaded together.
+                mine = self.runs_here(&requests[i]) and not (others and (self.owns != NULL or self.table.source_needs))
                 if mine and others:
                     self.run_in_python(others, read, out)
                     read = 0
@@ -346,13 +357,14 @@ cdef class Engine:
                         return reader.leave(requests[i].end)
             self.core.record_batch_time()
             reader.discard_complete()
+            # The next batch depends on how many commands the sampler has seen.
+            if others and (status == PARSE_UNUSUAL or (status == PARSE_COMPLETE and self.sampler is not None)):
+                self.run_in_python(others, read, out)
+                read = 0
+                others = None
+                if self.must_stop():
+                    return reader.leave(reader.begin)
             if status == PARSE_UNUSUAL:
-                if others:
-                    self.run_in_python(others, read, out)
-                    read = 0
-                    others = None
-                    if self.must_stop():
-                        return reader.leave(reader.begin)
                 status = self.run_unusual(base, size, out)
                 if self.must_stop():
                     return reader.begin
@@ -363,7 +375,7 @@ cdef class Engine:
 
     cdef inline bint try_pending_batch(self, const char* base, size_t size, Request* requests, int pos, int found) except -1:
         """Try to start a pending batch with requests that are for other nodes, a reply barrier or a Raft log."""
-        if self.table.direct:
+        if self.table.direct or self.table.readable:
             return self.owns != NULL and is_remote(self, &requests[pos]) and start_pending_batch(self, base, size, requests, pos, found)
         if self.router is None:
             return False
@@ -389,7 +401,7 @@ cdef class Engine:
             end = <const char*>memchr(base + begin, c"\r" if base[begin] == c"*" else c"\n", length)
         if length >= 6 and not reader.missing and not memcmp(base + begin, b"PING\r\n", 6) and self.plain and self.table.direct and self.queue is None:
             # Inline PING, as sent by people and health checks.
-            if not self.core.paused and self.core.entries[PING] is not None and (self.allows == NULL or self.allows[PING] == 1):
+            if not self.core.paused and self.sampler is None and self.core.entries[PING] is not None and (self.allows == NULL or self.allows[PING] == 1):
                 reader.restart(begin + 6)
                 self.core.ran[self.core.ran_count] = self.last_op = PING
                 self.core.ran_count += 1
@@ -471,10 +483,11 @@ cdef class Engine:
         self.reader.length_max = self.parser.value_max_bytes if self.authenticated else min(16384, self.parser.value_max_bytes)
         transaction = session.transaction
         self.queue = <Transaction>transaction if type(transaction) is Transaction else None
-        self.plain = self.authenticated and session.is_plain and not self.python_engine.is_sampled and transaction is self.queue
+        self.plain = self.authenticated and session.is_plain and transaction is self.queue
         if self.router is not None:
             self.relays = self.plain and self.router.relays
             self.plain = self.plain and not self.relays
+            self.relays_gets = self.relays and (<ForwardQueue>self.router.post).reads is not None
             self.ring, self.handover = self.router.decisive
         return self.refresh_store()
 
@@ -525,6 +538,9 @@ cdef class Engine:
         cdef Node* root = &self.table.root
         # Before AUTH, each request may change the limits for the next one.
         cdef int i, found = 0, maximum = BATCH_COUNT if self.authenticated else 1
+        cdef int64_t unsampled = maximum if self.sampler is None else self.commands_until_sample()
+        # A sampled command is a batch of its own, which goes to Python.
+        maximum = <int>max(<int64_t>1, min(<int64_t>maximum, unsampled))
         while found < maximum:
             status[0] = self.reader.read(base, size, &requests[found])
             if status[0] != PARSE_COMPLETE:
@@ -532,12 +548,23 @@ cdef class Engine:
             self.identify(&requests[found])
             prefetch_slot(root, requests[found].slot)
             found += 1
+        if not unsampled:
+            requests[0].op = -1
         if found > 1:
             for i in range(min(found, <int>BUCKET_LEAD_COUNT)):
                 prefetch_bucket(root, requests[i].slot, requests[i].hashed)
             for i in range(min(found, <int>RECORD_LEAD_COUNT)):
                 prefetch_record(root, requests[i].slot, requests[i].hashed)
         return found
+
+    cdef int64_t commands_until_sample(self) except -1:
+        """Report the commands that ran here to the sampler. Return how many more may run before one is sampled."""
+        cdef int64_t ran = self.runs - self.sampled_runs, left = self.sampler.to_skip
+        self.sampled_runs = self.runs
+        if ran > 0:
+            left = max(<int64_t>0, left - ran)
+            self.sampler.to_skip = left
+        return left
 
     cdef inline void prefetch_ahead(self, Request* requests, int pos, int count) noexcept:
         """Prefetch for requests later in the batch."""
@@ -597,11 +624,13 @@ cdef class Engine:
         cdef Argument* arguments
         cdef uint32_t slot
         cdef int pos
-        if request.op < 0 or not self.plain or self.core.paused or not self.table.direct:
+        if request.op < 0 or not self.plain or self.core.paused or not self.uses_table(request.op):
             return request.op == self.core.publish_op and self.plain and self.queue is None and not self.core.paused and self.allows == NULL
         if self.queue is not None:
             return True
         if (self.allows != NULL and not self.is_permitted(request)) or competes_with_waiters(self, request):
+            return False
+        if self.table.source_needs and needs_source(self, request, &self.reader.arguments[request.first]):
             return False
         if (self.owns == NULL and not self.clustered) or request.count < 2 or self.core.runs_scripts[request.op]:
             return True
@@ -624,6 +653,10 @@ cdef class Engine:
                     return False
                 pos += 2 if key_layout(request.op) == KEYS_PAIRS else 1
         return True
+
+    cdef inline bint uses_table(self, int op) noexcept:
+        """Return whether a command needs nothing of the store but its table."""
+        return self.table.direct or (self.table.readable and self.core.only_reads[op])
 
     cdef inline bint is_permitted(self, Request* request) noexcept:
         """Return True if the user is certainly allowed to run a command."""
@@ -763,7 +796,7 @@ cdef class Engine:
         cdef Argument* key = &self.reader.arguments[request.first + 1]
         cdef Record* record = table.find_in(request.slot, request.hashed, key.ptr, key.size)
         if record != NULL and record.key_size & EXPIRES and deadline_of(record) <= table.now:
-            if table.lapsed is not None or table.guarded or (table.dirty is not None and not table.alone):
+            if table.lapsed is not None or table.guarded or table.readable or (table.dirty is not None and not table.alone):
                 return False
             table.remove(key.ptr, key.size, request.slot, request.hashed)
             table.expired += 1
@@ -814,8 +847,7 @@ cdef class Engine:
 
     cdef inline bint ensure_memory(self) except -1:
         """Evict if needed before a write. Return False if memory is full or Python must decide."""
-        cdef Memory memory = self.core.memory
-        if self.table.limit or (memory.bound and memory.used + memory.beside > memory.bound):
+        if must_evict(self):
             return self.ensure_memory_slow()
         return True
 
@@ -831,7 +863,7 @@ cdef class Engine:
         cdef Table table = self.table
         cdef int64_t before
         cdef int tries, gone
-        if not table.limit and table.policy and 2 * table.bytes_used > memory.used:
+        if not table.limit and table.policy and not table.backed and 2 * table.bytes_used > memory.used:
             if memory.used <= memory.ahead:
                 return True
             for tries in range(1, EVICTIONS_MAX_COUNT + 1):

@@ -71,8 +71,9 @@ cdef class ForwardQueue:
         self.bundles = {}
         self.barrier_batches = []
 
-    cdef NodeBatch bundle_for(self, node, store, bint resp3, bint writes):
-        key = (node, store, resp3, writes)
+    cdef NodeBatch bundle_for(self, node, store, bint resp3, bint writes, PendingBatch owner):
+        """Return the batch for a node: the one that all connections share, or with an `owner`, one of its own."""
+        key = (node, store, resp3, writes, owner)
         bundle = self.bundles.get(key)
         if bundle is None:
             bundle = self.bundles[key] = NodeBatch(self, node, store, resp3, writes)
@@ -366,6 +367,8 @@ cdef class PendingBatch:
     # Input offset of the first request after this batch.
     cdef size_t end_at
     cdef bint writes
+    # Whether a command may wait for a loader or the storage tier on its primary. It must not delay those of other connections.
+    cdef bint may_wait
     # Replies of the commands that ran locally, and their large strings in the format that `Engine` uses.
     cdef OutputBuffer own
     cdef list large_strings
@@ -436,7 +439,7 @@ cdef bint start_pending_batch(Engine engine, const char* base, size_t size, Requ
     cdef ForwardQueue post
     cdef list long_texts = engine.large_strings
     cdef size_t long_bytes = engine.large_bytes, begin = requests[at].begin
-    cdef int place, status = PARSE_COMPLETE
+    cdef int place, end, status = PARSE_COMPLETE
     cdef bint writes = False, are_gets = engine.relays
     cdef bint guarded = engine.table.guarded
     if not (engine.plain or engine.relays) or engine.core.paused or engine.queue is not None:
@@ -470,27 +473,36 @@ cdef bint start_pending_batch(Engine engine, const char* base, size_t size, Requ
         post.flush()
     pending = PendingBatch(engine)
     pending.writes = writes
+    if engine.table.source_needs:
+        pending.may_wait = may_wait_for_source(engine, &requests[at], found - at)
+        # That holds only for these requests.
+        status = PARSE_INCOMPLETE
     post.busy += 1
     # The saved large strings belong to earlier replies.
     engine.large_strings = None
     try:
         while at < found:
-            for place in range(at, found):
-                if requests[place].end - begin > PENDING_BATCH_BYTES:
-                    # The rest goes into the next pending batch.
-                    found = place
-                    status = PARSE_INCOMPLETE
-                    break
+            while found > at and requests[found - 1].end - begin > PENDING_BATCH_BYTES:
+                # The rest goes into the next pending batch.
+                found -= 1
+                status = PARSE_INCOMPLETE
             if found == at:
                 break
-            if queue_forwarded(post, pending, base, &requests[at], found - at):
+            # A write may evict the key of a later command, which then needs the source after all.
+            end = at + 1 if writes and engine.table.source_needs and has_memory_limit(engine) else found
+            if queue_forwarded(post, pending, base, &requests[at], end - at):
                 if guarded and gated is None:
                     gated = BarrierBatch(pending, post)
-                run_all_local(pending, gated, &requests[at], found - at)
+                run_all_local(pending, gated, &requests[at], end - at)
             if reads is not None and pending.count <= JOINED_MAX_COUNT:
-                open_reads(engine, post, pending, reads, &requests[at], found - at)
-            pending.end_at = requests[found - 1].end
-            if status != PARSE_COMPLETE or not pending.is_last() or pending.own.size + engine.large_bytes > engine.replies_max:
+                open_reads(engine, post, pending, reads, &requests[at], end - at)
+            pending.end_at = requests[end - 1].end
+            if not pending.is_last() or pending.own.size + engine.large_bytes > engine.replies_max:
+                break
+            if end < found and is_batchable(engine, &requests[end]):
+                at = end
+                continue
+            if end < found or status != PARSE_COMPLETE:
                 break
             reader.discard_complete()
             at = 0
@@ -591,7 +603,11 @@ cdef inline bint is_on_one_key(Engine engine, Request* request) except -1:
 
 
 cdef inline bint is_batchable(Engine engine, Request* request) except -1:
-    return is_on_one_key(engine, request) and (is_own(engine, request) or <bint>engine.primaries[request.slot])
+    if not is_on_one_key(engine, request):
+        return False
+    if is_own(engine, request):
+        return not engine.table.source_needs or runs_without_source(engine, request)
+    return <bint>engine.primaries[request.slot] and (request.op != GET or engine.relays_gets or not engine.relays)
 
 
 cdef bint queue_forwarded(ForwardQueue post, PendingBatch pending, const char* base, Request* requests, int count) except -1:
@@ -618,7 +634,7 @@ cdef bint queue_forwarded(ForwardQueue post, PendingBatch pending, const char* b
             which = len(pending.forwarded_batches)
             forwarded_batch = ForwardedBatch()
             forwarded_batch.pending = pending
-            forwarded_batch.bundle = post.bundle_for(node, engine.store.name, engine.resp3, pending.writes)
+            forwarded_batch.bundle = post.bundle_for(node, engine.store.name, engine.resp3, pending.writes, pending if pending.may_wait else None)
             forwarded_batch.first = forwarded_batch.bundle.out.size
             forwarded_batch.bundle.forwarded_batches.append(forwarded_batch)
             pending.forwarded_batches.append(forwarded_batch)
@@ -657,7 +673,7 @@ cdef int run_local(Engine engine, Request* request, OutputBuffer* out) except -1
     """Run one local command."""
     cdef SharedState core = engine.core
     cdef bytes text
-    if not engine.execute(request, out):
+    if (engine.table.readable and not core.only_reads[request.op]) or not engine.execute(request, out):
         core.has_called = True
         call = engine.python_engine.call_here
         if engine.table.guarded:
@@ -683,7 +699,8 @@ cdef bint finish_pending_batch(Engine engine, OutputBuffer* out) except -1:
     engine.pending = None
     engine.waits = len(<list>engine.python_engine.stalled_requests) > 0
     if engine.relays:
-        engine.session.seen = (<ForwardQueue>engine.router.post).reads.number
+        reads = (<ForwardQueue>engine.router.post).reads
+        engine.session.seen = (engine.router.reads if reads is None else reads).number
     if pending.reads is not None:
         run_cleared(engine, pending, out)
     took = max(<int64_t>0, monotonic_ns() - pending.since_ns)

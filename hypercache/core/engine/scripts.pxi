@@ -287,6 +287,8 @@ cdef class LuaRuntime:
                     request.slot, request.hashed = slot_of(name[1].ptr, name[1].size), hash_of(name[1].ptr, name[1].size)
                 if self.bound and (not core.has_one_key[op] or not self.script_call.keys_count or request.slot != self.slot):
                     return False
+                if engine.table.source_needs and not (core.has_one_key[op] and count > 1 and self.declares(&name[1]) and not core.reaches_keys[op]):
+                    return False
                 if not engine.execute(&request, &self.state.command_reply) and not self.call(&request):
                     return False
                 if engine.large_strings is not None:
@@ -309,6 +311,15 @@ cdef class LuaRuntime:
             self.state.command_reply.size = 0
             add(&self.state.command_reply, PyBytes_AS_STRING(reply), PyBytes_GET_SIZE(reply))
         return True
+
+    cdef bint declares(self, Argument* key) noexcept:
+        """Return whether a key is among the running script's declared keys, which are all that a source has loaded."""
+        cdef const Argument* keys = <const Argument*>self.script_call.arguments
+        cdef int i
+        for i in range(self.script_call.keys_count):
+            if keys[i].size == key.size and not memcmp(keys[i].ptr, key.ptr, key.size):
+                return True
+        return False
 
     cdef bint call(self, Request* request) except -1:
         """Call the command's Python function directly. Return False if it needs the full Python path."""

@@ -66,6 +66,11 @@ cdef class SharedState:
     cdef int known
     cdef int[COMMANDS_MAX_COUNT] minimum, maximum
     cdef bint[COMMANDS_MAX_COUNT] grows, writes, deletes, has_one_key, blocks, in_scripts
+    # Whether it only reads its keys, and whether it may access keys that its arguments do not name.
+    cdef bint[COMMANDS_MAX_COUNT] only_reads, reaches_keys
+    # `Command.needs`, and the items of `Command.options`.
+    cdef int[COMMANDS_MAX_COUNT] needs
+    cdef list need_options
     # Whether the command declares `Command.wants`.
     cdef bint[COMMANDS_MAX_COUNT] wants_feature
     # For a command with subcommands, their opcodes by name; otherwise None.
@@ -108,6 +113,7 @@ cdef class SharedState:
         self.entries = [None] * COMMANDS_MAX_COUNT
         self.functions = [None] * COMMANDS_MAX_COUNT
         self.subcommand_ops = [None] * COMMANDS_MAX_COUNT
+        self.need_options = [()] * COMMANDS_MAX_COUNT
         self.scratch = <char*>malloc(SCRATCH_BYTES)
         if self.scratch == NULL:
             raise MemoryError
@@ -200,6 +206,10 @@ cdef class SharedState:
         self.key_range[op][0], self.key_range[op][1], self.key_range[op][2] = entry.keys if entry.find_keys is None else (0, 0, 0)
         self.minimum[op], self.maximum[op] = entry.min_arguments, min(entry.max_arguments, 1 << 30)
         self.grows[op], self.writes[op], self.has_one_key[op] = entry.denies_oom, "write" in entry.flags, entry.only_key == 1
+        self.only_reads[op] = entry.only_runs and "readonly" in entry.flags and entry.name != "pfcount"
+        self.reaches_keys[op] = entry.reaches is not None
+        self.needs[op] = entry.needs
+        self.need_options[op] = tuple([(word, int(needs)) for word, needs in entry.options.items()])
         self.wants_feature[op] = entry.wants is not None
         self.has_slot[op] = entry.only_key > 0
         self.blocks[op], self.deletes[op] = entry.blocks is not None, entry.deletes

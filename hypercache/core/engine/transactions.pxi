@@ -176,6 +176,8 @@ cdef bint run_exec(Engine engine, OutputBuffer* out) except -1:
         return False
     if queue.grows and not engine.ensure_memory():
         return False
+    if engine.table.source_needs and transaction_needs_source(engine, queue):
+        return False
     if session.watched:
         for (store, key), mark in session.watched.items():
             if store.log is not None or store.mark(key) != mark:

@@ -90,10 +90,10 @@ cdef class PeerConnection(Sender):
         """
         self.receive(PyBytes_AS_STRING(data), PyBytes_GET_SIZE(data), now_ms)
 
-    def handle_frames(self, frames):
+    def handle_frames(self, list frames not None):
         """Handle the frames that the highest layer passed up. Return False, with nothing done, unless the core is calling the layers."""
         if self.in_layers:
-            handle_layer_output(self, frames if type(frames) is list else list(frames))
+            handle_layer_output(self, frames)
             return True
         return False
 
@@ -353,7 +353,7 @@ cdef class CommandExecutor:
 
     cdef bint serves(self, PeerConnection conn, const uint8_t* head) except -1:
         """Return whether the command handler would return this executor for a message."""
-        if self.resp != head[1] or not is_named(self.store, head + 3, head[0]) or not self.engine.table.direct:
+        if self.resp != head[1] or not is_named(self.store, head + 3, head[0]) or not (self.engine.table.direct or self.engine.table.readable):
             return False
         if self.engine.core.keyspace.stores.get(self.engine.store.name) is not self.engine.store:
             return False

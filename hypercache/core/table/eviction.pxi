@@ -30,7 +30,7 @@ cdef int evict(Table table) except -1:
     cdef Victim* each
     cdef int samples = min(max(table.samples, 1), SAMPLED_MAX_COUNT)
     cdef int wanted = <int>min(<uint32_t>min(SAMPLED_MAX_COUNT // samples, EVICTED_MAX_COUNT), 1 + (table.root.count >> EVICTED_SHARE_BITS))
-    cdef int i, index, count, chosen = 0
+    cdef int i, index, count, chosen = 0, evicted = 0
     if table.dirty is not None and not table.alone:
         wanted = 1
     count = next_sample(table, found, samples * wanted)
@@ -49,9 +49,11 @@ cdef int evict(Table table) except -1:
             index -= 1
         worst[index] = each[0]
     for i in range(chosen):
-        evict_victim(table, &worst[i])
+        if not table.pinned or key_of(record_in(worst[i].entry)) not in table.pinned:
+            evict_victim(table, &worst[i])
+            evicted += 1
     prefetch_next_sample(table, count)
-    return chosen
+    return evicted
 
 
 cdef void prefetch_next_sample(Table table, int count) noexcept:

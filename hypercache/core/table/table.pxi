@@ -87,7 +87,11 @@ cdef class Table:
     # The store's `MissingKeys` and its byte for each slot; None until a missing key is watched.
     cdef object missing
     cdef bytearray missing_slots
-    cdef public bint alone, direct, guarded, logged, counts_uses
+    cdef public bint alone, direct, guarded, logged, readable, backed, counts_uses
+    cdef public int source_needs
+    cdef public object origin
+    cdef public int64_t refresh_window_ms
+    cdef public dict pinned
     # Number of open snapshots. While there are any, objects must not be changed in place.
     cdef public int copies
     cdef public int64_t hits, misses, expired, evicted

@@ -21,6 +21,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
     from hypercache.resp.contracts import StoreLog
+    from hypercache.resp.stats.tracing import Sampler
 
 _GETS: Final = (b"GET", b"get")
 _SETS: Final = (b"SET", b"set")
@@ -101,9 +102,9 @@ class Engine(Executor):
         return self._parser.buffered_bytes
 
     @property
-    def is_sampled(self) -> bool:
-        """Whether its commands are sampled for tracing."""
-        return self._sampler is not None
+    def sampler(self) -> Sampler | None:
+        """The sampler that chooses which of its commands are traced, or None."""
+        return self._sampler
 
     def note(self) -> None:
         """Do nothing. Only the compiled engine has to copy its statistics to the session."""

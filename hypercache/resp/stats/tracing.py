@@ -27,26 +27,26 @@ class Sampler:
     The number of commands to skip is drawn once per sample, so the other commands cost only one subtraction per read.
     """
 
-    __slots__ = ("_rng", "_share", "_to_skip")
+    __slots__ = ("_rng", "_share", "to_skip")
 
     def __init__(self, share: float, rng: random.Random) -> None:
         self._share = share
         self._rng = rng
-        self._to_skip = self._draw()
+        self.to_skip = self._draw()  # the compiled engine subtracts the commands that it runs
 
     def due(self, count: int) -> bool:
         """Return True if one of the next ``count`` commands is sampled; call `pick` for each. Otherwise skip them all."""
-        if self._to_skip < count:
+        if self.to_skip < count:
             return True
-        self._to_skip -= count
+        self.to_skip -= count
         return False
 
     def pick(self) -> bool:
         """Return True if the next command is sampled."""
-        if self._to_skip:
-            self._to_skip -= 1
+        if self.to_skip:
+            self.to_skip -= 1
             return False
-        self._to_skip = self._draw()
+        self.to_skip = self._draw()
         return True
 
     def _draw(self) -> int:

@@ -33,7 +33,7 @@ from hypercache.resp.table import Command, Needs
 from hypercache.slots import slot_of
 from hypercache.storage_tier.loading.missing import missing_keys
 from hypercache.storage_tier.loading.sources import SourceChain
-from hypercache.store.freshness import is_refresh_due
+from hypercache.store.freshness import earliest_refresh, is_refresh_due
 
 if TYPE_CHECKING:
     import random
@@ -78,6 +78,7 @@ class _Freshness(msgspec.Struct, gc=False):
     loaded_ms: int
     ttl: float
     delta: float
+    refresh_from_ms: int  # earlier reads do not refresh it
     retry_at_ms: int = 0
 
 
@@ -117,6 +118,8 @@ class _LoadGroup:
 class OriginSource:
     """A `hypercache.resp.contracts.Source` that fills misses in the configured stores from one loader."""
 
+    needs: Final = Needs.VALUE
+
     def __init__(
         self,
         loader: Any,
@@ -136,15 +139,20 @@ class OriginSource:
         self._random = rng.random
         self._changed = changed  # called after a write outside a client request
         self._outage = Outage(_log, clock, "the origin is failing", "the origin has recovered")
-        self._loads: dict[Name, _Load] = {}
+        self.pending_loads: dict[Name, _Load] = {}
         self._queue: deque[_Load] = deque()
         self._running = 0
         self._starting = False
         # Negative cache: the expiry of each entry in Unix milliseconds, oldest first.
-        self._absent: OrderedDict[Name, int] = OrderedDict()
-        self._freshness: OrderedDict[Name, _Freshness] = OrderedDict()
+        self.absent_keys: OrderedDict[Name, int] = OrderedDict()
+        self.freshness: OrderedDict[Name, _Freshness] = OrderedDict()
         # Counters.
         self.loads = self.failures = self.timeouts = self.absent = self.refreshes = self.refused = self.negative_hits = 0
+
+    @property
+    def origin(self) -> OriginSource:
+        """The object whose state the compiled core checks before it runs a command without `prepare`."""
+        return self
 
     def attach(self) -> None:
         """Register as the source of the configured stores, after any source that they already have."""
@@ -165,8 +173,8 @@ class OriginSource:
         for entry, request in zip(entries, requests, strict=True):
             if entry.deletes:
                 self._invalidate(store, [request[index] for index in key_places(entry, request)])
-        missing = missing_keys(store, entries, requests, Needs.VALUE)
-        if self._freshness:
+        missing = missing_keys(store, entries, requests, self.needs)
+        if self.freshness:
             self._refresh_due(store, entries, requests)
         if not missing:
             return False
@@ -178,7 +186,7 @@ class OriginSource:
 
     def stop(self) -> None:
         """Fail all pending loads and close the loader."""
-        for load in [*self._queue, *self._loads.values()]:
+        for load in [*self._queue, *self.pending_loads.values()]:
             if not load.finished:
                 self._end(load, "LOADERR the node is shutting down")
         self._loader.close()
@@ -203,18 +211,18 @@ class OriginSource:
         """Invalidate the cached state and the running loads of keys that a client deletes."""
         for key in keys:
             name = (store.name, key)
-            self._absent.pop(name, None)
-            self._freshness.pop(name, None)
-            load = self._loads.get(name)
+            self.absent_keys.pop(name, None)
+            self.freshness.pop(name, None)
+            load = self.pending_loads.get(name)
             if load is not None:
                 load.invalidated = True
 
     def _is_absent(self, store: Store, key: bytes) -> bool:
-        until = self._absent.get((store.name, key))
+        until = self.absent_keys.get((store.name, key))
         if until is None:
             return False
         if until <= store.now_ms:
-            del self._absent[store.name, key]
+            del self.absent_keys[store.name, key]
             return False
         self.negative_hits += 1
         return True
@@ -225,7 +233,7 @@ class OriginSource:
             if entry.needs_of(request) < Needs.VALUE:
                 continue
             for index in key_places(entry, request):
-                freshness = self._freshness.get((store.name, request[index]))
+                freshness = self.freshness.get((store.name, request[index]))
                 if freshness is not None:
                     self._refresh_one(store, request[index], freshness)
 
@@ -234,9 +242,9 @@ class OriginSource:
         record = store.record(key)
         if record is None or record.stamp != freshness.stamp:
             # The key is gone, or a client has overwritten it.
-            del self._freshness[name]
+            del self.freshness[name]
             return
-        if name in self._loads or freshness.retry_at_ms > store.now_ms or self._running >= self._settings.concurrency:
+        if name in self.pending_loads or freshness.retry_at_ms > store.now_ms or self._running >= self._settings.concurrency:
             return
         age = (store.now_ms - freshness.loaded_ms) / 1000
         if is_refresh_due(age, freshness.ttl, freshness.delta, self._settings.beta, self._random()):
@@ -247,7 +255,7 @@ class OriginSource:
     # Loading
 
     def _load(self, store: Store, key: bytes, waiter: Waiter) -> None:
-        load = self._loads.get((store.name, key))
+        load = self.pending_loads.get((store.name, key))
         if load is not None:
             load.waiters.append(waiter)
         elif len(self._queue) >= LOADING_WAITING_MAX_COUNT:
@@ -257,7 +265,7 @@ class OriginSource:
             self._begin(_Load(store, key, [waiter]))
 
     def _begin(self, load: _Load) -> None:
-        self._loads[load.store.name, load.key] = load
+        self.pending_loads[load.store.name, load.key] = load
         load.timer = self._clock.callLater(self._settings.timeout, self._on_timeout, load)
         self._queue.append(load)
         self._start_queued()
@@ -326,7 +334,7 @@ class OriginSource:
     def _end(self, load: _Load, error: str | None) -> None:
         """Notify all waiters. A call that is still running is cancelled and its result discarded."""
         load.finished = True
-        del self._loads[load.store.name, load.key]
+        del self.pending_loads[load.store.name, load.key]
         if load.timer is not None:
             load.timer.cancel()
             load.timer = None
@@ -361,7 +369,7 @@ class OriginSource:
             if record is not None:
                 store.delete(key)
                 self._changed()
-            _limit_size(self._absent, LOADING_NEGATIVES_MAX_COUNT)[name] = now_ms + int(self._settings.negative_ttl * 1000)
+            _limit_size(self.absent_keys, LOADING_NEGATIVES_MAX_COUNT)[name] = now_ms + int(self._settings.negative_ttl * 1000)
             return None
         loaded = found if isinstance(found, Loaded) else Loaded(found)
         if not isinstance(loaded.value, bytes):
@@ -375,7 +383,9 @@ class OriginSource:
         kept = store.record(key)
         if kept is not None and ttl:
             delta = self._clock.seconds() - load.since
-            _limit_size(self._freshness, LOADING_KNOWN_MAX_COUNT)[name] = _Freshness(kept.stamp, now_ms, ttl, delta)
+            refresh_from_ms = now_ms + int(earliest_refresh(ttl, delta, self._settings.beta) * 1000)
+            store.table.refresh_window_ms = max(store.table.refresh_window_ms, kept.deadline - refresh_from_ms)
+            _limit_size(self.freshness, LOADING_KNOWN_MAX_COUNT)[name] = _Freshness(kept.stamp, now_ms, ttl, delta, refresh_from_ms)
         return None
 
 

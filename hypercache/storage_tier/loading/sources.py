@@ -14,11 +14,13 @@ if TYPE_CHECKING:
 class SourceChain:
     """Tries one source, then a second one for the keys that are still missing."""
 
-    __slots__ = ("_first", "_second")
+    __slots__ = ("_first", "_second", "needs", "origin")
 
     def __init__(self, first: Source, second: Source) -> None:
         self._first = first
         self._second = second
+        self.needs: int = min(getattr(first, "needs", 0), getattr(second, "needs", 0))
+        self.origin: Any = getattr(first, "origin", None) or getattr(second, "origin", None)
 
     def prepare(
         self, store: Any, entries: Sequence[Command], requests: Sequence[list[bytes]], done: Callable[[str | None], None]

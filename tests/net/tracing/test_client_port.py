@@ -89,7 +89,9 @@ def test_sampling_does_not_change_replies() -> None:
     )
     for data in script:
         assert traced.raw(data) == plain.raw(data)
-    plain.server.settle()
+    for each in (plain, traced):
+        each.server.settle()
+        each.engine.note()
     for entry in ("get", "set", "mget", "incr", "ping"):
         assert traced.server.table.commands[entry].calls == plain.server.table.commands[entry].calls
     assert traced.session.commands == plain.session.commands
