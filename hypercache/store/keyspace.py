@@ -119,9 +119,8 @@ class Keyspace:
     def named(self, name: str) -> Store | None:
         """Return a store of any level by name, or None."""
         store = self.stores.get(name)
-        if store is None:
-            return self.logged.get(name)
-        return store if store.log is None else None
+        # A dropped store remains in `stores`, and a raft store may have taken its name.
+        return store if store is not None and store.log is None else self.logged.get(name)
 
     def define(
         self,

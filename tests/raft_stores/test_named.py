@@ -110,6 +110,14 @@ def test_dropped_store_is_gone_for_clients_that_selected_it(level: str) -> None:
     assert node.run("dbsize") == b":0\r\n"
 
 
+def test_name_of_a_dropped_async_store_can_be_used_for_a_raft_store() -> None:
+    node = RaftNode()
+    node.run(STORE, "create", "things")
+    node.run(STORE, "drop", "things")
+    node.run(STORE, "create", "things", "level", "raft")
+    assert [node.run("select", "things"), node.run("incr", "a")] == [OK, b":1\r\n"]
+
+
 def test_recreated_async_store_rejects_records_of_the_old_one() -> None:
     node = RaftNode()
     other = Follower(node)
