@@ -565,3 +565,15 @@ DRAIN_SECONDS: Final = 10.0
 LEAVE_DRAIN_SECONDS: Final = DRAIN_SECONDS + 5.0
 # A draining node does not wait for a client that has read nothing for this long.
 DRAIN_STALL_SECONDS: Final = 1.0
+
+# Import, backup and restore
+
+# A node ends a page of HYPERCACHE.DUMPSLOTS after the slot that reaches this size.
+DUMP_PAGE_BYTES: Final = 4 * MIB
+TRANSFER_BATCH_BYTES: Final = 256 * KIB
+TRANSFER_TIMEOUT_SECONDS: Final = 60.0
+# How long temporary errors of the target, or a lost connection to the source, are retried.
+TRANSFER_RETRY_SECONDS: Final = 60.0
+# Keys that `import --follow` must copy again: how many are read at once, and how many may wait.
+RECOPY_BATCH_COUNT: Final = 1000
+RECOPY_MAX_COUNT: Final = 5_000_000

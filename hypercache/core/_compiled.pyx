@@ -13,7 +13,7 @@ from cpython.mem cimport PyMem_Free
 from cpython.object cimport PyObject
 from cpython.ref cimport Py_INCREF, Py_XDECREF
 from libc.math cimport INFINITY, asin, cos, fabs, signbit, sin, sqrt
-from libc.stdint cimport int8_t, int16_t, int64_t, uint8_t, uint16_t, uint32_t, uint64_t
+from libc.stdint cimport int8_t, int16_t, int32_t, int64_t, uint8_t, uint16_t, uint32_t, uint64_t
 from libc.stdlib cimport calloc, free, malloc, qsort, realloc
 from libc.string cimport memchr, memcmp, memcpy, memmove, memset, strlen
 
@@ -78,6 +78,7 @@ include "commands/bitmaps.pxi"
 include "commands/glob.pxi"
 include "commands/sort.pxi"
 include "commands/keys.pxi"
+include "commands/rdb_file.pxi"
 include "commands/zset_algebra.pxi"
 include "commands/geo.pxi"
 include "commands/large/hashes.pxi"

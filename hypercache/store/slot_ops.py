@@ -11,10 +11,15 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 from xxhash import xxh64_intdigest
 
+from hypercache.core import COMPILED
 from hypercache.limits import JOINT_DIGESTS_MAX_COUNT
 from hypercache.slots import flags_of, numbered, slot_of, slots_in
 from hypercache.store.maintenance import MaintainedStore
 from hypercache.store.table import NEVER
+from hypercache.values.rdb import encode_value, file_entry
+
+if COMPILED:
+    from hypercache.core._compiled import rdb_entries
 
 if TYPE_CHECKING:
     import random
@@ -69,6 +74,14 @@ class SlotOperations(MaintainedStore):
     def keys_in_slot(self, slot: int, count: int) -> list[bytes]:
         """Return up to ``count`` live keys of a slot."""
         return self._live_keys(slot)[:count]
+
+    def dump_slot(self, slot: int) -> tuple[bytes, int]:
+        """Return the live keys of a slot as entries of an RDB file, and their number."""
+        table: Any = self.table
+        now_ms = self.now_ms
+        data, count, others = rdb_entries(table, slot, now_ms) if COMPILED else (b"", 0, table.keys(slot, now_ms))
+        entries = [file_entry(key, table.deadline(key), encode_value(table.get(key))) for key in others]
+        return b"".join((data, *entries)), count + len(entries)
 
     def slot_summary(self, slot: int) -> list[tuple[int, int]]:
         """Return xxh64 (seed 0) and the stamp of each key in a slot, including tombstones."""

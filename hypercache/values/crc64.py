@@ -16,10 +16,9 @@ def _entry(byte: int) -> int:
 _TABLE: Final = tuple(map(_entry, range(256)))
 
 
-def crc64(data: bytes) -> int:
-    """Return the checksum."""
+def crc64(data: bytes, crc: int = 0) -> int:
+    """Return the checksum. ``crc`` is the checksum of the preceding data."""
     table = _TABLE
-    crc = 0
     for byte in data:
         crc = table[(crc ^ byte) & 255] ^ crc >> 8
     return crc

@@ -31,15 +31,23 @@ _Name = TypeVar("_Name", bytes, "Id")
 VERSION: Final = 10
 """The version that Redis 7.0 writes."""
 
-VERSION_MAX: Final = 12
+VERSION_MAX: Final = 14
+"""The version that Redis 8.8 writes."""
+
+VALKEY_VERSION: Final = 80
+"""The version that Valkey 9 writes. From type 22 on, its types differ from those of Redis."""
+
+_RELEASED_VERSION_MAX: Final = 12
+_VALKEY_HASH: Final = 22
 _FOOTER: Final = struct.Struct("<HQ")
 _ID: Final = struct.Struct(">QQ")
 _MS: Final = struct.Struct("<q")
 _UNKNOWN: Final = (1 << 64) - 1
-_LIBRARY: Final = 245
+LIBRARY: Final = 245
+EXPIRY_MS: Final = 252
 _PLAIN: Final = 1
 _PACKED: Final = 2
-_MODULE_STRING: Final = 5
+MODULE_STRING: Final = 5
 _MODULE_END: Final = 0
 
 
@@ -58,7 +66,8 @@ _MODULE: Final = _module_id("hypercach", 1)
 # Writing
 
 
-def _length(number: int) -> bytes:
+def encode_length(number: int) -> bytes:
+    """Encode a length or another unsigned number."""
     if number < 1 << 6:
         return bytes((number,))
     if number < 1 << 14:
@@ -68,62 +77,69 @@ def _length(number: int) -> bytes:
     return b"\x81" + number.to_bytes(8, "big")
 
 
-def _string(text: bytes) -> bytes:
-    return _length(len(text)) + text
+def encode_string(text: bytes) -> bytes:
+    """Encode a string without compression."""
+    return encode_length(len(text)) + text
 
 
 def _strings(texts: Sequence[bytes]) -> list[bytes]:
-    return [_string(text) for text in texts]
+    return [encode_string(text) for text in texts]
 
 
-def _encode_value(value: Any) -> list[bytes]:
+def encode_value(value: Any) -> list[bytes]:
     """Encode a value as a list of pieces, starting with its type."""
     kind = type_of(value).values
     if kind is List:
-        return [b"\x01", _length(len(value)), *_strings(value)]
+        return [b"\x01", encode_length(len(value)), *_strings(value)]
     if kind is Set:
-        return [b"\x02", _length(len(value)), *_strings(value)]
+        return [b"\x02", encode_length(len(value)), *_strings(value)]
     if kind is SortedSet:
-        pairs = [_string(member) + struct.pack("<d", score) for score, member in value.order]
-        return [b"\x05", _length(len(value)), *pairs]
+        pairs = [encode_string(member) + struct.pack("<d", score) for score, member in value.order]
+        return [b"\x05", encode_length(len(value)), *pairs]
     if kind is ExpiringHash:
         return [b"\x18", *_fields(value)]
     if kind is Hash:
-        return [b"\x04", _length(len(value)), *_strings(list(chain.from_iterable(value.items())))]
+        return [b"\x04", encode_length(len(value)), *_strings(list(chain.from_iterable(value.items())))]
     if kind is Stream:
         return [b"\x13", *_stream_parts(value)]
     if kind is bytes:
-        return [b"\x00", _string(value)]
+        return [b"\x00", encode_string(value)]
     # Encode a plug-in's type like a Redis module type.
-    return [b"\x07", _length(_MODULE), _length(_MODULE_STRING), _string(encoded(value)), _length(_MODULE_END)]
+    return [
+        b"\x07",
+        encode_length(_MODULE),
+        encode_length(MODULE_STRING),
+        encode_string(encoded(value)),
+        encode_length(_MODULE_END),
+    ]
 
 
 def _fields(value: ExpiringHash) -> Iterable[bytes]:
     """Yield the earliest deadline, then each field preceded by its deadline relative to 1 ms before that."""
     first = value.soonest
     yield _MS.pack(first)
-    yield _length(len(value))
+    yield encode_length(len(value))
     for field, text in value.items():
         deadline = value.deadlines.get(field)
-        yield _length(deadline - first + 1 if deadline else 0)
-        yield _string(field)
-        yield _string(text)
+        yield encode_length(deadline - first + 1 if deadline else 0)
+        yield encode_string(field)
+        yield encode_string(text)
 
 
 def _stream_parts(value: Stream) -> list[bytes]:
-    parts = [_length(len(value.nodes))]
+    parts = [encode_length(len(value.nodes))]
     for node in value.nodes:
-        parts += (_string(_ID.pack(*node.ids[0])), _string(_packed_node(node)))
+        parts += (encode_string(_ID.pack(*node.ids[0])), encode_string(_packed_node(node)))
     for number in (len(value), *value.last_id, *value.first_id, *value.deleted_id, value.added, len(value.groups)):
-        parts.append(_length(number))
+        parts.append(encode_length(number))
     for name, group in by_name(value.groups):
-        parts.append(_string(name))
-        parts += [_length(number & _UNKNOWN) for number in (*group.last_id, group.entries_read, len(group.pending))]
+        parts.append(encode_string(name))
+        parts += [encode_length(number & _UNKNOWN) for number in (*group.last_id, group.entries_read, len(group.pending))]
         for entry, pending in group.pending.items():
-            parts.append(_ID.pack(*entry) + _MS.pack(pending.time_ms) + _length(pending.count))
-        parts.append(_length(len(group.consumers)))
+            parts.append(_ID.pack(*entry) + _MS.pack(pending.time_ms) + encode_length(pending.count))
+        parts.append(encode_length(len(group.consumers)))
         for consumer_name, consumer in by_name(group.consumers):
-            parts.append(_string(consumer_name) + _MS.pack(consumer.seen_ms) + _length(len(consumer.pending)))
+            parts.append(encode_string(consumer_name) + _MS.pack(consumer.seen_ms) + encode_length(len(consumer.pending)))
             parts += [_ID.pack(*entry) for entry in consumer.pending]
     return parts
 
@@ -141,23 +157,30 @@ def _packed_node(node: Node) -> bytes:
 
 def dump(value: Any, checksum: Callable[[bytes], int]) -> bytes:
     """Return the DUMP payload of a value. ``checksum`` computes Redis' CRC-64."""
-    return _with_footer(_encode_value(value), checksum)
+    return with_footer(encode_value(value), checksum)
+
+
+def file_entry(key: bytes, deadline: int, pieces: Sequence[bytes]) -> bytes:
+    """Return a key's entry in an RDB file. ``pieces`` is the result of `encode_value`."""
+    expiry = bytes((EXPIRY_MS,)) + _MS.pack(deadline) if deadline else b""
+    return b"".join((expiry, pieces[0], encode_string(key), *pieces[1:]))
 
 
 def dump_libraries(texts: Iterable[bytes], checksum: Callable[[bytes], int]) -> bytes:
     """Return the FUNCTION DUMP payload for the libraries' source code."""
-    return _with_footer([bytes((_LIBRARY,)) + _string(text) for text in texts], checksum)
+    return with_footer([bytes((LIBRARY,)) + encode_string(text) for text in texts], checksum)
 
 
-def _with_footer(pieces: Iterable[bytes], checksum: Callable[[bytes], int]) -> bytes:
-    data = b"".join(pieces) + VERSION.to_bytes(2, "little")
+def with_footer(pieces: Iterable[bytes], checksum: Callable[[bytes], int], version: int = VERSION) -> bytes:
+    """Return a dump of the pieces of an encoded value."""
+    data = b"".join(pieces) + version.to_bytes(2, "little")
     return data + checksum(data).to_bytes(8, "little")
 
 
 # Reading
 
 
-class _Reader:
+class Reader:
     """Reads one value."""
 
     def __init__(self, data: bytes) -> None:
@@ -165,6 +188,7 @@ class _Reader:
         self.at = 0
 
     def take(self, size: int) -> bytes:
+        """Read raw bytes."""
         end = self.at + size
         if end > len(self._data):
             raise PackedError("a value is cut short")
@@ -201,7 +225,18 @@ class _Reader:
         size, raw_size = self.length(), self.length()
         return _lzf_decompress(self.take(size), raw_size)
 
+    def skip_string(self) -> None:
+        """Pass over a string without decompressing it."""
+        number, special = self._length()
+        if special and number == 3:
+            number = self.length()
+            self.length()
+        elif special:
+            number = 1 << number
+        self.take(number)
+
     def strings(self, count: int) -> list[bytes]:
+        """Read several strings."""
         data, found = self._data, []
         for _ in range(count):
             # Fast path for short strings with a one-byte length.
@@ -220,6 +255,7 @@ class _Reader:
         return found
 
     def milliseconds(self) -> int:
+        """Read a Unix time."""
         found: int = _MS.unpack(self.take(_MS.size))[0]
         return found
 
@@ -244,8 +280,9 @@ def _lzf_decompress(data: bytes, size: int) -> bytes:
         begin = len(found) - back - 1
         if begin < 0:
             raise PackedError("a compressed string has an invalid back reference")
-        for index in range(begin, begin + count + 2):
-            found.append(found[index])
+        count += 2
+        # A reference that overlaps its own output repeats it.
+        found += found[begin : begin + count] if count <= back else (found[begin:] * (count // (back + 1) + 1))[:count]
         if len(found) > size:
             break
     if len(found) != size:
@@ -291,7 +328,7 @@ def _expiring(rows: Iterable[tuple[bytes, bytes, int]]) -> Hash:
     return ExpiringHash(pairs, deadlines) if deadlines else Hash(pairs)
 
 
-def _timed_fields(reader: _Reader) -> Hash:
+def _timed_fields(reader: Reader) -> Hash:
     first = reader.milliseconds()
     rows = []
     for _ in range(reader.length()):
@@ -300,18 +337,22 @@ def _timed_fields(reader: _Reader) -> Hash:
     return _expiring(rows)
 
 
-def _packed_timed_fields(reader: _Reader) -> Hash:
+def _packed_timed_fields(reader: Reader) -> Hash:
     reader.milliseconds()
     texts = read_listpack(reader.string())
     return _expiring((field, text, int(deadline)) for field, text, deadline in zip(*[iter(texts)] * 3, strict=True))
 
 
-def _old_score(reader: _Reader) -> float:
+def _valkey_timed_fields(reader: Reader) -> Hash:
+    return _expiring([(reader.string(), reader.string(), max(0, reader.milliseconds())) for _ in range(reader.length())])
+
+
+def _old_score(reader: Reader) -> float:
     size = reader.take(1)[0]
     return {253: nan, 254: inf, 255: -inf}[size] if size > 252 else float(reader.take(size))
 
 
-def _quicklist(reader: _Reader, *, second: bool) -> List:
+def _quicklist(reader: Reader, *, second: bool) -> List:
     found: list[bytes] = []
     for _ in range(reader.length()):
         container = reader.length() if second else _PACKED
@@ -322,8 +363,8 @@ def _quicklist(reader: _Reader, *, second: bool) -> List:
     return List(found)
 
 
-def _stream(reader: _Reader, version: int) -> Stream:
-    """Read a stream. Each of the three versions adds fields to the previous one."""
+def _stream(reader: Reader, version: int) -> Stream:
+    """Read a stream. Each of the five versions adds fields to the previous one."""
     value = Stream()
     rows: list[tuple[Id, tuple[bytes, ...]]] = []
     nodes: list[Node] = []
@@ -361,9 +402,27 @@ def _stream(reader: _Reader, version: int) -> Stream:
             for _ in range(reader.length()):
                 entry = reader.id()
                 group.deliver(entry, consumer, pending.pop(entry))
+        for _ in range(reader.length() if version > 4 else 0):
+            # XNACK released this entry. It goes to a consumer with an empty name, as XPENDING shows it in Redis.
+            entry = reader.id()
+            group.consumers.setdefault(b"", Consumer(0))
+            group.deliver(entry, b"", pending.pop(entry))
         if pending:
             raise PackedError("a pending entry has no consumer")
+    if version > 3:
+        _skip_idempotency_ids(reader)
     return value
+
+
+def _skip_idempotency_ids(reader: Reader) -> None:
+    """Pass over the state of XADD IDMP: two limits, the ids of each producer, and two counters."""
+    reader.length(), reader.length()
+    for _ in range(reader.length()):
+        reader.skip_string()
+        for _ in range(reader.length()):
+            reader.skip_string()
+            reader.length(), reader.length()
+    reader.length(), reader.length()
 
 
 def _new(name: _Name, existing: Container[_Name]) -> _Name:
@@ -392,8 +451,8 @@ def _entries(first: Id, elements: list[bytes]) -> Iterable[tuple[Id, tuple[bytes
             yield entry, row
 
 
-def _plugin_value(reader: _Reader) -> Any:
-    if (reader.length(), reader.length()) != (_MODULE, _MODULE_STRING):
+def _plugin_value(reader: Reader) -> Any:
+    if (reader.length(), reader.length()) != (_MODULE, MODULE_STRING):
         raise PackedError("it is of a module that is not here")
     value = decoded(Encoded(reader.string()))
     if reader.length() != _MODULE_END:
@@ -401,8 +460,8 @@ def _plugin_value(reader: _Reader) -> Any:
     return value
 
 
-_READERS: Final[dict[int, Callable[[_Reader], Any]]] = {
-    0: _Reader.string,
+_READERS: Final[dict[int, Callable[[Reader], Any]]] = {
+    0: Reader.string,
     1: lambda reader: List(reader.strings(reader.length())),
     2: lambda reader: Set(_distinct(reader.strings(reader.length()))),
     3: lambda reader: _sorted_set([(reader.string(), _old_score(reader)) for _ in range(reader.length())]),
@@ -424,7 +483,36 @@ _READERS: Final[dict[int, Callable[[_Reader], Any]]] = {
     21: lambda reader: _stream(reader, 3),
     24: _timed_fields,
     25: _packed_timed_fields,
+    26: lambda reader: _stream(reader, 4),
+    27: lambda reader: _stream(reader, 5),
 }
+
+
+def is_known_type(code: int, version: int) -> bool:
+    """Return whether `read_value` decodes a type."""
+    return code == _VALKEY_HASH if version == VALKEY_VERSION and code >= _VALKEY_HASH else code in _READERS
+
+
+def read_value(reader: Reader, code: int, version: int) -> Any:
+    """Decode a value of the type ``code``. Raises ValueError, LookupError or struct.error if it is unknown or damaged."""
+    if version == VALKEY_VERSION and code >= _VALKEY_HASH:
+        return {_VALKEY_HASH: _valkey_timed_fields}[code](reader)
+    return _READERS[code](reader)
+
+
+def module_name(module_id: int) -> str:
+    """Return the name in a module type id; empty for the types of HyperCache plug-ins."""
+    return "" if module_id == _MODULE else "".join(_LETTERS[module_id >> shift & 63] for shift in range(58, 9, -6))
+
+
+def version_of(data: bytes) -> int:
+    """Return the format version of a dump."""
+    return int.from_bytes(data[-_FOOTER.size : -8], "little")
+
+
+def is_recent(data: bytes) -> bool:
+    """Return whether a dump has a version that release c86b21b refuses."""
+    return version_of(data) > _RELEASED_VERSION_MAX
 
 
 def is_string(data: bytes) -> bool:
@@ -442,14 +530,14 @@ def is_valid_dump(data: bytes, checksum: Callable[[bytes], int]) -> bool:
     if len(data) < _FOOTER.size:
         return False
     version, expected = _FOOTER.unpack(data[-_FOOTER.size :])
-    return bool(version <= VERSION_MAX and expected == checksum(data[:-8]))
+    return bool((version <= VERSION_MAX or version == VALKEY_VERSION) and expected == checksum(data[:-8]))
 
 
 def restore(data: bytes) -> Any:
     """Decode a dump whose checksum has been verified. Raises MalformedMessageError for an unknown or corrupt value."""
-    reader = _Reader(data[: -_FOOTER.size])
+    reader = Reader(data[: -_FOOTER.size])
     try:
-        value = _READERS[reader.take(1)[0]](reader)
+        value = read_value(reader, reader.take(1)[0], version_of(data))
         if reader.at != len(data) - _FOOTER.size or (not value and type(value) is not bytes):
             raise PackedError("trailing data, or an empty value")
     except (ValueError, KeyError, IndexError, struct.error) as error:
@@ -459,11 +547,11 @@ def restore(data: bytes) -> Any:
 
 def restore_libraries(data: bytes) -> list[bytes]:
     """Return the libraries' source code from a verified dump. Raises MalformedMessageError for any other content."""
-    reader = _Reader(data[: -_FOOTER.size])
+    reader = Reader(data[: -_FOOTER.size])
     texts = []
     try:
         while reader.at < len(data) - _FOOTER.size:
-            if reader.take(1)[0] != _LIBRARY:
+            if reader.take(1)[0] != LIBRARY:
                 raise MalformedMessageError("given type is not a function")
             texts.append(reader.string())
     except ValueError as error:

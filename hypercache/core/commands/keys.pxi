@@ -15,7 +15,7 @@ cdef int DUMP_VERSION_MAX = _DUMP_VERSION_MAX
 cdef tuple _NAMES = (b"string", *[type_coded(code).name.encode() for code in range(LIST_CODE, EXPIRING_CODE + 1)])
 
 
-cdef const char* DUMP_CODES = b"\1\2\5\4"
+cdef const char* DUMP_CODES = b"\0\1\2\5\4"
 cdef Argument[LISTED_MAX_COUNT] listed
 
 
@@ -236,40 +236,52 @@ cdef inline int add_length(OutputBuffer* out, size_t size) except -1:
     return add(out, <char*>text, 5)
 
 
+cdef bint add_rdb_value(Record* record, bint with_key, OutputBuffer* out) except -1:
+    """Append the RDB type, the key if wanted, and the value. Return False unless it is a string or a packed collection."""
+    cdef PackedReader value
+    cdef Argument text
+    cdef double score
+    cdef int code = 0
+    if record.value_size == OBJECT:
+        return False
+    if record.value_size & PACKED:
+        code = value_ptr(record)[0]
+        if not LIST_CODE <= code <= HASH_CODE or not open_record(record, code, &value):
+            return False
+    # The RDB type codes equal ours, except for sorted sets.
+    add(out, &DUMP_CODES[code], 1)
+    if with_key:
+        add_length(out, key_size(record))
+        add(out, key_ptr(record), key_size(record))
+    if not code:
+        add_length(out, record.value_size)
+        add(out, value_ptr(record), record.value_size)
+        return True
+    add_length(out, value.count // (2 if code >= ZSET_CODE else 1))
+    while value.count:
+        next_string(&value, &text)
+        add_length(out, text.size)
+        add(out, text.ptr, text.size)
+        if code == ZSET_CODE:
+            score = next_score(&value)
+            add(out, <char*>&score, 8)
+    return True
+
+
 cdef bint dump_value(Engine engine, Argument* a, OutputBuffer* out) except -1:
     """Run ``DUMP key`` on a string or a packed collection."""
     cdef KeyLookup found
-    cdef PackedReader value
-    cdef Argument text
     cdef OutputBuffer dumped
-    cdef double score
     cdef uint64_t checksum
-    cdef int code = 0
-    if not lookup_key(engine, &a[1], &found) or found.record == NULL or found.record.value_size == OBJECT:
+    if not lookup_key(engine, &a[1], &found) or found.record == NULL:
+        return False
+    if not found.record.value_size & PACKED and found.record.value_size > SCRATCH_BYTES // 2:
         return False
     dumped.ptr, dumped.size, dumped.capacity = engine.core.scratch, 0, SCRATCH_BYTES
-    if not found.record.value_size & PACKED:
-        if found.record.value_size > SCRATCH_BYTES // 2:
-            return False
-        add(&dumped, b"\0", 1)
-        add_length(&dumped, found.record.value_size)
-        add(&dumped, value_ptr(found.record), found.record.value_size)
-    else:
-        code = value_ptr(found.record)[0]
-        if not LIST_CODE <= code <= HASH_CODE or not open_record(found.record, code, &value):
-            return False
-        # The RDB type codes equal ours, except for sorted sets.
-        add(&dumped, &DUMP_CODES[code - 1], 1)
-        add_length(&dumped, value.count // (2 if code >= ZSET_CODE else 1))
-        while value.count:
-            next_string(&value, &text)
-            add_length(&dumped, text.size)
-            add(&dumped, text.ptr, text.size)
-            if code == ZSET_CODE:
-                score = next_score(&value)
-                add(&dumped, <char*>&score, 8)
+    if not add_rdb_value(found.record, False, &dumped):
+        return False
     add(&dumped, b"\x0a\0", 2)
-    checksum = hc_crc64(<const uint8_t*>dumped.ptr, dumped.size)
+    checksum = hc_crc64(0, <const uint8_t*>dumped.ptr, dumped.size)
     add(&dumped, <char*>&checksum, CHECKSUM_BYTES)
     engine.table.hits += 1
     add_bulk(out, dumped.ptr, dumped.size)
@@ -291,7 +303,7 @@ cdef bint restore_string(Engine engine, Argument* a, int count, OutputBuffer* ou
     if a[3].size < DUMP_FOOTER_BYTES + 2 or ptr[0] or not 0 <= lifetime < MAX_SECONDS:
         return False
     memcpy(&checksum, end + 2, CHECKSUM_BYTES)
-    if (end[0] | end[1] << 8) > DUMP_VERSION_MAX or hc_crc64(ptr, a[3].size - CHECKSUM_BYTES) != checksum:
+    if (end[0] | end[1] << 8) > DUMP_VERSION_MAX or hc_crc64(0, ptr, a[3].size - CHECKSUM_BYTES) != checksum:
         return False
     # A length as `add_length` writes it, or an integer-encoded string of 1, 2 or 4 bytes.
     head = 2 if ptr[1] < 0x40 or ptr[1] >= 0xC0 else 3 if ptr[1] < 0x80 else 6

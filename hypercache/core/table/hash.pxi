@@ -107,8 +107,7 @@ cdef extern from *:
             }
     }
 
-    static uint64_t hc_crc64(const uint8_t *p, size_t n) {
-        uint64_t crc = 0;
+    static uint64_t hc_crc64(uint64_t crc, const uint8_t *p, size_t n) {
         for (; n >= 8; p += 8, n -= 8) {
             uint64_t word = 0;
             for (int k = 0; k < 8; k++) word |= (uint64_t)p[k] << 8 * k;
@@ -128,7 +127,7 @@ cdef extern from *:
     uint64_t hc_read32(const uint8_t* data) nogil
     uint64_t hc_hash(const uint8_t* data, size_t size, const uint64_t* seeds) nogil
     void hc_crc64_make() nogil
-    uint64_t hc_crc64(const uint8_t* data, size_t size) nogil
+    uint64_t hc_crc64(uint64_t crc, const uint8_t* data, size_t size) nogil
     uint64_t hc_xxh64(const uint8_t* data, size_t size) nogil
 
 hc_crc_make()
@@ -151,9 +150,9 @@ def divide(int slots):
 hc_crc64_make()
 
 
-def crc64(bytes data not None):
+def crc64(bytes data not None, uint64_t crc=0):
     """Return the checksum of a Redis DUMP payload (`hypercache.values.crc64`)."""
-    return hc_crc64(<const uint8_t*>PyBytes_AS_STRING(data), PyBytes_GET_SIZE(data))
+    return hc_crc64(crc, <const uint8_t*>PyBytes_AS_STRING(data), PyBytes_GET_SIZE(data))
 
 
 cdef inline uint64_t hash_of(const char* key, size_t size) noexcept nogil:

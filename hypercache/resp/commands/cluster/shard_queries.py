@@ -11,12 +11,12 @@ from typing import TYPE_CHECKING, Final
 
 from hypercache.errors import CommandError
 from hypercache.levels import QUORUM
-from hypercache.limits import FLUSH_AHEAD_MAX_SECONDS
+from hypercache.limits import DUMP_PAGE_BYTES, FLUSH_AHEAD_MAX_SECONDS
 from hypercache.resp.arguments import parse_int
 from hypercache.resp.array_reply import ArrayBuilder
 from hypercache.resp.execution.incremental import run_to_completion
 from hypercache.resp.glob import Glob
-from hypercache.resp.replies import OK, bulk, bulk_or_nil, integer
+from hypercache.resp.replies import OK, array, bulk, bulk_or_nil, integer
 from hypercache.resp.table import Command, Walk, command, container
 from hypercache.slots import SLOTS
 from hypercache.values import type_of
@@ -99,6 +99,33 @@ def share_keys(session: Session, args: list[bytes]) -> bytes:
     return run_to_completion(_walk_keys(session, args))
 
 
+def reads_all_keys(request: Sequence[bytes]) -> str:
+    """Return the error for users who may not read all keys (`Command.reaches`)."""
+    return "NOPERM this user has no permissions to read all keys"
+
+
+def dump_slots(store: StoreLike, first: int, end: int, owned: Sequence[int] | None) -> bytes:
+    """Reply with the next slot, the number of keys and their RDB entries. Stops at the slot that reaches `DUMP_PAGE_BYTES`."""
+    entries, count, size = [], 0, 0
+    while first < end and size < DUMP_PAGE_BYTES:
+        if (owned is None or owned[first]) and store.count_in_slot(first):
+            data, found = store.dump_slot(first)
+            entries.append(data)
+            count += found
+            size += len(data)
+        first += 1
+    return array([integer(first), integer(count), bulk(b"".join(entries))])
+
+
+@_command(f"{SHARE}|dump", 5, "readonly admin", "Returns the keys and values of a range of slots.", reaches=reads_all_keys)
+def share_dump(session: Session, args: list[bytes]) -> bytes:
+    """Dump this node's slots of a range: ``version first end``."""
+    first, end = max(0, parse_int(args[3])), min(parse_int(args[4]), SLOTS)
+    reply = dump_slots(session.store, first, end, _owned(session, args[2], first, end))
+    _owned(session, args[2], first, end)
+    return reply
+
+
 @_command(f"{SHARE}|random", 3, "readonly", "Returns a random key from the node's primary slots.")
 def share_random(session: Session, args: list[bytes]) -> bytes:
     """Reply with a random key, or nil if there is none."""
@@ -136,7 +163,7 @@ def stores_to_flush(session: Session, which: bytes) -> Iterable[StoreLike]:
 share = container(
     SHARE,
     "Internal commands that query a node's share of a store.",
-    (share_count, share_keys, share_random, share_clock, share_flush),
+    (share_count, share_keys, share_dump, share_random, share_clock, share_flush),
     arity=-3,
     group=_GROUP,
 )

@@ -1,4 +1,4 @@
-"""DUMP and RESTORE, using Redis' RDB value format."""
+"""DUMP, RESTORE and HYPERCACHE.DUMPSLOTS, using Redis' RDB format."""
 
 from __future__ import annotations
 
@@ -8,11 +8,14 @@ from typing import TYPE_CHECKING
 from hypercache.core import COMPILED
 from hypercache.errors import CommandError, MalformedMessageError
 from hypercache.resp.arguments import SYNTAX_ERROR, parse_int
+from hypercache.resp.commands.cluster.shard_queries import dump_slots, reads_all_keys, share_dump
 from hypercache.resp.commands.keys.keys import look_up
 from hypercache.resp.pubsub.keyspace_events import notify
-from hypercache.resp.replies import OK, bulk, nil
-from hypercache.resp.table import Needs, command
-from hypercache.values.rdb import dump, has_deadlines, is_string, is_valid_dump, restore
+from hypercache.resp.replies import OK, array, bulk, integer, nil, text
+from hypercache.resp.reply_scanner import elements
+from hypercache.resp.table import Needs, Shares, command
+from hypercache.slots import SLOTS
+from hypercache.values.rdb import dump, has_deadlines, is_recent, is_string, is_valid_dump, restore
 
 if COMPILED:
     from hypercache.core._compiled import crc64 as crc64
@@ -43,6 +46,8 @@ def dump_(session: Session, args: list[bytes]) -> bytes:
 
 def _required_feature(request: Sequence[bytes]) -> str:
     payload = request[3]
+    if is_recent(payload):
+        return "RECENT_DUMPS"
     return "FIELDS" if has_deadlines(payload) else "" if is_string(payload) else "TYPES"
 
 
@@ -98,3 +103,46 @@ def restore_(session: Session, args: list[bytes]) -> bytes:
     store.set_use(args[1], idle_seconds=given.get(b"IDLETIME"), frequency=given.get(b"FREQ"))
     notify(session, "g", "restore", args[1])
     return OK
+
+
+def _slot_range(args: list[bytes]) -> tuple[int, int]:
+    first, count = parse_int(args[1]), parse_int(args[2])
+    if not 0 <= first < SLOTS or count < 1:
+        raise CommandError("ERR invalid slot or count")
+    return first, min(first + count, SLOTS)
+
+
+def _page(session: Session, replies: list[bytes]) -> bytes:
+    parts = [elements(reply) for reply in replies]
+    next_slot = int(parts[0][0][1:-2]) % SLOTS
+    return array([text(session.store.name), integer(next_slot), *(array(each[1:]) for each in parts)])
+
+
+def _dump_shares(session: Session, args: list[bytes]) -> Shares:
+    first, last = _slot_range(args)
+
+    def query(end: int) -> Shares:
+        def join(replies: list[bytes]) -> bytes | Shares:
+            # Nodes stop at different slots if their pages fill up. Then ask again for the range that all of them completed.
+            ends = {int(elements(reply)[0][1:-2]) for reply in replies}
+            return _page(session, replies) if len(ends) == 1 else query(min(ends))
+
+        return Shares(share_dump, [b"%d" % first, b"%d" % end], join)
+
+    return query(last)
+
+
+@command(
+    "hypercache.dumpslots",
+    3,
+    "readonly admin noscript",
+    "Returns the keys and values of a range of slots, as entries of an RDB file.",
+    group="generic",
+    since="7.0.0",
+    shares=_dump_shares,
+    reaches=reads_all_keys,
+    syntax="#first-slot #count",
+)
+def dumpslots(session: Session, args: list[bytes]) -> bytes:
+    """Reply with the store's name, the next slot (0 at the end), and for each node the number of keys and their entries."""
+    return _page(session, [dump_slots(session.store, *_slot_range(args), None)])
