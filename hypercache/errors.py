@@ -213,6 +213,10 @@ class UndecidedError(HyperCacheError):
     """A checker reached its step limit without a verdict."""
 
 
+class TransferError(HyperCacheError):
+    """An import, backup, restore or export cannot continue. The text names the cause and the way out."""
+
+
 class CommandError(HyperCacheError):
     """A RESP command failed.
 

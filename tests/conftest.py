@@ -242,11 +242,26 @@ def redis_port(tmp_path_factory: pytest.TempPathFactory) -> Iterator[int]:
         yield port
 
 
+NEWER_SERVERS = {"Redis": ("REDIS8_SERVER", "redis-server", (8, 8)), "Valkey": ("VALKEY9_SERVER", "valkey-server", (9, 1))}
+"""The environment variable, the program and the oldest version: earlier ones parse some options differently."""
+
+
+def newer_server(name: str) -> str:
+    """Return the path of a current Redis or Valkey server, or skip the test."""
+    variable, program, oldest = NEWER_SERVERS[name]
+    path = os.environ.get(variable) or shutil.which(program)
+    version = subprocess.run([path, "--version"], capture_output=True, text=True, check=True).stdout if path else ""
+    found = re.match(rf"{name} server v=(\d+)\.(\d+)", version)
+    if path is None or found is None or (int(found[1]), int(found[2])) < oldest:
+        pytest.skip(f"{name} {oldest[0]}.{oldest[1]} or later is not installed: put it on the PATH, or set {variable}")
+    return path
+
+
 @contextlib.contextmanager
-def redis_server(server: str, directory: Path) -> Iterator[int]:
+def redis_server(server: str, directory: Path, *more: str) -> Iterator[int]:
     """Run a Redis or Valkey server in an empty directory; yield its port."""
     port = free_port()
-    options = ["--port", str(port), "--bind", "127.0.0.1", "--save", "", "--appendonly", "no"]
+    options = ["--port", str(port), "--bind", "127.0.0.1", "--save", "", "--appendonly", "no", *more]
     # The server loads any data files in its working directory.
     process = subprocess.Popen([server, *options], stdout=subprocess.DEVNULL, cwd=directory)
 

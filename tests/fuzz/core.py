@@ -178,8 +178,24 @@ def tls() -> Callable[[bytes], None]:
     return run
 
 
+def rdb_files() -> Callable[[bytes], None]:
+    """Read the input as the body of an RDB file, and decode its values. Byte 0 selects the format."""
+    from hypercache.errors import MalformedMessageError, TransferError
+    from hypercache.transfer.rdb_file import Key, RdbReader
+    from hypercache.values.rdb import restore
+
+    def run(data: bytes) -> None:
+        pieces = [b"", (b"VALKEY080" if data[:1] == b"\1" else b"REDIS0014") + data[1:]]
+        with contextlib.suppress(TransferError, MalformedMessageError):
+            for entry in RdbReader(lambda _: pieces.pop(), "input").entries(now_ms=1):
+                if isinstance(entry, Key):
+                    restore(entry.dump())
+
+    return run
+
+
 TARGETS: dict[str, Callable[[], Callable[[bytes], None]]] = {
-    each.__name__: each for each in (requests, pipelines, tables, messages, links, tls)
+    each.__name__: each for each in (requests, pipelines, tables, messages, links, tls, rdb_files)
 }
 
 

@@ -27,7 +27,7 @@ from tests.resp.execution.test_engine_parity import FAULTS, ODD
 
 SECONDS = 20
 LONG_SECONDS = 300
-INPUT_MAX_BYTES = {"requests": 4096, "pipelines": 500, "tables": 1000, "messages": 500, "links": 600, "tls": 150}
+INPUT_MAX_BYTES = {"requests": 4096, "pipelines": 500, "tables": 1000, "messages": 500, "links": 600, "tls": 150, "rdb_files": 600}
 REPORT_MAX_BYTES = 4000
 TIMEOUT_SECONDS = 300
 """The timeout per input, with headroom for a loaded machine."""
@@ -54,6 +54,9 @@ def seeds(target: str) -> list[bytes]:
             b"\1\0" + each
             for each in (*(exchange.request(*words) for words in COMMANDS[::5]), *ODD, *FAULTS, whole[: INPUT_MAX_BYTES[target]])
         ]
+    if target == "rdb_files":
+        strings = [b"\0\1k\xc1\1\2", b"\xfc" + 8 * b"\1" + b"\xf8\5\0\1k\1v", b"\0\1k\xc3\5\x0a\0a\xe0\0\0"]
+        return [b"\0" + each + b"\xff" for each in (*strings, *(bytes([code]) + b"\1k\1\1a\1b" for code in range(29)))]
     if target == "messages":
         return [bytes([cls.TYPE]) + head + bytes(60) for cls in SCHEMA for head in (b"", b"\1")]
     if target == "links":
@@ -63,7 +66,7 @@ def seeds(target: str) -> list[bytes]:
     return [rng.randbytes(size) for size in (10, 100, INPUT_MAX_BYTES[target]) for _ in range(10)]
 
 
-@pytest.mark.parametrize("target", ["requests", "pipelines", "tables", "messages", "links", "tls"])
+@pytest.mark.parametrize("target", INPUT_MAX_BYTES)
 def test_fuzzing_finds_no_errors_in_the_core(
     target: str, fuzzed: Path, tmp_path: Path, seed: int, request: pytest.FixtureRequest
 ) -> None:

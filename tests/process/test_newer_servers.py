@@ -5,18 +5,14 @@ A server is found through its environment variable, or on the PATH. Without it t
 
 from __future__ import annotations
 
-import os
 import random
-import re
-import shutil
-import subprocess
 from contextlib import closing
 from typing import TYPE_CHECKING, Final
 
 import pytest
 
 from hypercache.resp import built_in_commands
-from tests.conftest import redis_server
+from tests.conftest import NEWER_SERVERS, newer_server, redis_server
 from tests.resp.data_commands import expanded, words
 from tests.resp.exchange import SocketClient
 from tests.resp.families import LATER
@@ -28,9 +24,6 @@ if TYPE_CHECKING:
     from tests.conftest import NodeProcess
 
 pytestmark = pytest.mark.trial
-
-SERVERS: Final = {"Redis": ("REDIS8_SERVER", "redis-server", (8, 8)), "Valkey": ("VALKEY9_SERVER", "valkey-server", (9, 1))}
-"""The environment variable, the program and the oldest version: earlier ones parse the options differently."""
 
 SEQUENCES_COUNT: Final = 60
 COMMANDS_COUNT: Final = 20
@@ -57,15 +50,9 @@ STATES: Final = [
 READS: Final = [words("hmget K a b c d"), words("hpexpiretime K fields 4 a b c d"), words("exists K")]
 
 
-@pytest.fixture(params=SERVERS)
+@pytest.fixture(params=NEWER_SERVERS)
 def peer(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[tuple[str, SocketClient]]:
-    variable, program, oldest = SERVERS[request.param]
-    path = os.environ.get(variable) or shutil.which(program)
-    said = subprocess.run([path, "--version"], capture_output=True, text=True, check=True).stdout if path else ""
-    found = re.match(rf"{request.param} server v=(\d+)\.(\d+)", said)
-    if path is None or found is None or (int(found[1]), int(found[2])) < oldest:
-        pytest.skip(f"{request.param} {oldest[0]}.{oldest[1]} or later is not installed: put it on the PATH, or set {variable}")
-    with redis_server(path, tmp_path) as port, closing(SocketClient(port)) as client:
+    with redis_server(newer_server(request.param), tmp_path) as port, closing(SocketClient(port)) as client:
         yield request.param, client
 
 

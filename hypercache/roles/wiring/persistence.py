@@ -40,6 +40,7 @@ _log = Logger()
 _MANIFEST_NAME: Final = f"{STORES_DIRECTORY}.json"
 LOADING: Final = "LOADING HyperCache is reading its stores from the disk"
 _PROGRESS_SECONDS: Final = 5.0
+_REDIS_FILES: Final = ("dump.rdb", "appendonly.aof", "appendonlydir")
 _KEPT: Final = ("snapshot", "log")
 _Result = TypeVar("_Result")
 
@@ -112,6 +113,9 @@ class LocalPersistence:
         The Deferred fires when the stores are loaded and changes are being persisted. It fails with StorageError if the data is
         corrupt, and with ConfigurationError if it belongs to another node.
         """
+        for path in map(self._directory.with_name, _REDIS_FILES):
+            if path.exists():
+                _log.warn("{path} is a file of Redis, and is not loaded. To load it, run: hypercache import {path}", path=path)
         if self.mode not in _KEPT:
             return maybeDeferred(_as_storage_error, self._set_files_aside)
         loaded: Deferred[None] = Deferred()

@@ -1,0 +1,228 @@
+"""Backup, restore and export of a whole cluster."""
+
+from __future__ import annotations
+
+import os
+import re
+import tempfile
+from contextlib import contextmanager
+from pathlib import Path
+from typing import TYPE_CHECKING, BinaryIO, Final
+
+from hypercache.errors import TransferError
+from hypercache.transfer.connection import ReplyError
+from hypercache.transfer.loader import Loader, databases_of, now_ms
+from hypercache.transfer.rdb_file import (
+    BACKUP_HEADER,
+    RDB_HEADER,
+    STORE_FIELD,
+    USER_FIELD,
+    Field,
+    Key,
+    RdbReader,
+    RdbWriter,
+    parse_entries,
+    verify,
+)
+from hypercache.transfer.scan import pages, store_name
+from hypercache.values import rdb
+from hypercache.values.expiring_hashes import ExpiringHash
+from hypercache.values.hashes import Hash
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from hypercache.transfer.connection import Connection
+    from hypercache.transfer.report import Report
+
+_STORE_OPTIONS: Final = (b"level", b"replicas", b"maxmemory", b"eviction", b"ttl", b"conflict", b"resolver", b"sharding")
+_CLEAR_USER: Final = ("resetpass", "resetkeys", "resetchannels", "clearselectors", "-@all")
+_NUMBERED: Final = re.compile(r"default|db\d+")
+_MODULE_TYPE, _EXPIRING_HASH_TYPE = 7, 24
+
+
+def backup(source: Connection, path: Path, report: Report) -> None:
+    """Write all stores, their definitions, the users and the functions to a file."""
+    named = _named_stores(source)
+    stores = {store: count for store, count in _key_counts(source, named).items() if not _is_alias(source, store, named)}
+    with _new_file(path) as file:
+        writer = RdbWriter(file, BACKUP_HEADER)
+        _write_libraries(source, writer, report)
+        for store in stores:
+            if isinstance(store, int):
+                writer.database(store)
+            else:
+                writer.field(STORE_FIELD, b" ".join(_definition(source, store)))
+                report.counts["named stores"] += 1
+            for data in _read_store(source, store, sum(stores.values()), report):
+                writer.write(data)
+        users = source.attempt("ACL", "LIST")
+        if isinstance(users, ReplyError) and "unknown" not in str(users):
+            raise TransferError(f"{source.name} refused ACL LIST: {users}")
+        for line in [] if isinstance(users, ReplyError) else users:
+            writer.field(USER_FIELD, line)
+            report.counts["users"] += 1
+        writer.finish()
+
+
+def export(source: Connection, path: Path, report: Report) -> None:
+    """Write an RDB file that Redis 7.0 loads. Each named store gets the lowest unused database number."""
+    named = _named_stores(source)
+    counts = _key_counts(source, named)
+    numbers: dict[int | str, int] = {store: store for store in counts if isinstance(store, int)}
+    aliased = {store_name(_selected(source, number)) for number in numbers}
+    for name in named:
+        if counts[name] and name not in aliased:
+            numbers[name] = min(set(range(len(numbers) + 1)) - set(numbers.values()))
+            report.notes.append(f"store {name} is database {numbers[name]}")
+    with _new_file(path) as file:
+        writer = RdbWriter(file, RDB_HEADER)
+        _write_libraries(source, writer, report)
+        for store, number in numbers.items():
+            writer.database(number)
+            for data in _read_store(source, store, sum(counts[each] for each in numbers), report):
+                for entry in parse_entries(data):
+                    assert isinstance(entry, Key), "pages have only keys"
+                    writer.write(_for_redis(entry, report))
+        writer.finish()
+
+
+def restore(path: Path, target: Connection, report: Report, *, merge: bool) -> None:
+    """Load a backup. Nothing is written unless the file is intact and, without ``merge``, the cluster has no keys."""
+    with path.open("rb") as file:
+        if file.read(len(BACKUP_HEADER) - 3) != BACKUP_HEADER[:-3]:
+            raise TransferError(f"{path} is not a HyperCache backup; for RDB and AOF files use hypercache import")
+        report.progress("verifying", 0, 0)
+        if not verify(file, str(path)):
+            raise TransferError(f"{path} is damaged: its checksum is wrong")
+        file.seek(0)
+        loader, users, existing = Loader(target, report), [], _named_stores(target)
+        if not merge:
+            loader.require_empty([*databases_of(target), *existing])
+        reader, size = RdbReader(file.read, str(path)), path.stat().st_size
+        for entry in reader.entries(now_ms=now_ms()):
+            if not isinstance(entry, Field):
+                loader.load(entry)
+            elif entry.name == STORE_FIELD:
+                _restore_store(entry.value.split(), loader, existing)
+            elif entry.name == USER_FIELD:
+                users.append(entry.value.split(b" ")[1:])
+            report.progress("restoring", reader.position, size)
+        loader.flush()
+    _restore_users(users, target, report)
+
+
+def _named_stores(server: Connection) -> list[str]:
+    names = [name.decode() for name in server.call("HYPERCACHE.STORE", "LIST")]
+    return [name for name in names if not _NUMBERED.fullmatch(name)]
+
+
+def _selected(server: Connection, store: int | str) -> Connection:
+    server.call("SELECT", store)
+    return server
+
+
+def _key_counts(server: Connection, named: list[str]) -> dict[int | str, int]:
+    """Return the number of keys of each database that has some, and of each named store."""
+    stores: list[int | str] = [*databases_of(server), *named]
+    counts = {store: _selected(server, store).call("DBSIZE") for store in stores}
+    return {store: count for store, count in counts.items() if count or isinstance(store, str)}
+
+
+def _is_alias(server: Connection, store: int | str, named: list[str]) -> bool:
+    """Return whether a database number is mapped to a named store."""
+    return isinstance(store, int) and store_name(_selected(server, store)) in named
+
+
+def _definition(server: Connection, name: str) -> list[bytes]:
+    """Return the arguments of HYPERCACHE.STORE CREATE for an existing store."""
+    reply = server.call("HYPERCACHE.STORE", "INFO", name)
+    fields = {
+        field: b"%d" % value if isinstance(value, int) else value for field, value in zip(reply[::2], reply[1::2], strict=True)
+    }
+    if fields[b"level"] != b"async":
+        fields.pop(b"sharding", None)
+    given = [option for option in _STORE_OPTIONS if fields.get(option) not in (None, b"", b"0")]
+    return [name.encode(), *(each for option in given for each in (option.upper(), fields[option]))]
+
+
+def _read_store(source: Connection, store: int | str, total: int, report: Report) -> Iterator[bytes]:
+    for count, data in pages(_selected(source, store)):
+        report.counts["keys"] += count
+        report.progress("reading", report.counts["keys"], total)
+        yield data
+
+
+def _write_libraries(source: Connection, writer: RdbWriter, report: Report) -> None:
+    reply = source.attempt("FUNCTION", "DUMP")
+    if isinstance(reply, ReplyError) and "unknown" not in str(reply):
+        raise TransferError(f"{source.name} refused FUNCTION DUMP: {reply}")
+    for code in [] if isinstance(reply, ReplyError) else rdb.restore_libraries(reply):
+        writer.library(code)
+        report.counts["function libraries"] += 1
+
+
+def _for_redis(key: Key, report: Report) -> bytes:
+    """Encode a key for Redis 7.0, which has neither field TTLs nor our plug-ins' types."""
+    pieces = [key.value[:1], key.value[1:]]
+    if key.value[0] == _MODULE_TYPE:
+        report.counts["keys"] -= 1
+        report.omit("the type belongs to a plug-in", key.name)
+        return b""
+    if key.value[0] == _EXPIRING_HASH_TYPE:
+        value: ExpiringHash = rdb.restore(key.dump())
+        now = now_ms()
+        live = [(field, text) for field, text in value.items() if not 0 < value.deadlines.get(field, 0) <= now]
+        if not live:
+            report.counts["keys"] -= 1
+            return b""
+        report.omit("the hash was exported without the TTLs of its fields", key.name)
+        pieces = rdb.encode_value(Hash(live))
+    return rdb.file_entry(key.name, key.deadline, pieces)
+
+
+def _restore_store(definition: list[bytes], loader: Loader, existing: list[str]) -> None:
+    name, target = definition[0].decode(), loader.target
+    loader.flush()
+    if name not in existing:
+        target.call("HYPERCACHE.STORE", "CREATE", *definition)
+    elif _definition(target, name) != definition:
+        loader.report.notes.append(
+            f"store {name} already exists and keeps its definition; the backup has {b' '.join(definition).decode()}"
+        )
+    loader.report.counts["named stores"] += 1
+    loader.select(name)
+
+
+def _restore_users(users: list[list[bytes]], target: Connection, report: Report) -> None:
+    """Replace the users. The connection's own user comes last, because its permissions may shrink."""
+    if not users:
+        return
+    current = {line.split(b" ")[1]: line.split(b" ")[2:] for line in target.call("ACL", "LIST")}
+    for name, *rules in sorted(users, key=lambda user: user[0] == target.user.encode()):
+        if name == b"default" and _is_open(rules) and not _is_open(current[name]):
+            report.notes.append("the default user was not restored, because that would remove its password")
+            continue
+        if rules != current.get(name):
+            target.call("ACL", "SETUSER", name, *_CLEAR_USER, *rules)
+        report.counts["users"] += 1
+
+
+def _is_open(rules: list[bytes]) -> bool:
+    return b"on" in rules and b"nopass" in rules
+
+
+@contextmanager
+def _new_file(path: Path) -> Iterator[BinaryIO]:
+    """Write a file that only its owner can read. It replaces ``path`` once it is complete and on disk."""
+    if path.exists() and not path.is_file():
+        raise TransferError(f"{path} is not a regular file")
+    descriptor, temporary = tempfile.mkstemp(prefix=f".{path.name}.", dir=path.parent)
+    try:
+        with os.fdopen(descriptor, "wb") as file:
+            yield file
+            file.flush()
+            os.fsync(file.fileno())
+        Path(temporary).replace(path)
+    finally:
+        Path(temporary).unlink(missing_ok=True)

@@ -1,0 +1,168 @@
+"""Blocking RESP connection to a HyperCache, Redis or Valkey server, with access to the raw byte stream."""
+
+from __future__ import annotations
+
+import socket
+import ssl
+from contextlib import contextmanager
+from typing import TYPE_CHECKING, Any, Final, Self
+
+import hiredis
+import msgspec
+from hiredis import ReplyError as ReplyError
+
+from hypercache.client.servers import display_address, parse_servers
+from hypercache.errors import ConfigurationError, TransferError
+from hypercache.limits import TRANSFER_BATCH_BYTES, TRANSFER_TIMEOUT_SECONDS
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+Argument = bytes | str | int
+
+_INCOMPLETE: Final = object()
+
+
+class ConnectionLostError(TransferError):
+    """The server cannot be reached, or has closed the connection."""
+
+    def __init__(self, text: str, connection: Connection) -> None:
+        super().__init__(text)
+        self.connection = connection
+
+
+class Server(msgspec.Struct, frozen=True):
+    """A server's URL and the PEM files for TLS. Any file turns TLS on."""
+
+    url: str
+    ca: str | None = None
+    certificate: str | None = None
+    key: str | None = None
+    password: str | None = None  # used if the URL has none
+
+    def tls_context(self) -> ssl.SSLContext:
+        """Return the TLS settings. Raises ConfigurationError if a file is unusable."""
+        try:
+            context = ssl.create_default_context(cafile=self.ca)
+            if self.certificate is not None:
+                context.load_cert_chain(self.certificate, self.key)
+        except OSError as error:
+            raise ConfigurationError(f"the certificates cannot be used: {error}") from None
+        return context
+
+
+class CommandParser:
+    """Incremental parser of RESP values."""
+
+    def __init__(self) -> None:
+        self._reader = hiredis.Reader(notEnoughData=_INCOMPLETE)
+
+    def parse(self, data: bytes) -> list[Any]:
+        """Return the values that ``data`` completes. Raises hiredis.ProtocolError."""
+        self._reader.feed(data)
+        return list(iter(self._reader.gets, _INCOMPLETE))
+
+
+def pack(*arguments: Argument) -> bytes:
+    """Encode a command."""
+    return hiredis.pack_command(arguments)  # type: ignore[arg-type]  # the stub allows one argument only
+
+
+class Connection:
+    """An authenticated connection. Raises TransferError or ConfigurationError if it cannot be opened."""
+
+    def __init__(self, server: Server) -> None:
+        parsed = parse_servers(server.url)
+        host, port = parsed.addresses[0]
+        self.name = display_address((host, port))
+        self.user = parsed.user or "default"
+        self.database = parsed.database  # as given in the URL; it is not selected
+        self._parser = CommandParser()
+        self._replies: list[Any] = []
+        context = server.tls_context() if parsed.is_secure or server.ca or server.certificate else None
+        with self._errors():
+            self.socket = socket.create_connection((host, port), TRANSFER_TIMEOUT_SECONDS) if port else _unix_socket(host)
+            if port:
+                self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            if context is not None:
+                self.socket = context.wrap_socket(self.socket, server_hostname=host)
+        try:
+            self._log_in(parsed.user, parsed.password or server.password)
+        except TransferError:
+            self.socket.close()
+            raise
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.socket.close()
+
+    def call(self, *arguments: Argument) -> Any:
+        """Run a command and return its reply. Raises TransferError for an error reply."""
+        reply = self.attempt(*arguments)
+        if isinstance(reply, ReplyError):
+            name = arguments[0].decode() if isinstance(arguments[0], bytes) else arguments[0]
+            raise TransferError(f"{self.name} refused {name}: {reply}")
+        return reply
+
+    def attempt(self, *arguments: Argument) -> Any:
+        """Run a command and return its reply, which may be a `ReplyError`."""
+        self.send(pack(*arguments))
+        return self.replies(1)[0]
+
+    def send(self, data: bytes) -> None:
+        """Write encoded commands."""
+        with self._errors():
+            self.socket.sendall(data)
+
+    def replies(self, count: int) -> list[Any]:
+        """Wait for the next replies."""
+        while len(self._replies) < count:
+            try:
+                self._replies += self._parser.parse(self.receive(TRANSFER_BATCH_BYTES))
+            except hiredis.ProtocolError:
+                raise TransferError(f"{self.name} does not speak RESP; give its client port, with rediss:// for TLS") from None
+        found, self._replies = self._replies[:count], self._replies[count:]
+        return found
+
+    def receive(self, size: int) -> bytes:
+        """Wait for raw bytes, and return at most ``size`` of them."""
+        with self._errors():
+            data = self.socket.recv(size)
+        if not data:
+            raise ConnectionLostError(f"{self.name} closed the connection", self)
+        return data
+
+    def info(self, section: str) -> dict[str, str]:
+        """Return the fields of an INFO section."""
+        return parse_info(self.call("INFO", section))
+
+    def _log_in(self, user: str | None, password: str | None) -> None:
+        if password is not None:
+            self.call("AUTH", *([user] if user else []), password)
+        elif str(self.attempt("PING")).startswith("NOAUTH"):
+            raise TransferError(f"{self.name} requires a password; write redis://USER:PASSWORD@{self.name}")
+
+    @contextmanager
+    def _errors(self) -> Iterator[None]:
+        try:
+            yield
+        except OSError as error:
+            raise ConnectionLostError(f"the connection to {self.name} failed: {error}", self) from None
+
+
+def parse_info(reply: bytes) -> dict[str, str]:
+    """Return the fields of an INFO reply."""
+    return dict(line.split(":", 1) for line in reply.decode(errors="replace").splitlines() if ":" in line)
+
+
+def _unix_socket(path: str) -> socket.socket:
+    connection = socket.socket(socket.AF_UNIX)
+    connection.settimeout(TRANSFER_TIMEOUT_SECONDS)
+    try:
+        connection.connect(path)
+    except OSError:
+        connection.close()
+        raise
+    return connection

@@ -1,0 +1,182 @@
+"""Import from the files of Redis or Valkey: an RDB file, an AOF file, or an AOF directory with its manifest."""
+
+from __future__ import annotations
+
+import re
+import shlex
+from typing import TYPE_CHECKING, Any, BinaryIO, Final
+
+from hypercache.errors import TransferError
+from hypercache.limits import TRANSFER_BATCH_BYTES, VALUE_MAX_BYTES
+from hypercache.transfer.connection import ReplyError, pack
+from hypercache.transfer.loader import Loader, databases_of, now_ms
+from hypercache.transfer.rdb_file import BACKUP_HEADER, RdbReader, is_rdb, verify
+from hypercache.transfer.replay import Replayer
+from hypercache.transfer.scan import scan_keys
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+    from pathlib import Path
+
+    from hypercache.transfer.connection import Connection
+    from hypercache.transfer.replay import Command
+    from hypercache.transfer.report import Report
+
+_SHIFT_MS: Final = 1 << 45
+"""Added to deadlines while an AOF is replayed, so that no key expires before a later command extends its TTL. About 1,100 years."""
+
+_LINE_MAX_BYTES: Final = 1024
+_COUNT: Final = re.compile(rb"\*([1-9]\d{0,9})\r\n")
+_LENGTH: Final = re.compile(rb"\$(\d{1,10})\r\n")
+
+
+def import_files(path: Path, target: Connection, report: Report, *, merge: bool) -> None:
+    """Load a file or a directory. Nothing is written unless all files are intact and the databases are empty, or ``merge``."""
+    paths = _files_of(path)
+    report.progress("verifying", 0, 0)
+    has_commands = [_verify(each, report, is_last=each == paths[-1]) for each in paths]
+    loader = Loader(target, report, _SHIFT_MS if any(has_commands) else 0)
+    if not merge:
+        loader.require_empty([*databases_of(target)])
+    total, done = sum(each.stat().st_size for each in paths), 0
+    for each in paths:
+        with each.open("rb") as file:
+            for position in _load(file, str(each), loader):
+                report.progress("importing", done + position, total)
+        done += each.stat().st_size
+    loader.flush()
+    if loader.shift_ms:
+        _restore_deadlines(loader)
+
+
+def _files_of(path: Path) -> list[Path]:
+    """Return the files to load, in order. A data directory of Redis stands for its AOF if it has one, as it does for Redis."""
+    if path.is_dir():
+        manifests = [*path.glob("*.manifest"), *path.glob("*/*.aof.manifest")]
+        found = [each for each in manifests if not each.name.startswith("temp-")] or [*path.glob("*.aof")] or [*path.glob("*.rdb")]
+        if len(found) != 1:
+            names = ", ".join(sorted(each.name for each in found))
+            raise TransferError(f"{path} has several files ({names}); name one" if found else f"{path} has no RDB or AOF file")
+        (path,) = found
+    if path.suffix != ".manifest":
+        return [path]
+    try:
+        rows = [shlex.split(line, comments=True) for line in path.read_text(encoding="utf-8-sig").splitlines()]
+        entries = [dict(zip(row[::2], row[1::2], strict=True)) for row in rows if row]
+        # The base file comes first. Files of type h are superseded.
+        files = [path.with_name(each["file"]) for kind in "bi" for each in entries if each["type"] == kind]
+    except (ValueError, KeyError):
+        files = []
+    if not files:
+        raise TransferError(f"{path} is not an AOF manifest")
+    return files
+
+
+def _verify(path: Path, report: Report, *, is_last: bool) -> bool:
+    """Raise TransferError unless a file is usable. Return whether it has commands."""
+    with path.open("rb") as file:
+        head = file.read(len(BACKUP_HEADER))
+        file.seek(0)
+        if head.startswith(BACKUP_HEADER[:-3]):
+            raise TransferError(f"{path} is a HyperCache backup; use hypercache restore")
+        if not is_rdb(head) and (head[:1] not in (b"*", b"#", b"") or (not head and path.suffix != ".aof")):
+            hint = "; decompress it first" if head.startswith((b"\x1f\x8b", b"\x28\xb5\x2f\xfd", b"\xfd7zXZ", b"PK")) else ""
+            raise TransferError(f"{path} is neither an RDB nor an AOF file{hint}")
+        if is_rdb(head) and verify(file, str(path)):
+            return False
+        start = end = file.tell()
+        for _, end in _commands(file, str(path)):  # noqa: B007 - the last position is the result
+            pass
+        if incomplete := file.seek(0, 2) - end:
+            if not is_last:
+                raise TransferError(f"{path} is truncated after byte {end}")
+            report.notes.append(f"{path} ends with an incomplete command of {incomplete} bytes, which was ignored")
+        return end > start
+
+
+def _load(file: BinaryIO, name: str, loader: Loader) -> Iterator[int]:
+    """Load one file, yielding the position from time to time."""
+    has_rdb = is_rdb(file.read(len(BACKUP_HEADER)))
+    file.seek(0)
+    if has_rdb:
+        reader = RdbReader(file.read, name)
+        loader.select(0)
+        for entry in reader.entries(now_ms=now_ms(), shift_ms=loader.shift_ms):
+            loader.load(entry)
+            yield reader.position
+        file.seek(reader.position)
+
+    def on_reply(database: int, command: Command, reply: Any) -> None:
+        if isinstance(reply, ReplyError):
+            reason = str(reply).partition(", with args")[0]
+            loader.report.omit(f"{command[0].decode(errors='replace')} was refused: {reason}", command[min(1, len(command) - 1)])
+
+    replayer, batch, sent_at = Replayer(loader, on_reply), [], file.tell()
+    for command, position in _commands(file, name):
+        batch.append(_shifted(command))
+        if position - sent_at >= TRANSFER_BATCH_BYTES:
+            replayer.run(batch)
+            batch, sent_at = [], position
+            yield position
+    replayer.run(batch)
+    if replayer.transaction is not None:
+        loader.report.notes.append(f"{name} ends with an incomplete transaction, which was ignored")
+
+
+def _commands(file: BinaryIO, name: str) -> Iterator[tuple[Command, int]]:
+    """Yield each complete command of an AOF, and the position after it. Timestamp annotations count as PING."""
+    position = file.tell()
+
+    def number(pattern: re.Pattern[bytes], line: bytes) -> int:
+        found = pattern.fullmatch(line)
+        if found is None and not line.endswith(b"\n") and len(line) < _LINE_MAX_BYTES:
+            raise EOFError
+        if found is None or int(found[1]) > VALUE_MAX_BYTES:
+            raise TransferError(f"{name} is damaged near byte {position}: expected a command; repair it with redis-check-aof")
+        return int(found[1])
+
+    try:
+        while line := file.readline(_LINE_MAX_BYTES):
+            command, size = [b"PING"] if line.startswith(b"#") else [], len(line)
+            for _ in range(0 if command else number(_COUNT, line)):
+                line = file.readline(_LINE_MAX_BYTES)
+                length = number(_LENGTH, line)
+                argument = file.read(length + 2)
+                if len(argument) < length + 2:
+                    return
+                command.append(argument[:-2])
+                size += len(line) + length + 2
+            position += size
+            yield command, position
+    except EOFError:
+        return
+
+
+def _shifted(command: Command) -> Command:
+    """Add `_SHIFT_MS` to a command's deadline. Redis logs all key deadlines in these three forms."""
+    name, index = command[0].upper(), 0
+    if name == b"PEXPIREAT" or (name == b"RESTORE" and b"ABSTTL" in map(bytes.upper, command[4:])):
+        index = 2
+    elif name == b"SET":
+        index = next((i + 1 for i in range(3, len(command) - 1) if command[i].upper() == b"PXAT"), 0)
+    if 0 < index < len(command) and command[index].isdigit() and int(command[index]):
+        command[index] = b"%d" % (int(command[index]) + _SHIFT_MS)
+    return command
+
+
+def _restore_deadlines(loader: Loader) -> None:
+    """Subtract `_SHIFT_MS` again, which deletes the keys that have expired, and count the remaining keys."""
+    target, counts = loader.target, loader.report.counts
+    counts["keys"] = 0
+    for number in sorted(loader.databases):
+        loader.select(number)
+        for keys in scan_keys(target):
+            target.send(b"".join([pack(b"PEXPIRETIME", key) for key in keys]))
+            for key, deadline in zip(keys, target.replies(len(keys)), strict=True):
+                if isinstance(deadline, ReplyError):
+                    raise TransferError(f"{target.name} refused PEXPIRETIME: {deadline}; flush it and import again")
+                if deadline > _SHIFT_MS:
+                    loader.add(pack(b"PEXPIREAT", key, deadline - _SHIFT_MS))
+                counts["expired keys" if _SHIFT_MS < deadline <= _SHIFT_MS + now_ms() else "keys"] += 1
+            loader.flush()
+            loader.report.progress("setting TTLs", counts["keys"], 0)

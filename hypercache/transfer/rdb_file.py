@@ -1,0 +1,325 @@
+"""Streaming reader and writer of RDB files, and of backups.
+
+A backup is an RDB file with another header and with auxiliary fields for what Redis lacks (docs/internals/durability.md).
+The reader keeps one value in memory at a time. Values do not nest, and none may exceed `VALUE_MAX_BYTES`.
+"""
+
+from __future__ import annotations
+
+import re
+import struct
+from typing import TYPE_CHECKING, BinaryIO, Final
+
+import msgspec
+
+from hypercache.core import COMPILED
+from hypercache.errors import TransferError
+from hypercache.limits import KIB, TRANSFER_BATCH_BYTES, VALUE_MAX_BYTES
+from hypercache.values import rdb
+from hypercache.values.listpack import PackedError
+
+if COMPILED:
+    from hypercache.core._compiled import crc64, rdb_string_commands
+else:
+    from hypercache.values.crc64 import crc64
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator
+
+RDB_HEADER: Final = b"REDIS%04d" % rdb.VERSION
+BACKUP_HEADER: Final = b"HCBACK001"
+STORE_FIELD: Final = b"hypercache-store"
+"""Auxiliary field: a named store's name and options. The following keys belong to that store."""
+USER_FIELD: Final = b"hypercache-user"
+"""Auxiliary field: a line of ACL LIST."""
+
+_HEADER: Final = re.compile(rb"REDIS(\d{4})|VALKEY(\d{3})|HCBACK(\d{3})")
+_CHECKSUM_BYTES: Final = 8
+_FIRST_CHECKSUMMED_VERSION: Final = 5
+_ENTRY_MAX_BYTES: Final = VALUE_MAX_BYTES + 64 * KIB
+
+_SLOT_INFO, _MODULE_DATA, _IDLE, _FREQUENCY, _AUXILIARY, _SIZES, _EXPIRY_SECONDS, _DATABASE, _END = (
+    244,
+    *range(247, 252),
+    253,
+    254,
+    255,
+)
+_MODULE, _FIRST_RECENT_TYPE, _ARRAY = 7, 22, 28
+_SINGLE_STRING_TYPES: Final = frozenset((0, 9, 10, 11, 12, 13, 16, 17, 20))
+_STRINGS_PER_ELEMENT: Final = {1: 1, 2: 1, 4: 2, 14: 1}
+_UNSUPPORTED: Final = {
+    6: "a module value of Redis 4.0 RC",
+    243: "module metadata of a key, or a slot migration that was in progress",
+    246: "a function of Redis 7.0 RC",
+}
+
+
+class Key(msgspec.Struct, frozen=True, gc=False):
+    """A key and its encoded value."""
+
+    name: bytes
+    deadline: int  # Unix milliseconds; 0 for none
+    value: bytes  # the type byte, then the value
+    version: int
+
+    def dump(self) -> bytes:
+        """Return the payload for RESTORE."""
+        return rdb.with_footer([self.value], crc64, self.version if self.value[0] >= _FIRST_RECENT_TYPE else rdb.VERSION)
+
+
+class Strings(msgspec.Struct, frozen=True, gc=False):
+    """Consecutive string keys that the compiled core has converted to SET commands."""
+
+    commands: bytes
+    count: int
+    expired: int
+
+
+class Unsupported(msgspec.Struct, frozen=True, gc=False):
+    """A key whose type HyperCache lacks."""
+
+    name: bytes
+    reason: str
+
+
+class Database(msgspec.Struct, frozen=True, gc=False):
+    """The start of a database."""
+
+    number: int
+
+
+class Library(msgspec.Struct, frozen=True, gc=False):
+    """A function library."""
+
+    code: bytes
+
+
+class Field(msgspec.Struct, frozen=True, gc=False):
+    """An auxiliary field."""
+
+    name: bytes
+    value: bytes
+
+
+Entry = Key | Strings | Unsupported | Database | Library | Field
+
+
+def is_rdb(head: bytes) -> bool:
+    """Return whether a file's first bytes are those of an RDB file or a backup."""
+    return _HEADER.match(head) is not None
+
+
+class RdbReader(rdb.Reader):
+    """Reads entries from ``read``, which returns at most the given number of bytes, and none at the end.
+
+    ``name`` names the source in errors. All methods raise TransferError if the data is damaged or too new.
+    """
+
+    def __init__(self, read: Callable[[int], bytes], name: str) -> None:
+        self._buffer = bytearray()
+        super().__init__(b"")
+        self._read = read
+        self._name = name
+        self._dropped = 0  # bytes before the buffer
+        self._checksum = 0  # of the dropped bytes
+        self._entry_at = 0
+        self.version = rdb.VERSION
+
+    @property
+    def position(self) -> int:
+        """The number of bytes that have been parsed."""
+        return self._dropped + self.at
+
+    def unparsed(self) -> bytes:
+        """Return the bytes that were read beyond the end of the RDB data."""
+        return bytes(self._buffer[self.at :])
+
+    def take(self, size: int) -> bytes:
+        """Read raw bytes."""
+        buffer, end = self._buffer, self.at + size
+        if end > len(buffer):
+            if end - self._entry_at > _ENTRY_MAX_BYTES:
+                raise PackedError(f"a value is larger than {VALUE_MAX_BYTES} bytes")
+            while end > len(buffer):
+                data = self._read(TRANSFER_BATCH_BYTES)
+                if not data:
+                    raise TransferError(f"{self._name} is truncated after {self._dropped + len(buffer)} bytes")
+                buffer += data
+        taken, self.at = bytes(buffer[self.at : end]), end
+        return taken
+
+    def strings(self, count: int) -> list[bytes]:
+        """Read several strings."""
+        return [self.string() for _ in range(count)]
+
+    def entries(self, *, now_ms: int | None = None, shift_ms: int = 0) -> Iterator[Entry]:
+        """Yield the entries of a whole file, and verify its checksum at the end.
+
+        With ``now_ms``, strings may come as `Strings`, with ``shift_ms`` added to their deadlines.
+        """
+        self._read_header()
+        try:
+            while True:
+                self._begin_entry()
+                if COMPILED and now_ms is not None:
+                    commands, self.at, count, expired = rdb_string_commands(self._buffer, self.at, now_ms, shift_ms)
+                    if count or expired:
+                        yield Strings(commands, count, expired)
+                        continue
+                code = self.take(1)[0]
+                if code == _END:
+                    break
+                entry = self._entry(code)
+                if entry is not None:
+                    yield entry
+        except (ValueError, LookupError, struct.error) as error:
+            raise TransferError(f"{self._name} is damaged near byte {self.position}: {error}") from None
+        if self.version >= _FIRST_CHECKSUMMED_VERSION:
+            computed = crc64(bytes(self._buffer[: self.at]), self._checksum)
+            # Redis writes 0 with `rdbchecksum no`.
+            if int.from_bytes(self.take(_CHECKSUM_BYTES), "little") not in (0, computed):
+                raise TransferError(f"{self._name} is damaged: its checksum is wrong")
+
+    def _read_header(self) -> None:
+        header = _HEADER.fullmatch(self.take(len(RDB_HEADER)))
+        if header is None:
+            raise TransferError(f"{self._name} is not an RDB file")
+        redis, valkey, backup = (int(each or 0) for each in header.groups())
+        if redis > rdb.VERSION_MAX or valkey not in (0, rdb.VALKEY_VERSION) or backup > 1:
+            raise TransferError(f"{self._name} has the format {header[0].decode()}, which is newer than this release; upgrade")
+        self.version = redis or valkey or rdb.VERSION
+
+    def _begin_entry(self) -> None:
+        if self.at >= TRANSFER_BATCH_BYTES:
+            self._checksum = crc64(bytes(self._buffer[: self.at]), self._checksum)
+            del self._buffer[: self.at]
+            self._dropped += self.at
+            self.at = 0
+        self._entry_at = self.at
+
+    def _entry(self, code: int) -> Entry | None:
+        if code == _DATABASE:
+            return Database(self.length())
+        if code == _AUXILIARY:
+            return Field(self.string(), self.string())
+        if code == rdb.LIBRARY:
+            return Library(self.string())
+        if code in (_SIZES, _SLOT_INFO, _MODULE_DATA):
+            for _ in range(2 if code == _SIZES else 3):
+                self.length()
+            if code == _MODULE_DATA:
+                self._skip_module_value()
+            return None
+        deadline = 0
+        if code in (rdb.EXPIRY_MS, _EXPIRY_SECONDS):
+            deadline = max(1, self.milliseconds() if code == rdb.EXPIRY_MS else int.from_bytes(self.take(4), "little") * 1000)
+            code = self.take(1)[0]
+        while code in (_IDLE, _FREQUENCY):
+            _ = self.length() if code == _IDLE else self.take(1)
+            code = self.take(1)[0]
+        if code in _UNSUPPORTED:
+            raise TransferError(f"{self._name} has {_UNSUPPORTED[code]} at byte {self.position}, which cannot be read")
+        name = self.string()
+        begin = self.at
+        reason = self._skip_value(code)
+        return (
+            Unsupported(name, reason)
+            if reason
+            else Key(name, deadline, bytes((code,)) + self._buffer[begin : self.at], self.version)
+        )
+
+    def _skip_value(self, code: int) -> str:
+        """Pass over a value. Return the reason if HyperCache cannot hold it."""
+        if code in _SINGLE_STRING_TYPES:
+            self.skip_string()
+        elif code in _STRINGS_PER_ELEMENT:
+            for _ in range(self.length() * _STRINGS_PER_ELEMENT[code]):
+                self.skip_string()
+        elif code == _MODULE:
+            name = rdb.module_name(self.length())
+            self._skip_module_value()
+            return name and f"the module type {name} is not supported"
+        elif code == _ARRAY and self.version != rdb.VALKEY_VERSION:
+            self._skip_array()
+            return "the type array is not supported"
+        elif rdb.is_known_type(code, self.version):
+            rdb.read_value(self, code, self.version)
+        else:
+            raise PackedError(f"unknown value type {code}")
+        return ""
+
+    def _skip_module_value(self) -> None:
+        """Pass over tagged items up to the end tag: two kinds of integer, float, double and string."""
+        while tag := self.length():
+            if tag == rdb.MODULE_STRING:
+                self.skip_string()
+            else:
+                _ = self.length() if tag < 3 else self.take({3: 4, 4: 8}[tag])
+
+    def _skip_array(self) -> None:
+        """Pass over the insert index, if any, and each element: its index, its tag, and a number or a string."""
+        count = self.length()
+        if self.length():
+            self.length()
+        for _ in range(count):
+            self.length()
+            if self.length() in (1, 2):
+                self.take(8)
+            else:
+                self.skip_string()
+
+
+def verify(file: BinaryIO, name: str) -> bool:
+    """Raise TransferError unless a file begins with intact RDB data. Return whether that is all, or else seek to its end."""
+    remaining, checksum = file.seek(0, 2) - _CHECKSUM_BYTES, 0
+    file.seek(0)
+    while remaining > 0 and (data := file.read(min(remaining, TRANSFER_BATCH_BYTES))):
+        checksum = crc64(data, checksum)
+        remaining -= len(data)
+    if checksum != 0 and checksum == int.from_bytes(file.read(), "little"):
+        return True
+    # Parsing finds the cause. It also accepts files without a checksum, and the preamble of an AOF.
+    file.seek(0)
+    reader = RdbReader(file.read, name)
+    for _ in reader.entries(now_ms=0):
+        pass
+    file.seek(reader.position)
+    return False
+
+
+def parse_entries(data: bytes) -> Iterator[Entry]:
+    """Yield the entries of a page of HYPERCACHE.DUMPSLOTS."""
+    pieces = [b"", RDB_HEADER + data + bytes((_END,)) + bytes(_CHECKSUM_BYTES)]
+    return RdbReader(lambda _: pieces.pop(), "a page of keys").entries()
+
+
+class RdbWriter:
+    """Writes an RDB file or a backup."""
+
+    def __init__(self, file: BinaryIO, header: bytes) -> None:
+        self._file = file
+        self._checksum = 0
+        self.write(header)
+
+    def write(self, data: bytes) -> None:
+        """Append encoded entries."""
+        self._checksum = crc64(data, self._checksum)
+        self._file.write(data)
+
+    def field(self, name: bytes, value: bytes) -> None:
+        """Append an auxiliary field."""
+        self.write(bytes((_AUXILIARY,)) + rdb.encode_string(name) + rdb.encode_string(value))
+
+    def library(self, code: bytes) -> None:
+        """Append a function library."""
+        self.write(bytes((rdb.LIBRARY,)) + rdb.encode_string(code))
+
+    def database(self, number: int) -> None:
+        """Start a database."""
+        self.write(bytes((_DATABASE,)) + rdb.encode_length(number))
+
+    def finish(self) -> None:
+        """Append the end marker and the checksum."""
+        self.write(bytes((_END,)))
+        self._file.write(self._checksum.to_bytes(_CHECKSUM_BYTES, "little"))

@@ -1,0 +1,38 @@
+"""The progress and the result of a transfer."""
+
+from __future__ import annotations
+
+from collections import Counter
+from typing import TYPE_CHECKING, Any, Final
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+_EXAMPLES_COUNT: Final = 5
+_REASONS_MAX_COUNT: Final = 100
+_KEY_MAX_CHARACTERS: Final = 80
+
+
+class Report:
+    """Counters of a transfer. ``progress`` is called with a phase, the work done, and the total (0 if it is unknown)."""
+
+    def __init__(self, progress: Callable[[str, int, int], None] = lambda *_: None) -> None:
+        self.progress = progress
+        self.counts: Counter[str] = Counter(keys=0)  # by plural noun: keys, expired keys, functions, users, ...
+        self.notes: list[str] = []
+        self.omitted: Counter[str] = Counter()  # data that was not transferred, by reason
+        self._examples: dict[str, list[str]] = {}
+
+    def omit(self, reason: str, key: bytes) -> None:
+        """Record data that was not transferred."""
+        if reason not in self.omitted and len(self.omitted) >= _REASONS_MAX_COUNT:
+            reason = "other reasons"
+        self.omitted[reason] += 1
+        examples, name = self._examples.setdefault(reason, []), repr(key[:_KEY_MAX_CHARACTERS])[2:-1]
+        if len(examples) < _EXAMPLES_COUNT and name not in examples:
+            examples.append(name)
+
+    def as_json(self) -> dict[str, Any]:
+        """Return the result for ``--json``."""
+        omitted = [{"reason": reason, "count": count, "examples": self._examples[reason]} for reason, count in self.omitted.items()]
+        return {**{name.replace(" ", "_"): count for name, count in self.counts.items()}, "omitted": omitted, "notes": self.notes}

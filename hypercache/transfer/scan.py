@@ -1,0 +1,86 @@
+"""Reads all keys of the selected store from a running server."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from hypercache.errors import TransferError
+from hypercache.limits import DUMP_PAGE_BYTES
+from hypercache.slots import SLOTS
+from hypercache.transfer.connection import ReplyError, pack
+from hypercache.transfer.loader import now_ms
+from hypercache.values.rdb import file_entry
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from hypercache.transfer.connection import Connection
+
+_SCAN_COUNT: Final = 500
+_FOOTER_BYTES: Final = 10
+
+
+def scan_keys(server: Connection) -> Iterator[list[bytes]]:
+    """Yield the key names in batches."""
+    cursor = None
+    while cursor != b"0":
+        cursor, keys = server.call("SCAN", cursor or b"0", "COUNT", _SCAN_COUNT)
+        yield keys
+
+
+class DeadlineReader:
+    """Reads deadlines with PEXPIRETIME. Before Redis 7 it uses PTTL, which is off by the latency and the clock skew."""
+
+    def __init__(self, server: Connection) -> None:
+        self._is_absolute = not isinstance(server.attempt("PEXPIRETIME", ""), ReplyError)
+
+    def request(self, key: bytes) -> bytes:
+        """Return the command that reads a key's deadline."""
+        return pack(b"PEXPIRETIME" if self._is_absolute else b"PTTL", key)
+
+    def deadline(self, reply: int) -> int:
+        """Return the deadline in that command's reply; 0 for none."""
+        return 0 if reply < 0 else reply if self._is_absolute else reply + now_ms()
+
+
+def scan_dumps(server: Connection) -> Iterator[tuple[bytes, int, bytes]]:
+    """Yield each key with its deadline and its DUMP payload. Works with any Redis 2.8 or later."""
+    deadlines = DeadlineReader(server)
+    for keys in scan_keys(server):
+        server.send(b"".join([pack(b"DUMP", key) + deadlines.request(key) for key in keys]))
+        replies = server.replies(2 * len(keys))
+        for key, dump, ttl in zip(keys, replies[::2], replies[1::2], strict=True):
+            if isinstance(dump, ReplyError) or isinstance(ttl, ReplyError):
+                raise TransferError(f"{server.name} refused to read a key: {dump if isinstance(dump, ReplyError) else ttl}")
+            if dump is not None and ttl != -2:
+                yield key, deadlines.deadline(ttl), dump
+
+
+def store_name(server: Connection) -> str:
+    """Return the name of the selected store; empty if the server does not say."""
+    reply = server.attempt("HYPERCACHE.DUMPSLOTS", 0, 1)
+    return "" if isinstance(reply, ReplyError) else reply[0].decode()
+
+
+def pages(server: Connection) -> Iterator[tuple[int, bytes]]:
+    """Yield the keys of a HyperCache store as entries of an RDB file, in pages, each with its number of keys."""
+    first, width = 0, 1
+    reply = server.attempt("HYPERCACHE.DUMPSLOTS", first, width)
+    if isinstance(reply, ReplyError) and "unknown" in str(reply):
+        # Some node runs release c86b21b or earlier.
+        for key, deadline, dump in scan_dumps(server):
+            yield 1, file_entry(key, deadline, [dump[:1], dump[1:-_FOOTER_BYTES]])
+        return
+    while not isinstance(reply, ReplyError):
+        _, end, *parts = reply
+        if end:
+            # Aim at a quarter of the page limit. The server works on the next page while this one is written.
+            size = max(len(data) for _, data in parts)
+            width = max(1, min(4 * width, SLOTS, (end - first) * DUMP_PAGE_BYTES // (4 * size + 1)))
+            first = end
+            server.send(pack("HYPERCACHE.DUMPSLOTS", first, width))
+        yield from parts
+        if not end:
+            return
+        (reply,) = server.replies(1)
+    raise TransferError(f"{server.name} cannot read the store: {reply}")

@@ -1,0 +1,207 @@
+"""``hypercache import``, ``backup``, ``restore`` and ``export`` between one node and Redis."""
+
+from __future__ import annotations
+
+import stat
+
+import pytest
+import redis
+
+from hypercache.transfer.connection import pack
+from tests.conftest import NodeProcess, free_port, program, redis_server, wait_until
+from tests.transfer.data import FAR, connect, contents, fill, hypercache
+
+pytestmark = pytest.mark.process
+
+
+@pytest.fixture(scope="module")
+def node(tmp_path_factory):
+    process = NodeProcess(tmp_path_factory.mktemp("node"), "--resp", "0", "--listen", "0", "--admin", "off")
+    try:
+        yield process.wait_ready()
+    finally:
+        process.kill()
+
+
+@pytest.fixture
+def port(node):
+    wipe(node.resp_port)
+    return node.resp_port
+
+
+@pytest.fixture
+def source(tmp_path):
+    with redis_server(program("redis-server", "redis-server"), tmp_path, "--repl-diskless-sync-delay", "0") as port:
+        fill(port)
+        yield port
+
+
+def wipe(port):
+    run = connect(port).execute_command
+    for name in run("HYPERCACHE.STORE", "LIST"):
+        if name == b"accounts":
+            run("HYPERCACHE.STORE", "DROP", name)
+    run("FLUSHALL")
+    run("FUNCTION", "FLUSH")
+    run("ACL", "DELUSER", "reader")
+
+
+def aof(path, *commands, tail=b""):
+    path.write_bytes(b"".join(pack(*each.split()) for each in commands) + tail)
+    return path
+
+
+def test_rdb_file_is_imported_with_all_databases_ttls_and_functions(port, source, tmp_path):
+    connect(source).execute_command("SAVE")
+    result = hypercache(port, "import", tmp_path / "dump.rdb")
+    assert contents(port) == contents(source)
+    assert result["keys"] == len(contents(source))
+    assert connect(port).execute_command("FCALL", "hello", 0) == b"hello"
+
+
+@pytest.mark.parametrize("diskless", ["yes", "no"])
+def test_running_server_is_imported(port, source, diskless):
+    connect(source).execute_command("CONFIG", "SET", "repl-diskless-sync", diskless)
+    assert hypercache(port, "import", "--from", f"redis://127.0.0.1:{source}")["notes"] == []
+    assert contents(port) == contents(source)
+
+
+def test_server_that_refuses_replicas_is_read_key_by_key(port, source):
+    connect(source).execute_command("ACL", "SETUSER", "default", "-psync")
+    assert "use a user with +psync" in hypercache(port, "import", "--from", f"127.0.0.1:{source}", "--follow", status=1)
+    assert "refused PSYNC" in hypercache(port, "import", "--from", f"127.0.0.1:{source}")["notes"][0]
+    assert contents(port) == contents(source)
+
+
+def test_data_directory_is_imported_from_its_aof(port, source, tmp_path):
+    run = connect(source).execute_command
+    run("SAVE")
+    run("CONFIG", "SET", "appendonly", "yes", "appendfsync", "always", "aof-timestamp-enabled", "yes")
+    wait_until(lambda: b"aof_rewrite_in_progress:0" in run("INFO") and b"aof_rewrite_scheduled:0" in run("INFO"))
+    run("EVAL", "redis.call('INCR', 'int') redis.call('SPOP', 'set3') redis.call('EXPIRE', 'list3', 9999)", 0)
+    run("MOVE", "wide", 3)
+    hypercache(port, "import", tmp_path)
+    assert contents(port) == contents(source)
+
+
+def test_key_in_an_aof_does_not_expire_before_its_ttl_is_extended(port, tmp_path):
+    commands = ["HSET session a 1", "PEXPIREAT session 1000", "HSET session b 2", f"PEXPIREAT session {FAR}"]
+    result = hypercache(port, "import", aof(tmp_path / "a.aof", *commands, "SET counter 1 PXAT 1000", "INCR counter"))
+    assert contents(port) == {(0, b"session"): (b"hash", FAR, {b"a": b"1", b"b": b"2"})}
+    assert (result["keys"], result["expired_keys"]) == (1, 1)
+
+
+def test_incomplete_end_of_an_aof_is_ignored_and_reported(port, tmp_path):
+    result = hypercache(port, "import", aof(tmp_path / "a.aof", "SET a 1", "MULTI", "SET b 2", tail=b"*3\r\n$3\r\nSE"))
+    assert list(contents(port)) == [(0, b"a")]
+    assert ["incomplete command" in result["notes"][0], "incomplete transaction" in result["notes"][1]] == [True, True]
+
+
+def test_unknown_commands_in_an_aof_are_listed(port, tmp_path):
+    result = hypercache(port, "import", aof(tmp_path / "a.aof", "JSON.SET doc $ 1", "SET a 1"), status=3)
+    assert [(each["count"], each["examples"]) for each in result["omitted"]] == [(1, ["doc"])]
+    assert list(contents(port)) == [(0, b"a")]
+
+
+def test_flushall_in_an_aof_spares_named_stores(port, tmp_path):
+    connect(port).execute_command("HYPERCACHE.STORE", "CREATE", "accounts")
+    connect(port, "accounts").execute_command("SET", "mine", 1)
+    hypercache(port, "import", aof(tmp_path / "a.aof", "SELECT 3", "SET a 1", "FLUSHALL"))
+    assert list(contents(port, (0, 3, "accounts"))) == [("accounts", b"mine")]
+
+
+@pytest.mark.parametrize(
+    ("content", "error"),
+    [
+        (b"", "neither an RDB nor an AOF"),
+        (b"\x1f\x8b\x08", "decompress it first"),
+        (pack("SET", "a", 1) + b"garbage\r\n" + pack("SET", "b", 1), "damaged near byte 27"),
+        (b"REDIS0009\xfe\0\0\1a\1b\0\1c", "truncated"),
+    ],
+)
+def test_bad_file_is_refused_before_anything_is_written(port, tmp_path, content, error):
+    (tmp_path / "file").write_bytes(content)
+    assert error in hypercache(port, "import", tmp_path / "file", status=1)
+    assert contents(port) == {}
+
+
+def test_keys_in_the_target_are_overwritten_only_with_merge(port, tmp_path):
+    connect(port, 3).execute_command("MSET", "a", "old", "b", "old")
+    file = aof(tmp_path / "a.aof", "SELECT 3", "SET a new")
+    assert "database 3" in hypercache(port, "import", file, status=1)
+    hypercache(port, "import", file, "--merge")
+    assert connect(port, 3).execute_command("MGET", "a", "b") == [b"new", b"old"]
+
+
+def test_missing_server_or_file_gets_one_line(port, tmp_path):
+    assert "Connection refused" in hypercache(free_port(), "backup", tmp_path / "b", status=1)
+    assert "No such file" in hypercache(port, "restore", tmp_path / "b", status=1)
+
+
+def fill_cluster(port):
+    fill(port)
+    run = connect(port).execute_command
+    run("HSETEX", "fields", "PXAT", FAR, "FIELDS", 1, "a", 1)
+    run("HYPERCACHE.STORE", "CREATE", "accounts", "LEVEL", "raft", "MAXMEMORY", "64mb")
+    run("ACL", "SETUSER", "reader", "on", ">secret", "~key:*", "+@all", "(~other:* +get)")
+    connect(port, "accounts").execute_command("HSET", "ada", "balance", 5)
+
+
+def test_backup_restores_stores_definitions_users_and_functions(port, tmp_path):
+    def state():
+        run = connect(port).execute_command
+        definition = run("HYPERCACHE.STORE", "INFO", "accounts")[:14]
+        fields = run("HPEXPIRETIME", "fields", "FIELDS", 1, "a")
+        return contents(port, (0, 3, "accounts")), definition, fields, run("ACL", "LIST"), run("FUNCTION", "LIST", "WITHCODE")
+
+    fill_cluster(port)
+    before, file = state(), tmp_path / "backup"
+    assert hypercache(port, "backup", file)["keys"] == len(before[0])
+    assert stat.S_IMODE(file.stat().st_mode) == 0o600
+    assert "pass --merge" in hypercache(port, "restore", file, status=1)
+    assert "use hypercache restore" in hypercache(port, "import", file, status=1)
+    wipe(port)
+    data = file.read_bytes()
+    for damaged in (data[:-1], data[:-8] + bytes(8), data[:-100] + bytes((data[-100] ^ 1,)) + data[-99:], data + b"\n"):
+        (tmp_path / "damaged").write_bytes(damaged)
+        hypercache(port, "restore", tmp_path / "damaged", status=1)
+        assert contents(port) == {}
+    hypercache(port, "restore", file)
+    assert state() == before
+
+
+def test_restore_never_removes_the_password_of_the_default_user(port, tmp_path, monkeypatch):
+    hypercache(port, "backup", tmp_path / "backup")
+    admin = connect(port)
+    admin.execute_command("ACL", "SETUSER", "default", ">secret")
+    try:
+        assert "requires a password" in hypercache(port, "restore", tmp_path / "backup", status=1)
+        monkeypatch.setenv("REDISCLI_AUTH", "secret")
+        assert "default user was not restored" in hypercache(port, "restore", tmp_path / "backup")["notes"][0]
+        with pytest.raises(redis.AuthenticationError):
+            connect(port)
+    finally:
+        admin.execute_command("ACL", "SETUSER", "default", "nopass")
+
+
+def test_user_with_a_key_pattern_cannot_dump_slots(port):
+    fill_cluster(port)
+    with pytest.raises(redis.exceptions.NoPermissionError):
+        connect(port, username="reader", password="secret").execute_command("HYPERCACHE.DUMPSLOTS", 0, 16384)
+
+
+def test_redis_loads_an_export(port, tmp_path):
+    fill_cluster(port)
+    result = hypercache(port, "export", tmp_path / "dump.rdb", status=3)
+    assert result["notes"] == ["store accounts is database 1"]
+    assert [each["examples"] for each in result["omitted"]] == [["fields"]]
+    with redis_server(program("redis-server", "redis-server"), tmp_path) as loaded:
+        assert contents(loaded) == contents(port)
+        assert list(contents(loaded, (1,)).values()) == list(contents(port, ("accounts",)).values())
+        assert connect(loaded).execute_command("FCALL", "hello", 0) == b"hello"
+
+
+def test_node_warns_of_redis_files_in_its_data_directory(start_node, tmp_path):
+    (tmp_path / "node0" / "data").mkdir(parents=True)
+    (tmp_path / "node0" / "data" / "dump.rdb").touch()
+    assert f"hypercache import {tmp_path}/node0/data/dump.rdb" in start_node().log.read_text()
