@@ -528,6 +528,15 @@ PLAN_REPORT_SECONDS: Final = 3.0
 # How long a command waits for a store to become sharded or unsharded. The switch itself continues.
 SHARDING_SWITCH_SECONDS: Final = 60.0
 
+# Sentinel
+# The master names, besides the configured ones, for which a node publishes +switch-master. The least recently used is dropped.
+SENTINEL_ALIASES_MAX_COUNT: Final = 64
+# After SENTINEL REPLICAS, new connections from the client's host are shown the actual role for this long. Beyond the maximum
+# count, the oldest referral is dropped. The reply waits at most the last of these for the other nodes to record it.
+SENTINEL_REFERRAL_SECONDS: Final = 3.0
+SENTINEL_REFERRALS_MAX_COUNT: Final = 4096
+SENTINEL_REFERRAL_WAIT_SECONDS: Final = 0.05
+
 # Scripts
 SCRIPT_MEMORY_BYTES: Final = 256 * MIB
 # Memory that a script may allocate between two checks of the limit.

@@ -56,10 +56,11 @@ DIFFERENCES = {
     "monitor": "shows the commands of this node's clients",
     "object|freq": "needs an LFU policy, as in Redis",
     "publish": "reaches and counts the subscribers on all nodes",
-    "role": "always returns master, because every node accepts writes",
+    "role": "returns master, because every node accepts writes, [except to Sentinel clients](../guide/high-availability.md#roles)",
     "scan": "cursors are valid on any node, except in `raft` stores",
     "script|debug": "accepts only NO; there is no debugger",
     "script|load": "makes the script available on all nodes",
+    "sentinel|masters": "lists the stores: every node is a [Sentinel](../guide/high-availability.md#sentinel) on its client port",
     "slowlog|get": "lists the commands that this node ran",
     "subscribe": "is confirmed when [all nodes know](../guide/clients.md#changes-that-concern-all-nodes) the subscription",
     "swapdb": "works only on a single node without a storage tier, and only for `async` stores",
@@ -72,7 +73,7 @@ DIFFERENCES = {
 
 MISSING = {
     "Nodes have their own [replication](../internals/replication.md) and failure detection": (
-        "FAILOVER PSYNC REPLCONF REPLICAOF SLAVEOF SYNC RESTORE-ASKING SENTINEL"
+        "FAILOVER PSYNC REPLCONF REPLICAOF SLAVEOF SYNC RESTORE-ASKING"
     ),
     'Disabled by default; `resp.debug_command = "local"` enables a safe subset for tests': "DEBUG",
 }

@@ -495,6 +495,11 @@ class ControlPlane:
             self.consensus.hung_up(link.node_id)
             self._log_leadership()
 
+    def reaches(self, node_id: int) -> bool:
+        """Return True for this node, and for a member that is linked and not suspected."""
+        suspects = self._reconciler.suspects if self._reconciler is not None else ()
+        return node_id == self._identity.node_id or (node_id not in suspects and self._link_to(node_id) is not None)
+
     def status(self) -> dict[str, Any]:
         """Return the report for `hypercache status`."""
         return status_report(self.state, self._group_status(self.slots_held()))
@@ -504,8 +509,7 @@ class ControlPlane:
     def _group_status(self, slots: Mapping[int, int]) -> GroupStatus:
         name = self._membership.facts.name if self._membership is not None else ""
         own, state = self._identity.node_id, self.state
-        suspects = self._reconciler.suspects if self._reconciler is not None else ()
-        unreachable = {each for each in state.members if each != own and (each in suspects or self._link_to(each) is None)}
+        unreachable = {each for each in state.members if not self.reaches(each)}
         return group_status(own, name, state, self.consensus, self._reconciler, slots, unreachable)
 
     def _log_leadership(self) -> None:

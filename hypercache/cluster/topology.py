@@ -11,7 +11,7 @@ from hypercache.resp.topology import TopologyLink, TopologyNode
 from hypercache.store import DEFAULT_STORE
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping, MutableMapping, Sequence
+    from collections.abc import Callable, Iterable, Mapping, MutableMapping, Sequence
 
     from hypercache.net.peers.protocol import PeerLink
     from hypercache.replication.ring_view import RingView
@@ -100,6 +100,17 @@ class ClusterTopology:
         member = self._state().members.get(node_id)
         host, port = _UNKNOWN if member is None else _address_of(member, self._moved())
         return (host, port) if host and port else None
+
+    def plain_addresses(self, nodes: Iterable[int]) -> dict[int, tuple[str, int]]:
+        """Return the address of each node's ordinary client port, if it is known."""
+        members, moved = self._state().members, self._moved()
+        found = {}
+        for node_id in nodes:
+            member = members.get(node_id) or Member(node_id, "")
+            host, port = _address((moved[node_id][0] if node_id in moved else member.client_address, ""), member.address)
+            if host and port:
+                found[node_id] = host, port
+        return found
 
     def _moved(self) -> dict[int, ClientAddresses]:
         """Return the advertised addresses that override the state: this node's, and those of peers that have moved."""

@@ -53,6 +53,10 @@ class RespSettings(_Section, frozen=True):
     notify_keyspace_events: str = ""
     busy_reply_threshold: Annotated[float, Spec(unit="seconds", max=_INT_MAX // 1000)] = limits.BUSY_SECONDS
     acl_pubsub_default: Annotated[str, Spec(choices=("resetchannels", "allchannels"))] = "resetchannels"
+    standalone: Annotated[str, Spec(choices=("auto", "always", "never"))] = "auto"
+    role: Annotated[str, Spec(choices=("auto", "actual"))] = "auto"
+    sentinel_names: tuple[str, ...] = ("mymaster",)
+    sentinel_auth: bool = True
 
 
 class RespClusterSettings(_Section, frozen=True):

@@ -56,6 +56,7 @@ _COMMAND_MODULES: Final = (
     "commands.cluster.nodes",
     "commands.cluster.config",
     "commands.cluster.cluster",
+    "commands.cluster.sentinel",
     "commands.cluster.wait",
     "commands.server.save",
 )

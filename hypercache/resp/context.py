@@ -11,6 +11,7 @@ from hypercache.resp.lua.runner import Scripting
 from hypercache.resp.pubsub.channels import Channels
 from hypercache.resp.pubsub.keyspace_events import KeyspaceEvents
 from hypercache.resp.pubsub.tracking import Trackers
+from hypercache.resp.sentinel import Sentinel
 from hypercache.resp.stats.rates import Rates
 from hypercache.resp.stats.slowlog_monitor import CommandMonitor
 from hypercache.values.encoding_limits import Packing
@@ -104,6 +105,8 @@ class ServerContext:
         self.targets: MigrationPool | None = None  # connection pool for MIGRATE, if wired
         self.waiting: WaitQueues | None = None  # blocked clients; if None, commands never block
         self.channels = Channels()
+        self.sentinel = Sentinel(self.channels)
+        self.standalone = "auto"  # to which clients the plain port hides the cluster (``resp.standalone``)
         self.trackers = Trackers()  # CLIENT TRACKING state
         self.rates = Rates("commands", "input", "output")  # recent per-second rates
         self.events = KeyspaceEvents(self.channels, keyspace)

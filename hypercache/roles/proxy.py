@@ -14,6 +14,7 @@ from hypercache.admin.prometheus import Exposition
 from hypercache.cluster.observer import ClusterObserver
 from hypercache.errors import ConfigurationError
 from hypercache.limits import EXPIRY_TICK_SECONDS
+from hypercache.net.addresses import parse_address
 from hypercache.net.reactor.periodic import PeriodicTask
 from hypercache.plugin_loader import log_plugins
 from hypercache.roles.base import RoleContext
@@ -89,6 +90,8 @@ class ProxyService(Role):
         policies = {**built_in_policies(), **basis.plugins.policies}
         server = make_server(basis, self.clients, self.keyspace, self.process, policies, sections)
         share_parameters(basis, server, self.peering)
+        if settings.resp.advertise:
+            server.sentinel.advertised = lambda: parse_address(self.ports.client_address())
         self.proxying.serve(server, self.peering)
 
         # The admin port.

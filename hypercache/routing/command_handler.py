@@ -13,6 +13,7 @@ from hypercache.limits import FORWARD_REPLIES_BYTES, LARGE_REPLY_BYTES
 from hypercache.resp import RequestParser, Session, engine_for
 from hypercache.resp.commands.cluster import near_get as nearness
 from hypercache.resp.commands.cluster import shard_queries as shares
+from hypercache.resp.commands.cluster.referral import referral
 from hypercache.resp.reply_scanner import fitting
 from hypercache.resp.table import CommandTable
 from hypercache.routing.reply_budget import ReplyBudget
@@ -55,7 +56,7 @@ class CommandHandler(CommandFastPath):
         self._server = server
         # Commands that use connection state stay on the client's own node.
         self._table = CommandTable(
-            [*(entry for entry in table.commands.values() if _is_forwardable(entry)), shares.share, nearness.near]
+            [*(entry for entry in table.commands.values() if _is_forwardable(entry)), shares.share, nearness.near, referral]
         )
         self._clock = clock
         self._wall = wall

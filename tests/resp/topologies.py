@@ -34,3 +34,6 @@ class FixedTopology:
 
     def links(self) -> list[TopologyLink]:
         return self._links
+
+    def of(self, store: str) -> FixedTopology:
+        return self

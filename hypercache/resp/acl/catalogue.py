@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
     from hypercache.resp.table import CommandTable
 
-ABSENT: Final = (*("debug", "failover", "psync", "replconf"), *("replicaof", "restore-asking", "sentinel", "slaveof", "sync"))
+ABSENT: Final = ("debug", "failover", "psync", "replconf", "replicaof", "restore-asking", "slaveof", "sync")
 """Unsupported Redis commands. Rules may name them, so that existing ACL files still load."""
 
 _UNKNOWN: Final = "Unknown command or category name in ACL"

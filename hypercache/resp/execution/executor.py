@@ -97,9 +97,12 @@ class Executor:
             entry = sub
         if not entry.min_arguments <= len(request) <= entry.max_arguments:
             return self._refuse(entry, f"ERR wrong number of arguments for '{entry.name}' command")
+        permissions = session.account.permissions
         if not session.authenticated and not entry.before_auth:
-            return self._refuse(entry, "NOAUTH Authentication required.")
-        denial = None if session.account.permissions is None else session.account.permissions.denial(entry, request)
+            if not session.server.sentinel.is_public(entry, request):
+                return self._refuse(entry, "NOAUTH Authentication required.")
+            permissions = None
+        denial = None if permissions is None else permissions.denial(entry, request)
         if denial is not None:
             session.server.users.denials.add(session, denial.reason, denial.name)
             return self._refuse(entry, denial.line())

@@ -14,7 +14,7 @@ from twisted.logger import Logger
 
 from hypercache.cluster.overrides import ClusterOverrides
 from hypercache.errors import ConfigurationError
-from hypercache.limits import DRAIN_SECONDS
+from hypercache.limits import DRAIN_SECONDS, STORE_NAME_MAX_BYTES
 from hypercache.net.auth.certificates import user_in
 from hypercache.net.resp_server.migrate_pool import TargetConnections
 from hypercache.net.resp_server.protocol import ClientFactory, ClientLimits
@@ -25,6 +25,7 @@ from hypercache.resp.commands.server.debug import debug_command
 from hypercache.resp.execution.blocking import WaitQueues
 from hypercache.resp.execution.incremental import StepScheduler
 from hypercache.resp.pubsub.keyspace_events import parse_event_classes
+from hypercache.resp.sentinel import MASTER_NAME
 from hypercache.roles.process.tuning import log_shutdown_timeout, report_failure
 from hypercache.roles.settings.parameters import node_parameters
 from hypercache.roles.settings.reload import CLUSTER_WIDE, configured_text
@@ -94,6 +95,12 @@ def make_server(
     server.scripting.busy_after = settings.resp.busy_reply_threshold
     server.users.all_channels = settings.resp.acl_pubsub_default == "allchannels"
     server.stores_by_number = stores_by_number(settings.resp)
+    # With redirection, a client must follow -MOVED and therefore has to know of the cluster.
+    redirects = settings.cluster.routing == "redirect" and settings.resp.standalone == "auto"
+    server.standalone = "never" if redirects else settings.resp.standalone
+    server.sentinel.names = sentinel_names(settings.resp)
+    server.sentinel.requires_auth = settings.resp.sentinel_auth
+    server.sentinel.shows_actual_role = settings.resp.role == "actual"
     server.parameters = node_parameters(settings, keyspace, server, clients.limits, policies, basis.ports.port_of)
     return server
 
@@ -151,6 +158,16 @@ def stores_by_number(settings: RespSettings) -> dict[int, str]:
             raise ConfigurationError(f'resp.stores: {each!r} is not of the form "number=store", with a number from 1 to {last}')
         found[int(number)] = name
     return found
+
+
+def sentinel_names(settings: RespSettings) -> tuple[str, ...]:
+    """Return the default store's master names. Raises ConfigurationError for one that Sentinel's events cannot carry."""
+    for name in settings.sentinel_names:
+        if not MASTER_NAME.fullmatch(name):
+            raise ConfigurationError(
+                f"resp.sentinel_names: {name!r} is not 1 to {STORE_NAME_MAX_BYTES} ASCII characters without spaces"
+            )
+    return settings.sentinel_names
 
 
 def client_limits(settings: RespSettings) -> ClientLimits:

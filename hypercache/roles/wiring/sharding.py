@@ -6,6 +6,7 @@ import time
 from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.cluster.majority_fence import MajorityFence
+from hypercache.cluster.monitored import MonitoredCluster
 from hypercache.cluster.stall_fence import StallFence
 from hypercache.cluster.topology import ClusterTopology
 from hypercache.cluster_state.plans import target_of
@@ -141,6 +142,9 @@ class ShardingWiring:
         router.everywhere.skew_max_ms = int(self._settings.replication.clock_skew_max * 1000)
         server.router = router
         server.topology = topology
+        server.sentinel.cluster = self._monitored = MonitoredCluster(
+            control, self.ring, topology, peering.barrier, clock=self._reactor, changed=server.sentinel.announce
+        )
         replication = self.replication
         acks = ReplicaAcks(replication.changes, replication.anti_entropy, clock=self._reactor, voters=lambda: control.state.voters)
         server.copies = WaitService(server, acks, self._reactor)
@@ -244,6 +248,7 @@ class ShardingWiring:
             self._give_way()
             return
         self.fence.tick()
+        self._monitored.check()
         if self._settings.cluster.on_partition == "refuse":
             if led and self.ring.refusing:
                 # The node sees the leader before it has applied the entries that reassigned its slots.

@@ -50,6 +50,11 @@ class SimulatedControl(ControlPlane):
         super().__init__(settings, identity, nothing, self.machine, clock=clock, rng=rng, journals=(), failed=_fail)  # type: ignore[arg-type]
 
     @property
+    def control_index(self) -> int:
+        """The last entry that this node has applied."""
+        return self._seat.applied
+
+    @property
     def last_control_index(self) -> int:
         """The last entry of the log."""
         return self._log.last

@@ -6,13 +6,14 @@ therefore see only primaries: each node appears as a master with its slots, and 
 
 from __future__ import annotations
 
-from functools import partial
+from functools import partial, wraps
 from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.errors import CommandError
 from hypercache.resp.arguments import parse_int
+from hypercache.resp.commands.server.role import is_standalone
 from hypercache.resp.replies import OK, ZERO, array, bulk, bulks, described, integer, mapping, text, verbatim
-from hypercache.resp.table import Command, command, container
+from hypercache.resp.table import Command, CommandFunction, command, container
 from hypercache.resp.topology import StandaloneTopology, Topology, TopologyNode, format_node_id, node_of, slot_ranges
 from hypercache.slots import SLOTS, slot_of
 
@@ -61,7 +62,22 @@ def _slots(resp: int, topology: Topology) -> bytes:
     )
 
 
-_command = partial(command, group=_GROUP, since="3.0.0")
+_declare = partial(command, group=_GROUP, since="3.0.0")
+
+
+def _command(name: str, arity: int, flags: str, summary: str, **more: Any) -> Callable[[CommandFunction], Command]:
+    """Declare a CLUSTER subcommand. It fails for the clients that are to see a standalone server."""
+
+    def declare(function: CommandFunction) -> Command:
+        @wraps(function)
+        def run(session: Session, args: list[bytes]) -> bytes | None:
+            if is_standalone(session):
+                raise CommandError("ERR This instance has cluster support disabled")
+            return function(session, args)
+
+        return _declare(name, arity, flags, summary, **more)(run)
+
+    return declare
 
 
 @_command("cluster|slots", 2, _FLAGS, "Returns the mapping of slots to nodes.", tips="nondeterministic_output")
@@ -270,7 +286,7 @@ _EPOCHS: Final = "the ring version replaces epochs"
 def _unsupported(name: str, arity: int, hint: str, **more: Any) -> Command:
     flags = f"{_ADMIN} noscript" if name == "reset" else _ADMIN
 
-    @command(f"cluster|{name}", arity, flags, f"Not served: {hint}.", group=_GROUP, since="3.0.0", **more)
+    @_command(f"cluster|{name}", arity, flags, f"Not served: {hint}.", **more)
     def refuse(session: Session, args: list[bytes]) -> bytes:
         """Reply with an error that names the alternative."""
         raise CommandError(f"ERR CLUSTER {name.upper()} is not served: {hint}")
@@ -355,19 +371,19 @@ cluster = container(
 # Connection flags
 
 
-@_command("readonly", 1, "loading stale fast", "Enables reads from replicas.", belongs="connection")
+@_declare("readonly", 1, "loading stale fast", "Enables reads from replicas.", belongs="connection")
 def readonly(session: Session, args: list[bytes]) -> bytes:
     session.readonly = True
     return OK
 
 
-@_command("readwrite", 1, "loading stale fast", "Disables reads from replicas.", belongs="connection")
+@_declare("readwrite", 1, "loading stale fast", "Disables reads from replicas.", belongs="connection")
 def readwrite(session: Session, args: list[bytes]) -> bytes:
     session.readonly = False
     return OK
 
 
-@_command("asking", 1, "fast", "Precedes a command that was redirected by -ASK.", belongs="connection")
+@_declare("asking", 1, "fast", "Precedes a command that was redirected by -ASK.", belongs="connection")
 def asking(session: Session, args: list[bytes]) -> bytes:
     """Set the ASKING flag. HyperCache itself never replies with -ASK."""
     session.asking = True

@@ -23,7 +23,7 @@ _CACHING_VERSION: Final = b"7.4.0"
 """Version reported by HELLO. redis-py and Jedis require it for CLIENT TRACKING, and use it for nothing else."""
 
 
-def _greetings(version: int, *, clustered: bool) -> tuple[bytes, bytes]:
+def _greetings(version: int, mode: bytes, role: bytes) -> tuple[bytes, bytes]:
     """Return the parts of the HELLO reply before and after the client ID."""
     about: list[tuple[bytes, bytes | int]] = [
         (b"server", b"redis"),
@@ -31,14 +31,19 @@ def _greetings(version: int, *, clustered: bool) -> tuple[bytes, bytes]:
         (b"proto", version),
         (b"id", b""),
     ]
-    about += [(b"mode", b"cluster" if clustered else b"standalone"), (b"role", b"master")]
+    about += [(b"mode", mode), (b"role", role)]
     pairs = [(bulk(name), integer(value) if isinstance(value, int) else bulk(value)) for name, value in about]
     before, _, after = mapping(version, [*pairs, (bulk(b"modules"), array([]))]).partition(bulk(b""))
     return before, after
 
 
 _GREETINGS: Final = {
-    (version, clustered): _greetings(version, clustered=clustered) for version in (2, 3) for clustered in (False, True)
+    (version, clustered, is_master): _greetings(
+        version, b"cluster" if clustered else b"standalone", b"master" if is_master else b"replica"
+    )
+    for version in (2, 3)
+    for clustered in (False, True)
+    for is_master in (False, True)
 }
 
 
@@ -118,7 +123,7 @@ def hello(session: Session, args: list[bytes]) -> bytes:
             raise CommandError(f"ERR Syntax error in HELLO option '{option_name}'")
     if credentials is not None:
         session.server.users.authenticate(session, *credentials)
-    if not session.authenticated:
+    if not session.authenticated and session.server.sentinel.requires_auth:
         raise CommandError(
             "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO <proto> AUTH <user> <pass> "
             "option can be used to authenticate the client and select the RESP protocol version at the same time"
@@ -127,7 +132,7 @@ def hello(session: Session, args: list[bytes]) -> bytes:
         session.name = name
     session.resp = version
     # Pre-encoded: every client starts with HELLO, and short-lived pools send it often.
-    greeting, rest = _GREETINGS[version, session.clustered]
+    greeting, rest = _GREETINGS[version, session.clustered, session.server.sentinel.master_of(session) is None]
     return greeting + integer(session.client_id) + rest
 
 

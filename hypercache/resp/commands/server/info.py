@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Final
 
 from hypercache.core import COMPILED
 from hypercache.resp.acl import permissions
+from hypercache.resp.commands.server.role import is_standalone, role_fields
 from hypercache.resp.pubsub.channels import CHANNEL, PATTERN, SHARD
 from hypercache.slots import SLOTS
 
@@ -203,6 +204,9 @@ def info_text(session: Session, wanted: set[str]) -> str:
     }
     if session.clustered:
         producers["server"] = lambda: {**_section(server, "server"), "redis_mode": "cluster"}
+    if "cluster" in producers and is_standalone(session):
+        producers["cluster"] = lambda: {"cluster_enabled": 0}
+    producers["replication"] = lambda: {**_section(server, "replication"), **role_fields(session)}
     everything = bool(wanted & _EVERYTHING)
     by_default = "default" in wanted
     parts = []

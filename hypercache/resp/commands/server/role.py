@@ -1,18 +1,22 @@
-"""ROLE, LOLWUT and MODULE, for compatibility with Redis tools."""
+"""What the node presents itself as: ROLE, the matching INFO fields, standalone mode, LOLWUT and MODULE."""
 
 from __future__ import annotations
 
+import re
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.errors import CommandError
-from hypercache.resp.replies import EMPTY_ARRAY, array, bulk, integer, verbatim
+from hypercache.resp.replies import EMPTY_ARRAY, array, bulk, bulks, integer, text, verbatim
+from hypercache.resp.sentinel import is_stack_exchange
 from hypercache.resp.table import Command, command, container
 
 if TYPE_CHECKING:
     from hypercache.resp.session import Session
 
 _GROUP: Final = "server"
+_DETECTS_CLUSTER: Final = re.compile(rb"(rueidis|valkey)(\(.*\))?")
+"""rueidis and valkey-go, with the optional suffix of a wrapping library. Not valkey-py, which has a separate cluster client."""
 
 
 _command = partial(command, group=_GROUP)
@@ -29,8 +33,38 @@ _command = partial(command, group=_GROUP)
     direct="quiet",
 )
 def role(session: Session, args: list[bytes]) -> bytes:
-    """Reply as a master without replicas, because every node accepts reads and writes and routes them."""
-    return array([bulk(b"master"), integer(0), EMPTY_ARRAY])
+    """Reply with ``master``, because every node accepts writes, unless the client expects the actual role."""
+    sentinel = session.server.sentinel
+    master = sentinel.master_of(session)
+    if master is not None:
+        state = b"connected" if master.is_up else b"connect"
+        return array([bulk(b"slave"), text(master.host), integer(master.port), bulk(state), integer(0)])
+    replicas = [bulks([each.host.encode(), b"%d" % each.port, b"0"]) for each in sentinel.replicas_of(session)]
+    return array([bulk(b"master"), integer(0), array(replicas)])
+
+
+def role_fields(session: Session) -> dict[str, str | int]:
+    """Return the fields of INFO's replication section that differ from those of a master without replicas."""
+    sentinel = session.server.sentinel
+    master = sentinel.master_of(session)
+    if master is not None:
+        link = "up" if master.is_up else "down"
+        about_master: dict[str, str | int] = {"master_host": master.host, "master_port": master.port, "master_link_status": link}
+        return {"role": "slave", **about_master, "master_sync_in_progress": 0, "slave_repl_offset": 0, "slave_read_only": 0}
+    lines = [f"ip={each.host},port={each.port},state=online,offset=0,lag=0" for each in sentinel.replicas_of(session)]
+    return {"connected_slaves": len(lines), **{f"slave{i}": line for i, line in enumerate(lines)}} if lines else {}
+
+
+def is_standalone(session: Session) -> bool:
+    """Return True if the node answers this client as a server without cluster support.
+
+    Some libraries have one client for both kinds of server. They name themselves, then try a CLUSTER command, and refuse commands
+    across slots if it succeeds.
+    """
+    mode = session.server.standalone
+    if session.clustered or mode == "never":
+        return False
+    return mode == "always" or is_stack_exchange(session) or _DETECTS_CLUSTER.fullmatch(session.library_name) is not None
 
 
 @_command("lolwut", -1, "readonly fast", "Returns the Redis version.", since="5.0.0", syntax="[VERSION:#version]", direct="quiet")

@@ -1,0 +1,21 @@
+"""Internal command that records a Sentinel referral (`hypercache.resp.sentinel`). Clients cannot call it."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from hypercache.resp.replies import OK
+from hypercache.resp.table import command
+
+if TYPE_CHECKING:
+    from hypercache.resp.session import Session
+
+
+@command(
+    "hypercache.referral", 3, "loading stale idempotent", "Records that a client was given a store's replicas.", group="server"
+)
+def referral(session: Session, args: list[bytes]) -> bytes:
+    """Record a referral: ``host store``."""
+    host, store = (each.decode(errors="replace") for each in args[1:])
+    session.server.sentinel.refer(host, store, session.keyspace.now_ms)
+    return OK

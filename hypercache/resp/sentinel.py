@@ -1,0 +1,204 @@
+"""The node as a Redis Sentinel: master names, ``+switch-master`` events, and the role that a client is shown.
+
+Every node accepts writes, so ROLE and INFO normally say ``master``. But a client that asks a Sentinel for replicas (Predis always
+does; ioredis, redis-rb and rueidis for replica reads) drops a connection unless it says ``slave``. SENTINEL REPLICAS therefore
+records a *referral* on all nodes: for a few seconds, new connections from that client's host are shown the node's actual role.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import TYPE_CHECKING, Final, Protocol
+
+import msgspec
+
+from hypercache.limits import (
+    SENTINEL_ALIASES_MAX_COUNT,
+    SENTINEL_REFERRAL_SECONDS,
+    SENTINEL_REFERRALS_MAX_COUNT,
+    STORE_NAME_MAX_BYTES,
+)
+from hypercache.resp.pubsub.channels import CHANNEL
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Collection, Sequence
+
+    from hypercache.resp.pubsub.channels import Channels
+    from hypercache.resp.session import Session
+    from hypercache.resp.table import Command
+
+DEFAULT: Final = "default"
+"""The name of the default store."""
+
+MASTER_NAME: Final = re.compile(rf"[!-~]{{1,{STORE_NAME_MAX_BYTES}}}")
+"""The names that fit into an event, whose fields are separated by spaces."""
+
+SWITCH_MASTER: Final = b"+switch-master"
+_EVENTS: Final = frozenset((SWITCH_MASTER, *b"+sentinel +slave +sdown -sdown +odown -odown +reboot +replica-reconf-done".split()))
+"""The channels that Sentinel clients subscribe to. Only `SWITCH_MASTER` has messages."""
+
+_DISCOVERY: Final = frozenset(
+    (
+        *("ping", "unsubscribe", "client|setinfo", "client|setname"),
+        *(f"sentinel|{name}" for name in ("get-master-addr-by-name", "master", "masters", "replicas", "slaves", "sentinels")),
+    )
+)
+
+
+class Instance(msgspec.Struct, frozen=True):
+    """A node as Sentinel clients see it."""
+
+    node_id: int
+    host: str  # of its client port; empty if unknown
+    port: int  # 0 if it has none
+    is_up: bool = True
+
+
+class Quorum(msgspec.Struct, frozen=True):
+    """The voters of the cluster."""
+
+    voters: int
+    reachable: int  # including this node, if it votes
+
+    @property
+    def majority(self) -> int:
+        """The number of voters that a failover requires."""
+        return self.voters // 2 + 1
+
+
+class Monitored(Protocol):
+    """The cluster that a Sentinel reports on. Implemented by `hypercache.cluster.monitored.MonitoredCluster`."""
+
+    @property
+    def own_id(self) -> int:
+        """This node's ID."""
+
+    @property
+    def epoch(self) -> int:
+        """A number that increases whenever a primary changes."""
+
+    def stores(self) -> Collection[str]:
+        """Return the names of the named stores."""
+
+    def primary(self, store: str) -> Instance | None:
+        """Return the node that a store's clients should connect to, or None if this node cannot know."""
+
+    def holders(self, store: str) -> Sequence[Instance]:
+        """Return the nodes that hold a store, including its primary."""
+
+    def nodes(self) -> Sequence[Instance]:
+        """Return the cache nodes, including this one."""
+
+    def quorum(self) -> Quorum:
+        """Return the state of the voters."""
+
+    def refer(self, session: Session, host: str, store: str, done: Callable[[], None]) -> None:
+        """Record a referral on the other nodes. ``done`` is called within a short time, even if a node does not respond."""
+
+    def fail_over(self, store: str, done: Callable[[bytes], None]) -> None:
+        """Make another node a store's primary. ``done`` is called later with the reply."""
+
+
+class Sentinel:
+    """The state behind the SENTINEL commands."""
+
+    def __init__(self, channels: Channels) -> None:
+        self.cluster: Monitored | None = None  # None on a proxy, which is its own master
+        self.names: Sequence[str] = ()  # the default store's other names in SENTINEL MASTERS
+        self.requires_auth = True  # whether clients must authenticate to find the primary
+        self.shows_actual_role = False  # whether all clients are shown the actual role, with or without a referral
+        # Returns the host and port that a proxy advertises; None to use those that the client connected to.
+        self.advertised: Callable[[], tuple[str, int] | None] = lambda: None
+        self._channels = channels
+        self._aliases: dict[str, None] = {}  # the other names that clients have used for the default store, oldest first
+        self._announced: dict[str, Instance] = {}  # the last known primary of each store
+        # By client host and store: when the current series of referrals began and when it expires, in Unix milliseconds.
+        self._referrals: dict[tuple[str, str], tuple[int, int]] = {}
+
+    # Names
+
+    def stores(self) -> list[str]:
+        """Return the stores that have their own primary, the default store first."""
+        return list(dict.fromkeys((DEFAULT, *sorted(() if self.cluster is None else self.cluster.stores()))))
+
+    def store_of(self, name: str) -> str:
+        """Return the store that a master name selects."""
+        return name if self.cluster is not None and name in self.cluster.stores() else DEFAULT
+
+    def remember(self, name: str) -> None:
+        """Include a name that a client has used in future events, because clients ignore events for other names."""
+        if self.store_of(name) == DEFAULT and MASTER_NAME.fullmatch(name):
+            self._aliases.pop(name, None)
+            self._aliases[name] = None
+            if len(self._aliases) > SENTINEL_ALIASES_MAX_COUNT:
+                del self._aliases[next(iter(self._aliases))]
+
+    # Events
+
+    def announce(self) -> None:
+        """Publish ``+switch-master`` to local subscribers for each primary that has changed since the last call."""
+        assert self.cluster is not None
+        before, self._announced = self._announced, {}
+        for store in self.stores():
+            old = before.get(store)
+            new = self.cluster.primary(store) or old
+            if new is None:
+                continue
+            self._announced[store] = new
+            if old is None or (old.host, old.port) == (new.host, new.port):
+                continue
+            for name in dict.fromkeys((store, *self.names, *self._aliases)):
+                if self.store_of(name) == store:
+                    event = f"{name} {old.host} {old.port} {new.host} {new.port}"
+                    self._channels.publish_local(CHANNEL, SWITCH_MASTER, event.encode())
+
+    # Roles
+
+    def refer(self, host: str, store: str, now_ms: int) -> None:
+        """Record that a client on a host was given a store's replicas."""
+        since_ms, until_ms = self._referrals.pop((host, store), (now_ms, now_ms))
+        self._referrals[host, store] = since_ms if now_ms <= until_ms else now_ms, now_ms + int(SENTINEL_REFERRAL_SECONDS * 1000)
+        if len(self._referrals) > SENTINEL_REFERRALS_MAX_COUNT:
+            del self._referrals[next(iter(self._referrals))]
+
+    def master_of(self, session: Session) -> Instance | None:
+        """Return the primary of the selected store if this node is to show itself as its replica, otherwise None."""
+        if self.cluster is None or session.clustered or not (self.shows_actual_role or self._referrals):
+            return None
+        store = self.store_of(session.store.name)
+        if not (self.shows_actual_role or self._is_referred(session, store)):
+            return None
+        primary = self.cluster.primary(store)
+        if primary is None:
+            return Instance(0, "?", 0, is_up=False)
+        return None if primary.node_id == self.cluster.own_id else primary
+
+    def replicas_of(self, session: Session) -> list[Instance]:
+        """Return the replicas that this node lists when it shows itself as the master."""
+        if self.cluster is None or session.clustered or not self.shows_actual_role:
+            return []
+        holders = self.cluster.holders(self.store_of(session.store.name))
+        return [each for each in holders if each.is_up and each.node_id != self.cluster.own_id]
+
+    def _is_referred(self, session: Session, store: str) -> bool:
+        since_ms, until_ms = self._referrals.get((host_of(session), store), (0, 0))
+        # StackExchange.Redis sends no writes to a replica.
+        return since_ms <= session.connected_ms and session.keyspace.now_ms < until_ms and not is_stack_exchange(session)
+
+    # Authentication
+
+    def is_public(self, entry: Command, request: Sequence[bytes]) -> bool:
+        """Return True if a request may run without authentication, because Sentinel clients send it."""
+        if self.requires_auth:
+            return False
+        return entry.name in _DISCOVERY or (entry.name == "subscribe" and _EVENTS.issuperset(request[1:]))
+
+
+def host_of(session: Session) -> str:
+    """Return the host that a client connects from."""
+    return session.address.rpartition(":")[0]
+
+
+def is_stack_exchange(session: Session) -> bool:
+    """Return True if the client is StackExchange.Redis. Applications may append suffixes to its name."""
+    return session.library_name.startswith(b"SE.Redis")

@@ -1,0 +1,226 @@
+"""Every node answers as a Sentinel, in a simulated cluster."""
+
+from __future__ import annotations
+
+import hiredis
+import pytest
+
+from hypercache.limits import SENTINEL_ALIASES_MAX_COUNT, SENTINEL_REFERRAL_SECONDS
+from hypercache.resp import RequestParser, Session, engine_for
+from tests.cluster import simulated
+from tests.resp.exchange import request
+
+NODES = (1, 2, 3)
+
+
+class Client:
+    """A connection that speaks RESP3, and collects the messages that it is sent."""
+
+    def __init__(self, cluster, number, host="10.1.0.1"):
+        self._clock, self._node = cluster.world.clock, cluster.node(number)
+        self._reader = hiredis.Reader(encoding="utf-8")
+        self.messages = []
+        self.session = Session(1, self._node.keyspace, self._node.server, self._node.now_ms())
+        self.session.address = f"{host}:50000"
+        self.session.push = lambda data: self.messages.extend(data.decode().split("\r\n")[6::7])
+        self._engine = engine_for(self.session, self._node.server.table, RequestParser())
+        self.run("HELLO", 3)
+
+    def run(self, *command):
+        """Return the reply, or the text of an error."""
+        self._reader.feed(self._engine.feed(request(*command), self._node.now_ms()))
+        self._node.sharing.replication.changes.poke()
+        for _ in range(2000):
+            if (reply := self._reader.gets()) is not False:
+                return str(reply) if isinstance(reply, Exception) else reply
+            self._clock.advance(0.005)
+            self._reader.feed(self._engine.feed(b"", self._node.now_ms()))
+        pytest.fail(f"no reply to {command}")
+
+
+class Cluster(simulated.Cluster):
+    def __init__(self, nodes=3, *settings):
+        super().__init__(nodes, *settings)
+        self.numbers = {tuple(host.address.split(":")): number for number, host in self.world.hosts.items()}
+
+    def reply(self, number, *command):
+        return Client(self, number).run(*command)
+
+    def named(self, number, name="mymaster"):
+        """Return the node that another node names, or None."""
+        address = self.reply(number, "SENTINEL", "get-master-addr-by-name", name)
+        return address and self.numbers[tuple(address)]
+
+    def roles(self):
+        """Return the primary and the other nodes."""
+        primary = self.named(1)
+        return primary, *(number for number in self.world.hosts if number != primary)
+
+    def subscriber(self, number):
+        client = Client(self, number)
+        client.run("SUBSCRIBE", "+switch-master")
+        return client
+
+    def event(self, name, old, new):
+        return " ".join([name, *(part for number in (old, new) for part in self.world.hosts[number].address.split(":"))])
+
+    def flags(self, number, subcommand):
+        listed = self.reply(number, "SENTINEL", subcommand, "mymaster")
+        return {self.numbers[each["ip"], each["port"]]: each["flags"] for each in listed}
+
+
+@pytest.fixture
+def cluster():
+    return Cluster()
+
+
+def test_all_nodes_name_the_primary_of_the_default_store_under_any_name(cluster):
+    cluster.set_sharding("off")
+    (primary,) = {cluster.named(number, name) for number in NODES for name in ("mymaster", "default", "db3", "any", b"\xff ")}
+    assert set(cluster.node(1).sharing.ring.view.of("default").primaries) == {primary}
+
+
+def test_a_node_describes_the_master_the_replicas_and_the_other_sentinels(cluster):
+    primary, one, other = cluster.roles()
+    master = cluster.reply(one, "SENTINEL", "master", "app")
+    assert cluster.numbers[master["ip"], master["port"]] == primary
+    assert [master[field] for field in ("name", "flags", "num-slaves", "num-other-sentinels", "quorum")] == [
+        "app",
+        "master",
+        *"222",
+    ]
+    assert master["runid"] == cluster.reply(primary, "SENTINEL", "myid") != cluster.reply(one, "SENTINEL", "myid")
+    assert cluster.flags(one, "replicas") == cluster.flags(primary, "slaves") == {one: "slave", other: "slave"}
+    assert cluster.flags(one, "sentinels") == {primary: "sentinel", other: "sentinel"}
+    assert cluster.reply(one, "SENTINEL", "ckquorum", "app").startswith("OK 3 usable Sentinels")
+
+
+def test_a_store_name_selects_its_own_primary(cluster):
+    names = [f"store{number}" for number in range(6)]
+    for name in names:
+        assert cluster.reply(1, "HYPERCACHE.STORE", "CREATE", name, "SHARDING", "off") == "OK"
+    cluster.run(2)
+    view = cluster.node(1).sharing.ring.view
+    primaries = {name: view.of(name).primaries[0] for name in names}
+    assert len(set(primaries.values())) > 1
+    listed = {each["name"]: cluster.numbers[each["ip"], each["port"]] for each in cluster.reply(2, "SENTINEL", "masters")}
+    assert listed == {"default": cluster.named(2), **primaries}
+
+
+def test_the_successor_of_a_dead_primary_is_named_at_once_and_announced_once(cluster):
+    cluster.set_sharding("off")
+    primary, one, other = cluster.roles()
+    subscriber = cluster.subscriber(one)
+    cluster.world.hosts[primary].die()
+    cluster.run(0.3)
+    successor = cluster.named(one)
+    assert successor == cluster.named(other) != primary
+    cluster.run(6)
+    assert cluster.node(one).sharing.ring.primary_of("default") == cluster.named(one) == successor
+    assert subscriber.messages == [cluster.event(name, primary, successor) for name in ("default", "mymaster")]
+    assert cluster.flags(one, "replicas")[primary] == "s_down,slave,disconnected"
+
+
+@pytest.mark.parametrize("unsharded", [False, True])
+def test_a_node_that_is_cut_off_names_no_primary(cluster, unsharded):
+    if unsharded:
+        cluster.set_sharding("off")
+    primary, one, _ = cluster.roles()
+    cluster.world.wires.separate([primary], NODES)
+    cluster.run(4)
+    assert cluster.named(primary) is None
+    assert "s_down" in cluster.reply(primary, "SENTINEL", "masters")[0]["flags"]
+    assert cluster.reply(primary, "SENTINEL", "replicas", "mymaster") == []
+    assert cluster.reply(primary, "SENTINEL", "ckquorum", "mymaster").startswith("NOQUORUM 1 usable")
+    assert cluster.reply(primary, "SENTINEL", "failover", "mymaster").startswith("NOQUORUM")
+    assert cluster.named(one) not in (None, primary)
+
+
+def test_the_survivor_of_two_nodes_names_itself():
+    cluster = Cluster(2)
+    primary, other = cluster.roles()
+    cluster.world.hosts[primary].die()
+    cluster.run(6)
+    assert cluster.named(other) == other
+
+
+@pytest.mark.parametrize("nodes", [3, 5])
+def test_failover_moves_the_primary_for_good_and_loses_no_write(nodes):
+    cluster = Cluster(nodes)
+    cluster.set_sharding("off")
+    primary, other, *_ = cluster.roles()
+    subscriber, writer = cluster.subscriber(other), Client(cluster, primary)
+    operator = cluster.client(other)
+    operator.send("SENTINEL", "failover", "mymaster")
+    count = 0
+    while not operator.replies or count < 50:
+        count += 1
+        assert writer.run("INCR", "a") == count
+        cluster.run(0.002)
+    assert operator.replies == [b"OK"]
+    successor = cluster.named(other)
+    cluster.run(5)
+    assert {host.node.sharing.ring.primary_of("default") for host in cluster.world.hosts.values()} == {successor} != {primary}
+    assert cluster.reply(successor, "GET", "a") == str(count)
+    assert cluster.event("mymaster", primary, successor) in subscriber.messages
+
+
+def test_failover_sent_to_every_node_in_turn_moves_the_primary_of_a_sharded_store(cluster):
+    primary = cluster.named(1)
+    for number in NODES:
+        assert cluster.reply(number, "SENTINEL", "failover", "mymaster") == "OK"
+        cluster.run(0.1)
+    assert cluster.named(3) != primary
+
+
+def test_failover_needs_another_replica():
+    assert Cluster(1).reply(1, "SENTINEL", "failover", "mymaster").startswith("NOGOODSLAVE")
+
+
+def test_events_name_only_the_most_recent_aliases(cluster):
+    names = [f"name{number}" for number in range(SENTINEL_ALIASES_MAX_COUNT + 1)]
+    subscriber, client = cluster.subscriber(1), Client(cluster, 1)
+    for name in (*names, "two words"):
+        client.run("SENTINEL", "master", name)
+    client.run("SENTINEL", "failover", "default")
+    assert {message.split()[0] for message in subscriber.messages} == {"default", *names[2:]}
+
+
+def shown_roles(client):
+    info = dict(line.split(":", 1) for line in client.run("INFO", "replication").splitlines()[1:])
+    return client.run("ROLE")[0], info.get("role", "master"), client.run("HELLO", 3)["role"]
+
+
+MASTER, REPLICA = ("master",) * 3, ("slave", "slave", "replica")
+
+
+def test_only_the_new_connections_of_a_host_that_asked_for_replicas_see_a_replica(cluster):
+    primary, one, other = cluster.roles()
+    earlier = Client(cluster, other)
+    assert shown_roles(earlier) == MASTER
+    cluster.run(0.1)
+    cluster.reply(one, "SENTINEL", "replicas", "mymaster")
+    assert [shown_roles(Client(cluster, number)) for number in (primary, one, other)] == [MASTER, REPLICA, REPLICA]
+    _, host, port, *_ = cluster.reply(other, "ROLE")
+    assert cluster.numbers[host, str(port)] == primary
+    stack_exchange = Client(cluster, other)
+    stack_exchange.run("CLIENT", "SETINFO", "LIB-NAME", "SE.Redis")
+    assert {shown_roles(client) for client in (earlier, stack_exchange, Client(cluster, other, "10.1.0.2"))} == {MASTER}
+    cluster.run(SENTINEL_REFERRAL_SECONDS)
+    assert shown_roles(Client(cluster, other)) == MASTER
+
+
+def test_a_frozen_node_does_not_delay_the_list_of_replicas(cluster):
+    cluster.world.hosts[3].sleep()
+    before = cluster.world.clock.seconds()
+    assert len(cluster.reply(1, "SENTINEL", "replicas", "mymaster")) == 2
+    assert cluster.world.clock.seconds() - before < 0.1
+
+
+def test_all_clients_see_the_actual_role_if_so_configured(cluster):
+    for host in cluster.world.hosts.values():
+        host.node.server.sentinel.shows_actual_role = True
+    primary, one, other = cluster.roles()
+    assert [shown_roles(Client(cluster, number)) for number in (primary, one, other)] == [MASTER, REPLICA, REPLICA]
+    assert {cluster.numbers[host, port] for host, port, _ in cluster.reply(primary, "ROLE")[2]} == {one, other}
+    assert "connected_slaves:2" in cluster.reply(primary, "INFO", "replication")

@@ -1,0 +1,84 @@
+"""What a node presents itself as: standalone mode, and Sentinel's authentication. tests/cluster/test_sentinel.py has the rest."""
+
+from __future__ import annotations
+
+import pytest
+
+from hypercache.config import RespSettings
+from hypercache.errors import ConfigurationError
+from hypercache.roles.wiring.client_port import sentinel_names
+from tests.resp.exchange import EngineClient
+
+DISABLED = b"-ERR This instance has cluster support disabled\r\n"
+DISCOVERY = [
+    "SENTINEL get-master-addr-by-name mymaster",
+    "SENTINEL masters",
+    "SENTINEL replicas mymaster",
+    "SENTINEL sentinels mymaster",
+    "CLIENT SETINFO LIB-NAME go-redis",
+    "HELLO 3",
+    "PING",
+    "SUBSCRIBE +switch-master +replica-reconf-done",
+]
+
+
+def sees_a_cluster(library: str, mode: str = "auto", *, clustered: bool = False) -> bool:
+    client = EngineClient()
+    client.server.sections["cluster"] = lambda: {"cluster_enabled": 1}
+    client.server.standalone, client.session.clustered = mode, clustered
+    client.run("CLIENT", "SETINFO", "LIB-NAME", library)
+    (sees,) = {
+        b"cluster_enabled:1" in client.run("INFO"),
+        *(client.run("CLUSTER", subcommand) != DISABLED for subcommand in ("SLOTS", "SHARDS", "NODES", "INFO")),
+    }
+    return sees
+
+
+@pytest.mark.parametrize("library", ["rueidis", "valkey", "valkey(wrapper_v1)", "SE.Redis", "SE.Redis-DC"])
+def test_libraries_that_detect_a_cluster_see_none_on_the_plain_port(library):
+    assert not sees_a_cluster(library)
+    assert sees_a_cluster(library, clustered=True)
+    assert sees_a_cluster(library, "never")
+
+
+@pytest.mark.parametrize("library", ["", "redis-py", "valkey-py", "valkey-java", "iovalkey", "GlidePy", "go-redis(,go1.22)"])
+def test_cluster_clients_can_start_at_the_plain_port_unless_it_is_always_standalone(library):
+    assert sees_a_cluster(library)
+    assert not sees_a_cluster(library, "always")
+    assert sees_a_cluster(library, "always", clustered=True)
+
+
+def test_stack_exchange_does_not_take_a_node_for_a_sentinel():
+    client = EngineClient()
+    assert client.run("SENTINEL", "MASTERS").startswith(b"*1")
+    client.run("CLIENT", "SETINFO", "LIB-NAME", "SE.Redis")
+    assert client.run("SENTINEL", "MASTERS").startswith(b"-ERR")
+
+
+@pytest.mark.parametrize("command", DISCOVERY)
+def test_discovery_needs_a_password_unless_the_setting_waives_it(command):
+    client = EngineClient(password=b"secret")
+    assert client.run(*command.split()).startswith(b"-NOAUTH")
+    client.server.sentinel.requires_auth = False
+    assert not client.run(*command.split()).startswith(b"-")
+    assert client.run("GET", "key").startswith(b"-NOAUTH")
+
+
+@pytest.mark.parametrize(
+    "command", ["SENTINEL failover mymaster", "SUBSCRIBE +switch-master news", "PSUBSCRIBE *", "PUBLISH +switch-master x", "INFO"]
+)
+def test_nothing_but_discovery_is_open_without_a_password(command):
+    client = EngineClient(password=b"secret")
+    client.server.sentinel.requires_auth = False
+    assert client.run(*command.split()).startswith(b"-NOAUTH")
+
+
+def test_only_failover_is_an_administrative_command():
+    listed = EngineClient().run("ACL", "CAT", "dangerous").split()
+    assert [name for name in listed if name.startswith(b"sentinel")] == [b"sentinel|failover"]
+
+
+@pytest.mark.parametrize("name", ["", "two words", "é", "x" * 65])
+def test_a_master_name_must_fit_into_an_event(name):
+    with pytest.raises(ConfigurationError, match=r"resp\.sentinel_names"):
+        sentinel_names(RespSettings(sentinel_names=(name,)))
