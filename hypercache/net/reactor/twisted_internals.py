@@ -18,6 +18,7 @@ from twisted import __version__ as twisted_version
 _TLS_ATTRIBUTES: Final = (
     "_aborted",
     "_bufferedWrite",
+    "_checkHandshakeStatus",
     "_flushReceiveBIO",
     "_flushSendBIO",
     "_handshakeDone",

@@ -7,13 +7,14 @@
 from __future__ import annotations
 
 from collections import OrderedDict
-from functools import cached_property
+from functools import cache, cached_property
 from typing import TYPE_CHECKING, Any, Final
 
 from OpenSSL.SSL import Error, WantReadError, ZeroReturnError
 from twisted.internet.interfaces import IHandshakeListener
 from twisted.protocols.tls import TLSMemoryBIOFactory, TLSMemoryBIOProtocol
 from twisted.python.failure import Failure
+from zope.interface import Provides, providedBy
 
 from hypercache.limits import TLS_WRITE_BYTES
 from hypercache.net.reactor.direct_send import DirectSend, event_loop_of
@@ -29,6 +30,15 @@ if TYPE_CHECKING:
 _RECORD_BYTES: Final = 1 << 14
 # Upper limit for the TLS overhead per record (RFC 8446, 5.2; RFC 5246, 6.2.3).
 _RECORD_OVERHEAD_BYTES: Final = 512
+
+
+@cache
+def _keep_declarations(wrapper: type, provided: Any) -> list[object]:
+    """Keep alive the interface declarations that Twisted gives each wrapper of a transport.
+
+    zope.interface caches them only weakly, so they would be built again for each connection.
+    """
+    return [Provides(wrapper, *interfaces) for interfaces in (*zip(provided), (provided,))]
 
 
 class BasicTLSTransport(TLSMemoryBIOProtocol):
@@ -60,6 +70,7 @@ class BasicTLSTransport(TLSMemoryBIOProtocol):
 
     def makeConnection(self, transport: Any) -> None:
         """Start the handshake and its timeout."""
+        _keep_declarations(type(self), providedBy(transport))
         super().makeConnection(transport)
         if not self._self_managed:
             self.factory.handshakes.begin(self)
@@ -116,6 +127,11 @@ class TLSTransport(BasicTLSTransport):
 
     def _has_finished_handshake(self) -> bool:
         return self._handshakeDone
+
+    def _checkHandshakeStatus(self) -> None:
+        # A server has nothing to do before the client's first message.
+        if self.factory.dialled or not self._first_read:
+            super()._checkHandshakeStatus()
 
     def _on_established(self) -> None:
         super()._on_established()
