@@ -88,7 +88,7 @@ pages: $(VENV)/.installed-dev
 	$(BIN)/python tools/settings_page.py
 	$(BIN)/python tools/marked_tables.py
 
-bench: $(VENV)/.installed-dev build servers
+bench: $(VENV)/.installed-dev build servers frameworks
 	@command -v memcached >/dev/null 2>&1 || ./tools/apt-install memcached || true
 	$(BIN)/python -m benchmarks $(ARGS)
 

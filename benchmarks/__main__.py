@@ -14,6 +14,7 @@ import msgspec
 from benchmarks.report import Figure, Row, machine, print_figures, print_table
 
 NAMES = (
+    "deployments",
     "peers",
     "codec",
     "replicate",
@@ -26,7 +27,7 @@ NAMES = (
     "persistence",
     "storage",
     "cluster",
-    "replicas",
+    "cluster_clients",
     "rebalance",
     "proxy",
     "client",
@@ -35,14 +36,14 @@ NAMES = (
 
 @click.command()
 @click.argument("names", nargs=-1, metavar=f"[{'|'.join(NAMES)}]…")
-@click.option("--rounds", type=click.IntRange(1), help="Rounds whose median counts.  [default: 5, or 1 with --quick]")
-@click.option("--quick", is_flag=True, help="A tenth of the work or less, to see that it runs.")
+@click.option("--rounds", type=click.IntRange(1), help="Rounds whose median counts.  [default: 5; deployments 3; --quick 1]")
+@click.option("--quick", is_flag=True, help="Do much less work, to see that it runs.")
 @click.option("--json", "file", type=click.Path(), help="Write the figures to a file as well.")
-@click.option("--markdown", is_flag=True, help="Print the table as benchmarks/README.md has it (peers).")
-@click.option("--only", multiple=True, metavar="PART…", help="Measure these parts alone, as SET or memory (peers).")
-@click.option("--depth", type=click.Choice(["1", "16", "100"]), help="With so many requests under way alone (peers).")
-@click.option("--clients", default="1,64", show_default=True, help="How many clients, in turn (consensus).")
-@click.option("--seconds", default=3.0, show_default=True, help="How long they ask at a time (consensus).")
+@click.option("--markdown", is_flag=True, help="Print the table as Markdown (deployments, peers).")
+@click.option("--only", multiple=True, metavar="PART…", help="Measure only these parts, such as tls (deployments) or SET (peers).")
+@click.option("--depth", type=click.Choice(["1", "16", "100"]), help="Measure only this pipeline depth (deployments, peers).")
+@click.option("--clients", default="1,64", show_default=True, help="The numbers of clients (consensus).")
+@click.option("--seconds", type=click.FloatRange(0, min_open=True), help="The length of one run (deployments, consensus).")
 def main(
     names: tuple[str, ...],
     rounds: int | None,
@@ -52,27 +53,29 @@ def main(
     only: tuple[str, ...],
     depth: str | None,
     clients: str,
-    seconds: float,
+    seconds: float | None,
 ) -> None:
     """Measure HyperCache, as ratios against a peer in the same run on this machine."""
     chosen = [name for name in names if name in NAMES]
     parts = [name for name in names if name not in NAMES]
     if parts and not only:
         raise click.UsageError(f"There is no benchmark {', '.join(parts)}, but: {', '.join(NAMES)}.")
+    # Parts may be separated by spaces or commas.
+    selection = {"only": [part for word in (*only, *parts) for part in word.split(",") if part], "depth": int(depth or 0)}
     options: dict[str, dict[str, Any]] = {
-        "consensus": {"clients": [int(count) for count in clients.split(",")], "seconds": seconds},
-        # Parts may be separated by spaces or commas.
-        "peers": {"only": [part for word in (*only, *parts) for part in word.split(",") if part], "depth": int(depth or 0)},
+        "consensus": {"clients": [int(count) for count in clients.split(",")], "seconds": seconds or 3.0},
+        "deployments": selection | {"seconds": seconds},
+        "peers": selection,
     }
     # Exit normally on SIGTERM, so that the servers are stopped too.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit("ended"))
     rows: list[Row | Figure] = []
     for name in chosen or NAMES:
         module = importlib.import_module(f"benchmarks.{name}")
-        rows += module.run(rounds or (1 if quick else 5), quick, **options.get(name, {}))
+        rows += module.run(rounds or (1 if quick else getattr(module, "ROUNDS_COUNT", 5)), quick, **options.get(name, {}))
     if figures := [row for row in rows if isinstance(row, Figure)]:
         print_figures(figures, markdown)
-        print(f"Measured on {machine()}.")
+        print(f"Measured on {machine(figures)}.")
     if others := [row for row in rows if isinstance(row, Row)]:
         print_table(others)
     if file:

@@ -8,14 +8,13 @@ from __future__ import annotations
 
 import re
 import subprocess
-import time
 from statistics import median
 from typing import TYPE_CHECKING
 
 import msgspec
 
 from benchmarks.clusters import cluster
-from benchmarks.processes import node
+from benchmarks.processes import cpu_seconds, node, wait_until_idle
 from benchmarks.report import Row
 
 if TYPE_CHECKING:
@@ -30,9 +29,6 @@ _DEPTH = 16
 _KEYS = "100000"
 _CLIENTS = "50"
 _RATE = re.compile(r"(?:SET|GET): ([\d.]+) requests per second")
-_REST_SECONDS = 0.3
-_REST_CPU_SECONDS = 0.06
-_REST_MAX_SECONDS = 20.0
 _ONE_COPY = ("replication.replicas=1",)
 
 
@@ -41,18 +37,18 @@ class _Cost(msgspec.Struct, frozen=True):
 
     Attributes:
         rate: requests per second.
-        door: CPU microseconds per request at the node that the clients connect to.
+        entry: CPU microseconds per request at the node that the clients connect to.
         others: the same for the other nodes together.
     """
 
     rate: float
-    door: float
+    entry: float
     others: float
 
     @property
-    def both(self) -> float:
+    def total(self) -> float:
         """CPU microseconds per request, for all nodes together."""
-        return self.door + self.others
+        return self.entry + self.others
 
 
 class _Target(msgspec.Struct, frozen=True):
@@ -86,37 +82,23 @@ class _Runs:
 
 
 def _measure(target: _Target, command: str, depth: int, requests: int) -> _Cost:
-    door, others = target.nodes[0], target.nodes[1:]
-    words = ["redis-benchmark", "-p", str(door.port), "-t", command.lower(), "-c", _CLIENTS, "-r", _KEYS, "-d", "64"]
+    entry, others = target.nodes[0], target.nodes[1:]
+    words = ["redis-benchmark", "-p", str(entry.port), "-t", command.lower(), "-c", _CLIENTS, "-r", _KEYS, "-d", "64"]
     words += ["-P", str(depth), "-n", str(requests), "-q", *(("--cluster",) if target.direct else ())]
-    before = [_spent([door]), _spent(others)]
+    before = [cpu_seconds([entry]), cpu_seconds(others)]
     output = subprocess.run(words, capture_output=True, text=True, check=True).stdout
-    _rest(target.nodes)
-    own, rest = ((after - each) / requests * 1e6 for after, each in zip((_spent([door]), _spent(others)), before, strict=True))
+    wait_until_idle(target.nodes)
+    own, rest = (
+        (after - each) / requests * 1e6 for after, each in zip((cpu_seconds([entry]), cpu_seconds(others)), before, strict=True)
+    )
     rates = _RATE.findall(output)
     if not rates:
         raise SystemExit(f"redis-benchmark has measured nothing: {output[-200:]}")
     return _Cost(float(rates[-1]), own, rest)
 
 
-def _rest(nodes: Sequence[Server]) -> None:
-    """Wait until replication has finished, because it is part of the cost."""
-    deadline = time.monotonic() + _REST_MAX_SECONDS
-    before = _spent(nodes)
-    while time.monotonic() < deadline:
-        time.sleep(_REST_SECONDS)
-        after = _spent(nodes)
-        if after - before < _REST_CPU_SECONDS:
-            break
-        before = after
-
-
-def _spent(nodes: Sequence[Server]) -> float:
-    return sum(node.cpu_seconds() for node in nodes)
-
-
 def _median(costs: Sequence[_Cost]) -> _Cost:
-    return _Cost(*(median(values) for values in zip(*((each.rate, each.door, each.others) for each in costs), strict=True)))
+    return _Cost(*(median(values) for values in zip(*((each.rate, each.entry, each.others) for each in costs), strict=True)))
 
 
 def run(rounds: int, quick: bool) -> list[Row]:
@@ -141,7 +123,7 @@ def run(rounds: int, quick: bool) -> list[Row]:
 def _without_ring(runs: _Runs, one: _Target, alone: _Target) -> list[Row]:
     """Return the overhead of a one-node cluster over a node without a cluster port."""
     return [
-        _costs(f"{command} -P {_DEPTH}, cluster of one: CPU µs (no cluster/one)", ours.both, peer.both)
+        _costs(f"{command} -P {_DEPTH}, cluster of one: CPU µs (no cluster/one)", ours.total, peer.total)
         for command, (ours, peer) in runs.compare(one, alone, _DEPTH).items()
     ]
 
@@ -151,9 +133,9 @@ def _forwarded(runs: _Runs, three: _Target, one: _Target, depth: int, how: str =
     rows = []
     for command, (ours, peer) in runs.compare(three, one, depth).items():
         rows += [
-            Row(f"{command} -P {depth}, one door of three{how}: requests/s", ours.rate, peer.rate, ours.rate / peer.rate, None),
-            _costs("  CPU µs a request at the door (one node/door)", ours.door, peer.both),
-            _costs("  at the other nodes together", ours.others, peer.both),
+            Row(f"{command} -P {depth}, one node of three{how}: requests/s", ours.rate, peer.rate, ours.rate / peer.rate, None),
+            _costs("  CPU µs a request at that node (one node/that node)", ours.entry, peer.total),
+            _costs("  at the other nodes together", ours.others, peer.total),
         ]
     return rows
 
@@ -162,10 +144,10 @@ def _together(runs: _Runs, three: _Target, one: _Target, how: str) -> list[Row]:
     """Return the throughput of three nodes when clients send each command to its primary."""
     rows = []
     for command, (ours, peer) in runs.compare(three, one, _DEPTH).items():
-        share = _NODES * peer.both / ours.both
+        share = _NODES * peer.total / ours.total
         rows += [
             Row(f"{command} -P {_DEPTH}, cluster clients, {how}: requests/s", ours.rate, peer.rate, ours.rate / peer.rate, None),
-            _costs("  CPU s a million requests (one node/three)", ours.both, peer.both),
+            _costs("  CPU s a million requests (one node/three)", ours.total, peer.total),
             Row("  nodes with a core each, times one node", share, 1.0, share, None),
         ]
     return rows

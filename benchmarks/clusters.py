@@ -26,7 +26,7 @@ class Cluster:
 
     Args:
         directory: location of their data and logs.
-        settings: ``section.key=value``, for all nodes.
+        settings: ``section.key=value``, for all nodes. ``{id}`` in a value stands for the node's number, from 1.
 
     Attributes:
         nodes: the running nodes.
@@ -45,7 +45,7 @@ class Cluster:
         resp, listen, admin = free_port(), free_port(), free_port()
         command = [str(Path(sys.executable).with_name("twistd")), "-n", "--pidfile=", "hypercache", "node"]
         command += [f"--resp={resp}", f"--listen={listen}", f"--admin={admin}", f"--data-dir={self._directory / str(number)}"]
-        command += [word for each in (f"node.name=n{number}", *self._settings) for word in ("--set", each)]
+        command += [word for each in (f"node.name=n{number}", *self._settings) for word in ("--set", each.format(id=number + 1))]
         if self.nodes:
             command.append(f"--join=127.0.0.1:{self.nodes[0].cluster_port}")
         with (self._directory / f"{number}.log").open("w") as log:

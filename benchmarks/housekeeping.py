@@ -121,7 +121,7 @@ def _holds(server: Server, keys: int) -> bool:
             return False
 
 
-def _write(server: Server, keys: int, request: str) -> load.Took:
+def _write(server: Server, keys: int, request: str) -> load.Result:
     return load.ask(server, request, keys, keys=keys)
 
 

@@ -1,13 +1,20 @@
-/* Load generator: sends the same request repeatedly to a server on this machine. Prints an empty line when it starts, and the
-   results as JSON at the end.
+/* Load generator: sends the same request repeatedly to a server on this machine. Prints the servers' CPU seconds when it starts, and
+   the results as JSON at the end.
 
-       load PID PORT CONNECTIONS DEPTH REQUESTS KEYS SEED PAUSE_US REPLIES
+       load [OPTIONS] PIDS PORT CONNECTIONS DEPTH REQUESTS KEYS SEED PAUSE_US REPLIES
 
-   The request is read from standard input, and produces REPLIES replies. A run of 16 # stands for a key: all KEYS keys are used
-   once, in random order, before any is repeated. A run of 16 @ repeats the previous key. Each connection sends a batch of DEPTH
-   requests, and the next batch when all are answered and PAUSE_US have passed. SIGTERM ends the run early. */
+       -t          use TLS, without verifying the server
+       -l LOGIN    requests to send on each new connection, each of which has one reply
+       -n, -r      open a new connection for each batch: with a full handshake, or with the last TLS session
+       -s SECONDS  send no more batches after this time
+
+   PIDS lists the server processes, separated by commas. The request is read from standard input, and produces REPLIES replies. A run
+   of 16 # stands for a key: all KEYS keys are used once, in random order, before any is repeated. A run of 16 @ repeats the previous
+   key. Each connection sends a batch of DEPTH requests, and the next batch when all are answered and PAUSE_US have passed. SIGTERM
+   ends the run early. */
 
 #include <arpa/inet.h>
+#include <dlfcn.h>
 #include <errno.h>
 #include <netinet/tcp.h>
 #include <signal.h>
@@ -20,25 +27,38 @@
 #include <time.h>
 #include <unistd.h>
 
-enum { REQUEST_MOST_BYTES = 1 << 16, KEY_BYTES = 16, KEY_DIGITS = 8, LINE_MOST_BYTES = 512, READ_BYTES = 1 << 18, EVENTS_COUNT = 256 };
-enum { TICK_MOST_US = 10 * 1000, SILENCE_MOST_MS = 300 * 1000, SECONDS_MOST = 900 };
+enum { REQUEST_MAX_BYTES = 1 << 18, KEY_BYTES = 16, KEY_DIGITS = 8, LINE_MAX_BYTES = 512, READ_BYTES = 1 << 18, EVENTS_COUNT = 256 };
+enum { TICK_MAX_US = 10 * 1000, SILENCE_MAX_MS = 300 * 1000, RUN_MAX_SECONDS = 900, SERVERS_MAX_COUNT = 16 };
+enum { SSL_CTRL_SET_GROUPS_LIST = 92 };
 
 struct connection {
     int socket;
-    long awaited;       /* replies */
-    long skipped;       /* remaining bytes of a value */
-    size_t begun_bytes; /* length of an incomplete line */
-    char begun[LINE_MOST_BYTES];
+    void *ssl;            /* NULL without TLS */
+    long awaited;         /* replies */
+    long skipped;         /* remaining bytes of a value */
+    size_t partial_bytes; /* length of an incomplete line */
+    char partial[LINE_MAX_BYTES];
     double sent_at;
 };
 
+/* OpenSSL is loaded at run time, so that building this program needs no headers for it. */
+static void *(*TLS_client_method)(void), *(*SSL_CTX_new)(void *), *(*SSL_new)(void *), *(*SSL_get1_session)(void *);
+static int (*SSL_set_fd)(void *, int), (*SSL_set_session)(void *, void *), (*SSL_session_reused)(void *);
+static int (*SSL_connect)(void *), (*SSL_shutdown)(void *), (*SSL_read)(void *, void *, int), (*SSL_write)(void *, const void *, int);
+static long (*SSL_CTX_ctrl)(void *, int, long, void *);
+static void (*SSL_free)(void *), (*SSL_SESSION_free)(void *);
+static void *tls_context, *tls_session;
+
 static char *batch; /* the request, DEPTH times */
 static size_t batch_bytes;
-static char **places; /* positions of the keys in the batch */
-static char *is_same; /* whether each repeats the previous key */
-static long places_count, depth, replies_each;
+static char **key_positions; /* in the batch */
+static char *is_repeated;    /* whether each repeats the previous key */
+static long positions_count, depth, replies_each;
 static uint32_t *order; /* permutation of the keys */
 static long keys_count, next_key;
+static clockid_t server_clocks[SERVERS_MAX_COUNT];
+static int servers_count, port, poller, reconnects, resumes;
+static const char *login = "";
 static volatile sig_atomic_t stopped;
 
 static void stop(int signal) {
@@ -46,175 +66,247 @@ static void stop(int signal) {
     stopped = 1;
 }
 
-static void end(const char *what, const char *why) {
+static void fail(const char *what, const char *why) {
     fprintf(stderr, "%s: %s\n", what, why);
     exit(1);
 }
 
+static void load_openssl(void) {
+    const char *names[] = {"libssl.so.3", "libssl.so.4", "libssl.so.1.1"};
+    void *library = NULL;
+    for (size_t i = 0; !library && i < sizeof names / sizeof *names; i++) library = dlopen(names[i], RTLD_NOW);
+    if (!library) fail("TLS", "libssl is not installed");
+#define LOAD(name) \
+    if (!(*(void **)&name = dlsym(library, #name))) fail("libssl lacks a function", #name)
+    LOAD(TLS_client_method);
+    LOAD(SSL_CTX_new);
+    LOAD(SSL_CTX_ctrl);
+    LOAD(SSL_new);
+    LOAD(SSL_get1_session);
+    LOAD(SSL_set_fd);
+    LOAD(SSL_set_session);
+    LOAD(SSL_session_reused);
+    LOAD(SSL_connect);
+    LOAD(SSL_shutdown);
+    LOAD(SSL_read);
+    LOAD(SSL_write);
+    LOAD(SSL_free);
+    LOAD(SSL_SESSION_free);
+    if (!(tls_context = SSL_CTX_new(TLS_client_method()))) fail("TLS", "cannot create a context");
+    /* The key exchange is most of a handshake, so it must not depend on the preferences of this machine or of the server. */
+    if (!SSL_CTX_ctrl(tls_context, SSL_CTRL_SET_GROUPS_LIST, 0, "X25519")) fail("TLS", "libssl lacks X25519");
+}
+
 static double seconds_of(clockid_t clock) {
     struct timespec now;
-    if (clock_gettime(clock, &now)) end("the server's clock", strerror(errno));
+    if (clock_gettime(clock, &now)) fail("the server's clock", strerror(errno));
     return (double)now.tv_sec + (double)now.tv_nsec * 1e-9;
 }
 
 /* The kernel updates a process's CPU time when it sleeps, or at the next tick at the latest. */
-static double counted_seconds_of(clockid_t server) {
-    usleep(TICK_MOST_US);
-    return seconds_of(server);
+static double server_cpu_seconds(void) {
+    double total = 0;
+    usleep(TICK_MAX_US);
+    for (int i = 0; i < servers_count; i++) total += seconds_of(server_clocks[i]);
+    return total;
 }
 
-static int by_size(const void *a, const void *b) {
+static int compare_floats(const void *a, const void *b) {
     float left = *(const float *)a, right = *(const float *)b;
     return (left > right) - (left < right);
 }
 
 /* Counts the replies in the received bytes, for RESP and for memcached's meta commands. */
-static void take(struct connection *from, char *at, char *until) {
+static void count_replies(struct connection *conn, char *ptr, char *end) {
     for (;;) {
-        long passed = from->skipped < until - at ? from->skipped : until - at;
-        from->skipped -= passed;
-        at += passed;
-        char *newline = at < until ? memchr(at, '\n', (size_t)(until - at)) : NULL;
+        long passed = conn->skipped < end - ptr ? conn->skipped : end - ptr;
+        conn->skipped -= passed;
+        ptr += passed;
+        char *newline = ptr < end ? memchr(ptr, '\n', (size_t)(end - ptr)) : NULL;
         if (!newline) break;
-        if (*at == '$' && at[1] != '-')
-            from->skipped = atol(at + 1) + 2;
-        else if (*at == 'V')
-            from->skipped = atol(at + 3) + 2;
-        else if (*at == '*' && at[1] != '-')
-            from->awaited += atol(at + 1);
-        else if (*at == '-' || *at == 'C' || *at == 'S' || (*at == 'E' && at[1] == 'R')) {
+        if (*ptr == '$' && ptr[1] != '-')
+            conn->skipped = atol(ptr + 1) + 2;
+        else if (*ptr == 'V')
+            conn->skipped = atol(ptr + 3) + 2;
+        else if (*ptr == '*' && ptr[1] != '-')
+            conn->awaited += atol(ptr + 1);
+        else if (*ptr == '-' || *ptr == 'C' || *ptr == 'S' || (*ptr == 'E' && ptr[1] == 'R')) {
             *newline = 0;
-            end("the server answers", at);
+            fail("the server answers", ptr);
         }
-        from->awaited--;
-        at = newline + 1;
+        conn->awaited--;
+        ptr = newline + 1;
     }
-    from->begun_bytes = (size_t)(until - at);
-    if (from->begun_bytes > LINE_MOST_BYTES) end("the server answers", "a line without an end");
-    memcpy(from->begun, at, from->begun_bytes);
+    conn->partial_bytes = (size_t)(end - ptr);
+    if (conn->partial_bytes > LINE_MAX_BYTES) fail("the server answers", "a line without an end");
+    memcpy(conn->partial, ptr, conn->partial_bytes);
 }
 
-/* Reads the available bytes. Returns whether the whole batch is answered. */
-static int answered(struct connection *from) {
-    static char buffer[LINE_MOST_BYTES + READ_BYTES];
-    memcpy(buffer, from->begun, from->begun_bytes);
-    ssize_t came = recv(from->socket, buffer + from->begun_bytes, READ_BYTES, 0);
-    if (came < 0 && errno == EINTR) return 0;
-    if (came <= 0) end("the server", came ? strerror(errno) : "closed a connection");
-    take(from, buffer, buffer + from->begun_bytes + came);
-    return !from->awaited && !from->skipped;
+/* Reads the available bytes, or one TLS record. Returns whether the whole batch is answered. */
+static int read_replies(struct connection *conn) {
+    static char buffer[LINE_MAX_BYTES + READ_BYTES];
+    char *free_space = buffer + conn->partial_bytes;
+    memcpy(buffer, conn->partial, conn->partial_bytes);
+    ssize_t size = conn->ssl ? SSL_read(conn->ssl, free_space, READ_BYTES) : recv(conn->socket, free_space, READ_BYTES, 0);
+    if (size < 0 && errno == EINTR) return 0;
+    if (size <= 0) fail("the server", size ? strerror(errno) : "closed a connection");
+    count_replies(conn, buffer, free_space + size);
+    return !conn->awaited && !conn->skipped;
 }
 
-static void send_all(struct connection *to, const char *bytes, size_t size, long replies) {
-    to->awaited = replies;
+static void send_all(struct connection *conn, const char *data, size_t size, long replies) {
+    conn->awaited = replies;
     while (size) {
-        ssize_t sent = send(to->socket, bytes, size, MSG_NOSIGNAL);
+        ssize_t sent = conn->ssl ? SSL_write(conn->ssl, data, (int)size) : send(conn->socket, data, size, 0);
         if (sent < 0 && errno == EINTR) continue;
-        if (sent < 0) end("the server", strerror(errno));
-        bytes += sent;
+        if (sent <= 0) fail("the server", strerror(errno));
+        data += sent;
         size -= (size_t)sent;
     }
 }
 
 static void shuffle(uint64_t state) {
-    for (long at = 0; at < keys_count; at++) {
+    for (long i = 0; i < keys_count; i++) {
         state = state * 6364136223846793005u + 1442695040888963407u;
-        long other = (long)((state >> 33) % (uint64_t)(at + 1));
-        order[at] = order[other];
-        order[other] = (uint32_t)at;
+        long other = (long)((state >> 33) % (uint64_t)(i + 1));
+        order[i] = order[other];
+        order[other] = (uint32_t)i;
     }
 }
 
-static void prepare(void) {
-    static char request[REQUEST_MOST_BYTES];
+static void prepare_batch(void) {
+    static char request[REQUEST_MAX_BYTES];
     size_t size = fread(request, 1, sizeof request, stdin);
-    if (!size || size == sizeof request) end("the request", size ? "is too long" : "is missing");
+    if (!size || size == sizeof request) fail("the request", size ? "is too long" : "is missing");
     batch_bytes = size * (size_t)depth;
     batch = malloc(batch_bytes);
-    places = malloc(sizeof *places * (batch_bytes / KEY_BYTES + 1));
-    is_same = malloc(batch_bytes / KEY_BYTES + 1);
+    key_positions = malloc(sizeof *key_positions * (batch_bytes / KEY_BYTES + 1));
+    is_repeated = malloc(batch_bytes / KEY_BYTES + 1);
     order = malloc(sizeof *order * (size_t)keys_count);
-    if (!batch || !places || !is_same || !order) end("load", "too little memory");
-    for (long at = 0; at < depth; at++) memcpy(batch + size * (size_t)at, request, size);
-    for (char *at = batch; at + KEY_BYTES <= batch + batch_bytes; at++)
-        if (!memcmp(at, "################", KEY_BYTES) || (places_count && !memcmp(at, "@@@@@@@@@@@@@@@@", KEY_BYTES))) {
-            is_same[places_count] = *at == '@';
-            places[places_count++] = memset(at, '0', KEY_BYTES);
+    if (!batch || !key_positions || !is_repeated || !order) fail("load", "out of memory");
+    for (long i = 0; i < depth; i++) memcpy(batch + size * (size_t)i, request, size);
+    for (char *ptr = batch; ptr + KEY_BYTES <= batch + batch_bytes; ptr++)
+        if (!memcmp(ptr, "################", KEY_BYTES) || (positions_count && !memcmp(ptr, "@@@@@@@@@@@@@@@@", KEY_BYTES))) {
+            is_repeated[positions_count] = *ptr == '@';
+            key_positions[positions_count++] = memset(ptr, '0', KEY_BYTES);
         }
 }
 
-static void ask(struct connection *of) {
-    for (long place = 0; place < places_count; place++) {
-        if (is_same[place]) {
-            memcpy(places[place], places[place - 1], KEY_BYTES);
+static void open_connection(struct connection *conn) {
+    struct sockaddr_in address = {.sin_family = AF_INET, .sin_port = htons((uint16_t)port)};
+    address.sin_addr.s_addr = htonl(INADDR_LOOPBACK);
+    struct epoll_event event = {.events = EPOLLIN, .data.ptr = conn};
+    int yes = 1;
+    conn->socket = socket(AF_INET, SOCK_STREAM, 0);
+    if (conn->socket < 0 || connect(conn->socket, (void *)&address, sizeof address)) fail("connect", strerror(errno));
+    setsockopt(conn->socket, IPPROTO_TCP, TCP_NODELAY, &yes, sizeof yes);
+    epoll_ctl(poller, EPOLL_CTL_ADD, conn->socket, &event);
+    if (tls_context) {
+        if (!(conn->ssl = SSL_new(tls_context))) fail("load", "out of memory");
+        SSL_set_fd(conn->ssl, conn->socket);
+        if (tls_session) SSL_set_session(conn->ssl, tls_session);
+        if (SSL_connect(conn->ssl) != 1) fail("TLS", "the handshake failed");
+        if (tls_session && !SSL_session_reused(conn->ssl)) fail("TLS", "the server did not resume the session");
+    }
+    long replies = 0;
+    for (const char *ptr = login; *ptr; ptr++) replies += *ptr == '*' && (ptr == login || ptr[-1] == '\n');
+    if (!replies) return;
+    send_all(conn, login, strlen(login), replies);
+    while (!read_replies(conn)) continue;
+}
+
+static void close_connection(struct connection *conn) {
+    if (conn->ssl) {
+        if (resumes) {
+            SSL_SESSION_free(tls_session);
+            tls_session = SSL_get1_session(conn->ssl);
+        }
+        SSL_shutdown(conn->ssl);
+        SSL_free(conn->ssl);
+    }
+    close(conn->socket);
+}
+
+static void send_batch(struct connection *conn) {
+    for (long i = 0; i < positions_count; i++) {
+        if (is_repeated[i]) {
+            memcpy(key_positions[i], key_positions[i - 1], KEY_BYTES);
             continue;
         }
         uint32_t number = order[next_key];
         if (++next_key == keys_count) next_key = 0;
-        for (int at = KEY_BYTES; at-- > KEY_BYTES - KEY_DIGITS; number /= 10) places[place][at] = (char)('0' + number % 10);
+        for (int digit = KEY_BYTES; digit-- > KEY_BYTES - KEY_DIGITS; number /= 10) key_positions[i][digit] = (char)('0' + number % 10);
     }
-    of->sent_at = seconds_of(CLOCK_MONOTONIC);
-    send_all(of, batch, batch_bytes, depth * replies_each);
+    conn->sent_at = seconds_of(CLOCK_MONOTONIC);
+    if (reconnects) {
+        close_connection(conn);
+        open_connection(conn);
+    }
+    send_all(conn, batch, batch_bytes, depth * replies_each);
 }
 
-static void meet(struct connection *each, int port, int poller) {
-    struct sockaddr_in address = {.sin_family = AF_INET, .sin_port = htons((uint16_t)port)};
-    address.sin_addr.s_addr = htonl(INADDR_LOOPBACK);
-    struct epoll_event event = {.events = EPOLLIN, .data.ptr = each};
-    int yes = 1;
-    each->socket = socket(AF_INET, SOCK_STREAM, 0);
-    if (each->socket < 0 || connect(each->socket, (void *)&address, sizeof address)) end("connect", strerror(errno));
-    setsockopt(each->socket, IPPROTO_TCP, TCP_NODELAY, &yes, sizeof yes);
-    epoll_ctl(poller, EPOLL_CTL_ADD, each->socket, &event);
-    /* Exclude the cost of accepting the connections. */
-    const char *greeting = *batch == '*' ? "*1\r\n$4\r\nPING\r\n" : "mn\r\n";
-    send_all(each, greeting, strlen(greeting), 1);
-    while (!answered(each)) continue;
-}
-
-int main(int count, char **words) {
-    if (count != 10) end("load", "nine arguments are needed");
-    long connections = atol(words[3]), pause = atol(words[8]);
-    depth = atol(words[4]);
-    long batches = atol(words[5]) / depth;
-    keys_count = atol(words[6]);
-    alarm(SECONDS_MOST);
+int main(int argc, char **argv) {
+    double max_seconds = RUN_MAX_SECONDS;
+    for (int option; (option = getopt(argc, argv, "tl:nrs:")) != -1;) {
+        if (option == 't') load_openssl();
+        if (option == 'l') login = optarg;
+        if (option == 'n' || option == 'r') reconnects = 1, resumes = option == 'r';
+        if (option == 's') max_seconds = atof(optarg);
+        if (option == '?') exit(1);
+    }
+    if (argc - optind != 9) fail("load", "nine arguments are needed");
+    argv += optind;
+    for (char *pid = strtok(argv[0], ","); pid; pid = strtok(NULL, ","))
+        if (servers_count == SERVERS_MAX_COUNT || clock_getcpuclockid((pid_t)atol(pid), &server_clocks[servers_count++]))
+            fail("the server's clock", "there is no such process");
+    port = atoi(argv[1]);
+    long connections = atol(argv[2]), pause = atol(argv[7]);
+    depth = atol(argv[3]);
+    long batches = atol(argv[4]) / depth;
+    keys_count = atol(argv[5]);
+    replies_each = atol(argv[8]);
+    alarm(RUN_MAX_SECONDS);
     signal(SIGTERM, stop);
-    replies_each = atol(words[9]);
-    prepare();
-    shuffle((uint64_t)atol(words[7]));
+    signal(SIGPIPE, SIG_IGN);
+    prepare_batch();
+    shuffle((uint64_t)atol(argv[6]));
     struct connection *all = calloc((size_t)connections, sizeof *all);
-    float *waits = malloc(sizeof *waits * (size_t)(batches + 1));
-    if (!all || !waits) end("load", "too little memory");
-    int poller = epoll_create1(0);
-    for (long at = 0; at < connections; at++) meet(all + at, atoi(words[2]), poller);
+    float *latencies = malloc(sizeof *latencies * (size_t)(batches + 1));
+    if (!all || !latencies) fail("load", "out of memory");
+    poller = epoll_create1(0);
+    for (struct connection *conn = all; conn < all + connections; conn++) {
+        open_connection(conn);
+        /* Exclude the cost of accepting the connections. */
+        const char *greeting = *batch == '*' ? "*1\r\n$4\r\nPING\r\n" : "mn\r\n";
+        send_all(conn, greeting, strlen(greeting), 1);
+        while (!read_replies(conn)) continue;
+    }
 
-    clockid_t server, self = CLOCK_PROCESS_CPUTIME_ID;
-    if (clock_getcpuclockid((pid_t)atol(words[1]), &server)) end("the server's clock", "there is no such process");
-    double began_server = counted_seconds_of(server), began_self = seconds_of(self), began = seconds_of(CLOCK_MONOTONIC);
+    double server_start = server_cpu_seconds(), own_start = seconds_of(CLOCK_PROCESS_CPUTIME_ID), start = seconds_of(CLOCK_MONOTONIC);
     long sent = 0, done = 0;
-    puts("");
+    printf("%.9f\n", server_start);
     fflush(stdout);
-    while (sent < connections && sent < batches) ask(all + sent++);
+    while (sent < connections && sent < batches) send_batch(all + sent++);
     while (done < sent) {
         struct epoll_event events[EVENTS_COUNT];
-        int ready = epoll_wait(poller, events, EVENTS_COUNT, SILENCE_MOST_MS);
-        if (!ready) end("the server", "has not answered for five minutes");
-        for (int at = 0; at < ready; at++) {
-            struct connection *each = events[at].data.ptr;
-            if (!answered(each)) continue;
-            waits[done++] = (float)(seconds_of(CLOCK_MONOTONIC) - each->sent_at);
+        int ready = epoll_wait(poller, events, EVENTS_COUNT, SILENCE_MAX_MS);
+        if (!ready) fail("the server", "has not answered for five minutes");
+        for (int i = 0; i < ready; i++) {
+            struct connection *conn = events[i].data.ptr;
+            if (!read_replies(conn)) continue;
+            double now = seconds_of(CLOCK_MONOTONIC);
+            latencies[done++] = (float)(now - conn->sent_at);
             if (pause) usleep((useconds_t)pause);
-            if (sent == batches || stopped) continue;
-            ask(each);
+            if (sent == batches || stopped || now - start > max_seconds) continue;
+            send_batch(conn);
             sent++;
         }
     }
-    double seconds = seconds_of(CLOCK_MONOTONIC) - began, self_seconds = seconds_of(self) - began_self;
-    double server_seconds = counted_seconds_of(server) - began_server;
-    qsort(waits, (size_t)done, sizeof *waits, by_size);
+    double seconds = seconds_of(CLOCK_MONOTONIC) - start, own_seconds = seconds_of(CLOCK_PROCESS_CPUTIME_ID) - own_start;
+    double server_seconds = server_cpu_seconds() - server_start;
+    qsort(latencies, (size_t)done, sizeof *latencies, compare_floats);
     printf("{\"requests\": %ld, \"seconds\": %.9f, \"cpu_seconds\": %.9f, ", done * depth, seconds, server_seconds);
-    printf("\"own_cpu_seconds\": %.9f, \"p99_seconds\": %.9f, \"longest_seconds\": %.9f}\n", self_seconds, waits[done * 99 / 100],
-           waits[done - 1]);
+    printf("\"own_cpu_seconds\": %.9f, \"p99_seconds\": %.9f, \"longest_seconds\": %.9f}\n", own_seconds, latencies[done * 99 / 100],
+           latencies[done - 1]);
     return 0;
 }

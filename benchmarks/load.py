@@ -13,20 +13,20 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from benchmarks.processes import CLIENT_CORE, pinned
+from benchmarks.processes import CLIENT_CORE, cpu_seconds, pinned
 from benchmarks.requests import KEYS_COUNT, encoded
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Sequence
 
     from benchmarks.processes import Server
 
 _PING_EVERY_US = 5000
-_PINGS_MOST = 200_000
+_PINGS_MAX_COUNT = 200_000
 _seeds = itertools.count(1)
 
 
-class Took(msgspec.Struct, frozen=True):
+class Result(msgspec.Struct, frozen=True):
     """The results of a run.
 
     Attributes:
@@ -51,6 +51,27 @@ class Took(msgspec.Struct, frozen=True):
         return self.requests / self.seconds
 
 
+class Access(msgspec.Struct, frozen=True):
+    """How the client connects.
+
+    Attributes:
+        login: the requests that start each connection, separated by ``;``.
+        reconnect: ``new`` or ``resumed`` to open a connection for each batch, with such a TLS session; otherwise empty.
+    """
+
+    tls: bool = False
+    login: str = ""
+    reconnect: str = ""
+
+    def options(self) -> list[str]:
+        """Return the options of `load.c`."""
+        login = ["-l", encoded(self.login, "") or ""] if self.login else []
+        return [*(["-t"] if self.tls else []), *login, *{"": [], "new": ["-n"], "resumed": ["-r"]}[self.reconnect]]
+
+
+_PLAIN = Access()
+
+
 def ask(
     server: Server,
     request: str,
@@ -60,7 +81,10 @@ def ask(
     depth: int = 100,
     connections: int = 50,
     until: Callable[[], object] | None = None,
-) -> Took:
+    access: Access = _PLAIN,
+    seconds: float | None = None,
+    others: Sequence[Server] = (),
+) -> Result:
     """Send a request repeatedly.
 
     Args:
@@ -71,53 +95,64 @@ def ask(
         depth: pipeline depth per connection.
         connections: number of connections.
         until: waits for work that the requests trigger. The server's CPU time until then is included.
+        access: how to connect.
+        seconds: stop after this time, even if requests are left.
+        others: more processes whose CPU time counts as the server's.
     """
-    process = _begun(server, min(connections, count // depth), depth, count, keys, 0, request)
+    servers = [server, *others]
+    options = access.options() + (["-s", str(seconds)] if seconds else [])
+    process, cpu_at_start = _start(servers, min(connections, count // depth), depth, count, keys, 0, request, options)
+    result = _finish(process)
     if until is None:
-        return _took(process)
-    began = server.cpu_seconds()
-    took = _took(process)
+        return result
     until()
-    return msgspec.structs.replace(took, cpu_seconds=server.cpu_seconds() - began)
+    return msgspec.structs.replace(result, cpu_seconds=cpu_seconds(servers) - cpu_at_start)
 
 
 def longest_wait(server: Server, work: Callable[[], object]) -> float:
     """Return the maximum latency, in seconds, of PINGs sent every 5 ms while ``work`` runs."""
-    pings = _begun(server, 1, 1, _PINGS_MOST, 1, _PING_EVERY_US, "PING")
+    pings, _ = _start([server], 1, 1, _PINGS_MAX_COUNT, 1, _PING_EVERY_US, "PING")
     try:
         work()
     finally:
         pings.terminate()
-        took = _took(pings)
-    return took.longest_seconds
+        result = _finish(pings)
+    return result.longest_seconds
 
 
-def _begun(
-    server: Server, connections: int, depth: int, count: int, keys: int, pause_us: int, request: str
-) -> subprocess.Popen[bytes]:
+def _start(
+    servers: Sequence[Server],
+    connections: int,
+    depth: int,
+    count: int,
+    keys: int,
+    pause_us: int,
+    request: str,
+    options: Sequence[str] = (),
+) -> tuple[subprocess.Popen[bytes], float]:
+    """Start the client on the first server. Return it when it starts sending, with the servers' CPU time at that moment."""
+    server, pids = servers[0], ",".join(str(each.pid) for each in servers)
     text = encoded(request, server.name)
     assert text, f"{server.name} has no {request}"
     replies = request.count(";") + 1
-    words = [_program(), server.pid, server.port, connections, depth, count, keys, next(_seeds), pause_us, replies]
+    words = [_program(), *options, pids, server.port, connections, depth, count, keys, next(_seeds), pause_us, replies]
     command = pinned(CLIENT_CORE, [str(word) for word in words])
     with tempfile.TemporaryFile() as file:
         file.write(text.encode("latin-1"))
         file.seek(0)
-        process = subprocess.Popen(command, stdin=file, stdout=subprocess.PIPE, stderr=subprocess.PIPE)
+        process = subprocess.Popen(command, bufsize=0, stdin=file, stdout=subprocess.PIPE, stderr=subprocess.PIPE)
     assert process.stdout
-    # The program prints an empty line when it starts sending.
-    process.stdout.readline()
-    return process
+    return process, float(process.stdout.readline() or 0)
 
 
-def _took(process: subprocess.Popen[bytes]) -> Took:
+def _finish(process: subprocess.Popen[bytes]) -> Result:
     try:
         output, error = process.communicate()
     finally:
         process.kill()
     if process.returncode:
         raise SystemExit(f"The benchmark's client: {error.decode().strip() or process.returncode}")
-    return msgspec.json.decode(output, type=Took)
+    return msgspec.json.decode(output, type=Result)
 
 
 @cache
@@ -127,6 +162,7 @@ def _program() -> Path:
     atexit.register(directory.cleanup)
     program = Path(directory.name) / "load"
     compiler = shutil.which("cc")
-    if not compiler or subprocess.run([compiler, "-O2", "-o", program, Path(__file__).with_suffix(".c")], check=False).returncode:
+    source = Path(__file__).with_suffix(".c")
+    if not compiler or subprocess.run([compiler, "-O2", "-o", program, source, "-ldl"], check=False).returncode:
         raise SystemExit("The client of this benchmark is written in C and needs a compiler (cc; Debian: gcc libc6-dev).")
     return program

@@ -28,11 +28,11 @@ _REQUESTS: Final = {1: 40_000, 16: 100_000, 100: 300_000}
 _UNBOUND_MEGABYTES: Final = 8192
 _PARTS: Final = {"publish": publishing.publish, **housekeeping.PARTS}
 
-_MEASURES: Final[dict[str, Callable[[load.Took], float]]] = {
-    "": lambda took: took.cpu_seconds / took.requests * 1e6,
-    "requests/s": lambda took: took.per_second,
-    "p99, ms": lambda took: took.p99_seconds * 1e3,
-    "client's core, %": lambda took: took.own_cpu_seconds / took.seconds * 100,
+_MEASURES: Final[dict[str, Callable[[load.Result], float]]] = {
+    "": lambda result: result.cpu_seconds / result.requests * 1e6,
+    "requests/s": lambda result: result.per_second,
+    "p99, ms": lambda result: result.p99_seconds * 1e3,
+    "client's core, %": lambda result: result.own_cpu_seconds / result.seconds * 100,
 }
 
 
@@ -79,7 +79,7 @@ class _Peer:
         self.name = server.name
         self._made: tuple[str, int] | None = None
 
-    def ask(self, case: Case, depth: int, quick: bool) -> load.Took:
+    def ask(self, case: Case, depth: int, quick: bool) -> load.Result:
         """Prepare the keys for a case, then run it."""
         share = 10 if quick else 1
         keys, count = case.keys // share, _REQUESTS[depth] // share
@@ -104,15 +104,15 @@ def _start(stack: ExitStack, megabytes: int) -> list[_Peer]:
 
 
 def _compare(case: Case, depth: int, peers: list[_Peer], rounds: int, quick: bool) -> list[Figure]:
-    took: dict[str, list[load.Took]] = {peer.name: [] for peer in peers if encoded(case.request, peer.name)}
+    result: dict[str, list[load.Result]] = {peer.name: [] for peer in peers if encoded(case.request, peer.name)}
     for _ in range(rounds):
         for peer in peers:
-            if peer.name in took:
-                took[peer.name].append(peer.ask(case, depth, quick))
+            if peer.name in result:
+                result[peer.name].append(peer.ask(case, depth, quick))
     figures = []
     for measure, of in _MEASURES.items():
         what = ", ".join(filter(None, (case.command, case.where, measure)))
-        values = {name: median(map(of, each)) for name, each in took.items()}
+        values = {name: median(map(of, each)) for name, each in result.items()}
         figures.append(Figure(what, values, f"-P {depth}", more_is_better=measure == "requests/s"))
     click.echo(f"{figures[0].what} -P {depth}: {figures[0]}", err=True)
     return figures

@@ -17,10 +17,14 @@ from typing import TYPE_CHECKING
 import psutil
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Iterator, Sequence
 
 SERVER_CORE = 0
 CLIENT_CORE = min(1, (os.cpu_count() or 1) - 1)
+# Work counts as finished when the servers use less than this share of a core for this long.
+_IDLE_CPU_SHARE = 0.2
+_IDLE_SECONDS = 0.04
+_BUSY_MAX_SECONDS = 20.0
 _READY = re.compile(r"ready: resp \S+:(\d+), cluster \S+?(?::(\d+))?,")
 
 
@@ -49,19 +53,38 @@ class Server:
         return int(self._process.memory_info().rss)
 
 
+def cpu_seconds(servers: Sequence[Server]) -> float:
+    """Return the CPU time that the servers have used together."""
+    return sum(server.cpu_seconds() for server in servers)
+
+
+def wait_until_idle(servers: Sequence[Server]) -> None:
+    """Wait until the servers have finished their background work, such as replication."""
+    deadline = time.monotonic() + _BUSY_MAX_SECONDS
+    while time.monotonic() < deadline:
+        before = cpu_seconds(servers)
+        time.sleep(_IDLE_SECONDS)
+        if cpu_seconds(servers) - before < _IDLE_SECONDS * _IDLE_CPU_SHARE:
+            return
+
+
 def pinned(core: int, command: list[str]) -> list[str]:
     """Return a command that runs on one core."""
     return ["taskset", "-c", str(core), *command] if shutil.which("taskset") else command
 
 
 @contextlib.contextmanager
-def redis_server(*options: str) -> Iterator[Server]:
-    """Run a redis-server, without persistence unless the options say otherwise."""
+def redis_server(*options: str, program: str = "redis-server", tls: bool = False, pin: bool = True) -> Iterator[Server]:
+    """Run a Redis or Valkey server, without persistence unless the options say otherwise. With ``tls``, they name its files."""
     port = free_port()
     with tempfile.TemporaryDirectory() as directory:
-        command = ["redis-server", "--port", str(port), "--bind", "127.0.0.1", "--save", "", "--dir", directory, *options]
-        with _running(pinned(SERVER_CORE, command), Path("/dev/null")) as process:
-            wait_for(lambda: answers(port), "redis-server")
+        ports = ["--port", "0", "--tls-port", str(port)] if tls else ["--port", str(port)]
+        command = [program, *ports, "--bind", "127.0.0.1", "--save", "", "--dir", directory, *options]
+        log = Path(directory) / "log"
+        with _running(pinned(SERVER_CORE, command) if pin else command, log) as process:
+            wait_for(lambda: process.poll() is not None or answers(port), program)
+            if process.poll() is not None:
+                raise SystemExit(f"{program} did not start: {log.read_text().strip()}")
             yield Server("redis-server", process, port)
 
 
@@ -90,14 +113,15 @@ def node(*options: str) -> Iterator[Server]:
 
 
 @contextlib.contextmanager
-def proxy(behind: Server, *settings: str) -> Iterator[Server]:
+def proxy(behind: Server, *settings: str, pin: bool = True) -> Iterator[Server]:
     """Run a HyperCache proxy in front of a node."""
     with tempfile.TemporaryDirectory() as directory:
         log = Path(directory) / "log"
         command = [str(Path(sys.executable).with_name("twistd")), "-n", "--pidfile=", "hypercache", "proxy", "--resp", "0"]
         command += ["--listen", "0", "--admin", "off", "--join", f"127.0.0.1:{behind.cluster_port}"]
         command += [word for each in settings for word in ("--set", each)]
-        with _running(pinned(SERVER_CORE, [*command, "--data-dir", f"{directory}/data"]), log) as process:
+        command += ["--data-dir", f"{directory}/data"]
+        with _running(pinned(SERVER_CORE, command) if pin else command, log) as process:
             wait_for(lambda: _READY.search(log.read_text()), "the proxy")
             match = _READY.search(log.read_text())
             assert match

@@ -41,9 +41,9 @@ def run(rounds: int, quick: bool) -> list[Row]:
                     behind.run_on(CLIENT_CORE)
                 server.run_on(SERVER_CORE)
                 for command, request in _ASKED.items():
-                    took = load.ask(server, request, requests, keys=_KEYS, depth=_DEPTH)
-                    rates.setdefault((name, command), []).append(took.per_second)
-                    costs.setdefault((name, command), []).append(took.cpu_seconds / took.requests * 1e6)
+                    result = load.ask(server, request, requests, keys=_KEYS, depth=_DEPTH)
+                    rates.setdefault((name, command), []).append(result.per_second)
+                    costs.setdefault((name, command), []).append(result.cpu_seconds / result.requests * 1e6)
     rows = []
     for command in _ASKED:
         rate = {name: median(rates[name, command]) for name in servers}

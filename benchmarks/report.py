@@ -42,17 +42,20 @@ class Figure(msgspec.Struct):
         values: the value per server name.
         at: the column label, which gives the pipeline depth.
         more_is_better: whether higher values are better. A higher ratio always is.
+        against_best: whether the reference is the best of the other servers instead.
     """
 
     what: str
     values: dict[str, float]
     at: str = ""
     more_is_better: bool = False
+    against_best: bool = False
 
     @property
     def ratio(self) -> float:
         """The factor by which ours is better."""
-        own, peer, *_ = self.values.values()
+        own, *peers = self.values.values()
+        peer = (max if self.more_is_better else min)(peers) if self.against_best else peers[0]
         better, worse = (own, peer) if self.more_is_better else (peer, own)
         return better / worse if worse else 0.0
 
@@ -61,14 +64,16 @@ class Figure(msgspec.Struct):
         return f"{self.ratio:.2f} ({' / '.join(values)})"
 
 
-def machine() -> str:
-    """Describe the machine and the software versions."""
+def machine(figures: list[Figure]) -> str:
+    """Describe the machine, and the versions of the servers in the figures."""
     model = re.search(r"model name\s*: (.*)", Path("/proc/cpuinfo").read_text())
     parts = [f"{os.cpu_count()} cores of {model[1] if model else platform.machine()}", f"Linux {platform.release()}"]
     parts.append(f"Python {platform.python_version()}")
-    for name in filter(shutil.which, ("redis-server", "memcached")):
-        said = subprocess.run([name, "--version"], capture_output=True, text=True, check=True).stdout
-        parts.append(f"{name} {re.findall(r'[0-9]+[.][0-9.]+', said)[0]}")
+    # These figures have the versions in the names of their servers.
+    parts += dict.fromkeys(name for figure in figures if figure.against_best for name in list(figure.values)[1:])
+    for name in filter(shutil.which, () if all(figure.against_best for figure in figures) else ("redis-server", "memcached")):
+        output = subprocess.run([name, "--version"], capture_output=True, text=True, check=True).stdout
+        parts.append(f"{name} {re.findall(r'[0-9]+[.][0-9.]+', output)[0]}")
     return ", ".join(parts)
 
 

@@ -31,6 +31,7 @@ redis.call('ZADD', KEYS[1], now, now)
 redis.call('EXPIRE', KEYS[1], window)
 return 1
 """
+_SHORT = "return redis.call('SET', KEYS[1], ARGV[1])"
 _READS = "return redis.call('GET', KEYS[1])"
 _LIBRARY = f"""#!lua name=library
 redis.register_function{{function_name = 'reads', callback = function(KEYS) {_READS} end, flags = {{'no-writes'}}}}
@@ -42,7 +43,9 @@ _WORDS = {
     "SAME": "@" * 16,
     "VALUE": "x" * 64,
     "LONGER": "x" * 100,
-    "SHORT": "return redis.call('SET', KEYS[1], ARGV[1])",
+    "LARGE": "x" * 100_000,
+    "SHORT": _SHORT,
+    "SHORT_SHA": sha1(_SHORT.encode()).hexdigest(),
     "FIXED": _FIXED,
     "FIXED_SHA": sha1(_FIXED.encode()).hexdigest(),
     "SLIDING": _SLIDING,

@@ -1,0 +1,211 @@
+"""HyperCache as it is deployed, compared with Valkey and Redis: TLS, users, a log on disk, three nodes, large values and jobs.
+
+The measure is the CPU time of all server processes per request, from the first request until replication has finished.
+"""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from contextlib import ExitStack
+from itertools import groupby
+from pathlib import Path
+from statistics import median
+from typing import TYPE_CHECKING, Final
+
+import click
+import msgspec
+
+from benchmarks import load
+from benchmarks.processes import CLIENT_CORE, cpu_seconds, pinned, proxy, wait_until_idle
+from benchmarks.report import Figure
+from benchmarks.setups import LEVEL_DATABASES, OURS, PASSWORD, USER, Setup, installed_peers, primary_first, running
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator, Sequence
+
+    from benchmarks.processes import Server
+
+    Systems = dict[str, list[Server]]
+    """The processes of each system. Clients connect to the first."""
+
+ROUNDS_COUNT: Final = 3
+_RUN_SECONDS: Final = 0.35
+_QUICK_RUN_SECONDS: Final = 0.15
+_REQUESTS_MAX_COUNT: Final = 100_000_000
+_KEYS_COUNT: Final = 20_000
+_LARGE_KEYS_COUNT: Final = 500
+_FRAMEWORKS_PYTHON: Final = Path(sys.prefix) / "frameworks" / "bin" / "python"
+
+_STRINGS: Final = {"SET": "SET KEY VALUE", "GET": "GET KEY"}
+_LARGE: Final = {"SET": "SET KEY LARGE", "GET": "GET KEY"}
+_WRITES: Final = {
+    "SET": "SET KEY VALUE",
+    "MULTI, 2 SETs, EXEC": "MULTI; SET KEY VALUE; SET KEY VALUE; EXEC",
+    "EVALSHA": "EVALSHA SHORT_SHA 1 KEY VALUE",
+}
+
+_PLAIN, _TLS, _PRODUCTION = Setup(), Setup(tls=True), Setup(tls=True, production=True)
+_THREE, _THREE_PRODUCTION = Setup(3), Setup(3, tls=True, production=True)
+_UNSHARDED, _UNSHARDED_PRODUCTION = Setup(3, sharding="off"), Setup(3, tls=True, production=True, sharding="off")
+
+
+class Scenario(msgspec.Struct, frozen=True):
+    """A group of rows.
+
+    Attributes:
+        requests: the request templates by name. The first also creates the keys.
+        kind: ``requests``, ``connections`` or ``jobs``.
+        entry: where our clients connect: ``any`` node, the ``primary`` or a ``replica`` of an unsharded store, or a ``proxy``.
+        level: the level of our store; empty for the default store.
+        is_default: whether it runs unless others are selected.
+    """
+
+    label: str
+    setup: Setup
+    requests: dict[str, str] = msgspec.field(default_factory=_STRINGS.copy)
+    depths: tuple[int, ...] = (1, 16)
+    keys: int = _KEYS_COUNT
+    kind: str = "requests"
+    entry: str = "any"
+    level: str = ""
+    is_default: bool = True
+
+
+# Consecutive scenarios with the same setup share their servers.
+SCENARIOS: Final = {
+    "plain": Scenario("one node", _PLAIN),
+    "large": Scenario("one node, 100 KB", _PLAIN, _LARGE, (1,), _LARGE_KEYS_COUNT),
+    "tls": Scenario("one node, TLS", _TLS),
+    "connections": Scenario("new TLS connection", _TLS, kind="connections"),
+    "production": Scenario("one node, TLS, user, log", _PRODUCTION),
+    "three": Scenario("three nodes", _THREE),
+    "quorum": Scenario("three nodes, `quorum`", _THREE, level="quorum"),
+    "raft": Scenario("three nodes, `raft`", _THREE, level="raft", is_default=False),
+    "proxy": Scenario("three nodes, through a proxy", _THREE, entry="proxy", is_default=False),
+    "three-large": Scenario("three nodes, 100 KB", _THREE, _LARGE, (1,), _LARGE_KEYS_COUNT),
+    "three-production": Scenario("three nodes, TLS, HMAC, user, log", _THREE_PRODUCTION),
+    "unsharded-production": Scenario("the same, unsharded, at the primary", _UNSHARDED_PRODUCTION, entry="primary"),
+    "unsharded": Scenario("three nodes, unsharded, at the primary", _UNSHARDED, _WRITES, entry="primary"),
+    "unsharded-replica": Scenario("three nodes, unsharded, at another node", _UNSHARDED, _WRITES, entry="replica"),
+    "jobs": Scenario("RQ on three nodes", _UNSHARDED, kind="jobs", entry="primary"),
+}
+
+
+def run(rounds: int, quick: bool, only: Sequence[str] = (), depth: int = 0, seconds: float | None = None) -> list[Figure]:
+    """Return the medians of ``rounds`` interleaved runs of ``seconds`` each, for all default scenarios or ``only`` some."""
+    unknown = [name for name in only if name not in SCENARIOS]
+    if unknown:
+        raise click.UsageError(f"There is no part {', '.join(unknown)}, but: {', '.join(SCENARIOS)}.")
+    chosen = [each for name, each in SCENARIOS.items() if (name in only if only else each.is_default)]
+    runs = _Runs(rounds, seconds or (_QUICK_RUN_SECONDS if quick else _RUN_SECONDS), depth)
+    print(f"Cells: ratio to the best peer ({' / '.join([OURS, *installed_peers()])}), in µs of CPU time unless noted.", flush=True)
+    figures = []
+    for setup, scenarios in groupby(chosen, lambda each: each.setup):
+        with running(setup) as systems:
+            for scenario in scenarios:
+                with ExitStack() as stack:
+                    for figure in runs.measure(scenario, systems | {OURS: _entry_first(scenario, systems[OURS], stack)}):
+                        click.echo(f"{figure.what} {figure.at}: {figure}", err=True)
+                        figures.append(figure)
+    return figures
+
+
+def _entry_first(scenario: Scenario, nodes: list[Server], stack: ExitStack) -> list[Server]:
+    """Return our processes, starting with the one that clients connect to."""
+    if scenario.entry == "proxy":
+        return [stack.enter_context(proxy(nodes[0], pin=False)), *nodes]
+    if scenario.entry == "any":
+        return nodes
+    return primary_first(scenario.setup, nodes)[:: 1 if scenario.entry == "primary" else -1]
+
+
+class _Runs:
+    """Measures scenarios. ``depth`` replaces their pipeline depths unless it is 0."""
+
+    def __init__(self, rounds: int, seconds: float, depth: int) -> None:
+        self._rounds = rounds
+        self._seconds = seconds
+        self._depth = depth
+
+    def measure(self, scenario: Scenario, systems: Systems) -> Iterator[Figure]:
+        """Yield the figures of a scenario."""
+        kinds = {"requests": self._requests, "connections": self._connections, "jobs": self._jobs}
+        return kinds[scenario.kind](scenario, systems)
+
+    def _medians(self, systems: Systems, measure: Callable[[str], Sequence[float]]) -> list[dict[str, float]]:
+        """Measure the systems in turn. Return each result's medians by system."""
+        rounds = [{name: measure(name) for name in systems} for _ in range(self._rounds)]
+        return [{name: median(each[name][i] for each in rounds) for name in systems} for i in range(len(rounds[0][OURS]))]
+
+    def _cost(self, servers: list[Server], request: str, access: load.Access, **options: int) -> list[float]:
+        """Return the CPU microseconds per request."""
+        result = load.ask(
+            servers[0],
+            request,
+            _REQUESTS_MAX_COUNT,
+            access=access,
+            seconds=self._seconds,
+            others=servers[1:],
+            until=lambda: wait_until_idle(servers),
+            **options,
+        )
+        return [result.cpu_seconds / result.requests * 1e6]
+
+    def _requests(self, scenario: Scenario, systems: Systems) -> Iterator[Figure]:
+        accesses = {name: _prepare(scenario, name, servers) for name, servers in systems.items()}
+        for command, request in scenario.requests.items():
+            for depth in (self._depth,) if self._depth and len(scenario.depths) > 1 else scenario.depths:
+                (costs,) = self._medians(
+                    systems,
+                    lambda name, request=request, depth=depth: self._cost(
+                        systems[name], request, accesses[name], keys=scenario.keys, depth=depth
+                    ),
+                )
+                yield Figure(f"{scenario.label}: {command}", costs, f"-P {depth}", against_best=True)
+
+    def _connections(self, scenario: Scenario, systems: Systems) -> Iterator[Figure]:
+        for how, label in (("new", "full handshake"), ("resumed", "resumed session")):
+            access = load.Access(tls=True, reconnect=how)
+            (costs,) = self._medians(
+                systems, lambda name, access=access: self._cost(systems[name], "PING", access, depth=1, connections=1)
+            )
+            yield Figure(f"{scenario.label}: {label}", costs, against_best=True)
+
+    def _jobs(self, scenario: Scenario, systems: Systems) -> Iterator[Figure]:
+        if not _FRAMEWORKS_PYTHON.exists():
+            click.echo("Skipping the jobs: RQ is not installed (make frameworks).", err=True)
+            return
+        rates, costs = self._medians(systems, lambda name: _run_jobs(systems[name], 2 * self._seconds))
+        yield Figure(f"{scenario.label}: jobs/s with one worker", rates, more_is_better=True, against_best=True)
+        yield Figure(f"{scenario.label}: per job", costs, against_best=True)
+
+
+def _prepare(scenario: Scenario, name: str, servers: list[Server]) -> load.Access:
+    """Create a system's store, script and keys. Return how its clients connect."""
+    setup = scenario.setup
+    login = [f"AUTH {USER} {PASSWORD}"] if setup.production else []
+    if scenario.level and name == OURS:
+        setup.client(servers[0]).execute_command("HYPERCACHE.STORE", "CREATE", scenario.level, "LEVEL", scenario.level)
+        login.append(f"SELECT {LEVEL_DATABASES[scenario.level]}")
+    access = load.Access(setup.tls, ";".join(login))
+    load.ask(servers[0], "SCRIPT LOAD SHORT", 1, depth=1, access=access)
+    load.ask(servers[0], next(iter(scenario.requests.values())), scenario.keys, keys=scenario.keys, depth=10, access=access)
+    wait_until_idle(servers)
+    return access
+
+
+def _run_jobs(servers: list[Server], seconds: float) -> tuple[float, float]:
+    """Return the jobs per second, and the servers' CPU microseconds per job."""
+    # -P keeps this folder, whose modules shadow libraries, out of the import path.
+    command = [str(_FRAMEWORKS_PYTHON), "-P", str(Path(__file__).with_name("rq_jobs.py")), str(servers[0].port), str(seconds)]
+    with subprocess.Popen(pinned(CLIENT_CORE, command), stdout=subprocess.PIPE, text=True) as process:
+        assert process.stdout
+        process.stdout.readline()
+        before = cpu_seconds(servers)
+        output = process.stdout.readline()
+        cpu = cpu_seconds(servers) - before
+    if process.returncode:
+        raise SystemExit(f"RQ failed against {servers[0].name}")
+    count, elapsed = map(float, output.split())
+    return count / elapsed, cpu / count * 1e6

@@ -1,0 +1,147 @@
+"""HyperCache, Valkey and Redis, started with equivalent settings."""
+
+from __future__ import annotations
+
+import os
+import re
+import shutil
+import subprocess
+import sys
+import tempfile
+from contextlib import ExitStack, contextmanager
+from functools import cache
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final
+
+import msgspec
+import redis
+
+from benchmarks.clusters import cluster
+from benchmarks.processes import node, redis_server, wait_for
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from benchmarks.processes import Server
+
+OURS: Final = "HyperCache"
+USER, PASSWORD = "app", "secret"
+LEVEL_DATABASES: Final = {"quorum": 1, "raft": 2}
+_USER_RULES: Final = ("on", f">{PASSWORD}", "~*", "&*", "+@all", "-@dangerous")
+_CLUSTER_ID: Final = "77"
+
+
+class Setup(msgspec.Struct, frozen=True):
+    """A deployment.
+
+    Attributes:
+        nodes: the number of nodes. The peers run a primary, and replicas on the others.
+        tls: whether clients and links use TLS.
+        production: whether there is an ACL user, a log on disk that is synced every second, and HMAC between our nodes.
+        sharding: our ``cluster.sharding``; empty for the default.
+    """
+
+    nodes: int = 1
+    tls: bool = False
+    production: bool = False
+    sharding: str = ""
+
+    def client(self, server: Server) -> Any:
+        """Return a client with all permissions."""
+        password = PASSWORD if self.production else None
+        client = redis.Redis(port=server.port, password=password, ssl=self.tls, ssl_cert_reqs=None, ssl_check_hostname=False)
+        # The replies of CLUSTER commands are needed as they are.
+        client.response_callbacks.pop("CLUSTER", None)
+        return client
+
+
+@cache
+def installed_peers() -> dict[str, str]:
+    """Return the programs of Valkey and Redis by name and version, such as ``Valkey 9.1.0``."""
+    found = {}
+    for name, variable, default in (("Valkey", "VALKEY9_SERVER", "valkey-server"), ("Redis", "REDIS8_SERVER", "redis-server")):
+        program = shutil.which(os.environ.get(variable) or default)
+        if program is None and os.environ.get(variable):
+            raise SystemExit(f"{variable} does not name a program")
+        if program is not None:
+            output = subprocess.run([program, "--version"], capture_output=True, text=True, check=True).stdout
+            found[f"{name} {re.findall(r'v=([0-9.]+)', output)[0]}"] = program
+    if not found:
+        raise SystemExit("This benchmark needs valkey-server or redis-server: on the PATH, or in VALKEY9_SERVER or REDIS8_SERVER.")
+    return found
+
+
+@contextmanager
+def running(setup: Setup) -> Iterator[dict[str, list[Server]]]:
+    """Run HyperCache and each installed peer. Yield their processes by name, ours first.
+
+    A single server has one core and the client another. Several servers are not pinned.
+    """
+    with tempfile.TemporaryDirectory() as name, ExitStack() as stack:
+        directory = Path(name)
+        _create_credentials(setup, directory)
+        systems = {OURS: stack.enter_context(_hypercache(setup, directory))}
+        for peer, program in installed_peers().items():
+            systems[peer] = stack.enter_context(primary_with_replicas(setup, directory, program))
+        if setup.production:
+            for servers in systems.values():
+                setup.client(servers[0]).execute_command("ACL", "SETUSER", USER, *_USER_RULES)
+        yield systems
+
+
+def primary_first(setup: Setup, nodes: list[Server]) -> list[Server]:
+    """Return our nodes, starting with the primary of the unsharded default store."""
+    primary = setup.client(nodes[0]).execute_command("CLUSTER", "SLOTS")[0][2][2]
+    return sorted(nodes, key=lambda each: setup.client(each).execute_command("CLUSTER", "MYID") != primary)
+
+
+def _create_credentials(setup: Setup, directory: Path) -> None:
+    commands: list[list[object]] = [["keygen", directory / "keys"]] if setup.production else []
+    if setup.tls:
+        commands.append(["certs", "ca", "--dir", directory])
+        commands += [["certs", "node", "--dir", directory, "--cluster", _CLUSTER_ID, "--node", i + 1] for i in range(setup.nodes)]
+    for words in commands:
+        subprocess.run([Path(sys.executable).with_name("hypercache"), *map(str, words)], check=True, capture_output=True)
+
+
+@contextmanager
+def _hypercache(setup: Setup, directory: Path) -> Iterator[list[Server]]:
+    settings = [f"cluster.sharding={setup.sharding}"] if setup.sharding else []
+    if setup.production:
+        settings += [
+            f"resp.password={PASSWORD}",
+            "persistence.mode=log",
+            "security.auth=hmac",
+            f"security.key_file={directory}/keys",
+        ]
+    if setup.tls:
+        for section in ("resp_tls", "cluster_tls")[: setup.nodes]:
+            settings += [f"{section}.certificate={directory}/node-{{id}}.pem", f"{section}.key={directory}/node-{{id}}.key"]
+    if setup.nodes == 1:
+        with node(*(word for each in settings for word in ("--set", each.format(id=1)))) as server:
+            yield [server]
+        return
+    if setup.tls:
+        settings += [f"cluster_tls.ca={directory}/ca.pem", f"cluster.id={_CLUSTER_ID}", "node.id={id}"]
+    settings.append("resp.stores=" + ",".join(f"{number}={level}" for level, number in LEVEL_DATABASES.items()))
+    with cluster(setup.nodes, *settings) as ours:
+        yield ours.nodes
+
+
+@contextmanager
+def primary_with_replicas(setup: Setup, directory: Path, program: str) -> Iterator[list[Server]]:
+    """Run a Redis or Valkey primary and its replicas. ``directory`` has the certificates."""
+    options = ["--repl-diskless-sync-delay", "0", "--client-output-buffer-limit", "replica 0 0 0"]
+    if setup.production:
+        options += ["--requirepass", PASSWORD, "--masterauth", PASSWORD, "--appendonly", "yes"]
+    if setup.tls:
+        options += ["--tls-cert-file", f"{directory}/node-1.pem", "--tls-key-file", f"{directory}/node-1.key"]
+        options += ["--tls-ca-cert-file", f"{directory}/ca.pem", "--tls-auth-clients", "no", "--tls-replication", "yes"]
+    with ExitStack() as stack:
+        servers: list[Server] = []
+        for _ in range(setup.nodes):
+            role = ["--replicaof", "127.0.0.1", str(servers[0].port)] if servers else []
+            servers.append(stack.enter_context(redis_server(*options, *role, program=program, tls=setup.tls, pin=setup.nodes == 1)))
+        replicas = [setup.client(each) for each in servers[1:]]
+        wait_for(lambda: all(each.info("replication")["master_link_status"] == "up" for each in replicas), "a replica")
+        yield servers
