@@ -104,10 +104,14 @@ def run(rounds: int, quick: bool, only: Sequence[str] = (), depth: int = 0, seco
     for setup, scenarios in groupby(chosen, lambda each: each.setup):
         with running(setup) as systems:
             for scenario in scenarios:
-                with ExitStack() as stack:
-                    for figure in runs.measure(scenario, systems | {OURS: _entry_first(scenario, systems[OURS], stack)}):
-                        click.echo(f"{figure.what} {figure.at}: {figure}", err=True)
-                        figures.append(figure)
+                try:
+                    with ExitStack() as stack:
+                        for figure in runs.measure(scenario, systems | {OURS: _entry_first(scenario, systems[OURS], stack)}):
+                            click.echo(f"{figure.what} {figure.at}: {figure}", err=True)
+                            figures.append(figure)
+                except load.LoadError as error:
+                    # The other results are still worth having.
+                    print(f"FAILED: {scenario.label}. {error}", flush=True)
     return figures
 
 

@@ -26,6 +26,10 @@ _PINGS_MAX_COUNT = 200_000
 _seeds = itertools.count(1)
 
 
+class LoadError(SystemExit):
+    """The client has failed, for example on an error reply."""
+
+
 class Result(msgspec.Struct, frozen=True):
     """The results of a run.
 
@@ -151,7 +155,7 @@ def _finish(process: subprocess.Popen[bytes]) -> Result:
     finally:
         process.kill()
     if process.returncode:
-        raise SystemExit(f"The benchmark's client: {error.decode().strip() or process.returncode}")
+        raise LoadError(f"The benchmark's client: {error.decode().strip() or process.returncode}")
     return msgspec.json.decode(output, type=Result)
 
 
