@@ -28,7 +28,7 @@ class ClusterLibraries:
         self._clock = clock
         # Recently changed libraries by name, each with the time until which the same change from a client that sends it to all
         # nodes counts as a success.
-        self._news: dict[str, float] = {}
+        self._recent_changes: dict[str, float] = {}
 
     def changed(self, before: ControlState, after: ControlState) -> None:
         """Record which libraries were added or deleted (`ClusterMachine.on_control`)."""
@@ -36,9 +36,9 @@ class ClusterLibraries:
         if old is new:
             return
         now = self._clock.seconds()
-        self._news = {name: until for name, until in self._news.items() if until > now}
+        self._recent_changes = {name: until for name, until in self._recent_changes.items() if until > now}
         changed = [name for name in {**old, **new} if old.get(name) != new.get(name)]
-        self._news.update(dict.fromkeys(changed, now + ASKED_OF_ALL_SECONDS))
+        self._recent_changes.update(dict.fromkeys(changed, now + ASKED_OF_ALL_SECONDS))
 
     def all(self) -> Mapping[str, Library]:
         """Return the libraries by name; the same object until one changes."""
@@ -60,9 +60,9 @@ class ClusterLibraries:
     def _propose(self, command: ChangeLibraries, of_all: bool, done: Callable[[bytes], None]) -> None:
         def answered(result: bytes) -> None:
             outcome = decode_outcome(result)
-            just_applied = self._was_heard(command)
+            just_applied = self._was_just_applied(command)
             if command.clear and outcome.ok:
-                self._news.clear()
+                self._recent_changes.clear()
             done(OK if outcome.ok or (of_all and just_applied) else error(f"ERR {outcome.text}"))
 
         def failed(failure: Failure) -> None:
@@ -70,9 +70,9 @@ class ClusterLibraries:
 
         self._log.propose(proposal(command)).addCallbacks(answered, failed)
 
-    def _was_heard(self, command: ChangeLibraries) -> bool:
+    def _was_just_applied(self, command: ChangeLibraries) -> bool:
         """Return True if the same change was applied a moment ago. Each change matches only once."""
         wanted = {**dict.fromkeys(command.drop), **{library.name: library for library in command.add}}
         libraries, now = self.all(), self._clock.seconds()
-        known = {name for name in wanted if self._news.pop(name, 0.0) > now}
+        known = {name for name in wanted if self._recent_changes.pop(name, 0.0) > now}
         return all(name in known and libraries.get(name) == library for name, library in wanted.items())

@@ -48,7 +48,7 @@ class ClusterUsers:
         users.take(self._known or {})
         self._file = users.missing()
         self._file_requires_login = users.file is not None and users.file.requires_login()
-        self._tell(users.agreed)
+        self._apply(users.agreed)
 
     def start(self) -> None:
         """Wait until this node has caught up with the log, then follow each change."""
@@ -61,7 +61,7 @@ class ClusterUsers:
 
     def _settle(self, _: None) -> None:
         self._known = None
-        self._tell(self._machine.control.state.users)
+        self._apply(self._machine.control.state.users)
         if self._users is not None:
             self._users.settled = True
             if self._file_requires_login and self._users.is_open:
@@ -72,7 +72,7 @@ class ClusterUsers:
         if self._file:
             self._add()
 
-    def _tell(self, users: Mapping[str, bytes]) -> None:
+    def _apply(self, users: Mapping[str, bytes]) -> None:
         """Pass the users to the client ports, adding those from the users file until they are committed."""
         if self._users is not None:
             self._users.take({**self._file, **users} if self._file else users)
@@ -82,7 +82,7 @@ class ClusterUsers:
         state = self._machine.control.state
         missing = [UserChange(name, None, rules) for name, rules in self._file.items() if name not in state.users]
         if missing and not state.has_capability(Capability.USERS):
-            _log.warn("the users of the file are those of this node alone: other nodes have a version that knows none")
+            _log.warn("resp.users_file applies only to this node: other members run a release without ACL users")
             return
 
         def answered(result: bytes) -> None:
@@ -90,7 +90,7 @@ class ClusterUsers:
                 self._add()
                 return
             self._file = {}
-            self._tell(self._machine.control.state.users)
+            self._apply(self._machine.control.state.users)
 
         if missing:
             again = self._log.propose(proposal(ChangeUsers(tuple(missing))))
@@ -101,7 +101,7 @@ class ClusterUsers:
     def changed(self, before: ControlState, after: ControlState) -> None:
         """Apply a change to the users (`ClusterMachine.on_control`)."""
         if before.users is not after.users and self._known is None:
-            self._tell(after.users)
+            self._apply(after.users)
 
     def change(self, change: Change, again: Callable[[], Change], done: Callable[[bytes], None]) -> None:
         """Change users (`hypercache.resp.contracts.UserKeeper`). ``done`` is called later with the reply."""
@@ -114,7 +114,7 @@ class ClusterUsers:
                 done(OK if outcome.ok else error(f"ERR {outcome.text}"))
                 return
             # A concurrent change won, so every retry means that another proposer made progress.
-            self._tell(self._machine.control.state.users)
+            self._apply(self._machine.control.state.users)
             try:
                 self._propose(again(), again, done)
             except CommandError as refusal:

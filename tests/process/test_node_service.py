@@ -76,7 +76,7 @@ def test_sighup_and_user_signals_do_not_stop_a_node(start: Callable[..., NodePro
         for number in (signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2):
             node.process.send_signal(number)
         node.wait_ready()
-        said(node, "read the settings again")
+        said(node, "settings reloaded")
     with redis.Redis(port=node.resp_port) as client:
         assert client.ping()
     node.terminate()
@@ -113,7 +113,7 @@ key = "{files.key}"
     keys.write_bytes(key_line(key("a")) + key_line(key("b")))
     node.process.send_signal(signal.SIGHUP)
     said(node, "changed: resp.password, resp.idle_timeout, memory.maxmemory, memory.policy")
-    said(node, "raft.keep: taken at the next start")
+    said(node, "raft.keep: a restart is required")
     said(node, "admin_tls: loaded new certificates")
     said(node, "reloaded 2 keys")
     with redis.Redis(port=node.resp_port, password="secret", decode_responses=True) as client:

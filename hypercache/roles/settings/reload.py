@@ -68,7 +68,7 @@ def apply_settings(before: Settings, after: Settings, clients: ClientFactory | N
             try:
                 clients.server.parameters.set_all([(PARAMETERS[name], parameter_text(after, name))])
             except CommandError as refusal:
-                _log.error("{name} stays as it was: {reason}", name=name, reason=refusal.line)
+                _log.error("{name} was not changed: {reason}", name=name, reason=refusal.line)
                 continue
             if name in CLUSTER_WIDE and clients.server.overrides is not None:
                 clients.server.overrides.reconfigured(PARAMETERS[name], configured_text(after, name))
@@ -76,9 +76,9 @@ def apply_settings(before: Settings, after: Settings, clients: ClientFactory | N
             postponed.append(name)
             continue
         applied.append(name)
-    _log.info("read the settings again; changed: {applied}", applied=", ".join(applied) or "nothing")
+    _log.info("settings reloaded; changed: {applied}", applied=", ".join(applied) or "nothing")
     if postponed:
-        _log.warn("{postponed}: taken at the next start", postponed=", ".join(postponed))
+        _log.warn("{postponed}: a restart is required", postponed=", ".join(postponed))
 
 
 def _differing(before: Settings, after: Settings) -> Iterator[tuple[str, Any]]:
