@@ -19,7 +19,7 @@ from hypercache.values.lists import List
 from hypercache.values.registry import Encoded, decoded, encoded, type_of
 from hypercache.values.sets import Set
 from hypercache.values.sorted_sets import SortedSet
-from hypercache.values.streams import Consumer, Group, Node, Pending, Stream, by_name
+from hypercache.values.streams import Consumer, Node, Pending, Stream, by_name
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Container, Iterable, Sequence
@@ -389,7 +389,7 @@ def _stream(reader: Reader, version: int) -> Stream:
         name = _new(reader.string(), value.groups)
         last_id = reader.length(), reader.length()
         read = reader.length() if version > 1 else value.place_of(last_id)
-        group = value.groups[name] = Group(last_id, -1 if read == _UNKNOWN else read)
+        group = value.create_group(name, last_id, -1 if read == _UNKNOWN else read)
         pending: dict[Id, Pending] = {}
         for _ in range(reader.length()):
             entry = _new(reader.id(), pending)

@@ -137,12 +137,22 @@ class Consumer:
         self.pending = Deliveries()  # its unacknowledged entries
 
 
+class PendingTotal:
+    """The number of pending entries in all groups of a stream, so that measuring it does not visit each group."""
+
+    __slots__ = ("count",)
+
+    def __init__(self) -> None:
+        self.count = 0
+
+
 class Group:
     """A consumer group."""
 
-    __slots__ = ("consumers", "entries_read", "last_id", "pending")
+    __slots__ = ("consumers", "entries_read", "last_id", "pending", "total")
 
-    def __init__(self, last_id: Id, entries_read: int) -> None:
+    def __init__(self, last_id: Id, entries_read: int, total: PendingTotal | None = None) -> None:
+        self.total = total or PendingTotal()  # shared by the groups of a stream
         self.last_id = last_id  # the last delivered entry
         self.entries_read = entries_read  # number of entries delivered, or `UNKNOWN`
         self.pending = Deliveries()  # the unacknowledged entries of all consumers
@@ -160,6 +170,7 @@ class Group:
         """Make an entry pending for one consumer, taking it from any other."""
         self.settle(entry)
         pending.consumer = name
+        self.total.count += 1
         self.pending.put(entry, pending)
         self.consumers[name].pending.put(entry, pending)
 
@@ -169,6 +180,7 @@ class Group:
         if pending is None:
             return False
         self.consumers[pending.consumer].pending.take(entry)
+        self.total.count -= 1
         return True
 
     def drop(self, name: bytes) -> int | None:
@@ -178,13 +190,14 @@ class Group:
             return None
         for entry in consumer.pending:
             self.pending.take(entry)
+        self.total.count -= len(consumer.pending)
         return len(consumer.pending)
 
 
 class Stream:
     """A stream value. Unlike other collections, it exists even when empty."""
 
-    __slots__ = ("_bytes", "_count", "added", "deleted_id", "groups", "last_id", "nodes")
+    __slots__ = ("_bytes", "_count", "added", "deleted_id", "groups", "last_id", "nodes", "pending_total")
 
     def __init__(self) -> None:
         # `last_id`: the highest id ever added.
@@ -192,7 +205,8 @@ class Stream:
         self.last_id = self.deleted_id = ZERO
         self.added = 0
         self.nodes: list[Node] = []
-        self.groups: dict[bytes, Group] = {}
+        self.groups: dict[bytes, Group] = {}  # changed by `create_group` and `destroy_group`
+        self.pending_total = PendingTotal()
         self._count = self._bytes = 0
 
     def __len__(self) -> int:
@@ -209,8 +223,7 @@ class Stream:
     @property
     def size(self) -> int:
         """Approximate memory use in bytes."""
-        pending = sum([len(group.pending) for group in self.groups.values()])
-        return _EMPTY_BYTES + self._bytes + pending * PENDING_BYTES
+        return _EMPTY_BYTES + self._bytes + self.pending_total.count * PENDING_BYTES
 
     @property
     def first_id(self) -> Id:
@@ -237,8 +250,8 @@ class Stream:
         node = self.nodes[-1] if self.nodes else None
         most = packing.stream_node_max_entries
         if node is None or (most and node.added >= most) or node.size + packed >= (packing.stream_node_max_bytes or 1 << 30):
-            node = Node([], [])
-            self.nodes.append(node)
+            self.nodes.append(Node([], []))
+        node = self._writable(-1)
         node.ids.append(entry)
         node.rows.append(row)
         node.added += 1
@@ -262,7 +275,7 @@ class Stream:
         if self.get(entry) is None:
             return False
         number = self._node_of(entry)
-        node = self.nodes[number]
+        node = self._writable(number)
         self._remove(node, bisect_left(node.ids, entry), 1)
         if not node.ids:
             del self.nodes[number]
@@ -290,17 +303,21 @@ class Stream:
             if (most is not None and self._count <= most) or (limit and removed + count > limit):
                 break
             if self._count - count >= most if most is not None else node.ids[-1] < (lowest or ZERO):
-                self._remove(node, 0, count)
+                self._remove(self._writable(removed_nodes), 0, count)
                 removed += count
                 removed_nodes += 1
                 continue
             if not whole_nodes:
                 wanted = self._count - most if most is not None else bisect_left(node.ids, lowest or ZERO)
-                self._remove(node, 0, wanted)
+                self._remove(self._writable(removed_nodes), 0, wanted)
                 removed += wanted
             break
         del self.nodes[:removed_nodes]
         return removed
+
+    def _writable(self, number: int) -> Node:
+        """Return a node in order to change it."""
+        return self.nodes[number]
 
     def _remove(self, node: Node, index: int, count: int) -> None:
         self._bytes -= sum([ENTRY_BYTES + sum(map(bytes_cost, row)) for row in node.rows[index : index + count]])
@@ -327,7 +344,19 @@ class Stream:
                     return
                 yield node.ids[index], node.rows[index]
 
-    # Consumer group progress
+    # Consumer groups
+
+    def create_group(self, name: bytes, last_id: Id, entries_read: int) -> Group:
+        """Add a group with a new name, and return it."""
+        group = self.groups[name] = Group(last_id, entries_read, self.pending_total)
+        return group
+
+    def destroy_group(self, name: bytes) -> bool:
+        """Remove a group. Return whether it existed."""
+        group = self.groups.pop(name, None)
+        if group is not None:
+            self.pending_total.count -= len(group.pending)
+        return group is not None
 
     def has_gap_from(self, entry: Id) -> bool:
         """Return whether an entry at or after an id may have been deleted by XDEL."""
@@ -398,7 +427,7 @@ def _decode(data: bytes) -> Stream:
         stream.last_id, stream.deleted_id, stream.added = found.last_id, found.deleted_id, found.added
         stream.fill(found.nodes)
         for each in found.groups:
-            group = stream.groups[each.name] = Group(each.last_id, each.entries_read)
+            group = stream.create_group(each.name, each.last_id, each.entries_read)
             for name, seen_ms in each.consumers:
                 group.consumers[name] = Consumer(seen_ms)
             for entry, pending in each.pending:

@@ -7,6 +7,7 @@ cdef bint remove_pending(object group, tuple entry) except -1:
         return False
     group.pending.take(entry)
     (<dict>group.consumers)[pending.consumer].pending.take(entry)
+    group.total.count -= 1
     return True
 
 
@@ -41,6 +42,7 @@ cdef int deliver(object value, object group, bytes name, list found, int64_t now
         pending = Pending(name, now, 1)
         put_pending(group.pending, entry, pending)
         put_pending(consumer.pending, entry, pending)
+    group.total.count += len(found)
     return 0
 
 
@@ -131,6 +133,7 @@ cdef int transfer_pending(object group, tuple entry, object pending, bytes name,
     remove_pending(group, entry)
     pending = Pending(name, now, count)
     put_pending(group.pending, entry, pending)
+    group.total.count += 1
     return put_pending(consumer.pending, entry, pending)
 
 

@@ -48,10 +48,7 @@ cdef inline int format_uint64(uint64_t number, char* text) noexcept nogil:
 
 cdef int64_t stream_memory(object value) except -1:
     """Compute `Stream.size`."""
-    cdef int64_t size = <int64_t>value._bytes + STREAM_BYTES
-    for group in (<dict>value.groups).values():
-        size += len(<dict>group.pending) * DELIVERY_BYTES
-    return size
+    return <int64_t>value._bytes + STREAM_BYTES + <int64_t>value.pending_total.count * DELIVERY_BYTES
 
 
 cdef int add_row(object value, tuple entry, tuple row, object packing) except -1:

@@ -89,7 +89,7 @@ def xgroup_create(session: Session, args: list[bytes]) -> bytes:
         value = Stream()
     if args[3] in value.groups:
         raise CommandError("BUSYGROUP Consumer Group name already exists")
-    value.groups[args[3]] = Group(last_id, read)
+    value.create_group(args[3], last_id, read)
     changed(session, args[2], value, "t", "xgroup-create", args)
     return OK
 
@@ -113,7 +113,7 @@ def xgroup_setid(session: Session, args: list[bytes]) -> bytes:
 @_group("destroy", 4, "Destroys a consumer group.", syntax="&key groupname")
 def xgroup_destroy(session: Session, args: list[bytes]) -> bytes:
     value = _stream_of(session, args[2])
-    if value.groups.pop(args[3], None) is None:
+    if not value.destroy_group(args[3]):
         return ZERO
     changed(session, args[2], value, "t", "xgroup-destroy", args)
     return ONE
