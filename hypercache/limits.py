@@ -499,6 +499,10 @@ RAFT_COMMAND_MAX_BYTES: Final = 8 * MIB
 RAFT_ANSWER_MAX_BYTES: Final = 16 * MIB
 RAFT_SNAPSHOT_PIECE_BYTES: Final = 256 * KIB
 RAFT_EVICTION_BATCH_COUNT: Final = 256
+# Entries that the leader searches for writes to a script's keys. Beyond that, the script's node compares digests.
+RAFT_READ_SET_ENTRIES_COUNT: Final = 1024
+# Pub/sub messages that one script holds back until its writes are committed.
+RAFT_SCRIPT_MESSAGES_MAX_BYTES: Final = 64 * MIB
 RAFT_LEVEL_ENTRIES_COUNT: Final = 1024
 
 # Control plane

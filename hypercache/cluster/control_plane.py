@@ -20,7 +20,7 @@ from hypercache.cluster.leader_log import LeaderLog
 from hypercache.cluster.plan_reports import empty_plan_stats
 from hypercache.cluster.raft_stats import group_status
 from hypercache.cluster.reconciler import Reconciler, always_true, ignore_suspects, propose_now
-from hypercache.cluster.recovered_users import last_users
+from hypercache.cluster.recovered_users import last_state
 from hypercache.cluster.state_push import StatePusher
 from hypercache.cluster_state.commands import AddMember, FoundCluster
 from hypercache.cluster_state.leader_actions import Policy
@@ -165,10 +165,15 @@ class ControlPlane:
             self._recovered = Recovered(recovered.hard_state, first, recovered.entries)
 
     def last_users(self) -> Mapping[str, bytes] | None:
-        """Return the ACL users in the recovered log, before it is replayed; None if there is no log."""
+        """Return the ACL users of `last_state`."""
+        state = self.last_state()
+        return None if state is None else state.users
+
+    def last_state(self) -> ControlState | None:
+        """Return the ACL users and the database mapping in the recovered log, before it is replayed; None if there is no log."""
         if self._storage is None or self._recovered is None:
             return None
-        return last_users(self._storage, self._recovered)
+        return last_state(self._storage, self._recovered)
 
     def _open(self) -> RaftStorage:
         if self._storage is None:
@@ -412,6 +417,10 @@ class ControlPlane:
     def read(self) -> Deferred[None]:
         """Wait until the applied state is safe for a linearizable read (`Consensus.read`)."""
         return fail(NotLeaderError(0)) if self.consensus is None else self.consensus.read()
+
+    def proposals_after(self, index: int, max_count: int) -> list[tuple[int, bytes]] | None:
+        """Return the proposals in this node's log after an index (`Consensus.proposals_after`)."""
+        return None if self.consensus is None else self.consensus.proposals_after(index, max_count)
 
     def _accounts(self) -> list[AddMember]:
         return self.admission.accounts(self._member_links())

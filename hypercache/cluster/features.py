@@ -46,6 +46,8 @@ FEATURES: Final[Mapping[str, Feature]] = {
     "FUNCTIONS": Feature("function libraries", Capability.TYPES, (NodeType.CACHE,)),
     "RAFT_COMMANDS": Feature("newer commands in raft stores", Capability.TYPES, (NodeType.CACHE,)),
     "UNSHARDED": Feature("unsharded stores", Capability.UNSHARDED, (NodeType.CACHE, NodeType.PROXY)),
+    "DATABASE_MAP": Feature("database mappings", Capability.DATABASE_MAP, (NodeType.CACHE, NodeType.PROXY)),
+    "READ_SETS": Feature("fast conflict checks in raft stores", Capability.READ_SETS, (NodeType.CACHE,)),
     "USERS": Feature("ACL users", Capability.USERS, tuple(NodeType)),
 }
 

@@ -1,7 +1,7 @@
-"""Reads the ACL users from a node's Raft log before the log is replayed.
+"""Reads the ACL users and the database mapping from a node's Raft log before the log is replayed.
 
 After a restart, entries are applied only as the group confirms them, but clients connect at once. A revoked permission must not
-come back during that time.
+come back during that time, and a mapped database must not select its former store.
 """
 
 from __future__ import annotations
@@ -24,15 +24,20 @@ if TYPE_CHECKING:
 
 
 def last_users(storage: RaftStorage, recovered: Recovered) -> Mapping[str, bytes]:
-    """Return the users after the latest snapshot and all later entries, committed or not. Raises MalformedMessageError."""
+    """Return the users of `last_state`."""
+    return last_state(storage, recovered).users
+
+
+def last_state(storage: RaftStorage, recovered: Recovered) -> ControlState:
+    """Return the users and databases after the snapshot and all later entries, committed or not. Raises MalformedMessageError."""
     state = ControlState()
     if recovered.snapshot.index:
         _, rest = opened(storage.load_snapshot())
         state = ControlMachine.load(next(frames(rest), b""))
     for entry in recovered.entries:
-        # All user commands have "User" in their tag, so this skips decoding nearly all other entries.
-        if entry.type == EntryType.DATA and b"User" in entry.data:
+        # The tags of the relevant commands contain these words, so this skips decoding nearly all other entries.
+        if entry.type == EntryType.DATA and any(word in entry.data for word in (b"User", b"Store", b"Database")):
             _, _, kind, rest_of_entry = split_entry(proposal_of(entry.data).data)
             if kind == EntryKind.CONTROL:
                 state = apply_encoded(state, rest_of_entry, 0, 0).state
-    return state.users
+    return state

@@ -139,6 +139,13 @@ class DropStore(_Command, frozen=True):
     name: str
 
 
+class MapDatabase(_Command, frozen=True):
+    """Make a database number select a named store."""
+
+    number: int
+    name: str  # empty removes the mapping
+
+
 class AcceptLoss(_Command, frozen=True):
     """Accept the surviving data of a quorum store as complete, when too few replicas can prove what they hold (rule 3)."""
 
@@ -222,6 +229,7 @@ Command = (
     | SetAnchor
     | DropStore
     | EmptyStore
+    | MapDatabase
     | SetUser
     | DropUser
     | ChangeUsers

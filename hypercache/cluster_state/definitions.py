@@ -18,7 +18,7 @@ from hypercache.limits import (
 )
 
 if TYPE_CHECKING:
-    from hypercache.cluster_state.commands import AcceptLoss, CreateStore, DropStore, EmptyStore
+    from hypercache.cluster_state.commands import AcceptLoss, CreateStore, DropStore, EmptyStore, MapDatabase
     from hypercache.cluster_state.state import ControlState
 
 # A name begins with a letter, because SELECT treats a number as an index.
@@ -65,6 +65,21 @@ def drop_store(state: ControlState, command: DropStore) -> Effect:
     stores = {name: store for name, store in state.stores.items() if name != command.name}
     sharding = {name: each for name, each in state.sharding.items() if name != command.name}
     return Effect(msgspec.structs.replace(state, stores=stores, sharding=sharding))
+
+
+def map_database(state: ControlState, command: MapDatabase) -> Effect:
+    """Map a database number to a store, or remove its mapping. A mapping outlives its store, so that no client falls back."""
+    databases = {number: name for number, name in state.databases.items() if number != command.number}
+    if not command.name:
+        if command.number not in state.databases:
+            return refused(state, Code.UNKNOWN, f"database {command.number} is not mapped by HYPERCACHE.STORE MAP")
+    elif command.name not in state.stores or _RESERVED.fullmatch(command.name):
+        return refused(state, Code.UNKNOWN, f"no such named store: {command.name[:STORE_NAME_MAX_BYTES]!r}")
+    elif len(databases) >= STORES_MAX_COUNT:
+        return refused(state, Code.FULL, f"at most {STORES_MAX_COUNT} databases can be mapped")
+    else:
+        databases[command.number] = command.name
+    return Effect(msgspec.structs.replace(state, databases=databases))
 
 
 def accept_loss(state: ControlState, command: AcceptLoss, index: int) -> Effect:

@@ -191,6 +191,7 @@ class ControlState(msgspec.Struct, frozen=True):
     sharding: Mapping[str, StoreSharding] = {}  # by name; see `hypercache.cluster_state.sharding.sharding_of`
     default_sharding: Sharding = Sharding.AUTO
     eager_sharding: bool = False  # `StoreSharding.eager` of the numbered stores; fixed when the cluster is founded
+    databases: Mapping[int, str] = {}  # the named stores that database numbers select
 
     def name_of(self, node_id: int) -> str:
         """Return a node's name, or "node <id>" if it has none."""
@@ -255,6 +256,7 @@ class _Stored(msgspec.Struct, frozen=True):
     sharding: tuple[StoreSharding, ...] = ()
     default_sharding: Sharding = Sharding.AUTO
     eager_sharding: bool = False
+    databases: tuple[tuple[int, str], ...] = ()
 
 
 def encode_state(state: ControlState) -> bytes:
@@ -280,6 +282,7 @@ def encode_state(state: ControlState) -> bytes:
             tuple(state.sharding[name] for name in sorted(state.sharding)),
             state.default_sharding,
             state.eager_sharding,
+            databases=tuple(sorted(state.databases.items())),
         )
     )
 
@@ -310,4 +313,5 @@ def decode_state(data: bytes) -> ControlState:
         {each.name: each for each in stored.sharding},
         stored.default_sharding,
         stored.eager_sharding,
+        databases=dict(stored.databases),
     )

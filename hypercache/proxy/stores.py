@@ -14,6 +14,7 @@ from hypercache.raft_stores.stores import dropped_log
 from hypercache.resp.acl.account import NODE, Account
 from hypercache.resp.definitions import MemberFacts, StoreFacts, StoreRequest
 from hypercache.resp.replies import OK, error
+from hypercache.store import DEFAULT_STORE
 from hypercache.store.eviction import NO_EVICTION
 
 if TYPE_CHECKING:
@@ -48,7 +49,7 @@ class ClusterClient:
     ) -> None:
         self._anywhere = anywhere
         self._table = table
-        self._session = _InternalSession(keyspace.by_index(0))
+        self._session = _InternalSession(keyspace.by_name(DEFAULT_STORE))
         self._follower = follower
         self._clock = clock
         self._timeout = timeout
@@ -119,6 +120,11 @@ class ProxyStores:
     def await_switch(self, name: str, done: Done) -> None:
         """Call ``done`` with the reply once no switch of a store is due."""
         await_switch(self._questions.waiters, name, done)
+
+    def map(self, number: int, name: str, done: Done) -> None:
+        """Map a database number to a store, or remove its mapping, and call ``done`` once this proxy has seen the change."""
+        arguments = [b"map", b"%d" % number, name.encode()] if name else [b"unmap", b"%d" % number]
+        self._change([b"hypercache.store", *arguments], lambda state: state.databases.get(number, "") == name, done)
 
     def recover(self, name: str, done: Done) -> None:
         """Recover a store from its remaining replicas, accepting data loss, and call ``done`` with the reply."""

@@ -17,8 +17,10 @@ from hypercache.errors import DiskFullError, MalformedMessageError, StorageError
 from hypercache.limits import RAFT_DISK_RETRY_SECONDS, RAFT_PROPOSAL_SECONDS, RAFT_SPARED_SECONDS, REST_TICK_SECONDS
 from hypercache.net.reactor.idle import idle_detector_of
 from hypercache.net.reactor.periodic import since_due, until_due
-from hypercache.raft import Raft, Ready
+from hypercache.raft import EntryType, Raft, Ready
 from hypercache.raft.leader import Leader
+from hypercache.raft.log import UNKNOWN_TERM
+from hypercache.raft.sessions import proposal_of
 from hypercache.raft_driver.applier import EntryApplier, Loaded
 from hypercache.raft_driver.proposals import Proposals
 from hypercache.raft_driver.reads import Reads
@@ -157,6 +159,17 @@ class Consensus:
         ready = self._reads.read()
         self.stir()
         return ready
+
+    def proposals_after(self, index: int, max_count: int) -> list[tuple[int, bytes]] | None:
+        """Return the index and data of the proposals in the log after an index, committed or not.
+
+        Returns None if the log does not reach back to that index, ends before it, or has more than ``max_count`` entries after it.
+        """
+        log = self.raft.log
+        if log.term_of(index) == UNKNOWN_TERM or log.last_index - index > max_count:
+            return None
+        entries = enumerate(log.entries(index + 1, log.last_index), index + 1)
+        return [(i, proposal_of(entry.data).data) for i, entry in entries if entry.type == EntryType.DATA]
 
     def step(self, sender: int, message: Message, exchange: int) -> None:
         """Handle a message from a peer.

@@ -100,7 +100,7 @@ class _Session:
 
 
 @cache
-def _commands() -> CommandTable:
+def logged_commands() -> CommandTable:
     """Return the command table for log entries. It keeps no statistics, so all appliers share it."""
     return built_in_commands().extended([run_at.at])
 
@@ -109,7 +109,7 @@ class Applier:
     """Executes the commands in log entries."""
 
     def __init__(self, report_failure: Callable[[str, Exception], None], *, value_max_bytes: int = RAFT_VALUE_MAX_BYTES) -> None:
-        self._table = _commands()
+        self._table = logged_commands()
         self._report_failure = report_failure
         self._server = _Server(self._table, value_max_bytes, report_failure)
         self._session: Any = _Session(self._server)

@@ -20,6 +20,7 @@ from hypercache.limits import (
 )
 from hypercache.raft_stores.batches import batch_entry, decode_answer, encode_unit
 from hypercache.raft_stores.evictions import eviction
+from hypercache.raft_stores.read_sets import log_mark
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Mapping, Sequence
@@ -118,6 +119,10 @@ class Gateway:
         if self._call is None:
             self._call = self._clock.callLater(0, self._flush)
 
+    def log_mark(self, expires_ms: int) -> bytes | None:
+        """Return the log mark of a value as it is now; None if some member could not check it as the leader."""
+        return None if "READ_SETS" in self.unsupported() else log_mark(self._stores.applied_index, expires_ms)
+
     def _flush(self) -> None:
         self._call = None
         if self._units:
@@ -180,12 +185,13 @@ class Gateway:
 class _StoreLog:
     """One store's interface to the log (`hypercache.resp.contracts.StoreLog`)."""
 
-    __slots__ = ("_gateway", "_number", "read")
+    __slots__ = ("_gateway", "_number", "log_mark", "read")
 
     def __init__(self, gateway: Gateway, number: int) -> None:
         self._gateway = gateway
         self._number = number
         self.read = gateway.read
+        self.log_mark = gateway.log_mark
 
     def refuses(self, entry: Command, request: list[bytes]) -> str | None:
         """Refuse commands that are too large for an entry, and writes that other members may not support."""

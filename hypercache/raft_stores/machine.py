@@ -12,6 +12,7 @@ from hypercache.cluster_state.entries import EntryKind, split_entry, with_time_a
 from hypercache.cluster_state.machine import ControlMachine
 from hypercache.cluster_state.state import ControlState
 from hypercache.errors import MalformedMessageError
+from hypercache.raft_stores.read_sets import ReadSetCheck
 from hypercache.raft_stores.snapshot_chunks import frame, frames
 from hypercache.raft_stores.stores import LoadedStores, RaftStores
 
@@ -41,17 +42,20 @@ class ClusterMachine:
         self.applying_index = self.control_index = 0
         # Called with the old and the new cluster state after each change.
         self.on_control: Callable[[ControlState, ControlState], None] = lambda *_: None
+        self.read_sets = ReadSetCheck(lambda *_: None)  # replaced by one that has access to the log
         self._wall = wall
         self._rng = rng
         control.changed = self._changed
         stores.define(control.state.stores)
 
     def prepare(self, data: bytes) -> bytes:
-        """Fill in a proposal's timestamp and random seed. Only the leader calls this."""
-        return with_time_and_seed(data, max(int(self._wall() * 1000), self.stores.now_ms), self._rng.getrandbits(64))
+        """Fill in a proposal's timestamp and random seed, and resolve its log marks. Only the leader calls this."""
+        data = with_time_and_seed(data, max(int(self._wall() * 1000), self.stores.now_ms), self._rng.getrandbits(64))
+        return self.read_sets.resolved(data)
 
     def apply(self, index: int, client_id: int, data: bytes) -> bytes:
         """Apply a committed proposal and return its result, which is empty if the entry is malformed."""
+        self.stores.applied_index = index
         try:
             when_ms, seed, kind, payload = split_entry(data)
         except MalformedMessageError as exc:

@@ -20,6 +20,7 @@ from hypercache.cluster_state.commands import (
     CreateStore,
     DropStore,
     EmptyStore,
+    MapDatabase,
     SetSharding,
     decode_outcome,
     proposal,
@@ -123,6 +124,10 @@ class ClusterStores:
     def await_switch(self, name: str, done: Callable[[bytes], None]) -> None:
         """Call ``done`` with the reply once no switch of a store is due."""
         await_switch(self.waiters, name, done)
+
+    def map(self, number: int, name: str, done: Callable[[bytes], None]) -> None:
+        """Map a database number to a store, or remove its mapping if ``name`` is empty. ``done`` is called later with the reply."""
+        self._clock.callLater(0, self._propose, MapDatabase(number, name), done)
 
     def find(self, name: str, done: Callable[[bytes | None], None]) -> None:
         """Catch up with the log. ``done`` is called later with None, or with an error reply on failure."""

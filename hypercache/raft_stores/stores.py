@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import hashlib
 import random
+import secrets
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
@@ -20,6 +21,7 @@ from hypercache.limits import RAFT_SNAPSHOT_PIECE_BYTES
 from hypercache.raft_stores.applier import Applier
 from hypercache.raft_stores.batches import decode_batch, encode_answer
 from hypercache.raft_stores.snapshot_chunks import END, frame, frames
+from hypercache.resp.execution.refusing_log import RefusingLog as RefusingLog
 from hypercache.resp.replies import error
 from hypercache.store import EvictionPolicy, Store, built_in_policies, policy_named
 from hypercache.values import Encoded, decoded, encoded
@@ -43,25 +45,6 @@ _Row = tuple[bytes, bytes | Ext, int]
 _encode: Final = msgspec.msgpack.Encoder().encode
 _head: Final = msgspec.msgpack.Decoder(int)
 _rows: Final = msgspec.msgpack.Decoder(tuple[int, list[_Row]])
-
-
-class RefusingLog:
-    """Stand-in log of an unavailable store, which refuses every data command."""
-
-    def __init__(self, line: str) -> None:
-        self._line = line
-
-    def refuses(self, entry: Any, request: Any) -> str:
-        """Return the error line."""
-        return self._line
-
-    def write(self, resp: int, requests: Any, done: Any, runs: int = 1) -> None:
-        """Never called, because every command is refused."""
-        raise AssertionError("a write was refused before")
-
-    def read(self, done: Any) -> None:
-        """Never called, because every command is refused."""
-        raise AssertionError("a read was refused before")
 
 
 def dropped_log(name: str) -> RefusingLog:
@@ -89,6 +72,7 @@ class RaftStores:
     ) -> None:
         self.stores: dict[str, Store] = {}  # by name; `Keyspace.logged` is the same object
         self.now_ms = 0  # log time, Unix milliseconds
+        self.applied_index = 0  # index of the last applied entry; too low from the installation of a snapshot to the next entry
         # Returns the receiver of keyspace events, or None. Only one member publishes them.
         self.events: Callable[[], Events | None] = lambda: None
         self.touched: Callable[[], None] = lambda: None  # called when entries may have changed keys that clients have read here
@@ -125,6 +109,7 @@ class RaftStores:
         store = Store(definition.name, origin=0, rng=rng, policy=policy, maxmemory=definition.maxmemory, ttl_ms=definition.ttl_ms)
         store.advance(self.now_ms)
         store.events = self._events
+        store.instance = secrets.token_hex(8).encode()
         return store
 
     def _add(self, number: int, store: Store) -> None:

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.limits import OUTPUT_BUFFER_MAX_BYTES, VALUE_MAX_BYTES
 from hypercache.resp.acl.users import Users
+from hypercache.resp.databases import DatabaseMap
 from hypercache.resp.execution.long_running import ScriptScheduler
 from hypercache.resp.lua.runner import Scripting
 from hypercache.resp.pubsub.channels import Channels
@@ -115,6 +116,7 @@ class ServerContext:
         self.output_max: Callable[[], int] = lambda: OUTPUT_BUFFER_MAX_BYTES  # returns the output limit of a client, in bytes
         self.value_max_bytes = VALUE_MAX_BYTES  # maximum value size (``proto-max-bulk-len``)
         self.stores_by_number: Mapping[int, str] = {}  # named stores that SELECT accepts by number
+        self.database_map = DatabaseMap(self)
 
     @property
     def password(self) -> bytes:

@@ -55,6 +55,7 @@ class Session:
         "library_name",
         "library_version",
         "listens",
+        "mapped_number",
         "name",
         "no_evict",
         "no_touch",
@@ -115,6 +116,11 @@ class Session:
         """Make this an internal session without ACL checks. The sender is privileged or has checked the permissions."""
         self.account, self.authenticated = NODE, True
 
+    def use_database(self, number: int, store: StoreLike) -> None:
+        """Select the store of a database number. ``number`` is -1 if the client named the store."""
+        self.store: StoreLike = store
+        self.mapped_number = number if number in self.keyspace.mapped else -1  # the number, if it is mapped to a named store
+
     @property
     def is_plain(self) -> bool:
         """Whether the session has no mode, apart from MULTI, that changes how commands run or reply."""
@@ -134,7 +140,7 @@ class Session:
         self.server.trackers.stop(self)
         store = self.keyspace.by_index(0)
         assert store is not None
-        self.store: StoreLike = store
+        self.use_database(0, store)
         self.resp = 2  # the protocol version of the replies, 2 or 3
         self.name = b""
         self.account = self.server.users.default

@@ -234,6 +234,8 @@ class NodeService(Role):
         server = make_server(self._basis, self.clients, self.keyspace, self.process, policies, sections)
         share_parameters(self._basis, server, self.peering)
         server.stores = self.agreement.stores
+        self.agreement.databases_changed = server.database_map.update
+        server.database_map.update(self.agreement.databases)
         server.members = self.agreement.members
         server.libraries = self.agreement.libraries
         self.agreement.features.changed = server.set_unsupported

@@ -17,6 +17,7 @@ from hypercache.resp.commands.cluster.referral import referral
 from hypercache.resp.reply_scanner import fitting
 from hypercache.resp.table import CommandTable
 from hypercache.routing.reply_budget import ReplyBudget
+from hypercache.store import store_name
 from hypercache.wire import ErrorCode
 from hypercache.wire.codes import CommandFlag
 from hypercache.wire.extension import REPLY_HEAD_BYTES
@@ -124,8 +125,8 @@ class CommandHandler(CommandFastPath):
         store = keyspace.named(name)
         if store is None:
             number = name.removeprefix("db")
-            if number.isdecimal() and number != name:
-                store = keyspace.by_index(int(number))
+            if number.isdecimal() and number != name and int(number) < keyspace.databases:
+                store = keyspace.by_name(store_name(int(number)), create=True)
         return store
 
     def create_runner_state(self, on_ready: Callable[[], None]) -> tuple[Session, RequestParser, Any]:

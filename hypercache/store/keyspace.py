@@ -36,6 +36,14 @@ def store_name(index: int) -> str:
     return f"db{index}" if index else DEFAULT_STORE
 
 
+def _number_of(name: str) -> int:
+    """Invert `store_name`. Returns -1 for the name of a named store."""
+    if name == DEFAULT_STORE:
+        return 0
+    digits = name.removeprefix("db")
+    return int(digits) if digits.isdecimal() and store_name(int(digits)) == name else -1
+
+
 class Keyspace:
     """All stores of a node. Each store keeps up to ``tombstones_max`` tombstones for ``tombstone_ttl_ms``."""
 
@@ -56,6 +64,9 @@ class Keyspace:
         self.logged: Mapping[str, Store] = {}
         self.aside: dict[str, Store] = {}  # stores loaded from disk that have not been defined since, by name
         self.databases = databases  # number of databases available to SELECT
+        self.mapped: Mapping[int, str] = {}  # the named stores that take the place of databases, by number
+        self._mapped_numbers: Mapping[str, int] = {}  # the lowest number of each
+        self._stand_ins: dict[str, Store] = {}  # what these numbers select while their store does not exist
         self.memory = new_memory()
         self.maxmemory = maxmemory  # limit for all stores together, in bytes; 0 for none
         self.expires_unasked = True  # whether keys expire in the background
@@ -195,7 +206,7 @@ class Keyspace:
         store = self.stores.get(name, self.aside.get(name))
         if store is None and len(self.stores) + len(self.aside) < STORES_MAX_COUNT:
             store = self._create(name)
-            (self.stores if self.index_of(store) >= 0 else self.aside)[name] = store
+            (self.stores if _number_of(name) >= 0 else self.aside)[name] = store
         return store
 
     def end_loading(self) -> None:
@@ -206,18 +217,30 @@ class Keyspace:
                 store.log = None
             store.advance(self.now_ms)
 
+    def map_databases(self, mapped: Mapping[int, str], missing_log: Callable[[str], Any]) -> None:
+        """Make database numbers select named stores. ``missing_log(name)`` replies to clients while a store does not exist."""
+        self.mapped = mapped
+        self._mapped_numbers = {name: number for number, name in sorted(mapped.items(), reverse=True)}
+        self._stand_ins = {name: Store(name, origin=0, rng=self._rng) for name in self._mapped_numbers}
+        for name, store in self._stand_ins.items():
+            store.log = missing_log(name)
+
     def by_index(self, index: int) -> Store | None:
         """Return the store that ``SELECT index`` selects, or None if the index is out of range."""
         if not 0 <= index < self.databases:
             return None
-        return self.by_name(store_name(index), create=True)
+        name = self.mapped.get(index)
+        if name is None:
+            return self.by_name(store_name(index), create=True)
+        store = self.stores.get(name)
+        if store is not None and (store.log is None or store.log is self._loading):
+            return store
+        return self.logged.get(name, self._stand_ins[name])
 
     def index_of(self, store: Store) -> int:
         """Return the store's SELECT index, or -1 if it has none."""
-        if store.name == DEFAULT_STORE:
-            return 0
-        digits = store.name.removeprefix("db")
-        return int(digits) if digits.isdecimal() and store_name(int(digits)) == store.name else -1
+        number = _number_of(store.name)
+        return self._mapped_numbers.get(store.name, -1 if number in self.mapped else number)
 
     @property
     def events(self) -> Events | None:

@@ -29,9 +29,10 @@ from hypercache.store.histories import Histories
 from hypercache.store.missing_keys import MissingKeys
 from hypercache.store.operation_log import OperationLog
 from hypercache.store.replica import table_property
-from hypercache.store.table import TICK_MS
+from hypercache.store.table import NEVER, TICK_MS
 from hypercache.store.tombstones import Tombstones
 from hypercache.values import encoded, measured
+from hypercache.values.overlays import StringOverlay
 
 if TYPE_CHECKING:
     import random
@@ -132,6 +133,7 @@ class Store(FieldExpiry):
         created: index of the control plane entry that created the store, which distinguishes stores of the same name. 0 for a
             built-in store.
         exchanges: number of times the whole content was swapped or replaced.
+        instance: distinguishes the marks of this copy of a Raft store from those of other members and processes.
         guard: if set, replies wait for it.
         awaited: if set, it is notified of new non-string values, to wake blocked clients.
         source: if set, missing keys are loaded from it.
@@ -155,6 +157,7 @@ class Store(FieldExpiry):
         "before_flush",
         "created",
         "exchanges",
+        "instance",
         "level",
         "name",
         "operation_log",
@@ -194,6 +197,7 @@ class Store(FieldExpiry):
         self.maxmemory = maxmemory
         self.ttl_ms = ttl_ms
         self.before_flush: Callable[[Store], None] | None = None
+        self.instance = b""
         self.level = ASYNC
         self.replicas = 0
         self.created = self.exchanges = 0
@@ -298,8 +302,18 @@ class Store(FieldExpiry):
                 self.table.report_writes(self._missing)
             return self._missing.token(key, self.stamp)
         mark = b"%d %d" % (self.exchanges, self.table.stamp_of(key))
+        if self._log is None:
+            return mark
         # In a store of level raft, different records on two members can have the same stamp.
-        return mark if self._log is None else b"%b %b" % (mark, self.content_mark(key))
+        return b"%b %b" % (mark, self.instance if self.is_large(key) else self.content_mark(key))
+
+    def is_large(self, key: bytes) -> bool:
+        """Return True if a key's value is too large to copy or digest for a small change."""
+        return self.table.size_of(key) >= AMENDED_VALUE_MIN_BYTES
+
+    def unchanged_until(self, key: bytes) -> int:
+        """Return when a key or the first of its fields expires, in Unix milliseconds."""
+        return min(self.table.deadline(key) or NEVER, (self._due is not None and self._due.deadline(key)) or NEVER)
 
     def content_mark(self, key: bytes) -> bytes:
         """Return a digest of the key's value and deadline, empty if it is not live. It is the same on every member."""
@@ -569,7 +583,7 @@ class Store(FieldExpiry):
         Its time is ``now_ms``, since the time of the last log entry may be long ago. It is capped just before this store's next
         deadline, because only the log expires keys.
         """
-        store = Store(self.name, origin=0, rng=self._rng, ttl_ms=self._ttl_ms)
+        store = _ScratchStore(self.name, origin=0, rng=self._rng, ttl_ms=self._ttl_ms)
         store.advance(max(self.now_ms, min(now_ms, self.soonest - 1)))
         return store
 
@@ -607,3 +621,17 @@ class Store(FieldExpiry):
             self._histories.clear()
         if self.dirty is not None:
             self.dirty.clear()
+
+
+class _ScratchStore(Store):
+    """A store whose large values may be overlays of another store's (`hypercache.values.overlays`)."""
+
+    __slots__ = ()
+
+    def patch(self, key: bytes, at: int, piece: bytes, by: Sequence[bytes]) -> int:
+        if type(value := self.peek(key)) is not StringOverlay:
+            del value  # a string is patched in place only if it has no other references
+            return super().patch(key, at, piece, by)
+        value.patch(at, piece)
+        self.replace(key, value)
+        return len(value)

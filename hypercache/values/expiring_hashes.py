@@ -17,7 +17,7 @@ from hypercache.values.members import Members
 from hypercache.values.registry import Parts, ValueType, register
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator
+    from collections.abc import Iterable, Iterator, MutableMapping
 
 _DEADLINE_BYTES: Final = 250
 """Memory cost of a deadline: its entries in the dict and in the sorted list."""
@@ -103,13 +103,22 @@ class ExpiringHash(Hash):
         return [field for _, field in self.order[: self.order.bisect_left((now_ms + 1, b""))]]
 
 
+class FieldDeadlines:
+    """Base class of a stand-in for a hash that keeps field deadlines itself, in a plain mapping."""
+
+    deadlines: MutableMapping[bytes, int]
+
+
 def expiring(value: Hash) -> Hash:
     """Return a hash that supports field TTLs: the value itself, or a copy if it is a compiled stand-in (`stand_in`)."""
-    return value if isinstance(value, Hash) else Hash(value.items())
+    return value if isinstance(value, (Hash, FieldDeadlines)) else Hash(value.items())
 
 
 def expire_at(value: Hash, field: bytes, deadline: int) -> None:
     """Set an existing field's deadline in Unix milliseconds. The hash becomes an `ExpiringHash` in place."""
+    if isinstance(value, FieldDeadlines):
+        value.deadlines[field] = deadline
+        return
     if not isinstance(value, ExpiringHash):
         value.__class__ = ExpiringHash
         assert isinstance(value, ExpiringHash)
@@ -127,12 +136,14 @@ def expire_at(value: Hash, field: bytes, deadline: int) -> None:
 
 def persist(value: Hash, field: bytes) -> bool:
     """Clear a field's TTL. Return whether it had one."""
+    if isinstance(value, FieldDeadlines):
+        return bool(value.deadlines.pop(field, 0))
     return isinstance(value, ExpiringHash) and value.persist(field)
 
 
 def deadline_of(value: Mapping[bytes, bytes], field: bytes) -> int:
     """Return a field's deadline in Unix milliseconds; 0 for none."""
-    return value.deadlines.get(field, 0) if isinstance(value, (ExpiringHash, Remaining)) else 0
+    return value.deadlines.get(field, 0) if isinstance(value, (ExpiringHash, Remaining, FieldDeadlines)) else 0
 
 
 class Remaining(Mapping[bytes, bytes]):

@@ -85,6 +85,10 @@ class Capability(IntFlag):
     # The features of one release share a bit. Bits 16 to 31 belong to plug-ins.
     BARRIERS = DRAINING
     """Understands Barrier and ParameterOverrides, and accepts ClusterState and Interests above 64 KiB."""
+    DATABASE_MAP = DRAINING
+    """Follows the cluster's mapping of database numbers to stores."""
+    READ_SETS = DRAINING
+    """As the Raft leader, checks the large values that a script or transaction has read against its log."""
     FIELD_OPTIONS = DRAINING
     """Accepts the options of HEXPIRE, HGETEX and HSETEX in any order."""
     UNSHARDED = DRAINING

@@ -40,7 +40,7 @@ def in_mixed_cluster(client: EngineClient) -> EngineClient:
         (old(), set(FEATURES)),
         (old(state=MemberState.DOWN), set(FEATURES)),
         (old(NodeKind.STORAGE), {"TYPES", "FIELDS", "FIELD_OPTIONS", "USERS"}),
-        (old(NodeKind.PROXY), {"UNSHARDED", "USERS"}),
+        (old(NodeKind.PROXY), {"DATABASE_MAP", "UNSHARDED", "USERS"}),
         (Member(2, "", extended=False), set()),
         (Member(1, "", capabilities=FIRST_RELEASE), set()),
     ],
@@ -55,11 +55,13 @@ def test_the_gate_reports_and_logs_each_change_once(log_lines: list[str]) -> Non
     gate.changed = lambda unsupported: changes.append(set(unsupported))
     for state in (cluster(), cluster(old(NodeKind.PROXY)), cluster(old(NodeKind.PROXY)), cluster()):
         gate.update(state)
-    assert changes == [{"UNSHARDED", "USERS"}, set()]
+    assert changes == [{"DATABASE_MAP", "UNSHARDED", "USERS"}, set()]
     assert log_lines == [
         "feature disabled: unsharded stores are not supported by cluster member old (2); finish the upgrade first",
+        "feature disabled: database mappings are not supported by cluster member old (2); finish the upgrade first",
         "feature disabled: ACL users are not supported by cluster member old (2); finish the upgrade first",
         "feature enabled: all members support unsharded stores",
+        "feature enabled: all members support database mappings",
         "feature enabled: all members support ACL users",
     ]
 

@@ -13,6 +13,7 @@ from hypercache.cluster_state.machine import ControlMachine
 from hypercache.raft_stores.gateway import Gateway
 from hypercache.raft_stores.machine import ClusterMachine
 from hypercache.raft_stores.named_stores import ClusterStores
+from hypercache.raft_stores.read_sets import ReadSetCheck
 from hypercache.raft_stores.stores import RaftStores
 from hypercache.replication.resolvers import ConflictResolvers
 from hypercache.store import built_in_policies
@@ -57,6 +58,9 @@ class ListLog:
     def turn(self) -> None:
         """Do nothing: the test calls `deliver`."""
 
+    def proposals_after(self, index: int, max_count: int) -> list[tuple[int, bytes]]:
+        return list(enumerate(self.entries[index:], index + 1))
+
     def commit(self, data: bytes) -> bytes:
         data = self.machines[0].prepare(data)
         self.entries.append(data)
@@ -92,6 +96,7 @@ class RaftNode:
         self.log = ListLog()
         self.machine = make_machine(lambda: self.client.now_ms / 1000)
         self.log.machines = [self.machine, *(make_machine() for _ in range(others))]
+        self.machine.read_sets = ReadSetCheck(self.log.proposals_after)
         self.gateway = Gateway(self.log, self.machine.stores, self.clock)
         resolver_registry = ConflictResolvers(resolvers or {}, self.clock, tiered=tiered)
         self.stores = ClusterStores(

@@ -200,3 +200,38 @@ def test_a_script_cannot_reach_other_stores(call: str) -> None:
 def test_a_key_may_be_named_like_an_option() -> None:
     node = started()
     assert node.run("EVAL", "redis.call('set', 'k', 1) return redis.call('copy', 'k', 'db')", 0) == integer(1)
+
+
+def subscribed(node: RaftNode, *subscription: str) -> list[bytes]:
+    """Subscribe with the current client, and continue with a new one. Return the list that receives the messages."""
+    messages: list[bytes] = []
+    node.run(*subscription)
+    node.client.session.push = messages.append
+    node.client.connect()
+    node.run("SELECT", "accounts")
+    return messages
+
+
+@pytest.mark.parametrize(
+    ("subscription", "name"), [("subscribe c", "publish"), ("psubscribe ?", "publish"), ("ssubscribe c", "spublish")]
+)
+def test_a_retried_script_publishes_once_and_after_its_commit(subscription: str, name: str) -> None:
+    node = started()
+    messages = subscribed(node, *subscription.split())
+
+    def conflict() -> None:
+        assert not messages
+        write(node, "INCR", "n")
+
+    interfere(node, conflict, times=2)
+    assert node.run("EVAL", f"return redis.call('{name}', 'c', redis.call('incr', 'n'))", 0) == integer(1)
+    assert [each[-7:] for each in messages] == [bulk(b"3")]
+
+
+def test_a_script_publishes_without_writes_but_not_if_it_gives_up() -> None:
+    node = started()
+    messages = subscribed(node, "subscribe", "c")
+    node.run("EVAL", "redis.call('publish', 'c', 'a')", 0)
+    interfere(node, lambda: write(node, "INCR", "n"), times=1000)
+    assert node.run("EVAL", "redis.call('publish', 'c', redis.call('incr', 'n'))", 0).startswith(b"-TRYAGAIN")
+    assert [each[-7:] for each in messages] == [bulk(b"a")]

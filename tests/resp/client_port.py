@@ -16,7 +16,7 @@ class DoorClient:
 
     def __init__(self, door: Door, number: int, session: Session) -> None:
         self.session = session
-        self.killed = False
+        self.killed = self.is_stalled = False
         self.address = f"127.0.0.1:{5000 + number}"
         self._door = door
         self._engine = engine_for(session, door.first.server.table, RequestParser())

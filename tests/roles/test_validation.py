@@ -94,7 +94,7 @@ def test_valid_settings_have_no_errors(folder: Path, text: str) -> None:
         ),
         ('[resp]\nlisten = "unix:nowhere/resp"\n', "there is no directory nowhere"),
         ("[cluster]\nlisten = 6379\n", "node.toml:2: cluster.listen = '6379' is where resp.listen is already; choose another port"),
-        ('[resp]\nstores = ["0=jobs"]\n', "node.toml:2: resp.stores: '0=jobs' is not of the form"),
+        ('[resp]\nstores = ["16=jobs"]\n', "node.toml:2: resp.stores: '16=jobs' is not of the form"),
         ('[resp]\nlisten = ":6379"\n', "can be reached from other machines without any protection"),
         ('[resp]\nadvertise = "redis://cache1"\n', "node.toml:2: resp.advertise = 'redis://cache1' is not an address"),
         ('[node]\nadvertise = "0.0.0.0:7379"\n', "node.toml:2: node.advertise = '0.0.0.0:7379' is not an address"),

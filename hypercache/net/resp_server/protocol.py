@@ -353,6 +353,11 @@ class ClientProtocol(Protocol):
         """The sizes of the input buffer and the output buffer, in bytes."""
         return self._engine.buffered_bytes + len(self._backlog), self._replies.waiting_bytes
 
+    @property
+    def is_stalled(self) -> bool:
+        """Whether it has commands that wait for their replies or for their turn."""
+        return bool(self._engine.stalled)
+
     def kill(self) -> None:
         """Close the connection immediately."""
         self.session.closing = self._killed = True

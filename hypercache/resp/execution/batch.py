@@ -44,6 +44,16 @@ def _keys_of(request: Sequence[bytes]) -> Sequence[int]:
     return range(2, 2 + int(request[1])) if request[1].isdigit() else ()
 
 
+def parse_batch(args: list[bytes]) -> tuple[dict[bytes, bytes], list[list[bytes]]]:
+    """Return the marks and the commands of a batch request. Raises CommandError if it is malformed."""
+    count = parse_int(args[1])
+    marked = parse_int(args[2 + count]) if 0 <= count < len(args) - 2 else -1
+    if not 0 <= marked <= min(count, len(args) - 3 - count):
+        raise CommandError("ERR truncated command batch")
+    marks = dict(zip(args[2 : 2 + marked], args[3 + count : 3 + count + marked], strict=True))
+    return marks, _commands_in(args, 3 + count + marked)
+
+
 def _commands_in(args: list[bytes], i: int) -> list[list[bytes]]:
     commands = []
     while i < len(args):
@@ -67,13 +77,8 @@ _command = partial(command, group="transactions")
     between_nodes=True,
 )
 def batch(session: Session, args: list[bytes]) -> bytes | None:
-    count = parse_int(args[1])
-    marked = parse_int(args[2 + count]) if 0 <= count < len(args) - 2 else -1
-    if not 0 <= marked <= min(count, len(args) - 3 - count):
-        raise CommandError("ERR truncated command batch")
     store = session.store
-    watched = dict(zip(args[2 : 2 + marked], args[3 + count : 3 + count + marked], strict=True))
-    requests = _commands_in(args, 3 + count + marked)
+    watched, requests = parse_batch(args)
     if store.log is not None and isinstance(session, Session):
         # The batch comes from a proxy and is not in the log yet.
         commands = [(_entry_of(session, request, scripts=True), request) for request in requests]
@@ -111,13 +116,12 @@ def run_batch(
         return array(transaction_replies(internal, commands, internal.draft.call))
 
     def propose(failure: str | None) -> None:
-        # This node has applied every acknowledged write. Members detect later writes by content, which is the same on all.
-        if failure is not None:
-            done(error(failure))
-        elif have_changed(store, watched):
-            done(null_array(session.resp))
+        # This node has applied every acknowledged write. The log detects later ones.
+        if failure is None:
+            digests = {key: small_digest(store, key) for key in watched}
+            propose_if_unchanged(session, digests, lambda: not have_changed(store, watched), keys, requests, done)
         else:
-            submit(session, batch_request({key: store.content_mark(key) for key in watched}, keys, requests), done)
+            done(error(failure))
 
     refusal = log.refuses(marks, [])
     if refusal is not None:
@@ -126,6 +130,49 @@ def run_batch(
         session.server.scripting.attempt(session, watched, keys, work, done)
     else:
         log.read(propose)
+
+
+def propose_if_unchanged(
+    session: Session,
+    digests: Mapping[bytes, bytes | None],
+    is_current: Callable[[], bool],
+    keys: Sequence[bytes],
+    requests: Sequence[list[bytes]],
+    done: Callable[[bytes], None],
+) -> None:
+    """Propose commands on a Raft store. ``done`` gets their replies, or nil if a key that they depend on has changed.
+
+    Args:
+        session: the client's session.
+        digests: the content marks of those keys. A large value has None, and gets a log mark (`hypercache.raft_stores.read_sets`).
+        is_current: returns whether those keys are unchanged on this node.
+        keys: the keys of the commands.
+        requests: the commands.
+        done: the callback.
+    """
+    store, log = session.store, session.store.log
+    assert log is not None, "only Raft stores have proposals"
+
+    def propose(log_marks: Mapping[bytes, bytes | None]) -> None:
+        def on_reply(reply: bytes) -> None:
+            if reply == null_array(session.resp) and any(log_marks.values()):
+                # The leader counts every write command as a change, even one that changed nothing. Digests are exact.
+                propose({})
+            else:
+                done(reply)
+
+        if is_current():
+            marks = {key: digest or log_marks.get(key) or store.content_mark(key) for key, digest in digests.items()}
+            submit(session, batch_request(marks, keys, requests), on_reply)
+        else:
+            done(null_array(session.resp))
+
+    propose({key: log.log_mark(store.unchanged_until(key)) for key, digest in digests.items() if digest is None})
+
+
+def small_digest(store: StoreLike, key: bytes) -> bytes | None:
+    """Return a key's content mark, or None if its value is large."""
+    return None if store.is_large(key) else store.content_mark(key)
 
 
 def have_changed(store: StoreLike, watched: Mapping[bytes, bytes]) -> bool:

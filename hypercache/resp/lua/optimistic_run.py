@@ -1,7 +1,7 @@
 """Optimistic execution of scripts on Raft stores, whose log must contain only deterministic commands.
 
-The script runs on the node that received it, on copies of the keys that it changes. Its writes enter the log as one batch that is
-conditional on every key it accessed. If one of these has changed by then, the script runs again.
+The script runs on the node that received it, without changing the store. Its writes enter the log as one batch that is
+conditional on every key it accessed. If one has changed by then, it runs again. Its messages are published after the commit.
 """
 
 from __future__ import annotations
@@ -10,17 +10,26 @@ from collections import deque
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
-from hypercache.limits import SCRIPT_ATTEMPTS_MAX_COUNT
+from hypercache.limits import RAFT_SCRIPT_MESSAGES_MAX_BYTES, SCRIPT_ATTEMPTS_MAX_COUNT
 from hypercache.resp.commands.streams.entries import xadd_options
-from hypercache.resp.execution.batch import batch_request, have_changed
+from hypercache.resp.execution.batch import have_changed, propose_if_unchanged, small_digest
 from hypercache.resp.execution.call import call
-from hypercache.resp.execution.internal_request import submit
 from hypercache.resp.execution.run_at import with_fixed_time
 from hypercache.resp.placement import key_places
-from hypercache.resp.replies import error, null_array
+from hypercache.resp.pubsub.channels import CHANNEL, SHARD
+from hypercache.resp.replies import error, integer, null_array
 from hypercache.resp.reply_scanner import elements, text_of
 from hypercache.resp.session import Session
 from hypercache.values import type_of
+from hypercache.values.expiring_hashes import ExpiringHash
+from hypercache.values.hashes import Hash
+from hypercache.values.lists import List
+from hypercache.values.members import bytes_cost
+from hypercache.values.overlays import HashOverlay, ListOverlay, Overlay, SetOverlay, SortedSetOverlay, StringOverlay
+from hypercache.values.sets import Set
+from hypercache.values.sorted_sets import SortedSet
+from hypercache.values.stream_overlay import StreamOverlay
+from hypercache.values.streams import Stream
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping
@@ -34,33 +43,73 @@ if TYPE_CHECKING:
 _TOO_MANY_CONFLICTS: Final = "TRYAGAIN the script's keys keep changing"
 _ALL_KEYS: Final = "ERR '{}' does not see what the script has written on this store: call it before the first write"
 _NOT_LOGGED: Final = "ERR '{}' is not allowed from script on this store"
+_TOO_MANY_MESSAGES: Final = f"ERR a script on a store of level raft publishes at most {RAFT_SCRIPT_MESSAGES_MAX_BYTES} bytes"
+_PUBLISHED_KINDS: Final = {"publish": CHANNEL, "spublish": SHARD}
+
+_OVERLAYS: Final[Mapping[type, Callable[[Any], Overlay]]] = {
+    Hash: HashOverlay,
+    ExpiringHash: HashOverlay,
+    List: ListOverlay,
+    Set: SetOverlay,
+    SortedSet: SortedSetOverlay,
+    Stream: StreamOverlay,
+}
+_TYPE_GROUPS: Final = frozenset(("bitmap", "geo", "hash", "hyperloglog", "list", "set", "sorted-set", "stream", "string"))
+_ON_STRING_RANGES: Final = frozenset(
+    ("append", "bitfield", "bitfield_ro", "getbit", "getrange", "setbit", "setrange", "strlen", "substr")
+)
+_ON_KEYS: Final = frozenset(
+    (
+        "del", "exists", "expire", "expireat", "expiretime", "persist", "pexpire", "pexpireat", "pexpiretime", "pttl", "rename",
+        "renamenx", "touch", "ttl", "type", "unlink",
+    )
+)  # fmt: skip
+"""Commands that use a key, but not its value."""
 
 
 class Draft:
-    """Copy-on-write overlay that records commands' effects without changing the store."""
+    """Records the effects of commands without changing the store.
+
+    Written keys live in a scratch store: a small value as a copy, a large one as an overlay (`hypercache.values.overlays`).
+    """
 
     def __init__(self, base: StoreLike, watched: Iterable[bytes], now_ms: int) -> None:
         self._base = base
         self._changed = base.blank(now_ms)
         self._copied: set[bytes] = set()
-        self.marks = {key: base.content_mark(key) for key in watched}  # content mark of each key at its first access
+        self._large: dict[bytes, bytes] = {}  # the marks of the accessed keys with large values
+        # The store's state at the start, and when the large values were last checked.
+        self._started = self._checked = self._base_state()
+        self._message_bytes = 0
+        self.marks: dict[bytes, bytes | None] = {}  # each key's content mark at its first access; None if it is large
         self.writes: list[list[bytes]] = []  # the commands to commit
+        self.messages: list[tuple[int, bytes, bytes]] = []  # kind, channel and content of what to publish after the commit
         self.abort_error: bytes | None = None  # error text if the draft was discarded
+        self.is_stale = False  # whether a large value has changed, so that no more commands can run
+        self._access(watched)
 
-    @property
     def is_current(self) -> bool:
         """Whether all accessed keys are unchanged."""
-        return all(self._base.content_mark(key) == mark for key, mark in self.marks.items())
+        base = self._base
+        if self._started == self._base_state():
+            return True
+        return not have_changed(base, self._large) and all(small_digest(base, key) == mark for key, mark in self.marks.items())
 
     def call(self, session: Session, entry: Command, request: list[bytes]) -> bytes | None:
-        """Run a command, using copies of the keys that are written."""
+        """Run a command, using the scratch store for the keys that are written."""
         if entry.runs_script:
             session.store = self._base
             return call(session, entry, request)
+        if entry.name in _PUBLISHED_KINDS:
+            return self._publish_later(session, _PUBLISHED_KINDS[entry.name], *request[1:])
+        if self._large and self._checked != (state := self._base_state()):
+            # Entries were applied while the script was suspended.
+            self._checked = state
+            self.is_stale = self.is_stale or have_changed(self._base, self._large)
+        if self.is_stale:
+            return error(_TOO_MANY_CONFLICTS)
         keys = [request[i] for i in key_places(entry, request)]
-        for key in keys:
-            if key not in self.marks:
-                self.marks[key] = self._base.content_mark(key)
+        self._access(keys)
         writes, log = "write" in entry.flags, self._base.log
         refusal = log.refuses(entry, request) if writes and log is not None else None
         if refusal is not None:
@@ -72,7 +121,8 @@ class Draft:
         elif writes or not self._copied.isdisjoint(keys):
             if (writes and not entry.logged) or _uses_undeclared_keys(entry, request):
                 return error(_NOT_LOGGED.format(entry.name))
-            self._copy(keys)
+            for key in keys:
+                self._prepare(key, entry)
             session.store = self._changed
         else:
             session.store = self._base
@@ -82,13 +132,51 @@ class Draft:
             self.writes.append(_make_deterministic(session, entry, request, reply))
         return reply
 
-    def _copy(self, keys: Iterable[bytes]) -> None:
+    def close(self) -> None:
+        """Drop the references to the store's values. A large string is patched in place only if it has no others."""
+        self._changed.dirty = None
+        for key in self._copied:
+            self._changed.delete(key)
+
+    def _base_state(self) -> tuple[int, int, int]:
+        return self._base.stamp, len(self._base), self._base.exchanges
+
+    def _access(self, keys: Iterable[bytes]) -> None:
         for key in keys:
-            if key not in self._copied:
-                self._copied.add(key)
-                value = self._base.peek(key)
-                if value is not None:
-                    self._changed.put(key, type_of(value).copy(value), self._base.deadline(key) or 0)
+            if key not in self.marks:
+                self.marks[key] = small_digest(self._base, key)
+                if self.marks[key] is None:
+                    self._large[key] = self._base.mark(key)
+
+    def _prepare(self, key: bytes, entry: Command) -> None:
+        """Put a key into the scratch store, in a form that a command can use."""
+        changed = self._changed
+        if key not in self._copied:
+            self._copied.add(key)
+            value = self._base.peek(key)
+            if value is not None:
+                overlay = _OVERLAYS.get(type_of(value).values) if key in self._large else None
+                changed.load(key, (overlay or type_of(value).copy)(value), self._base.deadline(key) or 0)
+        value = changed.peek(key)
+        if type(value) is bytes:
+            if entry.name in _ON_STRING_RANGES and changed.is_large(key):
+                changed.load(key, StringOverlay(value), changed.deadline(key) or 0)
+        elif isinstance(value, Overlay) and not _accepts(entry, value):
+            changed.load(key, value.copied(), changed.deadline(key) or 0)
+
+    def _publish_later(self, session: Session, kind: int, channel: bytes, message: bytes) -> bytes:
+        self._message_bytes += bytes_cost(channel) + bytes_cost(message)
+        if self._message_bytes > RAFT_SCRIPT_MESSAGES_MAX_BYTES:
+            return error(_TOO_MANY_MESSAGES)
+        self.messages.append((kind, channel, message))
+        return integer(session.server.channels.receivers(kind, channel))
+
+
+def _accepts(entry: Command, overlay: Overlay) -> bool:
+    """Return True if a command can use an overlay. Any other gets a copy."""
+    if entry.name in _ON_KEYS:
+        return True
+    return entry.name in _ON_STRING_RANGES if isinstance(overlay, StringOverlay) else entry.group in _TYPE_GROUPS
 
 
 def _uses_undeclared_keys(entry: Command, request: list[bytes]) -> bool:
@@ -206,19 +294,29 @@ class OptimisticRun:
         session.server.scheduler.answer(internal, lambda: self._work(internal), partial(self._on_result, draft))
 
     def _on_result(self, draft: Draft, reply: bytes) -> None:
+        draft.close()
         if draft.abort_error is not None:
             self._done(error(draft.abort_error.decode()))
+        elif draft.is_stale:
+            self._attempt()
         elif draft.writes:
-            submit(self._session, batch_request(draft.marks, (), draft.writes), partial(self._on_committed, reply))
-        elif draft.is_current:
-            self._done(reply)
+            propose_if_unchanged(
+                self._session, draft.marks, draft.is_current, (), draft.writes, partial(self._on_outcome, draft, reply)
+            )
+        elif draft.is_current():
+            self._finish(draft, reply)
         else:
             self._attempt()
 
-    def _on_committed(self, reply: bytes, outcome: bytes) -> None:
+    def _on_outcome(self, draft: Draft, reply: bytes, outcome: bytes) -> None:
         if outcome == null_array(self._session.resp):
             self._attempt()
         elif outcome.startswith(b"-"):
             self._done(outcome)
         else:
-            self._done(next((each for each in elements(outcome) if each.startswith(b"-")), reply))
+            self._finish(draft, next((each for each in elements(outcome) if each.startswith(b"-")), reply))
+
+    def _finish(self, draft: Draft, reply: bytes) -> None:
+        for message in draft.messages:
+            self._session.server.channels.publish(*message)
+        self._done(reply)

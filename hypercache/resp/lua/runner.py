@@ -41,6 +41,7 @@ _OTHER_STORE: Final = b"SELECT is not allowed from script in a cluster or on thi
 _BUSY: Final = "BUSY Redis is busy running a script. You can only call {} KILL or SHUTDOWN NOSAVE."
 _KILLED: Final = b"ERR Script killed by user with SCRIPT KILL..."
 _STOPPED: Final = b"ERR this node is stopping; the script was aborted and its writes were discarded"
+_STALE: Final = b"ERR the script's keys have changed; it runs again"
 _TOO_LONG: Final = b"the reply is too long for the memory that the script has left"
 _SLOW_LOAD: Final = b"ERR FUNCTION LOAD timeout"
 _DOLLAR, _COLON, _MINUS = b"$:-"
@@ -312,6 +313,8 @@ class Scripting:
             if entry.name == "select":
                 return _OTHER_STORE, b"refused"
             reply = run.draft.call(session, entry, request)
+            if run.draft.is_stale:
+                run.abort_error = run.abort_error or _STALE
         elif entry.everywhere and run.owned is not None:
             reply = _run_on_own_slots(session, entry, request)
         else:

@@ -114,6 +114,11 @@ class Channels:
                 session.push(encoded if session.resp == 2 else as_push)
         return receivers
 
+    def receivers(self, kind: int, channel: bytes) -> int:
+        """Return the number of subscribers on all nodes that a message would reach."""
+        patterns = [each for each in self.names(PATTERN) if Glob(each).matches(channel)] if kind == CHANNEL else []
+        return self.count((kind, channel)) + sum(self.count((PATTERN, each)) for each in patterns)
+
     def subscribers_of(self, kind: int, channel: bytes) -> list[tuple[Name, dict[Session, None], bytes]]:
         """Return the local subscriptions that match a channel: name, sessions, and the RESP2 message header."""
         content = bulk(channel)

@@ -94,13 +94,14 @@ def make_server(
     server.events.classes = event_classes(settings.resp)
     server.scripting.busy_after = settings.resp.busy_reply_threshold
     server.users.all_channels = settings.resp.acl_pubsub_default == "allchannels"
-    server.stores_by_number = stores_by_number(settings.resp)
     # With redirection, a client must follow -MOVED and therefore has to know of the cluster.
     redirects = settings.cluster.routing == "redirect" and settings.resp.standalone == "auto"
     server.standalone = "never" if redirects else settings.resp.standalone
     server.sentinel.names = sentinel_names(settings.resp)
     server.sentinel.requires_auth = settings.resp.sentinel_auth
     server.sentinel.shows_actual_role = settings.resp.role == "actual"
+    server.database_map.configured = stores_by_number(settings.resp)
+    server.database_map.update({})
     server.parameters = node_parameters(settings, keyspace, server, clients.limits, policies, basis.ports.port_of)
     return server
 
@@ -153,9 +154,9 @@ def stores_by_number(settings: RespSettings) -> dict[int, str]:
     found = {}
     for each in settings.stores:
         number, _, name = (part.strip() for part in each.partition("="))
-        if not (number.isdecimal() and 0 < int(number) < settings.databases and name):
+        if not (number.isdecimal() and int(number) < settings.databases and name):
             last = settings.databases - 1
-            raise ConfigurationError(f'resp.stores: {each!r} is not of the form "number=store", with a number from 1 to {last}')
+            raise ConfigurationError(f'resp.stores: {each!r} is not of the form "number=store", with a number from 0 to {last}')
         found[int(number)] = name
     return found
 

@@ -22,6 +22,7 @@ from hypercache.raft_stores.libraries import ClusterLibraries
 from hypercache.raft_stores.machine import ClusterMachine
 from hypercache.raft_stores.maintenance import RaftMaintenance
 from hypercache.raft_stores.named_stores import ClusterStores
+from hypercache.raft_stores.read_sets import ReadSetCheck
 from hypercache.raft_stores.stores import RaftStores
 from hypercache.raft_stores.users import ClusterUsers
 from hypercache.replication.resolvers import ConflictResolvers
@@ -60,6 +61,8 @@ class ConsensusWiring:
         self.applied: Callable[[ControlState], None] = lambda _: None  # called with each committed state
         # Called with the states before and after each change, once all other components have applied it.
         self.settled: Callable[[ControlState, ControlState], None] = lambda *_: None
+        # Called with the cluster's mapping of database numbers, when it or the set of stores changes.
+        self.databases_changed: Callable[[Mapping[int, str]], None] = lambda _: None
         # The stores of level raft.
         raft_stores = self.logged = RaftStores(policies, report_failure)
         machine = ClusterMachine(ControlMachine(), raft_stores, time.time, rng)
@@ -88,7 +91,12 @@ class ConsensusWiring:
         self.stores.starts_known = self.control.starts.known
         self.members = MemberCommands(self.control, reactor, log)
         self.libraries = ClusterLibraries(log, machine, reactor)
-        self.users = ClusterUsers(log, machine, reactor, self.control.last_users())
+        recovered = self.control.last_state()
+        self.users = ClusterUsers(log, machine, reactor, None if recovered is None else recovered.users)
+        # The mapping of database numbers. That of the recovered log applies until the log is replayed up to this boot.
+        self.databases: Mapping[int, str] = {} if recovered is None else recovered.databases
+        self._identity = identity
+        machine.read_sets = ReadSetCheck(self.control.proposals_after)
         machine.on_control = self._agreed
         raft_stores.events = lambda: keyspace.events if self.control.leads else None
         self.features = FeatureGate(identity.node_id)
@@ -114,6 +122,12 @@ class ConsensusWiring:
             self.features.update(after)
         # Stores first: the slot comparison that a ring change triggers skips stores that do not exist yet.
         self.stores.changed(before, after)
+        own = after.members.get(self._identity.node_id)
+        is_replayed = own is not None and own.boot == self._identity.boot
+        databases = after.databases if is_replayed else {**after.databases, **self.databases}
+        if before.stores is not after.stores or databases != self.databases:
+            self.databases = databases
+            self.databases_changed(databases)
         self.libraries.changed(before, after)
         self.users.changed(before, after)
         self.applied(after)

@@ -122,6 +122,7 @@ class ProxyWiring:
         )
         self._stores = ProxyStores(self._questions, self._keyspace)
         server.stores = self._stores
+        self._database_map = server.database_map
         server.members = ProxyMembers(self._questions, self._own_id, self.ring.slots_held)
         self._users = ProxyUsers(self._questions, server.users)
         self._follower.applied = self._agreed
@@ -165,6 +166,8 @@ class ProxyWiring:
             self._links_due = self._reactor.seconds() + READY_LINKS_SECONDS
         for name in self._stores.changed(before, after):
             self.near.drop(name)
+        if before.stores != after.stores or before.databases != after.databases:
+            self._database_map.update(after.databases)
         self.router.follow(after.replicas)
         # Apply the ACL users before the ring makes any command routable.
         self._users.applied(after)

@@ -139,7 +139,30 @@ def set_(session: Session, args: list[bytes]) -> None:
 @_command("hypercache.store|drop", 3, _ADMIN, "Drops a store on every member.")
 def drop(session: Session, args: list[bytes]) -> None:
     """Drop a store and its data."""
-    session.later = partial(_stores(session).drop, _name(args[2]))
+    session.later = partial(session.server.database_map.change, session, partial(_stores(session).drop, _name(args[2])))
+
+
+def _map(session: Session, argument: bytes, name: str) -> None:
+    number, stores, server = parse_int(argument), _stores(session), session.server
+    if not 0 <= number < session.keyspace.databases:
+        raise CommandError("ERR DB index is out of range")
+    if refusal := server.unsupported.get("DATABASE_MAP"):
+        raise CommandError(refusal)
+
+    session.later = partial(server.database_map.change, session, partial(stores.map, number, name))
+
+
+@_command("hypercache.store|map", 4, _ADMIN, "Makes a database number select a store on every member.")
+def map_(session: Session, args: list[bytes]) -> None:
+    """Map a database number to a named store: ``MAP number name``."""
+    if not args[3]:
+        raise CommandError("ERR no such named store: ''")
+    _map(session, args[2], _name(args[3]))
+
+
+@_command("hypercache.store|unmap", 3, _ADMIN, "Removes the mapping of a database number.")
+def unmap(session: Session, args: list[bytes]) -> None:
+    _map(session, args[2], "")
 
 
 @_command("hypercache.store|recover", 4, _ADMIN, "Accepts that a store lost data.")
@@ -197,7 +220,7 @@ def _conflict_fields(facts: StoreFacts) -> dict[str, int | str | bytes]:
 store = container(
     "hypercache.store",
     "A container for commands about named stores.",
-    (create, set_, drop, recover, list_, info),
+    (create, set_, drop, map_, unmap, recover, list_, info),
     flags=_ADMIN,
     group=_GROUP,
     since="7.0.0",
@@ -210,6 +233,10 @@ store = container(
         "    Spread a store over the nodes (on), give it one primary (off), or switch when a command needs that (auto).",
         "DROP <name>",
         "    Drop a store and its data.",
+        "MAP <number> <name>",
+        "    Make a database number select a store, on every member.",
+        "UNMAP <number>",
+        "    Remove the mapping of a database number.",
         "RECOVER <name> ACCEPT-LOSS",
         "    Resume a quorum store that has lost too many replicas, using the surviving data.",
         "LIST",

@@ -192,9 +192,12 @@ def renamenx(session: Session, args: list[bytes]) -> bytes:
 
 
 def _numbered_store(session: Session, argument: bytes) -> StoreLike:
-    store = session.keyspace.by_index(parse_int32(argument))
+    number = parse_int32(argument)
+    store = session.keyspace.by_index(number)
     if store is None:
         raise CommandError("ERR DB index is out of range")
+    if number in session.keyspace.mapped and store is not session.store:
+        raise CommandError(f"ERR database {number} is mapped to the store '{store.name}', which exchanges no keys with others")
     return store
 
 

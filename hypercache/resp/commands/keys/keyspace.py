@@ -264,7 +264,7 @@ def swapdb(session: Session, args: list[bytes]) -> bytes:
     one, other = keyspace.by_index(first), keyspace.by_index(second)
     if one is None or other is None:
         raise CommandError("ERR DB index is out of range")
-    if any(store.level != ASYNC or store.source is not None for store in (one, other)):
+    if any(store.level != ASYNC or store.log is not None or store.source is not None for store in (one, other)):
         raise CommandError(_NOT_ALONE)
     if one is not other:
         one.exchange(other)

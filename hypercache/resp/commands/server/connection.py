@@ -139,18 +139,20 @@ def hello(session: Session, args: list[bytes]) -> bytes:
 @_command("select", 2, "loading stale fast", "Changes the selected database.", syntax="#index", direct="reload")
 def select(session: Session, args: list[bytes]) -> bytes | None:
     stores, name = session.server.stores, args[1]
-    if stores is not None and is_integer(name):
-        name = session.server.stores_by_number.get(parse_int(name), "").encode() or name
+    number = -1
     if stores is None or is_integer(name):
-        store = session.keyspace.by_index(parse_int(name))
-        if store is None:
-            raise CommandError("ERR DB index is out of range")
-        session.store = store
-        return OK
+        number = parse_int(name)
+        if stores is None or number not in session.keyspace.mapped:
+            store = session.keyspace.by_index(number)
+            if store is None:
+                raise CommandError("ERR DB index is out of range")
+            session.use_database(number, store)
+            return OK
+        name = session.keyspace.mapped[number].encode()
     if len(name) > STORE_NAME_MAX_BYTES:
         raise CommandError("ERR no such store")
     store_name = name.decode("utf-8", "replace")
-    if _select_named(session, store_name):
+    if _select_named(session, store_name, number):
         return OK
 
     def find_store(done: Callable[[bytes], None]) -> None:
@@ -158,7 +160,7 @@ def select(session: Session, args: list[bytes]) -> bytes | None:
         stores.find(
             store_name,
             lambda failed: done(
-                failed or (OK if _select_named(session, store_name) else error(f"ERR no such store '{store_name}'"))
+                failed or (OK if _select_named(session, store_name, number) else error(f"ERR no such store '{store_name}'"))
             ),
         )
 
@@ -166,11 +168,11 @@ def select(session: Session, args: list[bytes]) -> bytes | None:
     return None
 
 
-def _select_named(session: Session, name: str) -> bool:
+def _select_named(session: Session, name: str, number: int) -> bool:
     store = session.keyspace.named(name)
     if store is None:
         return False
-    session.store = store
+    session.use_database(number, store)
     return True
 
 

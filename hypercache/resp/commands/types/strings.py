@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, cast
 
 from hypercache.errors import CommandError
 from hypercache.limits import WORK_AT_ONCE_BYTES
@@ -26,6 +26,7 @@ from hypercache.resp.pubsub.keyspace_events import notify
 from hypercache.resp.replies import EMPTY_BULK, OK, ONE, ZERO, Pieces, bulk, bulk_or_nil, integer, nil
 from hypercache.resp.reply_limit import check_repeats
 from hypercache.resp.table import Command, Needs, Walk, command
+from hypercache.values.overlays import StringOverlay
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -44,8 +45,10 @@ _TOO_LONG: Final = "ERR string exceeds maximum allowed size (proto-max-bulk-len)
 def missing_string(value: object) -> bytes:
     """Handle a lookup result that is not a string (``type(value) is not bytes``).
 
-    Returns the empty string for a missing key. Raises CommandError for a value of another type.
+    Returns the empty string for a missing key, and an overlay as it is. Raises CommandError for a value of another type.
     """
+    if type(value) is StringOverlay:
+        return cast("bytes", value)
     if value is not None:
         raise CommandError(WRONG_TYPE)
     return b""

@@ -1,0 +1,82 @@
+"""Editable view of a large stream and its consumer groups (`hypercache.values.overlays`)."""
+
+from __future__ import annotations
+
+from copy import copy
+from heapq import merge
+from typing import TYPE_CHECKING, Any
+
+from hypercache.values.overlays import MappingOverlay, Overlay
+from hypercache.values.registry import stand_in
+from hypercache.values.streams import LAST, STREAM, ZERO, Consumer, Deliveries, Group, Id, Node, Pending, Stream
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator
+
+
+class _DeliveriesOverlay(MappingOverlay[Id, Pending]):
+    """Overlay of a pending entries list, with the interface of `Deliveries`."""
+
+    def __init__(self, base: Deliveries, wrap: Callable[[Pending], Pending]) -> None:
+        super().__init__(base, wrap)
+        self._added = Deliveries()  # orders the ids that the base lacks
+
+    def put(self, entry: Id, pending: Pending) -> None:
+        self[entry] = pending
+        if entry not in self._base:
+            self._added.put(entry, pending)
+
+    def take(self, entry: Id) -> Pending | None:
+        self._added.take(entry)
+        return self.pop(entry, None)
+
+    def within(self, first: Id = ZERO, last: Id = LAST) -> Iterator[Id]:
+        return (entry for entry in merge(self._base.within(first, last), self._added.within(first, last)) if entry in self)
+
+    def in_order(self) -> Iterator[tuple[Id, Pending]]:
+        return ((entry, self[entry]) for entry in self.within())
+
+    @property
+    def last_id(self) -> Id:
+        ids: Iterator[Id] = merge(reversed(self._base.order), reversed(self._added.order), reverse=True)
+        return next(entry for entry in ids if entry in self)
+
+
+def _group_overlay(base: Group) -> Group:
+    # The lists of the group and of a consumer share each entry's state, so they must share its copy too.
+    copies: dict[int, Pending] = {}
+
+    def pending_copy(pending: Pending) -> Pending:
+        return copies.setdefault(id(pending), copy(pending))
+
+    def consumer_overlay(consumer: Consumer) -> Consumer:
+        overlay: Any = Consumer(consumer.seen_ms)
+        overlay.pending = _DeliveriesOverlay(consumer.pending, pending_copy)
+        return overlay  # type: ignore[no-any-return]
+
+    group: Any = Group(base.last_id, base.entries_read)
+    group.pending = _DeliveriesOverlay(base.pending, pending_copy)
+    group.consumers = MappingOverlay(base.consumers, consumer_overlay)
+    return group  # type: ignore[no-any-return]
+
+
+class StreamOverlay(Overlay, Stream):
+    """Overlay of a stream. It shares the base's nodes, and copies one to change it."""
+
+    def __init__(self, base: Stream) -> None:
+        super().__init__()
+        self.last_id, self.deleted_id, self.added, self._count = base.last_id, base.deleted_id, base.added, len(base)
+        self.nodes = base.nodes.copy()
+        self.groups = MappingOverlay(base.groups, _group_overlay)  # type: ignore[assignment]
+
+    def _writable(self, number: int) -> Node:
+        node = self.nodes[number]
+        node = self.nodes[number] = Node(node.ids.copy(), node.rows.copy(), node.added, node.size)
+        return node
+
+    def copied(self) -> Any:
+        """Return an independent stream."""
+        return STREAM.copy(self)
+
+
+stand_in(StreamOverlay, STREAM)
