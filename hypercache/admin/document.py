@@ -19,7 +19,11 @@ _TITLES: Final = {
     "Replication": {"replication": figures.REPLICATION},
     "Raft, and stores of level quorum": {"raft": figures.RAFT, "quorum": figures.QUORUM},
     "Storage nodes": {"storage": figures.STORAGE},
-    "The node": {"node": Section((figures.INFO, figures.BOOT, figures.RESTING)), "plugins": figures.PLUGINS},
+    "The node": {
+        "node": Section((figures.INFO, figures.BOOT, figures.RESTING)),
+        "paths": Section((figures.COMPILED,), "path,reason"),
+        "plugins": figures.PLUGINS,
+    },
 }
 
 

@@ -49,6 +49,9 @@ _HISTOGRAM: Final = Kind.HISTOGRAM
 INFO: Final = Figure("", "hypercache_node", _GAUGE, "Always 1. The labels name, id and version identify the node.")
 BOOT: Final = Figure("boot", "hypercache_node_boot", _GAUGE, "Number of starts with this data directory.")
 RESTING: Final = Figure("resting", "hypercache_node_resting", _GAUGE, "1 while the node is idle.")
+COMPILED: Final = Figure(
+    "compiled", "hypercache_path_compiled", _GAUGE, "1 if a data path runs in the compiled core. If not, the label reason says why."
+)
 STATES: Final = Figure("states", "hypercache_links", _GAUGE, "Links to peers, by state.")
 UNFINISHED: Final = Figure(
     "unfinished_bytes",

@@ -56,6 +56,10 @@ class NodeCollector(Collector):
                 yield from _section_metrics(section, stats[name])
         if "commands" in stats:
             yield from _command_metrics(stats["commands"])
+        paths = GaugeMetricFamily(figures.COMPILED.name, figures.COMPILED.help, labels=("path", "reason"))
+        for path, state in stats.get("paths", {}).items():
+            paths.add_metric((path, state["reason"]), state[figures.COMPILED.key])
+        yield paths
         links = stats["links"]
         states = _family(figures.STATES, "state")
         for state, count in links["states"].items():

@@ -42,6 +42,7 @@ from hypercache.roles.process.tuning import log_script_message, log_shutdown_tim
 from hypercache.roles.role import Role
 from hypercache.roles.settings.exposure import enforce_exposure
 from hypercache.roles.wiring.client_port import close_clients_gracefully, make_client_factory, make_server, share_parameters
+from hypercache.roles.wiring.compiled_paths import CompiledPaths
 from hypercache.roles.wiring.consensus import ConsensusWiring
 from hypercache.roles.wiring.persistence import LocalPersistence
 from hypercache.roles.wiring.ports import CLUSTER_CLIENTS
@@ -111,6 +112,10 @@ class NodeService(Role):
         self.loading = self._make_loading(server)
 
         # The admin port.
+        self.paths = CompiledPaths(self.ports, self.peering.peers)
+        self.paths.add_clients(server)
+        self.paths.add_replication(self.keyspace, self.replicator)
+        self.figures.paths = self.paths.stats
         self.admin = AdminResource(Exposition(self.peering.metrics, self.figures.all), self._status)
         self.admin.hindrance = lambda: self.sharing.hindrance(led=bool(control.leader))
 

@@ -20,6 +20,7 @@ from hypercache.plugin_loader import log_plugins
 from hypercache.roles.base import RoleContext
 from hypercache.roles.role import Role
 from hypercache.roles.wiring.client_port import close_clients_gracefully, make_client_factory, make_server, share_parameters
+from hypercache.roles.wiring.compiled_paths import CompiledPaths
 from hypercache.roles.wiring.proxy import ProxyWiring
 from hypercache.roles.wiring.stats import (
     ProcessStats,
@@ -95,6 +96,8 @@ class ProxyService(Role):
         self.proxying.serve(server, self.peering)
 
         # The admin port.
+        self.paths = CompiledPaths(self.ports, self.peering.peers)
+        self.paths.add_clients(server)
         self.admin = AdminResource(
             Exposition(self.peering.metrics, self._figures), partial(basis.status, self.follower, self.peering)
         )
@@ -149,5 +152,6 @@ class ProxyService(Role):
             "commands": command_stats(self.clients.server),
             "proxy": dict(self.proxying.figures()),
             "plugins": self._basis.stopwatch.figures(),
+            "paths": self.paths.stats(),
             "links": peer_link_stats(self.peering),
         }

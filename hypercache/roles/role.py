@@ -19,6 +19,7 @@ if TYPE_CHECKING:
     from hypercache.config import Settings
     from hypercache.net.resp_server.protocol import ClientFactory
     from hypercache.roles.wiring.cluster_port import Peering
+    from hypercache.roles.wiring.compiled_paths import CompiledPaths
     from hypercache.roles.wiring.ports import Ports
 
 
@@ -29,6 +30,7 @@ class Role(Service):
     peering: Peering
     door: ClientFactory | None = None  # the client port's factory; None if the role has none
     ports: Ports
+    paths: CompiledPaths
     _reactor: Any
 
     # Fires when the start is complete, or fails with the error. Set by `startService`.
@@ -57,6 +59,7 @@ class Role(Service):
 
     def _has_started(self, _: None) -> None:
         self.admin.waits_for = ""
+        self.paths.log()
         if not self.admin.draining:
             self._readiness.start()
 

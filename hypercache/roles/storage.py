@@ -23,6 +23,7 @@ from hypercache.replication.stream.handler import ReplicateHandler
 from hypercache.roles.base import RoleContext
 from hypercache.roles.process.tuning import log_shutdown_timeout
 from hypercache.roles.role import Role
+from hypercache.roles.wiring.compiled_paths import CompiledPaths
 from hypercache.roles.wiring.stats import identity_stats, peer_link_stats
 from hypercache.storage_tier.backends.registry import backend_named, built_in_backends
 from hypercache.storage_tier.server.reads import ReadHandler
@@ -82,6 +83,7 @@ class StorageService(Role):
         )
 
         # The admin port.
+        self.paths = CompiledPaths(self.ports, self.peering.peers)
         self.admin = AdminResource(
             Exposition(self.peering.metrics, self._figures), partial(basis.status, self.following, self.peering)
         )
@@ -220,6 +222,7 @@ class StorageService(Role):
                 "found": self.serving.found,
                 "health": self._health,
             },
+            "paths": self.paths.stats(),
             "links": peer_link_stats(self.peering),
         }
 

@@ -14,7 +14,8 @@ from OpenSSL.SSL import Error, WantReadError, ZeroReturnError
 from twisted.internet.interfaces import IHandshakeListener
 from twisted.protocols.tls import TLSMemoryBIOFactory, TLSMemoryBIOProtocol
 from twisted.python.failure import Failure
-from zope.interface import Provides, providedBy
+from zope.interface import providedBy
+from zope.interface.declarations import Provides
 
 from hypercache.limits import TLS_WRITE_BYTES
 from hypercache.net.reactor.direct_send import DirectSend, event_loop_of
@@ -33,7 +34,7 @@ _RECORD_OVERHEAD_BYTES: Final = 512
 
 
 @cache
-def _keep_declarations(wrapper: type, provided: Any) -> list[object]:
+def _keep_declarations(wrapper: Any, provided: Any) -> list[object]:
     """Keep alive the interface declarations that Twisted gives each wrapper of a transport.
 
     zope.interface caches them only weakly, so they would be built again for each connection.
@@ -70,7 +71,8 @@ class BasicTLSTransport(TLSMemoryBIOProtocol):
 
     def makeConnection(self, transport: Any) -> None:
         """Start the handshake and its timeout."""
-        _keep_declarations(type(self), providedBy(transport))
+        wrapper: Any = type(self)
+        _keep_declarations(wrapper, providedBy(transport))
         super().makeConnection(transport)
         if not self._self_managed:
             self.factory.handshakes.begin(self)

@@ -87,6 +87,7 @@ class Scripting:
         self.allows_noscript = False  # allow ``noscript`` commands (DEBUG SET-DISABLE-DENY-SCRIPTS)
         self.warn: Callable[[str], None] = lambda _: None  # logs a warning from the node itself
         self._warned = False
+        self.on_loaded: Callable[[str], None] = lambda _: None  # gets the `slow_reason` of each new Lua state
         self.seconds: Callable[[], float] = lambda: 0.0
         self.write_log: Callable[[int, str], None] = lambda *_: None  # logs for scripts; levels 0 (debug) to 3 (warning)
 
@@ -96,6 +97,7 @@ class Scripting:
 
         server = self._server
         runtime = Runtime(self, version=server.redis_version, seed=server.rng.getrandbits(48), memory=SCRIPT_MEMORY_BYTES)
+        self.on_loaded(runtime.slow_reason)
         if runtime.slow_reason and not self._warned:
             self._warned = True
             self.warn(f"scripts run many times slower than they could: {runtime.slow_reason}")

@@ -150,6 +150,10 @@ class Ports:
             if tls is not None:
                 tls.stop()
 
+    def listening(self, section: str) -> Any:
+        """Return a section's listening port, or None if it is off."""
+        return self._open.get(section)
+
     def host_of(self, section: str) -> Any:
         """Return a port's listening address, or None if it is off."""
         port = self._open.get(section)

@@ -48,6 +48,7 @@ class NodeStats:
         self._peering = peering
         self._control = control
         self.quorum: Callable[[], Mapping[str, Any]] = dict  # returns the statistics of the stores of level quorum
+        self.paths: Callable[[], Mapping[str, Any]] = dict  # returns which paths are compiled
         self.plugins: Callable[[], Mapping[str, Any]] = dict  # returns the statistics of plug-ins that blocked the event loop
 
     def replication(self) -> Mapping[str, str | int | float]:
@@ -84,6 +85,7 @@ class NodeStats:
             "raft": raft_metrics(self._control.consensus),
             "quorum": dict(self.quorum()),
             "plugins": dict(self.plugins()),
+            "paths": dict(self.paths()),
             "links": peer_link_stats(self._peering),
         }
 

@@ -1,0 +1,127 @@
+"""INFO, /metrics and the start-up log line say which paths are compiled, and why one is not."""
+
+from __future__ import annotations
+
+import pytest
+import pytest_twisted
+from twisted.internet.defer import succeed
+from twisted.logger import capturedLogs, formatEvent
+
+from hypercache import Node
+from hypercache.admin.prometheus import Exposition
+from hypercache.cluster.control_plane import ControlPlane
+from hypercache.core import COMPILED, REASON
+from hypercache.net.tls import transport
+from hypercache.roles.wiring import compiled_paths
+from tests.certificates import CLUSTER, TestAuthority
+from tests.net.sockets import until
+from tests.roles.test_compiled_paths import FEW, FREQUENT, in_python, write_and_read  # noqa: F401 - a fixture
+
+pytestmark = pytest.mark.skipif(not COMPILED, reason=REASON or "it is there")
+
+ALL = "clients, commands, forwarding, links, replication"
+
+
+@pytest_twisted.async_yield_fixture
+async def start(tmp_path, monkeypatch):
+    """Return a function that starts a node and returns it with its log line about the paths."""
+    nodes = []
+
+    async def start_node(settings):
+        nodes.append(Node({"node.data_dir": tmp_path / str(len(nodes)), "resp.listen": "0", **settings}))
+        with capturedLogs() as events:
+            await nodes[-1].start()
+        (line,) = (text for text in map(formatEvent, events) if text.startswith("compiled paths: "))
+        return nodes[-1], line.removeprefix("compiled paths: ")
+
+    yield start_node
+    # The last node would wait for another to take over its slots.
+    monkeypatch.setattr(ControlPlane, "step_back", lambda self: succeed(False))
+    for node in nodes:
+        await node.stop()
+
+
+def tls(files, *sections):
+    names = {"certificate": files.certificate, "key": files.key, "ca": files.ca}
+    return {f"{section}.{name}": str(path) for section in sections for name, path in names.items()}
+
+
+async def fallbacks(node):
+    """Return the paths that INFO reports as not compiled, after checking that /metrics agrees."""
+    text = await node.execute("INFO")
+    lines = (text.decode() if isinstance(text, bytes) else text).splitlines()
+    fields = dict(line.removeprefix("compiled_").split(":", 1) for line in lines if line.startswith("compiled_"))
+    reasons = {path: value.removeprefix("no (")[:-1] for path, value in fields.items() if value != "yes"}
+    service = node._running
+    metrics = Exposition(service.peering.metrics, service.figures.all).render("")[0].decode()
+    assert len(fields) >= 5
+    for path in fields:
+        assert f'hypercache_path_compiled{{path="{path}",reason="{reasons.get(path, "")}"}} {int(path not in reasons)}.0' in metrics
+    return reasons
+
+
+@pytest_twisted.ensureDeferred
+async def test_cluster_with_tls_and_a_log_is_compiled(start, tmp_path, in_python):  # noqa: F811 - a fixture
+    authority, nodes = TestAuthority(tmp_path), []
+    for number in (1, 2):
+        settings = {"node.id": number, "cluster.id": CLUSTER, "cluster.listen": "0", "persistence.mode": "log"}
+        settings |= tls(authority.node(number), "resp_tls", "cluster_tls")
+        node, line = await start(settings | ({"cluster.join": [nodes[0].address]} if nodes else {}))
+        assert line.startswith("clients, commands, forwarding, links")
+        nodes.append(node)
+    routers = [node._running.clients.server.router for node in nodes]
+    await until(
+        lambda: all(
+            len(set(router.view.primaries)) == 2 and router.waiting_of(nodes[0]._running.keyspace.by_index(0)) is None
+            for router in routers
+        ),
+        30,
+    )
+    await write_and_read(nodes[1], b"warm")
+    in_python.clear()
+    await write_and_read(nodes[1], b"value")
+    assert {name: in_python[name] for name in FREQUENT if in_python[name] > FEW} == {}
+    await until(lambda: all(peer.is_steady for node in nodes for peer in node._running.replicator.peers.values()), 30)
+    for node in nodes:
+        assert await fallbacks(node) == {}
+
+
+@pytest_twisted.ensureDeferred
+async def test_tls_fallback_is_reported_with_its_reason(start, tmp_path, monkeypatch):
+    monkeypatch.setattr(transport, "load_binding", lambda: (None, "a=b\nfailed"))
+    node, line = await start(tls(TestAuthority(tmp_path).node(1), "resp_tls"))
+    assert line == "commands, forwarding, links, replication; in Python: clients (TLS on resp.listen: a b failed)"
+    assert await fallbacks(node) == {"clients": "TLS on resp.listen: a b failed"}
+
+
+@pytest.mark.filterwarnings("ignore:Passing pyOpenSSL (X509|PKey) objects:DeprecationWarning")
+@pytest_twisted.ensureDeferred
+async def test_ssl_endpoint_is_reported(start, tmp_path):
+    files = TestAuthority(tmp_path).node(1)
+    node, _ = await start({"resp.listen": f"ssl:0:interface=127.0.0.1:privateKey={files.key}:certKey={files.certificate}"})
+    assert (await fallbacks(node))["clients"].startswith("the endpoint of resp.listen wraps its connections")
+
+
+@pytest_twisted.ensureDeferred
+async def test_report_follows_changes_at_run_time(start):
+    node, line = await start({})
+    assert line == ALL
+    for name, value, normal, reason in (
+        ("notify-keyspace-events", "KEA", "", "keyspace notifications are on"),
+        ("slowlog-log-slower-than", "0", "10000", "observes every command"),
+    ):
+        await node.execute("CONFIG", "SET", name, value)
+        assert (await fallbacks(node))["commands"].endswith(reason)
+        await node.execute("CONFIG", "SET", name, normal)
+        assert await fallbacks(node) == {}
+    assert "compiled_scripts" not in node._running.paths.info()
+    await node.execute("EVAL", "return 1", 0)
+    assert node._running.paths.info()["compiled_scripts"] == "yes"
+
+
+@pytest_twisted.ensureDeferred
+async def test_without_the_core_all_paths_share_one_reason(start, monkeypatch):
+    monkeypatch.setattr(compiled_paths, "COMPILED", False)
+    monkeypatch.setattr(compiled_paths, "REASON", "it was not built")
+    _, line = await start({})
+    assert line == f"none; in Python: {ALL} (the compiled core is not in use: it was not built)"
