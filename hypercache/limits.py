@@ -531,6 +531,9 @@ STALL_CONFIRM_RETRY_SECONDS: Final = 0.1
 PLAN_REPORT_SECONDS: Final = 3.0
 # How long a command waits for a store to become sharded or unsharded. The switch itself continues.
 SHARDING_SWITCH_SECONDS: Final = 60.0
+# How long a node tries to record a store's use, and then how long it does not try. Commands meanwhile run on the sharded store.
+SHARDING_REQUEST_SECONDS: Final = 10.0
+SHARDING_RETRY_SECONDS: Final = 0.25
 
 # Sentinel
 # The master names, besides the configured ones, for which a node publishes +switch-master. The least recently used is dropped.

@@ -9,6 +9,7 @@ if TYPE_CHECKING:
     from hypercache.changes.dispatcher import Changes
     from hypercache.changes.outbox import Change
     from hypercache.changes.traced_keys import TracedKeys
+    from hypercache.cluster.auto_sharding import AutoSharding
     from hypercache.core import contracts
     from hypercache.net.layers.pipeline import LayerPipeline
     from hypercache.net.metrics import MessageMetrics, Meter
@@ -35,7 +36,7 @@ if TYPE_CHECKING:
     from hypercache.replication.stream.feed import Feed
     from hypercache.replication.stream.handler import ReplicateHandler
     from hypercache.replication.stream.peer_feed import PeerFeed
-    from hypercache.replication.sync.handover import Handover
+    from hypercache.replication.sync.groups import SyncGroups
     from hypercache.resp.acl.account import Account
     from hypercache.resp.acl.permissions import Permissions
     from hypercache.resp.commands.server.transactions import Transaction
@@ -111,10 +112,11 @@ if TYPE_CHECKING:
     script_cache: list[contracts.ScriptCacheLike] = [instance(ScriptCache)]
     scripting: list[contracts.ScriptingLike] = [instance(Scripting)]
     scheduler: list[contracts.SchedulerLike] = [instance(ScriptScheduler)]
+    auto_sharding: list[contracts.AutoShardingLike] = [instance(AutoSharding)]
     server: list[contracts.ServerLike] = [instance(ServerContext)]
     client_protocol: list[contracts.ClientProtocolLike] = [instance(ClientProtocol)]
     ring: list[contracts.RingLike] = [instance(RingView)]
-    handover: list[contracts.HandoverLike] = [instance(Handover), instance(_Followed)]
+    handover: list[contracts.HandoverLike] = [instance(SyncGroups), instance(_Followed)]
     router: list[contracts.RouterLike] = [instance(Router), instance(ProxyRouter)]
     forwarding: list[contracts.ForwardingLike] = [instance(Forwarding), instance(ProxyForwarding)]
     bundles: list[contracts.BundlesLike] = [instance(Bundles)]

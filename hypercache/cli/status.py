@@ -75,10 +75,19 @@ def show(report: dict[str, Any], console: Console) -> None:
         console.print(f"the link between {one} and {other} is dead; {relay} relays it", style="red", highlight=False, markup=False)
     if report["stores"]:
         _print_table(_stores(report["stores"], report["replicas"]), console)
+    for store in report.get("unsharded", ()):
+        console.print(_unsharded(store, len(report["ring"])), highlight=False, markup=False, soft_wrap=True)
     if report["ring"]:
         _print_table(_ring(report, names), console)
     if report["plan"] is not None:
         console.print(f"plan {report['plan']['index']} is in progress: {report['plan']['reason']}", highlight=False, markup=False)
+
+
+def _unsharded(store: dict[str, Any], nodes: int) -> str:
+    """Say why a store is unsharded, and whether that leaves nodes unused."""
+    reason = "clients access several slots atomically" if store["cross_slot"] else "clients run scripts"
+    line = f"store {store['name']} is unsharded: {reason if store['sharding'] == 'auto' else 'SHARDING is ' + store['sharding']}"
+    return line if store["nodes"] >= nodes else f"{line}; it uses only {store['nodes']} of {nodes} nodes"
 
 
 def _print_table(table: Table, console: Console) -> None:

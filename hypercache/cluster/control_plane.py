@@ -25,6 +25,7 @@ from hypercache.cluster.state_push import StatePusher
 from hypercache.cluster_state.commands import AddMember, FoundCluster
 from hypercache.cluster_state.leader_actions import Policy
 from hypercache.cluster_state.report import GroupStatus, status_report
+from hypercache.cluster_state.sharding import affects_sharding
 from hypercache.cluster_state.state import MemberState, Sharding, format_node
 from hypercache.errors import ConfigurationError, HyperCacheError, NotLeaderError
 from hypercache.limits import PARTING_SECONDS, RAFT_ANSWER_SECONDS, RAFT_RESIGN_SECONDS
@@ -440,7 +441,7 @@ class ControlPlane:
             self.consensus.send_commits()
         if state.plan is not None and before.plan != state.plan:
             self.report_progress()
-        if (before.sharding, before.default_sharding) != (state.sharding, state.default_sharding) and self._reconciler is not None:
+        if affects_sharding(before, state) and self._reconciler is not None:
             self._reconciler.poke()
         if (before.members, before.removed, before.ring_version) == (state.members, state.removed, state.ring_version):
             return

@@ -9,7 +9,8 @@ import msgspec
 
 from hypercache.cluster_state.plans import target_of
 from hypercache.cluster_state.ring_actions import PlanProgress
-from hypercache.cluster_state.state import MemberState, NodeKind
+from hypercache.cluster_state.sharding import is_async, mode_of, sharding_of
+from hypercache.cluster_state.state import MemberState, NodeKind, Use
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -72,10 +73,21 @@ def status_report(state: ControlState, status: GroupStatus) -> dict[str, Any]:
         "learners": list(status.learners),
         "members": [_member(state.members[node_id], status) for node_id in sorted(state.members)],
         "stores": [_store(state.stores[name]) for name in sorted(state.stores)],
+        "default_sharding": str(state.default_sharding),
+        "unsharded": [_unsharded(state, name) for name in state.layout.unsharded if is_async(state, name)],
         "replicas": state.replicas,
         "ring": _ring(state.ring),
         "placement": state.placement,
         "plan": None if state.plan is None else _plan(state, state.plan, status),
+    }
+
+
+def _unsharded(state: ControlState, name: str) -> dict[str, Any]:
+    return {
+        "name": name,
+        "sharding": str(mode_of(state, name)),
+        "cross_slot": sharding_of(state, name).use is Use.CROSS_SLOT,
+        "nodes": min(state.replicas_of(name), len(state.ring)),
     }
 
 

@@ -98,6 +98,12 @@ def desired_layout(state: ControlState, ring: Sized, databases: int) -> Layout:
     )
 
 
+def affects_sharding(before: ControlState, after: ControlState) -> bool:
+    """Return True if a change of the state may change which stores are to be unsharded on the same ring."""
+    choices = [(each.sharding, each.default_sharding, each.stores.keys(), is_supported(each)) for each in (before, after)]
+    return choices[0] != choices[1]
+
+
 def changed_stores(before: Layout, after: Layout) -> set[str]:
     """Return the stores whose slots have other replica lists under ``after``, on the same ring."""
     moved = (name for name in after.unsharded if anchor_slot(before, name) != anchor_slot(after, name))

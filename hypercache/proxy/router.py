@@ -9,7 +9,7 @@ from hypercache.limits import FORWARD_TIMEOUT_SECONDS
 from hypercache.proxy.batches import Batches
 from hypercache.proxy.forwarding import ProxyForwarding, written_keys
 from hypercache.proxy.reads import InFlightRead, ProxyReads, ReadOptions
-from hypercache.resp.placement import CROSS_SLOT, key_places, may_split, only_slot
+from hypercache.resp.placement import cross_slot_error, key_places, may_split, only_slot
 from hypercache.resp.session import REPLY_ON, Session
 from hypercache.routing.bundles import Bundles
 from hypercache.routing.forwarding import CommandTask, Forwarding, refuse
@@ -64,7 +64,7 @@ class ProxyRouter(Router):
         # The batch fast path; None if reads need more than plain forwarding.
         self.batches = Batches(self.forwarding, get, coalesce=means.coalesce) if means.is_forward_only else None
         self.post = Bundles(self.forwarding, clock, timeout, self.batches).post
-        self._followed = _Followed(replicas)
+        self._followed = _Followed()
         self.reads = ProxyReads(means, clock=clock, primary_of=self._primary_of, get=get, send_hedge=self._send_hedge)
 
     def run(
@@ -122,8 +122,12 @@ class ProxyRouter(Router):
     def follow(self, replicas: int) -> None:
         """Adopt the cluster's default number of replicas per slot."""
         if replicas != self._replicas:
-            self._replicas = self._followed.waiting = replicas
-            self._seen = None
+            self._replicas, self._seen = replicas, None
+            self.refresh_engines()
+
+    def refresh_engines(self) -> None:
+        """Make the compiled engines reload what they have cached about their stores."""
+        self._followed.waiting = object()
 
     def _dispatch(self, session: Session, pieces: Sequence[CommandTask]) -> None:
         """Send each command to its node, preserving the order per node."""
@@ -149,7 +153,7 @@ class ProxyRouter(Router):
                 elif may_split(entry):
                     self._spread(session, piece, primaries, [], to_primaries)
                 else:
-                    piece.refuse(CROSS_SLOT)
+                    piece.refuse(cross_slot_error(session))
                 continue
             primary = primaries[slot]
             if not primary:
@@ -208,10 +212,10 @@ class ProxyRouter(Router):
 
 
 class _Followed:
-    """Holds the default replica count, which the compiled core checks for changes."""
+    """Holds an object that the compiled core checks for changes."""
 
-    def __init__(self, replicas: int) -> None:
-        self.waiting = replicas
+    def __init__(self) -> None:
+        self.waiting = object()
 
 
 def _fail_hedge(session: Session, pieces: list[CommandTask]) -> None:

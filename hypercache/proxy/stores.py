@@ -8,11 +8,12 @@ import msgspec
 
 from hypercache.cluster.member_commands import member_facts
 from hypercache.cluster_state.sharding import sharding_of
-from hypercache.raft_stores.named_stores import await_switch, request_of
+from hypercache.cluster_state.state import Use
+from hypercache.raft_stores.named_stores import await_switch, request_of, sharding_facts
 from hypercache.raft_stores.state_waiters import StateWaiters
 from hypercache.raft_stores.stores import dropped_log
 from hypercache.resp.acl.account import NODE, Account
-from hypercache.resp.definitions import MemberFacts, StoreFacts, StoreRequest
+from hypercache.resp.definitions import MemberFacts, ShardingFacts, StoreFacts, StoreRequest
 from hypercache.resp.replies import OK, error
 from hypercache.store import DEFAULT_STORE
 from hypercache.store.eviction import NO_EVICTION
@@ -116,6 +117,16 @@ class ProxyStores:
         """Choose whether a store is sharded, and call ``done`` with the reply once this proxy has seen the choice."""
         command = [b"hypercache.store", b"set", name.encode(), b"SHARDING", mode.encode()]
         self._change(command, lambda state: sharding_of(state, name).mode == mode, done)
+
+    def record_use(self, name: str, *, cross_slot: bool, done: Done) -> None:
+        """Record how clients use a store, and call ``done`` with the reply once this proxy has seen the record."""
+        use = Use.CROSS_SLOT if cross_slot else Use.SCRIPT
+        command = [b"hypercache.store", b"used", name.encode(), b"CROSS-SLOT" if cross_slot else b"SCRIPT"]
+        self._change(command, lambda state: sharding_of(state, name).use >= use, done)
+
+    def sharding_of(self, name: str) -> ShardingFacts | None:
+        """Return how a store is sharded; None unless it has level ``async``."""
+        return sharding_facts(self._questions.state, name)
 
     def await_switch(self, name: str, done: Done) -> None:
         """Call ``done`` with the reply once no switch of a store is due."""

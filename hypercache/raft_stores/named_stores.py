@@ -21,19 +21,20 @@ from hypercache.cluster_state.commands import (
     DropStore,
     EmptyStore,
     MapDatabase,
+    RecordUse,
     SetSharding,
     decode_outcome,
     proposal,
 )
-from hypercache.cluster_state.sharding import is_switched
-from hypercache.cluster_state.state import ControlState, Level, Sharding, StoreDefinition
+from hypercache.cluster_state.sharding import is_async, is_switched, mode_of, sharding_of
+from hypercache.cluster_state.state import ControlState, Level, Sharding, StoreDefinition, Use
 from hypercache.errors import ConfigurationError, MalformedMessageError, NotLeaderError
 from hypercache.limits import JOIN_TIMEOUT_SECONDS, READY_POLL_SECONDS, SHARDING_SWITCH_SECONDS
 from hypercache.raft_stores.gateway import NO_LEADER, Log, refusal_line
 from hypercache.raft_stores.state_waiters import StateWaiters
 from hypercache.raft_stores.stores import dropped_log
 from hypercache.replication.resolvers import ConflictResolvers
-from hypercache.resp.definitions import LATER_STAMP, VERSION_VECTOR, StoreFacts, StoreRequest
+from hypercache.resp.definitions import LATER_STAMP, VERSION_VECTOR, ShardingFacts, StoreFacts, StoreRequest
 from hypercache.resp.replies import OK, error
 from hypercache.store import EvictionPolicy, Keyspace, Store, policy_named
 
@@ -47,6 +48,7 @@ if TYPE_CHECKING:
 
 _log = Logger()
 _UNKNOWN: Final = "UNKNOWN the change found no majority in time; it may or may not have happened"
+SWITCH_PENDING: Final = "TRYAGAIN store '{name}' is still being switched; hypercache status shows the progress"
 _STAMP_OF_MS_BITS: Final = 80
 """The left shift that turns milliseconds into a stamp (`hypercache.store.replica`)."""
 
@@ -120,6 +122,14 @@ class ClusterStores:
     def set_sharding(self, name: str, mode: str, done: Callable[[bytes], None]) -> None:
         """Choose whether a store is sharded. ``done`` is called later with the reply."""
         self._clock.callLater(0, self._propose, SetSharding(name, Sharding(mode)), done)
+
+    def record_use(self, name: str, *, cross_slot: bool, done: Callable[[bytes], None]) -> None:
+        """Record how clients use a store. ``done`` is called later with the reply."""
+        self._clock.callLater(0, self._propose, RecordUse(name, Use.CROSS_SLOT if cross_slot else Use.SCRIPT), done)
+
+    def sharding_of(self, name: str) -> ShardingFacts | None:
+        """Return how a store is sharded; None unless it has level ``async``."""
+        return sharding_facts(self._machine.control.state, name)
 
     def await_switch(self, name: str, done: Callable[[bytes], None]) -> None:
         """Call ``done`` with the reply once no switch of a store is due."""
@@ -219,10 +229,16 @@ def await_switch(waiters: StateWaiters, name: str, done: Callable[[bytes], None]
     """Call ``done`` with OK once no switch of a store's sharding is due, or with an error after a timeout."""
 
     def reply() -> None:
-        pending = f"TRYAGAIN store '{name}' is still being switched; hypercache status shows the progress"
-        done(OK if is_switched(waiters.state(), name) else error(pending))
+        done(OK if is_switched(waiters.state(), name) else error(SWITCH_PENDING.format(name=name)))
 
     waiters.when(lambda state: is_switched(state, name), reply, SHARDING_SWITCH_SECONDS)
+
+
+def sharding_facts(state: ControlState, name: str) -> ShardingFacts | None:
+    """Return how a store is sharded; None unless it has level ``async``."""
+    if not is_async(state, name):
+        return None
+    return ShardingFacts(mode_of(state, name), name in state.layout.unsharded, sharding_of(state, name).use is Use.CROSS_SLOT)
 
 
 def request_of(definition: StoreDefinition) -> StoreRequest:

@@ -25,7 +25,17 @@ if TYPE_CHECKING:
     from hypercache.resp.commands.cluster.wait import WaitService
     from hypercache.resp.commands.keys.migrate import MigrationPool
     from hypercache.resp.commands.server.save import Persistence
-    from hypercache.resp.contracts import Barrier, Clients, ClusterMembers, KeyspaceLike, Libraries, NamedStores, Overrides, Router
+    from hypercache.resp.contracts import (
+        AutoSharding,
+        Barrier,
+        Clients,
+        ClusterMembers,
+        KeyspaceLike,
+        Libraries,
+        NamedStores,
+        Overrides,
+        Router,
+    )
     from hypercache.resp.execution.blocking import WaitQueues
     from hypercache.resp.execution.incremental import StepScheduler
     from hypercache.resp.parameters import Parameters
@@ -90,6 +100,7 @@ class ServerContext:
         # only this node's keys.
         self.keys_per_slot: dict[tuple[str, bool], float] = {}
         self.stores: NamedStores | None = None  # the cluster's named stores; None without a cluster
+        self.auto_sharding: AutoSharding | None = None  # None if commands never unshard a store
         self.members: ClusterMembers | None = None  # None without a cluster
         self.libraries: Libraries | None = None
         self.overrides: Overrides | None = None  # if None, all parameters are local

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from hypercache.resp.acl.catalogue import Catalogue
     from hypercache.resp.acl.rules import User
     from hypercache.resp.acl.users import Change
-    from hypercache.resp.definitions import MemberFacts, StoreFacts, StoreRequest
+    from hypercache.resp.definitions import MemberFacts, ShardingFacts, StoreFacts, StoreRequest
     from hypercache.resp.glob import Glob
     from hypercache.resp.session import Session
     from hypercache.resp.table import Command
@@ -98,6 +98,9 @@ class Router(Protocol):
     def division(self, store: Any) -> int:
         """Return a number that is equal on nodes with the same slot assignment (`hypercache.routing.router.Router.division`)."""
 
+    def is_unsharded(self, store: Any) -> bool:
+        """Return whether all slots of a store have the same primary by design."""
+
     def unserved(self, store: Any) -> Sequence[int] | None:
         """Return a per-slot mask of slots that the ring assigns to this node but that it cannot serve yet, or None."""
 
@@ -174,6 +177,12 @@ class NamedStores(Protocol):
     def set_sharding(self, name: str, mode: str, done: Callable[[bytes], None]) -> None:
         """Choose whether a store is sharded. ``done`` is called later with the reply, possibly before the switch has ended."""
 
+    def record_use(self, name: str, *, cross_slot: bool, done: Callable[[bytes], None]) -> None:
+        """Record that a store runs scripts, or accesses several slots atomically. ``done`` is called later with the reply."""
+
+    def sharding_of(self, name: str) -> ShardingFacts | None:
+        """Return how a store is sharded; None unless it has level ``async``."""
+
     def await_switch(self, name: str, done: Callable[[bytes], None]) -> None:
         """Call ``done``, now or later, with OK once no switch of a store's sharding is due, or with an error after a timeout."""
 
@@ -188,6 +197,19 @@ class NamedStores(Protocol):
 
     def all(self) -> Iterable[StoreFacts]:
         """Return all stores, ordered by name."""
+
+
+class AutoSharding(Protocol):
+    """Unshards stores on demand. `hypercache.cluster.auto_sharding.AutoSharding` implements and documents it."""
+
+    def records(self, session: Session, store: StoreLike) -> bool: ...
+    def delays_scripts(self, session: Session, store: StoreLike) -> bool: ...
+    def slot_of(self, entry: Command, request: list[bytes]) -> int: ...
+    def delay(
+        self, session: Session, entry: Command, request: list[bytes]
+    ) -> Callable[[Callable[[str | None], None]], None] | None: ...
+    def observe(self, session: Session, entry: Command, request: list[bytes]) -> None: ...
+    def record(self, session: Session, store: StoreLike, command: str) -> None: ...
 
 
 class Libraries(Protocol):

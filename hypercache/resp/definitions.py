@@ -40,6 +40,14 @@ class StoreFacts(msgspec.Struct, frozen=True):
     lacks_resolver: bool = False  # the resolver is not installed on this node
 
 
+class ShardingFacts(msgspec.Struct, frozen=True):
+    """How a store of level ``async`` is sharded."""
+
+    mode: str  # its own mode or, if it has none, the cluster's default
+    unsharded: bool
+    cross_slot: bool  # whether the cluster has recorded an atomic access to several slots
+
+
 class MemberFacts(msgspec.Struct, frozen=True):
     """This node's view of a cluster member."""
 

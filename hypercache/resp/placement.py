@@ -3,15 +3,27 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
+from hypercache.levels import ASYNC
 from hypercache.resp.replies import OK, array, integer
 from hypercache.resp.reply_scanner import elements
 from hypercache.resp.table import Command, Part
 from hypercache.resp.table import Shares as Shares  # plug-ins import it from here
 from hypercache.slots import slot_of
 
+if TYPE_CHECKING:
+    from hypercache.resp.session import Session
+
 CROSS_SLOT: Final = "CROSSSLOT Keys in request don't hash to the same slot"
+
+
+def cross_slot_error(session: Session) -> str:
+    """Return the CROSSSLOT error. It names the way out if the client could use an unsharded store."""
+    store = session.store
+    if session.clustered or session.server.auto_sharding is None or store.level != ASYNC:
+        return CROSS_SLOT
+    return f"{CROSS_SLOT}; to allow that, run HYPERCACHE.STORE SET {store.name} SHARDING off"
 
 
 def key_places(entry: Command, request: Sequence[bytes]) -> Sequence[int]:

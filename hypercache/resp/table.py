@@ -135,6 +135,8 @@ class Command(msgspec.Struct):
             as patterns (``patterns``). With ``leave``, all are channels and need no permission.
         reaches: if a request reads keys that it does not name, returns the error text for users who may not read all keys;
             otherwise "".
+        databases: if it may access other numbered stores, returns a request's arguments that are their numbers.
+        may_span: whether it may need several slots or stores at one node (`hypercache.resp.execution.atomicity`).
         between_nodes: whether it is an internal node-to-node command, which restricted users may not run.
         syntax: its arguments for COMMAND DOCS, in the notation of `hypercache.resp.metadata.syntax`.
         tips: its tips for COMMAND INFO, separated by spaces (`hypercache.resp.metadata.tips`).
@@ -197,6 +199,8 @@ class Command(msgspec.Struct):
     tips: str = ""
     key_specs: str = ""
     direct: Literal["", "quiet", "reload"] = ""
+    databases: Callable[[Sequence[bytes]], Sequence[bytes]] | None = None
+    may_span: bool = False
 
     def __post_init__(self) -> None:
         # A plug-in may pass malformed keys; the plug-in loader reports that.
@@ -219,6 +223,9 @@ class Command(msgspec.Struct):
         # Whether the function can be called without special handling, unless the command blocks.
         others = self.steps is not None or self.answers_later or self.runs_script or self.everywhere or self.cluster_wide
         self.only_runs = self.has_keys and not (self.touches_session or self.subcommands or others)
+        has_atomic_keys = self.has_keys and not (self.only_key or self.joiner or self.channels)
+        reaches_further = self.runs_script or self.reaches is not None or (self.databases is not None and not self.touches_session)
+        self.may_span = has_atomic_keys or reaches_further or self.name == "exec"
         if self.everywhere:
             EVERYWHERE.add(self.name)
         if self.cluster_wide:
@@ -287,6 +294,7 @@ def command(
     tips: str = "",
     key_specs: str = "",
     direct: Literal["", "quiet", "reload"] = "",
+    databases: Callable[[Sequence[bytes]], Sequence[bytes]] | None = None,
 ) -> Callable[[CommandFunction], Command]:
     """Declare the decorated function as a command. `Command` documents the parameters."""
     if wants is None and group in _TYPED_GROUPS and "write" in flags.split():
@@ -326,6 +334,7 @@ def command(
             tips=tips,
             key_specs=key_specs,
             direct=direct,
+            databases=databases,
         )
 
     return declare

@@ -106,6 +106,7 @@ class NodeService(Role):
         self.replication.changes.script_suspended = partial(getattr, server.scheduler, "suspended")
         self.sharing.serve(server, self.peering, control, self.ports.told_to_clients)
         self.sharing.router.everywhere.empty = self.agreement.stores.empty
+        self.sharing.unshard_on_demand(self.agreement.stores)
 
         # Read-through sources for missing keys: the storage tier and the origin loader.
         self.tier = self._make_tier(server) if settings.persistence.mode == "storage" else None
@@ -184,7 +185,7 @@ class NodeService(Role):
         control.is_fit = sharing.quorum.can_reach_majority
         control.slots_held, control.suspects_changed = sharing.slots_held, sharing.suspects_changed
         agreement.applied = sharing.ring.applied
-        agreement.settled = sharing.quorum.applied
+        agreement.settled = sharing.applied
         agreement.logged.touched = self.replication.changes.check_logged
         return agreement
 

@@ -14,7 +14,7 @@ from hypercache.limits import (
 )
 from hypercache.replication.quorum.guard import bounded
 from hypercache.resp.execution.local_run import run_here
-from hypercache.resp.placement import CROSS_SLOT, are_whole, join, key_places, may_split, only_slot, split
+from hypercache.resp.placement import CROSS_SLOT, are_whole, cross_slot_error, join, key_places, may_split, only_slot, split
 from hypercache.resp.replies import error
 from hypercache.resp.session import REPLY_ON
 from hypercache.resp.table import Part
@@ -372,7 +372,7 @@ class Router:
             elif not key_places(entry, request) or (not redirects and self.owned(store) is None):
                 here.append(task)
             elif redirects or not may_split(entry):
-                task.refuse(CROSS_SLOT)
+                task.refuse(cross_slot_error(session))
             else:
                 self._spread(session, task, primaries, here, remote)
         for node, node_tasks in remote.items():

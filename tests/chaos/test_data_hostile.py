@@ -153,6 +153,7 @@ class Doors:
             ]
         assert await self.ask("EXISTS", b"", b"", strange, b"none", at=1) == 3
         assert await self.ask("DEL", b"", b"", strange, b"}{", b"{}", at=2) == 4
+        assert await self.ask("HYPERCACHE.STORE", "SET", "default", "SHARDING", "on") == b"OK"
         assert "CROSSSLOT" in str(await self.ask("MSETNX", b"a", b"1", b"b", b"2"))
 
     async def _clients(self) -> int:

@@ -19,11 +19,11 @@ KEYS = [f"key:{number}" for number in range(24)]
 class Client:
     """A connection to one node."""
 
-    def __init__(self, cluster: Cluster, number: int) -> None:
+    def __init__(self, cluster: Cluster, number: int, *, clustered: bool) -> None:
         self.replies: list[Any] = []
         self._cluster = cluster
         self._host = cluster.world.hosts[number]
-        self._connection = cluster.node(number).client(self.replies.append)
+        self._connection = cluster.node(number).client(self.replies.append, clustered=clustered)
 
     def send(self, *command: object) -> None:
         self._host.hand(self._connection.ask, *[str(word).encode() for word in command])
@@ -64,8 +64,8 @@ class Cluster:
             assert self.world.clock.seconds() < end, f"not within {seconds} s"
             self.run(step)
 
-    def client(self, number: int, store: object = None) -> Client:
-        client = Client(self, number)
+    def client(self, number: int, store: object = None, *, clustered: bool = False) -> Client:
+        client = Client(self, number, clustered=clustered)
         assert store is None or client.ask("SELECT", store) == b"OK"
         return client
 

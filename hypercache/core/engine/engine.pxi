@@ -27,6 +27,9 @@ cdef class Engine:
     cdef const uint8_t* owns
     # The inputs of `owned`, which stays valid while these objects are the same.
     cdef object ring, view, handover, waiting
+    # `AutoSharding.records` and `AutoSharding.delays_scripts` for `auto_store`. They have the same inputs as `owned`.
+    cdef bint records, delays_scripts
+    cdef object auto_store
     # The primary of each slot for batched forwarding (None until needed), and the batch in flight.
     cdef tuple primaries
     cdef PendingBatch pending
@@ -519,9 +522,10 @@ cdef class Engine:
 
     cdef inline int refresh_owned_slots(self) except -1:
         """Reload the slots that this node serves."""
-        self.view = self.ring.view
-        self.primaries = None
-        self.waiting = None if self.handover is None else self.handover.waiting
+        view, waiting = self.ring.view, None if self.handover is None else self.handover.waiting
+        if view is not self.view or waiting is not self.waiting or self.store is not self.auto_store:
+            refresh_auto_sharding(self)
+        self.view, self.waiting, self.primaries = view, waiting, None
         owned = self.router.owned(self.store)
         if owned is not self.owned or owned is None:
             self.owned = owned
@@ -631,6 +635,8 @@ cdef class Engine:
         if (self.allows != NULL and not self.is_permitted(request)) or competes_with_waiters(self, request):
             return False
         if self.table.source_needs and needs_source(self, request, &self.reader.arguments[request.first]):
+            return False
+        if self.core.may_span[request.op] and concerns_sharding(self, request):
             return False
         if (self.owns == NULL and not self.clustered) or request.count < 2 or self.core.runs_scripts[request.op]:
             return True

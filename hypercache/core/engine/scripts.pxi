@@ -181,6 +181,9 @@ cdef class LuaRuntime:
     # Whether the script is read-only, has written, is limited to one slot, and has called Python.
     cdef bint reads_only, wrote, bound, called_python
     cdef uint32_t slot
+    # Whether the caller records the store's use, and if so the slot that the script has accessed (`atomic_slot`).
+    cdef bint records
+    cdef int accessed
     cdef char[COMMAND_ARGUMENTS_MAX_COUNT * NUMBER_BUFFER_BYTES] numbers
     cdef int[TIMED_OPS_MAX_COUNT] ops_run
     cdef int ops_run_count
@@ -289,6 +292,10 @@ cdef class LuaRuntime:
                     return False
                 if engine.table.source_needs and not (core.has_one_key[op] and count > 1 and self.declares(&name[1]) and not core.reaches_keys[op]):
                     return False
+                if names_other_store(engine, &request):
+                    return False
+                if self.records:
+                    self.accessed = joined_slots(self.accessed, atomic_slot(engine, &request))
                 if not engine.execute(&request, &self.state.command_reply) and not self.call(&request):
                     return False
                 if engine.large_strings is not None:
@@ -406,7 +413,7 @@ cdef class ScriptBatch:
         if not known.is_plain and (caller.owns != NULL or (not known.reads_only and not core.writes[op])):
             # Its flags restrict where it may run.
             return False
-        if bound:
+        if bound or caller.records:
             for i in range(<int>keys):
                 slot = slot_of(a[3 + i].ptr, a[3 + i].size)
                 if slot != request.slot or (caller.owns != NULL and not caller.owns[slot]):
@@ -416,6 +423,7 @@ cdef class ScriptBatch:
         stage.script, stage.script_batch, stage.bound, stage.slot = script, self, bound, request.slot
         stage.reads_only, stage.wrote, stage.ops_run_count = known.reads_only or not core.writes[op], False, 0
         stage.called_python = False
+        stage.records, stage.accessed = caller.records, <int>request.slot if keys else NO_SLOT
         stage.script_call.place, stage.script_call.named, stage.script_call.resp3 = known.place, known.named, caller.resp3
         stage.script_call.keys_count, stage.script_call.args_count, stage.script_call.arguments = <int>keys, request.count - 3 - <int>keys, &a[3]
         engine = stage.engine
@@ -438,6 +446,8 @@ cdef class ScriptBatch:
         while True:
             stage, op = self.stage, self.requests[self.done].op
             was_left = stage.run_selected()
+            if stage.records and stage.accessed == SEVERAL_SLOTS:
+                core.server.auto_sharding.record(self.caller.session, self.caller.store, core.entries[op].name)
             now = monotonic_ns()
             took = max(<int64_t>0, now - core.since_ns)
             core.since_ns = now

@@ -20,6 +20,8 @@ cdef class Transaction:
     cdef Request* requests
     cdef int count, requests_capacity
     cdef bint grows
+    # The slot of the commands (`atomic_slot`), if the engine records the store's use.
+    cdef int slot
     # The permissions under which the commands were accepted.
     cdef object permissions
 
@@ -98,7 +100,7 @@ cdef bint run_multi(Engine engine, Request* request, OutputBuffer* out) except -
     core.spare_queue = None
     if queue is None:
         queue = Transaction(core)
-    queue.permissions = engine.permissions
+    queue.permissions, queue.slot = engine.permissions, NO_SLOT
     engine.queue = engine.session.transaction = queue
     count_command(engine, request.op)
     add(out, b"+OK\r\n", 5)
@@ -131,6 +133,12 @@ cdef bint run_in_multi(Engine engine, Request* request, OutputBuffer* out) excep
         return False
     if core.grows[op] and not engine.ensure_memory():
         return False
+    if names_other_store(engine, request):
+        return False
+    if engine.records:
+        queue.slot = joined_slots(queue.slot, atomic_slot(engine, request))
+        if queue.slot == SEVERAL_SLOTS:
+            return False
     queue.add(request, &engine.reader.arguments[request.first])
     core.queued += 1
     engine.runs += 1
@@ -182,6 +190,10 @@ cdef bint run_exec(Engine engine, OutputBuffer* out) except -1:
         for (store, key), mark in session.watched.items():
             if store.log is not None or store.mark(key) != mark:
                 return False
+            if engine.records:
+                queue.slot = joined_slots(queue.slot, slot_of(PyBytes_AS_STRING(key), PyBytes_GET_SIZE(key)))
+                if queue.slot == SEVERAL_SLOTS:
+                    return False
         session.watched = {}
     session.transaction = engine.queue = None
     count_command(engine, core.exec_op)

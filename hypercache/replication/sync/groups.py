@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from twisted.logger import Logger
 
+from hypercache.cluster_state.sharding import is_numbered
 from hypercache.replication.sync.catch_up import CatchUp
 from hypercache.replication.sync.handover import Handover
 
@@ -84,7 +85,7 @@ class SyncGroups:
         # This runs before the sharded group sees a change, so that the group no longer includes the stores that leave it.
         ring.changed.append(self._ring_changed)
         self.sharded = self._new_group(ring, None)
-        anti_entropy.awaited = lambda name: int.from_bytes(self.waiting_of(name) or b"")
+        anti_entropy.awaited = lambda name: int.from_bytes(self.of(name).handover.waiting or b"")
 
     def of(self, name: str) -> Group:
         """Return a store's group."""
@@ -106,7 +107,14 @@ class SyncGroups:
 
     def waiting_of(self, name: str) -> bytearray | None:
         """Return the slots of a store that this node does not serve yet (`Handover.waiting`)."""
-        return self._separate.get(name, self.sharded).handover.waiting
+        group = self._separate.get(name)
+        if group is None:
+            return self.sharded.handover.waiting
+        if group.handover.waiting is None and group.ring.view.unsharded and is_numbered(name):
+            # MOVE, or SELECT in a transaction, may reach the other numbered stores of this primary.
+            others = (each for other, each in self._separate.items() if each.ring.view.unsharded and is_numbered(other))
+            return next((each.handover.waiting for each in others if each.handover.waiting is not None), None)
+        return group.handover.waiting
 
     @property
     def taken(self) -> int:
@@ -180,7 +188,7 @@ class SyncGroups:
         catch_up.on_in_sync = self._on_in_sync
         catch_up.on_complete = lambda: self.caught_up()
         handover = Handover(ring, self._anti_entropy, catch_up, clock=self._clock, stores=stores)
-        handover.changed.append(self._publish)
+        handover.changed.append(self.publish)
         return Group(ring, catch_up, handover)
 
     def _stores_of(self, name: str | None) -> list[str]:
@@ -216,7 +224,8 @@ class SyncGroups:
         if self.is_in_sync:
             _log.info("this node has caught up on all its slots")
 
-    def _publish(self) -> None:
+    def publish(self) -> None:
+        """Make everything that caches which slots are served here, and how, look again."""
         self.waiting = object()
         for callback in self.changed:
             callback()

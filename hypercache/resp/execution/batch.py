@@ -88,6 +88,8 @@ def batch(session: Session, args: list[bytes]) -> bytes | None:
     if any(mark(key) != each for key, each in watched.items()):
         return null_array(session.resp)
     entries = [_entry_of(session, request, scripts=store.log is None) for request in requests]
+    if session.server.auto_sharding is not None and any(entry.everywhere for entry in entries):
+        session.server.auto_sharding.record(session, store, _BATCH)
     if any(entry.denies_oom for entry in entries) and not session.keyspace.has_room(store):
         raise CommandError(f"EXECABORT Transaction discarded because of: {OUT_OF_MEMORY}")
 

@@ -45,6 +45,8 @@ def call(session: Session, entry: Command, request: list[bytes], *, followed: bo
     """Run a command and return its reply, or None if it is deferred. ``followed`` means that its reads are already tracked."""
     if session.tracking is not None and not followed:
         return session.tracking.follow(session, entry, request, partial(call, followed=True))
+    if entry.may_span and session.server.auto_sharding is not None:
+        session.server.auto_sharding.observe(session, entry, request)
     observed = session.server.monitor
     began = observed.timer()
     try:

@@ -312,6 +312,9 @@ class Engine(Executor):
             # The reply may have arrived synchronously.
             self._awaited = run
             return run.answered
+        if self._switch is not None:
+            self._await_switch()
+            return False
         head, self._head = self._head, None
         log = session.store.log
         if head is None:
@@ -339,6 +342,21 @@ class Engine(Executor):
         else:
             log.read(partial(self._on_replies, run))
         return False
+
+    def _await_switch(self) -> None:
+        """Let the first stalled command wait until its stores are unsharded. It then runs from the start."""
+        start, self._switch = self._switch, None
+        entry = self._table.resolve(self.stalled_requests[0])
+        assert start is not None
+        assert entry is not None
+        run = self._awaited = self._new_batch([entry], None, writes=True)
+
+        def resume(failure: str | None) -> None:
+            if failure is not None and entry.name == "exec":
+                self._session.transaction, self._session.watched = None, {}
+            self._on_replies(run, failure)
+
+        start(resume)
 
     def _route(self, head: Command) -> bool:
         """Route as many stalled commands as fit in one batch. Return True if the replies are already available."""
@@ -441,7 +459,7 @@ class Engine(Executor):
             if session.tracking is not None:
                 session.tracking.waits = False
             # If the store was dropped meanwhile, it has another log, and the read barrier must be repeated.
-            if session.store.log is run.log:
+            if run.log is not None and session.store.log is run.log:
                 self._cleared = count
                 self._since_ms = run.since_ms
                 session.waited_ns = server.monitor.timer() - run.since_ns

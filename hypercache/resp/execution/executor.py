@@ -43,6 +43,7 @@ class Executor:
         "_sampler",
         "_session",
         "_since_ms",
+        "_switch",
         "_table",
         "_trace",
     )
@@ -65,6 +66,8 @@ class Executor:
         self._replies: list[bytes] = []
         # The next command, if it must go to a Raft log or the router.
         self._head: Command | None = None
+        # Starts the wait of the next command, if it needs a store to be unsharded first.
+        self._switch: Callable[[Callable[[str | None], None]], None] | None = None
         # Mask of the selected store's slots that run locally; None if all do.
         self._owned: Sequence[int] | None = None
 
@@ -128,6 +131,10 @@ class Executor:
         assert isinstance(entry, Command)
         if self._session.server.halts and self._must_wait(entry, request):
             return None
+        if entry.may_span:
+            self._switch = self._switch_for(entry, request)
+            if self._switch is not None:
+                return None
         if entry.touches_session:
             self._rebind = True
         session, waiting = self._session, self._session.server.waiting
@@ -143,6 +150,11 @@ class Executor:
         if waiting is not None and waiting.pending:
             waiting.serve()
         return reply
+
+    def _switch_for(self, entry: Command, request: list[bytes]) -> Callable[[Callable[[str | None], None]], None] | None:
+        """Return the function that starts a command's wait for an unsharded store, or None if it may run now."""
+        auto = self._session.server.auto_sharding
+        return None if auto is None else auto.delay(self._session, entry, request)
 
     def _run_later(
         self, entry: Command, request: list[bytes]
@@ -326,6 +338,8 @@ class Executor:
     def _may_wait(self, entry: Command, request: list[bytes]) -> bool:
         """Return True if a command's reply may be deferred, whichever node owns its keys."""
         if self._session.store.log is not None and (entry.runs_script or entry.name == batch.name):
+            return True
+        if entry.may_span and self._switch_for(entry, request) is not None:
             return True
         return entry.answers_later or ((entry.takes_time or entry.deletes) and self._run_later(entry, request) is not None)
 

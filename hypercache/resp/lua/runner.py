@@ -14,6 +14,7 @@ from hypercache.errors import CommandError
 from hypercache.limits import BUSY_SECONDS, LIBRARY_LOAD_SECONDS, MIB, SCRIPT_MEMORY_BYTES
 from hypercache.resp.commands.cluster.shard_queries import share_request
 from hypercache.resp.contracts import StoreLike
+from hypercache.resp.execution.atomicity import NO_SLOT, SEVERAL_SLOTS, atomic_slot, joined, other_databases
 from hypercache.resp.execution.call import OUT_OF_MEMORY, call
 from hypercache.resp.execution.internal_request import needs_declared_keys
 from hypercache.resp.execution.pause import MAY_REPLICATE
@@ -66,6 +67,7 @@ class ScriptRun(msgspec.Struct, eq=False):
     reads_only: bool
     is_full: bool  # whether the store was out of memory at the start
     draft: Draft | None = None  # the overlay that receives its writes on a Raft store
+    accessed: int = NO_SLOT  # the slot of all keys that it has named or accessed (`hypercache.resp.execution.atomicity`)
     wrote: bool = False
     read: bool = False
     abort_error: bytes | None = None  # error text that aborts the script, once set
@@ -244,6 +246,7 @@ class Scripting:
             reads_only,
             is_full,
             session.draft,
+            slot_of(request[3]) if keys else NO_SLOT,
         )
 
     # BUSY and KILL
@@ -341,7 +344,7 @@ class Scripting:
     def _may_use(self, run: ScriptRun, session: Session) -> bool:
         """Return True if the script may use the store that it selected. Otherwise switch back to the previous one."""
         if session.store is not run.store:
-            if run.owned is not None or not all(map(_is_plain, (run.store, session.store))):
+            if run.owned is not None or self._owned(session) is not None or not all(map(_is_plain, (run.store, session.store))):
                 session.store = run.store
                 return False
             run.store = session.store
@@ -370,7 +373,25 @@ class Scripting:
             return "-" + OUT_OF_MEMORY
         run.wrote = run.wrote or writes
         run.read = run.read or "readonly" in entry.flags
+        self._observe(run, entry, request)
         return "" if run.owned is None and not run.waits else self._check_keys(run, run.owned, entry, request)
+
+    def _observe(self, run: ScriptRun, entry: Command, request: list[bytes]) -> None:
+        """Report a script that accesses several slots or stores, or fails to because they are at other nodes."""
+        auto, session, owned = self._server.auto_sharding, self._script_session(), run.owned
+        if auto is None or run.draft is not None:
+            return
+        stores = other_databases(session, entry, request)
+        if owned is not None:
+            spans = entry.everywhere or not all(owned[slot_of(request[i])] for i in key_places(entry, request))
+        elif auto.records(run.caller, run.store):
+            run.accessed = joined(run.accessed, atomic_slot(entry, request))
+            spans = run.accessed == SEVERAL_SLOTS
+        else:
+            spans = False
+        if spans or (stores and (owned is None or entry.touches_session)):
+            for store in (run.store, *stores):
+                auto.record(run.caller, store, run.request[0].decode(errors="replace"))
 
     def _check_keys(self, run: ScriptRun, owned: Sequence[int] | None, entry: Command, request: list[bytes]) -> str:
         """Return the error text if the script may not access a command's keys, otherwise ""."""

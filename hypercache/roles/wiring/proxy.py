@@ -5,6 +5,8 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
+from hypercache.cluster.auto_sharding import AutoSharding
+from hypercache.cluster_state.sharding import affects_sharding
 from hypercache.cluster_state.state import ControlState, NodeKind
 from hypercache.limits import READY_LINKS_SECONDS, REPLICA_RECENT_MAX_COUNT, REPLICA_RECENT_SECONDS
 from hypercache.net.peers.handlers import OneWayHandler
@@ -123,6 +125,7 @@ class ProxyWiring:
         self._stores = ProxyStores(self._questions, self._keyspace)
         server.stores = self._stores
         self._database_map = server.database_map
+        server.auto_sharding = AutoSharding(self._stores, self._questions.waiters, self.ring, self.router, clock=self._reactor)
         server.members = ProxyMembers(self._questions, self._own_id, self.ring.slots_held)
         self._users = ProxyUsers(self._questions, server.users)
         self._follower.applied = self._agreed
@@ -169,6 +172,8 @@ class ProxyWiring:
         if before.stores != after.stores or before.databases != after.databases:
             self._database_map.update(after.databases)
         self.router.follow(after.replicas)
+        if affects_sharding(before, after):
+            self.router.refresh_engines()
         # Apply the ACL users before the ring makes any command routable.
         self._users.applied(after)
         self.ring.applied(after)

@@ -5,11 +5,13 @@ from __future__ import annotations
 import time
 from typing import TYPE_CHECKING, Any, Final
 
+from hypercache.cluster.auto_sharding import AutoSharding
 from hypercache.cluster.majority_fence import MajorityFence
 from hypercache.cluster.monitored import MonitoredCluster
 from hypercache.cluster.stall_fence import StallFence
 from hypercache.cluster.topology import ClusterTopology
 from hypercache.cluster_state.plans import target_of
+from hypercache.cluster_state.sharding import affects_sharding
 from hypercache.cluster_state.state import ControlState
 from hypercache.limits import CLOCK_SKEW_MAX_SECONDS, SUSPICION_PAUSE_SECONDS, TOMBSTONE_SETTLE_SECONDS
 from hypercache.net.peers.handlers import OneWayHandler
@@ -39,6 +41,7 @@ if TYPE_CHECKING:
     from hypercache.config import Settings
     from hypercache.net.peers.protocol import PeerLink
     from hypercache.net.tracing import Tracer
+    from hypercache.raft_stores.named_stores import ClusterStores
     from hypercache.resp import ServerContext
     from hypercache.roles.wiring.cluster_port import Peering
     from hypercache.roles.wiring.storage_tier import StorageTier
@@ -188,6 +191,17 @@ class ShardingWiring:
         moved(self.ring.view, self.ring.view)
         if self._identity.rival:
             self._give_way()
+
+    def unshard_on_demand(self, stores: ClusterStores) -> None:
+        """Let commands unshard the stores in mode ``auto``. Call after `serve`. Clients that are redirected never do."""
+        if self._settings.cluster.routing != "redirect":
+            self._server.auto_sharding = AutoSharding(stores, stores.waiters, self.ring, self.router, clock=self._reactor)
+
+    def applied(self, before: ControlState, after: ControlState) -> None:
+        """Follow a change of the cluster state, after the ring has."""
+        self.quorum.applied(before, after)
+        if affects_sharding(before, after):
+            self.handover.publish()
 
     def _heard_until(self) -> int | None:
         """Return the time (Unix milliseconds) up to which every member has seen all deletions; None if all members are up.

@@ -116,6 +116,7 @@ class SimulatedNode:
         server.stores = self._stores
         server.members = MemberCommands(control, clock)
         self.sharing.serve(server, self.peering, control)
+        self.sharing.unshard_on_demand(self._stores)
         self._tending = PeriodicTask(self._tend, clock)
 
     def now_ms(self) -> int:
@@ -144,16 +145,16 @@ class SimulatedNode:
         if self.control.consensus is not None:
             self.control.consensus.stop()
 
-    def client(self, done: Callable[[Any], None]) -> Connection:
+    def client(self, done: Callable[[Any], None], *, clustered: bool = False) -> Connection:
         """Return a new client connection. ``done`` gets each reply, or an exception for an error reply."""
-        return Connection(self, self._clock, done)
+        return Connection(self, self._clock, done, clustered=clustered)
 
     def _agreed(self, before: ControlState, state: ControlState) -> None:
         # In the order of `hypercache.roles.wiring.consensus`.
         self._stores.changed(before, state)
         self.sharing.ring.applied(state)
         self.control.agreed(before, state)
-        self.sharing.quorum.applied(before, state)
+        self.sharing.applied(before, state)
         self._stores.waiters.applied(state)
 
     def _tend(self) -> None:
@@ -165,12 +166,13 @@ class SimulatedNode:
 class Connection:
     """A client connection that runs one command at a time."""
 
-    def __init__(self, node: SimulatedNode, clock: NodeClock, done: Callable[[Any], None]) -> None:
+    def __init__(self, node: SimulatedNode, clock: NodeClock, done: Callable[[Any], None], *, clustered: bool) -> None:
         self._node = node
         self._clock = clock
         self._done = done
         self._reader = hiredis.Reader()
         session = Session(1, node.keyspace, node.server, node.now_ms())
+        session.clustered = clustered
         self._engine = engine_for(session, _TABLE, RequestParser(), self._ready)
         self._busy = False
 

@@ -7,9 +7,10 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from hypercache.errors import CommandError
+from hypercache.levels import ASYNC
 from hypercache.limits import STORE_NAME_MAX_BYTES
 from hypercache.resp.arguments import INT64_MAX, SYNTAX_ERROR, parse_int
-from hypercache.resp.definitions import LATER_STAMP, SHARDING_MODES, VERSION_VECTOR, StoreFacts, StoreRequest
+from hypercache.resp.definitions import LATER_STAMP, SHARDING_MODES, VERSION_VECTOR, ShardingFacts, StoreFacts, StoreRequest
 from hypercache.resp.parameters import parse_memory
 from hypercache.resp.replies import OK, array, described, text
 from hypercache.resp.table import command, container
@@ -136,6 +137,22 @@ def set_(session: Session, args: list[bytes]) -> None:
     _then_await_switch(session, name, partial(_stores(session).set_sharding, name, mode))
 
 
+@_command(
+    "hypercache.store|used",
+    4,
+    _ADMIN,
+    "Records how a proxy's clients use a store.",
+    between_nodes=True,
+    wants=lambda _: "UNSHARDED",
+)
+def used(session: Session, args: list[bytes]) -> None:
+    """Record a use that unshards a store in mode ``auto``: ``USED name SCRIPT|CROSS-SLOT``."""
+    if args[3].upper() not in (b"SCRIPT", b"CROSS-SLOT"):
+        raise CommandError(SYNTAX_ERROR)
+    stores, name = _stores(session), _name(args[2])
+    session.later = lambda done: stores.record_use(name, cross_slot=args[3].upper() == b"CROSS-SLOT", done=done)
+
+
 @_command("hypercache.store|drop", 3, _ADMIN, "Drops a store on every member.")
 def drop(session: Session, args: list[bytes]) -> None:
     """Drop a store and its data."""
@@ -181,14 +198,22 @@ def list_(session: Session, args: list[bytes]) -> bytes:
 @_command("hypercache.store|info", 3, "loading stale", "Describes a store.")
 def info(session: Session, args: list[bytes]) -> bytes:
     """Reply with a store's definition and its statistics on this node."""
-    name = _name(args[2])
-    for facts in _stores(session).all():
+    stores, name = _stores(session), _numbered_or_named(session, args[2])
+    sharding = stores.sharding_of(name)
+    for facts in stores.all():
         if facts.request.name == name:
-            return _info_reply(session.resp, facts)
-    raise CommandError(f"ERR no such store '{name}'")
+            return _info_reply(session.resp, facts, sharding)
+    if sharding is None:
+        raise CommandError(f"ERR no such store '{name}'")
+    # A numbered store has no definition: the node's settings apply.
+    return described(session.resp, {"name": name, "level": ASYNC, **_sharding_fields(sharding)})
 
 
-def _info_reply(resp: int, facts: StoreFacts) -> bytes:
+def _sharding_fields(sharding: ShardingFacts) -> dict[str, int | str | bytes]:
+    return {"sharding": sharding.mode, "unsharded": sharding.unsharded, "cross_slot": sharding.cross_slot}
+
+
+def _info_reply(resp: int, facts: StoreFacts, sharding: ShardingFacts | None) -> bytes:
     request = facts.request
     return described(
         resp,
@@ -201,6 +226,7 @@ def _info_reply(resp: int, facts: StoreFacts) -> bytes:
             "ttl": request.ttl_ms,
             "conflict": request.conflict,
             **(_conflict_fields(facts) if request.conflict == VERSION_VECTOR else {}),
+            **(_sharding_fields(sharding) if sharding is not None else {}),
             "keys": facts.keys,
             "expires": facts.volatile,
             "used_memory": facts.used_bytes,
@@ -220,7 +246,7 @@ def _conflict_fields(facts: StoreFacts) -> dict[str, int | str | bytes]:
 store = container(
     "hypercache.store",
     "A container for commands about named stores.",
-    (create, set_, drop, map_, unmap, recover, list_, info),
+    (create, set_, used, drop, map_, unmap, recover, list_, info),
     flags=_ADMIN,
     group=_GROUP,
     since="7.0.0",

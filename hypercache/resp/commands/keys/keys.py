@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from functools import partial
+from itertools import pairwise
 from typing import TYPE_CHECKING, Final
 
 from hypercache.errors import CommandError
@@ -12,9 +13,12 @@ from hypercache.resp.placement import added
 from hypercache.resp.pubsub.keyspace_events import notify
 from hypercache.resp.replies import OK, ONE, ZERO, integer, nil, simple, text
 from hypercache.resp.table import Needs, command, container
+from hypercache.slots import slot_of
 from hypercache.values import type_of
 
 if TYPE_CHECKING:
+    from collections.abc import Sequence
+
     from hypercache.resp.contracts import StoreLike
     from hypercache.resp.session import Session
 
@@ -191,14 +195,23 @@ def renamenx(session: Session, args: list[bytes]) -> bytes:
     return ONE
 
 
-def _numbered_store(session: Session, argument: bytes) -> StoreLike:
+def _numbered_store(session: Session, argument: bytes, key: bytes) -> StoreLike:
+    """Return the store to which a command writes a key. Raises CommandError unless this node is the key's primary there too."""
     number = parse_int32(argument)
     store = session.keyspace.by_index(number)
     if store is None:
         raise CommandError("ERR DB index is out of range")
     if number in session.keyspace.mapped and store is not session.store:
         raise CommandError(f"ERR database {number} is mapped to the store '{store.name}', which exchanges no keys with others")
+    router = session.server.router
+    owned = None if router is None or store is session.store else router.owned(store)
+    if owned is not None and not owned[slot_of(key)]:
+        raise CommandError(f"ERR the key has another primary in store '{store.name}'; both stores need the same SHARDING")
     return store
+
+
+def _copy_databases(request: Sequence[bytes]) -> list[bytes]:
+    return [number for option, number in pairwise(request[3:]) if option.upper() == b"DB"]
 
 
 @_command(
@@ -210,6 +223,7 @@ def _numbered_store(session: Session, argument: bytes) -> StoreLike:
     since="6.2.0",
     access="RO access, OW update",
     syntax="&source &destination [DB:#destination-db] [REPLACE]",
+    databases=_copy_databases,
 )
 def copy(session: Session, args: list[bytes]) -> bytes:
     """Copy a record: ``COPY source destination [DB number] [REPLACE]``."""
@@ -222,7 +236,7 @@ def copy(session: Session, args: list[bytes]) -> bytes:
             replace = True
         elif option == b"DB" and i + 1 < len(args):
             i += 1
-            target_store = _numbered_store(session, args[i])
+            target_store = _numbered_store(session, args[i], args[2])
         else:
             raise CommandError(SYNTAX_ERROR)
         i += 1
@@ -237,10 +251,18 @@ def copy(session: Session, args: list[bytes]) -> bytes:
     return ONE
 
 
-@_command("move", 3, "write fast", "Moves a key to another database.", keys=(1, 1, 1), syntax="&key #db")
+@_command(
+    "move",
+    3,
+    "write fast",
+    "Moves a key to another database.",
+    keys=(1, 1, 1),
+    syntax="&key #db",
+    databases=lambda request: request[2:],
+)
 def move(session: Session, args: list[bytes]) -> bytes:
     """Move a key to another numbered store, unless it exists there."""
-    target = _numbered_store(session, args[2])
+    target = _numbered_store(session, args[2], args[1])
     if target is session.store:
         raise CommandError("ERR source and destination objects are the same")
     if not session.store.contains(args[1]) or target.contains(args[1]):

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
 _GROUP: Final = "generic"
 _STEP_KEYS_COUNT: Final = 512
-_NOT_ALONE: Final = "ERR SWAPDB is not allowed in cluster mode: it requires a standalone node and async stores without an origin"
+_NOT_ALONE: Final = "ERR SWAPDB is not allowed in cluster mode: it requires unsharded async stores without an origin"
 
 
 def _all(replies: list[bytes]) -> list[bytes]:
@@ -252,11 +252,20 @@ def flushall(session: Session, args: list[bytes]) -> bytes:
     return OK
 
 
-@_command("swapdb", 3, "write fast", "Swaps two databases.", since="4.0.0", syntax="#index1 #index2", direct="reload")
+@_command(
+    "swapdb",
+    3,
+    "write fast",
+    "Swaps two databases.",
+    since="4.0.0",
+    syntax="#index1 #index2",
+    direct="reload",
+    databases=lambda request: request[1:],
+)
 def swapdb(session: Session, args: list[bytes]) -> bytes:
-    """Swap two stores. Only a standalone node can, because other nodes could not swap at the same moment."""
+    """Swap two stores. In a cluster, both must be unsharded, so that one node swaps all their keys."""
     keyspace, router = session.keyspace, session.server.router
-    if session.clustered or (router is not None and (router.relays or not keyspace.alone)):
+    if session.clustered or (router is not None and router.relays):
         raise CommandError(_NOT_ALONE)
     first, second = (
         parse_int(number, f"invalid {which} DB index") for number, which in zip(args[1:], ("first", "second"), strict=True)
@@ -265,6 +274,12 @@ def swapdb(session: Session, args: list[bytes]) -> bytes:
     if one is None or other is None:
         raise CommandError("ERR DB index is out of range")
     if any(store.level != ASYNC or store.log is not None or store.source is not None for store in (one, other)):
+        raise CommandError(_NOT_ALONE)
+    if (
+        router is not None
+        and not keyspace.alone
+        and not all(router.is_unsharded(each) and router.owned(each) is None for each in (one, other))
+    ):
         raise CommandError(_NOT_ALONE)
     if one is not other:
         one.exchange(other)

@@ -136,7 +136,15 @@ def hello(session: Session, args: list[bytes]) -> bytes:
     return greeting + integer(session.client_id) + rest
 
 
-@_command("select", 2, "loading stale fast", "Changes the selected database.", syntax="#index", direct="reload")
+@_command(
+    "select",
+    2,
+    "loading stale fast",
+    "Changes the selected database.",
+    syntax="#index",
+    direct="reload",
+    databases=lambda request: request[1:],
+)
 def select(session: Session, args: list[bytes]) -> bytes | None:
     stores, name = session.server.stores, args[1]
     number = -1

@@ -1,0 +1,212 @@
+"""``SHARDING auto``: watches how clients use a store, and unshards it when a command needs one primary.
+
+On a sharded store, such a command waits for the switch and is then run from the start. On a store that this node serves completely,
+the command runs at once, and its use is recorded in the background, so that the store stays unsharded when the cluster grows.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from twisted.logger import Logger
+
+from hypercache.cluster_state.sharding import is_held_by_all, is_numbered, may_record_use, sharding_of, should_be_unsharded
+from hypercache.cluster_state.state import Use
+from hypercache.limits import SHARDING_REQUEST_SECONDS, SHARDING_RETRY_SECONDS, SHARDING_SWITCH_SECONDS
+from hypercache.raft_stores.named_stores import SWITCH_PENDING
+from hypercache.resp.execution.atomicity import SEVERAL_SLOTS, atomic_slot, other_databases, spans_slots, unit_of
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from hypercache.cluster_state.state import ControlState
+    from hypercache.raft_stores.state_waiters import StateWaiters
+    from hypercache.replication.ring_view import RingView
+    from hypercache.resp.contracts import NamedStores, Router, StoreLike
+    from hypercache.resp.session import Session
+    from hypercache.resp.table import Command
+
+    Resume = Callable[[str | None], None]
+
+_log = Logger()
+
+
+class _Status(NamedTuple):
+    """What the cluster state says about one store."""
+
+    unsharded: bool
+    records: Use  # the least use that is news to the cluster and would unshard the store; `Use.NONE` if no use would
+    awaited_by: Use  # the least use that waits for a switch that is already due; `Use.NONE` if none is due
+
+
+class _Demand(NamedTuple):
+    """A request's need for one primary."""
+
+    stores: list[StoreLike]
+    use: Use
+    has_other_stores: bool = False
+
+
+class AutoSharding:
+    """The automatic sharding of a node or proxy (`hypercache.resp.contracts.AutoSharding`)."""
+
+    def __init__(self, stores: NamedStores, waiters: StateWaiters, ring: RingView, router: Router, *, clock: Any) -> None:
+        self._stores = stores
+        self._waiters = waiters
+        self._ring = ring
+        self._router = router
+        self._clock = clock
+        self._state: ControlState | None = None  # the state that `_statuses` describes
+        self._statuses: dict[str, _Status] = {}
+        # The uses that this node is getting recorded, and those that it has given up on, with the time of the next attempt.
+        self._requested: set[tuple[str, Use]] = set()
+        self._failed_until: dict[tuple[str, Use], float] = {}
+
+    def records(self, session: Session, store: StoreLike) -> bool:
+        """Return True if this node serves all of a store and must report the first access to several slots."""
+        return self._status(store.name).records is not Use.NONE and not session.clustered and self._is_local(store)
+
+    def delays_scripts(self, session: Session, store: StoreLike) -> bool:
+        """Return True if scripts on a store may have to wait for a switch."""
+        status = self._status(store.name)
+        return not (status.unsharded or session.clustered) and Use.SCRIPT in (status.records, status.awaited_by)
+
+    @staticmethod
+    def slot_of(entry: Command, request: list[bytes]) -> int:
+        """Return `atomic_slot` for the compiled core. A command that names a database counts as accessing several slots."""
+        return SEVERAL_SLOTS if entry.databases is not None and entry.databases(request) else atomic_slot(entry, request)
+
+    def delay(self, session: Session, entry: Command, request: list[bytes]) -> Callable[[Resume], None] | None:
+        """Return None if a request may run now, otherwise a function that starts its wait for a switch.
+
+        That function's argument is called later: with None to run the request, or with an error text.
+        """
+        if session.clustered or not self._may_matter(session, entry):
+            return None
+        demand = self._demand(session, entry, request)
+        # The node of a forwarded command has decided already, unless it did not see the other stores.
+        may_request = not session.forwarded or demand.has_other_stores
+        names = [store.name for store in demand.stores if self._waits(store, demand.use, may_request=may_request)]
+        return partial(self._wait, session, entry.name, names, demand.use) if names else None
+
+    def observe(self, session: Session, entry: Command, request: list[bytes]) -> None:
+        """Record the use of the stores that this node serves completely by a request that is about to run."""
+        if session.scripted or session.clustered or not self._may_matter(session, entry):
+            return
+        demand = self._demand(session, entry, request)
+        for store in demand.stores if demand.use is Use.CROSS_SLOT else ():
+            if self._is_local(store):
+                self.record(session, store, entry.name)
+
+    def record(self, session: Session, store: StoreLike, command: str) -> None:
+        """Record in the background that a client's command has accessed several slots, or has tried to."""
+        if not session.clustered and self._may_request(store.name, Use.CROSS_SLOT):
+            self._request(session, command, store.name, Use.CROSS_SLOT)
+
+    # Decisions
+
+    def _status(self, name: str) -> _Status:
+        state = self._waiters.state()
+        if state is not self._state:
+            self._state, self._statuses = state, {}
+        status = self._statuses.get(name)
+        if status is None:
+            status = self._statuses[name] = _status_in(state, name)
+        return status
+
+    def _is_local(self, store: StoreLike) -> bool:
+        return not self._router.relays and self._router.owned(store) is None
+
+    def _may_matter(self, session: Session, entry: Command) -> bool:
+        """Return False if a request cannot concern sharding, without looking at its keys."""
+        status = self._status(session.store.name)
+        return bool(status.records or status.awaited_by or entry.databases or (status.unsharded and entry.name == "exec"))
+
+    def _demand(self, session: Session, entry: Command, request: list[bytes]) -> _Demand:
+        unit, store = unit_of(session, entry, request), session.store
+        spans = spans_slots(session, entry, unit)
+        others = {other: each for each, arguments in unit for other in other_databases(session, each, arguments)}
+        # MOVE and COPY stay within one slot, so they work between two sharded stores. Only numbered stores share their primary.
+        if others and is_numbered(store.name):
+            stores = [store, *others]
+            if (
+                spans
+                or not all(each.has_keys for each in others.values())
+                or any(self._status(each.name).unsharded for each in stores)
+            ):
+                return _Demand(stores, Use.CROSS_SLOT, has_other_stores=True)
+        if spans:
+            return _Demand([store], Use.CROSS_SLOT)
+        return _Demand([store], Use.SCRIPT) if any(each.runs_script for each, _ in unit) else _Demand([], Use.NONE)
+
+    def _waits(self, store: StoreLike, use: Use, *, may_request: bool) -> bool:
+        status = self._status(store.name)
+        if status.unsharded or self._is_local(store) or self._is_cut_off():
+            return False
+        return Use.NONE < status.awaited_by <= use or (may_request and self._may_request(store.name, use))
+
+    def _is_cut_off(self) -> bool:
+        """Return True if this node has no majority, so that nothing can be decided."""
+        return bool(self._ring.suspects)
+
+    def _may_request(self, name: str, use: Use) -> bool:
+        return Use.NONE < self._status(name).records <= use and self._clock.seconds() >= self._failed_until.get((name, use), 0.0)
+
+    # Switching
+
+    def _wait(self, session: Session, command: str, names: list[str], use: Use, resume: Resume) -> None:
+        for name in names:
+            if self._may_request(name, use):
+                self._request(session, command, name, use)
+
+        def pending(state: ControlState) -> list[str]:
+            due = (name for name in names if (name, use) in self._requested or should_be_unsharded(state, name, state.ring))
+            return [name for name in due if name not in state.layout.unsharded]
+
+        def end() -> None:
+            left = pending(self._waiters.state())
+            # Deferred, because an entry may be being applied.
+            self._clock.callLater(0, resume, SWITCH_PENDING.format(name=left[0]) if left else None)
+
+        self._waiters.when(lambda state: not pending(state), end, SHARDING_SWITCH_SECONDS)
+
+    def _request(self, session: Session, command: str, name: str, use: Use) -> None:
+        if (name, use) in self._requested:
+            return
+        self._requested.add((name, use))
+        _log.info(
+            "store {name} needs one primary: {client} sent {command}, which {reason}",
+            name=name,
+            client="a client of another node" if session.forwarded else f"client {session.address}",
+            command="EXEC" if command == "hypercache.batch" else command.upper(),
+            reason="accesses several slots" if use is Use.CROSS_SLOT else "may access any key",
+        )
+        self._attempt(name, use, self._clock.seconds() + SHARDING_REQUEST_SECONDS)
+
+    def _attempt(self, name: str, use: Use, deadline: float) -> None:
+        """Propose the record until the cluster state has it or rules it out."""
+
+        def on_reply(reply: bytes) -> None:
+            if Use.NONE < self._status(name).records <= use:
+                if self._clock.seconds() < deadline:
+                    self._clock.callLater(SHARDING_RETRY_SECONDS, self._attempt, name, use, deadline)
+                    return
+                reason = reply[1:].decode(errors="replace").strip()
+                _log.warn("the use of store {name} could not be recorded: {reason}", name=name, reason=reason)
+                self._failed_until[name, use] = self._clock.seconds() + SHARDING_REQUEST_SECONDS
+            self._requested.discard((name, use))
+            self._waiters.applied(self._waiters.state())
+
+        self._stores.record_use(name, cross_slot=use is Use.CROSS_SLOT, done=on_reply)
+
+
+def _status_in(state: ControlState, name: str) -> _Status:
+    known, unsharded = sharding_of(state, name), name in state.layout.unsharded
+    records = awaited_by = Use.NONE
+    if state.ring and known.use is not Use.CROSS_SLOT and may_record_use(state, name):
+        records = Use.SCRIPT if known.eager and known.use is Use.NONE else Use.CROSS_SLOT
+    if not unsharded and should_be_unsharded(state, name, state.ring):
+        # Scripts work on a sharded store too, so they do not wait while data moves.
+        awaited_by = Use.SCRIPT if is_held_by_all(state, name, state.ring) else Use.CROSS_SLOT
+    return _Status(unsharded, records, awaited_by)
