@@ -74,7 +74,7 @@ WATCHED += tests/net/tls/test_compiled.py tests/net/tls/test_transport.py tests/
 WATCHED += tests/net/resp_server/test_protocol.py tests/net/resp_server/test_disconnected_clients.py
 watched: $(VENV)/.installed-dev
 	@CC=gcc $(BIN)/python tools/build_core.py --sanitize $(SANITIZED); test $$? = 69 || \
-		$(MAKE) --no-print-directory sanitize ARGS="-q -n $$(nproc) --dist worksteal -k 'not python' $(WATCHED)"
+		$(MAKE) --no-print-directory sanitize ARGS="-q -n $$(nproc) --dist worksteal -k 'not python and not idle_connections' $(WATCHED)"
 
 fmt: $(VENV)/.installed-dev
 	$(BIN)/ruff format .

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from datetime import UTC, datetime
 from functools import partial
 from math import inf
 from pathlib import Path
@@ -134,7 +135,9 @@ class ServerContext:
         return self._context
 
     def _on_verified(self, certificate: crypto.X509) -> None:
-        self._expires = min(self._expires, certificate.to_cryptography().not_valid_after_utc.timestamp())
+        # Not through `to_cryptography`, which rejects some certificates that OpenSSL accepts.
+        expires = datetime.strptime((certificate.get_notAfter() or b"")[:14].decode(), "%Y%m%d%H%M%S").replace(tzinfo=UTC)
+        self._expires = min(self._expires, expires.timestamp())
 
 
 def client_context(certificates: Certificates, settings: TLSSettings, section: str) -> SSL.Context:
