@@ -40,18 +40,18 @@ if TYPE_CHECKING:
     from twisted.internet.interfaces import IConnector, IDelayedCall, IListeningPort
     from twisted.internet.protocol import ClientFactory, ServerFactory
 
-EVENTS_PER_TURN: Final = 512
+EVENTS_PER_ITERATION: Final = 512
 """The maximum number of socket events handled before timers and other readers run."""
-ROUNDS_PER_TURN: Final = 4
+NESTED_CALLS_MAX_COUNT: Final = 4
 """The maximum depth of nested zero-delay calls in one iteration. Deeper calls run in the next one."""
-JOINED_SECONDS: Final = 0.005
+FREQUENT_REQUESTS_SECONDS: Final = 0.005
 """While requests arrive at shorter intervals than this, the loop waits for the next one itself.
 
 One iteration of the wrapped reactor costs as much as 5 requests.
 """
-SHARED_TURN_SECONDS: Final = 0.0002
+SHARED_ITERATION_SECONDS: Final = 0.0002
 """How long the loop may keep the thread if the wrapped reactor has, or may have, work that the loop cannot see."""
-LONG_TURN_SECONDS: Final = 0.1
+LONG_ITERATION_SECONDS: Final = 0.1
 """The maximum length of an iteration if the wrapped reactor has no sockets of its own.
 
 A timeout shorter than the kernel's next tick makes the kernel reprogram its timer for each wait, which costs 20% of a request.
@@ -121,7 +121,7 @@ class EpollReactor:
         # The wrapped reactor's internal readers; None if the loop must never keep the thread for long.
         self._internal = internal_readers(reactor) if alone else None
         self._is_shared = self._internal is None
-        self.door = door_of(self._epoll.fileno(), alone=not self._is_shared)
+        self.door = compiled_event_loop(self._epoll.fileno(), alone=not self._is_shared)
         self.on_failure: Callable[[], object] = lambda: None
         # Consecutive iterations that ended with an exception.
         self._failures = 0
@@ -133,7 +133,7 @@ class EpollReactor:
         self._closed: set[int] = set()
         self._serving = False
         # Zero-delay calls to run at the end of this iteration.
-        self._put_off: list[DelayedCall] = []
+        self._soon_calls: list[DelayedCall] = []
         # Calls from other threads. A thread that finds `_woken` unset wakes the loop.
         self._thread_calls: deque[tuple[Callable[..., Any], tuple[Any, ...], dict[str, Any]]] = deque()
         self._woken = False
@@ -212,14 +212,14 @@ class EpollReactor:
 
     def callLater(self, delay: float, callable: Callable[..., Any], *args: object, **kw: object) -> IDelayedCall:  # noqa: A002
         """Schedule a call. During an iteration, a zero-delay call runs at the end of that iteration."""
-        if self._serving and delay < LONG_TURN_SECONDS and self.door is not None:
+        if self._serving and delay < LONG_ITERATION_SECONDS and self.door is not None:
             self.door.end_within(delay)
         if delay or not self._serving:
             later: IDelayedCall = self._reactor.callLater(delay, callable, *args, **kw)
             return later
         seconds = self._reactor.seconds
         call = DelayedCall(seconds(), callable, args, kw, _nothing, self._rearm, seconds)
-        self._put_off.append(call)
+        self._soon_calls.append(call)
         return call
 
     def callFromThread(self, callable: Callable[..., Any], *args: object, **kw: object) -> None:  # noqa: A002
@@ -322,7 +322,7 @@ class EpollReactor:
     def _iterate(self) -> None:
         """Run one iteration, and more while requests keep coming and the wrapped reactor has no work."""
         event_loop = self.door
-        self._turn()
+        self._run_iteration()
         if event_loop is None or self._internal is None:
             return
         while event_loop.lively and not self._epoll.closed:
@@ -332,7 +332,7 @@ class EpollReactor:
             timeout = self._reactor.timeout()
             if timeout is not None and timeout <= 0:
                 break
-            self._turn(LONG_TURN_SECONDS if timeout is None else min(timeout, LONG_TURN_SECONDS))
+            self._run_iteration(LONG_ITERATION_SECONDS if timeout is None else min(timeout, LONG_ITERATION_SECONDS))
 
     def _is_only_reader(self) -> bool:
         """Return whether the wrapped reactor watches only this loop and its own internal readers."""
@@ -340,25 +340,25 @@ class EpollReactor:
             return False
         return len(self._reactor.getReaders()) <= len(self._internal) + 1
 
-    def _turn(self, seconds: float = 0.0) -> None:
+    def _run_iteration(self, seconds: float = 0.0) -> None:
         """Run one iteration: serve ready sockets, waiting up to ``seconds``, then run the zero-delay calls."""
         self._serving = True
         self._serve(seconds)
-        for _ in range(ROUNDS_PER_TURN):
-            calls = self._put_off
+        for _ in range(NESTED_CALLS_MAX_COUNT):
+            calls = self._soon_calls
             if not calls:
                 break
-            self._put_off = []
+            self._soon_calls = []
             for call in calls:
                 self._run(call)
         self._serving = False
-        if self._put_off:
+        if self._soon_calls:
             self._reschedule_soon_calls()
         if self.rest.is_on:
             self.rest.look()
 
     def _reschedule_soon_calls(self) -> None:
-        calls, self._put_off = self._put_off, []
+        calls, self._soon_calls = self._soon_calls, []
         for call in calls:
             self._rearm(call)
 
@@ -367,11 +367,11 @@ class EpollReactor:
         closed = self._closed
         closed.clear()
         if self.door is None:
-            events = self._epoll.poll(0, EVENTS_PER_TURN)
+            events = self._epoll.poll(0, EVENTS_PER_ITERATION)
         elif seconds:
             events = self.door.serve(seconds, waits=True)
         else:
-            events = self.door.serve(SHARED_TURN_SECONDS) if self._is_shared else self.door.serve()
+            events = self.door.serve(SHARED_ITERATION_SECONDS) if self._is_shared else self.door.serve()
         for fd, event in events:
             # The socket may have been closed since the poll, and its descriptor may even have been reused.
             selectable = sockets.get(fd)
@@ -481,13 +481,13 @@ def _with_direct_transports(port: Any) -> Any:
     return port
 
 
-def door_of(epoll: int, *, alone: bool) -> Any:
+def compiled_event_loop(epoll: int, *, alone: bool) -> Any:
     """Create the compiled event loop; None without the compiled core."""
     if not COMPILED:
         return None
     from hypercache.core._compiled import EventLoop
 
-    return EventLoop(epoll, JOINED_SECONDS, LONG_TURN_SECONDS) if alone else EventLoop(epoll)
+    return EventLoop(epoll, FREQUENT_REQUESTS_SECONDS, LONG_ITERATION_SECONDS) if alone else EventLoop(epoll)
 
 
 def _nothing(call: DelayedCall) -> None:

@@ -47,13 +47,13 @@ class OutputBuffer:
         "_closing",
         "_held",
         "_limits",
+        "_next_quota",
         "_offset",
         "_on_disconnect",
         "_on_room",
         "_stall_override",
         "_stall_timer",
         "_transport",
-        "_turn",
         "_unsent",
         "_waiting",
         "blocked",
@@ -76,7 +76,7 @@ class OutputBuffer:
         self.blocked = False
         self._closing = False
         self._stall_timer: Any = None
-        self._turn: Any = None
+        self._next_quota: Any = None
         self._unsent = -1
         # A shorter stall timeout in seconds, set by `hurry`.
         self._stall_override: float | None = None
@@ -152,8 +152,8 @@ class OutputBuffer:
         self._held = None
         self.waiting_bytes = 0
         self._stop_stall_timer()
-        if self._turn is not None and self._turn.active():
-            self._turn.cancel()
+        if self._next_quota is not None and self._next_quota.active():
+            self._next_quota.cancel()
 
     def end(self) -> None:
         """Release the closed connection. Breaking the reference cycles frees it without a garbage collection."""
@@ -169,7 +169,7 @@ class OutputBuffer:
             if quota <= 0:
                 # Yield, or a client that reads as fast as the node writes would monopolise the event loop.
                 self.blocked = True
-                self._turn = self._clock.callLater(OUTPUT_TURN_PAUSE_SECONDS, self.resumeProducing)
+                self._next_quota = self._clock.callLater(OUTPUT_TURN_PAUSE_SECONDS, self.resumeProducing)
                 break
             chunk = self._next_chunk()
             self.waiting_bytes -= len(chunk)
@@ -220,14 +220,14 @@ class OutputBuffer:
     def _start_stall_timer(self) -> None:
         if self._stall_timer is None:
             self._unsent = _unsent_bytes(self._transport)
-            self._stall_timer = self._clock.callLater(self._stall_seconds, self._look)
+            self._stall_timer = self._clock.callLater(self._stall_seconds, self._check_stall)
 
     def _stop_stall_timer(self) -> None:
         if self._stall_timer is not None:
             self._stall_timer.cancel()
             self._stall_timer = None
 
-    def _look(self) -> None:
+    def _check_stall(self) -> None:
         self._stall_timer = None
         before = self._unsent
         unsent = _unsent_bytes(self._transport)

@@ -539,13 +539,13 @@ class ClientFactory(Factory):
         """Resume a client later. CLIENT PAUSE or the size of its replies is holding its commands back."""
         self._held_back[client] = self._pause_state()
         if self._retry is None or not self._retry.active():
-            self._retry = self.clock.callLater(_PAUSE_POLL_SECONDS, self._let_go)
+            self._retry = self.clock.callLater(_PAUSE_POLL_SECONDS, self._resume_held_back)
 
     def _pause_state(self) -> tuple[int, bool, bool]:
         server = self.server
         return server.pause_until_ms, server.pause_writes_only, server.scheduler.suspended and not server.scripting.is_busy
 
-    def _let_go(self) -> None:
+    def _resume_held_back(self) -> None:
         """Resume the clients whose pause has ended or changed. Skipping the rest keeps 10,000 paused clients cheap."""
         pause = self._pause_state()
         still_paused = pause[0] > self.wall() * 1000 or pause[2]
@@ -554,7 +554,7 @@ class ClientFactory(Factory):
                 del self._held_back[client]
                 client.go_on()
         if self._held_back and not self._retry.active():
-            self._retry = self.clock.callLater(_PAUSE_POLL_SECONDS, self._let_go)
+            self._retry = self.clock.callLater(_PAUSE_POLL_SECONDS, self._resume_held_back)
 
     def _check_drained(self) -> None:
         """Call the `drain` callback if no connection is left."""

@@ -310,7 +310,7 @@ def scripted(monkeypatch: pytest.MonkeyPatch, lean: EpollReactor) -> Callable[..
 def test_poll_is_non_blocking_and_limits_its_events(lean: EpollReactor, scripted: Callable[..., Epoll]) -> None:
     epoll = scripted()
     lean.doRead()
-    assert epoll.asked == [(0, lean_module.EVENTS_PER_TURN)]
+    assert epoll.asked == [(0, lean_module.EVENTS_PER_ITERATION)]
 
 
 def test_reused_descriptor_does_not_get_the_old_connections_hangup(lean: EpollReactor, scripted: Callable[..., Epoll]) -> None:

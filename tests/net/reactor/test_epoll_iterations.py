@@ -70,7 +70,7 @@ async def test_endless_call_chain_continues_in_the_real_reactor(a_turn: Turns) -
         a_turn.lean.callLater(0, again)
 
     a_turn.run(again)
-    assert len(a_turn.seen) == 1 + lean_module.ROUNDS_PER_TURN
+    assert len(a_turn.seen) == 1 + lean_module.NESTED_CALLS_MAX_COUNT
     a_turn.seen.clear()
     await until(lambda: a_turn.seen)
 
@@ -206,5 +206,5 @@ def test_back_to_back_iteration_ends_idle_mode(a_turn: Turns) -> None:
     lean.doRead()
     assert lean.rest.is_on
     lean.callFromThread(a_turn.note, "asked")
-    lean._turn(0.001)
+    lean._run_iteration(0.001)
     assert not lean.rest.is_on

@@ -16,7 +16,7 @@ from twisted.internet.epollreactor import EPollReactor
 
 from hypercache.core import COMPILED, REASON
 from hypercache.net.reactor import epoll as lean_module
-from hypercache.net.reactor.epoll import SHARED_TURN_SECONDS, EpollReactor
+from hypercache.net.reactor.epoll import SHARED_ITERATION_SECONDS, EpollReactor
 from tests.net.reactor.test_event_loop import ACT, Served
 from tests.resp.exchange import request
 
@@ -59,9 +59,9 @@ class Alone(Served):
 
 @pytest.fixture
 def alone(monkeypatch: pytest.MonkeyPatch) -> Iterator[Alone]:
-    monkeypatch.setattr(lean_module, "LONG_TURN_SECONDS", LONG_SECONDS)
+    monkeypatch.setattr(lean_module, "LONG_ITERATION_SECONDS", LONG_SECONDS)
     # Count requests as back-to-back even on a busy machine.
-    monkeypatch.setattr(lean_module, "JOINED_SECONDS", 1.0)
+    monkeypatch.setattr(lean_module, "FREQUENT_REQUESTS_SECONDS", 1.0)
     made = Alone()
     yield made
     made.close()
@@ -105,14 +105,14 @@ def test_iterations_are_long_if_the_real_reactor_has_no_other_work(alone: Alone)
 def test_iterations_are_short_if_the_real_reactor_has_its_own_sockets(alone: Alone, watch: str) -> None:
     with socket.socket() as other:
         getattr(alone.real, watch)(other)
-        assert waits_of(alone.lean) == [0.001, SHARED_TURN_SECONDS]
+        assert waits_of(alone.lean) == [0.001, SHARED_ITERATION_SECONDS]
 
 
 @pytest.mark.usefixtures("alone")
 def test_iterations_are_short_on_the_asyncio_reactor() -> None:
     with closing(asyncio.new_event_loop()) as loop:
         lean = EpollReactor(AsyncioSelectorReactor(loop), alone=True)
-        assert waits_of(lean) == [SHARED_TURN_SECONDS] * 2
+        assert waits_of(lean) == [SHARED_ITERATION_SECONDS] * 2
         lean.end()
 
 
@@ -121,13 +121,13 @@ def test_iterations_are_short_with_a_warning_if_internal_readers_is_missing(logg
     real: Any = EPollReactor()
     del real._internalReaders
     lean = EpollReactor(real, alone=True)
-    assert waits_of(lean) == [SHARED_TURN_SECONDS] * 2
+    assert waits_of(lean) == [SHARED_ITERATION_SECONDS] * 2
     assert [event["names"] for event in logged] == ["reactor._internalReaders"]
     lean.end()
 
 
 def test_idle_iteration_returns_to_the_real_reactor(alone: Alone, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(lean_module, "LONG_TURN_SECONDS", 0.01)
+    monkeypatch.setattr(lean_module, "LONG_ITERATION_SECONDS", 0.01)
     turns: list[None] = []
     alone.real.timeout = lambda: 0 if len(turns) > 9 else turns.append(None)
     alone.door.lively = True

@@ -35,7 +35,7 @@ def trace_node(node: Node) -> RecordingTracer:
     return tracer
 
 
-def door_of(node: Node, tracer: RecordingTracer) -> EngineClient:
+def compiled_event_loop(node: Node, tracer: RecordingTracer) -> EngineClient:
     client = EngineClient()
     client.keyspace = client.server.keyspace = node.keyspace
     client.server.tracer = tracer
@@ -65,7 +65,7 @@ class Cluster:
         self.tracers = [trace_node(node) for node in self.nodes]
         net.until(lambda: all(len(node.linked()) == count - 1 for node in self.nodes))
         net.run(0.3)
-        self.client = door_of(self.nodes[0], self.tracers[0])
+        self.client = compiled_event_loop(self.nodes[0], self.tracers[0])
 
     def run(self, *args: str | int, traced: bool = False) -> None:
         if traced:
@@ -153,7 +153,7 @@ def test_a_base_peer_gets_its_change_without_a_trace(net: Network) -> None:
     node = net.node(1)
     tracer = trace_node(node)
     peer = join(net, node)
-    client = door_of(node, tracer)
+    client = compiled_event_loop(node, tracer)
     run(node, client, "HYPERCACHE.TRACE", TRACEPARENT)
     run(node, client, "SET", "k", "w")
     net.run(0.2)
@@ -171,7 +171,7 @@ def test_peer_without_the_tracing_capability_gets_no_trace(net: Network) -> None
     tracers = [trace_node(one), trace_node(two)]
     net.until(lambda: one.linked() and two.linked())
     net.run(0.3)
-    client = door_of(one, tracers[0])
+    client = compiled_event_loop(one, tracers[0])
     run(one, client, "HYPERCACHE.TRACE", TRACEPARENT)
     run(one, client, "SET", "k", "v")
     net.run(0.2)
