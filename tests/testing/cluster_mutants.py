@@ -12,6 +12,7 @@ from hypercache.replication.sync.catch_up import CatchUp
 from hypercache.replication.sync.handover import Handover
 from hypercache.replication.sync.repair import Repair
 from hypercache.resp.commands.cluster import shard_queries
+from hypercache.slots import SLOTS
 from hypercache.store.replica import Replica
 from hypercache.store.tombstones import Tombstones
 
@@ -79,3 +80,15 @@ def what_a_member_missed_is_forgotten() -> list[Any]:
 
     # Otherwise background anti-entropy hides the bug.
     return [patch.object(Feed, "linked", linked), patch.object(Repair, "_compare", lambda *given: None)]
+
+
+@mutant
+def an_unsharded_store_is_served_slot_by_slot() -> list[Any]:
+    real = Handover._refresh
+
+    def refresh(self: Handover) -> None:
+        real(self)
+        if self.waiting is not None and not self.holding:
+            self.waiting = bytearray(self._awaited().to_bytes(SLOTS))
+
+    return [patch.object(Handover, "_refresh", refresh)]

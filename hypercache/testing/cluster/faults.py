@@ -6,8 +6,10 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from hypercache.cluster_state.commands import Command, SetMemberState, SetWeight, proposal
-from hypercache.cluster_state.state import MemberState
+from hypercache.cluster_state.commands import Command, SetAnchor, SetMemberState, SetSharding, SetWeight, proposal
+from hypercache.cluster_state.state import MemberState, Sharding
+from hypercache.slots import SLOTS
+from hypercache.testing.cluster.holdings import STORE
 from hypercache.testing.sim.fault_scheduler import FaultScheduler
 
 if TYPE_CHECKING:
@@ -16,7 +18,7 @@ if TYPE_CHECKING:
 
 CLUSTER_FAULT_KINDS: Final = (
     *("crash", "doom", "nap", "sleep", "isolate", "split", "reset"),
-    *("join", "leave", "drain", "weigh", "lag", "depose", "jump", "slow"),
+    *("join", "leave", "drain", "weigh", "lag", "depose", "jump", "slow", "switch"),
 )
 MOVES: Final = {"join": 1.0, "leave": 1.0, "drain": 1.0, "weigh": 2.0}
 """Operator actions, which must be invisible to clients."""
@@ -45,6 +47,8 @@ class ClusterFaults(msgspec.Struct, frozen=True, kw_only=True):
     depose: float = 0.0  # the leader changes
     jump: float = 0.0
     slow: float = 0.0  # network latency rises for a while
+    switch: float = 0.0  # the store is unsharded, sharded, or gets another anchor slot
+    singly: bool = False  # whether a node fails only while all others are in sync
     # Range of a doomed node's downtime, in multiples of ``raft.out_after``.
     away: tuple[float, float] = (1.0, 3.0)
     durable: float = 0.3  # probability that a node's records survive a crash
@@ -85,7 +89,19 @@ class ClusterNemesis:
 
     def _victim(self) -> Host | None:
         running = [host for host in self._world.hosts.values() if host.is_running]
+        if self._faults.singly and not self._is_healthy():
+            return None
         return self._random.choice(running) if running else None
+
+    def _is_healthy(self) -> bool:
+        world = self._world
+        members = world.log.state.members
+        return all(
+            members[number].may_be_primary
+            and members[number].boot == host.identity.boot
+            and all(world.log.reaches(number, other) for other in world.hosts)
+            for number, host in world.hosts.items()
+        )
 
     def _late(self) -> float:
         """Return a random fault duration in seconds, sometimes longer than the peers' timeouts."""
@@ -191,6 +207,12 @@ class ClusterNemesis:
         members = self._world.log.state.members
         if members:
             self._propose(SetWeight(self._random.choice(list(members)), self._random.choice(_WEIGHTS)))
+
+    def _switch(self) -> None:
+        if self._random.random() < 0.2:
+            self._propose(SetAnchor(STORE, self._random.randrange(SLOTS)))
+        else:
+            self._propose(SetSharding(STORE, Sharding.ON if self._world.log.state.layout.unsharded else Sharding.OFF))
 
     def _propose(self, command: Command) -> None:
         seats = [host.node.control for host in self._world.hosts.values() if host.is_running and host.node is not None]

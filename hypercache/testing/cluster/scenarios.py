@@ -31,6 +31,7 @@ class ClusterScenario(msgspec.Struct, frozen=True, kw_only=True):
     ttl: float = 0.15  # probability that a write has a TTL
     flushes: float = 0.0  # probability that a write is a FLUSHALL
     counts: bool = True  # whether a client periodically runs DBSIZE and SCAN
+    transfers: bool = False  # whether the workload is `hypercache.testing.cluster.transfers` instead
 
 
 ClusterScenarioMaker: TypeAlias = "Callable[[int], ClusterScenario]"
@@ -39,7 +40,7 @@ ClusterScenarioMaker: TypeAlias = "Callable[[int], ClusterScenario]"
 
 def cluster_scenario_of(seed: int) -> ClusterScenario:
     """Return the scenario for a seed."""
-    return (moves, deaths, partitions, hurries, mixed)[seed % 5](seed)
+    return (moves, deaths, partitions, hurries, mixed, switches, transfers)[seed % 7](seed)
 
 
 def moves(seed: int) -> ClusterScenario:
@@ -80,6 +81,31 @@ def hurries(seed: int) -> ClusterScenario:
         keys=4,
         think=0.03,
         ttl=0.0,
+    )
+
+
+def switches(seed: int) -> ClusterScenario:
+    """The store is unsharded and sharded again while slots move and nodes lag. Clients must not notice anything."""
+    rng = random.Random(seed)
+    faults = only(every=1.0, switch=4.0, lag=1.0, slow=0.5, depose=0.3, **(MOVES if rng.random() < 0.5 else {}))
+    return ClusterScenario(weights=_weights(rng), faults=faults, strict=True, sure=True, settings=_settings(rng), think=0.05)
+
+
+def transfers(seed: int) -> ClusterScenario:
+    """Transfers across slots on three nodes, of which one at a time is killed, paused or cut off."""
+    rng = random.Random(seed)
+    faults = only(every=0.7, crash=2.0, sleep=1.0, isolate=2.0, reset=1.0, slow=1.0, singly=True, durable=rng.choice((0.0, 1.0)))
+    return ClusterScenario(
+        weights=(128, 128, 128),
+        faults=faults,
+        settings=(
+            "resp.databases=1",
+            f"replication.repair_interval={rng.choice((2, 8))}",
+            f"replication.window={rng.choice((1, 200))}",
+        ),
+        clients=6,
+        reads=0.4,
+        transfers=True,
     )
 
 
@@ -148,7 +174,8 @@ def mixed(seed: int) -> ClusterScenario:
     """All kinds of faults. Each run omits some kinds, so that the others occur more often (swarm testing)."""
     rng = random.Random(seed)
     skew = rng.choice((0.0, 10.0))
-    weights: dict[str, Any] = {kind: 0.0 if rng.random() < 0.4 else 1.0 for kind in CLUSTER_FAULT_KINDS}
+    # An unsharded store discards the unreplicated writes of a replaced primary, which the final check would take for a loss.
+    weights: dict[str, Any] = {kind: 0.0 if rng.random() < 0.4 else 1.0 for kind in CLUSTER_FAULT_KINDS if kind != "switch"}
     faults = ClusterFaults(every=rng.choice((1.0, 3.0)), skew=skew, durable=rng.choice((0.0, 0.5, 1.0)), **weights)
     return ClusterScenario(
         weights=_weights(rng),

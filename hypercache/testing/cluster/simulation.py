@@ -14,6 +14,7 @@ from hypercache.testing.cluster.clients import ClusterLoad
 from hypercache.testing.cluster.faults import ClusterNemesis
 from hypercache.testing.cluster.holdings import ObservedData, Version, store_of
 from hypercache.testing.cluster.scenarios import ClusterScenario, cluster_scenario_of
+from hypercache.testing.cluster.transfers import ACCOUNTS, TransferLoad
 from hypercache.testing.cluster.world import World
 from hypercache.testing.raft.invariants import InvariantError
 from hypercache.testing.raft.simulation import Outcome, Trace, reported
@@ -59,9 +60,15 @@ class _Run:
         world = self.world = World(seed, weights, [0.0] * len(weights), scenario.settings)
         for host in world.hosts.values():
             host.ahead = world.random.uniform(-1, 1) * scenario.skew
-        self.load = ClusterLoad(world, scenario, self._break, lambda key: self._holdings.replicated(key))
+        self.load: ClusterLoad | TransferLoad
+        if scenario.transfers:
+            self.load = TransferLoad(world, scenario, self._break)
+            keys = list(ACCOUNTS)
+        else:
+            self.load = ClusterLoad(world, scenario, self._break, lambda key: self._holdings.replicated(key))
+            keys = [key.name for key in self.load.keys]
         self._nemesis = ClusterNemesis(world, scenario.faults)
-        self._holdings = ObservedData(world, [key.name for key in self.load.keys])
+        self._holdings = ObservedData(world, keys)
         self._broken = ""
 
     def play(self, seconds: float) -> None:
@@ -70,7 +77,11 @@ class _Run:
         world.start()
         # Let all nodes connect and see each other in sync.
         world.clock.advance(_POLL_INTERVAL_SECONDS)
-        self.load.start()
+        load = self.load
+        load.start()
+        if isinstance(load, TransferLoad):
+            # While the store is sharded, a fault may legitimately interrupt a transfer.
+            self._wait(lambda: "" if load.transfers else "no transfer has succeeded", _ANSWER_SECONDS, "the store is not unsharded")
         self._nemesis.start()
         self._pass(seconds)
         self._nemesis.stop()
@@ -78,7 +89,8 @@ class _Run:
         # Rebalancing may continue, so the convergence time counts from its end.
         self._wait(self._is_settled, _MOVING_SECONDS, "the members and the ring are not as they should be")
         self._wait(self._is_in_sync, QUIET_SECONDS, "the replicas are not in sync")
-        self._hold_against_what_was_seen()
+        if isinstance(load, ClusterLoad):
+            self._hold_against_what_was_seen()
         self._ask_everybody()
 
     def _break(self, reason: str) -> None:

@@ -10,9 +10,11 @@ import msgspec
 
 from hypercache.cluster.members import CAPABILITIES
 from hypercache.cluster_state.commands import AddMember
+from hypercache.cluster_state.sharding import anchor_slot
 from hypercache.cluster_state.state import NodeKind
 from hypercache.config import Settings, load_settings
 from hypercache.ring import SlotTable
+from hypercache.store import DEFAULT_STORE
 from hypercache.testing.cluster.agreed import SimulatedLog
 from hypercache.testing.cluster.host import Host
 from hypercache.testing.cluster.wires import Wires
@@ -74,11 +76,13 @@ class World:
         return msgspec.structs.replace(self.settings, cluster=msgspec.structs.replace(self.settings.cluster, join=others))
 
     def table(self) -> SlotTable:
-        """Return the slot table of the latest committed ring."""
+        """Return the slot table of the default store in the latest committed state."""
         state = self.log.state
-        ring = state.ring
-        if self._table is None or self._table_of is not ring:
-            self._table_of, self._table = ring, SlotTable.of(ring, state.longest_list(), state.placement)
+        if self._table is None or self._table_of != (state.ring, state.layout):
+            table = SlotTable.of(state.ring, state.longest_list(), state.placement)
+            if DEFAULT_STORE in state.layout.unsharded:
+                table = table.anchored_at(anchor_slot(state.layout, DEFAULT_STORE), state.replicas)
+            self._table_of, self._table = (state.ring, state.layout), table
         return self._table
 
     def shut_down_removed(self, host: Host) -> None:
