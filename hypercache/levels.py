@@ -5,3 +5,7 @@ from typing import Final
 ASYNC: Final = "async"
 QUORUM: Final = "quorum"
 RAFT: Final = "raft"
+
+SHARDING_LEVEL_ERROR: Final = (
+    "only a store of level async has a choice of SHARDING; for durable cross-slot transactions use level raft"
+)

@@ -9,8 +9,7 @@ import msgspec
 
 from hypercache.cluster_state.commands import Code
 from hypercache.cluster_state.effects import Effect, refused
-from hypercache.cluster_state.sharding import LEVEL_ERROR
-from hypercache.cluster_state.state import Level, Sharding, StoreDefinition, StoreSharding
+from hypercache.cluster_state.state import Level, StoreDefinition, StoreSharding
 from hypercache.limits import (
     STORE_NAME_MAX_BYTES,
     STORE_REPLICAS_MAX_COUNT,
@@ -28,7 +27,6 @@ _POLICY: Final = re.compile(r"[a-z][a-z0-9-]{0,31}")
 _RESOLVER: Final = re.compile(r"[A-Za-z][A-Za-z0-9_.:-]{0,63}")
 _NUMBER_END: Final = 1 << 63
 _LEVELS: Final = {str(level): level for level in Level}
-_FIXED_SHARDING: Final = ((Level.QUORUM, Sharding.ON), (Level.RAFT, Sharding.OFF))
 
 
 def create_store(state: ControlState, command: CreateStore, index: int) -> Effect:
@@ -136,8 +134,6 @@ def _store_fault(command: CreateStore) -> tuple[Code, str] | None:
         return Code.INVALID, "invalid conflict resolver name"
     if command.resolver and command.level != Level.ASYNC:
         return Code.UNSUPPORTED, f"a store of level {command.level} has no concurrent writes; omit CONFLICT"
-    if command.sharding is not None and command.level != Level.ASYNC and (command.level, command.sharding) not in _FIXED_SHARDING:
-        return Code.UNSUPPORTED, LEVEL_ERROR
     if not (0 <= command.maxmemory < _NUMBER_END and 0 <= command.ttl_ms < _NUMBER_END):
         return Code.INVALID, "a number of bytes or milliseconds is out of range"
     return None

@@ -14,6 +14,7 @@ import msgspec
 from hypercache.cluster_state.commands import Code
 from hypercache.cluster_state.effects import Effect, refused
 from hypercache.cluster_state.state import UNSHARDED_STORES, Layout, Level, NodeKind, Sharding, StoreSharding, Use
+from hypercache.levels import SHARDING_LEVEL_ERROR
 from hypercache.limits import STORE_NAME_MAX_BYTES, STORES_MAX_COUNT
 from hypercache.slots import SLOTS, slot_of
 
@@ -24,16 +25,16 @@ if TYPE_CHECKING:
     from hypercache.cluster_state.state import ControlState
 
 _DEFAULT_STORE: Final = "default"
-_NUMBERED: Final = re.compile(r"default|db[1-9][0-9]{0,2}")
-LEVEL_ERROR: Final = "only a store of level async has a choice of SHARDING; for durable transactions across slots use level raft"
+_NUMBERED: Final = re.compile(r"default|db([1-9][0-9]{0,2})")
 
 
 # Queries
 
 
 def is_numbered(name: str) -> bool:
-    """Return True for the stores that SELECT selects by number."""
-    return _NUMBERED.fullmatch(name) is not None
+    """Return True for the stores that SELECT selects by number. Those from `STORES_MAX_COUNT` up are always sharded."""
+    found = _NUMBERED.fullmatch(name)
+    return found is not None and int(found[1] or 0) < STORES_MAX_COUNT
 
 
 def is_async(state: ControlState, name: str) -> bool:
@@ -91,7 +92,7 @@ def desired_layout(state: ControlState, ring: Sized, databases: int) -> Layout:
         return Layout()
     names = set(state.sharding)
     if state.default_sharding is Sharding.OFF:
-        names.update(state.stores, [_DEFAULT_STORE], (f"db{index}" for index in range(1, databases)))
+        names.update(state.stores, [_DEFAULT_STORE], (f"db{index}" for index in range(1, min(databases, STORES_MAX_COUNT))))
     return Layout(
         tuple(sorted(name for name in names if should_be_unsharded(state, name, ring))),
         tuple(sorted((name, each.anchor) for name, each in state.sharding.items() if each.anchor is not None)),
@@ -169,9 +170,9 @@ def _anchor_owner(name: str) -> str:
 
 
 def _refusal(state: ControlState, name: str) -> Effect | None:
-    if name not in state.stores and not (is_numbered(name) and int(name.removeprefix("default")[2:] or 0) < STORES_MAX_COUNT):
+    if name not in state.stores and not is_numbered(name):
         return refused(state, Code.UNKNOWN, f"no such store: {name[:STORE_NAME_MAX_BYTES]!r}")
-    return None if is_async(state, name) else refused(state, Code.UNSUPPORTED, LEVEL_ERROR)
+    return None if is_async(state, name) else refused(state, Code.UNSUPPORTED, SHARDING_LEVEL_ERROR)
 
 
 def _with(state: ControlState, sharding: StoreSharding) -> Effect:

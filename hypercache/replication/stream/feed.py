@@ -225,8 +225,8 @@ class Feed:
 
     # Queueing
 
-    def start_copy(self, owned: Sequence[int] | None = None) -> None:
-        """Schedule a full copy for a base peer, of the slots that are nonzero in ``owned``; None for all slots."""
+    def start_copy(self, owned: Callable[[str], Sequence[int]] | None = None) -> None:
+        """Schedule a full copy for a base peer, of the slots that are nonzero in ``owned(store name)``; None for all slots."""
         self._copy.want(owned)
 
     def add_backfill(self, backfill: Backfill) -> None:

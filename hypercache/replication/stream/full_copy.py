@@ -9,7 +9,7 @@ from collections import deque
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
+    from collections.abc import Callable, Mapping, Sequence
 
     from hypercache.changes.message_builder import SourceStore
 
@@ -27,7 +27,7 @@ class FullCopy:
     def __init__(self) -> None:
         self.wanted = False
         self.begun = 0
-        self._owned: Sequence[int] | None = None
+        self._owned: Callable[[str], Sequence[int]] | None = None
         self._stores: deque[str] = deque()
         self._slots: deque[int] = deque()
         self._keys: deque[bytes] = deque()
@@ -37,8 +37,8 @@ class FullCopy:
         """Return True if a copy is scheduled or in progress."""
         return bool(self.wanted or self._keys or self._slots or self._stores)
 
-    def want(self, owned: Sequence[int] | None) -> None:
-        """Schedule a copy of the slots that are nonzero in ``owned``; None for all slots."""
+    def want(self, owned: Callable[[str], Sequence[int]] | None) -> None:
+        """Schedule a copy of the slots that are nonzero in ``owned(store name)``; None for all slots."""
         self._owned = owned
         self.wanted = True
 
@@ -57,7 +57,7 @@ class FullCopy:
                 self._keys.extend(stores[self._store].slot_keys(self._slots.popleft()))
             elif self._stores:
                 self._store = self._stores.popleft()
-                store, owned = stores[self._store], self._owned
+                store, owned = stores[self._store], None if self._owned is None else self._owned(self._store)
                 held = {*store.slots_in_use(), *store.tombstone_slots()}
                 self._slots.extend(slot for slot in sorted(held) if owned is None or owned[slot])
             else:

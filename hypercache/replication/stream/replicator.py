@@ -179,7 +179,8 @@ class RingReplicator(Sink):
             # A base peer has no stamps and cannot report what it holds, so it gets a full copy of this node's primary slots.
             peer = self._peers[link.node_id] = self._new_peer(link.node_id, extended=False)
             peer.follow(link)
-            peer.feed.start_copy(self.ring.view.owned if self.ring.view.everyone() else None)
+            view = self.ring.view
+            peer.feed.start_copy((lambda name: view.of(name).owned) if view.everyone() else None)
             self.poke()
             return
         self.met(link.node_id)

@@ -191,7 +191,7 @@ def test_full_copy_to_a_base_peer_has_all_records_and_tombstones_of_owned_slots(
     source.drain()
     source.feed = Feed(extended=False, max_frame=1 << 20)
     owned = bytearray(slot % 2 for slot in range(SLOTS))
-    source.feed.start_copy(owned)
+    source.feed.start_copy(lambda _: owned)
     sent = []
     while source.feed.can_produce:
         sent += source.produce()

@@ -7,7 +7,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from hypercache.errors import CommandError
-from hypercache.levels import ASYNC
+from hypercache.levels import ASYNC, QUORUM, RAFT, SHARDING_LEVEL_ERROR
 from hypercache.limits import STORE_NAME_MAX_BYTES
 from hypercache.resp.arguments import INT64_MAX, SYNTAX_ERROR, parse_int
 from hypercache.resp.definitions import LATER_STAMP, SHARDING_MODES, VERSION_VECTOR, ShardingFacts, StoreFacts, StoreRequest
@@ -30,6 +30,7 @@ _STRING_OPTIONS: Final = {
     b"RESOLVER": "resolver",
     b"SHARDING": "sharding",
 }
+_FIXED_SHARDING: Final = ((QUORUM, "on"), (RAFT, "off"))
 _NUMBER_OPTIONS: Final = {b"REPLICAS": "replicas", b"MAXMEMORY": "maxmemory", b"TTL": "ttl_ms"}
 
 
@@ -110,6 +111,9 @@ def _request(args: list[bytes]) -> StoreRequest:
     if "sharding" in values:
         _check_mode(str(values["sharding"]))
     request = StoreRequest(_name(args[2]), **values)  # type: ignore[arg-type]
+    # The state machine must not refuse this: a member of an earlier release would accept the same entry.
+    if request.sharding and request.level != ASYNC and (request.level, request.sharding) not in _FIXED_SHARDING:
+        raise CommandError(f"ERR {SHARDING_LEVEL_ERROR}")
     if request.conflict not in (LATER_STAMP, VERSION_VECTOR):
         raise CommandError(f"ERR CONFLICT is {LATER_STAMP} or {VERSION_VECTOR}")
     if request.resolver and request.conflict != VERSION_VECTOR:
