@@ -249,10 +249,10 @@ class ControlPlane:
             consensus,
             lambda: self.state,
             self._own,
-            accounts=self._accounts,
+            linked_members=self._accounts,
             clock=self._clock,
-            heard_at=self.last_heard,
-            tell=self._tell,
+            last_heard=self.last_heard,
+            send=self._tell,
             policy=Policy(settings.raft.voters, settings.raft.out_after, databases=settings.resp.databases),
             detector=FailureDetector(interval=settings.cluster.heartbeat),
             interval=settings.cluster.heartbeat,
@@ -381,7 +381,7 @@ class ControlPlane:
             done.callback(False)
             return done
         done.addTimeout(PARTING_SECONDS, self._clock).addErrback(_not_in_time)
-        self._reconciler.speak()
+        self._reconciler.propose_own_update()
         return done
 
     def _stepped_back(self) -> None:
@@ -442,7 +442,7 @@ class ControlPlane:
         if state.plan is not None and before.plan != state.plan:
             self.report_progress()
         if affects_sharding(before, state) and self._reconciler is not None:
-            self._reconciler.poke()
+            self._reconciler.schedule_check()
         if (before.members, before.removed, before.ring_version) == (state.members, state.removed, state.ring_version):
             return
         if self._stepping_back is not None:
@@ -568,7 +568,7 @@ class ControlPlane:
         if self._resigning is not None and not self.leads and not self._resigning.called:
             self._resigning.callback(None)
         if self._reconciler is not None:
-            self._reconciler.poke()
+            self._reconciler.schedule_check()
             self._report_suspects()
 
     def _report_suspects(self) -> None:
@@ -597,7 +597,7 @@ class ControlPlane:
         if self._reconciler is not None:
             self._reconciler.plans.take(sender, report)
             if report.slots_done >= report.slots_total:
-                self._reconciler.poke()
+                self._reconciler.schedule_check()
 
     def last_heard(self, node_id: int) -> float | None:
         """Return the clock time of a member's last traffic; None if it is not linked."""

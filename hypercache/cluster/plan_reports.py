@@ -28,7 +28,7 @@ class PlanReports:
         state: Callable[[], ControlState],
         *,
         clock: Any,
-        tell: Callable[[int, Message], None],
+        send: Callable[[int, Message], None],
         interval: float,  # seconds between reports; the heartbeat interval
     ) -> None:
         # Takes a plan's index and returns this node's progress, or None if it is not known yet.
@@ -36,7 +36,7 @@ class PlanReports:
         self._node_id = node_id
         self._state = state
         self._clock = clock
-        self._tell = tell  # sends a message to a member, best effort
+        self._send = send  # sends a message to a member, best effort
         # A report outlasts one or two lost successors.
         self._life = max(PLAN_REPORT_SECONDS, 3 * interval)
         self._reports: dict[int, tuple[float, PlanProgress]] = {}
@@ -45,7 +45,7 @@ class PlanReports:
         """Send this node's progress to the leader if the current plan involves this node."""
         progress = self._own()
         if leader and progress is not None:
-            self._tell(
+            self._send(
                 leader,
                 PlanReport(
                     self._node_id,

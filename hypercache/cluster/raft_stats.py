@@ -53,7 +53,7 @@ def group_status(
         outgoing=configuration.outgoing,
         learners=configuration.learners,
         match={node: progress.match for node, progress in raft.progress.items()},
-        suspects=reconciler.doubts(),
+        suspects=reconciler.suspicions(),
         phi={node: reconciler.phi(node) for node in state.members if node != node_id},
         disk_full=consensus.disk_full,
         progress=reconciler.plans.progress(),

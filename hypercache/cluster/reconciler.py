@@ -50,7 +50,7 @@ if TYPE_CHECKING:
     HandOver = Callable[[Callable[[], Deferred[bytes]]], Deferred[bytes]]
 
 _log = Logger()
-_SETTLING_LOOKS: Final = 10
+_SETTLING_CHECKS: Final = 10
 """How many times per interval a new leader checks whether it has applied the entries of earlier terms."""
 
 
@@ -77,10 +77,10 @@ class Reconciler:
         state: Callable[[], ControlState],
         own: Callable[[], FoundCluster],
         *,
-        accounts: Callable[[], Iterable[AddMember]] = tuple,
+        linked_members: Callable[[], Iterable[AddMember]] = tuple,
         clock: Any,
-        heard_at: Callable[[int], float | None],
-        tell: Callable[[int, Message], None],
+        last_heard: Callable[[int], float | None],
+        send: Callable[[int, Message], None],
         policy: Policy | None = None,
         detector: FailureDetector | None = None,
         interval: float = HEARTBEAT_INTERVAL_SECONDS,
@@ -88,7 +88,7 @@ class Reconciler:
     ) -> None:
         self.suspects: frozenset[int] = frozenset()
         # The nodes' progress on the current rebalancing plan.
-        self.plans = PlanReports(group.raft.node_id, state, clock=clock, tell=tell, interval=interval)
+        self.plans = PlanReports(group.raft.node_id, state, clock=clock, send=send, interval=interval)
         # Returns whether this boot of the node has all the data that the active ring assigns to it (consistency.md, rule 6).
         self.is_in_sync: Callable[[], bool] = always_true
         # Returns whether the node is eligible to be a primary: False if it is about to stop or is cut off from other nodes.
@@ -102,58 +102,58 @@ class Reconciler:
         self._group = group
         self._state = state
         self._own = own  # describes this node and its cluster: id, address, boot
-        self._accounts = accounts  # describes the linked members, from their Hello
+        self._linked_members = linked_members  # describes the linked members, from their Hello
         self._clock = clock
-        self._heard_at = heard_at  # returns the clock time of a member's last traffic; None if it is not linked
-        self._tell = tell  # sends a message to a member, best effort
+        self._last_heard = last_heard  # returns the clock time of a member's last traffic; None if it is not linked
+        self._send = send  # sends a message to a member, best effort
         self._policy = policy or Policy()
         self._detector = detector or FailureDetector(interval=interval)
         self._interval = interval  # seconds between checks; the heartbeat interval
         self._sharding = sharding  # this node's `cluster.sharding`
-        self._looked = 0.0
-        self._told: tuple[int, frozenset[int]] = (0, frozenset())
+        self._checked_at = 0.0
+        self._last_report: tuple[int, frozenset[int]] = (0, frozenset())
         # Leader state: each member's suspects with the time of the report, and since when each member has been down.
         self._term = 0
         self._reports: dict[int, tuple[float, frozenset[int]]] = {}
         self._down_since: dict[int, float] = {}
         self._draining_since: dict[int, float] = {}
         self._busy = False
-        self._complaint = ""
-        self._poked: Any = None
-        self._looking = PeriodicTask(self._look, clock)
+        self._last_warning = ""
+        self._scheduled: Any = None
+        self._periodic = PeriodicTask(self._check, clock)
 
     def start(self) -> None:
         """Start the periodic check."""
-        self._looked = self._clock.seconds()
-        self._looking.start(self._interval)
+        self._checked_at = self._clock.seconds()
+        self._periodic.start(self._interval)
 
     def stop(self) -> None:
         """Stop the periodic check. Pending proposals may still commit."""
-        self._looking.stop()
-        if self._poked is not None and self._poked.active():
-            self._poked.cancel()
+        self._periodic.stop()
+        if self._scheduled is not None and self._scheduled.active():
+            self._scheduled.cancel()
 
-    def poke(self) -> None:
+    def schedule_check(self) -> None:
         """Schedule a check, because the cluster state or the leader has changed."""
-        if not self._looking.running:
+        if not self._periodic.running:
             return
         if not self._leads:
-            if self._told[0] != self._group.raft.leader:
+            if self._last_report[0] != self._group.raft.leader:
                 # A failover waits for this report.
-                self._tell_leader()
-        elif self._poked is None:
-            self._poked = self._clock.callLater(0, self._tend_now)
+                self._report_suspects()
+        elif self._scheduled is None:
+            self._scheduled = self._clock.callLater(0, self._lead_now)
 
     def report_progress(self) -> None:
         """Let the leader know this node's progress on the current plan now."""
         if self._leads:
-            self.poke()
-        elif self._looking.running:
+            self.schedule_check()
+        elif self._periodic.running:
             self.plans.send(self._group.raft.leader)
 
-    def speak(self) -> None:
+    def propose_own_update(self) -> None:
         """Propose this node's pending update about itself now, if there is one."""
-        update = self._own_word(self._state())
+        update = self._own_update(self._state())
         if update is not None and self._group.raft.leader and not self._busy:
             self._propose(update)
 
@@ -164,13 +164,13 @@ class Reconciler:
             suspects = frozenset(node.node_id for node in message.nodes if node.node_id in members)
             self._reports[sender] = (self._clock.seconds(), suspects)
             if suspects & self.suspects:
-                self.poke()
+                self.schedule_check()
 
     def phi(self, node_id: int) -> float:
         """Return a member's phi from the failure detector."""
         return self._detector.phi(node_id, self._clock.seconds())
 
-    def doubts(self) -> dict[int, frozenset[int]]:
+    def suspicions(self) -> dict[int, frozenset[int]]:
         """Return each suspected node with the nodes that suspect it, from the unexpired reports."""
         now = self._clock.seconds()
         members = self._state().members
@@ -201,7 +201,7 @@ class Reconciler:
                 node: 0 if progress.state is ProgressState.SNAPSHOT else progress.match for node, progress in raft.progress.items()
             },
             heard={node for node in state.members if node not in self.suspects and self._is_linked(node)},
-            suspects=self.doubts(),
+            suspects=self.suspicions(),
             down_seconds={node: now - since for node, since in self._down_since.items()},
             progress=self.plans.progress(),
             draining={node for node, since in self._draining_since.items() if now - since < LEAVE_DRAIN_SECONDS},
@@ -213,10 +213,10 @@ class Reconciler:
     def _leads(self) -> bool:
         return self._group.raft.state is State.LEADER
 
-    def _look(self) -> None:
+    def _check(self) -> None:
         now = self._clock.seconds()
-        late = now - self._looked - self._interval
-        self._looked = now
+        late = now - self._checked_at - self._interval
+        self._checked_at = now
         if late > self._interval:
             # This node itself was stalled, so the silence is no evidence against other nodes.
             self._detector.forgive(late)
@@ -224,28 +224,28 @@ class Reconciler:
         watched = [node_id for node_id in self._state().members if node_id != own]
         self._detector.watch(watched, now)
         for node_id in watched:
-            last_received = self._heard_at(node_id)
+            last_received = self._last_heard(node_id)
             if last_received is not None:
                 self._detector.heard(node_id, last_received)
         before, self.suspects = self.suspects, self._detector.suspects(now)
         if self.suspects != before:
             self.suspects_changed(self.suspects)
         if self._leads:
-            self._told = (0, frozenset())
-            self._tend()
+            self._last_report = (0, frozenset())
+            self._lead()
         else:
-            self._tell_leader()
+            self._report_suspects()
             self.plans.send(self._group.raft.leader)
-            self.speak()
+            self.propose_own_update()
 
-    def _tell_leader(self) -> None:
+    def _report_suspects(self) -> None:
         leader = self._group.raft.leader
         suspects = self.suspects - {leader}
-        if leader and (suspects or (self._told[0] == leader and self._told[1])):
-            self._tell(leader, Suspicion(tuple(SuspectedNode(node) for node in sorted(suspects))))
-        self._told = (leader, suspects)
+        if leader and (suspects or (self._last_report[0] == leader and self._last_report[1])):
+            self._send(leader, Suspicion(tuple(SuspectedNode(node) for node in sorted(suspects))))
+        self._last_report = (leader, suspects)
 
-    def _own_word(self, state: ControlState) -> Command | None:
+    def _own_update(self, state: ControlState) -> Command | None:
         """Return the next update about this node that the cluster state lacks and that Hello does not carry.
 
         In order: its address for Redis Cluster clients, which must precede its slots; its configured weight and sharding; that it
@@ -272,20 +272,20 @@ class Reconciler:
 
     # Tasks of the leader
 
-    def _tend_now(self) -> None:
-        self._poked = None
+    def _lead_now(self) -> None:
+        self._scheduled = None
         if self._leads:
-            self._tend()
+            self._lead()
 
-    def _tend(self) -> None:
+    def _lead(self) -> None:
         raft = self._group.raft
         term = raft.term
         state = self._state()
         now = self._clock.seconds()
         if state.cluster_id and raft.log.term_of(raft.log.applied) != term:
             # No entry of this term is applied yet, so the state may be stale. Founding need not wait, because it is idempotent.
-            if self._poked is None:
-                self._poked = self._clock.callLater(self._interval / _SETTLING_LOOKS, self._tend_now)
+            if self._scheduled is None:
+                self._scheduled = self._clock.callLater(self._interval / _SETTLING_CHECKS, self._lead_now)
             return
         if term != self._term:
             # The previous leader's timers are unknown, so each member's down time restarts from zero.
@@ -298,7 +298,7 @@ class Reconciler:
         self._reports = {sender: report for sender, report in self._reports.items() if sender in state.members}
         if self._busy:
             return
-        update = self._account(state) or self._own_word(state)
+        update = self._member_update(state) or self._own_update(state)
         if update is not None:
             self._propose(update)
             return
@@ -308,21 +308,23 @@ class Reconciler:
         elif action is not None:
             self._propose(action)
 
-    def _account(self, state: ControlState) -> FoundCluster | AddMember | None:
+    def _member_update(self, state: ControlState) -> FoundCluster | AddMember | None:
         """Return a command for the first member whose record is outdated. The leader comes first: no other node updates it."""
         own = self._own()
         if not state.cluster_id:
             return own
-        return next((each for each in (own.founder, *self._accounts()) if _is_news(state.members.get(each.node_id), each)), None)
+        return next(
+            (each for each in (own.founder, *self._linked_members()) if _is_outdated(state.members.get(each.node_id), each)), None
+        )
 
     def _is_linked(self, node_id: int) -> bool:
-        return node_id == self._group.raft.node_id or self._heard_at(node_id) is not None
+        return node_id == self._group.raft.node_id or self._last_heard(node_id) is not None
 
     def _change(self, action: ChangeGroup) -> None:
         try:
             self._group.change_members(action.voters, action.learners)
         except HyperCacheError as error:
-            self._complain(f"cannot change the Raft group to {action}: {error}")
+            self._warn_once(f"cannot change the Raft group to {action}: {error}")
         else:
             shown = self._state().shown
             voters, learners = shown(*action.voters), shown(*action.learners) or "none"
@@ -332,32 +334,32 @@ class Reconciler:
         self._busy = True
         propose = partial(self._group.propose, proposal(command))
         result = self.hand_over(propose) if _may_move_primaries(command) else propose()
-        result.addCallback(self._answered, command)
+        result.addCallback(self._on_result, command)
         result.addErrback(self._failed, command)
 
-    def _answered(self, result: bytes, command: Command) -> None:
+    def _on_result(self, result: bytes, command: Command) -> None:
         self._busy = False
         outcome = decode_outcome(result)
         if outcome.ok:
-            self._complaint = ""
-            _log.info("cluster change: {what}", what=_in_words(command, self._state()))
+            self._last_warning = ""
+            _log.info("cluster change: {what}", what=_describe(command, self._state()))
         else:
-            self._complain(f"cluster change failed ({_in_words(command, self._state())}): {outcome.text}")
+            self._warn_once(f"cluster change failed ({_describe(command, self._state())}): {outcome.text}")
 
     def _failed(self, failure: Failure, command: Command) -> None:
         """Log a failed proposal. The next check sees whether it was committed."""
         self._busy = False
         failure.trap(HyperCacheError)
-        self._complain(f"cluster change failed ({_in_words(command, self._state())}): {failure.getErrorMessage()}")
+        self._warn_once(f"cluster change failed ({_describe(command, self._state())}): {failure.getErrorMessage()}")
 
-    def _complain(self, complaint: str) -> None:
+    def _warn_once(self, warning: str) -> None:
         """Log a warning unless it repeats the previous one."""
-        if complaint != self._complaint:
-            self._complaint = complaint
-            _log.warn("{complaint}", complaint=complaint)
+        if warning != self._last_warning:
+            self._last_warning = warning
+            _log.warn("{warning}", warning=warning)
 
 
-def _is_news(known: Member | None, reported: AddMember) -> bool:
+def _is_outdated(known: Member | None, reported: AddMember) -> bool:
     """Return True if a member's own description differs from its record. Non-members and older boots are ignored."""
     if known is None or reported.boot < known.boot:
         return False
@@ -392,7 +394,7 @@ def always_true() -> bool:
     return True
 
 
-def _in_words(command: Command, state: ControlState) -> str:
+def _describe(command: Command, state: ControlState) -> str:
     """Describe a command's effect for the log."""
     if isinstance(command, FoundCluster):
         return f"node {format_node(command.founder.node_id, command.founder.name)} founded cluster {command.cluster_id}"

@@ -121,15 +121,15 @@ class Node:
             lambda: self.state,
             self.own,
             clock=net.clock,
-            heard_at=lambda node_id: self.heard.get(node_id) if net.reach(node_id, self.node_id) else None,
-            tell=self.tell,
+            last_heard=lambda node_id: self.heard.get(node_id) if net.reach(node_id, self.node_id) else None,
+            send=self.tell,
             policy=net.policy,
             interval=BEAT_SECONDS,
         )
         self.reconciler.plans.figures = lambda plan: self.figures(plan)
         self.reconciler.is_in_sync = lambda: self.is_in_sync()
-        self.driver.changed = self.reconciler.poke
-        self.machine.control.changed = lambda before, behind: self.reconciler.poke()
+        self.driver.changed = self.reconciler.schedule_check
+        self.machine.control.changed = lambda before, behind: self.reconciler.schedule_check()
         self.driver.start()
         self.reconciler.start()
 

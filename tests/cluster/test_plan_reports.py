@@ -34,7 +34,7 @@ class Reporting:
         def tell(to: int, message: Any) -> None:
             self.sent.append((to, message))
 
-        return PlanReports(node_id, lambda: self.state, clock=self.clock, tell=tell, interval=BEAT_SECONDS)
+        return PlanReports(node_id, lambda: self.state, clock=self.clock, send=tell, interval=BEAT_SECONDS)
 
 
 def report(node_id: int, plan: int = PLAN) -> PlanReport:

@@ -198,8 +198,8 @@ def test_one_suspecting_voter_cannot_mark_a_node_down() -> None:
         net.leader.reconciler.suspected(2, Suspicion((SuspectedNode(3),)))
         net.run(BEAT_SECONDS)
     assert net.states()[3] is UP
-    assert net.leader.reconciler.doubts() == {3: {2}}
-    assert follower.reconciler.doubts() == {}
+    assert net.leader.reconciler.suspicions() == {3: {2}}
+    assert follower.reconciler.suspicions() == {}
 
 
 def test_suspicions_are_repeated_and_then_cleared_once() -> None:
@@ -217,23 +217,23 @@ def test_suspicions_are_repeated_and_then_cleared_once() -> None:
     said = len(told)
     net.run(5)
     assert len(told) == said
-    assert net.leader.reconciler.doubts() == {}
+    assert net.leader.reconciler.suspicions() == {}
 
 
 def test_suspicion_expires_unless_repeated() -> None:
     net = three()
     net.leader.reconciler.suspected(2, Suspicion((SuspectedNode(3),)))
     net.run(2.5)
-    assert net.leader.reconciler.doubts() == {3: {2}}
+    assert net.leader.reconciler.suspicions() == {3: {2}}
     net.run(1)
-    assert net.leader.reconciler.doubts() == {}
+    assert net.leader.reconciler.suspicions() == {}
 
 
 def test_suspicions_from_or_about_non_members_are_ignored() -> None:
     net = three()
     net.leader.reconciler.suspected(9, Suspicion((SuspectedNode(3),)))
     net.leader.reconciler.suspected(2, Suspicion((SuspectedNode(9), SuspectedNode(3))))
-    assert net.leader.reconciler.doubts() == {3: {2}}
+    assert net.leader.reconciler.suspicions() == {3: {2}}
 
 
 def test_resumed_node_suspects_no_peers() -> None:
@@ -241,7 +241,7 @@ def test_resumed_node_suspects_no_peers() -> None:
     follower = net.nodes[2]
     follower.reconciler.stop()
     net.clock.advance(60.0)
-    follower.reconciler._looking.start(BEAT_SECONDS)
+    follower.reconciler._periodic.start(BEAT_SECONDS)
     assert follower.reconciler.suspects == set()
 
 
@@ -317,7 +317,7 @@ def test_a_dead_node_is_removed_and_leaves_nothing_behind() -> None:
     net.until(lambda: net.voters() == (1, 2))
     state = net.leader.state
     assert (list(state.members), state.removed, state.learners) == ([1, 2], (3,), ())
-    assert net.leader.reconciler.doubts() == {}
+    assert net.leader.reconciler.suspicions() == {}
     net.run(3)
     assert net.leader.reconciler.phi(3) == 0.0
 
@@ -388,7 +388,7 @@ class LoneGroup:
         raise AssertionError("there is nobody else")
 
 
-def lone_reconciler(group: LoneGroup, clock: Clock, *, accounts: tuple[AddMember, ...] = (), **others: Member) -> Reconciler:
+def lone_reconciler(group: LoneGroup, clock: Clock, *, linked_members: tuple[AddMember, ...] = (), **others: Member) -> Reconciler:
     members = {1: Member(1, "a:1", boot=1, said_vnodes=VNODES_COUNT), **{member.node_id: member for member in others.values()}}
     state = ControlState(cluster_id=CLUSTER, members=members, voters=(1,))
     return Reconciler(
@@ -396,9 +396,9 @@ def lone_reconciler(group: LoneGroup, clock: Clock, *, accounts: tuple[AddMember
         lambda: state,
         lambda: FoundCluster(CLUSTER, AddMember(1, "a:1", boot=1)),
         clock=clock,
-        heard_at=lambda node_id: None,
-        tell=lambda node_id, message: None,
-        accounts=lambda: accounts,
+        last_heard=lambda node_id: None,
+        send=lambda node_id, message: None,
+        linked_members=lambda: linked_members,
         interval=BEAT_SECONDS,
     )
 
@@ -421,7 +421,7 @@ def test_member_details_are_proposed_only_if_new(boot: int, address: str, told: 
     group.settle()
     account = AddMember(2, address, boot=boot, vnodes=0)
     stranger = AddMember(3, "d:1", boot=1, vnodes=0)
-    reconciler = lone_reconciler(group, clock, accounts=(stranger, account), two=Member(2, "b:1", boot=2, state=UP))
+    reconciler = lone_reconciler(group, clock, linked_members=(stranger, account), two=Member(2, "b:1", boot=2, state=UP))
     reconciler.start()
     assert (group.commands == [account]) is told
     reconciler.stop()
@@ -435,7 +435,7 @@ def test_one_proposal_is_in_flight_at_a_time() -> None:
     reconciler.start()
     for _ in range(10):
         clock.advance(BEAT_SECONDS)
-        reconciler.poke()
+        reconciler.schedule_check()
     assert len(group.proposed) == 1
     group.proposed[0].callback(b"what no machine answers")
     clock.advance(BEAT_SECONDS)
@@ -453,15 +453,15 @@ def test_failed_proposal_is_retried_at_the_next_check() -> None:
     assert len(group.proposed) == 1
     clock.advance(0.01)
     assert len(group.proposed) == 2
-    reconciler.poke()
-    reconciler.poke()
+    reconciler.schedule_check()
+    reconciler.schedule_check()
     clock.advance(0)
     assert len(group.proposed) == 3
-    reconciler.poke()
+    reconciler.schedule_check()
     reconciler.stop()
     clock.advance(10)
     assert len(group.proposed) == 3
-    reconciler.poke()
+    reconciler.schedule_check()
     assert not clock.getDelayedCalls()
 
 
