@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from hypercache.proxy.forwarding import ProxyForwarding
     from hypercache.resp.session import Session
     from hypercache.resp.table import Command
-    from hypercache.routing.router import PendingBatch
+    from hypercache.routing.pending_batch import PendingBatch
     from hypercache.wire import Message
 
     _Lane = dict[bytes, "GetBatch"]

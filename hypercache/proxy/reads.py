@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from hypercache.resp.session import Session
     from hypercache.resp.table import Command
     from hypercache.ring import View
-    from hypercache.routing.router import PendingBatch
+    from hypercache.routing.pending_batch import PendingBatch
 
 _log = Logger()
 _INTERNAL_ERROR: Final = error("ERR internal error, see the node's log")

@@ -13,7 +13,8 @@ from hypercache.resp.placement import cross_slot_error, key_places, may_split, o
 from hypercache.resp.session import REPLY_ON, Session
 from hypercache.routing.bundles import Bundles
 from hypercache.routing.forwarding import CommandTask, Forwarding, refuse
-from hypercache.routing.router import DOWN, PendingBatch, Router
+from hypercache.routing.pending_batch import PendingBatch
+from hypercache.routing.router import DOWN, Router
 from hypercache.wire.codes import CommandFlag
 
 if TYPE_CHECKING:
@@ -24,7 +25,8 @@ if TYPE_CHECKING:
     from hypercache.proxy.any_node import AnyNode
     from hypercache.proxy.circuit_breaker import CircuitBreakers
     from hypercache.resp.table import Command
-    from hypercache.routing.router import Call, Done, Ring
+    from hypercache.routing.pending_batch import Call, Done
+    from hypercache.routing.router import Ring
 
 _NO_COPY: Final = "CLUSTERDOWN the hedged read failed"
 
@@ -56,7 +58,7 @@ class ProxyRouter(Router):
             ring, replicas=replicas, link_to=link_to, clock=clock, client_address=lambda _: None, timeout=timeout, tracer=tracer
         )
         self.forwarding: ProxyForwarding = ProxyForwarding(
-            link_to, self._put_off, breakers=breakers, clock=clock, wrote=self._answered, timeout=timeout, tracer=tracer
+            link_to, self._retry_later, breakers=breakers, clock=clock, wrote=self._answered, timeout=timeout, tracer=tracer
         )
         self._hedges = Forwarding(link_to, _fail_hedge, timeout=timeout)
         self._anywhere = anywhere
@@ -135,7 +137,7 @@ class ProxyRouter(Router):
         primaries = self.primaries(store)
         if not (self.version or primaries[0]):
             # The proxy has not received the ring yet.
-            self._put_off(session, list(pieces))
+            self._retry_later(session, list(pieces))
             return
         view, count = self.view.of(store.name), self.count_of(store)
         is_async = store.level == ASYNC

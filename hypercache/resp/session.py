@@ -72,6 +72,7 @@ class Session:
         "transaction",
         "waited_ns",
         "watched",
+        "withheld_error",
     )
 
     def __init__(self, client_id: int, keyspace: KeyspaceLike, server: ServerContext, now_ms: int) -> None:
@@ -89,6 +90,7 @@ class Session:
         self.certified = ""  # the user named by the client certificate; empty for none
         # `closing`: close the connection after the current reply. `foreign`: it closes because the peer speaks HTTP.
         self.closing = self.foreign = False
+        self.withheld_error = ""  # the error in place of which the connection closes (`hypercache.resp.execution.failover`)
         # `clustered`: a Redis Cluster client, for which this node serves only its own slots.
         # `forwarded`: the commands come from a node that considers this one their primary, so they are never forwarded again.
         # `scripted`: the commands come from a script.

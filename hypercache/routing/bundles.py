@@ -14,10 +14,11 @@ from hypercache.core import COMPILED
 from hypercache.errors import BusyError, LinkLostError, MessageTooLargeError
 from hypercache.resp.parser import RequestParser
 from hypercache.routing.forwarding import CommandTask, refuse
+from hypercache.routing.pending_batch import PendingBatch
 from hypercache.wire.messages import Command, CommandReply
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Callable, Sequence
 
     from hypercache.errors import RequestError
     from hypercache.routing.forwarding import Forwarding
@@ -78,10 +79,10 @@ class Bundles:
         for forwarded_batch in bundle.untaken():
             self._forwarding.take(bundle.node, forwarded_batch.session, _tasks(forwarded_batch, bundle.deadline), response)
 
-    def take_left(self, bundle: Any, remaining: list[tuple[Any, bytes | None]], *, sound: bool) -> None:
-        """Handle the batches whose replies need inspection. ``sound`` is whether the response was well-formed."""
+    def take_left(self, bundle: Any, remaining: list[tuple[Any, bytes | None]], *, valid: bool) -> None:
+        """Handle the batches whose replies need inspection. ``valid`` is whether the response was well-formed."""
         forwarding, node = self._forwarding, bundle.node
-        if not sound:
+        if not valid:
             _log.error("node {node} sent invalid or too many replies to forwarded commands", node=node)
         for forwarded_batch, replies in remaining:
             if not forwarded_batch.joins:
@@ -94,6 +95,15 @@ class Bundles:
             else:
                 # The node did not run these, because the earlier replies filled its response.
                 forwarding.send(node, forwarded_batch.session, tasks)
+
+    def retry_reads(
+        self, session: Any, entries: list[Any], requests: list[list[bytes]], call: Any, done: Callable[[Any], None]
+    ) -> None:
+        """Route reads again that ran here after this node had lost their slots. ``done`` gets one reply for each."""
+        pending = PendingBatch(len(entries), call, done, self._clock.seconds() + self._timeout)
+        pending.settle()
+        pairs = enumerate(zip(entries, requests, strict=True))
+        self._forwarding.schedule_retry(session, [CommandTask(entry, request, pending, index) for index, (entry, request) in pairs])
 
 
 class _Replies:

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from hypercache.errors import RequestError
     from hypercache.resp.session import Session
     from hypercache.resp.table import Command
-    from hypercache.routing.router import PendingBatch
+    from hypercache.routing.pending_batch import PendingBatch
     from hypercache.wire import Message
 
 

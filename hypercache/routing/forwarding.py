@@ -33,6 +33,7 @@ from hypercache.limits import (
 )
 from hypercache.net.peers.retry import RETRYABLE_CODES
 from hypercache.resp.execution.call import INTERNAL_ERROR
+from hypercache.resp.execution.failover import STALE_READS
 from hypercache.resp.execution.local_run import NOT_YET
 from hypercache.resp.execution.run_as import as_user
 from hypercache.resp.replies import Pieces, error, request_parts
@@ -61,7 +62,7 @@ _BACKOFF: Final = Backoff(FORWARD_RETRY_FIRST_SECONDS, FORWARD_RETRY_MAX_SECONDS
 _NOT_RUN: Final = RETRYABLE_CODES | {ErrorCode.NOT_AUTHORIZED}
 """Errors that guarantee that no command ran. NOT_AUTHORIZED means that this node is not, or no longer, a member."""
 
-BUSY: Final = "BUSY too much waits for other nodes already; try again later"
+BUSY: Final = "BUSY too many commands are waiting for other nodes; try again later"
 
 
 class ReplySink(Protocol):
@@ -176,7 +177,7 @@ class Forwarding:
             return
         link = self._link_to(node)
         if link is None:
-            self._schedule_retry(session, tasks)
+            self.schedule_retry(session, tasks)
             return
         try:
             extension = self._extension(session)
@@ -207,7 +208,7 @@ class Forwarding:
         except MessageTooLargeError as exc:
             refuse(tasks, f"ERR another node holds that key, and does not take so long a command: {exc}")
         except (BusyError, LinkLostError):
-            self._schedule_retry(session, tasks)
+            self.schedule_retry(session, tasks)
         else:
             self.count(count, size)
             self.sent += count
@@ -276,7 +277,7 @@ class Forwarding:
         if isinstance(response, wire.CommandReply):
             self._handle_replies(node, session, tasks, response.replies)
         elif isinstance(response, BusyError) or (isinstance(response, RefusedError) and response.code in _NOT_RUN):
-            self._schedule_retry(session, tasks)
+            self.schedule_retry(session, tasks)
         else:
             self._handle_unknown_outcome(node, session, tasks, response)
 
@@ -292,7 +293,7 @@ class Forwarding:
         moved = waited = False
         remaining: list[CommandTask] = []
         for task, reply in zip(tasks, replies, strict=False):
-            if reply.startswith(MOVED):
+            if must_reroute(reply):
                 moved = True
                 remaining.append(task)
             elif reply == _NOT_YET:
@@ -308,10 +309,10 @@ class Forwarding:
             elif _may_repeat(task):
                 remaining.append(task)
             else:
-                task.refuse(f"UNKNOWN node {node} ran the command, and its reply was too long beside others")
+                task.refuse(f"UNKNOWN node {node} had no room for the reply; the write may or may not have succeeded")
         remaining += tasks[len(replies) :]
         if moved:
-            self._schedule_retry(session, remaining)
+            self.schedule_retry(session, remaining)
         elif remaining:
             self.send(node, session, remaining)
 
@@ -323,11 +324,12 @@ class Forwarding:
         for task in tasks:
             if not _may_repeat(task):
                 self.unknown += 1
-                task.refuse(f"UNKNOWN node {node} gave no answer ({response}); the write may or may not have happened")
+                task.refuse(f"UNKNOWN node {node} did not respond ({response}); the write may or may not have happened")
         if reads:
-            self._schedule_retry(session, reads)
+            self.schedule_retry(session, reads)
 
-    def _schedule_retry(self, session: Session, tasks: list[CommandTask]) -> None:
+    def schedule_retry(self, session: Session, tasks: list[CommandTask]) -> None:
+        """Route tasks again after a delay."""
         self.retried += len(tasks)
         self._retry(session, tasks)
 
@@ -345,6 +347,11 @@ def _leading_replies(data: bytes, count: int) -> list[bytes]:
         if not 0 < len(replies) < count:
             raise
         return replies
+
+
+def must_reroute(reply: bytes) -> bool:
+    """Return whether a reply says that the command reached a node which is not its primary, and had no effect."""
+    return reply[:1] == b"-" and (reply.startswith(MOVED) or reply in STALE_READS)
 
 
 def _may_repeat(task: CommandTask) -> bool:

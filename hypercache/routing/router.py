@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from binascii import crc32
+from math import inf
 from typing import TYPE_CHECKING, Any, Final
 from weakref import WeakKeyDictionary
 
@@ -21,7 +22,8 @@ from hypercache.resp.table import Part
 from hypercache.ring import NOBODY
 from hypercache.routing.bundles import Bundles
 from hypercache.routing.forwarded_batches import ForwardedBatch, spread
-from hypercache.routing.forwarding import MOVED, CommandTask, Forwarding, next_attempt, refuse
+from hypercache.routing.forwarding import CommandTask, Forwarding, must_reroute, next_attempt, refuse
+from hypercache.routing.pending_batch import PendingBatch
 from hypercache.routing.scatter_gather import ScatterGather
 from hypercache.slots import SLOTS, slot_of
 
@@ -38,10 +40,8 @@ if TYPE_CHECKING:
     from hypercache.resp.session import Session
     from hypercache.resp.table import Command
     from hypercache.ring import View
+    from hypercache.routing.pending_batch import Call, Done
     from hypercache.store import Store
-
-    Call = Callable[[Command, list[bytes]], bytes]
-    Done = Callable[[list[bytes] | bytes], None]
 
     class Ring(Protocol):
         """Provides the slot assignment. Implemented by `hypercache.replication.ring_view.RingView`."""
@@ -59,8 +59,8 @@ if TYPE_CHECKING:
 
 _VERSION_BITS: Final = 31
 _NOWHERE: Final = (NOBODY,) * SLOTS
-DOWN: Final = "CLUSTERDOWN Hash slot {slot} is not served: no replica of it is there"
-TOO_MANY_PENDING: Final = "TRYAGAIN too many changes wait for a majority of their replicas already"
+DOWN: Final = "CLUSTERDOWN Hash slot {slot} is not served: none of its replicas is alive"
+TOO_MANY_PENDING: Final = "TRYAGAIN too many writes are waiting for a majority of their replicas"
 _UNREACHABLE: Final = "CLUSTERDOWN the node that serves this key cannot be reached, or is not known yet; try again"
 
 
@@ -108,18 +108,18 @@ class Router:
         self._replicas = replicas
         self._clock = clock
         self._redirect = redirect
-        # The ring used for redirects, and the time from which they are sent. Until then commands are forwarded.
-        self._redirect_view = ring.view
-        self._redirect_from = 0.0
+        # The last ring that this router has noticed, and the reactor time at which it did.
+        self._last_view = ring.view
+        self._changed_at = -inf
         self._client_address = client_address
         self._timeout = timeout
-        self.forwarding = Forwarding(link_to, self._put_off, timeout=timeout, tracer=tracer, has_copies=replicas != 1)
+        self.forwarding = Forwarding(link_to, self._retry_later, timeout=timeout, tracer=tracer, has_copies=replicas != 1)
         self.post = Bundles(self.forwarding, clock, timeout).post
         self.everywhere = ScatterGather(self, link_to, clock)
         self.ask_others = self.everywhere.ask_others
         self._seen: View | None = None
         self._owned: dict[tuple[str, int], bytearray | None] = {}
-        # Retry timers, in order, to fire early when this node starts to serve more slots.
+        # Retry timers, in order, to fire early when the ring changes or this node starts to serve more slots.
         self._held: WeakKeyDictionary[Any, None] = WeakKeyDictionary()
 
     @property
@@ -325,9 +325,9 @@ class Router:
             return
         store: Any = session.store
         primaries = self.primaries(store)
-        if not (self._ring.view.version or primaries[0]):
-            # This node has not received the ring yet.
-            self._put_off(session, list(tasks))
+        if not primaries[0] and (not self._ring.view.version or self._awaits_leader(session)):
+            # This node has not received the ring yet, or an election is under way.
+            self._retry_later(session, list(tasks))
             return
         here: list[CommandTask] = []
         remote: dict[int, list[CommandTask]] = {}
@@ -380,9 +380,7 @@ class Router:
         if here:
             self._run_here(session, here)
         if deferred:
-            call = self._put_off(session, deferred)
-            if call is not None:
-                self._held[call] = None
+            self._retry_later(session, deferred)
 
     def elsewhere(self, session: Session, entry: Command, request: list[bytes]) -> str:
         """Return the MOVED or CROSSSLOT error for a Redis Cluster client; empty if the command is not redirected."""
@@ -402,15 +400,27 @@ class Router:
         return self._redirect or session.clustered
 
     def on_ring_changed(self) -> None:
-        """If the ring has changed, suspend redirects until the other nodes have had time to receive it."""
-        if self._ring.view is not self._redirect_view:
-            self._redirect_view, self._redirect_from = self._ring.view, self._clock.seconds() + REDIRECT_DELAY_SECONDS
+        """If the ring has changed, note the time and retry the commands that wait for a new primary."""
+        if self._ring.view is not self._last_view:
+            self._last_view, self._changed_at = self._ring.view, self._clock.seconds()
+            self.wake()
+
+    def _ring_age(self) -> float:
+        """Return the seconds since this node's ring last changed."""
+        self.on_ring_changed()
+        now: float = self._clock.seconds()
+        return now - self._changed_at
 
     def _ring_has_propagated(self) -> bool:
         """Return whether the other nodes have had time to receive this ring. Before that, they would redirect a client back."""
-        self.on_ring_changed()
-        now: float = self._clock.seconds()
-        return now >= self._redirect_from
+        return self._ring_age() >= REDIRECT_DELAY_SECONDS
+
+    def _awaits_leader(self, session: Session) -> bool:
+        """Return whether this node has just stopped serving for lack of a leader, so that a client should wait for the election."""
+        view = self._ring.view
+        if view.live or view.syncing or view is self._ring.committed or session.forwarded or self._redirects(session):
+            return False
+        return self._ring_age() < self._timeout
 
     def _moved(self, slot: int, node: int) -> str:
         host, port = self._client_address(node) or ("", 0)
@@ -464,12 +474,12 @@ class Router:
         def done(replies: list[bytes]) -> None:
             moved = []
             for task, reply in zip(tasks, replies, strict=True):
-                if reply.startswith(MOVED) and not (session.forwarded or self._redirects(session)):
+                if must_reroute(reply) and not (session.forwarded or self._redirects(session)):
                     moved.append(task)
                 else:
                     task.answer(reply)
             if moved:
-                self._put_off(session, moved)
+                self._retry_later(session, moved)
 
         replies = run_here(store, entries, requests, self._checked(session, store, call, entries), done, until=self._until(session))
         if replies is not None:
@@ -478,19 +488,23 @@ class Router:
     # Retries
 
     def wake(self) -> None:
-        """Retry immediately the commands that were waiting for slots, because some have been handed over."""
+        """Retry the waiting commands immediately, because their slots may have a primary now."""
         held, self._held = self._held, WeakKeyDictionary()
         for call in list(held):
             if call.active():
                 call.reset(0)
 
-    def _put_off(self, session: Session, tasks: list[CommandTask]) -> Any:
-        """Schedule a retry and return its timer. If the deadline would pass first, fail the tasks and return None."""
-        wait = next_attempt(tasks, self._clock.seconds())
+    def _retry_later(self, session: Session, tasks: list[CommandTask]) -> None:
+        """Schedule a retry, or fail the tasks if their deadline would pass first.
+
+        After a ring change they get a second timeout: detecting a failure may have used up the first, and a handover follows.
+        """
+        extension = self._timeout if self._ring_age() < self._timeout else 0.0
+        wait = next_attempt(tasks, self._clock.seconds() - extension)
         if wait is None:
             refuse(tasks, _UNREACHABLE)
-            return None
-        return self._clock.callLater(wait, self._retry, session, tasks)
+        else:
+            self._held[self._clock.callLater(wait, self._retry, session, tasks)] = None
 
     def _retry(self, session: Session, tasks: list[CommandTask]) -> None:
         # A command that waited ahead of these may have stalled this node (`hypercache.cluster.stall_fence`).
@@ -509,56 +523,6 @@ def _mark_slots(slots: Sequence[int] | None, entry: Command, request: list[bytes
     for pos in key_places(entry, request):
         found[slot_of(request[pos])] = 1
     return found
-
-
-class PendingBatch:
-    """Collects the replies to one batch of commands.
-
-    Args:
-        done: called with the replies, unless they are all available immediately.
-        deadline: the reactor time after which commands are not retried.
-
-    Attributes:
-        count, call, deadline: see the arguments.
-    """
-
-    __slots__ = ("_done", "_missing", "_replies", "_settled", "call", "count", "deadline")
-
-    def __init__(self, count: int, call: Call, done: Done, deadline: float) -> None:
-        self._replies: list[bytes] | bytes = [b""] * count
-        self._missing = self.count = count
-        self._done = done
-        self._settled = False
-        self.call = call
-        self.deadline = deadline
-
-    def put(self, place: int, reply: bytes) -> None:
-        """Store one reply."""
-        self._replies[place] = reply  # type: ignore[index]
-        self._missing -= 1
-        if not self._missing and self._settled:
-            self._done(self._replies)
-
-    def put_some(self, indexes: Sequence[int], replies: Sequence[bytes]) -> None:
-        """Store several replies."""
-        collected = self._replies
-        for index, reply in zip(indexes, replies, strict=True):
-            collected[index] = reply  # type: ignore[index]
-        self._missing -= len(indexes)
-        if not self._missing and self._settled:
-            self._done(collected)
-
-    def put_all(self, replies: bytes) -> None:
-        """Store all replies, concatenated. None of them is an error."""
-        self._replies = replies
-        self._missing = 0
-        if self._settled:
-            self._done(replies)
-
-    def settle(self) -> list[bytes] | bytes | None:
-        """Return the replies if all have arrived. Otherwise return None; they then go to ``done``."""
-        self._settled = True
-        return None if self._missing else self._replies
 
 
 class _Join:

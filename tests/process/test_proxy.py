@@ -222,17 +222,14 @@ def test_proxy_clients_survive_a_node_failure_and_the_proxy_stops_cleanly(cluste
         def served() -> bool:
             try:
                 return are_there(client, keys) and all(client.set(key, key) for key in keys)
-            except redis.exceptions.ClusterDownError:
-                # redis-py strips the code from errors that it knows.
-                refusals.add("CLUSTERDOWN")
+            except redis.ConnectionError:
                 return False
             except redis.ResponseError as error:
-                refusals.add(str(error).split()[0])
+                refusals.add(str(error))
                 return False
 
         wait_until(served, what="the other nodes' answers")
-    # The only errors are "try again" and "outcome unknown".
-    assert refusals <= {"CLUSTERDOWN", "UNKNOWN"}
+    assert not refusals
     assert cluster.plain.terminate() in (0, -signal.SIGTERM)
     assert "stopped" in cluster.plain.log.read_text()
     with client_of(cluster.near) as client:

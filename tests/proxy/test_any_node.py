@@ -73,7 +73,7 @@ def test_unanswered_read_is_retried_elsewhere_but_a_write_is_not() -> None:
     working = Answering(net.clock, bulk(b"x"))
     proxy.wires = {1: silent, 2: working}  # type: ignore[dict-item]
     client = proxy.client()
-    assert client.run("INCR", "a").startswith(b"-UNKNOWN ")
+    assert proxy.client().is_cut_off("INCR", "a")
     assert len(working.asked) == 0
     assert client.run("GET", "a") == bulk(b"x")
     assert (len(silent.asked), len(working.asked)) == (2, 1)
@@ -86,7 +86,7 @@ def test_commands_time_out_if_no_node_is_reachable() -> None:
     assert proxy.client().run("GET", "a").startswith(b"-CLUSTERDOWN ")
     assert FORWARD_TIMEOUT_SECONDS - 1 < net.clock.seconds() - began <= FORWARD_TIMEOUT_SECONDS
     proxy.wires = {1: Answering(net.clock, DeadlineError("late"))}  # type: ignore[dict-item]
-    assert proxy.client().run("SET", "a", 1).startswith(b"-UNKNOWN ")
+    assert proxy.client().is_cut_off("SET", "a", 1)
 
 
 # Cluster-wide commands

@@ -282,12 +282,12 @@ def test_large_pipeline_is_split_into_several_frames() -> None:
     assert len(proxy.wires[1].frames) > 1
 
 
-@pytest.mark.parametrize(("command", "answer"), [(("INCR", "n"), b"-UNKNOWN "), (("SET", "n", "1"), b"-UNKNOWN ")])
-def test_a_write_whose_answer_is_lost_is_never_sent_twice(command: tuple[str, ...], answer: bytes) -> None:
+@pytest.mark.parametrize("command", [("INCR", "n"), ("SET", "n", "1")])
+def test_a_write_whose_answer_is_lost_is_never_sent_twice(command: tuple[str, ...]) -> None:
     net = Net(1)
     proxy = Proxy(net)
     proxy.wires[1].fault = "unanswered"
-    assert proxy.client().run(*command).startswith(answer)
+    assert proxy.client().is_cut_off(*command)
     assert proxy.sent() == 1
     assert net.nodes[1].store.get(b"n") == b"1"
 
@@ -300,7 +300,8 @@ def test_breaker_opens_for_a_silent_node_and_probes_one_request_at_a_time() -> N
     clients = [proxy.client() for _ in range(4)]
     for client in clients:
         client.send(request("SET", key, "x"))
-    assert {client.raw(b"")[:9] for client in clients} == {b"-UNKNOWN "}
+    assert all(client.is_cut_off() for client in clients)
+    clients = [proxy.client() for _ in range(4)]
     assert proxy.breakers.is_open(2)
     proxy.sent()
     began = net.clock.seconds()
@@ -314,7 +315,7 @@ def test_breaker_opens_for_a_silent_node_and_probes_one_request_at_a_time() -> N
         client.send(request("SET", key, "x"))
     assert proxy.sent() == 1
     assert [client.replies()[:8] for client in clients].count(b"-CLUSTER") == 3
-    assert clients[0].raw(b"").startswith(b"-UNKNOWN ")
+    assert clients.pop(0).is_cut_off()
     proxy.wires[2].fault = ""
     net.clock.advance(0.3)
     assert clients[0].run("GET", key).startswith(b"-CLUSTERDOWN node 2")

@@ -138,6 +138,8 @@ def test_plugin_writes_are_refused_and_plugin_reads_run() -> None:
 )
 def test_a_failure_says_whether_a_write_may_have_happened(error: Exception, write: str, read: str) -> None:
     one = node()
+    # Other clients would be disconnected.
+    one.client.session.clustered = True
     one.client.raw(request("set", "a", 1) * 2)
     one.clock.advance(0)
     one.log.fail(error)
@@ -158,7 +160,7 @@ def test_a_failure_of_another_kind_counts_as_an_unknown_outcome() -> None:
     one.clock.advance(0)
     one.log.fail(StorageError("broken"))
     globalLogPublisher.removeObserver(observe)
-    assert one.client.raw(b"") == b"-%b\r\n" % UNKNOWN.encode()
+    assert (one.client.raw(b""), one.client.session.withheld_error) == (b"", UNKNOWN)
     assert any("log_failure" in event for event in seen)
 
 

@@ -252,12 +252,15 @@ def test_invalid_commands_are_refused_with_the_reason(arguments: tuple[str | int
 
 def test_a_failure_says_whether_the_change_may_have_happened() -> None:
     node = RaftNode()
+    # Other clients would be disconnected.
+    node.client.session.clustered = True
     for error, answer in ((NotLeaderError(0), b"-CLUSTERDOWN "), (OutcomeUnknownError("late"), b"-UNKNOWN the change ")):
         for args in ((STORE, "create", "s"), (STORE, "drop", "s")):
             node.client.raw(request(*args))
             node.clock.advance(0)
             node.log.fail(error)
             assert node.client.raw(b"").startswith(answer)
+    node.client.session.clustered = False
     node.client.raw(request("select", "s"))
     node.clock.advance(JOIN_TIMEOUT_SECONDS)
     node.log.fail(NotLeaderError(0))

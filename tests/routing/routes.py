@@ -178,6 +178,11 @@ class Client:
         """Run one command."""
         return self.raw(request(*arguments))
 
+    def is_cut_off(self, *arguments: bytes | str | int) -> bool:
+        """Run a command, if one is given. Return whether the connection closes without a reply, for an unknown outcome."""
+        replies = self.run(*arguments) if arguments else self.raw(b"")
+        return not replies and self.session.closing and self.session.withheld_error.startswith("UNKNOWN ")
+
 
 class Net:
     """Nodes 1 to ``count`` in one ring.

@@ -238,7 +238,7 @@ def test_lost_response_retries_reads_but_not_writes(doorway: Doorway) -> None:
     doorway.net.clock.pump([LATENCY_SECONDS] * 3)
     doorway.node.wires[2].fault = ""
     doorway.turn(FORWARD_TIMEOUT_SECONDS)
-    assert writer.received().startswith(b"-UNKNOWN ")
+    assert (writer.received(), writer.session.closing) == (b"", True)
     assert reader.received() == bulk(b"1")
 
 

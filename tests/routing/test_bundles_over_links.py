@@ -78,7 +78,8 @@ def test_unanswered_write_returns_unknown(door: Linked, is_lost: bool) -> None:
         door.link.connectionLost(GONE)
     else:
         door.net.clock.pump([1.0] * round(FORWARD_TIMEOUT_SECONDS + 1))
-    assert door.caller.received().startswith(b"-UNKNOWN node 2")
+    assert door.caller.received() == b""
+    assert door.caller.session.withheld_error.startswith("UNKNOWN node 2")
     assert (door.forwarding.waiting, door.forwarding.waiting_bytes) == (0, 0)
 
 

@@ -207,11 +207,11 @@ def test_nothing_overtakes_a_fragmented_command() -> None:
     net.clock.pump([0.001] * 10)
     length = FORWARD_BATCH_BYTES + 1
     assert client.replies() == OK + integer(length) + integer(length)
-    # Every command also gets a reply if the request is lost.
+    # The client does not wait forever if the request is lost.
     wire.fault = "lost"
     client.send(request("SET", key, bytes(FORWARD_BATCH_BYTES)) + request("APPEND", key, "x"))
     net.clock.pump([0.1] * 200)
-    assert client.replies().count(b"-UNKNOWN ") == 2
+    assert client.is_cut_off()
 
 
 def test_command_waiting_on_a_lost_link_never_runs() -> None:

@@ -104,10 +104,8 @@ def test_barrier_error_affects_only_local_commands(three: Doorway) -> None:
     assert caller.received() == OK + error("UNKNOWN so") + OK
 
 
-@pytest.mark.parametrize(("command", "line"), [("INCR", b"-UNKNOWN another node"), ("GET", b"-TRYAGAIN another node")])
-def test_slot_lost_during_the_poll_batch_is_not_acknowledged(
-    three: Doorway, monkeypatch: pytest.MonkeyPatch, command: str, line: bytes
-) -> None:
+@pytest.mark.parametrize("command", ["INCR", "GET"])
+def test_slot_lost_during_the_poll_batch_is_not_acknowledged(three: Doorway, monkeypatch: pytest.MonkeyPatch, command: str) -> None:
     Guard(three.node.store).holds = False
     own, caller, forwarding = three.net.key_of(1, 0), three.call(), three.node.router.forwarding
     way_to = forwarding.way_to
@@ -119,7 +117,13 @@ def test_slot_lost_during_the_poll_batch_is_not_acknowledged(
     monkeypatch.setattr(forwarding, "way_to", given_up)
     caller.send(request(command, own) + request(command, three.net.key_of(2, 0)))
     three.turn()
-    assert caller.received().startswith(line)
+    assert (caller.received(), caller.session.closing) == (b"", command == "INCR")
+    if command == "GET":
+        monkeypatch.undo()
+        three.net.change(gone={1}, version=2)
+        three.net.nodes[three.node.ring.view.primaries[slot_of(own)]].store.put(own, b"new")
+        three.turn(0.05)
+        assert caller.received() == bulk(b"new") + b"$-1\r\n"
 
 
 def test_barrier_exception_leaves_no_client_without_a_reply(doorway: Doorway) -> None:

@@ -228,7 +228,7 @@ cdef class NodeBatch:
         cdef const char* at = PyBytes_AS_STRING(replies)
         cdef size_t size = PyBytes_GET_SIZE(replies), begin = 0, end = 0, next
         cdef int found
-        cdef bint sound = True, plain
+        cdef bint valid = True, plain
         cdef list left = []
         self.post.busy += 1
         try:
@@ -236,27 +236,27 @@ cdef class NodeBatch:
                 begin = end
                 found = 0
                 plain = True
-                while sound and found < forwarded_batch.count and end < size:
+                while valid and found < forwarded_batch.count and end < size:
                     plain = plain and at[end] != c"-"
                     next = reply_end(at, end, size)
                     if not next:
-                        sound = False
+                        valid = False
                         break
                     end = next
                     found += 1
                 joined = forwarded_batch.close()
-                if sound and plain and found == forwarded_batch.count:
+                if valid and plain and found == forwarded_batch.count:
                     forwarded_batch.settle(replies, begin, end)
                 else:
-                    left.append((forwarded_batch, replies[begin:end] if sound else None))
+                    left.append((forwarded_batch, replies[begin:end] if valid else None))
                 if joined:
-                    complete_joined(joined, replies, begin, end, sound, left)
+                    complete_joined(joined, replies, begin, end, valid, left)
         finally:
             self.post.busy -= 1
             self.forwarded_batches = None
         self.post.flush()
-        if left or not sound or end != size:
-            self.post.fallback.take_left(self, left, sound=sound and end == size)
+        if left or not valid or end != size:
+            self.post.fallback.take_left(self, left, valid=valid and end == size)
         return 0
 
     def untaken(self):
@@ -312,6 +312,7 @@ cdef class ForwardedBatch:
 
     def answer(self, bytes replies not None):
         """Complete the batch with concatenated replies that Python has processed."""
+        self.pending.may_have_errors = True
         self.settle(replies, 0, PyBytes_GET_SIZE(replies))
         self.bundle.post.flush()
 
@@ -335,18 +336,18 @@ cdef class ForwardedBatch:
         return joined
 
 
-cdef int complete_joined(list joined, bytes replies, size_t begin, size_t end, bint sound, list left) except -1:
+cdef int complete_joined(list joined, bytes replies, size_t begin, size_t end, bint valid, list left) except -1:
     """Give the GET replies in a range to the coalesced GETs that wait for them; see `NodeBatch.distribute`."""
     cdef const char* at = PyBytes_AS_STRING(replies)
     cdef list ends = [begin]
     cdef ForwardedBatch waiting
     cdef size_t first, last
-    while sound and begin < end:
+    while valid and begin < end:
         begin = reply_end(at, begin, end)
         ends.append(begin)
     for place, waiting in joined:
-        if not sound or place + 1 >= len(ends):
-            left.append((waiting, b"" if sound else None))
+        if not valid or place + 1 >= len(ends):
+            left.append((waiting, b"" if valid else None))
             continue
         first, last = ends[place], ends[place + 1]
         if at[first] == c"-":
@@ -369,6 +370,8 @@ cdef class PendingBatch:
     cdef bint writes
     # Whether a command may wait for a loader or the storage tier on its primary. It must not delay those of other connections.
     cdef bint may_wait
+    # Whether Python has supplied some of the replies, which may then close the connection.
+    cdef bint may_have_errors
     # Replies of the commands that ran locally, and their large strings in the format that `Engine` uses.
     cdef OutputBuffer own
     cdef list large_strings
@@ -692,6 +695,7 @@ cdef bint finish_pending_batch(Engine engine, OutputBuffer* out) except -1:
     cdef ForwardedBatch forwarded_batch
     cdef SharedState core = engine.core
     cdef int64_t took
+    cdef const char* replies
     cdef int at, which, text = 0
     cdef size_t begin = 0, end
     if pending.missing:
@@ -706,9 +710,10 @@ cdef bint finish_pending_batch(Engine engine, OutputBuffer* out) except -1:
     took = max(<int64_t>0, monotonic_ns() - pending.since_ns)
     for at in range(pending.count):
         core.record_time(pending.reply_slots[at].op, took)
-    if not pending.forwarded_batches and pending.large_strings is None:
+    cdef bint in_one_piece = pending.large_strings is None and not pending.may_have_errors
+    if in_one_piece and not pending.forwarded_batches:
         add(out, pending.own.ptr, pending.own.size)
-    elif len(pending.forwarded_batches) == 1 and pending.own.ptr == NULL and pending.large_strings is None:
+    elif in_one_piece and len(pending.forwarded_batches) == 1 and pending.own.ptr == NULL:
         forwarded_batch = pending.forwarded_batches[0]
         add_slice(engine, forwarded_batch, forwarded_batch.end, out)
     else:
@@ -721,16 +726,29 @@ cdef bint finish_pending_batch(Engine engine, OutputBuffer* out) except -1:
                     engine.add_reply_data(long_text, out)
                     begin, text = end, text + 1
                 end = pending.reply_slots[at].own_end
+                if pending.may_have_errors and closes_connection(engine, pending.own.ptr + begin, end - begin):
+                    break
                 add(out, pending.own.ptr + begin, end - begin)
                 begin = end
             else:
                 forwarded_batch = pending.forwarded_batches[which]
-                add_slice(engine, forwarded_batch, reply_end(PyBytes_AS_STRING(forwarded_batch.replies), forwarded_batch.begin, forwarded_batch.end), out)
+                replies = PyBytes_AS_STRING(forwarded_batch.replies)
+                end = reply_end(replies, forwarded_batch.begin, forwarded_batch.end)
+                if pending.may_have_errors and closes_connection(engine, replies + forwarded_batch.begin, end - forwarded_batch.begin):
+                    break
+                add_slice(engine, forwarded_batch, end, out)
     # Break the reference cycle with the forwarded batches.
     pending.forwarded_batches = None
     if out.size + engine.large_bytes > engine.replies_max:
         engine.large = True
     return True
+
+
+cdef bint closes_connection(Engine engine, const char* reply, size_t size) except -1:
+    """Return whether the connection closes in place of a reply (`hypercache.resp.execution.failover`)."""
+    if size and reply[0] == c"-" and engine.python_engine.closes_connection(PyBytes_FromStringAndSize(reply, size)):
+        engine.closing = True
+    return engine.closing
 
 
 cdef inline int add_slice(Engine engine, ForwardedBatch forwarded_batch, size_t end, OutputBuffer* out) except -1:

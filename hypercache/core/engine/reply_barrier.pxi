@@ -10,6 +10,7 @@ cdef enum:
 
 cdef str _LOST_WRITE = "UNKNOWN another node serves the key by now; the write may or may not have happened"
 cdef str _LOST_READ = "TRYAGAIN another node serves the key by now"
+cdef tuple _STALE_READS = (_LOST_READ, "CLUSTERDOWN this node's lease has ended")
 
 
 @cython.final
@@ -70,9 +71,12 @@ cdef class BarrierBatch:
         return 0
 
     def released(self, fault):
-        """Release the replies. On an error, replace them as `applied` does."""
+        """Release the replies. On an error, replace them as `applied` does, or retry reads (`hypercache.resp.execution.failover`)."""
+        cdef Engine engine = self.pending.engine
         if fault is None:
             self.end()
+        elif type(fault) is str and fault.startswith(_STALE_READS) and not (engine.clustered or engine.session.forwarded):
+            self.post.fallback.retry_reads(engine.session, self.entries, self.requests, engine.python_engine.call_here, self.applied)
         else:
             self.applied(fault)
 
@@ -84,7 +88,7 @@ cdef class BarrierBatch:
         cdef int at = 0
         if type(outcome) is str:
             outcome = [b"-%b\r\n" % outcome.encode()] * len(self.entries)
-        pending.own.size, pending.large_strings = 0, None
+        pending.own.size, pending.large_strings, pending.may_have_errors = 0, None, True
         for entry, reply in zip(self.entries, outcome):
             while pending.reply_slots[at].forwarded_batch >= 0:
                 at += 1

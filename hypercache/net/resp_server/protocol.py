@@ -24,6 +24,7 @@ from hypercache.limits import (
     TCP_KEEPALIVE_SECONDS,
     VALUE_MAX_BYTES,
 )
+from hypercache.net.log_limiter import LogLimiter
 from hypercache.net.reactor.close import hang_up
 from hypercache.net.reactor.direct_send import event_loop_of
 from hypercache.net.reactor.periodic import PeriodicTask
@@ -199,6 +200,10 @@ class ClientProtocol(Protocol):
         if self.session.closing:
             if self.session.foreign:
                 self.factory.report_foreign(self._addresses[0])
+            elif self.session.withheld_error:
+                self.factory.failover_log.warn(
+                    "closing client {address}: {error}", address=self._addresses[0], error=self.session.withheld_error
+                )
             self._close()
         elif self._engine.stalled:
             self._wait()
@@ -429,6 +434,7 @@ class ClientFactory(Factory):
         self._drained: Callable[[], None] | None = None
         # HTTP requests are not logged again before this time.
         self._quiet_until = 0.0
+        self.failover_log = LogLimiter(_log, clock, "clients closed by a failover")
         self.accepted = self.rejected = self.cut = self.fed_bytes = self.answered_bytes = 0
         self._sweep = PeriodicTask(self._close_idle, clock)
 

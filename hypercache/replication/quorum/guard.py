@@ -8,6 +8,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from hypercache.net.streams.fragments import transfer_seconds
+from hypercache.resp.execution.failover import NO_LEASE
 from hypercache.resp.placement import key_places
 from hypercache.resp.replies import error
 from hypercache.slots import slot_of
@@ -22,7 +23,6 @@ if TYPE_CHECKING:
 
     Call = Callable[[Command, list[bytes]], bytes]
 
-NO_LEASE: Final = "CLUSTERDOWN this node's lease has ended: another one may serve the key; try again"
 _MAYBE: Final = "UNKNOWN this node's lease has ended meanwhile; the write may or may not have happened"
 
 

@@ -10,6 +10,7 @@ from hypercache.limits import FORWARD_REPLIES_SLICE_BYTES, OUTPUT_PIECE_BYTES, R
 from hypercache.resp.execution.call import note_suspended
 from hypercache.resp.execution.deferred_reply import PendingBatch, together
 from hypercache.resp.execution.executor import Executor
+from hypercache.resp.execution.failover import closes_connection
 from hypercache.resp.execution.local_run import run_here
 from hypercache.resp.parser import RequestError, RequestParser
 from hypercache.resp.replies import Pieces, error
@@ -144,7 +145,7 @@ class Engine(Executor):
             if self._awaited is not None:
                 if not self._settle(replies):
                     return b""
-                if not (self.stalled_requests or self._unread or self._protocol_error or self._parser.buffered_bytes):
+                if session.closing or not (self.stalled_requests or self._unread or self._protocol_error or self._parser.buffered_bytes):
                     return self._joined(replies)
             stalled, self.stalled_requests = self.stalled_requests, []
             self._run(stalled, replies)
@@ -216,6 +217,10 @@ class Engine(Executor):
     def read_refusal(self, entry: Command, size: int) -> bytes | None:
         """Apply the output limit to a transaction that the compiled engine runs (`hypercache.resp.reply_limit.read_refusal`)."""
         return read_refusal(self._session, entry, size)
+
+    def closes_connection(self, reply: bytes) -> bool:
+        """Check an error among the compiled engine's deferred replies (`hypercache.resp.execution.failover.closes_connection`)."""
+        return closes_connection(self._session, reply)
 
     def wake(self) -> None:
         """Report that deferred replies have arrived."""
@@ -481,6 +486,9 @@ class Engine(Executor):
         for entry, request, reply in zip(run.entries, self.stalled_requests, outcome, strict=False):
             if reply[:1] == b"-":
                 server.count_error(entry, reply)
+                if closes_connection(session, reply):
+                    self.stalled_requests, self._unread = [], []
+                    return True
             if run.trace is not None and server.tracer is not None:
                 server.tracer.execute(run.trace, entry, session, request, partial(_same, reply), run.since_ms)
             self._add(reply, replies)

@@ -56,6 +56,6 @@ def _served(server: ServerContext, name: str, clock: Any) -> Deferred[bytes]:
 
     engine = engine_for(session, server.table, RequestParser(), ready)
     reply = engine.feed(_COUNT, server.keyspace.now_ms)
-    if reply:
+    if reply or session.closing:
         answer.callback(reply)
     return answer

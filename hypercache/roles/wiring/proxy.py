@@ -36,6 +36,7 @@ if TYPE_CHECKING:
     from hypercache.net.tracing import Tracer
     from hypercache.persistence.identity import Identity
     from hypercache.resp import ServerContext
+    from hypercache.ring import View
     from hypercache.roles.wiring.cluster_port import Peering
     from hypercache.store import Keyspace
 
@@ -119,6 +120,13 @@ class ProxyWiring:
             timeout=timeout,
             tracer=self._tracer,
         )
+
+        def moved(old: View, new: View) -> None:
+            self.router.on_ring_changed()
+            if server.waiting is not None:
+                server.waiting.moved()
+
+        self.ring.changed.append(moved)
         self._questions = ClusterClient(
             self._anywhere, server.table, self._keyspace, self._follower, clock=self._reactor, timeout=timeout
         )

@@ -171,9 +171,9 @@ class Connection:
         self._clock = clock
         self._done = done
         self._reader = hiredis.Reader()
-        session = Session(1, node.keyspace, node.server, node.now_ms())
-        session.clustered = clustered
-        self._engine = engine_for(session, _TABLE, RequestParser(), self._ready)
+        self._session = Session(1, node.keyspace, node.server, node.now_ms())
+        self._session.clustered = clustered
+        self._engine = engine_for(self._session, _TABLE, RequestParser(), self._ready)
         self._busy = False
 
     def ask(self, *command: bytes) -> None:
@@ -192,6 +192,8 @@ class Connection:
         reply = self._reader.gets()
         if reply is not False:
             self._done(reply)
+        elif self._session.closing:
+            self._done(hiredis.ReplyError(self._session.withheld_error))
         elif self._engine.stalled and not self._engine.waiting:
             self._clock.callLater(_POLL_SECONDS, self._feed, b"")
 

@@ -56,11 +56,11 @@ def test_large_value_gets_a_longer_quorum_timeout(cluster: Cluster) -> None:
     clients[0].send("set", "k", "short")
     clients[1].send("set", "l{k}", bytes(3 * MIB))
     cluster.net.until(lambda: not clients[0].waits, TIMEOUT_SECONDS)
-    assert clients[0].replies().startswith(b"-UNKNOWN ")
+    assert clients[0].session.withheld_error.startswith("UNKNOWN ")
     cluster.net.run(2)
     assert clients[1].waits
     cluster.net.until(lambda: not clients[1].waits, 2)
-    assert clients[1].replies().startswith(b"-UNKNOWN ")
+    assert clients[1].session.withheld_error.startswith("UNKNOWN ")
 
 
 def test_replica_that_cannot_apply_a_delta_gets_the_full_value(cluster: Cluster) -> None:

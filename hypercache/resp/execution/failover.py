@@ -1,0 +1,37 @@
+"""The errors of a failover, which clients of a single Redis server do not know (docs/reference/errors.md).
+
+Inside the cluster, and on the Redis Cluster port, they are ordinary error replies. Other clients never get them: the command is
+retried, or the connection is closed after the earlier replies. That is how such a client learns that a Redis server has failed.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from hypercache.resp.replies import error
+
+if TYPE_CHECKING:
+    from hypercache.resp.session import Session
+
+NO_PRIMARY: Final = "CLUSTERDOWN this node cannot reach the store's primary"
+"""A command on an unsharded store did not run. The client should try another node."""
+
+NO_LEASE: Final = "CLUSTERDOWN this node's lease has ended: another one may serve the key; try again"
+SLOT_LOST: Final = "TRYAGAIN another node serves the key by now"
+STALE_READS: Final = frozenset((error(NO_LEASE), error(SLOT_LOST)))
+"""The replies to reads that ran on a node which was no longer the primary. Such a read is routed again."""
+
+_NO_PRIMARY: Final = error(NO_PRIMARY)
+_UNKNOWN: Final = b"-UNKNOWN "
+_MAYBE: Final = b"may or may not"
+"""Part of every error about an unknown outcome, in all releases. It distinguishes them from the errors of scripts and plug-ins."""
+
+
+def closes_connection(session: Session, reply: bytes) -> bool:
+    """Return whether a client's connection is closed instead of sending it an error reply. If so, mark the session as closing."""
+    if session.forwarded or session.clustered:
+        return False
+    if reply != _NO_PRIMARY and not (reply.startswith(_UNKNOWN) and _MAYBE in reply):
+        return False
+    session.closing, session.withheld_error = True, reply[1:-2].decode(errors="replace")
+    return True

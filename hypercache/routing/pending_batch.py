@@ -1,0 +1,63 @@
+"""Collects the replies to a batch of commands that run on several nodes or at different times."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+
+    from hypercache.resp.table import Command
+
+    Call = Callable[[Command, list[bytes]], bytes]
+    Done = Callable[[list[bytes] | bytes], None]
+
+
+class PendingBatch:
+    """Collects the replies to one batch of commands.
+
+    Args:
+        done: called with the replies, unless they are all available immediately.
+        deadline: the reactor time after which commands are not retried.
+
+    Attributes:
+        count, call, deadline: see the arguments.
+    """
+
+    __slots__ = ("_done", "_missing", "_replies", "_settled", "call", "count", "deadline")
+
+    def __init__(self, count: int, call: Call, done: Done, deadline: float) -> None:
+        self._replies: list[bytes] | bytes = [b""] * count
+        self._missing = self.count = count
+        self._done = done
+        self._settled = False
+        self.call = call
+        self.deadline = deadline
+
+    def put(self, place: int, reply: bytes) -> None:
+        """Store one reply."""
+        self._replies[place] = reply  # type: ignore[index]
+        self._missing -= 1
+        if not self._missing and self._settled:
+            self._done(self._replies)
+
+    def put_some(self, indexes: Sequence[int], replies: Sequence[bytes]) -> None:
+        """Store several replies."""
+        collected = self._replies
+        for index, reply in zip(indexes, replies, strict=True):
+            collected[index] = reply  # type: ignore[index]
+        self._missing -= len(indexes)
+        if not self._missing and self._settled:
+            self._done(collected)
+
+    def put_all(self, replies: bytes) -> None:
+        """Store all replies, concatenated. None of them is an error."""
+        self._replies = replies
+        self._missing = 0
+        if self._settled:
+            self._done(replies)
+
+    def settle(self) -> list[bytes] | bytes | None:
+        """Return the replies if all have arrived. Otherwise return None; they then go to ``done``."""
+        self._settled = True
+        return None if self._missing else self._replies
