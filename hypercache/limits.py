@@ -304,6 +304,8 @@ REPAIR_DOUBTS_MAX_COUNT: Final = 65_536
 REPAIR_STRIKES_COUNT: Final = 8
 # A tombstone is kept at least this long after all replicas were seen in sync.
 TOMBSTONE_SETTLE_SECONDS: Final = 60.0
+# For how long a new primary can tell by the tombstones that a watched key has stayed missing. Later, EXEC aborts.
+WATCH_HANDOVER_SECONDS: Final = TOMBSTONE_SETTLE_SECONDS / 2
 
 # Stores
 DATABASES_COUNT: Final = 16

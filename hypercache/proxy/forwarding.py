@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 from hypercache.errors import DeadlineError, LinkLostError, RequestError
 from hypercache.limits import FORWARD_TIMEOUT_SECONDS
+from hypercache.resp.execution.failover import NO_PRIMARY
 from hypercache.resp.placement import key_places
 from hypercache.routing.forwarding import CommandTask, Forwarding, refuse
 
@@ -39,6 +40,7 @@ class ProxyForwarding(Forwarding):
         wrote: Callable[[Session, Iterable[bytes]], None],
         timeout: float = FORWARD_TIMEOUT_SECONDS,
         tracer: Tracer | None = None,
+        is_unsharded: Callable[[Any], bool] = lambda _: False,
     ) -> None:
         super().__init__(self._linked, retry, timeout=timeout, tracer=tracer)
         self._seconds: Callable[[], float] = clock.seconds
@@ -46,20 +48,24 @@ class ProxyForwarding(Forwarding):
         self._breakers = breakers
         self.troubles = breakers.troubles
         self._wrote = wrote
+        self._is_unsharded = is_unsharded
 
     def send(self, node: int, session: Session, pieces: Sequence[CommandTask], flags: int = 0) -> None:
         """Forward commands in order, unless the node's breaker is open (`Forwarding.send`)."""
         if self._breakers.allows(node):
             super().send(node, session, pieces, flags)
         else:
-            refuse(pieces, _OPEN.format(node=node))
+            refuse(pieces, self._open_error(node, session))
 
     def send_forwarded_batch(self, node: int, forwarded_batch: ForwardedBatch) -> None:
         """Forward a batch, unless the node's breaker is open (`Forwarding.send_forwarded_batch`)."""
         if self._breakers.allows(node):
             super().send_forwarded_batch(node, forwarded_batch)
         else:
-            refuse(forwarded_batch.pieces(), _OPEN.format(node=node))
+            refuse(forwarded_batch.pieces(), self._open_error(node, forwarded_batch.session))
+
+    def _open_error(self, node: int, session: Session) -> str:
+        return NO_PRIMARY if self._is_unsharded(session.store) else _OPEN.format(node=node)
 
     def way_to(self, node: int) -> PeerLink | None:
         """Return the link to a node, unless its breaker is open (`Forwarding.way_to`)."""

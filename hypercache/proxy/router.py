@@ -9,6 +9,7 @@ from hypercache.limits import FORWARD_TIMEOUT_SECONDS
 from hypercache.proxy.batches import Batches
 from hypercache.proxy.forwarding import ProxyForwarding, written_keys
 from hypercache.proxy.reads import InFlightRead, ProxyReads, ReadOptions
+from hypercache.resp.execution.failover import NO_PRIMARY
 from hypercache.resp.placement import cross_slot_error, key_places, may_split, only_slot
 from hypercache.resp.session import REPLY_ON, Session
 from hypercache.routing.bundles import Bundles
@@ -58,7 +59,14 @@ class ProxyRouter(Router):
             ring, replicas=replicas, link_to=link_to, clock=clock, client_address=lambda _: None, timeout=timeout, tracer=tracer
         )
         self.forwarding: ProxyForwarding = ProxyForwarding(
-            link_to, self._retry_later, breakers=breakers, clock=clock, wrote=self._answered, timeout=timeout, tracer=tracer
+            link_to,
+            self._retry_later,
+            breakers=breakers,
+            clock=clock,
+            wrote=self._answered,
+            timeout=timeout,
+            tracer=tracer,
+            is_unsharded=self.is_unsharded,
         )
         self._hedges = Forwarding(link_to, _fail_hedge, timeout=timeout)
         self._anywhere = anywhere
@@ -144,13 +152,21 @@ class ProxyRouter(Router):
         written = written_keys(pieces) if is_async else set()
         # Tracking clients must read from the primary, which sends the invalidations.
         served = is_async and self.batches is None and session.tracking is None
+        if view.unsharded:
+            if not primaries[0]:
+                refuse(pieces, NO_PRIMARY)
+                return
+            # A write without a fixed key may change keys that it does not name.
+            served = served and all(each.entry.only_key or "write" not in each.entry.flags for each in pieces)
         to_primaries: dict[int, list[CommandTask]] = {}
         to_replicas: dict[int, list[CommandTask]] = {}
         for piece in pieces:
             entry, request = piece.entry, piece.request
             slot = only_slot(entry, request)
             if slot < 0:
-                if entry.runs_script and not key_places(entry, request):
+                if view.unsharded:
+                    to_primaries.setdefault(primaries[0], []).append(piece)
+                elif entry.runs_script and not key_places(entry, request):
                     self._anywhere.send(session, [piece])
                 elif may_split(entry):
                     self._spread(session, piece, primaries, [], to_primaries)

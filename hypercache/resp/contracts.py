@@ -110,6 +110,25 @@ class Router(Protocol):
     def owned(self, store: Any) -> Sequence[int] | None:
         """Return a per-slot mask with 1 for slots whose commands run locally, or None if all do."""
 
+    def primaries(self, store: Any) -> Sequence[int]:
+        """Return the primary of each slot of a store; 0 for a slot without one."""
+
+    def lacks_primary(self, session: Session) -> bool:
+        """Return whether a client's store is unsharded, and this node neither knows its primary nor expects to soon."""
+
+    @property
+    def has_peers(self) -> bool:
+        """Whether other nodes hold data."""
+
+    @property
+    def holds_all(self) -> bool:
+        """Whether this node is a replica of every slot of the stores with the default replica count."""
+
+    def flush_all(
+        self, session: Session, request: list[bytes], call: Callable[[Command, list[bytes]], bytes], done: Callable[[bytes], None]
+    ) -> None:
+        """Run FLUSHALL on all nodes. ``call`` runs a command locally, and ``done`` gets the reply."""
+
     @property
     def ask_others(self) -> Callable[[Any, Command, list[bytes], Callable[[list[bytes]], None]], None]:
         """Function that runs a store-independent command on all other nodes (`hypercache.routing.scatter_gather`)."""
@@ -316,6 +335,7 @@ class StoreLike(Protocol):
     def set_deadline(self, key: bytes, deadline: int) -> bool: ...
     def deadline(self, key: bytes) -> int | None: ...
     def mark(self, key: bytes) -> bytes: ...
+    def is_unchanged(self, key: bytes, mark: bytes) -> bool: ...
     def content_mark(self, key: bytes) -> bytes: ...
     def is_large(self, key: bytes) -> bool: ...
     def unchanged_until(self, key: bytes) -> int: ...

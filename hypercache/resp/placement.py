@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
@@ -13,9 +14,27 @@ from hypercache.resp.table import Shares as Shares  # plug-ins import it from he
 from hypercache.slots import slot_of
 
 if TYPE_CHECKING:
+    from hypercache.resp.contracts import StoreLike
     from hypercache.resp.session import Session
 
 CROSS_SLOT: Final = "CROSSSLOT Keys in request don't hash to the same slot"
+_WILDCARD: Final = re.compile(rb"[*?[\\]")
+
+
+def spread_error(store: StoreLike, what: str) -> str:
+    """Return the error, without a code, for something that needs all keys of a store at one node. It names the way out."""
+    way_out = f"run HYPERCACHE.STORE SET {store.name} SHARDING off" if store.level == ASYNC else "use a store of level raft"
+    return f"{what} needs all keys of the store at one node; to allow that, {way_out}"
+
+
+def pattern_slot(pattern: bytes) -> int:
+    """Return the slot of all keys that a glob-style pattern can match, or -1 if they may be in different slots."""
+    wildcard = _WILDCARD.search(pattern)
+    if wildcard is None:
+        return slot_of(pattern)
+    prefix = pattern[: wildcard.start()]
+    tag, closed, _ = prefix.partition(b"{")[2].partition(b"}")
+    return slot_of(prefix) if tag and closed else -1
 
 
 def cross_slot_error(session: Session) -> str:

@@ -14,6 +14,7 @@ from hypercache.limits import (
     REDIRECT_DELAY_SECONDS,
 )
 from hypercache.replication.quorum.guard import bounded
+from hypercache.resp.execution.failover import NO_PRIMARY
 from hypercache.resp.execution.local_run import run_here
 from hypercache.resp.placement import CROSS_SLOT, are_whole, cross_slot_error, join, key_places, may_split, only_slot, split
 from hypercache.resp.replies import error
@@ -217,12 +218,38 @@ class Router:
         alone: bool = False,
     ) -> list[bytes] | bytes | None:
         """Route commands to the nodes that serve their keys. ``alone`` means that this node serves all slots."""
-        if not alone and entries[0].everywhere:
+        if not alone and entries[0].everywhere and (entries[0].flushes == "all" or not self._sends_whole(session)):
             self.everywhere.run(session, CommandTask(entries[0], requests[0], pending, 0))
         elif not self._route_single_key(session, entries, requests, pending):
             pairs = enumerate(zip(entries, requests, strict=True))
             self._dispatch(session, [CommandTask(entry, request, pending, index) for index, (entry, request) in pairs])
         return pending.settle()
+
+    def _sends_whole(self, session: Session) -> bool:
+        """Return whether all of a client's data commands go whole to one primary. Redis Cluster clients are routed by slot."""
+        store: Any = session.store
+        return not session.clustered and self.is_unsharded(store)
+
+    def flush_all(self, session: Session, request: list[bytes], call: Call, done: Callable[[bytes], None]) -> None:
+        """Run FLUSHALL on all nodes, although this one serves the whole selected store. Other stores have other primaries."""
+        pending = PendingBatch(1, call, lambda replies: done(b"".join(replies)), self._clock.seconds() + self._timeout)  # type: ignore[arg-type]
+        pending.settle()
+        self.everywhere.run(session, CommandTask(session.server.table.commands["flushall"], request, pending, 0))
+
+    @property
+    def has_peers(self) -> bool:
+        """Whether other nodes hold data."""
+        return bool(self._ring.view.everyone())
+
+    @property
+    def holds_all(self) -> bool:
+        """Whether this node is a replica of every slot of the stores with the default replica count."""
+        return self._ring.view.is_uniform(self._replicas)
+
+    def lacks_primary(self, session: Session) -> bool:
+        """Return whether a client's store is unsharded, and this node neither knows its primary nor expects to soon."""
+        store: Any = session.store
+        return self._sends_whole(session) and not self.primaries(store)[0] and not self._awaits_leader(session)
 
     def _route_single_key(
         self, session: Session, entries: Sequence[Command], requests: Sequence[list[bytes]], pending: PendingBatch
@@ -295,6 +322,8 @@ class Router:
             owned = self.owned(store)
             if owned is not None or passed:
                 slots = [slot_of(request[pos]) for pos in key_places(entry, request)]
+                if not slots and self._sends_whole(session) and not _is_for_this_node(entry):
+                    slots = [0]
                 for slot in slots:
                     if slot in passed or (
                         owned is not None and not owned[slot] and not (session.readonly and self._may_read_here(store, entry, slot))
@@ -328,6 +357,9 @@ class Router:
         if not primaries[0] and (not self._ring.view.version or self._awaits_leader(session)):
             # This node has not received the ring yet, or an election is under way.
             self._retry_later(session, list(tasks))
+            return
+        if self._sends_whole(session):
+            self._dispatch_whole(session, tasks, primaries[0])
             return
         here: list[CommandTask] = []
         remote: dict[int, list[CommandTask]] = {}
@@ -371,6 +403,9 @@ class Router:
                     remote.setdefault(node, []).append(task)
             elif not key_places(entry, request) or (not redirects and self.owned(store) is None):
                 here.append(task)
+            elif session.forwarded and not may_split(entry) and store.level == ASYNC:
+                # The sender already, or still, sees the store as unsharded. It retries until both nodes agree.
+                task.refuse(self._moved(0, primaries[0]))
             elif redirects or not may_split(entry):
                 task.refuse(cross_slot_error(session))
             else:
@@ -381,6 +416,37 @@ class Router:
             self._run_here(session, here)
         if deferred:
             self._retry_later(session, deferred)
+
+    def _dispatch_whole(self, session: Session, tasks: Sequence[CommandTask], primary: int) -> None:
+        """Run the tasks of an unsharded store at its primary, whatever their keys."""
+        store: Any = session.store
+        is_own = primary == self._ring.view.own_id
+        is_served = is_own and self.waiting_of(store) is None
+        here: list[CommandTask] = []
+        rest: list[CommandTask] = []
+        for task in tasks:
+            entry = task.entry
+            if is_served or _is_for_this_node(entry) or (session.readonly and self._may_read_whole(store, entry)):
+                here.append(task)
+            elif session.forwarded:
+                task.refuse(self._moved(0, primary))
+            elif self._redirect and (moved := self.elsewhere(session, entry, task.request)).startswith("MOVED"):
+                task.refuse(moved)
+            else:
+                rest.append(task)
+        if rest and not primary:
+            refuse(rest, NO_PRIMARY)
+        elif rest and is_own:
+            self._retry_later(session, rest)
+        elif rest:
+            self.forwarding.send(primary, session, rest)
+        if here:
+            self._run_here(session, here)
+
+    def _may_read_whole(self, store: Store, entry: Command) -> bool:
+        """Like `_may_read_here` for an unsharded store. A command that may read keys which it does not name needs the primary."""
+        names_its_keys = entry.has_keys and not entry.runs_script and entry.reaches is None
+        return names_its_keys and not entry.between_nodes and self._may_read_here(store, entry, 0)
 
     def elsewhere(self, session: Session, entry: Command, request: list[bytes]) -> str:
         """Return the MOVED or CROSSSLOT error for a Redis Cluster client; empty if the command is not redirected."""
@@ -502,7 +568,7 @@ class Router:
         extension = self._timeout if self._ring_age() < self._timeout else 0.0
         wait = next_attempt(tasks, self._clock.seconds() - extension)
         if wait is None:
-            refuse(tasks, _UNREACHABLE)
+            refuse(tasks, NO_PRIMARY if self._sends_whole(session) else _UNREACHABLE)
         else:
             self._held[self._clock.callLater(wait, self._retry, session, tasks)] = None
 
@@ -510,6 +576,11 @@ class Router:
         # A command that waited ahead of these may have stalled this node (`hypercache.cluster.stall_fence`).
         session.keyspace.before_advance()
         self._dispatch(session, tasks)
+
+
+def _is_for_this_node(entry: Command) -> bool:
+    """Return whether a command is an internal query that its sender has addressed to this particular node."""
+    return entry.between_nodes and not entry.has_keys
 
 
 def _first_marked_slot(slots: Sequence[int], entry: Command, request: list[bytes]) -> int:

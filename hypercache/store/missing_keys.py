@@ -7,6 +7,7 @@ which aborts the transactions that depend on it.
 
 from __future__ import annotations
 
+import re
 from collections import Counter, OrderedDict
 from typing import TYPE_CHECKING, Final
 
@@ -19,6 +20,14 @@ if TYPE_CHECKING:
 _ENTRY_BYTES: Final = 256
 """Approximate memory of an entry, excluding the key."""
 
+_TOKEN: Final = re.compile(rb"missing (\d{1,40}) (\d{1,20}) \d+")
+
+
+def parse_token(mark: bytes) -> tuple[int, int] | None:
+    """Return the stamp and the Unix milliseconds of a token; None for any other mark."""
+    match = _TOKEN.fullmatch(mark)
+    return None if match is None else (int(match[1]), int(match[2]))
+
 
 class MissingKeys:
     """The tokens of one store. Its table calls `discard` for each write (`Table.report_writes`)."""
@@ -30,8 +39,11 @@ class MissingKeys:
         self._used_bytes = 0
         self._issued = 0
 
-    def token(self, key: bytes, stamp: int) -> bytes:
-        """Return the token of a missing key. ``stamp``, the store's latest, makes it unique across nodes and restarts."""
+    def token(self, key: bytes, stamp: int, now_ms: int = 0) -> bytes:
+        """Return the token of a missing key.
+
+        ``stamp``, the store's latest, makes it unique across nodes and restarts. With ``now_ms``, another node can check it.
+        """
         token = self._tokens.get(key)
         if token is not None:
             self._tokens.move_to_end(key)
@@ -43,7 +55,7 @@ class MissingKeys:
         self._counts[slot] += 1
         self.slots[slot] = 1
         self._issued += 1
-        token = self._tokens[key] = b"missing %d %d" % (stamp, self._issued)
+        token = self._tokens[key] = b"missing %d %d %d" % (stamp, now_ms, self._issued)
         return token
 
     def discard(self, key: bytes) -> None:

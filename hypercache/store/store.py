@@ -21,12 +21,13 @@ from hypercache.limits import (
     EVICTION_SAMPLES_COUNT,
     TOMBSTONE_TTL_SECONDS,
     TOMBSTONES_MAX_COUNT,
+    WATCH_HANDOVER_SECONDS,
 )
 from hypercache.slots import SLOTS, slot_of
 from hypercache.store.eviction import NO_EVICTION, EvictionPolicy
 from hypercache.store.field_expiry import FieldExpiry
 from hypercache.store.histories import Histories
-from hypercache.store.missing_keys import MissingKeys
+from hypercache.store.missing_keys import MissingKeys, parse_token
 from hypercache.store.operation_log import OperationLog
 from hypercache.store.replica import table_property
 from hypercache.store.table import NEVER, TICK_MS
@@ -295,12 +296,12 @@ class Store(FieldExpiry):
         return None if self._expires_now(key) else self.table.deadline(key)
 
     def mark(self, key: bytes) -> bytes:
-        """Return a string that changes with every write of the key, for WATCH. It is valid on this node only."""
+        """Return a string that changes with every write of the key, for WATCH. `is_unchanged` checks it."""
         if self._expires_now(key) or self.table.deadline(key) is None:
             if self._missing is None:
                 self._missing = MissingKeys()
                 self.table.report_writes(self._missing)
-            return self._missing.token(key, self.stamp)
+            return self._missing.token(key, self.stamp, self.now_ms if self._keeps_tombstones else 0)
         mark = b"%d %d" % (self.exchanges, self.table.stamp_of(key))
         if self._log is None:
             return mark
@@ -314,6 +315,22 @@ class Store(FieldExpiry):
     def unchanged_until(self, key: bytes) -> int:
         """Return when a key or the first of its fields expires, in Unix milliseconds."""
         return min(self.table.deadline(key) or NEVER, (self._due is not None and self._due.deadline(key)) or NEVER)
+
+    def is_unchanged(self, key: bytes, mark: bytes) -> bool:
+        """Return whether a key was certainly not written since this node, or an earlier primary, returned ``mark``."""
+        current = self.mark(key)
+        if current == mark:
+            return True
+        then = parse_token(mark)
+        if then is None or parse_token(current) is None or not self._keeps_tombstones:
+            return False
+        # The key was missing and is missing. If it existed in between, it has left a tombstone, which is kept for long enough.
+        stamp, issued_ms = then
+        return self.now_ms - issued_ms < WATCH_HANDOVER_SECONDS * 1000 and max(self.tombstone(key), self.floor) <= stamp
+
+    @property
+    def _keeps_tombstones(self) -> bool:
+        return self._log is None and self.dirty is not None and not self.alone
 
     def content_mark(self, key: bytes) -> bytes:
         """Return a digest of the key's value and deadline, empty if it is not live. It is the same on every member."""

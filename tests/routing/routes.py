@@ -192,9 +192,13 @@ class Net:
         replicas: number of copies of each slot.
         redirect: redirect clients instead of forwarding.
         commands: extra commands for every node.
+        primary: makes databases 0 and 1 unsharded, with this node first in their replica list.
     """
 
-    def __init__(self, count: int, *, replicas: int = 1, redirect: bool = False, commands: Iterable[Entry] = ()) -> None:
+    def __init__(
+        self, count: int, *, replicas: int = 1, redirect: bool = False, commands: Iterable[Entry] = (), primary: int = 0
+    ) -> None:
+        self.primary = primary
         self.clock = Clock()
         self.commands = list(commands)
         self.replicas = replicas
@@ -208,7 +212,13 @@ class Net:
     def view(self, own: int, *, gone: Collection[int] = (), version: int = 1) -> View:
         """Return the ring as a node sees it."""
         table = SlotTable.of(self.members, self.replicas)
-        return View(table, own, {member.node_id for member in self.members} - set(gone), version=version)
+        live, stores = {member.node_id for member in self.members} - set(gone), {}
+        if self.primary:
+            anchored = table.anchored_at(
+                next(slot for slot, nodes in enumerate(table.lists) if nodes[0] == self.primary), self.replicas
+            )
+            stores = dict.fromkeys(("default", "db1"), View(anchored, own, live, version=version))
+        return View(table, own, live, version=version, stores=stores)
 
     def change(self, *, gone: Collection[int] = (), version: int, nodes: Collection[int] = ()) -> None:
         """Install a new ring view on the given nodes (default: all)."""

@@ -33,9 +33,9 @@ class Link:
         return 1 << 20
 
 
-def waiting_net(nodes: int = 2, *, replicas: int = 1) -> Net:
+def waiting_net(nodes: int = 2, *, replicas: int = 1, primary: int = 0) -> Net:
     """Return a cluster whose nodes support blocking commands."""
-    net = Net(nodes, replicas=replicas)
+    net = Net(nodes, replicas=replicas, primary=primary)
     for node in net.nodes.values():
         node.server.waiting = WaitQueues(node.server, net.clock)
         node.server.channels.notify_node = lambda link, *what: net.clock.callLater(LATENCY_SECONDS, link.told, *what)

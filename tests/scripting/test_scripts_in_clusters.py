@@ -83,11 +83,12 @@ def test_undeclared_keys_must_be_local_and_with_a_shebang_in_the_same_slot() -> 
     assert b"SELECT is not allowed" in client.run("EVAL", "return redis.call('select', 1)", 0)
 
 
-def test_script_sees_only_local_keys_and_cannot_flush() -> None:
+def test_script_of_a_cluster_client_sees_only_local_keys_and_cannot_flush() -> None:
     net = Net(2, replicas=2)
     client = net.nodes[1].client()
     for node in net.nodes:
         client.run("SET", net.key_of(node), "v")
+    client.session.clustered = True
     for name in ("keys", "dbsize", "scan", "randomkey"):
         assert client.run("EVAL", f"return redis.call('{name}', unpack(ARGV))", 0, *{"keys": "*", "scan": "0"}.get(name, "")).find(
             b"-"
@@ -96,4 +97,4 @@ def test_script_sees_only_local_keys_and_cannot_flush() -> None:
     assert client.run("EVAL", "return redis.call('dbsize')", 0) == integer(1)
     assert client.run("EVAL", "return redis.call('randomkey')", 0) == bulk(net.key_of(1))
     assert b"cannot flush" in client.run("EVAL", "return redis.call('flushall')", 0)
-    assert client.run("DBSIZE") == integer(2)
+    assert net.nodes[1].client().run("DBSIZE") == integer(2)

@@ -1,18 +1,22 @@
 """Atomic command batches, which carry a transaction to the node that owns its keys.
 
-These commands are internal. All keys must share a slot. They are listed separately, so that a forwarding node need not parse the
-batch. A batch may be conditional on *marks*, which identify the versions of keys at an earlier read.
+These commands are internal. The keys are listed separately, so that a forwarding node need not parse the batch. A batch may be
+conditional on *marks*, which identify the versions of keys at an earlier read.
+
+On a sharded store all keys must share a slot. On an unsharded one, a batch may also contain whole-store commands, and reach the
+other stores that have the same primary: through SELECT, and through leading ``hypercache.watched store key mark`` conditions.
 """
 
 from __future__ import annotations
 
 from functools import partial
+from itertools import takewhile
 from typing import TYPE_CHECKING, Final
 
 from hypercache.errors import CommandError
 from hypercache.resp.arguments import parse_int
 from hypercache.resp.execution.call import OUT_OF_MEMORY, call
-from hypercache.resp.execution.internal_request import submit
+from hypercache.resp.execution.internal_request import runs_locally, submit
 from hypercache.resp.execution.run_as import as_user, unwrap_request
 from hypercache.resp.lua.eval import fetch
 from hypercache.resp.placement import key_places
@@ -20,6 +24,7 @@ from hypercache.resp.replies import array, bulks, error, null_array
 from hypercache.resp.reply_limit import transaction_replies
 from hypercache.resp.session import Session
 from hypercache.resp.table import Command, command
+from hypercache.slots import slot_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -28,6 +33,10 @@ if TYPE_CHECKING:
 
 _BATCH: Final = "hypercache.batch"
 _MARKS: Final = "hypercache.marks"
+_WATCHED: Final = b"hypercache.watched"
+AT_PRIMARY: Final = frozenset(("select", "script|load"))
+"""Session commands that a batch on an unsharded store contains, because the commands after them depend on them."""
+
 _NOT_ALLOWED: Final = "ERR '{name}' cannot be part of a transaction on this store"
 
 
@@ -84,8 +93,11 @@ def batch(session: Session, args: list[bytes]) -> bytes | None:
         commands = [(_entry_of(session, request, scripts=True), request) for request in requests]
         session.later = partial(run_batch, session, watched, commands)
         return None
-    mark = store.mark if store.log is None else store.content_mark
-    if any(mark(key) != each for key, each in watched.items()):
+    conditions = list(takewhile(lambda request: request[0] == _WATCHED and len(request) == 4, requests))
+    del requests[: len(conditions)]
+    if store.log is not None and any(store.content_mark(key) != mark for key, mark in watched.items()):
+        return null_array(session.resp)
+    if store.log is None and (have_changed(store, watched) or not all(_holds(session, *each[1:]) for each in conditions)):
         return null_array(session.resp)
     entries = [_entry_of(session, request, scripts=store.log is None) for request in requests]
     if session.server.auto_sharding is not None and any(entry.everywhere for entry in entries):
@@ -94,20 +106,56 @@ def batch(session: Session, args: list[bytes]) -> bytes | None:
         raise CommandError(f"EXECABORT Transaction discarded because of: {OUT_OF_MEMORY}")
 
     def run() -> bytes:
-        return array(transaction_replies(session, zip(entries, requests, strict=True), call))
+        if not any(entry.name == "select" for entry in entries):
+            return array(transaction_replies(session, zip(entries, requests, strict=True), call_in_batch))
+        mapped_number = session.mapped_number
+        try:
+            return array(transaction_replies(session, zip(entries, requests, strict=True), call_in_batch))
+        finally:
+            session.use_database(mapped_number, store)
+
+    def call_in_batch(session: Session, entry: Command, request: list[bytes]) -> bytes | None:
+        if session.store is not store and not entry.touches_session and not runs_locally(session):
+            return error(_NOT_ALLOWED.format(name=entry.name))
+        reply = call(session, entry, request)
+        if reply is None:
+            session.later = None
+            return error(_NOT_ALLOWED.format(name=entry.name))
+        return reply
 
     if not any(entry.runs_script for entry in entries):
         return run()
     return None if fetch(session, args, map(unwrap_request, requests)) else session.server.scheduler.run(session, run)
 
 
+def _holds(session: Session, name: bytes, key: bytes, mark: bytes) -> bool:
+    """Return whether a watched key of another store is certainly unchanged."""
+    store = session.keyspace.named(name.decode(errors="replace"))
+    return store is not None and is_primary_of(session, store, key) and store.is_unchanged(key, mark)
+
+
+def is_primary_of(session: Session, store: StoreLike, key: bytes) -> bool:
+    """Return whether this node has the latest version of a key without asking another one."""
+    router = session.server.router
+    owned = None if router is None else router.owned(store)
+    return store.log is None and (owned is None or bool(owned[slot_of(key)]))
+
+
 def run_batch(
-    session: Session, watched: dict[bytes, bytes], commands: Sequence[tuple[Command, list[bytes]]], done: Callable[[bytes], None]
+    session: Session,
+    watched: dict[bytes, bytes],
+    commands: Sequence[tuple[Command, list[bytes]]],
+    done: Callable[[bytes], None],
+    watched_elsewhere: Iterable[tuple[StoreLike, bytes, bytes]] = (),
 ) -> None:
-    """Run commands atomically on their keys' node. ``done`` gets the array of replies, or nil if a watched key has changed."""
+    """Run commands atomically on their keys' node. ``done`` gets the array of replies, or nil if a watched key has changed.
+
+    ``watched_elsewhere`` has the store, key and mark of each watched key of another store with the same primary.
+    """
     store, log = session.store, session.store.log
     keys = [request[i] for entry, request in commands for i in key_places(entry, request)]
-    requests = [as_user(session, *each) for each in commands]
+    requests = [[_WATCHED, other.name.encode(), key, mark] for other, key, mark in watched_elsewhere]
+    requests += [as_user(session, *each) for each in commands]
     has_scripts = any(entry.runs_script for entry, _ in commands)
     if log is None or not (watched or has_scripts):
         submit(session, batch_request(watched, keys, requests), done)
@@ -178,8 +226,8 @@ def small_digest(store: StoreLike, key: bytes) -> bytes | None:
 
 
 def have_changed(store: StoreLike, watched: Mapping[bytes, bytes]) -> bool:
-    """Return True if a key was written since this node returned its mark."""
-    return any(store.mark(key) != mark for key, mark in watched.items())
+    """Return True if a key was written since its mark was read."""
+    return not all(store.is_unchanged(key, mark) for key, mark in watched.items())
 
 
 def _entry_of(session: Session, request: list[bytes], *, scripts: bool) -> Command:
@@ -190,11 +238,20 @@ def _entry_of(session: Session, request: list[bytes], *, scripts: bool) -> Comma
 
 
 def is_batchable(session: Session, entry: Command) -> bool:
-    """Return True if a command can be in a batch: a single-slot data command, or a whole-store command in a Raft log."""
-    log = session.store.log
-    if entry.touches_session or entry.answers_later:
+    """Return True if a command can be in a batch. A whole-store command needs a Raft log or an unsharded store."""
+    if entry.touches_session:
+        return entry.name in AT_PRIMARY and has_one_primary(session)
+    if entry.answers_later:
         return False
-    return not entry.everywhere or (log is not None and entry.logged)
+    return not entry.everywhere or (entry.logged if session.store.log is not None else has_one_primary(session))
+
+
+def has_one_primary(session: Session) -> bool:
+    """Return whether one node runs all of a client's commands on the selected store, so that a batch may span slots."""
+    if session.store.log is not None or session.clustered:
+        return False
+    router = session.server.router
+    return router is not None and router.is_unsharded(session.store)
 
 
 @_command(_MARKS, -2, "readonly", "Returns the version marks of keys.", keys=(1, -1, 1), between_nodes=True)

@@ -17,6 +17,7 @@ from itertools import islice
 from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.limits import BLOCKED_PAUSE_SECONDS, BLOCKED_PRIORITY_SECONDS, BLOCKED_SLICE_COUNT, BLOCKED_SLICE_SECONDS
+from hypercache.resp.execution.failover import NO_PRIMARY
 from hypercache.resp.execution.internal_request import submit
 from hypercache.resp.execution.remote_blocking import (
     NON_CONSUMING_TYPE,
@@ -479,6 +480,14 @@ class WaitQueues:
             if self._concerns_others(store_key, kind):
                 self._subscriptions.subscribe(*store_key, kind, again=again)
 
+    def _end_stranded(self, store_key: Place) -> None:
+        """End the wait of clients whose store has no primary that this node can reach, so that they try another node."""
+        router = self._server.router
+        clients = [waiter for waiter in self._queues.get(store_key, ()) if isinstance(waiter, BlockedClient)]
+        for client in clients:
+            if router is not None and router.lacks_primary(client.session):
+                client.end(error(NO_PRIMARY))
+
     def _start_sweep(self) -> None:
         """Start a sweep for keys that moved or were deleted unnoticed, and renew remote requests before they expire."""
         self._unswept = iter(list(self._queues))
@@ -487,6 +496,7 @@ class WaitQueues:
     def _sweep_slice(self) -> None:
         batch = list(islice(self._unswept, BLOCKED_SLICE_COUNT))
         for store_key in batch:
+            self._end_stranded(store_key)
             self._subscribe(store_key, again=True)
             if not self._is_local(store_key):
                 continue

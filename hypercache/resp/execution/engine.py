@@ -145,7 +145,9 @@ class Engine(Executor):
             if self._awaited is not None:
                 if not self._settle(replies):
                     return b""
-                if session.closing or not (self.stalled_requests or self._unread or self._protocol_error or self._parser.buffered_bytes):
+                if session.closing or not (
+                    self.stalled_requests or self._unread or self._protocol_error or self._parser.buffered_bytes
+                ):
                     return self._joined(replies)
             stalled, self.stalled_requests = self.stalled_requests, []
             self._run(stalled, replies)

@@ -22,7 +22,7 @@ from hypercache.resp.lua.cache import FunctionCache, Script, ScriptCache
 from hypercache.resp.lua.optimistic_run import Draft, KeyLocks, OptimisticRun
 from hypercache.resp.lua.shebang import ScriptFlag
 from hypercache.resp.parser import RequestParser
-from hypercache.resp.placement import key_places
+from hypercache.resp.placement import key_places, pattern_slot, spread_error
 from hypercache.resp.replies import Pieces, error
 from hypercache.resp.session import Session
 from hypercache.resp.table import Command, Shares
@@ -395,6 +395,11 @@ class Scripting:
 
     def _check_keys(self, run: ScriptRun, owned: Sequence[int] | None, entry: Command, request: list[bytes]) -> str:
         """Return the error text if the script may not access a command's keys, otherwise ""."""
+        # A Redis Cluster client knows that a node answers only for its own slots.
+        if entry.everywhere and owned is not None and 0 in owned and not run.caller.clustered:
+            slot = _matched_slot(entry, request)
+            if slot < 0 or not owned[slot]:
+                return spread_error(run.store, f"{entry.name.upper()} in a script")
         for i in key_places(entry, request):
             if request[i] in run.keys:
                 continue
@@ -404,7 +409,8 @@ class Scripting:
                 continue
             slot = slot_of(request[i])
             if not owned[slot]:
-                return "Script attempted to access a non local key in a cluster node"
+                hint = "" if run.caller.clustered else f": {spread_error(run.store, 'an undeclared key')}"
+                return f"Script attempted to access a non local key in a cluster node{hint}"
             if run.script.flags & (ScriptFlag.PLAIN | ScriptFlag.ALLOW_CROSS_SLOT_KEYS):
                 continue
             if run.slot not in (-1, slot):
@@ -450,6 +456,14 @@ class Scripting:
 
 def _is_plain(store: StoreLike) -> bool:
     return store.log is None and not needs_declared_keys(store)
+
+
+def _matched_slot(entry: Command, request: list[bytes]) -> int:
+    """Return the only slot in which a whole-store command can find keys, because of its pattern; otherwise -1."""
+    if entry.name == "keys":
+        return pattern_slot(request[1])
+    options = {name.upper(): value for name, value in zip(request[2::2], request[3::2], strict=False)}
+    return pattern_slot(options[b"MATCH"]) if entry.name == "scan" and b"MATCH" in options else -1
 
 
 def _run_on_own_slots(session: Session, entry: Command, request: list[bytes]) -> bytes | None:

@@ -117,10 +117,11 @@ def test_partitioned_primary_serves_no_stale_read_after_failover(cluster: Cluste
     assert primary.client().run("set", "k", "old") == b"+OK\r\n"
     old = primary.client()
     cluster.cut(primary)
-    writer = cluster.others(primary)[0].client()
     seen: list[bytes] = []
     written = False
     while not written:
+        # A write with an unknown outcome closes the connection.
+        writer = cluster.others(primary)[0].client()
         writer.send("set", "k", "new")
         while writer.waits:
             reader = primary.client()

@@ -57,7 +57,7 @@ def _owned(session: Session, version: bytes, first: int = 0, end: int = SLOTS) -
     return router.owned(session.store)
 
 
-_command = partial(command, group=_GROUP)
+_command = partial(command, group=_GROUP, between_nodes=True)
 
 
 @_command(f"{SHARE}|count", 3, "readonly", "Counts the keys in the node's primary slots.")

@@ -16,6 +16,7 @@ from hypercache.resp.arguments import NOVALUES_ERROR, SYNTAX_ERROR, parse_cursor
 from hypercache.resp.array_reply import ArrayBuilder
 from hypercache.resp.commands.cluster.shard_queries import keys_of_type, share_count, share_keys, share_random
 from hypercache.resp.execution.incremental import run_to_completion
+from hypercache.resp.execution.internal_request import call_here
 from hypercache.resp.glob import Glob
 from hypercache.resp.replies import OK, Pieces, array, bulk, bulk_or_nil, integer
 from hypercache.resp.reply_scanner import elements
@@ -242,9 +243,16 @@ def flushdb(session: Session, args: list[bytes]) -> bytes:
     syntax="[async=(ASYNC|SYNC)]",
     tips="request_policy:all_shards response_policy:all_succeeded",
 )
-def flushall(session: Session, args: list[bytes]) -> bytes:
+def flushall(session: Session, args: list[bytes]) -> bytes | None:
     """Flush every store except quorum and Raft stores. A Raft store is flushed if it is the selected one."""
     check_flush(args)
+    router = session.server.router
+    if router is not None and router.has_peers and session.store.log is None:
+        if session.asked is args:
+            session.later = partial(router.flush_all, session, args, partial(call_here, session))
+            return None
+        if not router.holds_all:
+            raise CommandError("ERR FLUSHALL in a script or transaction cannot reach the stores on other nodes; use FLUSHDB")
     for store in session.keyspace.all_stores():
         if (store.log is None or store is session.store) and store.level != QUORUM:
             store.flush()

@@ -12,6 +12,7 @@ from hypercache.errors import CommandError
 from hypercache.resp.arguments import SYNTAX_ERROR, parse_int
 from hypercache.resp.commands.types.strings import WRONG_TYPE
 from hypercache.resp.execution.internal_request import runs_locally
+from hypercache.resp.placement import spread_error
 from hypercache.resp.replies import array, bulk_or_nil, integer
 from hypercache.resp.reply_limit import Repeats
 from hypercache.resp.table import command
@@ -49,7 +50,7 @@ class _Options(msgspec.Struct):
         return self.by is None or b"*" in self.by
 
 
-def _parse(args: list[bytes], *, may_store: bool, others_elsewhere: bool) -> _Options:
+def _parse(session: Session, args: list[bytes], *, may_store: bool) -> _Options:
     options = _Options()
     i = 2
     while i < len(args):
@@ -66,8 +67,10 @@ def _parse(args: list[bytes], *, may_store: bool, others_elsewhere: bool) -> _Op
             options.target = args[i]
         elif name in (b"BY", b"GET") and remaining:
             i += 1
-            if others_elsewhere and (name == b"GET" or b"*" in args[i]):
-                raise CommandError(f"ERR {name.decode()} option of SORT denied in Cluster mode.")
+            if (name == b"GET" or b"*" in args[i]) and not runs_locally(session):
+                is_spread = not (session.clustered or session.store.log is not None or session.store.source is not None)
+                hint = f" {spread_error(session.store, 'It')}" if is_spread else ""
+                raise CommandError(f"ERR {name.decode()} option of SORT denied in Cluster mode.{hint}")
             if name == b"BY":
                 options.by = args[i]
             else:
@@ -126,7 +129,7 @@ def _members_of(session: Session, value: Any, kind: type | None) -> list[bytes]:
 
 
 def _sort(session: Session, args: list[bytes], *, may_store: bool) -> bytes:
-    options = _parse(args, may_store=may_store, others_elsewhere=not runs_locally(session))
+    options = _parse(session, args, may_store=may_store)
     value: Any = session.store.get(args[1])
     kind = None if value is None else type_of(value).values
     if kind not in (None, List, Set, SortedSet):

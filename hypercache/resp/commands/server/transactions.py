@@ -12,11 +12,14 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from hypercache.errors import CommandError
+from hypercache.levels import ASYNC
 from hypercache.limits import TRANSACTION_MAX_BYTES
-from hypercache.resp.execution.batch import is_batchable, marks_request, run_batch
+from hypercache.resp.arguments import is_integer
+from hypercache.resp.execution.batch import has_one_primary, is_batchable, is_primary_of, marks_request, run_batch
 from hypercache.resp.execution.call import OUT_OF_MEMORY, perform
 from hypercache.resp.execution.internal_request import finish_call, runs_locally, submit
 from hypercache.resp.execution.local_run import run_here
+from hypercache.resp.placement import spread_error
 from hypercache.resp.replies import OK, QUEUED, array, error, null_array
 from hypercache.resp.reply_limit import transaction_replies
 from hypercache.resp.reply_scanner import elements, text_of
@@ -133,21 +136,22 @@ def exec_(session: Session, args: list[bytes]) -> bytes | None:
     if transaction.broken:
         raise CommandError("EXECABORT Transaction discarded because of previous errors.")
     if transaction.has("denyoom") and not session.keyspace.make_room(session.store):
-        raise CommandError(f"EXECABORT Transaction discarded because of: {OUT_OF_MEMORY}")
+        raise _aborted(OUT_OF_MEMORY)
     queued = transaction.queued
-    if runs_locally(session) and all(store.log is None for store, _ in watched):
+    _check_selected(session, queued)
+    if runs_locally(session) and all(is_primary_of(session, store, key) for store, key in watched):
         run = partial(_run_all, session, queued, watched)
         write = next((each for each in queued if "write" in each[0].flags), None)
         if write is None or session.store.guard is None:
             return run()
         session.later = partial(_run_durably, session, *write, run)
         return None
-    if any(store is not session.store for store, _ in watched):
-        raise CommandError("ERR keys of another store are watched")
+    if not all(_shares_primary(session, store) for store, _ in watched):
+        raise CommandError("ERR keys of another store are watched, and it does not have the same single primary")
     _check(session, queued)
     if not watched and all(entry.touches_session for entry, _ in queued):
         return array([_run(session, entry, request) for entry, request in queued])
-    session.later = lambda done: _run_as_batch(session, queued, {key: mark for (_, key), mark in watched.items()}, done)
+    session.later = partial(_run_as_batch, session, queued, watched)
     return None
 
 
@@ -155,7 +159,7 @@ def _run_all(
     session: Session, queued: Sequence[tuple[Command, list[bytes]]], watched: dict[tuple[StoreLike, bytes], bytes]
 ) -> bytes | None:
     """Run a transaction locally. Returns None if a script is suspended; the reply then comes through `Session.later`."""
-    if any(store.mark(key) != mark for (store, key), mark in watched.items()):
+    if not all(store.is_unchanged(key, mark) for (store, key), mark in watched.items()):
         return null_array(session.resp)
 
     def run() -> bytes:
@@ -201,25 +205,64 @@ def _acl_error(session: Session, entry: Command, request: list[bytes]) -> str:
     return denial.transaction_error()
 
 
+def _aborted(reason: str) -> CommandError:
+    return CommandError(f"EXECABORT Transaction discarded because of: {reason.removeprefix('ERR ')}")
+
+
+def _shares_primary(session: Session, store: StoreLike) -> bool:
+    """Return whether a store is the selected one, or both are unsharded and have the same primary."""
+    router = session.server.router
+    if store is session.store:
+        return True
+    if router is None or not has_one_primary(session) or not router.is_unsharded(store):
+        return False
+    return router.primaries(store)[0] == router.primaries(session.store)[0]
+
+
+def _selected_by(session: Session, name: bytes, before: StoreLike) -> StoreLike:
+    """Return the store that is selected after SELECT, which is ``before`` if this node knows none of that name or number."""
+    store = session.keyspace.by_index(int(name)) if is_integer(name) else session.keyspace.named(name.decode(errors="replace"))
+    return before if store is None else store
+
+
+def _check_selected(session: Session, queued: Sequence[tuple[Command, list[bytes]]]) -> None:
+    """Raise CommandError, before anything runs, if a data command follows the SELECT of a store that another node serves."""
+    router, store = session.server.router, session.store
+    for entry, request in queued if router is not None else ():
+        if entry.name == "select":
+            store = _selected_by(session, request[1], store)
+        elif not entry.touches_session and store.level == ASYNC and not _shares_primary(session, store):
+            assert router is not None
+            if router.owned(store) is not None or not runs_locally(session):
+                raise _aborted(f"store '{store.name}' has other primaries; only numbered stores with SHARDING off share theirs")
+
+
 def _check(session: Session, queued: Sequence[tuple[Command, list[bytes]]]) -> None:
-    """Raise CommandError if a queued command spans slots, selects another store, or cannot go into the store's log."""
+    """Raise CommandError if a queued command cannot be part of a batch, or cannot go into the store's log."""
     log = session.store.log
     for entry, request in queued:
-        if entry.name == "select" or not (entry.touches_session or is_batchable(session, entry)):
-            raise CommandError(
-                "EXECABORT Transaction discarded because of: " + _NOT_ALLOWED.format(name=entry.name).removeprefix("ERR ")
-            )
+        if (entry.name == "select" or not entry.touches_session) and not is_batchable(session, entry):
+            if entry.everywhere and log is None and not session.clustered:
+                raise _aborted(spread_error(session.store, f"{entry.name.upper()} in a transaction"))
+            raise _aborted(_NOT_ALLOWED.format(name=entry.name))
         refusal = log.refuses(entry, request) if log is not None and not (entry.touches_session or entry.runs_script) else None
         if refusal is not None:
             raise CommandError(refusal)
 
 
 def _run_as_batch(
-    session: Session, queued: Sequence[tuple[Command, list[bytes]]], watched: dict[bytes, bytes], done: Callable[[bytes], None]
+    session: Session,
+    queued: Sequence[tuple[Command, list[bytes]]],
+    watched: dict[tuple[StoreLike, bytes], bytes],
+    done: Callable[[bytes], None],
 ) -> None:
     """Run the data commands as one batch, then the remaining commands locally."""
-    refusals = ["" if entry.touches_session else _acl_error(session, entry, request) for entry, request in queued]
-    data = [each for each, refusal in zip(queued, refusals, strict=True) if not (each[0].touches_session or refusal)]
+    # For each command: None if it runs locally, "" if it is in the batch, or its ACL error.
+    refusals = [
+        None if entry.touches_session and not is_batchable(session, entry) else _acl_error(session, entry, request)
+        for entry, request in queued
+    ]
+    sent = [each for each, refusal in zip(queued, refusals, strict=True) if refusal == ""]
 
     def on_reply(reply: bytes) -> None:
         if not reply.startswith(b"*") or reply == null_array(2):
@@ -227,13 +270,16 @@ def _run_as_batch(
             return
         replies = iter(elements(reply))
 
-        def reply_to(entry: Command, request: list[bytes], refusal: str) -> bytes:
-            if refusal:
-                return error(refusal)
-            return _run(session, entry, request) if entry.touches_session else next(replies)
+        def reply_to(entry: Command, request: list[bytes], refusal: str | None) -> bytes:
+            if refusal is None:
+                return _run(session, entry, request)
+            result = error(refusal) if refusal else next(replies)
+            return _run(session, entry, request) if entry.name == "select" and result == OK else result
 
         done(array([reply_to(*each, refusal) for each, refusal in zip(queued, refusals, strict=True)]))
 
-    for entry, _ in data:
+    for entry, _ in sent:
         entry.calls += 1
-    run_batch(session, watched, data, on_reply)
+    here = {key: mark for (store, key), mark in watched.items() if store is session.store}
+    elsewhere = [(store, key, mark) for (store, key), mark in watched.items() if store is not session.store]
+    run_batch(session, here, sent, on_reply, elsewhere)

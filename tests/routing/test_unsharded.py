@@ -1,0 +1,152 @@
+"""An unsharded store gives the same results at every node, because each data command runs whole at its primary."""
+
+from __future__ import annotations
+
+import shlex
+from typing import TYPE_CHECKING, Any
+
+import pytest
+
+from hypercache.resp.execution.blocking import WaitQueues
+from hypercache.resp.execution.failover import NO_PRIMARY
+from hypercache.resp.replies import OK, array, bulk, bulks, integer
+from tests.proxy.proxies import Proxy
+from tests.resp.exchange import request
+from tests.routing.routes import Net
+from tests.routing.test_blocked_clients import waiting_net
+
+if TYPE_CHECKING:
+    from tests.routing.routes import Client
+
+DELETE_ALL = "local keys = redis.call('KEYS', '*') for _, key in ipairs(keys) do redis.call('DEL', key) end return #keys"
+SHA_OF_ONE = "e0e1f9fabfc9d4800c877a703b823ac0578ff8db"  # "return 1"
+SESSIONS = {
+    "several keys": "RENAME a x; MSETNX y 1 z 2; LMOVE list other LEFT LEFT; GET x",
+    "numkeys": "ZADD z1 1 m; ZADD z2 2 m; ZUNIONSTORE z3 2 z1 z2; ZSCORE z3 m",
+    "whole store": "DBSIZE; KEYS *; SCAN 0; FLUSHDB; DBSIZE; RANDOMKEY",
+    "sort": "SORT list BY * GET * DESC",
+    "script without keys": f'EVAL "{DELETE_ALL}" 0; DBSIZE',
+    "undeclared keys": """EVAL "return redis.call('MGET', KEYS[1], KEYS[2], 'c')" 2 a b""",
+    "transaction": "MULTI; INCR a; INCR list; MSET b 5 n 6; PING; DEL c n; EXEC",
+    "transactions": "; ".join(["MULTI; INCR a; INCR list; MSET b 5 n 6; EXEC; GET a; MULTI; INCR b; EXEC; DEL n x"] * 40),
+    "whole store in a transaction": "MULTI; KEYS *; SCAN 0; DBSIZE; FLUSHDB; DBSIZE; EXEC",
+    "script in a transaction": f'MULTI; SCRIPT LOAD "return 1"; EVALSHA {SHA_OF_ONE} 0; EVAL "{DELETE_ALL}" 0; EXEC',
+    "select": "MULTI; SELECT 1; SET a one; SELECT 99; DBSIZE; EXEC; GET a; SELECT 0; GET a",
+    "watch": "WATCH a b none; MULTI; INCR c; EXEC; WATCH a b; INCR b; MULTI; INCR c; EXEC; MULTI; INCR c; EXEC",
+    "watch in another store": "WATCH a; SELECT 1; MULTI; INCR n; EXEC; WATCH n; INCR n; SELECT 0; MULTI; INCR a; EXEC",
+    "unusual transactions": "MULTI; GET a; EXEC; MULTI; EXEC; MULTI; INCR a; GET; EXEC; MULTI; INCR a; DISCARD; EXEC; GET a",
+}
+
+
+def requests_of(session: str) -> list[bytes]:
+    return [request(*shlex.split(command)) for command in session.split("; ")]
+
+
+def run_all(client: Client, session: str) -> bytes:
+    return client.raw(b"".join(requests_of(session)))
+
+
+def filled(client: Client) -> Client:
+    run_all(client, "SELECT 1; FLUSHDB; SELECT 0; FLUSHDB; MSET a 1 b 2 c 3; RPUSH list a b c")
+    return client
+
+
+@pytest.mark.parametrize("name", SESSIONS)
+def test_replies_are_those_of_a_single_node_at_every_node_and_proxy(name: str) -> None:
+    requests = requests_of(SESSIONS[name])
+    expected = filled(Net(1).nodes[1].client()).raw(b"".join(requests))
+    net = Net(3, replicas=3, primary=2)
+    for entry in (net.nodes[2], net.nodes[1], Proxy(net)):
+        assert filled(entry.client()).raw(b"".join(requests)) == expected
+        assert b"".join(map(filled(entry.client()).raw, requests)) == expected
+    assert not any(len(store) for node in (1, 3) for store in net.nodes[node].keyspace.all_stores())
+    assert not any(node.failures for node in net.nodes.values())
+
+
+def test_command_waits_until_the_primary_knows_that_the_store_is_unsharded() -> None:
+    net = Net(3, replicas=3)
+    keys = net.key_of(2), net.key_of(3)
+    net.primary = 2
+    net.change(version=2, nodes=[1])
+    client = net.nodes[1].client()
+    client.send(request("MSETNX", keys[0], 1, keys[1], 2))
+    net.clock.pump([0.01] * 10)
+    assert client.replies() == b""
+    net.change(version=2)
+    assert client.raw(b"") == integer(1)
+
+
+def test_flushall_at_the_primary_reaches_the_other_nodes() -> None:
+    net = Net(3, replicas=3, primary=2)
+    sharded: Any = net.nodes[3].keyspace.by_index(5)
+    sharded.put(b"k", b"v")
+    assert net.nodes[2].client().run("FLUSHALL") == OK
+    assert not len(sharded)
+
+
+@pytest.mark.parametrize("entry", [1, 2])
+def test_transaction_does_not_start_if_it_selects_a_store_with_other_primaries(entry: int) -> None:
+    net = Net(3, replicas=3, primary=2)
+    reply = run_all(net.nodes[entry].client(), "MULTI; SET a 1; SELECT 5; SET a 1; EXEC")
+    assert b"-EXECABORT Transaction discarded because of: store 'db5' has other primaries" in reply
+    assert not len(net.nodes[2].store)
+
+
+def test_watched_key_of_a_store_with_other_primaries_is_not_compared_with_a_replica() -> None:
+    net = Net(3, replicas=3, primary=2)
+    client = net.nodes[2].client()
+    session = f"SELECT 5; WATCH {net.key_of(3).decode()}; SELECT 0; MULTI; SET a 1; EXEC"
+    assert b"-ERR keys of another store are watched" in run_all(client, session)
+
+
+def test_client_blocked_on_keys_in_several_slots_is_served_through_another_node() -> None:
+    net = waiting_net(3, replicas=3, primary=2)
+    blocked = net.nodes[1].client()
+    blocked.send(request("BRPOP", "high", "low", 0))
+    net.clock.pump([0.001] * 10)
+    net.nodes[3].client().run("RPUSH", "low", "job")
+    assert blocked.raw(b"") == bulks([b"low", b"job"])
+
+
+def test_node_without_a_primary_closes_its_connections_even_if_they_are_blocked() -> None:
+    net = waiting_net(3, replicas=3, primary=2)
+    blocked, other = net.nodes[1].client(), net.nodes[1].client()
+    blocked.send(request("BRPOP", "high", "low", 0))
+    net.clock.pump([0.001] * 10)
+    net.change(gone={1, 2, 3}, version=2, nodes=[1])
+    waiting = net.nodes[1].server.waiting
+    assert isinstance(waiting, WaitQueues)
+    waiting.moved()
+    assert other.raw(request("PING") + request("GET", "a") + request("PING")) == b"+PONG\r\n"
+    assert blocked.raw(b"", seconds=0.1) == b""
+    assert blocked.session.withheld_error == other.session.withheld_error == NO_PRIMARY
+
+
+WAY_OUT = b"HYPERCACHE.STORE SET default SHARDING off"
+
+
+@pytest.mark.parametrize("command", ["KEYS *", "KEYS {*}", "SCAN 0", "DBSIZE", "RANDOMKEY", "FLUSHDB", "FLUSHALL"])
+def test_whole_store_command_on_a_sharded_store_fails_and_names_the_way_out(command: str) -> None:
+    net = Net(3)
+    client = filled(net.nodes[1].client())
+    script = "return redis.call(unpack(ARGV))"
+    assert WAY_OUT in client.run("EVAL", script, 0, *command.split())
+    assert WAY_OUT in client.run("EVAL", script, 1, net.key_of(2), *command.split())
+    assert WAY_OUT in run_all(client, f"MULTI; {command}; EXEC")
+    assert client.run("DBSIZE") == integer(4)
+
+
+def test_patterns_and_undeclared_keys_on_a_sharded_store_name_the_way_out() -> None:
+    net = Net(3)
+    client = filled(net.nodes[1].client())
+    assert WAY_OUT in client.run("SORT", "list", "BY", "*")
+    assert WAY_OUT in client.run("EVAL", "return redis.call('SORT', KEYS[1], 'GET', '*')", 1, "list")
+    assert WAY_OUT in client.run("EVAL", "return redis.call('GET', ARGV[1])", 1, net.key_of(2), net.key_of(3))
+
+
+def test_script_may_list_the_keys_of_its_own_hash_tag_on_a_sharded_store() -> None:
+    client = Net(3).nodes[1].client()
+    client.run("SET", "job:{t}:1", 1)
+    assert client.run("EVAL", "return redis.call('KEYS', 'job:{t}:*')", 1, "{t}") == bulks([b"job:{t}:1"])
+    scan = "return redis.call('SCAN', 0, 'MATCH', 'job:{t}:*', 'COUNT', 1000)"
+    assert client.run("EVAL", scan, 1, "{t}") == array([bulk(b"0"), bulks([b"job:{t}:1"])])
