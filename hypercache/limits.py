@@ -519,6 +519,8 @@ LIBRARIES_MAX_BYTES: Final = 4 * MIB
 MEMBER_TEXT_MAX_BYTES: Final = 255
 SUSPICION_PHI: Final = 8.0
 SUSPICION_WINDOW_COUNT: Final = 100
+# Once the window has this many intervals, further samples replace its conservative initial estimates.
+SUSPICION_SAMPLES_MIN_COUNT: Final = 4
 SUSPICION_DEVIATION_MIN_SECONDS: Final = 0.1
 SUSPICION_PAUSE_SECONDS: Final = 1.0
 SUSPICION_REPORT_SECONDS: Final = 3.0

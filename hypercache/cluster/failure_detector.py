@@ -10,6 +10,7 @@ from __future__ import annotations
 import math
 from collections import deque
 from collections.abc import Iterable
+from statistics import NormalDist
 from typing import Final
 
 from hypercache.limits import (
@@ -17,6 +18,7 @@ from hypercache.limits import (
     SUSPICION_DEVIATION_MIN_SECONDS,
     SUSPICION_PAUSE_SECONDS,
     SUSPICION_PHI,
+    SUSPICION_SAMPLES_MIN_COUNT,
     SUSPICION_WINDOW_COUNT,
 )
 
@@ -37,18 +39,20 @@ def phi_of(silence: float, mean: float, deviation: float) -> float:
 class _Arrivals:
     """One node's last arrival time and a sliding window of intervals between arrivals."""
 
-    __slots__ = ("intervals", "last", "sampled", "squares", "total")
+    __slots__ = ("estimates", "intervals", "last", "sampled", "squares", "total")
 
     def __init__(self, now: float, intervals: Iterable[float], window: int) -> None:
         self.last = self.sampled = now
         self.intervals: deque[float] = deque(intervals, window)
+        self.estimates = len(self.intervals)  # how many of the oldest intervals are initial estimates instead of samples
         self.total = sum(self.intervals)
         self.squares = sum(each * each for each in self.intervals)
 
     def add(self, interval: float) -> None:
         intervals = self.intervals
-        if len(intervals) == intervals.maxlen:
-            oldest = intervals[0]
+        if len(intervals) == intervals.maxlen or (self.estimates and len(intervals) >= SUSPICION_SAMPLES_MIN_COUNT):
+            self.estimates = max(self.estimates - 1, 0)
+            oldest = intervals.popleft()
             self.total -= oldest
             self.squares -= oldest * oldest
         intervals.append(interval)
@@ -112,8 +116,19 @@ class FailureDetector:
         """Return the suspected nodes."""
         return frozenset(node for node in self._nodes if self.phi(node, now) >= self._threshold)
 
+    def next_suspicion(self, now: float) -> float:
+        """Return the time at which the next node becomes suspected if nothing arrives; infinity if there is none."""
+        deviations = -NormalDist().inv_cdf(10.0**-self._threshold)
+        models = ((arrivals.last, *self._model(arrivals)) for arrivals in self._nodes.values())
+        times = (last + mean + deviations * deviation for last, mean, deviation in models)
+        return min((each for each in times if each > now), default=math.inf)
+
     def _phi(self, arrivals: _Arrivals, now: float) -> float:
+        return max(phi_of(now - arrivals.last, *self._model(arrivals)), 0.0)
+
+    def _model(self, arrivals: _Arrivals) -> tuple[float, float]:
+        """Return the mean and the standard deviation of a node's silences."""
         count = len(arrivals.intervals)
         mean = arrivals.total / count
         deviation = math.sqrt(max(arrivals.squares / count - mean * mean, 0.0))
-        return max(phi_of(now - arrivals.last, mean + self._pause, max(deviation, self._deviation_min)), 0.0)
+        return mean + self._pause, max(deviation, self._deviation_min)

@@ -50,6 +50,7 @@ if TYPE_CHECKING:
     HandOver = Callable[[Callable[[], Deferred[bytes]]], Deferred[bytes]]
 
 _log = Logger()
+_TIMER_SLACK_SECONDS: Final = 0.001
 _SETTLING_CHECKS: Final = 10
 """How many times per interval a new leader checks whether it has applied the entries of earlier terms."""
 
@@ -120,6 +121,7 @@ class Reconciler:
         self._busy = False
         self._last_warning = ""
         self._scheduled: Any = None
+        self._extra_check: Any = None
         self._periodic = PeriodicTask(self._check, clock)
 
     def start(self) -> None:
@@ -130,8 +132,9 @@ class Reconciler:
     def stop(self) -> None:
         """Stop the periodic check. Pending proposals may still commit."""
         self._periodic.stop()
-        if self._scheduled is not None and self._scheduled.active():
-            self._scheduled.cancel()
+        for timer in (self._scheduled, self._extra_check):
+            if timer is not None and timer.active():
+                timer.cancel()
 
     def schedule_check(self) -> None:
         """Schedule a check, because the cluster state or the leader has changed."""
@@ -230,6 +233,10 @@ class Reconciler:
         before, self.suspects = self.suspects, self._detector.suspects(now)
         if self.suspects != before:
             self.suspects_changed(self.suspects)
+        # A failover should not wait for the next periodic check.
+        due_in = self._detector.next_suspicion(now) - now
+        if due_in < self._interval and not (self._extra_check is not None and self._extra_check.active()):
+            self._extra_check = self._clock.callLater(due_in + _TIMER_SLACK_SECONDS, self._check)
         if self._leads:
             self._last_report = (0, frozenset())
             self._lead()

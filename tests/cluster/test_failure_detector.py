@@ -189,3 +189,15 @@ def test_only_watched_nodes_are_suspected() -> None:
     assert made.suspects(101.0) == frozenset()
     made.watch([NODE, 9], 101.0)
     assert made.suspects(102.0) == frozenset()
+
+
+def test_a_young_cluster_detects_a_failure_as_fast_as_an_old_one() -> None:
+    young, old = detector(), detector()
+    assert detection_seconds(young, beat(young, 5)) == detection_seconds(old, beat(old, 200))
+
+
+def test_the_time_of_the_next_suspicion_is_known_in_advance() -> None:
+    made = detector()
+    due = made.next_suspicion(beat(made, 20))
+    assert (made.suspects(due - 0.001), made.suspects(due + 0.001)) == (frozenset(), {NODE})
+    assert made.next_suspicion(due + 0.001) == math.inf
