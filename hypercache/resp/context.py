@@ -117,7 +117,7 @@ class ServerContext:
         self.targets: MigrationPool | None = None  # connection pool for MIGRATE, if wired
         self.waiting: WaitQueues | None = None  # blocked clients; if None, commands never block
         self.channels = Channels()
-        self.sentinel = Sentinel(self.channels)
+        self.sentinel = Sentinel(self.channels, keyspace)
         self.standalone = "auto"  # to which clients the plain port hides the cluster (``resp.standalone``)
         self.trackers = Trackers()  # CLIENT TRACKING state
         self.rates = Rates("commands", "input", "output")  # recent per-second rates

@@ -23,6 +23,7 @@ from hypercache.resp.pubsub.channels import CHANNEL
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Sequence
 
+    from hypercache.resp.contracts import KeyspaceLike
     from hypercache.resp.pubsub.channels import Channels
     from hypercache.resp.session import Session
     from hypercache.resp.table import Command
@@ -102,7 +103,7 @@ class Monitored(Protocol):
 class Sentinel:
     """The state behind the SENTINEL commands."""
 
-    def __init__(self, channels: Channels) -> None:
+    def __init__(self, channels: Channels, keyspace: KeyspaceLike) -> None:
         self.cluster: Monitored | None = None  # None on a proxy, which is its own master
         self.names: Sequence[str] = ()  # the default store's other names in SENTINEL MASTERS
         self.requires_auth = True  # whether clients must authenticate to find the primary
@@ -110,6 +111,7 @@ class Sentinel:
         # Returns the host and port that a proxy advertises; None to use those that the client connected to.
         self.advertised: Callable[[], tuple[str, int] | None] = lambda: None
         self._channels = channels
+        self._keyspace = keyspace
         self._aliases: dict[str, None] = {}  # the other names that clients have used for the default store, oldest first
         self._announced: dict[str, Instance] = {}  # the last known primary of each store
         # By client host and store: when the current series of referrals began and when it expires, in Unix milliseconds.
@@ -122,12 +124,13 @@ class Sentinel:
         return list(dict.fromkeys((DEFAULT, *sorted(() if self.cluster is None else self.cluster.stores()))))
 
     def store_of(self, name: str) -> str:
-        """Return the store that a master name selects."""
-        return name if self.cluster is not None and name in self.cluster.stores() else DEFAULT
+        """Return the store that a master name selects. Any name but a store's means that of database 0."""
+        named = () if self.cluster is None else self.cluster.stores()
+        return next((each for each in (name, self._keyspace.mapped.get(0, "")) if each in named), DEFAULT)
 
     def remember(self, name: str) -> None:
         """Include a name that a client has used in future events, because clients ignore events for other names."""
-        if self.store_of(name) == DEFAULT and MASTER_NAME.fullmatch(name):
+        if self.store_of(name) != name and MASTER_NAME.fullmatch(name):
             self._aliases.pop(name, None)
             self._aliases[name] = None
             if len(self._aliases) > SENTINEL_ALIASES_MAX_COUNT:
@@ -147,7 +150,7 @@ class Sentinel:
             self._announced[store] = new
             if old is None or (old.host, old.port) == (new.host, new.port):
                 continue
-            for name in dict.fromkeys((store, *self.names, *self._aliases)):
+            for name in dict.fromkeys((store, DEFAULT, *self.names, *self._aliases)):
                 if self.store_of(name) == store:
                     event = f"{name} {old.host} {old.port} {new.host} {new.port}"
                     self._channels.publish_local(CHANNEL, SWITCH_MASTER, event.encode())

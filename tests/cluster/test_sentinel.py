@@ -105,6 +105,9 @@ def test_a_store_name_selects_its_own_primary(cluster):
     assert len(set(primaries.values())) > 1
     listed = {each["name"]: cluster.numbers[each["ip"], each["port"]] for each in cluster.reply(2, "SENTINEL", "masters")}
     assert listed == {"default": cluster.named(2), **primaries}
+    other = next(name for name in names if primaries[name] != listed["default"])
+    cluster.node(1).keyspace.map_databases({0: other}, lambda name: None)
+    assert cluster.named(1) == primaries[other]
 
 
 def test_the_successor_of_a_dead_primary_is_named_at_once_and_announced_once(cluster):
@@ -183,7 +186,7 @@ def test_events_name_only_the_most_recent_aliases(cluster):
     for name in (*names, "two words"):
         client.run("SENTINEL", "master", name)
     client.run("SENTINEL", "failover", "default")
-    assert {message.split()[0] for message in subscriber.messages} == {"default", *names[2:]}
+    assert {message.split()[0] for message in subscriber.messages} == {"default", *names[1:]}
 
 
 def shown_roles(client):
@@ -224,3 +227,13 @@ def test_all_clients_see_the_actual_role_if_so_configured(cluster):
     assert [shown_roles(Client(cluster, number)) for number in (primary, one, other)] == [MASTER, REPLICA, REPLICA]
     assert {cluster.numbers[host, port] for host, port, _ in cluster.reply(primary, "ROLE")[2]} == {one, other}
     assert "connected_slaves:2" in cluster.reply(primary, "INFO", "replication")
+
+
+@pytest.mark.parametrize("phase", [0.0, 0.125, 0.25, 0.375])
+def test_a_frozen_primary_is_replaced_as_soon_as_its_silence_is_too_long(phase):
+    cluster = Cluster(3, "cluster.sharding=off")
+    cluster.run(3 + phase)
+    primary, other, _ = cluster.roles()
+    cluster.world.hosts[primary].sleep()
+    cluster.run(2.15)
+    assert cluster.node(other).sharing.ring.primary_of("default") not in (0, primary)

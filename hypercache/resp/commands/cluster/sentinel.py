@@ -150,9 +150,9 @@ slaves = _by_name("sentinel|slaves", flags=f"{_FLAGS} no_multi", summary="Return
 
 @_by_name("sentinel|sentinels", summary="Returns the other nodes.")
 def sentinels(session: Session, args: list[bytes]) -> bytes:
+    """List the other nodes. Their names are their addresses, which older versions of go-redis connect to."""
     _name(session, args[2])
-    nodes = _other_nodes(session)
-    return array([_describe(session, format_node_id(each.node_id).decode(), each, ("sentinel",), {}) for each in nodes])
+    return array([_describe(session, _label(each), each, ("sentinel",), {}) for each in _other_nodes(session)])
 
 
 @_command("sentinel|myid", 2, _FLAGS, "Returns the id of this node.", since="6.2.0")
