@@ -172,6 +172,14 @@ REPLICATION_PUT_OFF_MAX_COUNT: Final = 4096
 REPLICATION_RUN_MIN_COUNT: Final = 2
 REPLICATION_RUN_COUNT: Final = 128
 REPLICATION_RUN_BYTES: Final = 64 * KIB
+# A replication unit: its size and its number of parts, beyond which the changes are sent singly; the size from which a new deadline
+# is sent without the value; and how often a replica may refuse a unit of several stores before they are sent singly.
+UNIT_MAX_BYTES: Final = 16 * MIB
+UNIT_PARTS_MAX_COUNT: Final = 8192
+UNIT_DEADLINE_ONLY_MIN_BYTES: Final = KIB
+UNIT_REFUSALS_MAX_COUNT: Final = 4
+UNIT_BACKLOG_MAX_BYTES: Final = 8 * MIB
+"""Units that a node keeps because another replica may lack them, for all senders together. Beyond it, the oldest are dropped."""
 # A value of this size is not sent back to the replica that forwarded it; for a smaller one, keeping costs more than sending.
 # Then: how long the primary may refer to a kept value, and how much a replica keeps per link.
 KEPT_VALUE_MIN_BYTES: Final = 64 * KIB
@@ -291,6 +299,9 @@ ANTI_ENTROPY_RETRY_FIRST_SECONDS: Final = 0.2
 ANTI_ENTROPY_RETRY_MAX_SECONDS: Final = 5.0
 HANDOVER_RETRY_SECONDS: Final = 0.02
 HANDOVER_MAX_SECONDS: Final = 3.0
+# After a primary has failed: how long its replicas wait for each other, and how long one tries to send another what it lacks.
+FAILOVER_MAX_SECONDS: Final = 3.0
+FAILOVER_SUPPLY_SECONDS: Final = 1.0
 # How often background repair checks for due work, and its pause between two steps.
 REPAIR_LOOK_SECONDS: Final = 0.25
 REPAIR_TICK_SECONDS: Final = 0.025

@@ -39,6 +39,12 @@ def slot_of(key: bytes) -> int:
     return crc_hqx(key, 0) & SLOT_MASK
 
 
+def has_hash_tag(key: bytes) -> bool:
+    """Return True if only a part of a key determines its slot, so that it can share a transaction with other keys."""
+    begin = key.find(b"{") + 1
+    return 0 < begin < key.find(b"}", begin)
+
+
 # A slot set is an int with one byte per slot, 1 or 0. Set operations are then bitwise operations that take microseconds, and
 # `int.bit_count` gives the size.
 

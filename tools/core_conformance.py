@@ -33,9 +33,11 @@ if TYPE_CHECKING:
     from hypercache.raft_stores.stores import RefusingLog
     from hypercache.replication.quorum.guard import QuorumGuard
     from hypercache.replication.ring_view import RingView
-    from hypercache.replication.stream.feed import Feed
     from hypercache.replication.stream.handler import ReplicateHandler
+    from hypercache.replication.stream.inbound import InboundStream
     from hypercache.replication.stream.peer_feed import PeerFeed
+    from hypercache.replication.stream.replicator import RingReplicator
+    from hypercache.replication.stream.unit_feed import UnitFeed
     from hypercache.replication.sync.groups import SyncGroups
     from hypercache.resp.acl.account import Account
     from hypercache.resp.acl.permissions import Permissions
@@ -153,5 +155,7 @@ if TYPE_CHECKING:
     change: list[contracts.ChangeLike] = [instance(Change)]
     changes: list[contracts.ChangesLike] = [instance(Changes)]
     traced_keys: list[contracts.TracedKeysLike] = [instance(TracedKeys)]
-    feed: list[contracts.FeedLike] = [instance(Feed)]
+    feed: list[contracts.FeedLike] = [instance(UnitFeed)]
+    inbound_stream: list[contracts.InboundStreamLike] = [instance(InboundStream)]
+    replicator: list[contracts.ReplicatorLike] = [instance(RingReplicator)]
     peer_feed: list[contracts.PeerFeedLike] = [instance(PeerFeed)]

@@ -198,6 +198,24 @@ REPLICATION: Final = Section(
             _COUNTER,
             "Slots that the background comparison found to differ and repaired.",
         ),
+        Figure(
+            "hypercache_unit_fallbacks",
+            "hypercache_replication_unit_fallbacks",
+            _COUNTER,
+            "Times that a replica was too far behind for atomic replication.",
+        ),
+        Figure(
+            "hypercache_failover_keys",
+            "hypercache_replication_failover_keys",
+            _COUNTER,
+            "Keys of failed primaries that this node sent to replicas that lacked them.",
+        ),
+        Figure(
+            "hypercache_stale_writes",
+            "hypercache_replication_stale_writes",
+            _COUNTER,
+            "Unreplicated writes of failed primaries that this node discarded.",
+        ),
         Figure("hypercache_slots_dropped", "hypercache_replication_slots_dropped", _COUNTER, "Slots released to other nodes."),
         Figure(
             "hypercache_slots_taken_over",

@@ -145,7 +145,9 @@ class Applier:
         self.replay: Replay | None = None
         self.refuses_quorum = False
 
-    def apply(self, message: ReplicateData, extension: Extension | None, now_ms: int, *, member: bool) -> ReplicateResponse:
+    def apply(
+        self, message: ReplicateData, extension: Extension | None, now_ms: int, *, member: bool, reserved: bool = False
+    ) -> ReplicateResponse:
         """Apply one change and return the response.
 
         Args:
@@ -153,9 +155,10 @@ class Applier:
             extension: the frame's extension; None from a base peer.
             now_ms: Unix milliseconds.
             member: whether the sender is a cluster member. A member replicates to the other members itself.
+            reserved: the caller has made room for the change.
         """
         if message.operation == _RECORDS:
-            return self._apply_batch(message, now_ms) if member else RETRY_LATER
+            return self._apply_batch(message, now_ms, reserved=reserved) if member else RETRY_LATER
         keyspace = self.keyspace
         if keyspace.aside and member and message.store in keyspace.aside:
             return RETRY_LATER
@@ -166,8 +169,9 @@ class Applier:
             return NO_STORE
         if self.refuses_quorum and store.level == QUORUM:
             return NOT_A_MEMBER
-        limited = keyspace.maxmemory or store.maxmemory
-        if limited and message.operation in SETS and not (keyspace.evict_for_replica if member else keyspace.make_room)(store):
+        limited = (keyspace.maxmemory or store.maxmemory) and not reserved
+        grows = limited and (message.operation in SETS or (message.operation == _APPLY and member and message.key))
+        if grows and not (keyspace.evict_for_replica if member else keyspace.make_room)(store):
             return FULL
         if extension is not None and extension.stamp:
             return self._apply_stamped(store, message, extension, now_ms, member=member)
@@ -186,17 +190,23 @@ class Applier:
             return REFUSED
         return DONE
 
-    def _apply_batch(self, message: ReplicateData, now_ms: int) -> ReplicateResponse:
+    def is_skewed(self, stamp_ms: int, now_ms: int) -> bool:
+        """Return True, and count it, if a stamp's time is too far in the future."""
+        is_ahead = stamp_ms > now_ms + self._skew_max_ms
+        self.skewed += is_ahead
+        return is_ahead
+
+    def _apply_batch(self, message: ReplicateData, now_ms: int, *, reserved: bool) -> ReplicateResponse:
         """Apply a message that carries a batch of records."""
         found = self.open_batch(message.store, len(message.value), now_ms)
         if isinstance(found, ReplicateResponse):
             return found
         store, latest_ms, has_room = found
-        first = take_records(store, message.value, latest_ms, has_room)
+        first = take_records(store, message.value, latest_ms, None if reserved else has_room)
         if first < 0:
             return DONE
         try:
-            return self.apply_records(SlotRecords.decode_payload(message.value), now_ms, first)
+            return self.apply_records(SlotRecords.decode_payload(message.value), now_ms, first, reserved=reserved)
         except MalformedMessageError:
             return REFUSED
 
@@ -236,19 +246,20 @@ class Applier:
         # Stores with a conflict resolver take no batches. The sender has not received the store's definition yet.
         return store if store.conflict_resolver is None else RETRY_LATER
 
-    def apply_records(self, message: SlotRecords, now_ms: int, first: int = 0) -> ReplicateResponse:
+    def apply_records(self, message: SlotRecords, now_ms: int, first: int = 0, *, reserved: bool = False) -> ReplicateResponse:
         """Apply a member's batch of records and deletions, and return the response.
 
         Args:
             message: the batch. Processing stops at the first refused record; earlier records stay applied.
             now_ms: Unix milliseconds.
             first: number of leading records that were already applied.
+            reserved: the caller has made room for the records.
         """
         store = self._open(message.store, now_ms)
         if isinstance(store, ReplicateResponse):
             return store
         keyspace = self.keyspace
-        limited = bool(keyspace.maxmemory or store.maxmemory)
+        limited = bool(keyspace.maxmemory or store.maxmemory) and not reserved
         for record in message.records[first:]:
             stamp, value = stamp_in(record), value_in(record)
             if is_too_far_ahead(stamp, now_ms, self._skew_max_ms):
@@ -322,8 +333,6 @@ class Applier:
         """Apply a delta if the local record is its base. Otherwise RETRY_LATER makes the sender send the full value."""
         if self.replay is None or store.conflict_resolver is not None:
             return RETRY_LATER
-        if (self.keyspace.maxmemory or store.maxmemory) and not self.keyspace.evict_for_replica(store):
-            return FULL
         applied = store.apply_commands(message.key, message.value, deadline, stamp, follows, self.replay)
         if applied:
             _require_full_record(store, message.key)

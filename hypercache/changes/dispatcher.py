@@ -65,7 +65,7 @@ class Changes:
     Attributes:
         active: whether journaling is on.
         awaited: returns True if a sink needs its `Sink.on_iteration_end` call even without changes. `poke` always causes one.
-        script_suspended: returns True while a script is paused mid-run. Its writes are held back if possible, so that sinks get all
+        script_suspended: returns True while a script is paused mid-run. Its writes are held back, so that sinks get all
             of them or none. The owner of this callback calls `poke` when the script ends.
         plans: cache for sinks that read journals directly. `poke` and `drain` clear it.
     """
@@ -160,16 +160,15 @@ class Changes:
             self.plans.clear()
             self._clock.callLater(0, self._dispatch)
 
-    def drain(self, *, halves: bool = True) -> None:
+    def drain(self) -> None:
         """Report the changes to the sinks now, without waiting for the end of the iteration.
 
-        Args:
-            halves: include local changes even if a script is paused mid-run.
+        While a script is suspended, local changes stay in the journals.
         """
         if not self.active or self._closed:
             return
         self.plans.clear()
-        include_local = halves or not self.script_suspended()
+        include_local = not self.script_suspended()
         for store in list(self._keyspace.stores.values()):
             if store.floor != self._floors.get(store.name, 0):
                 self._floors[store.name] = store.floor
@@ -213,7 +212,7 @@ class Changes:
 
     def _dispatch(self) -> None:
         self._scheduled = False
-        self.drain(halves=False)
+        self.drain()
         self._reported = False
         for sink in self._sinks:
             sink.on_iteration_end()

@@ -134,6 +134,15 @@ class EncodedRequest(NamedTuple):
         return len(self.payload) >= AMENDED_VALUE_MIN_BYTES or self.operation == SET_KEPT
 
 
+class _Route(NamedTuple):
+    """The arguments of `RequestBuilder.change` that do not depend on the record."""
+
+    number: int
+    stream: int
+    trace: Trace | None
+    flags: int
+
+
 class RequestBuilder:
     """Builds the replication requests for one peer.
 
@@ -154,9 +163,9 @@ class RequestBuilder:
         self.oversized = 0
         self.reference_to: Callable[[bytes], bytes | None] | None = None
 
-    def floor(self, store: SourceStore, number: int) -> EncodedRequest:
+    def floor(self, store: SourceStore, number: int, flags: int = 0) -> EncodedRequest:
         """Return the request that replicates a store's floor. For extended peers only."""
-        message = ReplicateData(_APPLY, 0, store.name, b"", FLUSH_COMMAND)
+        message = ReplicateData(_APPLY | flags, 0, store.name, b"", FLUSH_COMMAND)
         return EncodedRequest(_APPLY, store.floor, stamped_head(number, store.floor) + message.encode_payload())
 
     def change(
@@ -170,6 +179,7 @@ class RequestBuilder:
         stream: int = 0,
         trace: Trace | None = None,
         stands: int = 0,
+        flags: int = 0,
     ) -> EncodedRequest | None:
         """Return the request that replicates a key, or None if there is nothing to send.
 
@@ -182,10 +192,12 @@ class RequestBuilder:
             stream: the stream to send on; 0 for the link's default stream.
             trace: the trace of the write, if it is traced.
             stands: the stamp at which the peer holds the key; 0 if unknown.
+            flags: `Operation.PART` for a part of a unit, otherwise 0.
         """
+        route = _Route(number, stream, trace, flags)
         record = store.record(key)
         if record is None:
-            return self._deletion(store, key, change, number, stream, trace)
+            return self._deletion(store, key, change, route)
         stamp = record.stamp
         ttl = ttl_of(record.deadline, stamp)
         if ttl and not self.extended:
@@ -197,9 +209,7 @@ class RequestBuilder:
             if commands is not None:
                 message = ReplicateData(_APPLY, ttl, store.name, key, b"".join(map(_encode_command, commands)))
                 if len(message.value) < record.size // 2:
-                    return self._encode_request(store, message, stamp, stands, number, stream, trace)._replace(
-                        operation=DELTA_APPLY
-                    )
+                    return self._encode_request(store, message, stamp, stands, route)._replace(operation=DELTA_APPLY)
         if follows:
             message = ReplicateData(_EXPIRE, ttl, store.name, key, b"")
         else:
@@ -207,30 +217,32 @@ class RequestBuilder:
             if len(key) + len(value) + len(store.name) * 4 + _FIXED_BYTES > self.max_frame:
                 # A missing key at the peer is better than a stale value.
                 self.oversized += 1
-                return self._deletion(store, key, Change(0, stamp, store.floor), number, stream, trace)
+                return self._deletion(store, key, Change(0, stamp, store.floor), route)
             reference = self.reference_to(value) if self.reference_to is not None and type(value) is bytes else None
             if reference is None:
                 message = set_message(store.name, key, value, ttl)
             else:
                 message = ReplicateData(SET_KEPT, ttl, store.name, key, reference)
-        return self._encode_request(store, message, stamp, follows, number, stream, trace)
+        return self._encode_request(store, message, stamp, follows, route)
 
-    def _deletion(
-        self, store: SourceStore, key: bytes, change: Change, number: int, stream: int, trace: Trace | None
-    ) -> EncodedRequest | None:
+    def _deletion(self, store: SourceStore, key: bytes, change: Change, route: _Route) -> EncodedRequest | None:
         """Return the deletion request for a missing key."""
         stamp, evicted = deletion_of(store, key, change, extended=self.extended)
         if not stamp:
             return None
         # A deletion with `follows` set is an eviction: the storage tier still has the record.
         follows = stamp - 1 if evicted else 0
-        return self._encode_request(store, ReplicateData(_DELETE, 0, store.name, key, b""), stamp, follows, number, stream, trace)
+        return self._encode_request(store, ReplicateData(_DELETE, 0, store.name, key, b""), stamp, follows, route)
 
     def _encode_request(
-        self, store: SourceStore, message: ReplicateData, stamp: int, follows: int, number: int, stream: int, trace: Trace | None
+        self, store: SourceStore, message: ReplicateData, stamp: int, follows: int, route: _Route
     ) -> EncodedRequest:
         if not self.extended:
             return EncodedRequest(message.operation, 0, message.encode_frame())
+        number, stream, trace, flags = route
+        operation = message.operation
+        if flags:
+            message = ReplicateData(operation | flags, message.ttl, message.store, message.key, message.value)
         vector = store.vector_of(message.key, stamp) if store.conflict_resolver is not None else None
         if not follows and trace is None and vector is None:
             head = stamped_head(number, stamp, stream)
@@ -241,13 +253,15 @@ class RequestBuilder:
                 # Drop the trace so that the record fits.
                 head = encode_extension(Extension(number, stream=stream, stamp=stamp, more=more), b"")
         if len(message.value) > TRANSFER_PART_BYTES:
-            return EncodedRequest(message.operation, stamp, Pieces(head, *message.encode_pieces()))
-        return EncodedRequest(message.operation, stamp, head + message.encode_payload())
+            return EncodedRequest(operation, stamp, Pieces(head, *message.encode_pieces()))
+        return EncodedRequest(operation, stamp, head + message.encode_payload())
 
 
-def records_request(store: str, batch: bytes, number: int) -> EncodedRequest:
+def records_request(store: str, batch: bytes, number: int, flags: int = 0) -> EncodedRequest:
     """Return the request that sends an encoded SlotRecords batch to an extended peer."""
-    return EncodedRequest(_RECORDS, 0, request_head(number) + ReplicateData(_RECORDS, 0, store, b"", batch).encode_payload())
+    return EncodedRequest(
+        _RECORDS, 0, request_head(number) + ReplicateData(_RECORDS | flags, 0, store, b"", batch).encode_payload()
+    )
 
 
 def deletion_of(store: SourceStore, key: bytes, change: Change, *, extended: bool = True) -> tuple[int, bool]:

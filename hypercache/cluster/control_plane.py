@@ -459,6 +459,11 @@ class ControlPlane:
         elif own in state.members and state.members[own].state is MemberState.LEAVING and not state.in_ring(own):
             self._drain()
 
+    def report_fitness(self) -> None:
+        """Report a change of `is_fit` without waiting for the next heartbeat."""
+        if self._reconciler is not None:
+            self._reconciler.propose_own_update()
+
     def report_progress(self) -> None:
         """Report this node's progress on the current plan without waiting for the next heartbeat."""
         if self._reconciler is not None and self.state.plan is not None:

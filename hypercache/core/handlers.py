@@ -34,6 +34,14 @@ class ReplicationFastPath(ABC):
         """Return the store for the SETs of a base peer, or None if they must go to ``handle``."""
 
     @abstractmethod
+    def stream_of(self, link: Any) -> Any:
+        """Return the state of a member's units, or None if it sends none."""
+
+    @abstractmethod
+    def finish_unit(self, link: Any, batch: bytes, first: int, now_ms: int) -> bool:
+        """Apply the records of a unit from index ``first`` on. Return False if the message must go to ``handle``."""
+
+    @abstractmethod
     def watch(self, line: Any) -> None:
         """Make sure that the acknowledgements that the core has batched on a connection are sent in time."""
 

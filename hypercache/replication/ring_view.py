@@ -15,7 +15,7 @@ from hypercache.slots import SLOTS, slots_in
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Mapping
 
-    from hypercache.cluster_state.state import ControlState
+    from hypercache.cluster_state.state import ControlState, Member
     from hypercache.cluster_state.state import RingMember as StatedMember
 
     Subscriber = Callable[[View, View], None]
@@ -55,10 +55,16 @@ class RingView:
         # Changes not yet reflected in `_numbers`, which is updated lazily because it is rarely read.
         self._unnumbered: list[tuple[View, View]] = []
         self._tables: _Tables = {}
+        self._members: Mapping[int, Member] = {}
         self._layout = Layout()
         self._replicas: Mapping[str, int] = {}  # the replica count of each store that has a view of its own
         self._stores_moved = 0  # the last ring version in which such a store's primaries changed
         self.needs_majority = False  # whether an unsharded store is served only on the side of the majority
+
+    def boot_of(self, node_id: int) -> int | None:
+        """Return a member's committed boot number, or None if it is no member."""
+        member = self._members.get(node_id)
+        return None if member is None else member.boot
 
     def anchor_of(self, store: str) -> int:
         """Return the slot whose replica list a store uses while it is unsharded."""
@@ -76,6 +82,7 @@ class RingView:
     def applied(self, state: ControlState) -> None:
         """Update the views from a committed state. Must be called with each state, in order."""
         before = self.committed
+        self._members = state.members
         target_layout = target_layout_of(state)
         # A store that was dropped stays in the layout until the next plan.
         names = sorted({*state.layout.unsharded, *target_layout.unsharded})

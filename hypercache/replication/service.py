@@ -5,17 +5,22 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from hypercache.changes.dispatcher import Changes
+from hypercache.changes.stamps import is_too_far_ahead
 from hypercache.net.peers.handlers import OneWayHandler
 from hypercache.replication.full_mesh import FullMesh
 from hypercache.replication.stream.batched_acks import BatchedAcks, handle_batched_acks
 from hypercache.replication.stream.feed import Feed
 from hypercache.replication.stream.handler import ReplicateHandler
+from hypercache.replication.stream.inbound import InboundStreams
 from hypercache.replication.stream.replicator import RingReplicator
+from hypercache.replication.stream.unit_feed import UnitFeed
 from hypercache.replication.sync.anti_entropy import AntiEntropy
+from hypercache.replication.sync.failover import Failover
 from hypercache.replication.sync.groups import SyncGroups
 from hypercache.replication.sync.handlers import sync_handlers
 from hypercache.replication.sync.handover_source import HandoverSource
 from hypercache.replication.sync.repair import Repair
+from hypercache.replication.sync.stale_writes import StaleWrites
 from hypercache.wire.messages import RecordsTaken
 
 if TYPE_CHECKING:
@@ -40,6 +45,9 @@ class Replication:
         changes: dispatches the stores' changes.
         replicator: sends them to the members.
         anti_entropy: syncs this node with members.
+        inbound: the units received from them.
+        failover: agrees with the other replicas on the last changes of a member that has failed.
+        stale_writes: discards that member's other changes.
         groups: the slots that this node still has to sync, or to take over from their old primaries.
         catching_up, handover: the parts of ``groups`` for the sharded stores.
         repair: the background comparison.
@@ -58,14 +66,12 @@ class Replication:
         tracer: Tracer | None = None,
     ) -> None:
         def make_feed(extended: bool) -> Feed:
-            return Feed(
-                extended=extended,
-                max_frame=max_frame,
-                window_count=settings.window,
-                window_bytes=settings.window_bytes,
-                outbox_max=settings.outbox,
-            )
+            limits = {"window_count": settings.window, "window_bytes": settings.window_bytes, "outbox_max": settings.outbox}
+            if extended:
+                return UnitFeed(keyspace.stores, max_frame=max_frame, **limits)
+            return Feed(extended=False, max_frame=max_frame, **limits)
 
+        skew_max_ms = int(settings.clock_skew_max * 1000)
         self._keyspace = keyspace
         self._clock = clock
         full_mesh = FullMesh(own_id)
@@ -78,13 +84,23 @@ class Replication:
             wall=wall,
             make_feed=make_feed,
             replicas=settings.replicas if ring is not None else 0,
-            skew_max_ms=int(settings.clock_skew_max * 1000),
+            skew_max_ms=skew_max_ms,
             tracer=tracer,
         )
         if ring is None:
             self.replicator.met = full_mesh.met
         self.anti_entropy = AntiEntropy(keyspace, self.replicator, clock=clock, wall=wall, rate=settings.rebalance_rate)
-        self.groups = SyncGroups(self.replicator.ring, self.anti_entropy, clock=clock)
+        self.inbound = InboundStreams()
+        # It must see each ring change before the handovers do.
+        self.failover = Failover(keyspace, self.replicator, self.inbound, clock=clock)
+        self.groups = SyncGroups(self.replicator.ring, self.anti_entropy, self.failover, clock=clock)
+        self.stale_writes = StaleWrites(
+            keyspace,
+            self.replicator,
+            self.failover,
+            awaited=self.anti_entropy.awaited,
+            is_skewed=lambda stamp: is_too_far_ahead(stamp, int(wall() * 1000), skew_max_ms),
+        )
         _, self.catching_up, self.handover = self.groups.sharded
         self._handover_source = HandoverSource(self.replicator.ring, self.changes, self.anti_entropy, clock=clock)
         self.repair = Repair(self.anti_entropy, wall=wall, interval=settings.repair_interval)
@@ -92,10 +108,22 @@ class Replication:
     def handlers(self, applier: Applier) -> list[object]:
         """Return the handlers for replication messages from peers."""
         return [
-            ReplicateHandler(applier, self.anti_entropy.arrived, BatchedAcks(self._clock)),
+            ReplicateHandler(applier, self.anti_entropy.arrived, BatchedAcks(self._clock), self.inbound, self.stale_writes),
             OneWayHandler(RecordsTaken, handle_batched_acks),
-            *sync_handlers(self.anti_entropy, applier, self._handover_source),
+            *sync_handlers(
+                self.anti_entropy,
+                applier,
+                self._handover_source,
+                failover=self.failover,
+                stale_writes=self.stale_writes,
+                inbound=self.inbound,
+            ),
         ]
+
+    def is_consistent_with(self, primary: int) -> bool:
+        """Return True if this node's copy of a primary's slots has only complete transactions, so that it may serve reads."""
+        committed = self.replicator.ring.committed
+        return committed.own_id in committed.live and not self.inbound.is_torn(primary)
 
     def figures(self) -> dict[str, str | int | float]:
         """Return the statistics for INFO and the admin port."""
@@ -115,6 +143,9 @@ class Replication:
             "hypercache_slots_behind": self.groups.behind,
             "hypercache_slots_taken_over": self.groups.taken,
             "hypercache_slots_taken_unheard": self.groups.given_up,
+            "hypercache_unit_fallbacks": sum(feed.fallbacks for feed in feeds if isinstance(feed, UnitFeed)),
+            "hypercache_failover_keys": self.failover.supplied_keys,
+            "hypercache_stale_writes": self.stale_writes.discarded,
             "hypercache_slots_mended": self.repair.mended,
             "hypercache_slots_dropped": self.repair.dropped,
             "hypercache_relief_evictions": self.replicator.remote_eviction.evicted,

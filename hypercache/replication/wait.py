@@ -5,12 +5,12 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.levels import QUORUM
+from hypercache.replication.stream.peer_feed import AckWatch
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
     from hypercache.changes.dispatcher import Changes
-    from hypercache.replication.stream.peer_feed import PeerFeed
     from hypercache.replication.sync.anti_entropy import AntiEntropy
 
 _POLL_SECONDS: Final = 0.001
@@ -58,14 +58,13 @@ class ReplicaAcks:
         if self._changes.script_suspended():
             self._clock.callLater(_POLL_SECONDS, self.count, store, wanted, seconds, done)
             return
-        self._changes.drain()
-        watches = [_AckWatch(peer) for peer in self._replicator.peers.values()]
+        self._replicator.queue_changes()
+        watches = [AckWatch(peer) for peer in self._replicator.peers.values()]
         for each in watches:
             each.peer.feed.prompt()
-        self._changes.poke()
         self._poll(store, wanted, self._clock.seconds() + seconds, watches, done)
 
-    def _poll(self, store: Any, wanted: int, until: float, watches: Sequence[_AckWatch], done: Callable[[int], None]) -> None:
+    def _poll(self, store: Any, wanted: int, until: float, watches: Sequence[AckWatch], done: Callable[[int], None]) -> None:
         connected = [
             each for each in watches if each.peer.link is not None and not self._anti_entropy.has_missed(each.peer.node_id)
         ]
@@ -85,24 +84,3 @@ class ReplicaAcks:
         own, count = view.own_id, self._replicator.replicas_of(store)
         lists = [order[:count] for order in view.table.orders if own in order[:count]]
         return min((sum(node in in_sync for node in each) for each in lists), default=most)
-
-
-class _AckWatch:
-    """Tracks whether a member has acknowledged everything that was queued for it at one point in time."""
-
-    __slots__ = ("_in_flight", "_setbacks", "peer")
-
-    def __init__(self, peer: PeerFeed) -> None:
-        self.peer = peer
-        self._in_flight: frozenset[int] | None = None
-        self._setbacks = 0
-
-    def is_in_sync(self) -> bool:
-        feed = self.peer.feed
-        if self._in_flight is None or self._setbacks != feed.setbacks:
-            if feed.has_unsent or feed.overflowed:
-                return False
-            # Everything queued is now in flight.
-            self._in_flight, self._setbacks = feed.asked(), feed.setbacks
-        self._in_flight &= feed.asked()
-        return not self._in_flight

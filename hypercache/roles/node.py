@@ -182,7 +182,7 @@ class NodeService(Role):
         control.left = self._let_go
         control.drain_clients = lambda: ensureDeferred(self._drain_clients())
         control.plan_figures, control.is_in_sync = sharing.plan_figures, sharing.is_in_sync
-        control.is_fit = sharing.quorum.can_reach_majority
+        control.is_fit = sharing.is_fit
         control.slots_held, control.suspects_changed = sharing.slots_held, sharing.suspects_changed
         agreement.applied = sharing.ring.applied
         agreement.settled = sharing.applied

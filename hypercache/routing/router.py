@@ -103,6 +103,8 @@ class Router:
     ) -> None:
         self._ring = ring
         self.halted = ""
+        # Returns whether the local copy of a primary's slots has only complete transactions.
+        self.is_consistent_with: Callable[[int], bool] = lambda _: True
         self._quorum = quorum
         self._handover = handover
         self._seen_waiting: object = None
@@ -497,7 +499,8 @@ class Router:
         if "readonly" not in entry.flags or store.level == QUORUM:
             return False
         view = self._ring.view.of(store.name)
-        return view.own_id in view.holders(slot, self.count_of(store))
+        primary = self._ring.committed.of(store.name).primaries[slot]
+        return view.own_id in view.holders(slot, self.count_of(store)) and self.is_consistent_with(primary)
 
     def _spread(
         self,

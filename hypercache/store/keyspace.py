@@ -419,6 +419,18 @@ class Keyspace:
                 return store.shed_tombstones()
         return self.make_room(store)
 
+    def reserve_for_replica(self, store: Store, size: int, total: int) -> bool:
+        """Like `evict_for_replica`, for changes that add ``size`` bytes to the store and ``total`` bytes to all stores."""
+        if not self.evict_for_replica(store) and (total > 0 or store.maxmemory):
+            return False
+        while store.maxmemory and store.used_bytes() + size > store.maxmemory:
+            if not (store.has_own_share() and self._evict(store)):
+                return False
+        while self.maxmemory and total > 0 and self.used_bytes() + total > self.maxmemory:
+            if not (store.has_own_share() and self._evict_from_any()):
+                return False
+        return True
+
     def fits_without_eviction(self, store: Store, size: int) -> bool:
         """Return True if ``size`` bytes of replica records fit without calling `evict_for_replica` for each."""
         return not (store.maxmemory or self.maxmemory) or all(

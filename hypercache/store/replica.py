@@ -224,13 +224,24 @@ class Replica:
             keys += [key for key, stamp in self._tombstones.of_slot(slot).items() if stamp > floor]
         return keys
 
+    def is_later(self, key: bytes, stamp: int) -> bool:
+        """Return True if ``stamp`` is later than the key's record, tombstone and floors."""
+        current = self.table.stamp_of(key)
+        if stamp <= self.floor:
+            return False
+        tombstones = self._tombstones
+        if current or not (tombstones.count or tombstones.floors):
+            return stamp > current
+        slot = slot_of(key)
+        return stamp > tombstones.get(slot, key) and stamp > tombstones.floors.get(slot, 0)
+
     def apply_put(self, key: bytes, value: Any, deadline: int, stamp: int, *, relay: bool = False) -> bool:
         """Apply a record from another node if it is newer than the local state. Returns whether it was applied.
 
         If nodes expire keys independently, an expired record leaves a tombstone. ``relay`` replicates the record to this node's
         peers.
         """
-        if not self._is_later(key, stamp):
+        if not self.is_later(key, stamp):
             return False
         self._take(key, value, deadline, stamp)
         if self.received is not None:
@@ -252,7 +263,7 @@ class Replica:
             mark = tombstones.get(slot_of(key), key)
             if is_same_write(stamp, mark):
                 stamp = mark + 1
-        if is_same_write(stamp, self.table.stamp_of(key)) or not self._is_later(key, stamp):
+        if is_same_write(stamp, self.table.stamp_of(key)) or not self.is_later(key, stamp):
             return False
         self._take(key, value, deadline, stamp)
         if self.dirty is not None:
@@ -264,7 +275,7 @@ class Replica:
 
         ``relay`` replicates it to this node's peers. ``evicted`` means that the storage tier still has the record.
         """
-        if not self._is_later(key, stamp):
+        if not self.is_later(key, stamp):
             return False
         self.observe(stamp)
         self._bury(key, stamp, evicted=evicted)
@@ -287,7 +298,7 @@ class Replica:
         True if it was applied, False if the local state is newer, and None if the local record is not its base, so that the sender
         must send the full record (consistency.md, rule 8).
         """
-        if not self._is_later(key, stamp):
+        if not self.is_later(key, stamp):
             return False
         current = self.table.stamp_of(key)
         if not current or (follows and current != follows):
@@ -323,17 +334,6 @@ class Replica:
         slot = slot_of(key)
         current = self.table.stamp_of(key) or self._tombstones.get(slot, key)
         histories.succeed(slot, key, current, self.table.stamp + STAMP_STEP, self.now_ms)
-
-    def _is_later(self, key: bytes, stamp: int) -> bool:
-        """Return True if ``stamp`` is later than the key's record, tombstone and floors."""
-        current = self.table.stamp_of(key)
-        if stamp <= self.floor:
-            return False
-        tombstones = self._tombstones
-        if current or not (tombstones.count or tombstones.floors):
-            return stamp > current
-        slot = slot_of(key)
-        return stamp > tombstones.get(slot, key) and stamp > tombstones.floors.get(slot, 0)
 
     def _take(self, key: bytes, value: Any, deadline: int, stamp: int) -> None:
         """Store a remote record. If nodes expire keys independently, an expired record leaves only a tombstone."""

@@ -503,7 +503,7 @@ class Store(FieldExpiry):
             True if it was applied, False if the local state is newer, or None if the full value is needed because the local record
             is not the base or the commands cannot run.
         """
-        if not self._is_later(key, stamp):
+        if not self.is_later(key, stamp):
             return False
         if self.table.stamp_of(key) != follows:
             return None
@@ -549,6 +549,17 @@ class Store(FieldExpiry):
             else:
                 self.dirty[key] = 0
         return True
+
+    def supersede(self, key: bytes, stamp: int) -> None:
+        """Write a key's current state, a record or its absence, again with a stamp later than ``stamp``."""
+        self.observe(stamp)
+        deadline = self.deadline(key)
+        if deadline is None:
+            self._bury(key, self.next_stamp())
+        else:
+            self.table.retime(key, deadline, self.next_stamp())
+        if self.dirty is not None:
+            self.dirty[key] = 0
 
     def flush(self) -> None:
         """Empty the store at once. The memory is freed lazily, by `tend` or when memory is full."""

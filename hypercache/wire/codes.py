@@ -44,6 +44,9 @@ class Operation(IntEnum):
     RECORDS = 6
     SET_TYPED = 7
     SET_KEPT = 8
+    UNIT = 9
+    PART = 0x80
+    """A flag for the other operations: the change takes effect with the next UNIT."""
 
 
 class NodeType(IntEnum):
@@ -89,6 +92,8 @@ class Capability(IntFlag):
     """Follows the cluster's mapping of database numbers to stores."""
     READ_SETS = DRAINING
     """As the Raft leader, checks the large values that a script or transaction has read against its log."""
+    UNITS = DRAINING
+    """Replicates atomically, in units, and answers FailoverRequest."""
     FIELD_OPTIONS = DRAINING
     """Accepts the options of HEXPIRE, HGETEX and HSETEX in any order."""
     UNSHARDED = DRAINING

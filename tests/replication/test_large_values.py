@@ -28,15 +28,15 @@ def test_a_value_longer_than_a_frame_reaches_its_replicas(two: Cluster) -> None:
     assert not any(feed.oversized for node in two.nodes for feed in node.replicator.feeds.values())
 
 
-def test_later_writes_do_not_wait_for_a_large_value(two: Cluster) -> None:
+def test_later_writes_do_not_overtake_a_fragmented_value(two: Cluster) -> None:
     primary = two.primary(b"k")
     other = next(node for node in two.nodes if node is not primary)
     primary.store().put(b"k", LONGER)
     two.net.run(0.01)
     primary.store().put(b"short", b"v")
     two.net.until(lambda: other.store().peek(b"short"))
-    assert other.store().peek(b"k") is None
-    two.net.until(lambda: other.store().peek(b"k") == LONGER)
+    assert other.store().peek(b"k") == LONGER
+    assert not primary.replicator.feeds[other.identity.node_id].setbacks
 
 
 def test_interrupted_large_value_is_resent_after_reconnect(two: Cluster) -> None:

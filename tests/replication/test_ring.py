@@ -133,7 +133,7 @@ def test_reachable_replica_gets_changes_immediately_while_another_is_offline(net
     feeds = writer.replicator.feeds
     for number in range(5):
         writer.store().put(b"%d" % number, b"v")
-    writer.replication.changes.drain()
+    net.clock.advance(0)
     told, hints = (feeds[node.identity.node_id] for node in (there, away))
     assert (told.waiting, told.unanswered) == (0, 1)
     assert (hints.waiting, hints.unanswered) == (5, 0)

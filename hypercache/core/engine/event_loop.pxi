@@ -338,10 +338,10 @@ cdef class EventLoop:
         changed, self.changed = self.changed, {}
         try:
             for table, each in changed.items():
-                if table.teller is not None:
-                    table.teller.tell(table)
+                if table.change_sender is not None:
+                    table.change_sender.send_journal(table)
             for table, each in changed.items():
-                if table.teller is None or table.teller.has_left(table):
+                if table.change_sender is None or table.change_sender.has_left(table):
                     self.fast_path_only = False
                     each.changed()
         except BaseException:

@@ -1,11 +1,15 @@
 # Receives replicated records and their acks. `hypercache.replication.stream.handler` and `hypercache.changes.apply` are the Python
 # equivalent and handle the rare cases.
 
+from hypercache.levels import ASYNC as ASYNC_LEVEL
 from hypercache.limits import ANSWERS_DELAY_SECONDS, JOINT_ANSWERS_COUNT
 
 cdef enum:
     SET_OPERATION = 1
     RECORDS_OPERATION = 6
+    UNIT_OPERATION = 9
+    # Position, previous position, settled position and number of parts (`hypercache.changes.units.UnitHead`).
+    UNIT_HEAD_BYTES = 28
     # Operation, lengths of store name, key and value, and TTL.
     REPLICATE_HEAD_BYTES = 18
 
@@ -19,13 +23,17 @@ cdef class ApplyTarget:
 
     cdef bytes name
     cdef object keyspace, store, has_room
+    # The sender's `hypercache.replication.stream.inbound.InboundStream`; None if its release sends no units.
+    cdef object stream
     cdef Table table
     cdef int64_t skew_ms
 
     cdef bint is_valid_for(self, const uint8_t* name, size_t size, int64_t now_ms) except -1:
         """Return whether this target is valid for another message: the store is the same and has no memory limit."""
         cdef Table table = self.table
-        if not is_named(self.name, name, size) or not table.direct or table.limit or table.memory is None or table.memory.bound:
+        if not is_named(self.name, name, size) or table.limit or table.memory is None or table.memory.bound:
+            return False
+        if not table.direct and (self.store.level != ASYNC_LEVEL or self.store.conflict_resolver is not None):
             return False
         if self.has_room is not None or self.keyspace.aside or self.keyspace.stores.get(self.store.name) is not self.store:
             return False
@@ -47,25 +55,54 @@ cdef ApplyTarget target_for(PeerConnection conn, const uint8_t* head):
     target = conn.target = ApplyTarget()
     target.store, latest_ms, target.has_room = found
     target.name, target.keyspace, target.table, target.skew_ms = name, handler.keyspace, target.store.table, latest_ms - conn.now_ms
+    target.stream = handler.stream_of(conn.peer)
     return target
 
 
 cdef bint handle_replicate_data(PeerConnection conn, Frame* frame) except -1:
-    """Apply a message's records. If any needs Python, the whole message falls back; Python skips those already applied."""
+    """Apply a unit without parts, or a batch of records from an older release."""
     cdef const uint8_t* ptr = frame.body
-    cdef const uint8_t* told
+    cdef const uint8_t* batch
     cdef ApplyTarget target
-    if frame.flags != IS_NUMBERED or frame.size < REPLICATE_HEAD_BYTES or ptr[0] != RECORDS_OPERATION or hc_u32(ptr + 2):
+    cdef size_t head_size
+    if frame.flags != IS_NUMBERED or frame.size < REPLICATE_HEAD_BYTES or ptr[0] not in (UNIT_OPERATION, RECORDS_OPERATION):
         return False
-    told = ptr + REPLICATE_HEAD_BYTES + ptr[1]
-    # A message without records requests acks.
-    if hc_u32(ptr + 6) <= BATCH_HEAD_BYTES or frame.size != <size_t>(told - ptr) + hc_u32(ptr + 6):
+    head_size = UNIT_HEAD_BYTES if ptr[0] == UNIT_OPERATION else 0
+    # A message without records requests acks or only reports a position.
+    if hc_u32(ptr + 2) != head_size or hc_u32(ptr + 6) <= BATCH_HEAD_BYTES:
         return False
+    if frame.size != REPLICATE_HEAD_BYTES + ptr[1] + head_size + hc_u32(ptr + 6):
+        return False
+    batch = ptr + REPLICATE_HEAD_BYTES + ptr[1] + head_size
     target = target_for(conn, ptr)
-    if target is None or apply_batch(target.store, told, ptr + frame.size, conn.now_ms + target.skew_ms, target.has_room) >= 0:
+    if target is None or (target.stream is None) != (head_size == 0):
+        return False
+    if head_size:
+        if not apply_unit(conn, target, hc_u64(ptr + 10), batch, ptr + frame.size):
+            return False
+    elif apply_batch(target.store, batch, ptr + frame.size, conn.now_ms + target.skew_ms, target.has_room) >= 0:
+        # Python skips the records that were applied.
         return False
     queue_ack(conn, frame.exchange)
     conn.note_change(target.table)
+    return True
+
+
+cdef bint apply_unit(PeerConnection conn, ApplyTarget target, uint64_t latest_ms, const uint8_t* batch, const uint8_t* end) except -1:
+    """Apply a unit if it is next in order and fits without eviction. Otherwise return False, so that Python checks it."""
+    cdef const uint8_t* head = batch - UNIT_HEAD_BYTES
+    cdef int64_t first
+    cdef bytes data
+    stream = target.stream
+    if hc_u32(head + 24) or not hc_u64(head + 8) or hc_u64(head + 8) != <uint64_t>stream.fast_position:
+        return False
+    if target.has_room is not None or latest_ms > <uint64_t>(conn.now_ms + target.skew_ms) or not is_complete_batch(batch, end):
+        return False
+    first = apply_batch(target.store, batch, end, conn.now_ms + target.skew_ms, None)
+    data = PyBytes_FromStringAndSize(<const char*>batch, end - batch)
+    if first >= 0 and not conn.handler_for(REPLICATE_DATA).finish_unit(conn.peer, data, first, conn.now_ms):
+        return False
+    stream.applied_batch(hc_u64(head), hc_u64(head + 16), target.store.name, data)
     return True
 
 

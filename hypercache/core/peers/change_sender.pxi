@@ -1,13 +1,14 @@
-# Replication fast path: sends a table's changes from the journal directly to the replicas' sockets.
+# Replication fast path: sends one store's changes to the replicas' sockets, as one unit of a single message each.
 #
-# It is used while a change needs no other processing (`hypercache.replication.stream.replicator.RingReplicator.plan_for`). Each
-# message enters the replica's send window like any other, so Python handles all failures.
-# `hypercache.replication.stream.replicator` and `hypercache.replication.stream.feed` are the reference implementation.
+# The replicator calls it at the end of an iteration, whichever other sinks get the changes. If there are none, the event loop calls
+# it directly. Each message enters the replica's send window like any other, so Python handles all failures.
+# `hypercache.replication.stream.unit_feed` is the reference implementation, and sends the units that need several messages.
 
-from hypercache.limits import REPLICATION_RUN_BYTES
+from hypercache.limits import UNIT_DEADLINE_ONLY_MIN_BYTES, UNIT_MAX_BYTES
 
-cdef Py_ssize_t RECORD_BATCH_BYTES = REPLICATION_RUN_BYTES
+cdef Py_ssize_t UNIT_BATCH_MAX_BYTES = UNIT_MAX_BYTES // 4
 cdef size_t BATCHED_VALUE_MAX_BYTES = AMENDED_VALUE_MIN_BYTES
+cdef size_t RETIMED_VALUE_MAX_BYTES = UNIT_DEADLINE_ONLY_MIN_BYTES
 
 
 @cython.final
@@ -16,6 +17,7 @@ cdef class ReplicaSender:
 
     Args:
         peer: the replica's `hypercache.replication.stream.peer_feed.PeerFeed`.
+        plans: the replicator's cached plans. It empties the dict when a feed has work.
     """
 
     cdef Sender conn
@@ -25,22 +27,24 @@ cdef class ReplicaSender:
     cdef double timeout
     cdef bint backs_off
     # The message being built for it, and the keys in that message.
-    cdef RecordBatch run
+    cdef RecordBatch batch
     cdef list keys
 
-    def __cinit__(self, ChangeSender teller not None, peer):
+    def __cinit__(self, peer, dict plans not None):
         self.conn, self.feed, self.answered = peer.link.line, peer.feed, peer.answered
         self.window, self.window_count, self.window_bytes = self.feed.window, self.feed.window_count, self.feed.window_bytes
-        self.plans, self.timeout, self.backs_off = teller.plans, peer.link.factory.settings.bulk_timeout, self.feed.backs_off
+        self.plans, self.timeout, self.backs_off = plans, peer.link.factory.settings.bulk_timeout, self.feed.backs_off
 
     def __call__(self, number, answer):
         self.answered(number, answer)
 
     cdef bint acknowledge(self, uint32_t number) except -1:
-        """Remove an acknowledged request from the window. Return False if Python must do more than that."""
+        """Remove an acknowledged unit from the window. Return False if Python must do more than that."""
         if not self.plans or self.backs_off:
             return False
-        self.feed.unanswered_bytes -= self.window.pop(number).size
+        sent = self.window.pop(number)
+        self.feed.unanswered_bytes -= sent.size
+        self.feed.confirmed = sent.stamp
         return True
 
     cdef bint can_send(self, size_t size) except -1:
@@ -52,21 +56,26 @@ cdef class ReplicaSender:
 
 @cython.final
 cdef class ReplicationPlan:
-    """The replicas that get one store's changes.
+    """The replicas that get one store's changes from the compiled core.
 
     Args:
-        listeners: their senders by node id.
-        targets: the node ids by slot; None if every node has every slot.
+        senders: their senders by node id. Other nodes in ``targets`` are skipped.
+        targets: the node ids by slot; None if all slots have the same.
+
+    Attributes:
+        replicas: the store's replica count when the plan was made.
     """
 
-    cdef object store, replicas, targets
-    cdef dict listeners
-    # The senders that build a message. If every node has every slot, one message serves all.
-    cdef list builders
+    cdef readonly object replicas
+    cdef readonly dict senders
+    cdef object store, targets
+    # All senders, and those that build a batch. If all slots have the same replicas, one batch serves all.
+    cdef list recipients, builders
 
-    def __cinit__(self, store, dict listeners not None, targets):
-        self.store, self.replicas, self.listeners, self.targets = store, store.replicas, listeners, targets
-        self.builders = list(listeners.values())[: 1 if targets is None else None]
+    def __cinit__(self, store, dict senders not None, targets):
+        self.store, self.replicas, self.senders, self.targets = store, store.replicas, senders, targets
+        self.recipients = list(senders.values())
+        self.builders = self.recipients[: 1 if targets is None else None]
 
 
 @cython.final
@@ -75,148 +84,160 @@ cdef class ChangeSender:
 
     Args:
         stores: the node's stores by name.
-        changes: the node's `hypercache.changes.dispatcher.Changes`, which caches the plans.
-        plan_for: returns a table's `ReplicationPlan`, or None if the fast path does not apply now.
+        changes: the node's `hypercache.changes.dispatcher.Changes`, which caches the plans for the event loop.
+        replicator: the node's `hypercache.replication.stream.replicator.RingReplicator`.
         traced: the changed keys that are traced.
         deletion_of: as in `hypercache.changes.message_builder`.
         make_change, make_keys, make_sent: the classes of window entries: `Change`, `KeyBatch` and `Sent`.
     """
 
     cdef dict plans, stores
-    cdef object changes, plan_for, traced, deletion_of
+    cdef object changes, plan_for, next_round, traced, deletion_of
     cdef object make_change, make_keys, make_sent
 
-    def __cinit__(self, dict stores not None, changes, plan_for, traced, deletion_of, make_change, make_keys, make_sent):
-        self.changes, self.plans, self.plan_for, self.traced, self.deletion_of = changes, changes.plans, plan_for, traced, deletion_of
+    def __cinit__(self, dict stores not None, changes, replicator, traced, deletion_of, make_change, make_keys, make_sent):
+        self.changes, self.plans, self.traced, self.deletion_of = changes, changes.plans, traced, deletion_of
+        self.plan_for, self.next_round = replicator.plan_for, replicator.next_round
         self.stores, self.make_change, self.make_keys, self.make_sent = stores, make_change, make_keys, make_sent
 
-    cpdef tell(self, Table table):
-        """Send as much of a table's journal as possible."""
+    cpdef send_journal(self, Table table):
+        """Send a table's whole journal and empty it, or leave all of it to Python."""
         cdef ReplicationPlan plan
         cdef dict dirty = table.dirty
-        cdef list keys, left
-        if (not table.direct or table.received or table.lapsed or dirty is None or self.traced.held
-                or self.changes.script_suspended()):
+        if not dirty or table.received or table.lapsed or self.traced.held or self.changes.script_suspended():
             return
+        for store in self.stores.values():
+            # A transaction may have changed both stores.
+            if store.table is not table and store.table.dirty:
+                return
         plan = self.plans.get(table)
         if plan is None or plan.replicas != plan.store.replicas:
             plan = self.plan_for(table)
             if plan is None:
                 return
             self.plans[table] = plan
-        # For the other keys, only the deadline changed.
-        left = keys = [key for key, follows in dirty.items() if not follows]
-        if len(keys) == len(dirty):
+        if self.send(plan, list(dirty), [key for key, follows in dirty.items() if follows]):
             dirty.clear()
-        else:
-            for key in keys:
-                del dirty[key]
-        try:
-            left = self.tell_keys(plan, table, keys, self.make_change(0, table.next_stamp(), plan.store.floor))
-        finally:
-            for key in left:
-                dirty[key] = 0
 
-    cpdef bint has_left(self, Table told) except -1:
+    cpdef bint has_left(self, Table table) except -1:
         """Return whether changes remain for Python. A command may also have changed other stores."""
-        if told.received or told.lapsed or not self.plans or self.traced.held:
+        if table.received or table.lapsed or not self.plans or self.traced.held:
             return True
         for store in self.stores.values():
             if store.table.dirty:
                 return True
         return False
 
-    cpdef list tell_keys(self, ReplicationPlan plan, Table table, list keys, change):
-        """Send keys that were set or deleted. Return those that need their own message or do not fit in the window."""
-        cdef list left = []
-        cdef Py_ssize_t at = 0, end
-        while at < len(keys):
-            end = self.send_next(plan, table, keys, at, change, left)
-            if end == at:
-                return left + keys[at:]
-            at = end
-        return left
+    cpdef bint send(self, ReplicationPlan plan, list keys, list retimed) except -1:
+        """Send each replica a unit with the current state of its keys. Return False if Python must send the keys instead.
 
-    cdef Py_ssize_t send_next(self, ReplicationPlan plan, Table table, list keys, Py_ssize_t first, change, list left) except -1:
-        """Send each replica one message with the next keys. Return the index of the first unsent key."""
-        cdef ReplicaSender listener
-        cdef Py_ssize_t pos = first
-        cdef bint is_full = False
-        cdef bytes key
-        try:
-            for listener in plan.builders:
-                listener.keys = []
-                begin_batch(&listener.run, plan.store.name, RECORD_BATCH_BYTES)
-            while pos < len(keys) and not is_full:
-                key = keys[pos]
-                pos += 1
-                if plan.targets is None:
-                    is_full = self.add(plan.builders[0], plan, table, key, change, left)
-                    continue
-                for node in plan.targets[slot_of(PyBytes_AS_STRING(key), PyBytes_GET_SIZE(key))]:
-                    is_full |= self.add(plan.listeners[node], plan, table, key, change, left)
-            for listener in plan.listeners.values():
-                if not listener.can_send(payload_bytes(&(<ReplicaSender>plan.builders[0] if plan.targets is None else listener).run)):
-                    return first
-            for listener in plan.builders:
-                if listener.run.count and not self.send(plan, listener, change):
-                    # Sending a key twice is harmless.
-                    return first
-            return pos
-        finally:
-            for listener in plan.builders:
-                free_batch(&listener.run)
-                memset(&listener.run, 0, sizeof(RecordBatch))
-
-    cdef bint add(self, ReplicaSender listener, ReplicationPlan plan, Table table, bytes key, change, list left) except -1:
-        """Add a key to a replica's message, unless it needs its own. Return whether the message is full."""
-        if encode_key(&listener.run, plan.store, table, key, change, BATCHED_VALUE_MAX_BYTES, self.deletion_of):
-            listener.keys.append(key)
-        else:
-            left.append(key)
-        return is_batch_full(&listener.run)
-
-    cdef bint send(self, ReplicationPlan plan, ReplicaSender maker, change) except -1:
-        """Send a message to its recipients. Return False if no request number is available."""
-        cdef ReplicaSender listener
-        cdef Sender conn = maker.conn
-        cdef size_t size = payload_bytes(&maker.run), begin = conn.complete_size
-        cdef uint32_t number = conn.next_number()
-        cdef list listeners = list(plan.listeners.values()) if plan.targets is None else [maker]
-        for listener in listeners:
-            if not number or number in listener.conn.awaited:
+        ``retimed`` are the keys of which only the deadline has changed.
+        """
+        cdef Table table = plan.store.table
+        cdef ReplicaSender sender
+        cdef Record* record
+        for key in retimed:
+            record = table.find(key)
+            if record != NULL and (record.value_size == OBJECT or value_size(record) >= RETIMED_VALUE_MAX_BYTES):
                 return False
-        sent = self.make_sent(plan.store.name, b"", RECORDS_OPERATION, size, 0, change, None, self.make_keys(maker.keys, change))
-        conn.begin(REPLICATE_DATA, IS_NUMBERED, number)
-        add_records_request(&conn.out, &maker.run)
-        conn.end()
-        for listener in listeners:
-            if listener is not maker:
-                listener.conn.out.size = listener.conn.complete_size
-                add(&listener.conn.out, conn.out.ptr + begin, conn.complete_size - begin)
-                listener.conn.keep(REPLICATE_DATA)
-            listener.window[number] = sent
-            listener.feed.unanswered_bytes += size
-            listener.conn.expect(number, REPLICATE_DATA, REPLICATE_RESPONSE, listener, listener.timeout)
-        for listener in listeners:
-            listener.conn.send(True)
+        if plan.store.conflict_resolver is not None:
+            return False
+        change = self.make_change(0, table.next_stamp(), plan.store.floor)
+        try:
+            for sender in plan.builders:
+                sender.keys = keys if plan.targets is None else []
+                begin_batch(&sender.batch, plan.store.name, UNIT_BATCH_MAX_BYTES)
+            return self.encode(plan, table, keys, change) and self.transmit(plan, table, change)
+        finally:
+            for sender in plan.builders:
+                sender.keys = None
+                free_batch(&sender.batch)
+                memset(&sender.batch, 0, sizeof(RecordBatch))
+
+    cdef bint encode(self, ReplicationPlan plan, Table table, list keys, change) except -1:
+        """Build the batches. Return False if a key needs a message of its own, or a batch gets too large."""
+        cdef ReplicaSender sender = plan.builders[0]
+        cdef bytes key
+        for key in keys:
+            if plan.targets is None:
+                if not self.add(sender, plan, table, key, change):
+                    return False
+                continue
+            for node in plan.targets[slot_of(PyBytes_AS_STRING(key), PyBytes_GET_SIZE(key))]:
+                sender = plan.senders.get(node)
+                if sender is not None:
+                    if not self.add(sender, plan, table, key, change):
+                        return False
+                    sender.keys.append(key)
+        return True
+
+    cdef inline bint add(self, ReplicaSender sender, ReplicationPlan plan, Table table, bytes key, change) except -1:
+        if not encode_key(&sender.batch, plan.store, table, key, change, BATCHED_VALUE_MAX_BYTES, self.deletion_of):
+            return False
+        return not is_batch_full(&sender.batch)
+
+    cdef bint transmit(self, ReplicationPlan plan, Table table, change) except -1:
+        """Send the batches. Return False, with nothing sent, if a replica cannot take its batch now."""
+        cdef ReplicaSender sender, builder, source = None
+        cdef uint64_t position, settled, previous, source_previous = 0
+        cdef size_t size, begin = 0
+        cdef uint32_t number = (<ReplicaSender>plan.builders[0]).conn.next_number()
+        for sender in plan.recipients:
+            builder = plan.builders[0] if plan.targets is None else sender
+            if not number or number in sender.conn.awaited or not sender.can_send(unit_bytes(&builder.batch)):
+                return False
+        boxed_position, settled = self.next_round()
+        position = boxed_position
+        for sender in plan.recipients:
+            builder = plan.builders[0] if plan.targets is None else sender
+            if not builder.batch.count:
+                continue
+            size, previous = unit_bytes(&builder.batch), sender.feed.previous
+            if plan.targets is None and source is not None and previous == source_previous:
+                # The frame is the same, including its checksum.
+                sender.conn.out.size = sender.conn.complete_size
+                add(&sender.conn.out, source.conn.out.ptr + begin, source.conn.complete_size - begin)
+                sender.conn.keep(REPLICATE_DATA)
+            else:
+                source, source_previous, begin = sender, previous, sender.conn.complete_size
+                sender.conn.begin(REPLICATE_DATA, IS_NUMBERED, number)
+                add_unit(&sender.conn.out, &builder.batch, position, previous, settled, table.clock >> 16)
+                sender.conn.end()
+                keys = self.make_keys(builder.keys, change)
+                sent = self.make_sent(plan.store.name, b"", UNIT_OPERATION, size, boxed_position, change, None, keys)
+            sender.window[number] = sent
+            sender.feed.unanswered_bytes += size
+            sender.feed.previous = boxed_position
+            sender.conn.expect(number, REPLICATE_DATA, REPLICATE_RESPONSE, sender, sender.timeout)
+        for sender in plan.recipients:
+            sender.conn.send(True)
         return True
 
 
-cdef inline size_t payload_bytes(RecordBatch* run) noexcept:
-    """Return the payload size of a batch's request, which contains the store name twice."""
-    return NUMBERED_BYTES + REPLICATE_HEAD_BYTES + 2 * run.head.size - BATCH_HEAD_BYTES + run.deletions.size + run.records.size
+cdef inline size_t unit_bytes(RecordBatch* batch) noexcept:
+    """Return the payload size of a batch's unit, which contains the store name twice."""
+    cdef size_t heads = NUMBERED_BYTES + REPLICATE_HEAD_BYTES + UNIT_HEAD_BYTES + 2 * batch.head.size - BATCH_HEAD_BYTES
+    return heads + batch.deletions.size + batch.records.size
 
 
-cdef int add_records_request(OutputBuffer* out, RecordBatch* run) except -1:
-    """Append the ReplicateData message for a batch (`hypercache.changes.message_builder.records_request`)."""
-    cdef uint8_t* ptr = <uint8_t*>reserve(out, REPLICATE_HEAD_BYTES)
-    memset(ptr, 0, REPLICATE_HEAD_BYTES)
-    ptr[0], ptr[1] = RECORDS_OPERATION, <uint8_t>run.head.ptr[0]
-    hc_put32(ptr + 6, <uint32_t>(run.head.size + run.deletions.size + run.records.size))
-    out.size += REPLICATE_HEAD_BYTES
-    hc_put32(<uint8_t*>run.head.ptr + 1, run.count)
-    add(out, run.head.ptr + BATCH_HEAD_BYTES, run.head.size - BATCH_HEAD_BYTES)
-    add(out, run.head.ptr, run.head.size)
-    add(out, run.deletions.ptr, run.deletions.size)
-    return add(out, run.records.ptr, run.records.size)
+cdef int add_unit(
+    OutputBuffer* out, RecordBatch* batch, uint64_t position, uint64_t previous, uint64_t settled, uint64_t latest_ms
+) except -1:
+    """Append the ReplicateData message of a unit without parts (`hypercache.changes.units.commit_request`)."""
+    cdef size_t name_size = batch.head.size - BATCH_HEAD_BYTES
+    cdef uint8_t* ptr = <uint8_t*>reserve(out, REPLICATE_HEAD_BYTES + name_size + UNIT_HEAD_BYTES)
+    ptr[0], ptr[1] = UNIT_OPERATION, <uint8_t>name_size
+    hc_put32(ptr + 2, UNIT_HEAD_BYTES)
+    hc_put32(ptr + 6, <uint32_t>(batch.head.size + batch.deletions.size + batch.records.size))
+    hc_put64(ptr + 10, latest_ms)
+    memcpy(ptr + REPLICATE_HEAD_BYTES, batch.head.ptr + BATCH_HEAD_BYTES, name_size)
+    ptr += REPLICATE_HEAD_BYTES + name_size
+    hc_put64(ptr, position)
+    hc_put64(ptr + 8, previous)
+    hc_put64(ptr + 16, settled)
+    hc_put32(ptr + 24, 0)
+    out.size += REPLICATE_HEAD_BYTES + name_size + UNIT_HEAD_BYTES
+    hc_put32(<uint8_t*>batch.head.ptr + 1, batch.count)
+    add(out, batch.head.ptr, batch.head.size)
+    add(out, batch.deletions.ptr, batch.deletions.size)
+    return add(out, batch.records.ptr, batch.records.size)

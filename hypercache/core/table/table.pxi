@@ -80,7 +80,7 @@ cdef class Table:
     cdef uint32_t hand_bucket
     cdef public object dirty, received, lapsed, owned
     # Sends the keys in `dirty` to replicas (`peers/change_sender.pxi`), or None.
-    cdef public ChangeSender teller
+    cdef public ChangeSender change_sender
     cdef object deleted
     # Cached from the tombstones: calling Python for their count took 10% of an insert.
     cdef dict deleted_by_slot

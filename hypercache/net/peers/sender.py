@@ -12,7 +12,7 @@ from hypercache.limits import HEADER_BYTES, REQUESTS_MAX_COUNT, TRANSFER_MAX_BYT
 from hypercache.net.peers.lifecycle import LinkState
 from hypercache.net.peers.pending_requests import PendingRequests, Sink, sink_of
 from hypercache.net.peers.value_references import RetainedCommands
-from hypercache.net.peers.write_queue import WriteQueue, encode_frames
+from hypercache.net.peers.write_queue import WriteQueue
 from hypercache.net.streams.fragments import Fragmenter, transfer_seconds
 from hypercache.net.streams.multiplexer import Stream, Streams
 from hypercache.wire import Capability, Extension
@@ -253,19 +253,6 @@ class SendingLink(Protocol):
                 self.outgoing.put((message_type, payload))
         else:
             self.put(b"".join(payloads))  # type: ignore[arg-type]
-
-    def request_encoded(self, message_type: int, response_type: int, number: int, frame: bytes, sink: Sink) -> None:
-        """Send a request as a complete version 0x02 frame, which several links can share. Requires `can_send_encoded`.
-
-        The frame is written immediately, or with the responses of the current read. Arguments and errors are as for `ask_run`.
-        """
-        self._expect(message_type, number, response_type, sink, self.factory.settings.bulk_timeout)
-        self.outgoing.put_made(frame, at_once=not self.outgoing.batching)
-
-    def can_send_encoded(self, message_type: int, frame: bytes) -> bool:
-        """Return whether a complete frame can be sent unchanged: no frame layers, no fragmentation and no batch delay."""
-        is_plain = self.outgoing.encode is encode_frames and not self.factory.settings.batch.delay
-        return is_plain and len(frame) <= self.longest[message_type]
 
     def check_can_request(self) -> None:
         """Check that a request may be sent.

@@ -210,7 +210,7 @@ class StoreLog(Sink):
             for done in awaited:
                 done(None)
             # Leave out the writes of a paused script: they go into a later batch.
-            self._changes.drain(halves=False)
+            self._changes.drain()
             levels = self._levels.changed()
             if self._pending or self._waiting or levels:
                 generation, self._pending = self._pending, {}

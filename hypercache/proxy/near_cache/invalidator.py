@@ -85,10 +85,10 @@ class Invalidator(Sink):
     def run_without_invalidation(self, peer: Any, run: Callable[[], bytes | None], keys: frozenset[bytes]) -> bytes | None:
         """Run a forwarded command without sending its node invalidations for ``keys``."""
         # Earlier changes by other clients must still be reported.
-        self._changes.drain(halves=False)
+        self._changes.drain()
         reply = run()
         self._changes.invalidated_by = peer, keys
-        self._changes.drain(halves=False)
+        self._changes.drain()
         self._changes.invalidated_by = None, frozenset()
         return reply
 
@@ -101,7 +101,7 @@ class Invalidator(Sink):
             self._listening = self._tracking = True
             self._changes.add(self, lapsed=True)
         if store.lapsed is None or store.lapsed or store.dirty or store.received:
-            self._changes.drain(halves=False)
+            self._changes.drain()
         for key in keys:
             self._track_key(peer, store, key)
 

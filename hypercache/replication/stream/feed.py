@@ -97,6 +97,7 @@ class Feed:
         framer: builds the requests.
         window, unanswered_bytes: the requests in flight by number, and their total size.
         overflowed: the outbox overflowed, so an extended peer needs a sync. Anti-entropy resets it.
+        wants_acks: whether a caller is waiting for acks.
         refused: number of messages that the peer answered with an error.
         setbacks: number of messages that the peer may not have applied.
         incomplete_flushes: number of flushes with too many keys to send a base peer a deletion for each.
@@ -127,8 +128,7 @@ class Feed:
         self.unanswered_bytes = 0
         # The next request number.
         self._next = 1
-        # Whether a caller is waiting for acks.
-        self._wants_acks = False
+        self.wants_acks = False
         # The stream to send on; 0 for the link's default stream.
         self._stream = 0
         self._backfills: deque[Backfill] = deque()
@@ -155,9 +155,9 @@ class Feed:
         return not (self._has_changes or self._to_retry or self._floors_to_retry or self.has_background)
 
     @property
-    def is_steady(self) -> bool:
-        """Whether nothing is queued and new changes need no per-key state, so that they can use the fast path."""
-        return self.accepts_batches and self.is_idle and not (self.overflowed or self._acknowledged.held)
+    def is_behind(self) -> bool:
+        """Whether the peer may lack changes even after all requests in flight."""
+        return self.has_unsent or self.overflowed
 
     @property
     def backs_off(self) -> bool:
@@ -243,7 +243,7 @@ class Feed:
 
     def prompt(self) -> None:
         """Request immediate acks, which an extended peer otherwise delays, for the messages in flight and the next ones."""
-        self._wants_acks = self.extended and not self.is_in_sync
+        self.wants_acks = self.extended and not self.is_in_sync
 
     def traced(self, store: str, key: bytes, trace: Trace) -> None:
         """Attach a trace to the next message for a changed key."""
@@ -292,37 +292,6 @@ class Feed:
         self._requeue_retries()
 
     # Sending
-
-    @property
-    def accepts_batches(self) -> bool:
-        """Whether batches may bypass the outbox: nothing is queued, and keys need no individual handling."""
-        return (
-            self.extended
-            and self.holds is None
-            and self._is_open
-            and self._batches_fit
-            and not (self.outbox.count or self._floors or self._traced.held)
-        )
-
-    def tell(self, store: SourceStore, told: EncodedRequest, run: KeyBatch, number: int) -> list[Payload]:
-        """Add a batch request that several peers share to the window. Returns its payload, plus an ack request if needed.
-
-        Args:
-            store: the records' store.
-            told: the request (`hypercache.changes.message_builder.records_request`).
-            run: the records' keys.
-            number: the request number. The next number must be free too.
-        """
-        acknowledged = self._acknowledged
-        if acknowledged.held:
-            for key in run.keys:
-                acknowledged.forget(store.name, key)
-        frames: list[Payload] = []
-        self._next = number
-        self._send(store.name, b"", told, COPIED, None, frames, run)
-        if self._wants_acks or not self._is_open:
-            frames += self.next_prompt({store.name: store}, number + 1)
-        return frames
 
     def produce(self, stores: Mapping[str, SourceStore], now_ms: int, first: int, *, beside: bool = True) -> list[Payload]:
         """Build the next requests. The work per call is limited, so call it again while `can_produce`.
@@ -379,12 +348,12 @@ class Feed:
             A list of at most one payload.
         """
         frames: list[Payload] = []
-        if self.extended and self.window and (self._wants_acks or not self._is_open):
+        if self.extended and self.window and (self.wants_acks or not self._is_open):
             store = stores.get(next(reversed(self.window.values())).store)
             if store is not None:
                 self._next = number
                 self._send(store.name, b"", records_request(store.name, PROMPT, number), COPIED, None, frames)
-        self._wants_acks = False
+        self.wants_acks = False
         return frames
 
     def next_background(self, stores: Mapping[str, SourceStore], now_ms: int, number: int, stream: int) -> Payload | None:
@@ -416,7 +385,7 @@ class Feed:
 
     def answered(self, number: int, answer: Message | None, now_ms: int) -> None:
         """Handle the response to a request. ``answer`` is None if none arrived and the outcome is unknown."""
-        if isinstance(answer, ReplicateResponse) and answer.status == Status.SUCCESS:
+        if is_success(answer):
             self.acknowledged(number)
             return
         sent = self.window.pop(number)
@@ -430,7 +399,7 @@ class Feed:
         if sent.operation == DELTA_APPLY and self._acknowledged.was_resent(sent.store, sent.key, sent.stamp):
             return
         self._acknowledged.forget(sent.store, sent.key)
-        if sent.run and (answer is None or _is_retryable(answer)):
+        if sent.run and (answer is None or is_retryable(answer)):
             for key, change in sent.run:
                 self._schedule_retry(Sent(sent.store, key, _SET, 0, 0, change, None), now_ms)
         elif sent.owed is not None:
@@ -440,7 +409,7 @@ class Feed:
         elif sent.operation in (_EXPIRE, DELTA_APPLY) or (sent.operation == SET_KEPT and not is_full(answer)):
             # The peer most likely lacks the base that the message refers to. Send the full record.
             self.changed(sent.store, {sent.key: Change(0, sent.change.stamp, sent.change.floor)})
-        elif answer is None or _is_retryable(answer):
+        elif answer is None or is_retryable(answer):
             self._schedule_retry(sent, now_ms)
         else:
             self.refused += len(sent.run) or 1
@@ -464,7 +433,7 @@ class Feed:
 
     @property
     def _has_changes(self) -> bool:
-        return bool(self.outbox.count or self._floors or self._flush_deletions.count or self._wants_acks)
+        return bool(self.outbox.count or self._floors or self._flush_deletions.count or self.wants_acks)
 
     def _overflow(self) -> None:
         if self.extended:
@@ -472,9 +441,13 @@ class Feed:
         else:
             self._copy.wanted = True
 
+    @staticmethod
+    def _backoff_ms(retries: int) -> int:
+        return int(_BACKOFF_MS.delay(max(0, retries)))
+
     def _schedule_retry(self, sent: Sent, now_ms: int) -> None:
         if not self.retry_at_ms:
-            self._retry_at_ms = now_ms + int(_BACKOFF_MS.delay(self._retries))
+            self._retry_at_ms = now_ms + self._backoff_ms(self._retries)
             self._retries += 1
         if sent.operation == _APPLY:
             self._floors_to_retry[sent.store] = None
@@ -523,11 +496,16 @@ class Feed:
         if framed is None:
             return
         self._send(store.name, key, framed, change, backfill, frames)
-        if stands or (framed.is_long and self.extended and backfill is None):
-            if framed.operation == _DELETE:
-                acknowledged.forget(store.name, key)
-            else:
-                acknowledged.told(store.name, key, framed.stamp, whole=framed.is_whole)
+        if backfill is None and self.extended:
+            self._note_version(store.name, key, framed)
+
+    def _note_version(self, name: str, key: bytes, request: EncodedRequest) -> None:
+        """Remember which version of a large value the peer was sent, as the base of the next delta."""
+        versions = self._acknowledged
+        if request.operation == _DELETE:
+            versions.forget(name, key)
+        elif request.is_long or (name, key) in versions.held:
+            versions.told(name, key, request.stamp, whole=request.is_whole)
 
     def _add_batch(self, stores: Mapping[str, SourceStore], now_ms: int, frames: list[Payload], max_count: int) -> int:
         """Add the next keys of one store, batching small records. Returns the number of keys."""
@@ -569,6 +547,11 @@ class Feed:
         frames.append(payload)
 
 
+def is_success(answer: object) -> bool:
+    """Return True if a response says that the peer has accepted the request."""
+    return isinstance(answer, ReplicateResponse) and answer.status == Status.SUCCESS
+
+
 def is_full(answer: object) -> bool:
     """Return True if a response says that the peer has no memory for the records."""
     return (
@@ -582,7 +565,8 @@ def _noop(store: str, count: int) -> None:
     """Default `Feed.full` callback that does nothing."""
 
 
-def _is_retryable(answer: Message) -> bool:
+def is_retryable(answer: Message) -> bool:
+    """Return True if a refusal is temporary."""
     if isinstance(answer, ReplicateResponse):
         return answer.status == Status.RETRY_LATER
     return isinstance(answer, GenericError) and answer.error_code in _RETRYABLE

@@ -2,29 +2,44 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from zope.interface import implementer
 
-from hypercache.changes.apply import DONE, RETRY_LATER, Applier
+from hypercache.changes.apply import DONE, REFUSED, RETRY_LATER, Applier
 from hypercache.changes.message_builder import SET_KEPT
 from hypercache.changes.record_batches import PROMPT
 from hypercache.changes.record_codec import set_message
+from hypercache.changes.unit_applier import apply_unit, check_unit
+from hypercache.changes.units import PART, UNIT, Part, UnitHead
 from hypercache.core.handlers import ReplicationFastPath
+from hypercache.errors import MalformedMessageError
 from hypercache.interfaces import IMessageHandler
 from hypercache.wire import Capability, Operation
-from hypercache.wire.messages import ReplicateData, ReplicateResponse
+from hypercache.wire.messages import ReplicateData, ReplicateResponse, SlotRecords
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterable
 
     from hypercache.net.peers.factory import PeerContext
     from hypercache.net.peers.protocol import PeerLink
     from hypercache.replication.stream.batched_acks import BatchedAcks
+    from hypercache.replication.stream.inbound import InboundStream, InboundStreams
+    from hypercache.wire import Extension
 
 # Plain ints: comparing an enum takes several calls, and these are compared for each message.
 _RECORDS: Final = int(Operation.RECORDS)
 _JOINT_ANSWERS: Final = int(Capability.JOINT_ANSWERS)
+
+
+class Gate(Protocol):
+    """Screens the changes of members that have failed (`hypercache.replication.sync.failover.Failover`)."""
+
+    def accepts_unit(self, link: PeerLink, parts: Iterable[Part]) -> bool:
+        """Return False if a unit must be refused."""
+
+    def accepts_single(self, link: PeerLink, message: ReplicateData, stamp: int) -> bool:
+        """Return False if a change outside a unit must be refused."""
 
 
 @implementer(IMessageHandler)
@@ -34,18 +49,29 @@ class ReplicateHandler(ReplicationFastPath):
     Args:
         synced: called with the size of each backfill record, that is, each record that arrives on a stream.
         joint: batches acks; None to answer each request individually.
+        inbound: the state of the members' units; None if this node takes no units.
+        gate: decides which changes of failed members are accepted; None to accept all.
     """
 
     message_type = ReplicateData.TYPE
     requires_auth = True
 
-    def __init__(self, applier: Applier, synced: Callable[[int], None] | None = None, joint: BatchedAcks | None = None) -> None:
+    def __init__(
+        self,
+        applier: Applier,
+        synced: Callable[[int], None] | None = None,
+        joint: BatchedAcks | None = None,
+        inbound: InboundStreams | None = None,
+        gate: Gate | None = None,
+    ) -> None:
         # A storage node passes a different applier, and has no stores for the compiled core to write to.
         self._applier = applier if isinstance(applier, Applier) else None
         self.keyspace = None if self._applier is None else self._applier.keyspace
         self._apply = applier.apply
         self._synced = synced
         self._acks = joint
+        self._inbound = inbound
+        self._gate = gate
 
     def store_for(
         self, link: PeerLink, name: bytes, size: int, now_ms: int
@@ -71,32 +97,93 @@ class ReplicateHandler(ReplicationFastPath):
         assert self._acks is not None
         self._acks.watch(line)
 
+    def stream_of(self, link: PeerLink) -> InboundStream | None:
+        """Return the state of a member's units, or None if it sends none."""
+        return None if self._inbound is None else self._inbound.of(link)
+
+    def finish_unit(self, link: PeerLink, batch: bytes, first: int, now_ms: int) -> bool:
+        """Apply a unit's records from index ``first`` on, which the compiled core has left. Returns whether that succeeded."""
+        stream = self.stream_of(link)
+        assert self._applier is not None
+        assert stream is not None
+        try:
+            response = self._applier.apply_records(SlotRecords.decode_payload(batch), now_ms, first, reserved=True)
+        except MalformedMessageError:
+            response = REFUSED
+        stream.torn = response is not DONE
+        return response is DONE
+
     def handle(self, context: PeerContext, message: ReplicateData) -> ReplicateResponse | None:
         """Apply the change and return the response, or None if a batched RecordsTaken will acknowledge it."""
+        extension, link = context.extension, context.link
+        is_part = bool(message.operation & PART)
+        if is_part:
+            message = ReplicateData(message.operation ^ PART, message.ttl, message.store, message.key, message.value)
         if message.operation == SET_KEPT:
-            value = context.link.kept.value_at(message.value)
+            value = link.kept.value_at(message.value)
             if value is None:
                 return RETRY_LATER
             message = set_message(message.store, message.key, value, message.ttl)
         if context.stream is not None and self._synced is not None:
             self._synced(len(message.key) + len(message.value))
-        response = self._apply(message, context.extension, context.now_ms, member=context.link.member)
-        extension, link = context.extension, context.link
+        is_prompt = message.operation == _RECORDS and message.value == PROMPT
+        stream = None if is_prompt else self.stream_of(link)
+        if not is_part and message.operation != UNIT:
+            response = self._apply_single(context, message, stream)
+        elif stream is None or extension is None or extension.exchange is None:
+            response = REFUSED
+        elif is_part:
+            response = DONE if stream.stage(extension.exchange, Part(message, extension)) else RETRY_LATER
+        else:
+            response = self._commit(context, message, extension, stream)
         if response is not DONE or extension is None or context.stream is not None:
             return response
         # The ack may be delayed. A sender that waits for it, or whose window is full, sends an ack request.
         acks = self._acks
-        if message.value == PROMPT:
+        if is_prompt:
             if acks is not None:
                 acks.end(link)
             return response
-        if (
-            acks is not None
-            and message.operation == _RECORDS
-            and extension.exchange is not None
-            and int(link.capabilities) & _JOINT_ANSWERS
-        ):
+        is_batched = is_part or message.operation in (_RECORDS, UNIT)
+        if acks is not None and is_batched and extension.exchange is not None and int(link.capabilities) & _JOINT_ANSWERS:
             acks.answer(link, extension.exchange)
             return None
         link.outgoing.patient += 1
+        return response
+
+    def _apply_single(self, context: PeerContext, message: ReplicateData, stream: InboundStream | None) -> ReplicateResponse:
+        """Apply a change that is not in a unit."""
+        extension, link = context.extension, context.link
+        if stream is not None:
+            if self._gate is not None and not self._gate.accepts_single(link, message, extension.stamp if extension else 0):
+                return RETRY_LATER
+            stream.torn = True
+        return self._apply(message, extension, context.now_ms, member=link.member)
+
+    def _commit(
+        self, context: PeerContext, message: ReplicateData, extension: Extension, stream: InboundStream
+    ) -> ReplicateResponse:
+        """Apply a whole unit, or nothing of it."""
+        link, applier = context.link, self._applier
+        assert applier is not None
+        assert extension.exchange is not None
+        try:
+            head = UnitHead.decode(message.key)
+        except MalformedMessageError:
+            return REFUSED
+        parts = stream.take_parts(head, extension.exchange)
+        if parts is None or not stream.is_next(head, link.boot):
+            return RETRY_LATER
+        if message.value:
+            parts.append(Part(ReplicateData(_RECORDS, 0, message.store, b"", message.value), extension))
+        if self._gate is not None and not self._gate.accepts_unit(link, parts):
+            return RETRY_LATER
+        response = check_unit(applier, parts, message.ttl, context.now_ms)
+        if response is not DONE:
+            return response
+        response = apply_unit(applier, parts, context.now_ms)
+        if response is DONE:
+            stream.applied_parts(head, link.boot, parts)
+        else:
+            stream.torn = True
         return response

@@ -9,14 +9,13 @@ from twisted.logger import Logger
 from hypercache.errors import RequestError
 from hypercache.limits import REPLICATION_SLICE_COUNT
 from hypercache.net.streams.stream import FINISHED
-from hypercache.wire import Status
+from hypercache.replication.stream.unit_feed import UnitFeed
+from hypercache.wire import Capability, Status
 from hypercache.wire.messages import ReplicateData, ReplicateResponse
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
 
-    from hypercache.changes.message_builder import EncodedRequest
-    from hypercache.changes.outbox import KeyBatch
     from hypercache.net.peers.factory import PeerLink
     from hypercache.net.streams.stream import Stream
     from hypercache.replication.stream.feed import Feed
@@ -72,7 +71,15 @@ class PeerFeed:
         """Start sending over a link."""
         self.link = link
         self.feed.framer.reference_to = link.kept.reference_to
+        if isinstance(self.feed, UnitFeed):
+            self.feed.supported = bool(link.capabilities & Capability.UNITS)
+            self.feed.frame_bytes = link.longest[ReplicateData.TYPE]
         link.register_producer(self._producer)
+
+    def want_unit(self) -> None:
+        """Send the member a unit even if nothing changes (`UnitFeed.want_unit`)."""
+        if self.link is not None and isinstance(self.feed, UnitFeed):
+            self.feed.want_unit()
 
     def leave(self) -> None:
         """Stop sending over the current link."""
@@ -83,14 +90,25 @@ class PeerFeed:
         self._end_stream()
         self._without_stream = False
 
-    def send(self, stores: Mapping[str, Store], now_ms: int) -> bool:
-        """Send one slice of requests. Returns True if more could be sent immediately."""
+    def send(self, stores: Mapping[str, Store], now_ms: int, positions: tuple[int, int] | None) -> bool:
+        """Send one slice of requests. Returns True if more could be sent immediately.
+
+        Args:
+            stores: the stores by name.
+            now_ms: Unix milliseconds.
+            positions: the position and the settled position for a unit; None while a script is suspended.
+        """
         link, feed = self.link, self.feed
         assert link is not None
         oversized_before = feed.oversized
         stream = self._stream_for(link) if feed.has_background else None
         more = False
-        if feed.can_send_changes or feed.retry_at_ms or (feed.can_send_background and stream is None):
+        if isinstance(feed, UnitFeed) and feed.sends_units:
+            if positions is not None:
+                self._send_unit(link, feed, stores, now_ms, positions)
+            if stream is None:
+                more = self._send_background_inline(link, stores, now_ms)
+        elif feed.can_send_changes or feed.retry_at_ms or (feed.can_send_background and stream is None):
             first = link.factory.numbers.take(REPLICATION_SLICE_COUNT + 1)
             payloads = feed.produce(stores, now_ms, first, beside=stream is None)
             payloads += feed.next_prompt(stores, first + len(payloads))
@@ -104,29 +122,26 @@ class PeerFeed:
             _log.warn("a record is too large for a frame to {address} and is not replicated", address=link.address)
         return more
 
+    def _send_unit(
+        self, link: PeerLink, feed: UnitFeed, stores: Mapping[str, Store], now_ms: int, positions: tuple[int, int]
+    ) -> None:
+        take = link.factory.numbers.take
+        first, payloads = feed.next_unit(now_ms, *positions, take)
+        if payloads:
+            self._send_requests(link, first, payloads)
+        if payloads or feed.wants_acks:
+            number = take(1)
+            if prompt := feed.next_prompt(stores, number):
+                self._send_requests(link, number, prompt)
+        if not feed.sends_units:
+            self._poke()
+
     @property
     def is_steady(self) -> bool:
         """Whether the compiled core can send changes to this member."""
-        link = self.link
-        return link is not None and link.line is not None and not link.factory.settings.batch.delay and self.feed.is_steady
-
-    @property
-    def accepts_batches(self) -> bool:
-        """Whether `tell` may send a batch immediately."""
-        return self.feed.accepts_batches and self.usable
-
-    def tell(self, store: Store, told: EncodedRequest, run: KeyBatch, number: int, frame: bytes) -> None:
-        """Send a batch that is already encoded as ``frame`` for several members. See `Feed.tell` for the other arguments."""
-        link = self.link
-        assert link is not None
-        payloads = self.feed.tell(store, told, run, number)
-        if len(payloads) > 1 or not link.can_send_encoded(ReplicateData.TYPE, frame):
-            self._send_requests(link, number, payloads)
-            return
-        try:
-            link.request_encoded(ReplicateData.TYPE, ReplicateResponse.TYPE, number, frame, self.answered)
-        except RequestError:
-            self._failed(number)
+        link, feed = self.link, self.feed
+        is_direct = link is not None and link.line is not None and not link.factory.settings.batch.delay
+        return is_direct and isinstance(feed, UnitFeed) and feed.is_steady
 
     def _send_requests(self, link: PeerLink, first: int, payloads: Sequence[Payload], stream: Stream | None = None) -> None:
         try:
@@ -166,6 +181,17 @@ class PeerFeed:
         if not feed.has_background:
             self._end_stream()
 
+    def _send_background_inline(self, link: PeerLink, stores: Mapping[str, Store], now_ms: int) -> bool:
+        """Send a slice between the units, because the link has no stream for it. Returns True if more could be sent."""
+        for _ in range(REPLICATION_SLICE_COUNT):
+            if not (link.writable and self.feed.can_send_background):
+                return False
+            number = link.factory.numbers.take(1)
+            payload = self.feed.next_background(stores, now_ms, number, 0)
+            if payload is not None:
+                self._send_requests(link, number, [payload])
+        return True
+
     def _stream_for(self, link: PeerLink) -> Stream | None:
         """Return the background stream, or None if the link cannot open one and the traffic must be interleaved with changes."""
         if self._stream is None and not self._without_stream:
@@ -191,3 +217,25 @@ class PeerFeed:
         if stream is not None:
             stream.unregister_producer()
             stream.finish()
+
+
+class AckWatch:
+    """Tracks whether a member has acknowledged everything that was queued for it at one point in time."""
+
+    __slots__ = ("_in_flight", "_setbacks", "peer")
+
+    def __init__(self, peer: PeerFeed) -> None:
+        self.peer = peer
+        self._in_flight: frozenset[int] | None = None
+        self._setbacks = 0
+
+    def is_in_sync(self) -> bool:
+        """Return True once it has."""
+        feed = self.peer.feed
+        if self._in_flight is None or self._setbacks != feed.setbacks:
+            if feed.is_behind:
+                return False
+            # Everything queued is now in flight.
+            self._in_flight, self._setbacks = feed.asked(), feed.setbacks
+        self._in_flight &= feed.asked()
+        return not self._in_flight

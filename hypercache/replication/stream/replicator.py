@@ -12,26 +12,25 @@ from twisted.logger import Logger
 from zope.interface import implementer
 
 from hypercache.changes.dispatcher import Sink
-from hypercache.changes.message_builder import deletion_of, records_request
+from hypercache.changes.message_builder import deletion_of
 from hypercache.changes.outbox import Change, KeyBatch
-from hypercache.changes.record_batches import tell_keys
 from hypercache.changes.stamps import ORIGIN_BITS, is_too_far_ahead, origin_of
 from hypercache.changes.traced_keys import TracedKeys
 from hypercache.core import COMPILED
 from hypercache.interfaces import IReplicator
 from hypercache.levels import QUORUM
 from hypercache.limits import CLOCK_SKEW_MAX_SECONDS, REPLICAS_COUNT
-from hypercache.net.peers.write_queue import encode_frames
 from hypercache.replication.remote_eviction import RemoteEviction
 from hypercache.replication.stream.feed import Sent
 from hypercache.replication.stream.peer_feed import PeerFeed
+from hypercache.replication.stream.unit_feed import UnitFeed
 from hypercache.slots import slot_of
 from hypercache.wire import Capability, NodeType
 from hypercache.wire.extension import TraceLoopError
 from hypercache.wire.messages import ReplicateData
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Mapping, Sequence
+    from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 
     from hypercache.changes.dispatcher import Changes
     from hypercache.net.peers.factory import PeerLink
@@ -42,12 +41,16 @@ if TYPE_CHECKING:
     from hypercache.store import Keyspace, Store
     from hypercache.wire.extension import Trace
 
+    _Collected = tuple[Store, Mapping[bytes, Change], Mapping[bytes, Change]]
+    """The arguments of one `Sink.changed` call."""
+
 if COMPILED:
     from hypercache.core import _compiled
 
 _log = Logger()
 _IS_OVERFLOWED: Final = attrgetter("feed.overflowed")
-_EMPTY: Final[Mapping[bytes, Change]] = {}
+_SETTLE_PERIOD: Final = 8
+_POSITIONS_PER_MS: Final = 1 << 16
 _SKEW_MAX_MS: Final = int(CLOCK_SKEW_MAX_SECONDS * 1000)
 
 
@@ -86,6 +89,7 @@ class RingReplicator(Sink):
         on_sync_needed: called with ``(node_id, known)`` if a member needs a sync. ``known`` is True if the member has not
             restarted, so that only this node knows of the need.
         on_link_lost: called with a member's id when its link is lost.
+        is_resyncing: returns whether the sync that `on_sync_needed` has started with a member is still running.
         remote_eviction: evicts on behalf of members that are out of memory.
         lost_ms: when a ring member last went down or returned from a restart, in Unix milliseconds; 0 for never.
     """
@@ -108,6 +112,7 @@ class RingReplicator(Sink):
         self.met: Callable[[int], None] = _noop
         self.on_sync_needed: Callable[[int, bool], None] = _no_sync
         self.on_link_lost: Callable[[int], None] = _noop
+        self.is_resyncing: Callable[[int], bool] = lambda _: False
         self._keyspace = keyspace
         self._changes = changes
         self._clock = clock
@@ -119,15 +124,20 @@ class RingReplicator(Sink):
         self._retry: Any = None
         self._waiting: list[Deferred[None]] = []
         self._active = False
+        self._is_in_sync = False  # as of the last ring change
         self.lost_ms = 0
         self.remote_eviction = RemoteEviction(keyspace, ring, self.replicas_of)
         ring.changed.append(self._ring_changed)
         self.traced = TracedKeys() if tracer is None else tracer.changed
+        # This iteration's changes, until they are sent or queued.
+        self._collected: list[_Collected] = []
+        # Positions start at the time, so that those of two boots differ.
+        self._position = self._now_ms() * _POSITIONS_PER_MS
+        self._settled_position = 0
+        self._plans: dict[Store, Any] = {}
         self._sender: Any = None
         if COMPILED:
-            self._sender = _compiled.ChangeSender(
-                keyspace.stores, changes, self.plan_for, self.traced, deletion_of, Change, KeyBatch, Sent
-            )
+            self._sender = _compiled.ChangeSender(keyspace.stores, changes, self, self.traced, deletion_of, Change, KeyBatch, Sent)
 
     @property
     def peers(self) -> Mapping[int, PeerFeed]:
@@ -174,7 +184,7 @@ class RingReplicator(Sink):
             return
         # Journaling is off until the first member connects.
         self.activate()
-        self._changes.drain(halves=False)
+        self.queue_changes()
         if not link.extended:
             # A base peer has no stamps and cannot report what it holds, so it gets a full copy of this node's primary slots.
             peer = self._peers[link.node_id] = self._new_peer(link.node_id, extended=False)
@@ -197,7 +207,7 @@ class RingReplicator(Sink):
         peer.follow(link)
         peer.feed.linked(restarted=not same)
         peer.feed.send_floors(self._replicated_stores())
-        self.poke()
+        self.confirm_in_sync(peer.node_id)
         if not same or peer.feed.overflowed:
             self.on_sync_needed(peer.node_id, same)
 
@@ -206,6 +216,7 @@ class RingReplicator(Sink):
         peer = self._peers.get(link.node_id)
         if peer is None or peer.link is not link:
             return
+        self._forget_plans()
         peer.leave()
         peer.feed.unlinked()
         self.remote_eviction.forget(peer.node_id)
@@ -236,6 +247,7 @@ class RingReplicator(Sink):
 
     def poke(self) -> None:
         """Schedule a send for the end of this reactor iteration."""
+        self._forget_plans()
         if self._active:
             self._changes.poke()
 
@@ -251,10 +263,9 @@ class RingReplicator(Sink):
         """Return a Deferred that fires when every connected member has acknowledged all changes."""
         in_sync: Deferred[None] = Deferred()
         self._waiting.append(in_sync)
-        self._changes.drain()
+        self.queue_changes()
         for peer in self._peers.values():
             peer.feed.prompt()
-        self.poke()
         self._check_in_sync()
         return in_sync
 
@@ -268,6 +279,13 @@ class RingReplicator(Sink):
         peer.feed.add_backfill(backfill)
         self.poke()
         return True
+
+    def confirm_in_sync(self, node_id: int) -> None:
+        """Send a member a unit even if nothing changes. It counts as in sync with this node only after one."""
+        peer, committed = self._peers.get(node_id), self.ring.committed
+        if peer is not None and committed.own_id in committed.live:
+            peer.want_unit()
+        self.poke()
 
     def evict_for(self, node_id: int, store: str, count: int) -> None:
         """Evict ``count`` records of a store from a member's slots, because it had no memory for that many."""
@@ -299,82 +317,119 @@ class RingReplicator(Sink):
     # Changes
 
     def changed(self, store: Store, whole: Mapping[bytes, Change], deadlines: Mapping[bytes, Change]) -> None:
-        """Queue changed keys for the members that hold their slots (`Sink`)."""
+        """Collect changed keys (`Sink`). A transaction may still be running, so they are sent at the end of the iteration."""
         if store.level == QUORUM:
             # `hypercache.replication.quorum.manager` replicates these.
             return
-        whole = self._send_compiled(store, whole)
-        if not (whole or deadlines):
-            return
-        name = store.name
-        view = self.ring.view.of(name)
-        count = self.replicas_of(store)
-        shared = view.alike(count)
-        if shared is not None:
-            self._changed_for(shared, store, whole, deadlines)
-        else:
-            spread = _by_targets(view, count, whole)
-            spread_deadlines = _by_targets(view, count, deadlines)
-            for targets in {**spread, **spread_deadlines}:
-                self._changed_for(targets, store, spread.get(targets, {}), spread_deadlines.get(targets, {}))
-        for peer in self._peers.values():
-            if not peer.feed.extended:
-                peer.feed.changed(name, whole, deadlines)
-        for (traced_store, key), trace in self.traced.held.items():
-            if traced_store == name and (key in whole or key in deadlines):
-                self._trace(store, key, trace)
+        self._collected.append((store, whole, deadlines))
+        if self.traced.held:
+            self._queue_collected()
 
-    def _changed_for(
-        self, targets: Replicas, store: Store, whole: Mapping[bytes, Change], deadlines: Mapping[bytes, Change]
-    ) -> None:
-        """Send changed keys to some members: immediately in shared messages if possible, otherwise through their outboxes."""
-        peers = [self._peer_of(node_id) for node_id in targets]
-        shared = (
-            [peer for peer in peers if peer.accepts_batches]
-            if whole and store.conflict_resolver is None and not self.traced.held
-            else []
-        )
-        remaining = _send_shared(shared, store, whole) if shared else whole
-        for peer in peers:
-            rest = remaining if peer in shared else whole
-            if rest or deadlines:
-                peer.feed.changed(store.name, rest, deadlines)
+    def queue_changes(self) -> None:
+        """Put all changes so far into the feeds, and schedule a send."""
+        self._changes.drain()
+        self._queue_collected()
+        self.poke()
+
+    def _queue_collected(self, served: Container[int] = ()) -> None:
+        """Move the collected keys to the feeds of the members that hold their slots, except those in ``served``."""
+        collected, self._collected = self._collected, []
+        if collected:
+            self._forget_plans()
+        for store, whole, deadlines in collected:
+            name, count = store.name, self.replicas_of(store)
+            view = self.ring.view.of(name)
+            common = view.alike(count)
+            spread = _by_targets(view, count, whole) if common is None else {common: whole}
+            spread_deadlines = _by_targets(view, count, deadlines) if common is None else {common: deadlines}
+            for targets in {**spread, **spread_deadlines}:
+                for node_id in targets:
+                    if node_id not in served:
+                        self._peer_of(node_id).feed.changed(name, spread.get(targets, {}), spread_deadlines.get(targets, {}))
+            for peer in self._peers.values():
+                if not peer.feed.extended:
+                    peer.feed.changed(name, whole, deadlines)
+            for (traced_store, key), trace in self.traced.held.items():
+                if traced_store == name and (key in whole or key in deadlines):
+                    self._trace(store, key, trace)
+
+    # The compiled sender
 
     def plan_for(self, table: Any) -> Any:
-        """Return the compiled core's plan for sending a table's journal (`core/peers/change_sender.pxi`), or None to use Python.
+        """Return the plan with which the compiled core may send a table's journal from the event loop, bypassing `Changes`.
 
-        The plan is valid until `Changes` is poked or drained, which every event that ends a member's steady state does.
+        It is None if another sink needs the changes, or a member needs its feed. The plan is valid until `Changes` is poked or
+        drained.
         """
         store = next((each for each in self._keyspace.stores.values() if each.table is table), None)
         if store is None or store.level == QUORUM or self._waiting or not self._changes.is_sole_reader(self, store):
             return None
-        return self._plan_of(store)
+        plan, is_complete = self._plan_of(store)
+        return plan if is_complete else None
 
-    def _plan_of(self, store: Store) -> Any:
-        """Return the compiled core's send plan for a store, or None unless all members are connected and steady."""
-        view, peers = self.ring.view, self._peers
-        everyone = view.everyone()
-        if not everyone or peers.keys() != set(everyone) or not all(peer.is_steady for peer in peers.values()):
-            return None
-        view, count = view.of(store.name), self.replicas_of(store)
+    def _plan_of(self, store: Store) -> tuple[Any, bool]:
+        """Return the compiled core's plan for a store's steady members, or None, and whether no other peer needs the changes."""
+        count = self.replicas_of(store)
+        plan = self._plans.get(store)
+        if plan is not None and plan.replicas == store.replicas:
+            return plan, True
+        view, peers = self.ring.view.of(store.name), self._peers
         common = view.alike(count)
-        listeners = {node_id: _compiled.ReplicaSender(self._sender, peers[node_id]) for node_id in common or everyone}
-        return _compiled.ReplicationPlan(store, listeners, None if common else view.targets_by(count))
+        members = view.everyone() if common is None else common
+        senders = {
+            node_id: _compiled.ReplicaSender(peers[node_id], self._plans)
+            for node_id in members
+            if node_id in peers and peers[node_id].is_steady
+        }
+        if not senders or store.conflict_resolver is not None:
+            return None, False
+        plan = _compiled.ReplicationPlan(store, senders, view.targets_by(count) if common is None else None)
+        is_complete = len(senders) == len(members) and all(peer.feed.extended for peer in peers.values())
+        if is_complete:
+            self._plans[store] = plan
+        return plan, is_complete
 
-    def _send_compiled(self, store: Store, whole: Mapping[bytes, Change]) -> Mapping[bytes, Change]:
-        """Send changed keys through the compiled core, and let it send future ones if it can. Returns the unsent keys."""
+    def _forget_plans(self) -> None:
+        """Invalidate the plans, because a member may no longer be steady. Their senders see that the old dict is empty."""
+        self._changes.plans.clear()
+        if self._plans:
+            self._plans.clear()
+            self._plans = {}
+
+    def _send_collected(self) -> None:
+        """Send the collected keys through the compiled core if they are all of one store, or else queue them."""
+        store = self._collected[0][0]
         table: Any = store.table
-        if self._sender is None or type(table) is not _compiled.Table:
-            return whole
-        table.teller = self._sender
-        plan = self._plan_of(store) if whole and store.conflict_resolver is None and not self.traced.held else None
-        if plan is None:
-            return whole
-        change = next(iter(whole.values()))
-        return dict.fromkeys(self._sender.tell_keys(plan, table, list(whole), change), change)
+        plan, is_complete = None, False
+        if self._sender is not None and type(table) is _compiled.Table:
+            table.change_sender = self._sender
+            if not self._changes.script_suspended() and all(each[0] is store for each in self._collected):
+                plan, is_complete = self._plan_of(store)
+        if plan is None or not self._sender.send(plan, *_joined(self._collected)):
+            self._queue_collected()
+        elif is_complete:
+            self._collected = []
+        else:
+            self._queue_collected(plan.senders)
+
+    def next_round(self) -> tuple[int, int]:
+        """Return the position for the next units, and the position up to which all members that are in sync have acknowledged."""
+        position = self._position
+        # Under load an older value is good enough: it only delays the trimming of the replicas' backlogs.
+        if not (self._plans and position % _SETTLE_PERIOD):
+            live = self.ring.committed.live
+            lagging = [
+                feed.confirmed
+                for node_id, peer in self._peers.items()
+                if node_id in live and isinstance(feed := peer.feed, UnitFeed) and feed.supported and not feed.is_confirmed
+            ]
+            self._settled_position = max(self._settled_position, min(lagging, default=position))
+        self._position = position + 1
+        return position + 1, self._settled_position
 
     def flushing(self, store: Store) -> None:
         """Queue a deletion of each key for base peers, which do not support floors (`Sink`)."""
+        self._queue_collected()
         change = Change(0, store.next_stamp(), store.floor)
         for peer in self._peers.values():
             feed = peer.feed
@@ -391,9 +446,11 @@ class RingReplicator(Sink):
 
     def flushed(self, store: Store, floor: int) -> None:
         """Replicate a local flush. Remote flushes are replicated by their origin (`Sink`)."""
+        self._queue_collected()
         view = self.ring.view
         if origin_of(floor) != view.own_id or store.level == QUORUM:
             return
+        self._forget_plans()
         for node_id in view.everyone():
             self._peer_of(node_id)
         for peer in self._peers.values():
@@ -402,10 +459,18 @@ class RingReplicator(Sink):
 
     def on_iteration_end(self) -> None:
         """Send to all members whose links can accept data (`Sink`)."""
+        stores = self._keyspace.stores
+        is_suspended = self._changes.script_suspended()
+        if not is_suspended and any(store.dirty for store in stores.values()):
+            # Another sink has let commands run. A unit reads the current records, so it must include their keys.
+            self._changes.drain()
+            self._changes.poke()
+        if self._collected:
+            self._send_collected()
         if self.traced.held:
             self.traced.take()
         now_ms = self._now_ms()
-        stores = self._keyspace.stores
+        positions = None
         retry_at_ms = 0
         more = False
         for peer in [*self._peers.values()]:
@@ -414,12 +479,14 @@ class RingReplicator(Sink):
                 continue
             if feed.overflowed and feed.extended:
                 self.on_sync_needed(peer.node_id, True)
-            if feed.is_idle:
-                if feed.holds is not None and feed.is_in_sync:
-                    feed.holds = None
-                continue
-            if peer.usable and peer.send(stores, now_ms):
-                more = True
+            if not feed.is_idle and peer.usable:
+                if positions is None and not is_suspended:
+                    positions = self.next_round()
+                more |= peer.send(stores, now_ms, positions)
+            elif feed.holds is not None and feed.is_in_sync:
+                feed.holds = None
+            if isinstance(feed, UnitFeed):
+                more |= feed.resume_units()
             if feed.retry_at_ms:
                 retry_at_ms = min(retry_at_ms or feed.retry_at_ms, feed.retry_at_ms)
         if self.remote_eviction.is_due:
@@ -442,6 +509,8 @@ class RingReplicator(Sink):
         feed = self._make_feed(extended)
         if extended:
             feed.full = partial(self.evict_for, node_id)
+        if isinstance(feed, UnitFeed):
+            feed.is_resyncing = lambda: self.is_resyncing(node_id)
         return PeerFeed(node_id, feed, self, poke=self.poke, settled=self._settled, now_ms=self._now_ms)
 
     def _settled(self, feed: Feed) -> None:
@@ -468,6 +537,13 @@ class RingReplicator(Sink):
                 del self._peers[node_id]
             elif not peer.feed.is_in_sync:
                 peer.feed.holds = partial(self._needs_key, node_id)
+        committed = self.ring.committed
+        was_in_sync, self._is_in_sync = self._is_in_sync, committed.own_id in committed.live
+        if self._is_in_sync and not was_in_sync:
+            for node_id, peer in self._peers.items():
+                # Members refuse the changes of a failed node until it has caught up.
+                peer.feed.retry_now(self._now_ms())
+                self.confirm_in_sync(node_id)
         self.poke()
 
     def _needs_key(self, node_id: int, name: str, key: bytes) -> bool:
@@ -511,30 +587,16 @@ class RingReplicator(Sink):
                 each.callback(None)
 
 
-def _send_shared(peers: Sequence[PeerFeed], store: Store, whole: Mapping[bytes, Change]) -> Mapping[bytes, Change]:
-    """Send changed keys in batches that all these members share. Returns the keys that must go through their outboxes."""
-    change = next(iter(whole.values()))
-    keys = list(whole)
-    remaining: list[bytes] = []
-    start = 0
-    while True:
-        payload, batch, individual, start = tell_keys(store, keys, start, change)
-        remaining += individual
-        if batch:
-            link = peers[0].link
-            assert link is not None
-            # All links share one sequence of request numbers.
-            number = link.factory.numbers.take(2)
-            request = records_request(store.name, payload, number)
-            frame, key_batch = encode_frames([(ReplicateData.TYPE, request.payload)]), KeyBatch(batch, change)
-            for peer in peers:
-                peer.tell(store, request, key_batch, number, frame)
-        if start == len(keys) or not all(peer.accepts_batches for peer in peers):
-            break
-    return dict.fromkeys(remaining + keys[start:], change) if remaining or start < len(keys) else _EMPTY
+def _joined(collected: Sequence[_Collected]) -> tuple[list[bytes], list[bytes]]:
+    """Return all keys of some changes, and those of them that have a change of only the deadline."""
+    if len(collected) == 1 and not collected[0][2]:
+        return list(collected[0][1]), []
+    whole = {key: None for _, keys, _ in collected for key in keys}
+    retimed = {key: None for _, _, keys in collected for key in keys if key not in whole}
+    return [*whole, *retimed], list(retimed)
 
 
-def _by_targets(view: View, count: int, keys: Mapping[bytes, Change]) -> dict[Replicas, dict[bytes, Change]]:
+def _by_targets(view: View, count: int, keys: Mapping[bytes, Change]) -> Mapping[Replicas, Mapping[bytes, Change]]:
     """Group changed keys by their target nodes."""
     found: dict[Replicas, dict[bytes, Change]] = {}
     for key, change in keys.items():

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 from twisted.internet.defer import Deferred
 
+from hypercache.changes.apply import RETRY_LATER
 from hypercache.levels import QUORUM
 from hypercache.limits import ANTI_ENTROPY_SERVED_MAX_COUNT, ANTI_ENTROPY_SLICE_COUNT, REPAIR_RECORDS_COUNT
 from hypercache.replication.sync.diff import compare, keys_of, summary, wanted_records
@@ -75,6 +76,7 @@ class AntiEntropy:
         self._missed: dict[int, tuple[object, ...]] = {}
         replicator.on_sync_needed = self.meet
         replicator.on_link_lost = self._abort_jobs
+        replicator.is_resyncing = self._resyncing.__contains__
 
     # Starting syncs
 
@@ -137,6 +139,8 @@ class AntiEntropy:
         if job not in jobs:
             return
         jobs.remove(job)
+        # The feed may return to units now.
+        self.replicator.poke()
         if not in_sync:
             del self._resyncing[node_id]
             for other in jobs:
@@ -206,14 +210,14 @@ class AntiEntropy:
 
     # Serving requests
 
-    def take(self, applier: Applier, message: SlotRecords) -> Deferred[ReplicateResponse]:
-        """Queue received records for the scheduler to apply. The sender waits for the response."""
+    def take(self, applier: Applier, message: SlotRecords, admit: Callable[[], bool]) -> Deferred[ReplicateResponse]:
+        """Queue received records for the scheduler, which applies them if ``admit`` allows it. The sender awaits the response."""
         result: Deferred[ReplicateResponse] = Deferred()
 
         def apply() -> int:
             records = message.records
             self.arrived(sum([len(each.key) + len(each.value) for each in records]), len(records))
-            result.callback(applier.apply_records(message, int(self._wall() * 1000)))
+            result.callback(applier.apply_records(message, int(self._wall() * 1000)) if admit() else RETRY_LATER)
             return len(records)
 
         self.slices.add(apply)

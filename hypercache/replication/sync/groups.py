@@ -20,6 +20,7 @@ if TYPE_CHECKING:
 
     from hypercache.replication.stream.replicator import Ring
     from hypercache.replication.sync.anti_entropy import AntiEntropy
+    from hypercache.replication.sync.failover import Failover
     from hypercache.ring import View
 
 _log = Logger()
@@ -69,12 +70,13 @@ class SyncGroups:
         caught_up: called when a group has no more slots to sync.
     """
 
-    def __init__(self, ring: Ring, anti_entropy: AntiEntropy, *, clock: Any) -> None:
+    def __init__(self, ring: Ring, anti_entropy: AntiEntropy, failover: Failover, *, clock: Any) -> None:
         self.changed: list[Callable[[], None]] = []
         self.waiting = object()
         self.caught_up: Callable[[], None] = lambda: None
         self._ring = ring
         self._anti_entropy = anti_entropy
+        self._failover = failover
         self._clock = clock
         self._started = False
         self._holding_unsharded = False
@@ -85,6 +87,7 @@ class SyncGroups:
         # This runs before the sharded group sees a change, so that the group no longer includes the stores that leave it.
         ring.changed.append(self._ring_changed)
         self.sharded = self._new_group(ring, None)
+        failover.finished.append(self._failed_over)
         anti_entropy.awaited = lambda name: int.from_bytes(self.of(name).handover.waiting or b"")
 
     def of(self, name: str) -> Group:
@@ -187,7 +190,7 @@ class SyncGroups:
         catch_up = CatchUp(ring, self._anti_entropy, clock=self._clock, stores=stores)
         catch_up.on_in_sync = self._on_in_sync
         catch_up.on_complete = lambda: self.caught_up()
-        handover = Handover(ring, self._anti_entropy, catch_up, clock=self._clock, stores=stores)
+        handover = Handover(ring, self._anti_entropy, catch_up, self._failover, clock=self._clock, stores=stores)
         handover.changed.append(self.publish)
         return Group(ring, catch_up, handover)
 
@@ -219,6 +222,10 @@ class SyncGroups:
         group = self._separate[name]
         is_steady = old.pending is None and old.own_id in old.live and name not in old.stores and name not in new.stores
         return is_steady and group.handover.waiting is None and not group.catch_up.behind
+
+    def _failed_over(self, node_id: int, in_sync: bool) -> None:
+        for group in self._all():
+            group.handover.failed_over(node_id, in_sync=in_sync)
 
     def _on_in_sync(self) -> None:
         if self.is_in_sync:

@@ -1,22 +1,36 @@
-"""The handlers of anti-entropy and handover: DigestRequest, JointDigest, SlotPull, SlotRecords, HandoverRequest."""
+"""The handlers of anti-entropy, handover and failover."""
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from zope.interface import implementer
 
 from hypercache.interfaces import IMessageHandler
+from hypercache.replication.sync.stale_writes import versions_of
 from hypercache.wire import ErrorCode
-from hypercache.wire.messages import DigestRequest, GenericError, HandoverRequest, JointDigest, SlotPull, SlotRecords
+from hypercache.wire.messages import (
+    DigestRequest,
+    FailoverRequest,
+    GenericError,
+    HandoverRequest,
+    JointDigest,
+    SlotPull,
+    SlotRecords,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from hypercache.changes.apply import Applier
     from hypercache.net.peers.factory import PeerContext
+    from hypercache.net.peers.protocol import PeerLink
+    from hypercache.replication.stream.inbound import InboundStreams
     from hypercache.replication.sync.anti_entropy import AntiEntropy
+    from hypercache.replication.sync.failover import Failover
     from hypercache.replication.sync.handover_source import HandoverSource
+    from hypercache.replication.sync.stale_writes import StaleWrites
     from hypercache.wire import Message
 
 
@@ -37,13 +51,36 @@ class SyncHandler:
         return self._answer(context, message)
 
 
-def sync_handlers(anti_entropy: AntiEntropy, applier: Applier, source: HandoverSource) -> list[SyncHandler]:
+def sync_handlers(
+    anti_entropy: AntiEntropy,
+    applier: Applier,
+    source: HandoverSource,
+    *,
+    failover: Failover,
+    stale_writes: StaleWrites,
+    inbound: InboundStreams,
+) -> list[SyncHandler]:
     """Return all sync handlers of a node."""
+
+    def pull(context: PeerContext, message: SlotPull) -> Any:
+        stale_writes.on_pull(context.link, _view(context))
+        return anti_entropy.answer_pull(context.node_id, message, _view(context))
+
+    def admit(link: PeerLink, message: SlotRecords) -> bool:
+        if not stale_writes.accepts(link, message.store, versions_of(message)):
+            return False
+        if (stream := inbound.of(link)) is not None:
+            stream.torn = True
+        return True
+
     return [
         SyncHandler(DigestRequest, lambda context, message: anti_entropy.answer_digests(message, context.stamp, _view(context))),
         SyncHandler(JointDigest, lambda context, message: anti_entropy.answer_joint(message, context.stamp, _view(context))),
-        SyncHandler(SlotPull, lambda context, message: anti_entropy.answer_pull(context.node_id, message, _view(context))),
-        SyncHandler(SlotRecords, lambda context, message: anti_entropy.take(applier, message)),
+        SyncHandler(SlotPull, pull),
+        SyncHandler(
+            SlotRecords, lambda context, message: anti_entropy.take(applier, message, partial(admit, context.link, message))
+        ),
+        SyncHandler(FailoverRequest, lambda context, message: failover.answer(context.node_id, message, _view(context) or 0)),
         SyncHandler(HandoverRequest, lambda context, message: source.answer(context.node_id, _view(context) or 0)),
     ]
 

@@ -6,6 +6,8 @@ it has applied the same ring and sent every change (`hypercache.replication.sync
 order. That suffices for a slot already synced with the old primary (`CatchUp`), which includes all slots moved by a plan, so
 commands on these slots wait for one round trip. Other slots are compared, and served batch by batch.
 
+The slots of a primary that has failed wait for `hypercache.replication.sync.failover` instead.
+
 If no replica of a slot is in sync, any of them may hold the only copy of a key. The primary then treats every other replica as an
 old primary, so that an empty node does not answer for keys that another node holds.
 
@@ -39,6 +41,7 @@ if TYPE_CHECKING:
     from hypercache.replication.stream.replicator import Ring
     from hypercache.replication.sync.anti_entropy import AntiEntropy
     from hypercache.replication.sync.catch_up import CatchUp
+    from hypercache.replication.sync.failover import Failover
     from hypercache.replication.sync.job import SyncJob
     from hypercache.ring import View
     from hypercache.wire import Message
@@ -64,7 +67,14 @@ class Handover:
     """
 
     def __init__(
-        self, ring: Ring, anti_entropy: AntiEntropy, catching_up: CatchUp, *, clock: Any, stores: Callable[[], list[str]]
+        self,
+        ring: Ring,
+        anti_entropy: AntiEntropy,
+        catching_up: CatchUp,
+        failover: Failover,
+        *,
+        clock: Any,
+        stores: Callable[[], list[str]],
     ) -> None:
         self.waiting: bytearray | None = None
         self.changed: list[Callable[[], None]] = []
@@ -76,6 +86,7 @@ class Handover:
         self._stores = stores
         self._anti_entropy = anti_entropy
         self._catching_up = catching_up
+        self._failover = failover
         self._clock = clock
         # By old primary: the slots that wait for it (`slots_in`), the timeout timer, and the request or job in flight.
         self._by_source: dict[int, int] = {}
@@ -110,6 +121,14 @@ class Handover:
         for source in sources:
             self._begin(source)
 
+    def failed_over(self, source: int, *, in_sync: bool) -> None:
+        """Stop waiting for the failover of an old primary. If no replica was in sync and it is back, take the slots from it."""
+        view = self._ring.view
+        if in_sync or source not in view.live | view.syncing:
+            self._settle(source, self._by_source.get(source, 0))
+        else:
+            self._begin(source)
+
     def _reclaim(self) -> set[int]:
         """Treat the next connected replica of each of this node's slots as its old primary. Returns those nodes."""
         view, link_to = self._ring.view, self._anti_entropy.replicator.link_to
@@ -127,7 +146,7 @@ class Handover:
 
     def _ring_changed(self, old: View, new: View) -> None:
         """Find the slots that this node has gained, and their old primaries."""
-        own, up = new.own_id, new.live | new.syncing
+        own, up = new.own_id, new.live | new.syncing | self._failover.pending
         owned, before = int.from_bytes(new.owned), self._by_source
         gained = owned & ~int.from_bytes(old.owned)
         self._reclaimed &= ~gained
@@ -152,7 +171,7 @@ class Handover:
         self._requests.pop(source, None)
         self._jobs.pop(source, None)
         slots = self._by_source.get(source, 0)
-        if not slots:
+        if not slots or source in self._failover.pending:
             return
         if source not in self._timeouts:
             self._timeouts[source] = self._clock.callLater(HANDOVER_MAX_SECONDS, self._give_up, source, 0)
@@ -177,7 +196,9 @@ class Handover:
         if not isinstance(response, HandoverResponse):
             self._schedule_retry(source)
             return
-        if response.told:
+        if response.told and self._failover.has_stepped_back(source):
+            self.taken += self._settle(source, slots)
+        elif response.told:
             self._settle(source, slots & self._reclaimed)
             self.taken += self._settle(source, slots & self._catching_up.slots_synced_with(source))
         self._compare(source)

@@ -70,8 +70,7 @@ class HandoverSource:
             self._clock.callLater(_POLL_SECONDS, self._begin, node_id, answer)
             return
         # Move the writes accepted so far into the feed.
-        self._changes.drain()
-        self._changes.poke()
+        self._anti_entropy.replicator.queue_changes()
         self._poll(node_id, answer, self._clock.seconds() + _DRAIN_SECONDS)
 
     def _poll(self, node_id: int, answer: Deferred[Message], until: float) -> None:

@@ -131,4 +131,6 @@ class RecordTransfer:
         if not self._over:
             self._over = True
             self._keys.clear()
+            # These records may be ahead of the live changes. The next unit brings all keys to the same point in time.
+            self._anti_entropy.replicator.confirm_in_sync(self._node_id)
             self._done(self._accepted, complete)

@@ -365,7 +365,7 @@ class Trackers:
     def settle(self) -> None:
         """Deliver pending invalidations now, before a tracking client gets replies that may reflect later changes."""
         # A suspended script's changes are delivered all or nothing.
-        self.catch_up(halves=False)
+        self.catch_up()
         if self._flush_call is not None:
             self._flush_call.cancel()
             self.deliver()

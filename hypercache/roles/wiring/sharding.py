@@ -88,6 +88,8 @@ class ShardingWiring:
             ring=self.ring,
             tracer=tracer,
         )
+        self.replication.failover.boot_of = self.ring.boot_of
+        self.replication.stale_writes.merges_partitions = settings.cluster.on_partition == "serve"
         self.handover = self.replication.groups  # slots still to be taken over from their previous primary
         # Measures clock skew against the other nodes.
         self.clocks = ClockSkewMonitor(
@@ -143,6 +145,7 @@ class ShardingWiring:
         )
         router.everywhere.is_backlogged = self.replication.replicator.is_backlogged
         router.everywhere.skew_max_ms = int(self._settings.replication.clock_skew_max * 1000)
+        router.is_consistent_with = self.replication.is_consistent_with
         server.router = router
         server.topology = topology
         server.sentinel.cluster = self._monitored = MonitoredCluster(
@@ -178,6 +181,7 @@ class ShardingWiring:
         self.quorum.opened = lambda: self._keyspace.own_slots(router.owned)
         self._lease(peering, control)
         self.replication.groups.caught_up = control.report_progress
+        self.replication.failover.on_behind = control.report_fitness
         self.replication.repair.deletions_seen_until = self._heard_until
         self.handover.changed += (lambda: self._keyspace.own_slots(router.owned), router.wake)
         if server.waiting is not None:
@@ -322,6 +326,10 @@ class ShardingWiring:
             return "it has not been given slots yet"
         behind = self.replication.groups.behind + self.quorum.lacking()
         return f"it is catching up: {behind} slots behind, {self.replication.anti_entropy.records} records copied"
+
+    def is_fit(self) -> bool:
+        """Return whether this node may remain a primary."""
+        return self.quorum.can_reach_majority() and not self.replication.failover.is_behind
 
     def is_in_sync(self) -> bool:
         """Return whether this boot of the node holds all the data that the ring assigns to it."""

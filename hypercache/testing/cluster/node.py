@@ -12,6 +12,7 @@ from hypercache.cluster.member_commands import MemberCommands
 from hypercache.net.reactor.periodic import PeriodicTask
 from hypercache.net.tracing import Tracer
 from hypercache.plugin_loader import Plugins
+from hypercache.raft_stores.command_replay import Replayer
 from hypercache.raft_stores.named_stores import ClusterStores
 from hypercache.resp import RequestParser, ServerContext, Session, built_in_commands, engine_for
 from hypercache.resp.execution.blocking import WaitQueues
@@ -80,11 +81,13 @@ class SimulatedNode:
         self.sharing = ShardingWiring(settings, who, self.keyspace, reactor=clock, tracer=tracer, alone=False, wall=host.wall)
         self.control = control = SimulatedControl(settings, who, log, clock=clock, rng=rng, agreed=self._agreed, since=host.applied)
         control.plan_figures, control.is_in_sync = self.sharing.plan_figures, self.sharing.is_in_sync
+        control.is_fit = lambda: not self.sharing.replication.failover.is_behind
         control.slots_held, control.suspects_changed = self.sharing.slots_held, self.sharing.suspects_changed
         control.left = lambda: host.hand(world.shut_down_removed, host)
         self._stores = ClusterStores(control, control.machine, self.keyspace, built_in_policies(), clock)
         applier = Applier(self.keyspace, int(replication.clock_skew_max * 1000))
         applier.refuses_quorum = True
+        applier.replay = Replayer(world.command_failed).replay
         self.peering = Peering(
             settings,
             who,

@@ -48,6 +48,29 @@ class RecordsTaken(Message, frozen=True, gc=False):
     numbers: bytes
 
 
+class FailoverRequest(Message, frozen=True, gc=False):
+    """Asks another replica for the changes of a failed primary that the sender lacks; answered by FailoverResponse.
+
+    The receiver must have applied the ring version in the request (MORE tag 4). It sends the changes as a unit before it responds.
+    """
+
+    TYPE, ANSWER, IDEMPOTENT = 0x26, 0x27, True
+    PARTS = (u64("node_id"), u64("position"), flag("torn"))
+    node_id: int  # the failed primary
+    position: int  # the last unit that the sender has received from it
+    torn: bool  # the sender may have a part of a transaction
+
+
+class FailoverResponse(Message, frozen=True, gc=False):
+    """Response to FailoverRequest."""
+
+    TYPE = 0x27
+    PARTS = (u64("position"), flag("torn"), flag("supplied"))
+    position: int  # as in the request, for the responder
+    torn: bool
+    supplied: bool  # the requester now has all changes that the responder has
+
+
 class SlotDigest(Message, frozen=True, gc=False):
     """The digest of one slot of a store."""
 

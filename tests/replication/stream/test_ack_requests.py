@@ -8,15 +8,12 @@ from typing import Any
 import pytest
 
 from hypercache.changes.apply import DONE, RETRY_LATER
-from hypercache.changes.message_builder import records_request
-from hypercache.changes.outbox import COPIED, KeyBatch
-from hypercache.changes.record_batches import PROMPT, tell_keys
-from hypercache.limits import REPLICATION_RETRY_FIRST_MS
+from hypercache.changes.record_batches import PROMPT
 from hypercache.replication.stream.handler import ReplicateHandler
 from hypercache.wire import Extension, Operation
 from hypercache.wire.messages import ReplicateData, ReplicateResponse
 from tests.changes.pipes import opened
-from tests.replication.stream.test_feed import LATER, NOW_MS, Source
+from tests.replication.stream.test_feed import LATER, Source
 
 NUMBER = 900
 
@@ -63,32 +60,6 @@ def test_a_base_peer_gets_no_prompt() -> None:
     source.produce()
     source.feed.prompt()
     assert source.feed.next_prompt(source.keyspace.stores, NUMBER) == []
-
-
-def test_deferred_records_that_bypassed_the_outbox_are_resent() -> None:
-    source = Source()
-    keys = [b"1", b"2", b"3"]
-    for key in keys:
-        source.store.put(key, b"v")
-    source.store.dirty.clear()
-    assert source.feed.accepts_batches
-    told, run, alone, _ = tell_keys(source.store, keys, 0, COPIED)
-    assert (run, alone) == (keys, [])
-    request = records_request("default", told, NUMBER)
-    [event] = opened(source.feed.tell(source.store, request, KeyBatch(run, COPIED), NUMBER))
-    assert event.message.value == told
-    assert not source.feed.is_in_sync
-    source.feed.answered(NUMBER, LATER, NOW_MS)
-    assert not source.feed.accepts_batches or source.feed.waiting == len(keys)
-    [(operation, _, value, *_)] = source.produce(NOW_MS + REPLICATION_RETRY_FIRST_MS)
-    assert (operation, value) == (Operation.RECORDS, told)
-
-
-def test_outbox_cannot_be_bypassed_while_it_has_changes() -> None:
-    source = Source()
-    source.store.put(b"k", b"v")
-    source.drain()
-    assert not source.feed.accepts_batches
 
 
 @pytest.mark.parametrize(

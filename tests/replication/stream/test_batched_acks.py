@@ -31,7 +31,7 @@ def tell(node: Node, count: int) -> None:
     """Write ``count`` keys and replicate each in its own message."""
     for number in range(count):
         node.store().put(b"%d" % number, b"v")
-        node.replication.changes.drain()
+        node.net.clock.advance(0)
 
 
 def test_requests_within_a_few_milliseconds_share_one_ack(pair: Cluster) -> None:
@@ -70,10 +70,18 @@ def test_flush_gets_its_acks_immediately(pair: Cluster, monkeypatch: pytest.Monk
 
 def test_ack_batch_size_is_limited(pair: Cluster) -> None:
     writer, reader = pair.nodes
+    writer.replicator.feeds[reader.identity.node_id].window_count = 4 * JOINT_ANSWERS_COUNT
     before = answers(reader)
     tell(writer, 3 * JOINT_ANSWERS_COUNT)
     pair.quiet()
     assert answers(reader) - before == 3
+
+
+def test_a_full_window_asks_for_acks_once(pair: Cluster) -> None:
+    writer, reader = pair.nodes
+    feed = writer.replicator.feeds[reader.identity.node_id]
+    tell(writer, 2 * feed.window_count)
+    assert feed.unanswered == feed.window_count + 1
 
 
 def test_truncated_request_number_is_ignored(pair: Cluster) -> None:

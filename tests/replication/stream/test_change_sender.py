@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -41,8 +42,8 @@ class Steady(Cluster):
 
     def told(self) -> bool:
         table = self.store.table
-        table.teller.tell(table)
-        return not table.teller.has_left(table)
+        table.change_sender.send_journal(table)
+        return not table.change_sender.has_left(table)
 
     def sent(self) -> int:
         return self.writer.metrics.meter(ReplicateData.TYPE).sent
@@ -71,31 +72,45 @@ def test_each_member_gets_one_message_with_the_keys_of_its_slots(net: Network, c
     assert cluster.writer.metrics.meter(ReplicateData.TYPE).round_trips.count == cluster.sent()
 
 
-def test_change_in_another_store_falls_back_to_python_immediately(net: Network) -> None:
+def test_changes_in_two_stores_are_left_to_the_feed_together(net: Network) -> None:
     cluster = Steady(net)
     other: Any = cluster.writer.keyspace.by_index(1)
     other.put(cluster.keys[0], b"moved")
     assert not cluster.tell()
-    assert not cluster.store.dirty
+    assert set(cluster.store.dirty) == set(cluster.keys)
 
 
-def test_large_batch_is_split_into_several_messages(net: Network) -> None:
+def test_large_batch_is_one_message(net: Network) -> None:
     cluster = Steady(net)
     before = cluster.sent()
     assert cluster.tell(bytes(4000))
-    assert cluster.sent() - before >= 2 * (len(cluster.keys) * 4000 // REPLICATION_RUN_BYTES) > 2
+    assert len(cluster.keys) * 4000 > REPLICATION_RUN_BYTES
+    assert cluster.sent() - before == 2
     cluster.assert_alike()
 
 
-def test_large_values_and_deadline_changes_are_left_to_the_feed(net: Network) -> None:
+def test_new_deadline_of_a_small_value_is_sent_by_the_core(net: Network) -> None:
     cluster = Steady(net)
-    lasting, long, short = cluster.keys[:3]
-    cluster.store.set_deadline(lasting, cluster.writer.now_ms() + 60_000)
+    cluster.store.set_deadline(cluster.keys[0], cluster.writer.now_ms() + 60_000)
+    assert cluster.told()
+    cluster.assert_alike()
+
+
+@pytest.mark.parametrize("change", ["value", "deadline"])
+def test_one_large_value_leaves_the_whole_journal_to_the_feed(net: Network, change: str) -> None:
+    cluster = Steady(net)
+    long, short = cluster.keys[:2]
     cluster.store.put(long, bytes(AMENDED_VALUE_MIN_BYTES))
+    if change == "deadline":
+        cluster.assert_alike()
+        cluster.store.set_deadline(long, cluster.writer.now_ms() + 60_000)
     cluster.store.put(short, b"v")
-    follows = cluster.store.dirty[lasting]
+    before = dict(cluster.store.dirty)
     assert not cluster.told()
-    assert cluster.store.dirty == {lasting: follows, long: 0}
+    assert cluster.store.dirty == before
+    cluster.assert_alike()
+    net.clock.advance(0)
+    assert cluster.tell(b"small again")
     cluster.assert_alike()
 
 
@@ -149,6 +164,30 @@ def test_other_sink_receives_all_changes_it_subscribes_to(net: Network, minding:
     assert cluster.tell(b"later") != minding
     cluster.assert_alike()
     assert sink.keys == (cluster.keys if minding else [])
+
+
+@pytest.mark.parametrize("condition", ["another sink", "guard", "storage tier", "offline replica"])
+def test_the_core_sends_whatever_else_needs_the_changes(net: Network, condition: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    cluster, sink = Steady(net), Listening(minding=True)
+    changes = cluster.writer.replication.changes
+    changes.add(sink, lapsed=True)
+    if condition == "guard":
+        cluster.store.guard = object()
+    elif condition == "storage tier":
+        cluster.store.backing = SimpleNamespace(solo=False)
+    elif condition == "offline replica":
+        cluster.away(cluster.nodes[2])
+    monkeypatch.setattr(cluster.feed, "changed", lambda *_: pytest.fail("the keys went to the feed"))
+    for key in cluster.keys:
+        cluster.store.put(key, b"later")
+        # A guard drains the journal after each write.
+        changes.drain()
+    changes.look()
+    net.run(0.05)
+    assert sink.keys == cluster.keys
+    assert {cluster.reader.store().peek(key) for key in cluster.keys} == {b"later"}
+    cluster.back()
+    cluster.assert_alike()
 
 
 def halfway(cluster: Steady) -> None:

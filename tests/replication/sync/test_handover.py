@@ -199,12 +199,14 @@ def test_handover_request_is_resent_after_reconnect(pair: Pair) -> None:
 
 def test_handover_does_not_wait_for_a_source_that_is_already_down(pair: Pair) -> None:
     pair.pass_on(pair.new, live=[pair.new])
+    pair.new.net.clock.advance(0)
     assert pair.handover.waiting is None
 
 
 def test_handover_stops_waiting_for_a_dead_source(pair: Pair) -> None:
     pair.pass_on(pair.new)
     pair.pass_on(pair.new, live=[pair.new])
+    pair.new.net.clock.advance(0)
     assert pair.handover.waiting is None
 
 

@@ -1,0 +1,113 @@
+"""Applies a replication unit: checks all its changes first, then applies them without yielding."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, Final
+
+from hypercache.changes.apply import DONE, FULL, NO_STORE, NOT_A_MEMBER, REFUSED, RETRY_LATER
+from hypercache.changes.record_codec import SETS, value_in
+from hypercache.errors import MalformedMessageError
+from hypercache.levels import QUORUM
+from hypercache.wire import Operation
+from hypercache.wire.messages import ReplicateResponse, SlotRecords
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Sequence
+
+    from hypercache.changes.apply import Applier
+    from hypercache.changes.units import Part
+
+_DELETE: Final = int(Operation.DELETE)
+_EXPIRE: Final = int(Operation.EXPIRE)
+_APPLY: Final = int(Operation.APPLY)
+_RECORDS: Final = int(Operation.RECORDS)
+_RECORD_BYTES: Final = 64
+"""Approximate memory of a record, excluding its key and value."""
+
+
+def check_unit(applier: Applier, parts: Sequence[Part], latest_ms: int, now_ms: int) -> ReplicateResponse:
+    """Return DONE if all parts can be applied now, or else the refusal. May evict this node's own keys to make room.
+
+    ``latest_ms`` is the latest stamp time in the unit.
+    """
+    if applier.is_skewed(latest_ms, now_ms):
+        return RETRY_LATER
+    keyspace: Any = applier.keyspace
+    if keyspace.now_ms != now_ms:
+        keyspace.advance(now_ms)
+    by_store: dict[Any, list[Part]] = {}
+    for part in parts:
+        name = part.message.store
+        if name in keyspace.aside:
+            return RETRY_LATER
+        store = keyspace.by_name(name, create=True)
+        if store is None:
+            return NO_STORE
+        if applier.refuses_quorum and store.level == QUORUM:
+            return NOT_A_MEMBER
+        by_store.setdefault(store, []).append(part)
+    try:
+        if not _reserve(keyspace, by_store):
+            return FULL
+    except MalformedMessageError:
+        return REFUSED
+    # After the eviction, which may have removed a base.
+    fits = all(_is_applicable(applier, store, part) for store, some in by_store.items() for part in some)
+    return DONE if fits else RETRY_LATER
+
+
+def apply_unit(applier: Applier, parts: Sequence[Part], now_ms: int) -> ReplicateResponse:
+    """Apply the parts that `check_unit` has accepted. Any result but DONE means that only some were applied."""
+    # Floors and deltas first: a delta is the only change that can still fail, if its commands do not run on this node.
+    for message, extension in sorted(parts, key=lambda part: part.message.operation != _APPLY):
+        response = applier.apply(message, extension, now_ms, member=True, reserved=True)
+        if response is not DONE:
+            return response
+    return DONE
+
+
+def _is_applicable(applier: Applier, store: Any, part: Part) -> bool:
+    """Return False if a change lacks its base, or if the sender has another definition of the store."""
+    message, extension = part
+    operation, more = message.operation, extension.more
+    if operation == _EXPIRE or (operation == _APPLY and more is not None and more.follows):
+        if store.conflict_resolver is not None or more is None or (operation == _APPLY and applier.replay is None):
+            return False
+        return bool(store.table.stamp_of(message.key) == more.follows or not store.is_later(message.key, extension.stamp))
+    if store.conflict_resolver is not None:
+        return operation != _RECORDS
+    return more is None or more.version_vector is None
+
+
+def _reserve(keyspace: Any, by_store: dict[Any, list[Part]]) -> bool:
+    """Make room for the amount by which the stores grow. A unit that frees memory always fits."""
+    size = sum(len(message.key) + len(message.value) + _RECORD_BYTES for some in by_store.values() for message, _ in some)
+    # A record needs less memory than twice its encoded size.
+    if all(keyspace.fits_without_eviction(store, 2 * size) for store in by_store):
+        return True
+    growth = {store: sum(_growth(store, part) for part in some) for store, some in by_store.items()}
+    total = sum(growth.values())
+    return all(keyspace.reserve_for_replica(store, size, total) for store, size in growth.items() if size > 0)
+
+
+def _growth(store: Any, part: Part) -> int:
+    """Return by about how many bytes a part makes its store grow."""
+    if part.message.operation == _APPLY:
+        return len(part.message.value) if part.message.key else -int(store.used_bytes()) * (part.extension.stamp > store.floor)
+    growth = 0
+    for key, value in _values_in(part):
+        record = store.record(key)
+        if record is not None:
+            growth -= len(key) + record.size + _RECORD_BYTES
+        if value is not None:
+            growth += len(key) + len(value) + _RECORD_BYTES
+    return growth
+
+
+def _values_in(part: Part) -> Iterator[tuple[bytes, bytes | None]]:
+    """Yield the keys that a part replaces, each with its value or None for a deletion."""
+    message = part.message
+    if message.operation == _RECORDS:
+        yield from ((each.key, value_in(each)) for each in SlotRecords.decode_payload(message.value).records)
+    elif message.operation in SETS or message.operation == _DELETE:
+        yield message.key, None if message.operation == _DELETE else message.value

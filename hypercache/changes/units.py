@@ -1,0 +1,55 @@
+"""Replication units: changes that a replica applies together or not at all (docs/internals/replication.md, "Units").
+
+A unit is a series of ReplicateData with consecutive request numbers. All but the last are its *parts*: ordinary changes with the
+flag `Operation.PART`, which the replica only stores. The last has the operation UNIT and commits them. Its key is a `UnitHead`,
+its value an optional batch of records, and its ``ttl`` the latest stamp time in the unit, in Unix milliseconds.
+"""
+
+from __future__ import annotations
+
+import struct
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from hypercache.changes.message_builder import EncodedRequest
+from hypercache.errors import MalformedMessageError
+from hypercache.wire import Operation
+from hypercache.wire.extension import request_head
+from hypercache.wire.messages import ReplicateData
+
+if TYPE_CHECKING:
+    from hypercache.wire import Extension
+
+# Plain ints, because they are compared for each message.
+UNIT: Final = int(Operation.UNIT)
+PART: Final = int(Operation.PART)
+
+_HEAD: Final = struct.Struct(">QQQI")
+
+
+class UnitHead(NamedTuple):
+    """The place of a unit in its sender's stream."""
+
+    position: int  # increases with each round of sending; units of one round have the same position at all replicas
+    previous: int  # the position of the unit that this one builds on; 0 if it includes all changes that were not acknowledged
+    settled: int  # all replicas that are in sync have acknowledged their changes up to this position
+    parts: int  # number of parts, which have the request numbers before the commit's
+
+    @classmethod
+    def decode(cls, data: bytes) -> UnitHead:
+        """Decode a commit's key. Raises MalformedMessageError if it has the wrong size."""
+        if len(data) != _HEAD.size:
+            raise MalformedMessageError(f"the head of a unit has {_HEAD.size} bytes, not {len(data)}")
+        return cls(*_HEAD.unpack(data))
+
+
+class Part(NamedTuple):
+    """A received change of a unit, without the flag."""
+
+    message: ReplicateData
+    extension: Extension
+
+
+def commit_request(head: UnitHead, latest_ms: int, store: str, batch: bytes, number: int) -> EncodedRequest:
+    """Return the request that commits a unit. ``batch`` is an encoded SlotRecords of ``store``, or empty."""
+    message = ReplicateData(UNIT, latest_ms, store, _HEAD.pack(*head), batch)
+    return EncodedRequest(UNIT, head.position, request_head(number) + message.encode_payload())

@@ -1,0 +1,172 @@
+"""A replica's state of the units that it receives from each member (`hypercache.changes.units`)."""
+
+from __future__ import annotations
+
+from collections import deque
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from hypercache.changes.units import Part
+from hypercache.limits import UNIT_BACKLOG_MAX_BYTES, UNIT_MAX_BYTES, UNIT_PARTS_MAX_COUNT
+from hypercache.wire import Capability, Operation
+from hypercache.wire.messages import SlotRecords
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from hypercache.changes.units import UnitHead
+    from hypercache.net.peers.protocol import PeerLink
+
+_UNITS: Final = int(Capability.UNITS)
+_RECORDS: Final = int(Operation.RECORDS)
+_ENTRY_BYTES: Final = 160
+"""Memory of a backlog entry, excluding its data."""
+
+
+class Backlog(NamedTuple):
+    """The keys of the latest units, for replicas that lack them after the sender has failed."""
+
+    since: int  # it has all units after this position that another replica may lack
+    settled: int  # as in `UnitHead`
+    entries: Sequence[tuple[int, str, bytes, bool]]  # position, store, a key or a batch, and whether it is a batch
+
+    def covers(self, position: int) -> bool:
+        """Return True if it has everything that a replica at ``position`` lacks."""
+        return max(position, self.settled) >= self.since
+
+    def keys_after(self, position: int) -> dict[str, set[bytes]]:
+        """Return the keys that changed after a position, by store."""
+        keys: dict[str, set[bytes]] = {}
+        for _, store, data, is_batch in [each for each in self.entries if each[0] > position]:
+            found = [each.key for each in SlotRecords.decode_payload(data).records] if is_batch else [data]
+            keys.setdefault(store, set()).update(found)
+        return keys
+
+
+class InboundStream:
+    """The units received from one member.
+
+    Attributes:
+        boot: the member's boot number when it sent the last unit.
+        position: that unit's position; 0 for none.
+        expected: the position on which the next unit may build; 0 if it must stand alone.
+        screened: whether each unit must be checked for stale writes, because the member has failed.
+        torn: whether this node may have a part of a transaction, because changes have arrived outside a unit since the last one.
+    """
+
+    __slots__ = (
+        "_entries",
+        "_entries_bytes",
+        "_parts",
+        "_parts_bytes",
+        "_settled",
+        "_since",
+        "_streams",
+        "boot",
+        "expected",
+        "position",
+        "screened",
+        "torn",
+    )
+
+    def __init__(self, streams: InboundStreams, boot: int) -> None:
+        self.boot = boot
+        self.position = self.expected = 0
+        self.torn = True
+        self.screened = False
+        self._streams = streams
+        self._parts: dict[int, Part] = {}
+        self._entries: deque[tuple[int, str, bytes, bool]] = deque()
+        self._parts_bytes = self._entries_bytes = self._since = self._settled = 0
+
+    @property
+    def fast_position(self) -> int:
+        """The position on which a unit must build for the compiled core to apply it; 0 for none."""
+        return 0 if self.torn or self.screened else self.expected
+
+    def stage(self, number: int, part: Part) -> bool:
+        """Store a part until its commit. Returns False at the limit, which leaves room for the parts of one abandoned unit."""
+        self._parts[number] = part
+        self._parts_bytes += len(part.message.key) + len(part.message.value)
+        if self._parts_bytes > 2 * UNIT_MAX_BYTES or len(self._parts) > 2 * UNIT_PARTS_MAX_COUNT:
+            self._parts, self._parts_bytes = {}, 0
+        return bool(self._parts)
+
+    def take_parts(self, head: UnitHead, number: int) -> list[Part] | None:
+        """Return the parts of the commit with a request number, or None if one is missing. All stored parts are dropped."""
+        staged, self._parts, self._parts_bytes = self._parts, {}, 0
+        if head.parts > len(staged):
+            return None
+        parts = [staged[each] for each in range(number - head.parts, number) if each in staged]
+        return parts if len(parts) == head.parts else None
+
+    def is_next(self, head: UnitHead, boot: int) -> bool:
+        """Return True if a unit is in order."""
+        if head.previous:
+            return head.previous == self.expected and boot == self.boot
+        return head.position > self.position or boot != self.boot
+
+    def applied_parts(self, head: UnitHead, boot: int, parts: Sequence[Part]) -> None:
+        """Record that a unit was applied."""
+        if boot != self.boot or self.torn:
+            # The backlog lacks the changes that arrived outside a unit.
+            self.take_backlog()
+            self._since = head.position - 1
+            if boot != self.boot:
+                self.boot, self._settled = boot, 0
+        for message, _ in parts:
+            is_batch = message.operation == _RECORDS
+            data = message.value if is_batch else message.key
+            self._entries.append((head.position, message.store, data, is_batch))
+            self._entries_bytes += len(data) + _ENTRY_BYTES
+        self.torn = False
+        self._advance(head.position, head.settled)
+
+    def applied_batch(self, position: int, settled: int, store: str, batch: bytes) -> None:
+        """Record that the compiled core has applied a unit that consists of one batch."""
+        self._entries.append((position, store, batch, True))
+        self._entries_bytes += len(batch) + _ENTRY_BYTES
+        self._advance(position, settled)
+
+    def _advance(self, position: int, settled: int) -> None:
+        self.position = self.expected = position
+        self._settled = settled
+        entries, limit = self._entries, self._streams.backlog_bytes
+        while entries and (entries[0][0] <= settled or self._entries_bytes > limit):
+            dropped, _, data, _ = entries.popleft()
+            self._entries_bytes -= len(data) + _ENTRY_BYTES
+            if dropped > self._since:
+                self._since = dropped
+
+    def take_backlog(self) -> Backlog:
+        """Remove and return the backlog. The next unit must stand alone."""
+        backlog = Backlog(self._since, self._settled, self._entries)
+        self._entries, self._entries_bytes, self._since, self.expected = deque(), 0, self.position, 0
+        return backlog
+
+
+class InboundStreams:
+    """The streams from all members.
+
+    Attributes:
+        by_node: the streams by node id.
+        backlog_bytes: each stream's share of `UNIT_BACKLOG_MAX_BYTES`.
+    """
+
+    def __init__(self) -> None:
+        self.by_node: dict[int, InboundStream] = {}
+        self.backlog_bytes = UNIT_BACKLOG_MAX_BYTES
+
+    def of(self, link: PeerLink) -> InboundStream | None:
+        """Return the stream from a link's peer, or None if that sends no units."""
+        if not (link.member and int(link.capabilities) & _UNITS):
+            return None
+        stream = self.by_node.get(link.node_id)
+        if stream is None:
+            stream = self.by_node[link.node_id] = InboundStream(self, link.boot)
+            self.backlog_bytes = UNIT_BACKLOG_MAX_BYTES // len(self.by_node)
+        return stream
+
+    def is_torn(self, node_id: int) -> bool:
+        """Return True if this node may have a part of one of a member's transactions."""
+        stream = self.by_node.get(node_id)
+        return stream is not None and stream.torn

@@ -1,0 +1,363 @@
+"""Feed that sends a member its changes as atomic units (`hypercache.changes.units`).
+
+A unit has every key that is queued, read between two commands, so it never has half a transaction. Each unit builds on the
+previous one. If one fails, the keys of all unacknowledged units are queued again, and the next unit includes them.
+
+If a unit is impossible, the feed sends single changes, as it does to an older release. The member then counts as not in sync until
+the next unit.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from enum import Enum, auto
+from typing import TYPE_CHECKING, Any, Final
+
+import msgspec
+
+from hypercache.changes.message_builder import EncodedRequest, records_request
+from hypercache.changes.outbox import COPIED, Change
+from hypercache.changes.record_batches import tell_records
+from hypercache.changes.stamps import milliseconds_of
+from hypercache.changes.units import PART, UNIT, UnitHead, commit_request
+from hypercache.limits import UNIT_DEADLINE_ONLY_MIN_BYTES, UNIT_MAX_BYTES, UNIT_PARTS_MAX_COUNT, UNIT_REFUSALS_MAX_COUNT
+from hypercache.replication.stream.feed import Feed, Run, Sent, is_full, is_retryable, is_success
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping
+
+    from hypercache.store import Store
+    from hypercache.wire import Message
+    from hypercache.wire.parts import Payload
+
+    Keys = list[tuple[bytes, Change]]
+
+_COMMIT_BYTES: Final = 512
+"""Maximum size of a commit, excluding its batch."""
+
+
+class _Mode(Enum):
+    UNITS = auto()
+    SINGLE = auto()  # a unit is impossible
+    DRAINING = auto()  # the next unit waits for the responses to single changes, which may need a retry
+
+
+class _Unit(msgspec.Struct):
+    """A unit that was built in Python and is not acknowledged yet."""
+
+    position: int
+    first: int  # the first request number
+    keys: dict[str, Keys]
+    floors: dict[str, int]
+    requests: deque[EncodedRequest]  # those not sent yet
+    size: int = 0
+    singles: list[tuple[str, bytes, EncodedRequest]] = []  # the keys that have a part of their own
+    fragmented: set[int] = set()  # the numbers of the parts in flight that the link sends in fragments
+
+    @property
+    def next_number(self) -> int:
+        return self.first + len(self.requests)
+
+    def add(self, request: EncodedRequest) -> None:
+        self.requests.append(request)
+        self.size += len(request.payload)
+
+
+class UnitFeed(Feed):
+    """The stream of changes to a member. The other arguments are those of `Feed`.
+
+    Args:
+        stores: the node's stores by name.
+
+    Attributes:
+        supported: whether the member's release accepts units.
+        frame_bytes: the largest payload that the link does not fragment.
+        previous: the position of the last unit sent; 0 if the next one must not build on it.
+        confirmed: the position of the last unit acknowledged.
+        is_resyncing: returns True while anti-entropy sends the member the changes that an overflow dropped.
+        fallbacks: how often a unit was impossible.
+    """
+
+    def __init__(self, stores: Mapping[str, Store], **options: Any) -> None:
+        super().__init__(extended=True, **options)
+        self.supported = False
+        self.frame_bytes = self.framer.max_frame
+        self.previous = self.confirmed = self.fallbacks = 0
+        self.is_resyncing: Callable[[], bool] = bool
+        self._stores = stores
+        self._mode = _Mode.UNITS
+        # Whether a unit is due even without changes.
+        self._wants_unit = False
+        # The unacknowledged units by position, except those of the compiled core, and the one that is partly sent.
+        self._units: dict[int, _Unit] = {}
+        self._sending: _Unit | None = None
+        # Units up to this position have failed, and their keys were queued again.
+        self._void = 0
+        # After a refusal, when the next unit is due, in Unix milliseconds; otherwise 0.
+        self._resume_ms = 0
+
+    @property
+    def sends_units(self) -> bool:
+        """Whether changes leave through `next_unit` rather than `produce`."""
+        return self.supported and self._mode is not _Mode.SINGLE
+
+    @property
+    def is_steady(self) -> bool:
+        """Whether nothing is queued, so that the compiled core may send the next unit."""
+        return self.supported and self._mode is _Mode.UNITS and self.is_idle and self.holds is None and not self._resume_ms
+
+    @property
+    def is_behind(self) -> bool:
+        """Whether the member may lack changes even after all requests in flight. Single changes count only with the next unit."""
+        return super().is_behind or self._mode is _Mode.SINGLE
+
+    @property
+    def is_confirmed(self) -> bool:
+        """Whether the member has acknowledged every change that was queued for it."""
+        return self.previous in (0, self.confirmed) and self._mode is _Mode.UNITS and not (self.outbox.count or self._floors)
+
+    @property
+    def retry_at_ms(self) -> int:
+        """When refused changes are retried, in Unix milliseconds; 0 if there are none."""
+        return self._resume_ms or super().retry_at_ms
+
+    @property
+    def _has_changes(self) -> bool:
+        return super()._has_changes or self._sending is not None or (self._wants_unit and self.sends_units)
+
+    def want_unit(self) -> None:
+        """Send a unit even if nothing changes, so that the member knows its position and that it is in sync."""
+        self._wants_unit = self.supported
+
+    def resume_units(self) -> bool:
+        """Return to units if the backlog that made them impossible is sent. Returns whether it did."""
+        if self._mode is not _Mode.SINGLE or self.has_unsent or self.overflowed or self.is_resyncing():
+            return False
+        self._mode = _Mode.DRAINING
+        self._wants_unit = self.wants_acks = True
+        return True
+
+    def unlinked(self) -> None:
+        """Handle the loss of the link (`Feed.unlinked`)."""
+        super().unlinked()
+        self._requeue()
+        self._wants_unit = False
+
+    def linked(self, *, restarted: bool) -> None:
+        """Handle a new link (`Feed.linked`). Set `supported` first."""
+        super().linked(restarted=restarted)
+        self._requeue()
+        self._resume_ms = 0
+        if restarted:
+            self._acknowledged.held.clear()
+        if not self.supported:
+            self._mode = _Mode.UNITS
+
+    def retry_now(self, now_ms: int) -> None:
+        """Retry with the next send, without waiting for the back-off."""
+        super().retry_now(now_ms)
+        self._resume_ms = 0
+
+    # Sending
+
+    def next_unit(self, now_ms: int, position: int, settled: int, take: Callable[[int], int]) -> tuple[int, list[Payload]]:
+        """Return the next requests of the current or a new unit, and the number of the first. No command may be in progress.
+
+        Args:
+            now_ms: Unix milliseconds.
+            position: as in `UnitHead`.
+            settled: as in `UnitHead`.
+            take: reserves consecutive request numbers and returns the first.
+        """
+        if self._sending is None and self._may_begin(now_ms):
+            self._begin(now_ms, position, settled, take)
+        unit = self._sending
+        frames: list[Payload] = []
+        if unit is None:
+            return 0, frames
+        first = self._next = unit.first
+        # An ack request names the store of the last request.
+        name = next(iter(unit.keys or self._stores))
+        unit.fragmented = {number for number in unit.fragmented if number in self.window}
+        while unit.requests and self._is_open:
+            operation, _, payload = unit.requests[0]
+            is_fragmented = len(payload) > self.frame_bytes
+            # Other frames overtake fragments, so the commit waits for them. The member reassembles only a few messages at a time.
+            if unit.fragmented and (operation == UNIT or is_fragmented):
+                break
+            if is_fragmented:
+                unit.fragmented.add(self._next)
+            unit.requests.popleft()
+            self._send(name, b"", EncodedRequest(UNIT if operation == UNIT else PART, unit.position, payload), COPIED, None, frames)
+        unit.first = self._next
+        if not unit.requests:
+            self._sending = None
+        return first, frames
+
+    def _may_begin(self, now_ms: int) -> bool:
+        if self._mode is _Mode.DRAINING:
+            if any(map(_is_single_change, self.window.values())):
+                return False
+            self._mode = _Mode.SINGLE if self._to_retry or self._floors_to_retry else _Mode.UNITS
+        if self._resume_ms <= now_ms:
+            self._resume_ms = 0
+        is_due = bool(self.outbox.count or self._floors or self._wants_unit)
+        return is_due and self._mode is _Mode.UNITS and not self._resume_ms and self._is_open
+
+    def _begin(self, now_ms: int, position: int, settled: int, take: Callable[[int], int]) -> None:
+        """Turn everything that is queued into a unit, or fall back to single changes if that is too large."""
+        stores = self._stores
+        first = take(min(len(self.outbox), UNIT_PARTS_MAX_COUNT) + len(self._floors) + 2)
+        unit = _Unit(position, first, {}, {name: stores[name].floor for name in self._floors if name in stores}, deque())
+        self._floors.clear()
+        while (popped := self.outbox.pop_batch(len(self.outbox))) is not None:
+            name, keys = popped
+            if name in stores:
+                unit.keys.setdefault(name, []).extend(keys if self.holds is None else [k for k in keys if self.holds(name, k[0])])
+        self._units[position] = unit
+        for name in unit.floors:
+            unit.add(self.framer.floor(stores[name], unit.next_number, PART))
+        batches: list[tuple[str, bytes]] = []
+        if not all(self._encode(unit, stores[name], keys, now_ms, batches) for name, keys in unit.keys.items()):
+            self._put_back(self._units.pop(position))
+            self._fall_back()
+            return
+        fits = bool(batches) and len(batches[-1][1]) + _COMMIT_BYTES <= self.frame_bytes
+        last_store, last_batch = batches.pop() if fits else ("", b"")
+        for name, batch in batches:
+            unit.add(records_request(name, batch, unit.next_number, PART))
+        latest = max([stores[name].stamp for name in (*unit.keys, *unit.floors)], default=0)
+        head = UnitHead(position, self.previous, settled, len(unit.requests))
+        unit.add(commit_request(head, milliseconds_of(latest), last_store, last_batch, unit.next_number))
+        while unit.singles:
+            self._note_version(*unit.singles.pop())
+        self._traced.held.clear()
+        self._sending, self.previous, self._wants_unit = unit, position, False
+
+    def _encode(self, unit: _Unit, store: Store, keys: Keys, now_ms: int, batches: list[tuple[str, bytes]]) -> bool:
+        """Add a store's keys to a unit as parts and ``batches``. Returns False if the unit gets too large."""
+        name, versions, traces = store.name, self._acknowledged, self._traced.held
+        singles = keys
+        if store.conflict_resolver is None and self._batches_fit:
+            unbatched: Any = {**versions.held, **traces} if traces else versions.held
+            keys = [(key, COPIED if change.follows and _is_small(store, key) else change) for key, change in keys]
+            singles, start = [], 0
+            while start < len(keys) and unit.size <= UNIT_MAX_BYTES:
+                batch, batched, individual, start = tell_records(store, keys, start, unbatched)
+                singles += individual
+                if batched:
+                    batches.append((name, batch))
+                    unit.size += len(batch)
+        if len(unit.requests) + len(batches) + len(singles) > UNIT_PARTS_MAX_COUNT:
+            return False
+        for key, change in singles:
+            base, record = versions.of(name, key), store.record(key)
+            if record is not None and not (base or change.follows) and unit.size + record.size > UNIT_MAX_BYTES:
+                return False
+            trace = traces.get((name, key))
+            request = self.framer.change(store, key, change, now_ms, unit.next_number, trace=trace, stands=base, flags=PART)
+            if request is not None:
+                unit.add(request)
+                unit.singles.append((name, key, request))
+        return unit.size <= UNIT_MAX_BYTES
+
+    def _fall_back(self) -> None:
+        if self.supported and self._mode is not _Mode.SINGLE:
+            self._mode = _Mode.SINGLE
+            self._resume_ms = 0
+            self.fallbacks += 1
+
+    def _overflow(self) -> None:
+        super()._overflow()
+        self._fall_back()
+        if self._sending is not None:
+            self._requeue()
+
+    # Responses
+
+    def acknowledged(self, number: int) -> None:
+        """Handle a success response."""
+        sent = self.window[number]
+        if sent.operation not in (UNIT, PART):
+            retries = self._retries
+            super().acknowledged(number)
+            if self.sends_units:
+                self._retries = retries
+            return
+        del self.window[number]
+        self.unanswered_bytes -= sent.size
+        if sent.operation == UNIT and sent.stamp > self._void:
+            self.confirmed = max(self.confirmed, sent.stamp)
+            self._retries = 0
+            unit = self._units.pop(sent.stamp, None)
+            if unit is not None:
+                self._floors_acked.update(unit.floors)
+
+    def answered(self, number: int, answer: Message | None, now_ms: int) -> None:
+        """Handle the response to a request. ``answer`` is None if none arrived and the outcome is unknown."""
+        sent = self.window[number]
+        if sent.operation not in (UNIT, PART) or is_success(answer):
+            super().answered(number, answer, now_ms)
+            return
+        if sent.stamp > self._void:
+            unit = self._units.get(sent.stamp)
+            keys: Mapping[str, Run] = {sent.store: sent.run} if unit is None else unit.keys
+            self._requeue()
+            self._refused(answer, keys, now_ms)
+        del self.window[number]
+        self.unanswered_bytes -= sent.size
+
+    def _refused(self, answer: Message | None, keys: Mapping[str, Run], now_ms: int) -> None:
+        """Decide how and when to send the changes of a failed unit again."""
+        if is_full(answer):
+            self._report_full(keys)
+        # One store that the member cannot accept must not keep it from getting the others.
+        blocks_others = self._retries >= UNIT_REFUSALS_MAX_COUNT and answer is not None and len(keys) > 1
+        if blocks_others or not (answer is None or is_retryable(answer)):
+            self._fall_back()
+        elif self.sends_units and (self._retries or is_full(answer)):
+            # The first retry is immediate: most often the member lacked the base of a delta, and now gets the full value.
+            self._resume_ms = now_ms + self._backoff_ms(self._retries - 1)
+        self._retries += 1
+
+    def _report_full(self, keys: Mapping[str, Run]) -> None:
+        """Report the records that the member had no memory for. Stores with a limit of their own are the likely cause."""
+        stores = [self._stores[name] for name in keys if name in self._stores]
+        for store in [each for each in stores if each.maxmemory] or stores:
+            if count := sum(store.contains(key) for key, _ in keys[store.name]):
+                self.full(store.name, count)
+
+    def _requeue(self) -> None:
+        """Queue the keys of all unacknowledged units again."""
+        units, self._units, self._sending = self._units, {}, None
+        compiled = [each for each in self.window.values() if each.operation == UNIT and each.run and each.stamp > self._void]
+        self._void, self.previous = max(self._void, self.previous), 0
+        if units or compiled:
+            self.setbacks += 1
+            self._wants_unit = True
+        for sent in compiled:
+            self._put_back_keys(sent.store, sent.run)
+        for unit in units.values():
+            self._put_back(unit)
+            for name, keys in unit.keys.items():
+                for key, _ in keys if self._acknowledged.held else ():
+                    self._acknowledged.forget(name, key)
+
+    def _put_back(self, unit: _Unit) -> None:
+        self._floors.update(dict.fromkeys(unit.floors))
+        for name, keys in unit.keys.items():
+            self._put_back_keys(name, keys)
+
+    def _put_back_keys(self, name: str, keys: Run) -> None:
+        self.changed(name, {key: Change(0, change.stamp, change.floor) if change.follows else change for key, change in keys})
+
+
+def _is_single_change(sent: Sent) -> bool:
+    """Return True unless a request belongs to a unit or a backfill, or only asks for acks."""
+    return sent.operation not in (UNIT, PART) and sent.owed is None and bool(sent.stamp or sent.run)
+
+
+def _is_small(store: Store, key: bytes) -> bool:
+    """Return True if a record is so small that a new deadline is sent with its value, which needs no base."""
+    record = store.record(key)
+    return record is None or record.size < UNIT_DEADLINE_ONLY_MIN_BYTES

@@ -1,0 +1,268 @@
+"""Failover: the replicas of a failed primary agree on its last unit before one of them serves (consistency.md, rule 20).
+
+When a node is declared down or has restarted, each other replica stops accepting its changes and sends the rest a FailoverRequest
+with its position in that node's stream. A replica that is further ahead sends the keys of the missing units, as one unit. So all
+end up with the longest history that any of them has, which includes every write that WAIT has confirmed.
+
+A replica that has a part of a transaction, or is too far behind for that, reports itself as not in sync if another one is. It is
+then not promoted, and catches up as after a restart. The replicas that are in sync discard whatever else turns up of the failed
+node's writes (`hypercache.replication.sync.stale_writes`).
+"""
+
+from __future__ import annotations
+
+from enum import Enum, auto
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final
+
+import msgspec
+from twisted.internet.defer import Deferred
+from twisted.logger import Logger
+
+from hypercache.errors import HyperCacheError
+from hypercache.limits import FAILOVER_MAX_SECONDS, FAILOVER_SUPPLY_SECONDS, HANDOVER_RETRY_SECONDS
+from hypercache.replication.stream.peer_feed import AckWatch
+from hypercache.slots import slot_of
+from hypercache.wire import Capability, ErrorCode, Extension, More
+from hypercache.wire.messages import FailoverRequest, FailoverResponse, GenericError
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from hypercache.errors import RequestError
+    from hypercache.replication.stream.inbound import Backlog, InboundStreams
+    from hypercache.replication.stream.replicator import RingReplicator
+    from hypercache.ring import View
+    from hypercache.store import Keyspace
+    from hypercache.wire import Message
+
+_log = Logger()
+_POLL_SECONDS: Final = 0.001
+
+
+class Outcome(Enum):
+    """The result of a failover for this node."""
+
+    PENDING = auto()
+    BEHIND = auto()  # another replica is in sync, and this node waits to be marked as not in sync
+    IN_SYNC = auto()
+    UNKNOWN = auto()  # no replica is known to be in sync, so all copies are merged
+
+
+class FailedNode(msgspec.Struct, eq=False):
+    """A member that has failed and has not caught up yet, and this node's state of its stream at that time."""
+
+    node_id: int
+    boot: int
+    view: View  # the last committed view in which it was in sync
+    position: int
+    torn: bool
+    backlog: Backlog
+    outcome: Outcome = Outcome.PENDING
+    awaited: set[int] = set()  # the replicas that have not responded yet
+    responses: list[FailoverResponse] = []
+    supplied: set[int] = set()  # the replicas for which the keys that they lack were queued
+    lagging: set[int] = set()  # the replicas that this node could not bring in sync
+    timeout: Any = None
+
+
+class Failover:
+    """Runs a failover for each member that fails while this node is in sync.
+
+    Attributes:
+        failed: the members that have failed, by node id.
+        boot_of: returns a member's committed boot number, or None without a control plane.
+        finished: callbacks, called with a failed member's id and whether this node is in sync, once its slots may be served.
+        on_behind: called when `is_behind` becomes True.
+        supplied_keys: number of keys sent to replicas that lacked them.
+    """
+
+    def __init__(self, keyspace: Keyspace, replicator: RingReplicator, inbound: InboundStreams, *, clock: Any) -> None:
+        self.failed: dict[int, FailedNode] = {}
+        self.boot_of: Callable[[int], int | None] = lambda _: None
+        self.finished: list[Callable[[int, bool], None]] = []
+        self.on_behind: Callable[[], None] = lambda: None
+        self.supplied_keys = 0
+        self._keyspace = keyspace
+        self._replicator = replicator
+        self._inbound = inbound
+        self._clock = clock
+        self._committed = replicator.ring.committed
+        replicator.ring.changed.append(self._ring_changed)
+
+    @property
+    def pending(self) -> set[int]:
+        """The failed members whose slots this node must not serve yet."""
+        return {node_id for node_id, failed in self.failed.items() if failed.outcome in (Outcome.PENDING, Outcome.BEHIND)}
+
+    @property
+    def is_behind(self) -> bool:
+        """Whether this node must be marked as not in sync, so that another replica is promoted."""
+        return any(failed.outcome is Outcome.BEHIND for failed in self.failed.values())
+
+    def has_stepped_back(self, node_id: int) -> bool:
+        """Return True if a member gives up its slots because it lacks data that this node has. It has none that this node lacks."""
+        return any(node_id in failed.lagging and failed.outcome is not Outcome.UNKNOWN for failed in self.failed.values())
+
+    # Starting and ending
+
+    def _ring_changed(self, old: View, new: View) -> None:
+        before, after = self._committed, self._replicator.ring.committed
+        if after is before:
+            return
+        self._committed, own = after, after.own_id
+        for node_id, failed in list(self.failed.items()):
+            failed.lagging -= after.live - before.live
+            failed.awaited &= after.live
+            if node_id in after.live or own not in after.live:
+                self._inbound.by_node[node_id].screened = False
+                self._finish(self.failed.pop(node_id), Outcome.UNKNOWN)
+            else:
+                self._decide(failed)
+        if own in before.live and own in after.live:
+            for node_id in sorted(before.live - after.live):
+                self._begin(node_id, before, after)
+
+    def _begin(self, node_id: int, before: View, after: View) -> None:
+        stream = self._inbound.by_node.get(node_id)
+        if stream is None or (node_id in after.syncing and not self._has_restarted(node_id, stream.boot)):
+            # It runs an older release, or it is alive and hands its slots over.
+            return
+        failed = FailedNode(node_id, stream.boot, before, stream.position, stream.torn, stream.take_backlog())
+        self.failed[node_id], stream.screened = failed, True
+        failed.awaited = {peer for peer in before.live & after.live - {after.own_id} if _share_slots(before, node_id, peer)}
+        failed.timeout = self._clock.callLater(FAILOVER_MAX_SECONDS, self._time_out, failed)
+        for peer in sorted(failed.awaited):
+            self._request(failed, peer)
+        self._decide(failed)
+
+    def _has_restarted(self, node_id: int, boot: int) -> bool:
+        link = self._replicator.link_to(node_id)
+        return self.boot_of(node_id) not in (None, boot) or (link is not None and link.boot != boot)
+
+    def _decide(self, failed: FailedNode) -> None:
+        """Determine the outcome once all replicas have responded."""
+        if failed.awaited or failed.outcome is not Outcome.PENDING:
+            return
+        intact = [each for each in failed.responses if not each.torn]
+        # A torn replica that is ahead of these has confirmed writes that they lack.
+        latest = max([each.position for each in intact] + [0 if failed.torn else failed.position])
+        is_complete = all(each.position <= latest for each in failed.responses) and failed.position <= latest
+        if is_complete and not failed.torn and all(each.supplied for each in intact):
+            self._finish(failed, Outcome.IN_SYNC)
+        elif intact and (is_complete or not all(each.supplied or failed.torn for each in intact)):
+            _log.warn("this node lacks changes of failed node {id} that another replica has; it catches up", id=failed.node_id)
+            failed.outcome = Outcome.BEHIND
+            self._clock.callLater(0, self.on_behind)
+        else:
+            _log.warn("no replica was in sync with failed node {id}; its last transactions may be incomplete", id=failed.node_id)
+            self._finish(failed, Outcome.UNKNOWN)
+
+    def _time_out(self, failed: FailedNode) -> None:
+        _log.warn("the failover of node {id} did not finish in time; serving its slots from local data", id=failed.node_id)
+        self._finish(failed, Outcome.UNKNOWN)
+
+    def _finish(self, failed: FailedNode, outcome: Outcome) -> None:
+        if failed.timeout.active():
+            failed.timeout.cancel()
+        failed.awaited.clear()
+        # Deferred, because a ring change may still be under way.
+        self._clock.callLater(0, self._publish, failed, outcome)
+
+    def _publish(self, failed: FailedNode, outcome: Outcome) -> None:
+        if failed.outcome in (Outcome.PENDING, Outcome.BEHIND):
+            failed.outcome = outcome
+            for callback in self.finished:
+                callback(failed.node_id, outcome is Outcome.IN_SYNC)
+
+    # Requesting
+
+    def _request(self, failed: FailedNode, peer: int) -> None:
+        if peer not in failed.awaited:
+            return
+        link = self._replicator.link_to(peer)
+        if link is None:
+            self._retry(failed, peer)
+        elif not link.capabilities & Capability.UNITS:
+            failed.awaited.remove(peer)
+            self._decide(failed)
+        else:
+            request = FailoverRequest(failed.node_id, failed.position, failed.torn)
+            extension = Extension(more=More(view=self._committed.version))
+            try:
+                link.ask(request, partial(self._on_response, failed, peer), timeout=FAILOVER_MAX_SECONDS, extension=extension)
+            except HyperCacheError:
+                self._retry(failed, peer)
+
+    def _retry(self, failed: FailedNode, peer: int) -> None:
+        self._clock.callLater(HANDOVER_RETRY_SECONDS, self._request, failed, peer)
+
+    def _on_response(self, failed: FailedNode, peer: int, number: int, response: Message | RequestError) -> None:
+        if peer not in failed.awaited:
+            return
+        if not isinstance(response, FailoverResponse):
+            self._retry(failed, peer)
+            return
+        if not response.torn and 0 < response.position < failed.position:
+            # Do not wait for its request: it must have these keys before any change that this node makes as the new primary.
+            self._supply(failed, peer, response.position)
+        failed.awaited.remove(peer)
+        failed.responses.append(response)
+        self._decide(failed)
+
+    # Responding
+
+    def answer(self, peer: int, request: FailoverRequest, version: int) -> Message | Deferred[Message]:
+        """Send a replica what it lacks of a failed member's changes, then respond. ``version`` is the replica's ring version."""
+        if version > self._committed.version:
+            return GenericError(ErrorCode.STALE_RING, 0, "this node has not applied that ring version yet")
+        failed = self.failed.get(request.node_id)
+        if failed is None:
+            return FailoverResponse(0, True, False)
+        if not request.torn and request.position >= failed.position:
+            return self._response(failed, peer, supplied=True)
+        if request.torn or not self._supply(failed, peer, request.position):
+            return self._response(failed, peer, supplied=False)
+        result: Deferred[Message] = Deferred()
+        watch = AckWatch(self._replicator.peers[peer])
+        self._poll(failed, watch, watch.peer.feed.setbacks, self._clock.seconds() + FAILOVER_SUPPLY_SECONDS, result)
+        return result
+
+    def _response(self, failed: FailedNode, peer: int, *, supplied: bool) -> FailoverResponse:
+        if not supplied and not failed.torn:
+            failed.lagging.add(peer)
+        return FailoverResponse(failed.position, failed.torn, supplied)
+
+    def _supply(self, failed: FailedNode, peer: int, position: int) -> bool:
+        """Queue the keys that a replica at ``position`` lacks. Returns False if they are no longer all known."""
+        replicator = self._replicator
+        if not failed.backlog.covers(position) or replicator.link_to(peer) is None:
+            return False
+        feed = replicator.peers[peer].feed
+        if peer not in failed.supplied:
+            failed.supplied.add(peer)
+            replicator.send_floors(peer)
+            for name, keys in failed.backlog.keys_after(position).items():
+                store = self._keyspace.stores.get(name)
+                if store is not None:
+                    view, count = replicator.ring.view.of(name), replicator.replicas_of(store)
+                    shared = [key for key in keys if peer in view.targets(slot_of(key), count)]
+                    feed.outbox.add_copies(name, sorted(shared))
+                    self.supplied_keys += len(shared)
+        feed.prompt()
+        replicator.poke()
+        return True
+
+    def _poll(self, failed: FailedNode, watch: AckWatch, setbacks: int, until: float, result: Deferred[Message]) -> None:
+        """Respond once the replica has the keys. One refusal is normal, if it lacks the base of a delta."""
+        is_supplied = watch.is_in_sync()
+        if is_supplied or watch.peer.feed.setbacks > setbacks + 1 or self._clock.seconds() >= until:
+            result.callback(self._response(failed, watch.peer.node_id, supplied=is_supplied))
+        else:
+            self._clock.callLater(_POLL_SECONDS, self._poll, failed, watch, setbacks, until, result)
+
+
+def _share_slots(view: View, one: int, other: int) -> bool:
+    """Return True if this node and two others hold a slot of some store together."""
+    views = {view, *view.stores.values()}
+    return any(each.shared_with(one, each.table.length) & each.shared_with(other, each.table.length) for each in views)

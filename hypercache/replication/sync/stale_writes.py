@@ -1,0 +1,153 @@
+"""Discards the writes of a failed primary that no replica had received (consistency.md, rule 21).
+
+Such a write is recognized by its stamp: the failed node issued it, and it is later than the version here. Merging it would put one
+key of an old transaction next to the keys of newer ones. Instead the slot's primary writes its own version again with a later
+stamp, which replaces the stale write in every memory and on every disk. The other replicas refuse it until then.
+
+Writes are still merged if they cannot tear a transaction or the store asks for it: with a conflict resolver, with a storage tier,
+and, under ``on_partition = "serve"``, keys without a hash tag that a sharded store has accepted during a partition.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from hypercache.changes.record_codec import stamp_in
+from hypercache.changes.stamps import origin_of
+from hypercache.errors import MalformedMessageError
+from hypercache.replication.sync.failover import Outcome
+from hypercache.slots import has_hash_tag, slot_of
+from hypercache.wire import Operation
+from hypercache.wire.messages import SlotRecords
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable
+
+    from hypercache.changes.units import Part
+    from hypercache.net.peers.protocol import PeerLink
+    from hypercache.replication.stream.replicator import RingReplicator
+    from hypercache.replication.sync.failover import FailedNode, Failover
+    from hypercache.store import Keyspace, Store
+    from hypercache.wire.messages import ReplicateData
+
+_RECORDS: Final = int(Operation.RECORDS)
+_PAIR: Final = 2
+
+
+class StaleWrites:
+    """Screens the changes that arrive from members that are not in sync.
+
+    Args:
+        awaited: returns the slots of a store that this node does not serve yet, as a bit set.
+        is_skewed: returns whether a stamp is too far in the future to be accepted.
+
+    Attributes:
+        merges_partitions: whether both sides of a partition may write (``on_partition = "serve"``).
+        discarded: number of writes discarded.
+    """
+
+    def __init__(
+        self,
+        keyspace: Keyspace,
+        replicator: RingReplicator,
+        failover: Failover,
+        *,
+        awaited: Callable[[str], int],
+        is_skewed: Callable[[int], bool],
+    ) -> None:
+        self.merges_partitions = True
+        self.discarded = 0
+        self._keyspace = keyspace
+        self._replicator = replicator
+        self._failover = failover
+        self._awaited = awaited
+        self._is_skewed = is_skewed
+        # By member, the link on which it has pulled slots with a ring no newer than this node's. Without that proof, this node's
+        # ring may be outdated and the member's writes valid.
+        self._pulling: dict[int, PeerLink] = {}
+
+    def on_pull(self, link: PeerLink, version: int | None) -> None:
+        """Note a member's SlotPull, which carries its ring version."""
+        if self._failover.failed and version is not None and version <= self._replicator.ring.view.version:
+            self._pulling[link.node_id] = link
+        else:
+            self._pulling.pop(link.node_id, None)
+
+    def accepts_unit(self, link: PeerLink, parts: Iterable[Part]) -> bool:
+        """Like `accepts`, for a unit. During its failover, a member's position here must not change at all."""
+        failed = self._failover.failed.get(link.node_id)
+        if failed is None:
+            return not self._is_unannounced(link)
+        if failed.outcome in (Outcome.PENDING, Outcome.BEHIND):
+            return False
+        accepted = [self.accepts_single(link, message, extension.stamp) for message, extension in parts]
+        return all(accepted)
+
+    def accepts_single(self, link: PeerLink, message: ReplicateData, stamp: int) -> bool:
+        """Like `accepts`, for a ReplicateData with a stamp. A flush, which has no key, cannot be undone and is accepted."""
+        if message.operation != _RECORDS:
+            is_flush = message.operation == Operation.APPLY and not message.key
+            return is_flush or self.accepts(link, message.store, [(message.key, stamp)])
+        try:
+            return self.accepts(link, message.store, _versions_in(message.value))
+        except MalformedMessageError:
+            # The applier refuses it.
+            return True
+
+    def accepts(self, link: PeerLink, name: str, versions: Iterable[tuple[bytes, int]]) -> bool:
+        """Supersede the stale writes among some (key, stamp) pairs. Returns False if any remain, so that none may be applied."""
+        if self._is_unannounced(link):
+            return False
+        failures, ring, store = self._failover.failed, self._replicator.ring, self._keyspace.by_name(name, create=True)
+        if not failures or link.node_id in ring.committed.live or store is None:
+            return True
+        accepted = True
+        may_supersede = self._pulling.get(link.node_id) is link and not self._awaited(name)
+        count = self._replicator.replicas_of(store)
+        primaries = [view.of(name).primaries_by(count) for view in (ring.view, ring.committed)]
+        for key, stamp in versions:
+            failed = failures.get(origin_of(stamp))
+            if failed is None or failed.outcome is Outcome.UNKNOWN or not store.is_later(key, stamp):
+                continue
+            if failed.outcome is not Outcome.IN_SYNC or self._is_skewed(stamp):
+                accepted = False
+            elif not self._is_stale(failed, link, store, key):
+                continue
+            elif may_supersede and all(each[slot_of(key)] == ring.view.own_id for each in primaries):
+                store.supersede(key, stamp)
+                self.discarded += 1
+                self._replicator.poke()
+            else:
+                accepted = False
+        return accepted
+
+    def _is_stale(self, failed: FailedNode, link: PeerLink, store: Store, key: bytes) -> bool:
+        """Return True if a later version of a key from a failed node must be discarded rather than merged."""
+        view, count, slot = failed.view.of(store.name), self._replicator.replicas_of(store), slot_of(key)
+        committed = self._replicator.ring.committed.of(store.name)
+        if store.conflict_resolver is not None or store.backing is not None:
+            return False
+        if view.own_id not in view.holders(slot, count) or committed.primaries_by(count)[slot] not in committed.live:
+            # The failed node may have the only copy.
+            return False
+        if not self.merges_partitions or view.unsharded or committed.unsharded or has_hash_tag(key):
+            return True
+        # One of two nodes cannot tell whether it has missed a few writes or was cut off for hours before the other restarted.
+        return link.node_id != failed.node_id or (link.boot != failed.boot and len(view.everyone()) >= _PAIR)
+
+    def _is_unannounced(self, link: PeerLink) -> bool:
+        """Return True if a member has restarted, but is still a primary in this node's ring. Its failover is yet to come."""
+        committed = self._replicator.ring.committed
+        is_live = link.node_id in committed.live and committed.own_id in committed.live
+        boot = self._failover.boot_of(link.node_id) if is_live else None
+        return boot is not None and link.boot > boot
+
+
+def versions_of(message: SlotRecords) -> Iterable[tuple[bytes, int]]:
+    """Return the (key, stamp) pairs of a batch, lazily."""
+    return ((each.key, stamp_in(each)) for each in message.records)
+
+
+def _versions_in(batch: bytes) -> Iterable[tuple[bytes, int]]:
+    """Like `versions_of`, for an encoded batch. It is decoded only if the result is used."""
+    yield from versions_of(SlotRecords.decode_payload(batch))

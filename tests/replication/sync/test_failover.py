@@ -1,0 +1,209 @@
+"""Failover in the cluster simulator: the longest history wins, and stale writes are discarded (consistency.md, rules 20, 21)."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from hypercache.slots import slot_of
+from tests.cluster.simulated import Cluster
+
+pytestmark = pytest.mark.few_slots
+
+
+class Bank(Cluster):
+    """Three accounts in one slot, or in an unsharded store. `first`, `second` and `third` are their replicas, in order."""
+
+    def __init__(self, sharding: str, *settings: str, size: int = 3) -> None:
+        super().__init__(size, "replication.repair_interval=2", *settings)
+        self.set_sharding(sharding)
+        self.accounts = [f"{'{bank}' * (sharding == 'on')}{name}" for name in "abc"]
+        view = self.node(1).sharing.ring.view.of("default")
+        self.replicas = view.holders(slot_of(self.accounts[0].encode()), 3)
+        self.first, self.second, self.third = (*self.replicas, 0)[:3]
+        assert self.ask(self.first, "MSET", *[word for key in self.accounts for word in (key, 100)]) == b"OK"
+        self.run(0.1)
+
+    def transfer(self, number: int, source: int, target: int, amount: int) -> None:
+        client = self.client(number)
+        for command in (("MULTI",), ("DECRBY", self.accounts[source], amount), ("INCRBY", self.accounts[target], amount)):
+            client.ask(*command)
+        assert isinstance(client.ask("EXEC"), list)
+
+    def balances(self, number: int) -> list[int]:
+        store = self.node(number).keyspace.stores["default"]
+        return [int(store.peek(key.encode()) or 0) for key in self.accounts]
+
+    def stall(self, *replicas: int) -> None:
+        """Keep the primary's changes from some replicas, without any node noticing."""
+        for number in replicas:
+            feed: Any = self.node(self.first).sharing.replication.replicator.feeds[number]
+            feed.window_count = 0
+        self.node(self.first).sharing.replication.replicator.poke()
+
+    def successor(self) -> int:
+        """Wait until another node serves the accounts, and return it."""
+        slot = slot_of(self.accounts[0].encode())
+
+        def serving() -> list[int]:
+            stores = {number: self.node(number).keyspace.stores["default"] for number in self.running() if number != self.first}
+            return [number for number, store in stores.items() if store.owned is None or store.owned[slot]]
+
+        self.until(serving, step=0.002)
+        return serving()[0]
+
+    def settle(self, expected: list[int]) -> None:
+        """Wait until all nodes are in sync and a repair has run. A node that is in sync must have the right sum all along."""
+
+        def is_settled() -> bool:
+            live = [number for number in self.replicas if self.state.members[number].may_be_primary]
+            assert all(sum(self.balances(number)) == 300 for number in live if number != self.first)
+            return len(live) == len(self.replicas) and self.state.members[self.first].boot == self.world.hosts[self.first].lives
+
+        self.until(is_settled)
+        assert self.balances(self.first) == expected
+        self.run(4.0)
+        assert [self.balances(number) for number in self.replicas] == [expected] * len(self.replicas)
+
+
+both = pytest.mark.parametrize("sharding", ["on", "off"])
+
+
+@both
+@pytest.mark.parametrize("restart", [False, True], ids=["stays down", "restarts at once"])
+def test_a_write_that_only_the_other_replica_has_confirmed_survives(sharding: str, restart: bool) -> None:
+    bank = Bank(sharding)
+    bank.stall(bank.second)
+    bank.transfer(bank.first, 0, 1, 10)
+    bank.until(lambda: bank.balances(bank.third) == [90, 110, 100])
+    bank.world.hosts[bank.first].die()
+    if restart:
+        bank.world.hosts[bank.first].start()
+    bank.until(lambda: not bank.state.members[bank.first].may_be_primary, step=0.002)
+    began = bank.world.clock.seconds()
+    assert bank.successor() == bank.second
+    assert bank.world.clock.seconds() - began < 0.1
+    assert bank.balances(bank.second) == [90, 110, 100]
+
+
+def test_the_successor_sends_the_other_replica_what_that_lacks() -> None:
+    bank = Bank("off")
+    bank.stall(bank.third)
+    bank.transfer(bank.first, 0, 1, 10)
+    bank.until(lambda: bank.balances(bank.second) == [90, 110, 100])
+    bank.world.hosts[bank.first].die()
+    bank.transfer(bank.successor(), 1, 2, 5)
+    bank.run(0.05)
+    assert bank.balances(bank.third) == [90, 105, 105]
+
+
+@both
+@pytest.mark.parametrize("cause", ["torn", "far behind", "full"])
+def test_a_replica_that_is_not_in_sync_is_not_promoted(sharding: str, cause: str) -> None:
+    bank = Bank(sharding)
+    second = bank.node(bank.second)
+    bank.stall(bank.second)
+    if cause == "far behind":
+        bank.node(bank.third).sharing.replication.inbound.backlog_bytes = 0
+    bank.transfer(bank.first, 0, 1, 10)
+    assert bank.ask(bank.first, "APPEND", bank.accounts[0] + "-history", "x" * 5000) == 5000
+    bank.run(0.05)
+    if cause == "full":
+        second.keyspace.maxmemory = 1
+    elif cause == "torn":
+        # Half of a transfer that no replica has in full arrives through anti-entropy.
+        bank.stall(bank.third)
+        bank.transfer(bank.first, 1, 2, 7)
+        record: Any = bank.node(bank.first).keyspace.stores["default"].record(key := bank.accounts[2].encode())
+        second.keyspace.stores["default"].apply_put(key, record.value, 0, record.stamp)
+        second.sharing.replication.inbound.by_node[bank.first].torn = True
+    bank.world.hosts[bank.first].die()
+    bank.until(lambda: not bank.state.members[bank.first].may_be_primary)
+    began = bank.world.clock.seconds()
+    assert bank.successor() == bank.third
+    assert bank.world.clock.seconds() - began < (1.0 if cause == "full" else 0.2)
+    assert bank.balances(bank.third) == [90, 110, 100]
+    second.keyspace.maxmemory = 0
+    bank.until(lambda: bank.state.members[bank.second].may_be_primary)
+    assert bank.balances(bank.second) == bank.balances(bank.third) == [90, 110, 100]
+
+
+@both
+@pytest.mark.parametrize("fault", ["restart", "quick restart", "pause", "partition"])
+def test_unreplicated_writes_of_a_returning_primary_are_discarded(sharding: str, fault: str) -> None:
+    bank = Bank(sharding)
+    host, others = bank.world.hosts[bank.first], [bank.second, bank.third]
+    bank.world.wires.separate([bank.first], others)
+    bank.transfer(bank.first, 0, 1, 10)
+    assert bank.ask(bank.first, "SET", bank.accounts[0] + "-new", "x" * 60_000) == b"OK"
+    if fault == "pause":
+        host.sleep()
+    elif fault != "partition":
+        host.die(keeps=True)
+    if fault == "quick restart":
+        bank.world.wires.heal()
+        host.start()
+    bank.transfer(bank.successor(), 1, 2, 5)
+    bank.world.wires.heal()
+    host.wake()
+    if not host.alive:
+        host.start()
+    bank.settle([100, 95, 105])
+    assert bank.counts() == [3, 3, 3]
+
+
+def test_a_stale_write_does_not_return_from_the_disk_after_another_restart() -> None:
+    bank = Bank("off")
+    bank.stall(bank.second, bank.third)
+    bank.transfer(bank.first, 0, 1, 10)
+    stale: Any = bank.node(bank.first).keyspace.stores["default"].record(key := bank.accounts[0].encode())
+    bank.world.hosts[bank.first].die(keeps=True)
+    bank.world.hosts[bank.first].start()
+    bank.successor()
+    bank.settle([100, 100, 100])
+    assert not bank.node(bank.first).keyspace.stores["default"].is_later(key, stale.stamp)
+
+
+def test_one_of_two_nodes_discards_what_the_other_had_not_replicated_before_its_restart() -> None:
+    bank = Bank("off", size=2)
+    bank.stall(bank.second)
+    bank.transfer(bank.first, 0, 1, 10)
+    bank.world.hosts[bank.first].die(keeps=True)
+    bank.transfer(bank.successor(), 1, 2, 5)
+    bank.world.hosts[bank.first].start()
+    bank.settle([100, 95, 105])
+
+
+def test_a_sharded_store_still_merges_single_keys_after_a_partition() -> None:
+    bank = Bank("on")
+    bank.world.wires.separate([bank.first], [bank.second, bank.third])
+    bank.successor()
+    assert bank.ask(bank.first, "SET", "bank", "written in the minority") == b"OK"
+    bank.world.wires.heal()
+    bank.settle([100, 100, 100])
+    assert bank.counts() == [4, 4, 4]
+
+
+def test_the_only_copy_of_a_key_is_not_discarded() -> None:
+    bank = Bank("on")
+    store = bank.node(bank.first).keyspace.stores["default"]
+    bank.stall(bank.second, bank.third)
+    bank.transfer(bank.first, 0, 1, 10)
+    for number in (bank.second, bank.third):
+        bank.node(number).sharing.replication.inbound.by_node[bank.first].torn = True
+    assert store.peek(bank.accounts[0].encode()) == b"90"
+    bank.world.hosts[bank.first].die(keeps=True)
+    bank.world.hosts[bank.first].start()
+    bank.until(lambda: all(bank.balances(number) == [90, 110, 100] for number in bank.replicas))
+
+
+def test_a_readonly_client_is_served_by_the_primary_while_its_replica_is_torn() -> None:
+    bank = Bank("off")
+    bank.stall(bank.second)
+    bank.transfer(bank.first, 0, 1, 10)
+    client = bank.client(bank.second)
+    assert client.ask("READONLY") == b"OK"
+    assert client.ask("GET", bank.accounts[0]) == b"100"
+    bank.node(bank.second).sharing.replication.inbound.by_node[bank.first].torn = True
+    assert client.ask("GET", bank.accounts[0]) == b"90"
