@@ -376,8 +376,7 @@ class ControlPlane:
         done: Deferred[bool] = Deferred()
         self._stepping_back = done
         known = self.state.members.get(own)
-        others = any(each.may_be_primary for each in self.state.members.values() if each.node_id != own)
-        if self._reconciler is None or not self.leader or known is None or not known.may_be_primary or not others:
+        if self._reconciler is None or not self.leader or known is None or not known.may_be_primary or not self._has_successor():
             done.callback(False)
             return done
         done.addTimeout(PARTING_SECONDS, self._clock).addErrback(_not_in_time)
@@ -386,8 +385,13 @@ class ControlPlane:
 
     def _stepped_back(self) -> None:
         done, known = self._stepping_back, self.state.members.get(self._identity.node_id)
-        if done is not None and not done.called and (known is None or not known.is_in_sync):
-            done.callback(True)
+        has_stepped_back = known is None or not known.is_in_sync
+        # The other nodes may have stepped back first.
+        if done is not None and not done.called and (has_stepped_back or not self._has_successor()):
+            done.callback(has_stepped_back)
+
+    def _has_successor(self) -> bool:
+        return any(each.may_be_primary for each in self.state.members.values() if each.node_id != self._identity.node_id)
 
     def resign(self) -> Deferred[None]:
         """If this node leads, transfer leadership to the most up-to-date voter. Fires when done or on timeout."""
