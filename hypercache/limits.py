@@ -182,7 +182,7 @@ UNIT_BACKLOG_MAX_BYTES: Final = 8 * MIB
 """Units that a node keeps because another replica may lack them, for all senders together. Beyond it, the oldest are dropped."""
 # A value of this size is not sent back to the replica that forwarded it; for a smaller one, keeping costs more than sending.
 # Then: how long the primary may refer to a kept value, and how much a replica keeps per link.
-KEPT_VALUE_MIN_BYTES: Final = 64 * KIB
+KEPT_VALUE_MIN_BYTES: Final = 256 * KIB
 KEPT_COMMANDS_SECONDS: Final = 0.05
 KEPT_COMMANDS_MAX_BYTES: Final = 16 * MIB
 # A change to a value of this size may be replicated as a delta: the command that made it. Then: the operation log's size per store

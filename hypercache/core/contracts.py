@@ -594,6 +594,8 @@ class DecoderLike(Protocol):
 
     @property
     def limits(self) -> tuple[int, ...]: ...
+    @property
+    def pending_bytes(self) -> int: ...
 
 
 class SealerLike(Protocol):

@@ -64,8 +64,8 @@ def pair(tmp_path, monkeypatch):
             join = {"cluster.join": [nodes[0].address]} if nodes else {}
             nodes.append(Node({"node.data_dir": tmp_path / name, **given, **join}))
             await nodes[-1].start()
-        routers = [node._running.clients.server.router for node in nodes]
-        await until(lambda: all(len(set(router.view.primaries)) == 2 and router.waiting is None for router in routers))
+        servers = [node._running.clients.server for node in nodes]
+        await until(lambda: all(map(serves_its_half, servers)))
         return nodes
 
     yield start
@@ -73,6 +73,11 @@ def pair(tmp_path, monkeypatch):
     monkeypatch.setattr(ControlPlane, "step_back", lambda self: succeed(False))
     for node in reversed(nodes):
         pytest_twisted.blockon(node.stop())
+
+
+def serves_its_half(server):
+    store = server.keyspace.stores["default"]
+    return len(set(server.router.primaries(store))) == 2 and server.router.waiting_of(store) is None
 
 
 async def write_and_read(node, value):

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import random
 import select
 import socket
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -254,3 +256,51 @@ def test_command_for_a_moved_slot_is_rerouted(doorway: Doorway) -> None:
     net.change(gone=(2,), version=2)
     doorway.turn(FORWARD_TIMEOUT_SECONDS)
     assert callers[0].received() == OK
+
+
+def test_large_forwarded_replies_are_written_by_the_event_loop(doorway: Doorway) -> None:
+    caller, keys, value = doorway.call(), [doorway.net.key_of(node) for node in (2, 1, 3)], bytes(range(256)) * 150
+    caller.send(b"".join(request("SET", key, key + value) for key in keys))
+    for _ in range(6):
+        doorway.turn()
+    assert caller.received() == OK * 3
+    caller.handed_back = 0
+    caller.send(b"".join(request("GET", key) for key in keys))
+    doorway.turn()
+    assert (caller.received(), caller.handed_back) == (b"".join(bulk(key + value) for key in keys), 0)
+
+
+@pytest.mark.parametrize("size", [100_000, 400_000])
+def test_large_reply_is_completed_by_python_if_the_socket_is_full(doorway: Doorway, size: int) -> None:
+    caller, key, value = doorway.call(), doorway.net.key_of(2), random.Random(1).randbytes(size)
+    doorway.net.nodes[2].store.put(key, value)
+    caller.near.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 8192)
+    caller.send(request("GET", key) + request("STRLEN", key))
+    doorway.turn()
+    assert (caller.received(), caller.handed_back) == (bulk(value) + integer(size), 1)
+
+
+def test_large_request_takes_one_read_once_it_is_expected(doorway: Doorway) -> None:
+    caller, key, core = doorway.call(), doorway.net.key_of(1), doorway.node.server.core
+    data, reads = request("SET", key, bytes(100_000)), []
+    for _ in range(2):
+        caller.send(data)
+        received, reads = core.received, [*reads, 0]
+        while core.received < received + len(data):
+            doorway.door.serve(0)
+            reads[-1] += 1
+    assert (caller.received(), reads) == (OK * 2, [2, 1])
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_large_requests_may_be_split_anywhere(doorway: Doorway, seed: int) -> None:
+    rng, caller, key = random.Random(seed), doorway.call(), doorway.net.key_of(1)
+    values = [rng.randbytes(rng.choice((1, 32_766, 32_768, 100_000, 262_144, 262_145, 400_000))) for _ in range(12)]
+    data = b"".join(request("SET", key, value, "EX", 100) + request("GET", key) for value in values)
+    received, pos = b"", 0
+    while pos < len(data) or select.select([caller.near], [], [], 0)[0]:
+        with suppress(BlockingIOError):
+            pos += caller.far.send(data[pos : pos + rng.choice((1, 2, 1000, 32_768, 150_000))])
+        doorway.door.serve(0)
+        received += caller.received()
+    assert received == b"".join(OK + bulk(value) for value in values)

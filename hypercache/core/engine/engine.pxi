@@ -49,6 +49,9 @@ cdef class Engine:
     # A large incomplete argument, received directly into its final object, and the bytes received so far, including CRLF.
     cdef bytes arriving
     cdef size_t arrived
+    # The size of the last large request, and for how many more reads another one is expected.
+    cdef size_t large_request_size
+    cdef int large_reads_left
     # `relays`: the session qualifies for the fast path, but the router forwards all commands (a proxy).
     cdef bint plain, relays, clustered, scripted, authenticated, resp3, waits, closing, large, finishing, listens, tracks
     # On a proxy, whether GETs are simply forwarded too. Otherwise they go to Python, for its near cache or replica reads.
@@ -62,7 +65,7 @@ cdef class Engine:
     cdef size_t replies_max
     cdef int last_op
     cdef public bint in_pieces
-    # Large strings in the replies, each with its offset in the reply buffer, or None.
+    # Large strings in the replies, as bytes or memoryviews, each with its offset in the reply buffer; or None.
     cdef list large_strings
     cdef size_t large_bytes
 
@@ -157,7 +160,7 @@ cdef class Engine:
         for end, text in self.large_strings:
             if end > pos:
                 pieces.append(PyBytes_FromStringAndSize(out.ptr + pos, end - pos))
-            pieces.append(text)
+            pieces.append(text if type(text) is bytes else bytes(text))
             pos = end
         if out.size > pos:
             pieces.append(PyBytes_FromStringAndSize(out.ptr + pos, out.size - pos))
@@ -256,7 +259,7 @@ cdef class Engine:
         """Receive more of a large argument. Return the number of bytes consumed."""
         cdef size_t length = PyBytes_GET_SIZE(self.arriving)
         cdef size_t some = min(size, length + 2 - self.arrived)
-        if self.arrived < length:
+        if some and self.arrived < length:
             memcpy(PyBytes_AS_STRING(self.arriving) + self.arrived, data, min(some, length - self.arrived))
         self.arrived += some
         if self.arrived == length + 2:
@@ -274,10 +277,15 @@ cdef class Engine:
 
     cdef int append_to_buffer(self, const char* data, size_t size) except -1:
         """Append data to the input buffer."""
+        if size:
+            memcpy(self.reserve_input(size), data, size)
+            self.buffered_size += size
+        return 0
+
+    cdef char* reserve_input(self, size_t size) except NULL:
+        """Ensure space for `size` more bytes of input, at least 1, and return a pointer to it."""
         cdef size_t capacity
         cdef char* held
-        if not size:
-            return 0
         if self.buffered_size + size > self.buffer_capacity:
             capacity = max(self.buffered_size + size, min(2 * self.buffer_capacity, self.buffer_capacity + (64 << 20)))
             held = <char*>realloc(self.buffered, capacity)
@@ -286,9 +294,18 @@ cdef class Engine:
             if self.buffered_size:
                 self.reader.move(self.buffered, held)
             self.buffered, self.buffer_capacity = held, capacity
-        memcpy(self.buffered + self.buffered_size, data, size)
-        self.buffered_size += size
-        return 0
+        return self.buffered + self.buffered_size
+
+    cdef inline size_t expected_bytes(self) noexcept:
+        """Return how many bytes of a large request are missing or probably come next; 0 if none."""
+        cdef RequestParser reader = self.reader
+        if self.arriving is not None:
+            return PyBytes_GET_SIZE(self.arriving) - min(self.arrived, <size_t>PyBytes_GET_SIZE(self.arriving))
+        if not self.buffered_size:
+            return self.large_request_size if self.large_reads_left else 0
+        if reader.length < LARGE_DATA_BYTES or self.must_stop() or reader.cursor + reader.length + 2 <= self.buffered_size:
+            return 0
+        return reader.cursor + reader.length + 2 - self.buffered_size
 
     cdef size_t run_all(self, const char* base, size_t size, OutputBuffer* out) except? 0xFFFFFFFF:
         """Run all complete requests. Return the offset of the first request that did not run."""
@@ -461,10 +478,13 @@ cdef class Engine:
         """Append reply data. A large string is passed on without a copy."""
         if PyBytes_GET_SIZE(text) <= INLINE_MAX_BYTES:
             return add(out, PyBytes_AS_STRING(text), PyBytes_GET_SIZE(text))
+        return self.add_large_string(text, out)
+
+    cdef int add_large_string(self, data, OutputBuffer* out) except -1:
         if self.large_strings is None:
             self.large_strings = []
-        self.large_strings.append((out.size, text))
-        self.large_bytes += PyBytes_GET_SIZE(text)
+        self.large_strings.append((out.size, data))
+        self.large_bytes += len(data)
         return 0
 
     cdef int refresh_cached_state(self) except -1:
@@ -552,6 +572,9 @@ cdef class Engine:
             self.identify(&requests[found])
             prefetch_slot(root, requests[found].slot)
             found += 1
+        if found and requests[0].end - requests[0].begin >= LARGE_DATA_BYTES:
+            self.large_request_size = min(requests[0].end - requests[0].begin, <size_t>INLINE_MAX_BYTES)
+            self.large_reads_left = LARGE_READS_COUNT
         if not unsampled:
             requests[0].op = -1
         if found > 1:

@@ -7,6 +7,7 @@
 # A round reads each ready socket once. An iteration is one call of `EventLoop.serve` and has one or more rounds.
 
 from cpython.exc cimport PyErr_SetFromErrno
+from cpython.memoryview cimport PyMemoryView_GET_BUFFER
 
 cdef extern from "sys/epoll.h" nogil:
     ctypedef union epoll_data_t:
@@ -60,6 +61,14 @@ cdef enum:
     # Replies are sent together, up to this size: the first one wakes a sleeping client, which costs as much as 15 SETs.
     BUFFERED_REPLIES_BYTES = 1 << 17
     PEER_READ_BYTES = 1 << 18
+    # While large frames arrive, a peer is read up to this many times per round, so that it keeps up with many clients.
+    PEER_READS_MAX_COUNT = 16
+    # The most that is read of a large request at once, and the space for what may follow it.
+    LARGE_READ_BYTES = 1 << 20
+    LARGE_READ_SLACK_BYTES = 1024
+    # Replies with more large strings or more bytes go to Python, which writes them a chunk at a time.
+    LARGE_STRINGS_MAX_COUNT = 32
+    LARGE_STRINGS_MAX_BYTES = 1 << 21
     # A client that sends this much at once is busy. Other clients are served before and between busy ones.
     BUSY_READ_BYTES = 8192
     BUSY_NS = 500000
@@ -153,6 +162,37 @@ cdef class ClientConnection:
         if <size_t>sent < size or (self.tls is not None and self.tls.has_queued):
             self.loop.clients[self.fd] = None
         return sent
+
+    cdef int send_large_replies(self, OutputBuffer* out) except -1:
+        """Send the replies without copying their large strings, if they are few. What the socket does not accept remains in `out`."""
+        cdef iovec[2 * LARGE_STRINGS_MAX_COUNT + 1] chunks
+        cdef OutputBuffer rest = OutputBuffer(NULL, 0, 0)
+        cdef Engine engine = self.engine
+        # This reference keeps the chunks valid.
+        cdef list strings = engine.large_strings
+        cdef size_t pos = 0, end
+        cdef int count = 0
+        if len(strings) > LARGE_STRINGS_MAX_COUNT or out.size + engine.large_bytes > LARGE_STRINGS_MAX_BYTES:
+            return 0
+        for end, data in strings:
+            if end > pos:
+                chunks[count] = io_vector(out.ptr + pos, end - pos)
+                count += 1
+            chunks[count] = io_vector(PyBytes_AS_STRING(data) if type(data) is bytes else <char*>PyMemoryView_GET_BUFFER(data).buf, len(data))
+            count, pos = count + 1, end
+        if out.size > pos:
+            chunks[count] = io_vector(out.ptr + pos, out.size - pos)
+            count += 1
+        try:
+            send_chunks(self.fd, self.tls, chunks, count, &rest)
+            engine.core.sent += out.size + engine.large_bytes
+            engine.large_strings, out.size = None, 0
+            if rest.size or (self.tls is not None and self.tls.has_queued):
+                self.loop.clients[self.fd] = None
+            add(out, rest.ptr, rest.size)
+        finally:
+            free(rest.ptr)
+        return 0
 
     cdef inline bint is_open(self):
         """Return whether the event loop currently serves this connection."""
@@ -391,8 +431,12 @@ cdef class EventLoop:
 
     cdef int end_round(self) except -1:
         """Send the round's output. Forwarded requests go first, because clients wait for their responses."""
-        cdef ForwardQueue post
         self.serving = False
+        self.flush_forwards()
+        return self.send_replies()
+
+    cdef inline int flush_forwards(self) except -1:
+        cdef ForwardQueue post
         if self.post is not None:
             post, self.post = self.post, None
             post.loop_will_flush, post.ends_round = False, True
@@ -400,7 +444,7 @@ cdef class EventLoop:
                 post.flush()
             finally:
                 post.ends_round = False
-        return self.send_replies()
+        return 0
 
     cdef inline int append_to_buffer(self, ClientConnection conn, OutputBuffer* out) except -1:
         """Buffer a client's replies so that they are sent together with those of other clients."""
@@ -485,6 +529,10 @@ cdef class EventLoop:
         cdef char* ptr = &self.buffer[self.read_size]
         cdef ssize_t size = 0
         cdef Argument key
+        cdef size_t expected = line.engine.expected_bytes()
+        # The end of a separate argument is read as usual, because there is no space after it.
+        if expected > (0 if line.engine.arriving is None else READ_BYTES):
+            return self.read_large(fd, line, expected)
         try:
             size = self.receive(fd, line.tls, ptr, READ_BYTES)
         except BaseException as error:
@@ -504,6 +552,42 @@ cdef class EventLoop:
         self.read_size += size
         if self.read_size >= READ_BATCH_BYTES or len(self.readers) == READS_MAX_COUNT:
             self.run_reads()
+        return True
+
+    cdef bint read_large(self, int fd, ClientConnection line, size_t expected) except -1:
+        """Read a large request directly into the client's engine, and run it. The result is as for `read`."""
+        cdef Engine engine = line.engine
+        # This reference keeps the buffer valid.
+        cdef bytes arriving = engine.arriving
+        cdef size_t room
+        cdef ssize_t size
+        try:
+            if arriving is None:
+                room = wire_bytes(line.tls, min(expected, <size_t>LARGE_READ_BYTES) + LARGE_READ_SLACK_BYTES)
+                size = self.receive(fd, line.tls, engine.reserve_input(room + (0 if line.tls is None else TLS_RECORD_BYTES)), room)
+            else:
+                room = min(<size_t>LARGE_READ_BYTES, expected - (0 if line.tls is None else TLS_RECORD_BYTES))
+                size = self.receive(fd, line.tls, PyBytes_AS_STRING(arriving) + engine.arrived, room)
+        except BaseException as error:
+            self.clients[fd] = None
+            line.protocol.failed(error)
+            return True
+        if size <= 0:
+            return size == 0
+        if arriving is None:
+            engine.buffered_size += size
+            engine.large_reads_left = max(0, engine.large_reads_left - 1)
+        else:
+            engine.arrived += size
+        engine.core.received += size
+        line.busy = 0
+        if size >= BUSY_READ_BYTES:
+            self.busy_reads += 1
+            line.busy = self.busy_reads
+        self.run(fd, line, NULL, 0)
+        if self.post is not None and self.post.size >= LARGE_DATA_BYTES:
+            # Sent now, it is still in the processor's cache, and its batch is not copied in order to grow.
+            self.flush_forwards()
         return True
 
     cdef int run_reads(self) except -1:
@@ -533,17 +617,32 @@ cdef class EventLoop:
 
     cdef bint serve_peer(self, int fd, PeerConnection conn) except -1:
         """Read and process a peer's frames. Return False on EOF or an error, which Python handles."""
+        cdef OutputBuffer* partial
+        cdef size_t room, missing
         cdef ssize_t size
+        cdef char* buffer
+        cdef int i
         try:
-            size = self.receive(fd, conn.tls, self.peer_buffer, PEER_READ_BYTES)
-            if size <= 0:
-                return size == 0
-            conn.loop = self
-            if conn.unsealer is None:
-                conn.receive(self.peer_buffer, size, wall_ms())
-            else:
-                conn.receive_sealed(self.peer_buffer, size, wall_ms())
-            self.fast_path_only = self.fast_path_only and conn.fast_path_only
+            for i in range(PEER_READS_MAX_COUNT):
+                # The rest of a large frame is read directly behind its start.
+                missing = conn.missing_bytes()
+                partial = &conn.partial if conn.unsealer is None else &conn.unverified
+                room = wire_bytes(conn.tls, missing) if missing else PEER_READ_BYTES
+                buffer = reserve_input(partial, room + TLS_RECORD_BYTES) if missing else self.peer_buffer
+                size = self.receive(fd, conn.tls, buffer, room)
+                if size <= 0:
+                    # After the first read, epoll reports an EOF again.
+                    return size == 0 or i > 0
+                if missing:
+                    partial.size += size
+                conn.loop = self
+                if conn.unsealer is None:
+                    conn.receive(self.peer_buffer, 0 if missing else size, wall_ms())
+                else:
+                    receive_sealed(conn, self.peer_buffer, 0 if missing else size, wall_ms())
+                self.fast_path_only = self.fast_path_only and conn.fast_path_only
+                if <size_t>size < (missing or room - TLS_RECORD_BYTES) or not (missing or conn.missing_bytes()) or self.peers[fd] is not conn:
+                    break
         except BaseException as error:
             self.close(fd)
             conn.link.failed(error)
@@ -566,6 +665,8 @@ cdef class EventLoop:
                 if self.serving:
                     self.post = engine.router.post
                     self.post.loop_will_flush = True
+            if engine.large_strings is not None and self.clients[fd] is line:
+                line.send_large_replies(&out)
             if engine.large_strings is not None:
                 engine.core.sent += out.size + engine.large_bytes
                 self.clients[fd] = None

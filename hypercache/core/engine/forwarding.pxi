@@ -109,8 +109,7 @@ cdef class ForwardQueue:
         line.begin(COMMAND, IS_NUMBERED, number)
         add(&line.out, <char*>head, 3)
         add(&line.out, PyBytes_AS_STRING(store), PyBytes_GET_SIZE(store))
-        add(&line.out, bundle.out.ptr, size)
-        if not line.end():
+        if not line.end_with(bundle.out.ptr, size):
             return False
         bundle.deadline = <double>line.seconds() + self.timeout
         line.expect(number, COMMAND, COMMAND_REPLY, bundle, self.timeout)
@@ -752,12 +751,12 @@ cdef bint closes_connection(Engine engine, const char* reply, size_t size) excep
 
 
 cdef inline int add_slice(Engine engine, ForwardedBatch forwarded_batch, size_t end, OutputBuffer* out) except -1:
-    """Append the next replies of a forwarded batch. A large one is copied only once."""
+    """Append the next replies of a forwarded batch. A large one is not copied."""
     cdef size_t begin = forwarded_batch.begin
     forwarded_batch.begin = end
-    if end - begin <= INLINE_MAX_BYTES:
+    if end - begin < LARGE_DATA_BYTES:
         return add(out, PyBytes_AS_STRING(forwarded_batch.replies) + begin, end - begin)
-    return engine.add_reply_data(forwarded_batch.replies[begin:end], out)
+    return engine.add_large_string(memoryview(forwarded_batch.replies)[begin:end], out)
 
 
 cdef size_t reply_end(const char* data, size_t at, size_t size) noexcept nogil:

@@ -17,6 +17,8 @@ cdef struct OutputBuffer:
 cdef enum:
     OUTPUT_FIRST_BYTES = 16384
     NUMBER_MAX_BYTES = 24
+    # From this size on, data is read into its final buffer and written from where it is, even if that takes a system call more.
+    LARGE_DATA_BYTES = 1 << 15
     # As in `hypercache.limits`. A larger reply that may repeat data is left to Python (`hypercache.resp.reply_limit`).
     REPLY_UNCHECKED_BYTES = 1 << 20
 

@@ -6,8 +6,10 @@ cdef enum:
     BUCKET_LEAD_COUNT = 16
     RECORD_LEAD_COUNT = 8
     KEYS_COUNT = 64
+    # After a large request, this many reads of its client are prepared for another one.
+    LARGE_READS_COUNT = 4
     FALLBACK_MAX_COUNT = 4096
-    SPARE_MAX_BYTES = 1 << 20
+    SPARE_MAX_BYTES = 1 << 22
     DURATIONS_COUNT = 20
     IF_PREFIXED = 2
     PREFIXES_MAX_COUNT = 8

@@ -16,6 +16,13 @@ from libc.stdint cimport uintptr_t
 cdef extern from "sys/socket.h" nogil:
     ssize_t recv(int fd, void* buffer, size_t size, int flags)
     ssize_t send(int fd, const void* buffer, size_t size, int flags)
+    struct iovec:
+        void* iov_base
+        size_t iov_len
+    struct msghdr:
+        iovec* msg_iov
+        size_t msg_iovlen
+    ssize_t sendmsg(int fd, const msghdr* message, int flags)
     int MSG_NOSIGNAL, MSG_DONTWAIT
 
 cdef enum:
@@ -208,3 +215,36 @@ cdef inline ssize_t send_some(int fd, TLSRecords tls, const char* data, size_t s
     if tls is not None:
         return tls.send(fd, data, size)
     return max(<ssize_t>0, send(fd, data, size, MSG_NOSIGNAL | MSG_DONTWAIT))
+
+
+cdef ssize_t send_chunks(int fd, TLSRecords tls, iovec* chunks, int count, OutputBuffer* rest) except -1:
+    """Like `send_some`, for data in several chunks. What the socket does not accept is appended to `rest`."""
+    cdef msghdr message
+    cdef size_t sent = 0, skipped, some
+    cdef int i
+    if tls is None:
+        memset(&message, 0, sizeof(message))
+        message.msg_iov, message.msg_iovlen = chunks, count
+        sent = max(<ssize_t>0, sendmsg(fd, &message, MSG_NOSIGNAL | MSG_DONTWAIT))
+    else:
+        for i in range(count):
+            some = tls.send(fd, <const char*>chunks[i].iov_base, chunks[i].iov_len)
+            sent += some
+            if some < chunks[i].iov_len or tls.has_queued:
+                break
+    skipped = sent
+    for i in range(count):
+        some = min(skipped, chunks[i].iov_len)
+        skipped -= some
+        if some < chunks[i].iov_len:
+            add(rest, <const char*>chunks[i].iov_base + some, chunks[i].iov_len - some)
+    return sent
+
+
+cdef inline iovec io_vector(const void* data, size_t size) noexcept:
+    return iovec(<void*>data, size)
+
+
+cdef inline size_t wire_bytes(TLSRecords tls, size_t size) noexcept:
+    """Return how much to read from a socket to get `size` bytes."""
+    return size if tls is None else size + size // 512 + TLS_OVERHEAD_BYTES

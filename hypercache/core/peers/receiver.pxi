@@ -10,13 +10,9 @@
 # 2. In that branch, call a new function `bint handle_x(PeerConnection conn, Frame* frame) except -1`. It finds the body in `frame`
 # and may respond through `Sender`. It returns False, with nothing done, to fall back to Python.
 
-from hypercache.limits import LARGE_REPLY_BYTES
+from hypercache.limits import FORWARD_REPLIES_BYTES, LARGE_REPLY_BYTES
 
-cdef enum:
-    # Buffer space for the data that arrives with the end of a frame.
-    READ_SLACK_BYTES = 1 << 16
-
-cdef size_t LARGE_REPLIES_BYTES = LARGE_REPLY_BYTES
+cdef size_t LARGE_REPLIES_BYTES = LARGE_REPLY_BYTES, RESPONSE_FULL_BYTES = FORWARD_REPLIES_BYTES
 
 
 cdef struct Frame:
@@ -62,8 +58,11 @@ cdef class PeerConnection(Sender):
     # Whether no frame has gone to Python: in this read, and since the link last enabled the fast path.
     cdef bint fast_path_only, fast_path_enabled
     # The start of an incomplete frame, and the frame's total size.
-    cdef char* buffered
-    cdef size_t buffered_size, buffer_capacity, needed
+    cdef OutputBuffer partial
+    cdef size_t needed
+    # The same for a seal together with the frames that it covers. The size is 0 while unknown.
+    cdef OutputBuffer unverified
+    cdef size_t seal_size
     # Handled messages not yet in the metrics: their type, their number, and when the first was started.
     cdef uint8_t handled_type
     cdef int handled_count
@@ -79,7 +78,8 @@ cdef class PeerConnection(Sender):
             self.longest[type] = min(<uint64_t>most, <uint64_t>0xFFFFFFFF)
 
     def __dealloc__(self):
-        free(self.buffered)
+        free(self.partial.ptr)
+        free(self.unverified.ptr)
 
     def feed(self, bytes data not None, int64_t now_ms):
         """Process received data.
@@ -97,15 +97,20 @@ cdef class PeerConnection(Sender):
             return True
         return False
 
-    cdef int receive_sealed(self, char* data, size_t size, int64_t now_ms) except -1:
-        """Verify the seals on data that the event loop has read, then process it."""
-        cdef size_t verified, at = open_seals(self.unsealer, data, size, &verified)
-        if verified:
-            self.receive(data, verified, now_ms)
-        if at < size:
-            self.peer.dataReceived(PyBytes_FromStringAndSize(data + at, size - at))
-            self.fast_path_only = False
-        return 0
+    def take_unverified(self):
+        """Remove and return the start of an incomplete seal, because Python has read what follows it."""
+        data = PyBytes_FromStringAndSize(self.unverified.ptr, self.unverified.size)
+        release_input(&self.unverified)
+        return data
+
+    cdef inline size_t missing_bytes(self) noexcept:
+        """Return how much to read next of an incomplete large frame, or of a seal's frames; 0 if there is none."""
+        cdef size_t have = self.partial.size if self.unsealer is None else self.unverified.size
+        cdef size_t needed = self.needed if self.unsealer is None else self.seal_size
+        if not have or needed < LARGE_DATA_BYTES or needed <= have:
+            return 0
+        # Grow with the data received rather than trust the announced size.
+        return min(needed - have, max(have, <size_t>PEER_READ_BYTES))
 
     cdef bint hears(self) except -1:
         """Record that data was received. Return whether the fast path may handle its frames."""
@@ -124,12 +129,12 @@ cdef class PeerConnection(Sender):
 
     cdef int receive(self, const char* data, size_t size, int64_t now_ms) except -1:
         cdef size_t used
-        cdef bint was_held = self.buffered_size > 0
+        cdef bint was_held = self.partial.size > 0
         self.now_ms = now_ms
         self.fast_path_only = True
         if was_held:
-            self.append_to_buffer(data, size)
-            data, size = self.buffered, self.buffered_size
+            append_input(&self.partial, data, size, 0)
+            data, size = self.partial.ptr, self.partial.size
         hears = self.hears()
         if not hears and not was_held:
             # Give Python only what completes its current frame, first the header and then the rest: reads seldom end at a frame
@@ -142,39 +147,22 @@ cdef class PeerConnection(Sender):
                 data, size = data + used, size - used
                 hears = self.hears()
         if not hears:
-            self.buffered_size = self.needed = 0
+            self.partial.size = self.needed = 0
             return self.pass_to_python(data, size)
         if size < self.needed:
-            self.peer.note_unfinished(self.buffered_size, self.needed, progress=False)
+            self.peer.note_unfinished(self.partial.size, self.needed, progress=False)
             return 0
         self.needed = 0
         used = self.run(data, size) if self.layers is None else receive_through_layers(self, data, size)
         if was_held:
-            self.buffered_size = size - used
-            memmove(self.buffered, self.buffered + used, self.buffered_size)
-            if not self.buffered_size:
-                free(self.buffered)
-                self.buffered = NULL
-                self.buffer_capacity = 0
+            self.partial.size = size - used
+            memmove(self.partial.ptr, self.partial.ptr + used, self.partial.size)
+            if not self.partial.size:
+                release_input(&self.partial)
         elif used < size:
-            self.append_to_buffer(data + used, size - used)
-        if was_held or self.buffered_size:
-            self.peer.note_unfinished(self.buffered_size, self.needed, progress=True)
-        return 0
-
-    cdef int append_to_buffer(self, const char* data, size_t size) except -1:
-        """Buffer part of an incomplete frame."""
-        cdef size_t room
-        cdef char* held
-        if self.buffered_size + size > self.buffer_capacity:
-            # Grow with the data received rather than trust the announced size.
-            room = max(self.buffered_size + size, min(self.needed + READ_SLACK_BYTES, 2 * self.buffer_capacity))
-            held = <char*>realloc(self.buffered, room)
-            if held == NULL:
-                raise MemoryError
-            self.buffered, self.buffer_capacity = held, room
-        memcpy(self.buffered + self.buffered_size, data, size)
-        self.buffered_size += size
+            append_input(&self.partial, data + used, size - used, self.needed)
+        if was_held or self.partial.size:
+            self.peer.note_unfinished(self.partial.size, self.needed, progress=True)
         return 0
 
     cdef size_t run(self, const char* data, size_t size) except? 0xFFFFFFFF:
@@ -333,6 +321,32 @@ cdef class PeerConnection(Sender):
         return 0
 
 
+cdef char* reserve_input(OutputBuffer* buffer, size_t size) except NULL:
+    """Like `reserve`, but at most 25 % larger than needed: the input of all links has a budget."""
+    cdef size_t capacity = max(buffer.size + size, buffer.capacity + buffer.capacity // 4, <size_t>1)
+    cdef char* ptr
+    if buffer.size + size > buffer.capacity or buffer.ptr == NULL:
+        ptr = <char*>realloc(buffer.ptr, capacity)
+        if ptr == NULL:
+            raise MemoryError
+        buffer.ptr, buffer.capacity = ptr, capacity
+    return buffer.ptr + buffer.size
+
+
+cdef inline int append_input(OutputBuffer* buffer, const char* data, size_t size, size_t total) except -1:
+    """Append part of an input of `total` bytes, 0 if unknown. Space for the next read is reserved too, which avoids a move."""
+    cdef size_t missing = total - min(total, buffer.size + size)
+    if size:
+        memcpy(reserve_input(buffer, size + (min(missing, <size_t>PEER_READ_BYTES) + 2 * TLS_RECORD_BYTES if missing else 0)), data, size)
+        buffer.size += size
+    return 0
+
+
+cdef inline void release_input(OutputBuffer* buffer) noexcept:
+    free(buffer.ptr)
+    buffer[0] = OutputBuffer(NULL, 0, 0)
+
+
 cdef inline bint has_valid_checksum(const char* data, Frame* frame) except -1:
     cdef const uint8_t* ptr = <const uint8_t*>data
     return crc32_of(ptr + FRAME_HEAD_BYTES, frame.length - FRAME_HEAD_BYTES) == hc_u32(ptr + 10)
@@ -385,7 +399,7 @@ cdef bint handle_command(PeerConnection conn, Frame* frame) except -1:
     cdef CommandExecutor desk
     cdef Engine engine
     cdef OutputBuffer out
-    cdef size_t head
+    cdef size_t head, slice_size
     # The header is the store name's length, the RESP version and flags.
     if frame.flags != IS_NUMBERED or frame.size < 3 or ptr[2]:
         return False
@@ -395,15 +409,22 @@ cdef bint handle_command(PeerConnection conn, Frame* frame) except -1:
         return False
     engine = desk.engine
     out = engine.core.acquire_buffer()
+    # Run commands until the response is full. Python needs smaller slices, because it may have to cut the replies to size.
+    slice_size = engine.replies_max
+    engine.replies_max = max(slice_size, min(RESPONSE_FULL_BYTES, <size_t>conn.max_payload[COMMAND_REPLY] // 4))
     try:
         engine.run_and_flush(<const char*>ptr + head, frame.size - head, conn.now_ms, &out)
+        engine.replies_max = slice_size
         if conn.loop is not None:
             conn.loop.check_python_calls(engine.core)
         if engine.large_strings is None and not engine.stalled and out.size + NUMBERED_BYTES <= conn.max_payload[COMMAND_REPLY]:
             conn.begin(COMMAND_REPLY, IS_NUMBERED | IS_REPLY, frame.exchange)
-            add(&conn.out, out.ptr, out.size)
-            conn.end()
-            if out.size > LARGE_REPLIES_BYTES or engine.closing or engine.buffered_size or engine.arriving is not None:
+            conn.end_with(out.ptr, out.size)
+            if out.size > LARGE_REPLIES_BYTES and conn.fast_path_only:
+                conn.send(True)
+            # Replies count against the budget until they are written.
+            is_queued = out.size > LARGE_REPLIES_BYTES and (conn.complete_size or not conn.is_clear())
+            if is_queued or engine.closing or engine.buffered_size or engine.arriving is not None:
                 desk.desk.served(out.size)
             else:
                 conn.desk = desk
@@ -420,7 +441,7 @@ cdef bint handle_command(PeerConnection conn, Frame* frame) except -1:
         conn.send(False)
         conn.link.answer(None, COMMAND, frame.exchange)
     finally:
-        engine.large_strings = None
+        engine.large_strings, engine.replies_max = None, slice_size
         engine.core.release_buffer(&out)
     return True
 

@@ -25,45 +25,100 @@ cdef void write_seal(uint8_t* ptr, uint32_t covered, const char* signature) noex
     hc_put32(ptr + 10, hc_crc32(ptr + FRAME_HEAD_BYTES, SEAL_PAYLOAD_BYTES))
 
 
-cdef bint put_seal(sealer, OutputBuffer* out) except -1:
-    """Prepend a seal to the buffered frames. Return False if they are too large for one seal."""
+cdef int sign_frames(sealer, const char* frames, size_t size, uint8_t* seal) except -1:
+    """Write the next seal, for frames of at most `sealer.most` bytes."""
     cdef uint64_t sequence = sealer.sequence
     cdef bytes signature
-    if out.size > <size_t>sealer.most:
-        return False
-    reserve(out, SEAL_BYTES)
     sealer.sequence = sequence + 1
-    signature = sealer.sign(nonce_of(sequence), b"", PyMemoryView_FromMemory(out.ptr, out.size, PyBUF_READ))
-    memmove(out.ptr + SEAL_BYTES, out.ptr, out.size)
-    write_seal(<uint8_t*>out.ptr, <uint32_t>out.size, PyBytes_AS_STRING(signature))
-    out.size += SEAL_BYTES
-    return True
+    signature = sealer.sign(nonce_of(sequence), b"", PyMemoryView_FromMemory(<char*>frames, size, PyBUF_READ))
+    write_seal(seal, <uint32_t>size, PyBytes_AS_STRING(signature))
+    return 0
 
 
-cdef size_t open_seals(unsealer, char* data, size_t size, size_t* verified) except? 0xFFFFFFFF:
-    """Verify the leading complete and valid seals of a read. Return the offset of the rest.
+cdef int verify_seal(unsealer, const char* data, size_t size, size_t* total) except -2:
+    """Verify the seal at the start of some input. Return PARSE_COMPLETE, PARSE_INCOMPLETE or PARSE_UNUSUAL.
 
-    Their frames are moved to the front, and ``verified`` is set to the size of those frames.
+    ``total`` is set to the size of the seal and its frames, or to 0 if that is not known yet.
     """
     cdef uint8_t[SEAL_BYTES] expected
-    cdef size_t pos = 0, covered
+    cdef size_t covered
     cdef uint64_t sequence
-    verified[0] = 0
-    if unsealer.held or unsealer.fault is not None:
-        return 0
-    while size - pos >= SEAL_BYTES:
-        covered = hc_u32(<uint8_t*>data + pos + FRAME_HEAD_BYTES + 1)
-        write_seal(expected, <uint32_t>covered, data + pos + SIGNATURE_AT)
-        if memcmp(expected, data + pos, SEAL_BYTES) or covered > size - pos - SEAL_BYTES or covered > <size_t>unsealer.most:
+    total[0] = 0
+    if size < SEAL_BYTES:
+        return PARSE_INCOMPLETE
+    covered = hc_u32(<const uint8_t*>data + FRAME_HEAD_BYTES + 1)
+    write_seal(expected, <uint32_t>covered, data + SIGNATURE_AT)
+    if memcmp(expected, data, SEAL_BYTES) or covered > <size_t>unsealer.most:
+        return PARSE_UNUSUAL
+    total[0] = SEAL_BYTES + covered
+    if size < total[0]:
+        return PARSE_INCOMPLETE
+    sequence = unsealer.sequence
+    signature = PyBytes_FromStringAndSize(data + SIGNATURE_AT, SIGNATURE_BYTES)
+    try:
+        unsealer.verify(nonce_of(sequence), signature, PyMemoryView_FromMemory(<char*>data + SEAL_BYTES, covered, PyBUF_READ))
+    except Exception:
+        return PARSE_UNUSUAL
+    unsealer.sequence = sequence + 1
+    return PARSE_COMPLETE
+
+
+cdef int receive_sealed(PeerConnection conn, char* data, size_t size, int64_t now_ms) except -1:
+    """Verify and process the buffered input and then `data`, which is overwritten. Buffer an incomplete seal."""
+    cdef OutputBuffer held = OutputBuffer(NULL, 0, 0)
+    cdef size_t pos
+    cdef int status = PARSE_UNUSUAL
+    unsealer = conn.unsealer
+    if unsealer.held:
+        # Python did the last read. It has taken what was buffered here.
+        append_input(&conn.unverified, PyByteArray_AS_STRING(unsealer.held), len(unsealer.held), 0)
+        unsealer.held.clear()
+    cdef bint was_held = conn.unverified.size > 0
+    if was_held:
+        append_input(&conn.unverified, data, size, 0)
+        # Detached, so that Python cannot take the buffer while its frames are handled.
+        held, conn.unverified = conn.unverified, held
+        data, size = held.ptr, held.size
+    try:
+        conn.fast_path_only = True
+        pos = receive_verified(conn, data, size, now_ms, &status) if unsealer.fault is None else 0
+        if status == PARSE_UNUSUAL:
+            # Python reports the error.
+            conn.peer.dataReceived(PyBytes_FromStringAndSize(data + pos, size - pos))
+            conn.fast_path_only = False
+            return 0
+        if was_held and not pos:
+            release_input(&conn.unverified)
+            held, conn.unverified = conn.unverified, held
+        else:
+            append_input(&conn.unverified, data + pos, size - pos, conn.seal_size)
+    finally:
+        free(held.ptr)
+    if (was_held or pos < size) and not conn.peer.ended:
+        conn.peer.last_heard = conn.seconds()
+        conn.peer.note_unfinished(size - pos + conn.partial.size + conn.peer.decoder.pending_bytes, conn.seal_size, progress=pos > 0)
+    return 0
+
+
+cdef size_t receive_verified(PeerConnection conn, char* data, size_t size, int64_t now_ms, int* status) except? 0xFFFFFFFF:
+    """Process the frames of the leading valid seals. Return the offset of the rest, and set `status` as `verify_seal` does for it.
+
+    The frames of small seals are moved together, so that their responses share a write.
+    """
+    cdef size_t pos = 0, begin = 0, verified = 0, total = 0
+    cdef bint fast_path_only = True
+    while True:
+        status[0] = verify_seal(conn.unsealer, data + pos, size - pos, &total)
+        if verified and (status[0] != PARSE_COMPLETE or total >= LARGE_DATA_BYTES):
+            conn.receive(data + begin, verified, now_ms)
+            fast_path_only, verified = fast_path_only and conn.fast_path_only, 0
+        if status[0] != PARSE_COMPLETE:
             break
-        sequence = unsealer.sequence
-        signature = PyBytes_FromStringAndSize(data + pos + SIGNATURE_AT, SIGNATURE_BYTES)
-        try:
-            unsealer.verify(nonce_of(sequence), signature, PyMemoryView_FromMemory(data + pos + SEAL_BYTES, covered, PyBUF_READ))
-        except Exception:
-            break
-        unsealer.sequence = sequence + 1
-        memmove(data + verified[0], data + pos + SEAL_BYTES, covered)
-        verified[0] += covered
-        pos += SEAL_BYTES + covered
+        if verified:
+            memmove(data + begin + verified, data + pos + SEAL_BYTES, total - SEAL_BYTES)
+        else:
+            begin = pos + SEAL_BYTES
+        verified += total - SEAL_BYTES
+        pos += total
+    conn.fast_path_only, conn.seal_size = fast_path_only, total
     return pos

@@ -142,6 +142,24 @@ cdef class Sender:
         hc_put32(ptr + 10, <uint32_t>crc32_of(ptr + FRAME_HEAD_BYTES, size))
         return self.keep(ptr[5])
 
+    cdef bint end_with(self, const char* tail, size_t size) except -1:
+        """Like `end`, for a frame whose last part is not in `out`. A large part is written at once, without a copy, if possible."""
+        cdef uint8_t* ptr = <uint8_t*>self.out.ptr + self.complete_size
+        cdef size_t head = self.out.size - self.complete_size - FRAME_HEAD_BYTES, length
+        if size < LARGE_DATA_BYTES or not self.writes_unchanged():
+            add(&self.out, tail, size)
+            return self.end()
+        if head + size > self.max_payload[ptr[5]]:
+            return False
+        hc_put32(ptr + 6, <uint32_t>(head + size))
+        checksum = crc32_of_long(PyMemoryView_FromMemory(<char*>tail, size, PyBUF_READ), crc32_of(ptr + FRAME_HEAD_BYTES, head))
+        hc_clear_vectors()
+        hc_put32(ptr + 10, <uint32_t>checksum)
+        self.meter(ptr[5]).sent += 1
+        length, self.out.size, self.complete_size = self.out.size, 0, 0
+        self.write_both(self.out.ptr, length, tail, size)
+        return True
+
     cdef bint keep(self, uint8_t type) except -1:
         """Commit the bytes appended to `out` as a complete frame."""
         self.complete_size = self.out.size
@@ -222,14 +240,43 @@ cdef class Sender:
 
     cdef bint write(self, OutputBuffer* out) except -1:
         """Seal frames and write them to the socket. Return False, with nothing done, if the transport must write them."""
+        cdef uint8_t[SEAL_BYTES] seal
         cdef ssize_t sent
-        if self.fd < 0 or not self.is_drained() or not (self.sealer is None or put_seal(self.sealer, out)):
+        if self.fd < 0 or not self.is_drained():
             return False
+        if self.sealer is not None:
+            if out.size > <size_t>self.sealer.most:
+                return False
+            reserve(out, SEAL_BYTES)
+            sign_frames(self.sealer, out.ptr, out.size, seal)
+            if out.size >= LARGE_DATA_BYTES:
+                self.write_both(<const char*>seal, SEAL_BYTES, out.ptr, out.size)
+                return True
+            memmove(out.ptr + SEAL_BYTES, out.ptr, out.size)
+            memcpy(out.ptr, seal, SEAL_BYTES)
+            out.size += SEAL_BYTES
         sent = send_some(self.fd, self.tls, out.ptr, out.size)
         if <size_t>sent < out.size:
             # The transport gets the same error, or buffers the rest.
             self.transport.write(PyBytes_FromStringAndSize(out.ptr + sent, out.size - sent))
         return True
+
+    cdef int write_both(self, const char* head, size_t head_size, const char* tail, size_t tail_size) except -1:
+        """Write two chunks to the socket, and what it does not accept to the transport."""
+        cdef iovec[2] chunks
+        cdef OutputBuffer rest = OutputBuffer(NULL, 0, 0)
+        chunks[0], chunks[1] = io_vector(head, head_size), io_vector(tail, tail_size)
+        try:
+            send_chunks(self.fd, self.tls, chunks, 2, &rest)
+            if rest.size:
+                self.transport.write(PyBytes_FromStringAndSize(rest.ptr, rest.size))
+        finally:
+            free(rest.ptr)
+        return 0
+
+    cdef bint writes_unchanged(self) except -1:
+        """Return whether frames can go to the socket now, and as they are. Seals and layers need each frame in one buffer."""
+        return self.fd >= 0 and self.layers is None and self.sealer is None and self.is_clear() and self.is_drained()
 
     cdef bint is_drained(self) except -1:
         """Return whether the transport is open and has no buffered data (`hypercache.net.reactor.direct_send`)."""

@@ -343,7 +343,7 @@ class PeerLink(SendingLink):
         """Handle all frames that this read completes, on the compiled fast path if possible."""
         unsealer = self.unsealer
         if unsealer is not None:
-            data = unsealer.open(data)
+            data = unsealer.open(data if self._taking is None else self._taking.line.take_unverified() + data)
         if self._taking is None:
             self.receive(data)
         elif not self.ended:

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import random
 import socket
 import time
+from itertools import pairwise
 from math import inf
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
@@ -14,6 +16,7 @@ import pytest_twisted
 from hypercache.core import COMPILED, REASON
 from hypercache.net.tls.transport import direct_socket
 from hypercache.resp.replies import bulk
+from hypercache.routing.reply_budget import ReplyBudget
 from hypercache.wire import Capability, Extension
 from hypercache.wire.extension import encode_extended
 from hypercache.wire.messages import Command, CommandReply, Heartbeat
@@ -72,6 +75,7 @@ class Linked:
 async def linked(doors: Doors, lean: EpollReactor, *, sealed: bool = False) -> Linked:
     node = Net(1).nodes[1]
     node.keyspace.advance(int(time.time() * 1000))
+    node.handler.room = ReplyBudget(lean)
     factory = peer_factory(node.handler, clock=lean)  # type: ignore[arg-type]
     port = await doors.listen("tcp:0:interface=127.0.0.1", factory, lean)
     remote = await doors.connect(f"tcp:host=127.0.0.1:port={port.getHost().port}", RemotePeer())
@@ -154,21 +158,48 @@ async def test_unsent_output_is_written_later_in_order(doors: Doors, lean: Epoll
 
 @plain_and_tls
 @pytest_twisted.ensureDeferred
-async def test_complete_seals_are_verified_in_the_core_and_partial_ones_in_python(doors: Doors, lean: EpollReactor) -> None:
+async def test_seals_are_verified_in_the_core_however_they_are_split(doors: Doors, lean: EpollReactor) -> None:
     both = await linked(doors, lean, sealed=True)
     await both.ask(1, "INCR", "n")
     writes = b"".join(both.seal(command(number, "INCR", "n")) for number in range(2, 7))
-    each = len(writes) // 5
-    for piece, answers, reads in (
-        (writes[: 2 * each], 2, 1),
-        (writes[2 * each : 4 * each - 3], 3, 2),
-        (writes[4 * each - 3 :], 5, 3),
-    ):
-        both.remote.transport.write(piece)
-        await until(lambda answers=answers: len(both.remote.events) == answers)
-        assert both.reads == reads
+    each, budget = len(writes) // 5, both.link.factory.budget
+    for start, end in pairwise((0, each + 5, 4 * each - 3, 5 * each)):
+        both.remote.transport.write(writes[start:end])
+        await until(lambda end=end: len(both.remote.events) == end // each and budget.held == end % each)
     both.remote.events.clear()
-    assert (await both.ask(7, "INCR", "n"), both.reads) == (b":7\r\n", 3)
+    assert (await both.ask(7, "INCR", "n"), both.reads) == (b":7\r\n", 1)
+
+
+@pytest.mark.parametrize("sealed", [False, True])
+@pytest_twisted.ensureDeferred
+async def test_core_and_python_may_take_turns_within_a_large_frame(doors: Doors, lean: EpollReactor, sealed: bool) -> None:
+    both, value = await linked(doors, lean, sealed=sealed), random.Random(1).randbytes(200_000)
+    await both.ask(1, "PING")
+    data, budget = both.seal(command(2, "SET", "a", value)) + both.seal(command(3, "GET", "a")), both.link.factory.budget
+    for index, (start, end) in enumerate(pairwise((0, 100, 40_000, 80_000, 80_001, 150_000, 199_000))):
+        if index % 3 == 2:
+            # Python does the next read.
+            both.link.pause_reading()
+            both.link.resume_reading()
+        both.remote.transport.write(data[start:end])
+        await until(lambda end=end: budget.held == end)
+    both.remote.transport.write(data[199_000:])
+    await until(lambda: len(both.remote.events) == 2)
+    assert [each.message.replies for each in both.remote.events] == [b"+OK\r\n", bulk(value)]
+    assert budget.held == 0
+
+
+@pytest.mark.parametrize("sealed", [False, True])
+@pytest_twisted.ensureDeferred
+async def test_large_frames_survive_a_full_socket(doors: Doors, lean: EpollReactor, sealed: bool) -> None:
+    both, rng = await linked(doors, lean, sealed=sealed), random.Random(2)
+    both.link.transport.socket.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 16384)
+    values = [rng.randbytes(rng.choice((10, 20_000, 33_000, 100_000, 250_000))) for _ in range(20)]
+    for number, value in enumerate(values, 1):
+        both.remote.transport.write(both.seal(command(2 * number, "SET", "a", value)))
+        both.remote.transport.write(both.seal(command(2 * number + 1, "GET", "a")))
+    await until(lambda: len(both.remote.events) == 2 * len(values))
+    assert [each.message.replies for each in both.remote.events[1::2]] == [bulk(value) for value in values]
 
 
 @pytest.mark.parametrize("change", ["header", "checksum", "signature", "frame", "dropped", "doubled"])
