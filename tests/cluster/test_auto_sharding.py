@@ -1,0 +1,291 @@
+"""SHARDING auto on simulated nodes: what unshards a store, what is recorded, and what happens when the cluster grows."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import msgspec
+import pytest
+
+from hypercache.cluster.members import CAPABILITIES
+from hypercache.cluster_state.commands import AddMember, CreateStore, proposal
+from hypercache.cluster_state.report import GroupStatus, status_report
+from hypercache.cluster_state.sharding import sharding_of
+from hypercache.cluster_state.state import NodeKind, Use
+from hypercache.wire import Capability
+
+from .simulated import Client, Cluster
+
+HINT = "CROSSSLOT Keys in request don't hash to the same slot; to allow that, run HYPERCACHE.STORE SET default SHARDING off"
+ONE_KEY = ("EVAL", "return redis.call('INCR', KEYS[1])", 1, "a")
+UNDECLARED = ("EVAL", "for i = 1, 20 do redis.call('INCR', 'k' .. i) end return 1", 0)
+
+Commands = list[tuple[object, ...]]
+CROSS_SLOT: dict[str, tuple[Commands, Any]] = {
+    "command": ([("MSETNX", "a", 1, "b", 2)], 1),
+    "compiled command": ([("SUNIONSTORE", "a", "b")], 0),
+    "blocking command": ([("RPUSH", "b", "v"), ("BRPOP", "a", "b", 0)], [b"b", b"v"]),
+    "transaction": ([("MULTI",), ("INCR", "a"), ("INCR", "b"), ("EXEC",)], [1, 1]),
+    "split command in a transaction": ([("MULTI",), ("DEL", "a", "b"), ("EXEC",)], [0]),
+    "watched key": ([("WATCH", "b"), ("MULTI",), ("INCR", "a"), ("EXEC",)], [1]),
+    "several watched keys": ([("WATCH", "a", "b")], b"OK"),
+    "declared keys": ([("EVAL", "return #KEYS", 2, "a", "b")], 2),
+    "undeclared keys": ([UNDECLARED], 1),
+    "one undeclared key": ([("EVAL", "return redis.call('INCR', 'b')", 1, "a")], 1),
+    "KEYS in a script": ([("EVAL", "return #redis.call('KEYS', '*')", 1, "a")], 0),
+    "SORT with a pattern": ([("SORT", "a", "BY", "w:*")], []),
+}
+ONE_SLOT: Commands = [
+    ("MSET", "a", 1, "b", 2),
+    ("MGET", "a", "b"),
+    ("DEL", "a", "b"),
+    ("KEYS", "*"),
+    ("MSETNX", "{t}a", 1, "{t}b", 2),
+    ("MOVE", "{t}a", 1),
+    ("SORT", "list"),
+    ("XREAD", "STREAMS", "stream", 0),
+    *[("WATCH", "{t}a"), ("MULTI",), ("INCR", "{t}a"), ("DEL", "{t}a", "{t}b"), ("PING",), ("EXEC",)],
+]
+
+
+def run(client: Client, commands: Commands) -> Any:
+    """Run commands and return the last reply. No other may be an error."""
+    replies = [client.ask(*command) for command in commands]
+    assert not any(isinstance(reply, Exception) for reply in replies[:-1]), replies
+    return replies[-1]
+
+
+def use_of(cluster: Cluster, store: str = "default") -> Use:
+    cluster.run(0.3)
+    return sharding_of(cluster.state, store).use
+
+
+def grow(cluster: Cluster, size: int) -> None:
+    while len(cluster.world.hosts) < size:
+        cluster.world.add(0.0)
+    cluster.until(lambda: len(cluster.state.ring) == size, step=0.1)
+    cluster.run(0.5)
+
+
+# The switch
+
+
+@pytest.mark.parametrize("case", CROSS_SLOT)
+@pytest.mark.parametrize("at_primary", [pytest.param(True, marks=pytest.mark.trial), False])
+def test_the_first_cross_slot_command_waits_for_the_switch_and_succeeds(case: str, at_primary: bool) -> None:
+    commands, expected = CROSS_SLOT[case]
+    cluster = Cluster(3)
+    number = cluster.primary() if at_primary else cluster.primary() % 3 + 1
+    assert run(cluster.client(number), commands) == expected
+    assert cluster.state.layout.unsharded == ("default",)
+    assert use_of(cluster) is Use.CROSS_SLOT
+
+
+@pytest.mark.parametrize("size", [1, 3])
+def test_commands_that_work_on_a_sharded_store_leave_it_sharded(size: int) -> None:
+    cluster = Cluster(size)
+    run(cluster.client(1), ONE_SLOT)
+    assert (use_of(cluster), use_of(cluster, "db1"), cluster.state.layout.unsharded) == (Use.NONE, Use.NONE, ())
+
+
+def test_the_first_script_unshards_the_store_and_is_logged(log_lines: list[str]) -> None:
+    cluster = Cluster(3)
+    clients = [cluster.client(2) for _ in range(3)]
+    for client in clients:
+        client.send(*ONE_KEY)
+    cluster.until(lambda: all(client.replies for client in clients))
+    assert sorted(client.replies[0] for client in clients) == [1, 2, 3]
+    assert (use_of(cluster), cluster.state.layout.unsharded) == (Use.SCRIPT, ("default",))
+    assert [line for line in log_lines if "needs one primary" in line] == [
+        "store default needs one primary: client ?:0 sent EVAL, which may access any key"
+    ]
+
+
+def test_a_store_of_an_earlier_release_switches_only_at_a_command_that_would_fail() -> None:
+    cluster = Cluster(3)
+    cluster.node(1).control.propose(proposal(CreateStore("old", "async")))
+    cluster.run(0.3)
+    client = cluster.client(1, "old")
+    assert client.ask(*ONE_KEY) == 1
+    assert (use_of(cluster, "old"), cluster.state.layout.unsharded) == (Use.NONE, ())
+    assert client.ask("MSETNX", "x", 1, "y", 2) == 1
+    assert cluster.state.layout.unsharded == ("old",)
+
+
+def test_a_script_that_fails_on_a_store_of_an_earlier_release_causes_the_switch() -> None:
+    cluster = Cluster(3)
+    cluster.node(1).control.propose(proposal(CreateStore("old", "async")))
+    cluster.run(0.3)
+    client = cluster.client(cluster.primary("old"), "old")
+    assert isinstance(client.ask(*UNDECLARED), Exception)
+    cluster.until(lambda: cluster.state.layout.unsharded)
+    assert client.ask(*UNDECLARED) == 1
+
+
+def test_a_node_that_has_not_applied_the_switch_does_not_refuse_a_forwarded_command() -> None:
+    cluster = Cluster(3)
+    primary = cluster.primary()
+    origin = next(number for number in (1, 2, 3) if number != primary)
+    if primary == 1:
+        cluster.world.log.leader = origin
+    client = cluster.client(origin)
+    client.send("MSETNX", "a", 1, "b", 2)
+    cluster.until(lambda: cluster.state.plan and cluster.node(primary).control.state.plan, step=0.001)
+    cluster.world.log.lagging.add(primary)
+    cluster.until(lambda: cluster.state.layout.unsharded)
+    cluster.run(0.5)
+    assert client.replies == []
+    cluster.world.log.lagging.clear()
+    cluster.until(lambda: client.replies)
+    assert client.replies == [1]
+
+
+def test_the_switch_waits_for_an_election() -> None:
+    cluster = Cluster(3)
+    cluster.world.log.depose()
+    assert cluster.ask(2, "MSETNX", "a", 1, "b", 2) == 1
+
+
+def test_a_node_without_a_majority_runs_scripts_on_the_sharded_store_at_once() -> None:
+    cluster = Cluster(3)
+    cluster.world.wires.separate([3], [1, 2], one_way=False)
+    cluster.run(4.0)
+    client = cluster.client(3)
+    client.send(*ONE_KEY)
+    cluster.run(0.1)
+    assert client.replies == [1]
+
+
+@pytest.mark.parametrize(("size", "setting"), [(4, "cluster.sharding=auto"), (3, "cluster.sharding=on")])
+def test_where_auto_may_not_act_the_error_names_the_command_to_type(size: int, setting: str) -> None:
+    cluster = Cluster(size, setting)
+    assert cluster.ask(2, *ONE_KEY) == 1
+    assert str(cluster.ask(2, "MSETNX", "x", 1, "y", 2)) == HINT
+    assert cluster.state.layout.unsharded == ()
+    assert cluster.ask(2, *HINT.partition("run ")[2].split()) == b"OK"
+    assert cluster.ask(2, "MSETNX", "x", 1, "y", 2) == 1
+
+
+def test_redis_cluster_clients_never_cause_a_switch_and_keep_their_refusals() -> None:
+    cluster = Cluster(3)
+    for unsharded in ((), ("default",)):
+        replies = []
+        for number in (1, 2, 3):
+            client = cluster.client(number, clustered=True)
+            assert str(client.ask("MSETNX", "x", 1, "y", 2)) == HINT.partition(";")[0]
+            replies.append(client.ask(*ONE_KEY))
+        assert sorted(str(reply).startswith("MOVED") for reply in replies) == [False, True, True]
+        assert (use_of(cluster), cluster.state.layout.unsharded) == (Use.NONE, unsharded)
+        cluster.set_sharding("off")
+        cluster.run(1.0)
+
+
+# Several databases
+
+
+@pytest.mark.parametrize("at_primary", [pytest.param(True, marks=pytest.mark.trial), False])
+@pytest.mark.parametrize(("source", "target"), [(0, 1), (1, 0)])
+@pytest.mark.parametrize("command", [("MOVE", "{}", "{target}"), ("COPY", "{}", "{}", "DB", "{target}")])
+def test_a_key_moves_between_an_unsharded_and_a_sharded_database(
+    command: tuple[str, ...], source: int, target: int, at_primary: bool
+) -> None:
+    cluster = Cluster(3)
+    cluster.set_sharding("off")
+    client = cluster.client(cluster.primary() if at_primary else cluster.primary() % 3 + 1, source)
+    for key in "abcdef":
+        assert client.ask("SET", key, "v") == b"OK"
+        assert client.ask(*(word.format(key, target=target) for word in command)) == 1
+    assert cluster.client(1, target).ask("MGET", *"abcdef") == [b"v"] * 6
+
+
+def test_move_never_writes_a_key_at_a_node_that_is_not_its_primary() -> None:
+    cluster = Cluster(3, "cluster.sharding=on")
+    cluster.set_sharding("off")
+    replies = [run(cluster.client(1), [("SET", key, "v"), ("MOVE", key, 1)]) for key in "abcdefgh"]
+    assert {str(reply) for reply in replies} == {
+        "1",
+        "ERR the key has another primary in store 'db1'; both stores need the same SHARDING",
+    }
+    assert cluster.client(2, 1).ask("MGET", *"abcdefgh") == [b"v" if reply == 1 else None for reply in replies]
+
+
+def test_a_transaction_may_select_another_database() -> None:
+    cluster = Cluster(3)
+    client = cluster.client(cluster.primary())
+    assert run(client, [("MULTI",), ("INCR", "a"), ("SELECT", 1), ("INCR", "a"), ("EXEC",)]) == [1, b"OK", 1]
+    assert cluster.state.layout.unsharded == ("db1", "default")
+
+
+def test_swapdb_reaches_the_replicas() -> None:
+    cluster = Cluster(3)
+    primary = cluster.primary()
+    assert run(cluster.client(primary), [("MSET", "a", 0, "b", 0), ("SELECT", 1), ("SET", "a", 1), ("SWAPDB", 0, 1)]) == b"OK"
+    cluster.run(0.3)
+    cluster.world.hosts[primary].die()
+    cluster.until(lambda: not cluster.state.members[primary].lives, step=0.1)
+    values = [cluster.client(primary % 3 + 1, index).ask("MGET", "a", "b") for index in (0, 1)]
+    assert values == [[b"1", None], [b"0", b"0"]]
+
+
+# The record
+
+
+@pytest.mark.parametrize("case", CROSS_SLOT)
+def test_a_single_node_records_cross_slot_use(case: str) -> None:
+    commands, expected = CROSS_SLOT[case]
+    cluster = Cluster(1)
+    client = cluster.client(1)
+    # The compiled core runs only scripts that are already loaded, and a connection keeps what it knows of its store.
+    for command in commands:
+        assert command[0] != "EVAL" or isinstance(client.ask("SCRIPT", "LOAD", command[1]), bytes)
+    assert run(client, [ONE_KEY, ONE_KEY, ("DEL", "a")]) == 1
+    assert use_of(cluster) is Use.NONE
+    assert run(client, commands) == expected
+    assert use_of(cluster) is Use.CROSS_SLOT
+
+
+def test_a_recorded_store_stays_unsharded_when_the_cluster_grows_and_status_says_so() -> None:
+    cluster = Cluster(1, "replication.replicas=2")
+    cluster.fill()
+    assert cluster.ask(1, "MSETNX", "a", 1, "b", 2) == 1
+    grow(cluster, 3)
+    assert cluster.serving() == [cluster.primary()]
+    assert cluster.is_filled(3)
+    assert cluster.ask(2, "RENAME", "a", "b") == b"OK"
+    report = status_report(cluster.state, GroupStatus(1))
+    assert report["unsharded"] == [{"name": "default", "sharding": "auto", "cross_slot": True, "nodes": 2}]
+    assert cluster.ask(3, "HYPERCACHE.STORE", "INFO", 0)[4:] == [b"sharding", b"auto", b"unsharded", 1, b"cross_slot", 1]
+
+
+def test_a_store_without_the_record_is_sharded_again_when_the_cluster_grows() -> None:
+    cluster = Cluster(2, "replication.replicas=2")
+    cluster.fill()
+    assert cluster.ask(1, *ONE_KEY) == 1
+    assert cluster.state.layout.unsharded == ("default",)
+    grow(cluster, 3)
+    assert cluster.serving() == [1, 2, 3]
+    assert cluster.is_filled(3)
+    assert cluster.ask(3, *ONE_KEY) == 2
+    assert cluster.state.layout.unsharded == ()
+
+
+def test_sharding_on_clears_the_record() -> None:
+    cluster = Cluster(3)
+    assert cluster.ask(1, "MSETNX", "a", 1, "b", 2) == 1
+    cluster.set_sharding("on")
+    cluster.set_sharding("auto")
+    assert (use_of(cluster), cluster.serving()) == (Use.NONE, [1, 2, 3])
+
+
+# Mixed versions
+
+
+def test_stores_are_sharded_while_a_member_runs_an_earlier_release() -> None:
+    cluster = Cluster(3)
+    assert cluster.ask(1, "MSETNX", "a", 1, "b", 2) == 1
+    proxy = AddMember(9, "", NodeKind.PROXY, int(CAPABILITIES & ~Capability.UNSHARDED), boot=1, vnodes=0)
+    cluster.node(1).control.propose(proposal(proxy))
+    cluster.until(lambda: cluster.serving() == [1, 2, 3], 1.0)
+    assert str(cluster.ask(2, "MSETNX", "x", 1, "y", 2)).startswith("CROSSSLOT")
+    cluster.node(1).control.propose(proposal(msgspec.structs.replace(proxy, capabilities=int(CAPABILITIES), boot=2)))
+    cluster.until(lambda: cluster.serving() == [cluster.primary()], 1.0)
