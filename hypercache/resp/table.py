@@ -137,6 +137,7 @@ class Command(msgspec.Struct):
             otherwise "".
         databases: if it may access other numbered stores, returns a request's arguments that are their numbers.
         may_span: whether it may need several slots or stores at one node (`hypercache.resp.execution.atomicity`).
+        sees_queues: whether it may show or remove the elements that blocked clients wait for, so that it must run after them.
         between_nodes: whether it is an internal node-to-node command, which restricted users may not run.
         syntax: its arguments for COMMAND DOCS, in the notation of `hypercache.resp.metadata.syntax`.
         tips: its tips for COMMAND INFO, separated by spaces (`hypercache.resp.metadata.tips`).
@@ -201,6 +202,7 @@ class Command(msgspec.Struct):
     direct: Literal["", "quiet", "reload"] = ""
     databases: Callable[[Sequence[bytes]], Sequence[bytes]] | None = None
     may_span: bool = False
+    sees_queues: bool = False
 
     def __post_init__(self) -> None:
         # A plug-in may pass malformed keys; the plug-in loader reports that.
@@ -218,6 +220,8 @@ class Command(msgspec.Struct):
         self.touches_session = self.flags.isdisjoint(("readonly", "write"))
         self.access = self.access or ("RO access" if "readonly" in self.flags else "RW access update")
         self.deletes = "delete" in self.access
+        reads_queue = "readonly" in self.flags and self.group in ("list", "sorted-set")
+        self.sees_queues = self.deletes or reads_queue or self.runs_script or self.name in ("exists", "type", "hypercache.batch")
         self.categories = categories_of(self)
         self.everywhere = bool(self.flushes or self.shares)
         # Whether the function can be called without special handling, unless the command blocks.

@@ -79,3 +79,34 @@ def test_a_client_that_is_blocked_on_a_raft_store_comes_first() -> None:
     node.turn()
     assert node.raw(pipeline("select accounts|rpush K a|lpop K", b"q")) == b"+OK\r\n:1\r\n$-1\r\n"
     assert waiter.feed(b"", now_ms) == bulks([b"q", b"a"])
+
+
+@pytest.mark.parametrize("lines", ["rpush K 0 1 2 3 4|lpop K", "rpush K 0|rpush K 1|rpush K 2|rpush K 3|rpush K 4|lpop K"])
+def test_clients_of_an_unsharded_store_are_served_in_the_order_in_which_they_blocked(lines: str) -> None:
+    net = waiting_net(3, replicas=3, primary=1)
+    waiters = [net.nodes[node].client() for node in (2, 2, 3, 1, 2)]
+    for waiter in waiters:
+        waiter.send(request("blpop", "other", "k", 0))
+        pass_time(net, 0.01)
+    assert net.nodes[1].client().raw(pipeline(lines, b"k"), BLOCKED_PRIORITY_SECONDS / 2).endswith(b"$-1\r\n")
+    pass_time(net, 0.01)
+    assert [waiter.replies() for waiter in waiters] == [bulks([b"k", b"%d" % number]) for number in range(5)]
+
+
+@pytest.mark.parametrize("pushes_at", [1, 2, 3])
+@pytest.mark.parametrize(
+    ("lines", "ending"),
+    [
+        ("llen K", b":0\r\n"),
+        ("exists K", b":0\r\n"),
+        ("eval return(redis.call('rpop',KEYS[1])) 1 K", b"$-1\r\n"),
+        ("multi|rpop K|exec", b"*1\r\n$-1\r\n"),
+    ],
+)
+def test_no_later_command_on_an_unsharded_store_sees_a_blocked_clients_data(pushes_at: int, lines: str, ending: bytes) -> None:
+    net = waiting_net(3, replicas=3, primary=1)
+    waiter = net.nodes[2].client()
+    waiter.send(request("blpop", "k", 0))
+    pass_time(net, 0.01)
+    assert net.nodes[pushes_at].client().raw(pipeline(f"rpush K 0|{lines}", b"k"), BLOCKED_PRIORITY_SECONDS / 2).endswith(ending)
+    assert waiter.raw(b"") == bulks([b"k", b"0"])

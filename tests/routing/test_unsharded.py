@@ -7,9 +7,12 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
+from hypercache.core import COMPILED, REASON
 from hypercache.resp.execution.blocking import WaitQueues
+from hypercache.resp.execution.engine import Engine
 from hypercache.resp.execution.failover import NO_PRIMARY
 from hypercache.resp.replies import OK, array, bulk, bulks, integer
+from hypercache.slots import slot_of
 from tests.proxy.proxies import Proxy
 from tests.resp.exchange import request
 from tests.routing.routes import Net
@@ -61,6 +64,45 @@ def test_replies_are_those_of_a_single_node_at_every_node_and_proxy(name: str) -
         assert b"".join(map(filled(entry.client()).raw, requests)) == expected
     assert not any(len(store) for node in (1, 3) for store in net.nodes[node].keyspace.all_stores())
     assert not any(node.failures for node in net.nodes.values())
+
+
+@pytest.mark.skipif(not COMPILED, reason=REASON or "")
+@pytest.mark.parametrize("entry", ["node", "proxy"])
+@pytest.mark.parametrize(("primary", "other"), [(2, "b"), (0, "{a}b")], ids=["unsharded", "sharded"])
+def test_transactions_and_scripts_are_forwarded_in_one_message_and_without_python(
+    monkeypatch: pytest.MonkeyPatch, entry: str, primary: int, other: str
+) -> None:
+    net = Net(3, replicas=3, primary=primary)
+    owner = net.view(1).of("default").primaries[slot_of(b"a")]
+    node: Any = Proxy(net) if entry == "proxy" else net.nodes[owner % 3 + 1]
+    client = node.client()
+    script = f"""EVAL "return redis.call('INCR', KEYS[1])" 2 a {other}"""
+    assert run_all(client, script) == integer(1)
+    node.wires[owner].frames.clear()
+    monkeypatch.setattr(Engine, "run", None)
+    replies = run_all(client, f"MULTI; INCR a; INCR {other}; EXEC; {script}; MULTI; DEL a {other}; EXEC; INCR a")
+    queued = OK + b"+QUEUED\r\n"
+    assert replies == queued + b"+QUEUED\r\n*2\r\n:2\r\n:1\r\n:3\r\n" + queued + b"*1\r\n:2\r\n:1\r\n"
+    assert len(node.wires[owner].frames) == 1
+
+
+def test_transaction_that_reaches_a_former_primary_runs_once_at_the_new_one() -> None:
+    net = Net(3, replicas=3, primary=2)
+    net.primary = 3
+    net.change(version=2, nodes=[2, 3])
+    client = net.nodes[1].client()
+    client.send(b"".join(requests_of("MULTI; INCR a; INCR b; EXEC; MULTI; INCR a; EXEC")))
+    net.clock.pump([0.01] * 5)
+    net.change(version=2)
+    assert client.raw(b"").endswith(b"*2\r\n:1\r\n:1\r\n+OK\r\n+QUEUED\r\n*1\r\n:2\r\n")
+    assert [len(node.store) for node in net.nodes.values()] == [0, 0, 2]
+
+
+@pytest.mark.parametrize(
+    "arguments", ["9 a", "1 a", "1 a 2 m", "1 a 0 9 GET", "1 a 0 0", "1 a -1 x", "x 0", "0 0 3 hypercache.batch 0 x"]
+)
+def test_malformed_batch_is_refused(arguments: str) -> None:
+    assert b"-ERR " in run_all(Net(1).nodes[1].client(), f"hypercache.batch {arguments}")
 
 
 def test_command_waits_until_the_primary_knows_that_the_store_is_unsharded() -> None:

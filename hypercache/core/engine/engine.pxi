@@ -25,6 +25,8 @@ cdef class Engine:
     # 1 for each slot that this node serves; NULL if it serves all.
     cdef object owned
     cdef const uint8_t* owns
+    # Whether the store is unsharded and not served here, so that commands go to its primary whatever their keys.
+    cdef bint sends_whole
     # The inputs of `owned`, which stays valid while these objects are the same.
     cdef object ring, view, handover, waiting
     # `AutoSharding.records` and `AutoSharding.delays_scripts` for `auto_store`. They have the same inputs as `owned`.
@@ -343,6 +345,11 @@ cdef class Engine:
                 elif mine and requests[i].op == self.core.multi_op:
                     if run_multi(self, &requests[i], out):
                         continue
+                elif mine and requests[i].op == self.core.batch_op:
+                    if run_batch(self, &requests[i], out):
+                        if self.must_stop():
+                            return reader.leave(requests[i].end)
+                        continue
                 elif mine and self.core.runs_scripts[requests[i].op] and not self.listens:
                     # A subscriber's own messages must precede the reply, which only Python ensures.
                     played = run_scripts(self, &requests[i], found - i, out)
@@ -395,6 +402,10 @@ cdef class Engine:
 
     cdef inline bint try_pending_batch(self, const char* base, size_t size, Request* requests, int pos, int found) except -1:
         """Try to start a pending batch with requests that are for other nodes, a reply barrier or a Raft log."""
+        if self.queue is not None:
+            if self.owns == NULL or requests[pos].op != self.core.exec_op or not self.table.direct:
+                return False
+            return start_remote_exec(self, base, size, requests, pos, found)
         if self.table.direct or self.table.readable:
             return self.owns != NULL and is_remote(self, &requests[pos]) and start_pending_batch(self, base, size, requests, pos, found)
         if self.router is None:
@@ -550,6 +561,7 @@ cdef class Engine:
         if owned is not self.owned or owned is None:
             self.owned = owned
             self.owns = NULL
+            self.sends_whole = owned is not None and not self.clustered and self.router.is_unsharded(self.store)
             if type(owned) is bytearray:
                 self.owns = <const uint8_t*>PyByteArray_AS_STRING(owned)
             elif owned is not None:
@@ -652,6 +664,9 @@ cdef class Engine:
         cdef uint32_t slot
         cdef int pos
         if request.op < 0 or not self.plain or self.core.paused or not self.uses_table(request.op):
+            if self.relays and request.op >= 0 and self.table.direct and not self.core.paused:
+                # A proxy only queues transactions.
+                return self.queue is not None or (request.op == self.core.multi_op and (self.allows == NULL or self.is_permitted(request)))
             return request.op == self.core.publish_op and self.plain and self.queue is None and not self.core.paused and self.allows == NULL
         if self.queue is not None:
             return True
@@ -659,6 +674,9 @@ cdef class Engine:
             return False
         if self.table.source_needs and needs_source(self, request, &self.reader.arguments[request.first]):
             return False
+        if request.op == self.core.batch_op:
+            # `run_batch` checks its keys.
+            return True
         if self.core.may_span[request.op] and concerns_sharding(self, request):
             return False
         if (self.owns == NULL and not self.clustered) or request.count < 2 or self.core.runs_scripts[request.op]:

@@ -1,7 +1,8 @@
 # Batched forwarding: all requests of one round for the same node, from all connections, share one message and one response.
 #
-# This applies to single-key commands of sessions without special state (`hypercache.routing.router.Router.passes_on`). Other
-# commands, and error replies, go through `hypercache.routing.forwarding`. A proxy forwards all single-key commands this way and
+# This applies to single-key commands, and to those of `atomic_forwarding.pxi`, in sessions without special state
+# (`hypercache.routing.router.Router.passes_on`). Other commands, and error replies, go through `hypercache.routing.forwarding`.
+# A proxy forwards all single-key commands this way and
 # coalesces GETs of the same key, as `hypercache.proxy.batches` does. The ordering rules there apply: a connection has one pending
 # batch at a time, and its commands for one node travel in one message.
 #
@@ -25,7 +26,7 @@ cdef enum:
 
 cdef struct ReplySlot:
     int forwarded_batch  # index of the forwarded batch that has the reply; -1 if the command ran locally
-    int op
+    int op  # -1 if the command is already in the statistics
     # For a local command: the end of its reply in `PendingBatch.own`, and the number of large strings up to there.
     size_t own_end
     int long_count
@@ -458,6 +459,10 @@ cdef bint start_pending_batch(Engine engine, const char* base, size_t size, Requ
     if not engine.primaries:
         return False
     for place in range(at, found):
+        if place > at and requests[place].op == engine.core.multi_op:
+            # The transaction starts the next pending batch.
+            found, status = place, PARSE_INCOMPLETE
+            break
         if not is_batchable(engine, &requests[place]):
             return False
         writes = writes or engine.core.writes[requests[place].op]
@@ -606,51 +611,66 @@ cdef inline bint is_on_one_key(Engine engine, Request* request) except -1:
 
 cdef inline bint is_batchable(Engine engine, Request* request) except -1:
     if not is_on_one_key(engine, request):
-        return False
+        return is_forwarded_whole(engine, request)
     if is_own(engine, request):
         return not engine.table.source_needs or runs_without_source(engine, request)
     return <bint>engine.primaries[request.slot] and (request.op != GET or engine.relays_gets or not engine.relays)
 
 
+cdef inline int forwarded_batch_for(ForwardQueue post, PendingBatch pending, node) except -1:
+    """Return the index of a pending batch's commands for a node."""
+    cdef Engine engine = pending.engine
+    cdef ForwardedBatch forwarded_batch
+    cdef int index
+    for index in range(len(pending.forwarded_batches)):
+        if (<ForwardedBatch>pending.forwarded_batches[index]).bundle.node == node:
+            return index
+    forwarded_batch = ForwardedBatch()
+    forwarded_batch.pending = pending
+    forwarded_batch.bundle = post.bundle_for(node, engine.store.name, engine.resp3, pending.writes, pending if pending.may_wait else None)
+    forwarded_batch.first = forwarded_batch.last = forwarded_batch.bundle.out.size
+    forwarded_batch.bundle.forwarded_batches.append(forwarded_batch)
+    pending.forwarded_batches.append(forwarded_batch)
+    pending.missing += 1
+    return len(pending.forwarded_batches) - 1
+
+
+cdef inline int count_forwarded(ForwardQueue post, PendingBatch pending, int index, int op) except -1:
+    """Account for the command that has just been appended to the node batch of a pending batch's forwarded batch."""
+    cdef ForwardedBatch forwarded_batch = pending.forwarded_batches[index]
+    cdef size_t end = forwarded_batch.bundle.out.size
+    forwarded_batch.bundle.count += 1
+    post.count += 1
+    post.size += end - forwarded_batch.last
+    forwarded_batch.count += 1
+    forwarded_batch.last = end
+    pending.engine.last_op = op
+    return pending.add(index, op)
+
+
 cdef bint queue_forwarded(ForwardQueue post, PendingBatch pending, const char* base, Request* requests, int count) except -1:
     """Add remote commands to their node batches. Return whether any command is local."""
     cdef Engine engine = pending.engine
-    cdef ForwardedBatch forwarded_batch
     cdef NodeBatch bundle
     cdef Request* request
-    cdef int at, which
+    cdef int i, index
     cdef bint own = False
-    for at in range(count):
-        request = &requests[at]
-        engine.last_op = request.op
+    for i in range(count):
+        request = &requests[i]
         if is_own(engine, request):
+            engine.last_op = request.op
             pending.add(-1, request.op)
             own = True
             continue
-        node = engine.primaries[request.slot]
-        for which in range(len(pending.forwarded_batches)):
-            forwarded_batch = pending.forwarded_batches[which]
-            if forwarded_batch.bundle.node == node:
-                break
-        else:
-            which = len(pending.forwarded_batches)
-            forwarded_batch = ForwardedBatch()
-            forwarded_batch.pending = pending
-            forwarded_batch.bundle = post.bundle_for(node, engine.store.name, engine.resp3, pending.writes, pending if pending.may_wait else None)
-            forwarded_batch.first = forwarded_batch.bundle.out.size
-            forwarded_batch.bundle.forwarded_batches.append(forwarded_batch)
-            pending.forwarded_batches.append(forwarded_batch)
-            pending.missing += 1
-        bundle = forwarded_batch.bundle
+        index = forwarded_batch_for(post, pending, engine.primaries[request.slot])
+        bundle = (<ForwardedBatch>pending.forwarded_batches[index]).bundle
         add(&bundle.out, base + request.begin, request.end - request.begin)
-        bundle.count += 1
-        post.count += 1
-        post.size += request.end - request.begin
-        forwarded_batch.count += 1
-        forwarded_batch.last = bundle.out.size
+        count_forwarded(post, pending, index, request.op)
         if engine.relays and engine.core.writes[request.op]:
-            bundle.written.append(sole_key(engine, request))
-        pending.add(which, request.op)
+            if engine.core.has_slot[request.op]:
+                bundle.written.append(sole_key(engine, request))
+            else:
+                note_written(engine, bundle, request)
     engine.runs += count
     return own
 
@@ -708,7 +728,8 @@ cdef bint finish_pending_batch(Engine engine, OutputBuffer* out) except -1:
         run_cleared(engine, pending, out)
     took = max(<int64_t>0, monotonic_ns() - pending.since_ns)
     for at in range(pending.count):
-        core.record_time(pending.reply_slots[at].op, took)
+        if pending.reply_slots[at].op >= 0:
+            core.record_time(pending.reply_slots[at].op, took)
     cdef bint in_one_piece = pending.large_strings is None and not pending.may_have_errors
     if in_one_piece and not pending.forwarded_batches:
         add(out, pending.own.ptr, pending.own.size)

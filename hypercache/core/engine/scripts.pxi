@@ -413,8 +413,7 @@ cdef class ScriptBatch:
         if not known.is_plain and (caller.owns != NULL or (not known.reads_only and not core.writes[op])):
             # Its flags restrict where it may run.
             return False
-        if caller.owns != NULL and not keys:
-            # It may have to run on the primary of an unsharded store.
+        if caller.sends_whole:
             return False
         if bound or caller.records:
             for i in range(<int>keys):

@@ -67,7 +67,7 @@ cdef class SharedState:
     cdef frozenset quiet
     cdef int known
     cdef int[COMMANDS_MAX_COUNT] minimum, maximum
-    cdef bint[COMMANDS_MAX_COUNT] grows, writes, deletes, has_one_key, blocks, in_scripts
+    cdef bint[COMMANDS_MAX_COUNT] grows, writes, deletes, sees_queues, has_one_key, blocks, in_scripts
     # Whether it only reads its keys, and whether it may access keys that its arguments do not name.
     cdef bint[COMMANDS_MAX_COUNT] only_reads, reaches_keys
     # `Command.needs`, and the items of `Command.options`.
@@ -88,7 +88,7 @@ cdef class SharedState:
     cdef bint[COMMANDS_MAX_COUNT] changes_session, has_slot, on_data
     # For a script command, 1 + the index of its lookup function.
     cdef int[COMMANDS_MAX_COUNT] runs_scripts
-    cdef int time_op, multi_op, exec_op, discard_op, publish_op, select_op
+    cdef int time_op, multi_op, exec_op, discard_op, publish_op, select_op, batch_op
     # A transaction object for reuse, and the number of queued commands that have not run.
     cdef Transaction spare_queue
     cdef int64_t queued
@@ -144,7 +144,7 @@ cdef class SharedState:
             if entry is not None:
                 self.register(place, entry, entry.only_runs)
         self.known = OPS_COUNT
-        self.time_op = self.multi_op = self.exec_op = self.discard_op = self.publish_op = self.select_op = -2
+        self.time_op = self.multi_op = self.exec_op = self.discard_op = self.publish_op = self.select_op = self.batch_op = -2
         for entry in commands:
             # In scripts, TIME is an ordinary command.
             is_usual = entry.only_runs or entry.name in simple or (own.get(entry.name) is entry and entry.name in SPECIAL_COMMANDS)
@@ -163,6 +163,8 @@ cdef class SharedState:
                     self.publish_op = self.known
                 elif entry.name == "select":
                     self.select_op = self.known
+                elif entry.name == "hypercache.batch":
+                    self.batch_op = self.known
                 self.known += 1
             elif entry.subcommands and self.known < COMMANDS_MAX_COUNT and len(entry.name) <= NAME_MAX_BYTES:
                 op = self.known
@@ -216,7 +218,7 @@ cdef class SharedState:
         self.need_options[op] = tuple([(word, int(needs)) for word, needs in entry.options.items()])
         self.wants_feature[op] = entry.wants is not None
         self.may_span[op], self.names_database[op] = entry.may_span, entry.may_span and entry.databases is not None
-        self.has_slot[op] = entry.only_key > 0
+        self.has_slot[op], self.sees_queues[op] = entry.only_key > 0, entry.sees_queues
         self.blocks[op], self.deletes[op] = entry.blocks is not None, entry.deletes
         # PFCOUNT is not a write but is not allowed in read-only scripts. A script that has published must not be restarted.
         self.in_scripts[op] = "noscript" not in entry.flags and entry.name not in ("pfcount", "publish")

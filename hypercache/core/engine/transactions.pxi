@@ -91,17 +91,37 @@ cdef class Transaction:
         self.grows = False
 
 
+cdef Transaction acquire_queue(Engine engine):
+    """Return an empty transaction."""
+    cdef Transaction queue = engine.core.spare_queue
+    engine.core.spare_queue = None
+    if queue is None:
+        queue = Transaction(engine.core)
+    queue.permissions, queue.slot = engine.permissions, NO_SLOT
+    return queue
+
+
+cdef inline void release_queue(SharedState core, Transaction queue) noexcept:
+    """Keep a finished transaction for reuse, unless it is large."""
+    if queue.capacity <= QUEUE_SPARE_BYTES:
+        queue.clear()
+        core.spare_queue = queue
+
+
+cdef inline int close_transaction(Engine engine) except -1:
+    """Leave the transaction and unwatch all keys."""
+    session = engine.session
+    engine.queue = session.transaction = None
+    if session.watched:
+        session.watched = {}
+    return 0
+
+
 cdef bint run_multi(Engine engine, Request* request, OutputBuffer* out) except -1:
     """Run MULTI. Return False to fall back to Python."""
-    cdef SharedState core = engine.core
-    cdef Transaction queue = core.spare_queue
-    if request.count != 1 or engine.owns != NULL or engine.clustered or engine.session.tracking is not None:
+    if request.count != 1 or engine.clustered or engine.session.tracking is not None:
         return False
-    core.spare_queue = None
-    if queue is None:
-        queue = Transaction(core)
-    queue.permissions, queue.slot = engine.permissions, NO_SLOT
-    engine.queue = engine.session.transaction = queue
+    engine.queue = engine.session.transaction = acquire_queue(engine)
     count_command(engine, request.op)
     add(out, b"+OK\r\n", 5)
     return True
@@ -118,7 +138,6 @@ cdef bint run_in_multi(Engine engine, Request* request, OutputBuffer* out) excep
     cdef SharedState core = engine.core
     cdef Transaction queue = engine.queue
     cdef int op = request.op
-    cdef size_t size = request.end - request.begin
     if engine.permissions is not queue.permissions or (engine.allows != NULL and not engine.is_permitted(request)):
         return False
     if op == core.exec_op:
@@ -127,7 +146,21 @@ cdef bint run_in_multi(Engine engine, Request* request, OutputBuffer* out) excep
         run_discard(engine)
         add(out, b"+OK\r\n", 5)
         return True
-    if not core.on_data[op] or core.functions[op] is None or not core.minimum[op] <= request.count <= core.maximum[op] or queue.size + size > QUEUE_MAX_BYTES:
+    if not queue_command(engine, queue, request):
+        return False
+    core.queued += 1
+    engine.runs += 1
+    add(out, b"+QUEUED\r\n", 9)
+    return True
+
+
+cdef inline bint queue_command(Engine engine, Transaction queue, Request* request) except -1:
+    """Add a command to a transaction. Return False if the transaction then needs Python."""
+    cdef SharedState core = engine.core
+    cdef int op = request.op
+    if not core.on_data[op] or core.functions[op] is None or not core.minimum[op] <= request.count <= core.maximum[op]:
+        return False
+    if op == core.batch_op or queue.size + request.end - request.begin > QUEUE_MAX_BYTES:
         return False
     if core.lacks_features and core.wants_feature[op]:
         return False
@@ -140,22 +173,15 @@ cdef bint run_in_multi(Engine engine, Request* request, OutputBuffer* out) excep
         if queue.slot == SEVERAL_SLOTS:
             return False
     queue.add(request, &engine.reader.arguments[request.first])
-    core.queued += 1
-    engine.runs += 1
-    add(out, b"+QUEUED\r\n", 9)
     return True
 
 
 cdef int run_discard(Engine engine) except -1:
     """Run DISCARD."""
     cdef Transaction queue = engine.queue
-    session = engine.session
-    engine.queue = session.transaction = None
-    session.watched = {}
+    close_transaction(engine)
     count_command(engine, engine.core.discard_op)
-    if queue.capacity <= QUEUE_SPARE_BYTES:
-        queue.clear()
-        engine.core.spare_queue = queue
+    release_queue(engine.core, queue)
     return 0
 
 
@@ -172,33 +198,48 @@ cdef int move_transaction_to_python(Engine engine) except -1:
 
 cdef bint run_exec(Engine engine, OutputBuffer* out) except -1:
     """Run EXEC. Return False, with nothing changed, to fall back to Python."""
-    cdef SharedState core = engine.core
     cdef Transaction queue = engine.queue
-    cdef RequestParser reader = engine.reader
-    cdef Request* request
-    cdef int i
-    cdef bint asked_python = False
-    cdef size_t start = out.size + engine.large_bytes, size
+    cdef int slot
     session = engine.session
-    if not engine.table.direct or engine.owns != NULL or engine.clustered:
+    if engine.owns != NULL:
+        slot = transaction_slot(engine, queue)
+        if slot < 0 or not engine.owns[slot]:
+            return False
+    elif has_claims(engine):
         return False
-    if queue.grows and not engine.ensure_memory():
-        return False
-    if engine.table.source_needs and transaction_needs_source(engine, queue):
+    if engine.clustered or not is_runnable(engine, queue):
         return False
     if session.watched:
         for (store, key), mark in session.watched.items():
-            if store.log is not None or store.mark(key) != mark:
+            if store is not engine.store or store.mark(key) != mark:
                 return False
             if engine.records:
                 queue.slot = joined_slots(queue.slot, slot_of(PyBytes_AS_STRING(key), PyBytes_GET_SIZE(key)))
                 if queue.slot == SEVERAL_SLOTS:
                     return False
-        session.watched = {}
-    session.transaction = engine.queue = None
-    count_command(engine, core.exec_op)
+    close_transaction(engine)
+    count_command(engine, engine.core.exec_op)
+    engine.core.queued -= queue.count
+    run_queue(engine, queue, out)
+    return True
+
+
+cdef inline bint is_runnable(Engine engine, Transaction queue) except -1:
+    """Return whether a transaction needs nothing of the store but its table, after evicting for it if necessary."""
+    if not engine.table.direct or (queue.grows and not engine.ensure_memory()):
+        return False
+    return not (engine.table.source_needs and transaction_needs_source(engine, queue))
+
+
+cdef int run_queue(Engine engine, Transaction queue, OutputBuffer* out) except -1:
+    """Run the commands of a transaction, reply with the array of their replies, and release the transaction."""
+    cdef SharedState core = engine.core
+    cdef RequestParser reader = engine.reader
+    cdef Request* request
+    cdef int i
+    cdef bint asked_python = False
+    cdef size_t start = out.size + engine.large_bytes, size
     core.record_batch_time()
-    core.queued -= queue.count
     add_number(out, c"*", queue.count)
     queue.settle()
     engine.reader = queue.reader
@@ -231,10 +272,8 @@ cdef bint run_exec(Engine engine, OutputBuffer* out) except -1:
             waiting.serve()
     if out.size + engine.large_bytes > engine.replies_max:
         engine.large = True
-    if queue.capacity <= QUEUE_SPARE_BYTES:
-        queue.clear()
-        core.spare_queue = queue
-    return True
+    release_queue(core, queue)
+    return 0
 
 
 cdef int call_python(Engine engine, Request* request, OutputBuffer* out) except -1:

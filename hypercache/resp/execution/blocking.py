@@ -6,7 +6,8 @@ disconnected client, whichever node owns the key. For a remote key, this node re
 its waiters (`hypercache.resp.execution.remote_blocking`).
 
 Serving a blocked client can take a round trip to another node or to the Raft log. Meanwhile, commands that would remove the data
-are deferred (`WaitQueues.run_after_waiters`), so that a push followed by a pop does not overtake the client.
+are deferred (`WaitQueues.run_after_waiters`), so that a push followed by a pop does not overtake the client. On an unsharded
+store so are reads, scripts and transactions, and the clients of all nodes are served in the order in which they blocked.
 """
 
 from __future__ import annotations
@@ -14,6 +15,7 @@ from __future__ import annotations
 from collections import OrderedDict
 from functools import partial
 from itertools import islice
+from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.limits import BLOCKED_PAUSE_SECONDS, BLOCKED_PRIORITY_SECONDS, BLOCKED_SLICE_COUNT, BLOCKED_SLICE_SECONDS
@@ -31,7 +33,7 @@ from hypercache.resp.replies import NIL2, NIL3, ONE, ZERO, error, null_array
 from hypercache.slots import slot_of
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Callable, Iterable, Iterator
 
     from hypercache.resp.context import ServerContext
     from hypercache.resp.contracts import StoreLike
@@ -51,7 +53,7 @@ _GRACE_SECONDS: Final = 0.05
 class Waiter:
     """Base class of the entries in a key's wait queue."""
 
-    __slots__ = ("_done", "gone", "kind", "store_keys", "timer", "trying", "waiting")
+    __slots__ = ("_done", "gone", "kind", "since", "store_keys", "timer", "waiting")
 
     def __init__(self, waiting: WaitQueues, store_keys: list[Place], kind: str, gone: bytes, done: Callable[[bytes], None]) -> None:
         self.waiting = waiting
@@ -59,8 +61,20 @@ class Waiter:
         self.kind = kind
         self.gone = gone  # the reply if a key is deleted or changes type; empty to keep waiting
         self.timer: Any = None  # the timeout call; None to wait forever
-        self.trying = False  # whether it is being served
+        self.since = 0.0  # the reactor time at which its first client blocked; the order of the queue
         self._done: Callable[[bytes], None] | None = done
+
+    @property
+    def trying(self) -> bool:
+        """Whether it is being served."""
+        return self in self.waiting.attempts
+
+    @trying.setter
+    def trying(self, trying: bool) -> None:
+        if trying:
+            self.waiting.attempts.add(self)
+        else:
+            self.waiting.attempts.discard(self)
 
     @property
     def over(self) -> bool:
@@ -79,6 +93,7 @@ class Waiter:
         self._done = None
         if self.timer is not None and self.timer.active():
             self.timer.cancel()
+        self.trying = False
         self.waiting.forget(self)
 
 
@@ -147,6 +162,7 @@ class WaitQueues:
 
     def __init__(self, server: ServerContext, clock: Any) -> None:
         self.blocked = 0
+        self.attempts: set[Waiter] = set()  # the waiters that are being served
         self._server = server
         self._clock = clock
         # FIFO queue of waiters per key.
@@ -155,7 +171,7 @@ class WaitQueues:
         self._deletion_waiters: dict[Place, int] = {}
         # Keys that may have data and are not yet served. For a remote key, the value is the reported type.
         self._ready: OrderedDict[Place, str] = OrderedDict()
-        self._subscriptions = RemoteSubscriptions(server, clock, self.changed)
+        self._subscriptions = RemoteSubscriptions(server, clock, self.changed, self._waited_seconds)
         # Remote waiters by link, store name, key and type.
         self._watched: dict[tuple[object, str, bytes, str], RemoteWaiter] = {}
         # Commands deferred until a key's waiters have been served, in FIFO order, each with its timer.
@@ -205,6 +221,7 @@ class WaitQueues:
             if seconds:
                 client.timer = self._clock.callLater(max(seconds, _MIN_TIMEOUT_SECONDS), client.end, reply)
             self.blocked += 1
+            client.since = self._clock.seconds()
             self._add(client)
             for store_key in client.store_keys:
                 # Data may have arrived since the first attempt.
@@ -213,10 +230,13 @@ class WaitQueues:
 
         submit(session, request, on_reply)
 
-    def watch(self, asker: Any, store: StoreLike, key: bytes, kind: str, *, notified: bool = False) -> None:
+    def watch(
+        self, asker: Any, store: StoreLike, key: bytes, kind: str, *, notified: bool = False, waited: float | None = None
+    ) -> None:
         """Notify another node once when a key has a value of a type or, for a stream, when the key is deleted.
 
-        ``notified`` means that the value already exists and the caller notifies the node.
+        ``notified`` means that the value already exists and the caller notifies the node. ``waited`` is for how many seconds
+        that node's first client has been blocked; without it, the node goes to the end of the queue.
         """
         name = asker, store.name, key, kind
         self.release(asker, store, key)
@@ -232,7 +252,11 @@ class WaitQueues:
 
             watcher = self._watched[name] = RemoteWaiter(self, asker, (store, key), kind, end)
             watcher.timer = self._clock.callLater(SUBSCRIPTION_SECONDS, watcher.end, ZERO)
+            watcher.since = self._clock.seconds()
             self._add(watcher)
+        if waited is not None:
+            watcher.since = self._clock.seconds() - waited
+            self._queues[store, key] = dict.fromkeys(sorted(self._queues[store, key], key=attrgetter("since")))
         watcher.trying = notified
         watcher.timer.reset(BLOCKED_PRIORITY_SECONDS if notified else SUBSCRIPTION_SECONDS)
 
@@ -272,10 +296,30 @@ class WaitQueues:
     # Commands that compete with waiters
 
     def competes(self, session: Session, entry: Command, request: list[bytes]) -> bool:
-        """Return True if a command may remove data from a key that has waiters."""
-        if not (entry.deletes and self._queues) or entry.answers_later:
+        """Return True if a command may remove data from a key that has waiters, or on an unsharded store see their data."""
+        if not (entry.sees_queues and self._queues) or entry.answers_later:
             return False
+        if not entry.deletes:
+            return self.claimed_key(session, [(entry, request)]) is not None
         return any((session.store, request[i]) in self._queues for i in key_places(entry, request))
+
+    @property
+    def has_claims(self) -> bool:
+        """Whether waiters may be about to get the data of some key."""
+        return bool(self._ready or self.attempts)
+
+    def claimed_key(self, session: Session, commands: Iterable[tuple[Command, list[bytes]]]) -> Place | None:
+        """On the primary of an unsharded store, return a key of the commands whose data waiters are about to get; else None."""
+        store, router = session.store, self._server.router
+        if not self.has_claims or router is None or not router.is_unsharded(store) or router.owned(store) is not None:
+            return None
+        store_keys = ((store, request[i]) for entry, request in commands for i in key_places(entry, request))
+        return next((each for each in store_keys if each in self._queues and self._is_claimed(each)), None)
+
+    def defer(self, claimed: Place, resume: Callable[[], None]) -> None:
+        """Call back once a key's waiters have been served, or after `BLOCKED_PRIORITY_SECONDS`."""
+        timer = self._clock.callLater(BLOCKED_PRIORITY_SECONDS, self._resume, claimed, resume)
+        self._deferred.setdefault(claimed, {})[resume] = timer
 
     def run_after_waiters(self, session: Session, entry: Command, request: list[bytes], done: Callable[[bytes], None]) -> None:
         """Run a command that `competes` once the waiters have been served, or after `BLOCKED_PRIORITY_SECONDS`."""
@@ -299,8 +343,7 @@ class WaitQueues:
         if claimed is None:
             start()
         else:
-            timer = self._clock.callLater(BLOCKED_PRIORITY_SECONDS, self._resume, claimed, resume)
-            self._deferred.setdefault(claimed, {})[resume] = timer
+            self.defer(claimed, resume)
 
     def _is_claimed(self, store_key: Place, asker: object = None) -> bool:
         """Return True if waiters are about to get a key's data, unless they are those of the node ``asker``."""
@@ -443,7 +486,9 @@ class WaitQueues:
     def _tried(self, store_key: Place, client: BlockedClient, reply: bytes) -> None:
         client.tried(reply)
         missed, client.missed = client.missed, {}
-        if reply not in _NIL_REPLIES and not client.shared:
+        # On an unsharded store, the primary decides whose client is next.
+        is_ordered = self._subscriptions.is_ordered(store_key[0], client.kind) and not self._is_local(store_key)
+        if reply not in _NIL_REPLIES and not client.shared and not is_ordered:
             missed[store_key] = client.kind
         else:
             self._subscribe(store_key)
@@ -468,6 +513,12 @@ class WaitQueues:
         if store_key[0].log is None:
             return not self._is_local(store_key)
         return kind != NON_CONSUMING_TYPE and self._server.router is not None
+
+    def _waited_seconds(self, store: StoreLike, key: bytes, kind: str) -> float:
+        """Return for how long the first local client that awaits a type in a key has been blocked; 0 if there is none."""
+        now: float = self._clock.seconds()
+        clients = (each for each in self._queues.get((store, key), ()) if isinstance(each, BlockedClient) and each.kind == kind)
+        return next((now - client.since for client in clients), 0.0)
 
     def _kinds(self, store_key: Place) -> set[str]:
         return {waiter.kind for waiter in self._queues.get(store_key, ())}

@@ -138,7 +138,7 @@ class Executor:
         if entry.touches_session:
             self._rebind = True
         session, waiting = self._session, self._session.server.waiting
-        if (entry.takes_time or entry.deletes) and session.transaction is None:
+        if (entry.takes_time or entry.sees_queues) and session.transaction is None:
             run = self._run_later(entry, request)
             if run is not None:
                 session.last_command = entry.name
@@ -341,7 +341,7 @@ class Executor:
             return True
         if entry.may_span and self._switch_for(entry, request) is not None:
             return True
-        return entry.answers_later or ((entry.takes_time or entry.deletes) and self._run_later(entry, request) is not None)
+        return entry.answers_later or ((entry.takes_time or entry.sees_queues) and self._run_later(entry, request) is not None)
 
     def _must_wait(self, entry: Command, request: list[bytes]) -> bool:
         """Return True if a command must wait for a pause or a suspended script to end."""

@@ -10,9 +10,11 @@ member can pop from a Raft store, so all members get the request.
 from __future__ import annotations
 
 from functools import partial
+from itertools import chain
 from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.limits import BLOCKED_SLICE_COUNT, BLOCKED_SLICE_SECONDS
+from hypercache.resp.arguments import parse_int
 from hypercache.resp.execution.internal_request import submit
 from hypercache.resp.placement import in_their_places
 from hypercache.resp.replies import ONE, ZERO, array
@@ -28,6 +30,7 @@ if TYPE_CHECKING:
     from hypercache.resp.contracts import StoreLike
 
 AWAIT: Final = "hypercache.await"
+_ENQUEUE: Final = "hypercache.enqueue"
 NOTHING: Final = "none"
 """The type name of a missing key, as in TYPE."""
 
@@ -48,9 +51,20 @@ def kind_of(store: StoreLike, key: bytes) -> str:
 
 
 class RemoteSubscriptions:
-    """This node's subscriptions to remote keys. ``on_ready`` is called with the store, the key and its current type."""
+    """This node's subscriptions to remote keys.
 
-    def __init__(self, server: ServerContext, clock: Any, on_ready: Callable[[StoreLike, bytes, str], None]) -> None:
+    ``on_ready`` is called with the store, the key and its current type. ``waited`` gets the store, the key and the awaited type,
+    and returns for how many seconds the first client has been blocked.
+    """
+
+    def __init__(
+        self,
+        server: ServerContext,
+        clock: Any,
+        on_ready: Callable[[StoreLike, bytes, str], None],
+        waited: Callable[[StoreLike, bytes, str], float],
+    ) -> None:
+        self._waited = waited
         self._server = server
         self._clock = clock
         self._on_ready = on_ready
@@ -70,6 +84,17 @@ class RemoteSubscriptions:
         self._subscribed[name] = store
         self._reserved.discard(name)
         self._send_soon(store, key, kind)
+
+    def is_ordered(self, store: StoreLike, kind: str) -> bool:
+        """Return whether the primary serves the clients of all nodes in the order in which they blocked, and not node by node."""
+        router = self._server.router
+        return kind not in (NOTHING, NON_CONSUMING_TYPE) and router is not None and router.is_unsharded(store)
+
+    def _request(self, store: StoreLike, kind: str, keys: list[bytes]) -> list[bytes]:
+        if not self.is_ordered(store, kind):
+            return [AWAIT.encode(), kind.encode(), *keys]
+        pairs = [(key, b"%d" % (self._waited(store, key, kind) * 1e6)) for key in keys]
+        return [_ENQUEUE.encode(), kind.encode(), *chain.from_iterable(pairs)]
 
     def _send_soon(self, store: StoreLike, key: bytes, kind: str) -> None:
         self._unsent.setdefault((store, kind), []).append(key)
@@ -93,7 +118,7 @@ class RemoteSubscriptions:
             internal.store = store
             for i in range(0, len(keys), BLOCKED_SLICE_COUNT):
                 batch = keys[i : i + BLOCKED_SLICE_COUNT]
-                request, on_reply = [AWAIT.encode(), kind.encode(), *batch], partial(self._on_reply, store, kind, batch)
+                request, on_reply = self._request(store, kind, batch), partial(self._on_reply, store, kind, batch)
                 if store.log is None or self._server.router is None:
                     submit(internal, request, on_reply)
                 else:
@@ -160,3 +185,30 @@ def await_(session: Session, args: list[bytes]) -> bytes:
             waiting.watch(session.asker, store, key, kind, notified=has_data and kind != NON_CONSUMING_TYPE)
         replies.append(ZERO if not has_data else _MORE if waiting is not None and kind == NON_CONSUMING_TYPE else ONE)
     return array(replies)
+
+
+@command(
+    _ENQUEUE,
+    -4,
+    "readonly",
+    "Subscribes the sending node to keys, at the position in their wait queues that its clients are due.",
+    keys=(2, -1, 2),
+    group="server",
+    joiner=in_their_places,
+    between_nodes=True,
+)
+def enqueue(session: Session, args: list[bytes]) -> bytes:
+    """Subscribe to keys: ``type key microseconds [key microseconds …]``, with the time that each key's first client has waited.
+
+    The reply per key is 0. The node is notified when its turn comes, which may be at once.
+    """
+    kind, store, waiting = args[1].decode(errors="replace"), session.store, session.server.waiting
+    pairs = [(key, parse_int(waited)) for key, waited in zip(args[2::2], args[3::2], strict=False)]
+    if waiting is None or session.asker is None:
+        # The keys have moved to the sender itself.
+        return array([ONE if kind_of(store, key) == kind else ZERO for key, _ in pairs])
+    for key, waited in pairs:
+        waiting.watch(session.asker, store, key, kind, waited=max(waited, 0) / 1e6)
+        if kind_of(store, key) == kind:
+            waiting.changed(store, key)
+    return array([ZERO] * len(pairs))

@@ -55,10 +55,19 @@ cdef inline bint has_blocked_client(Engine engine, Argument* key) except -1:
     return awaited is not None and awaited.awaits(engine.store, PyBytes_FromStringAndSize(key.ptr, key.size))
 
 
+cdef inline bint has_claims(Engine engine) except -1:
+    """Return True if this node serves the whole store, and blocked clients are about to get some key's data."""
+    cdef object awaited = engine.store.awaited
+    return awaited is not None and engine.owns == NULL and awaited.has_claims
+
+
 cdef inline bint competes_with_waiters(Engine engine, Request* request) except -1:
-    """Return True if the command may remove data that a blocked client waits for. Python orders it after those clients."""
+    """Return True if the command may remove or see data that a blocked client waits for. Python orders it after those clients."""
     cdef int i
-    if not engine.core.deletes[request.op] or engine.store.awaited is None:
+    if engine.core.deletes[request.op]:
+        if engine.store.awaited is None:
+            return False
+    elif not (engine.core.sees_queues[request.op] and has_claims(engine)):
         return False
     for i in range(1, request.count):
         if has_blocked_client(engine, &engine.reader.arguments[request.first + i]):

@@ -139,7 +139,9 @@ def exec_(session: Session, args: list[bytes]) -> bytes | None:
         raise _aborted(OUT_OF_MEMORY)
     queued = transaction.queued
     _check_selected(session, queued)
-    if runs_locally(session) and all(is_primary_of(session, store, key) for store, key in watched):
+    waiting = session.server.waiting
+    claimed = waiting.claimed_key(session, queued) if waiting is not None and has_one_primary(session) else None
+    if claimed is None and runs_locally(session) and all(is_primary_of(session, store, key) for store, key in watched):
         run = partial(_run_all, session, queued, watched)
         write = next((each for each in queued if "write" in each[0].flags), None)
         if write is None or session.store.guard is None:
@@ -151,7 +153,10 @@ def exec_(session: Session, args: list[bytes]) -> bytes | None:
     _check(session, queued)
     if not watched and all(entry.touches_session for entry, _ in queued):
         return array([_run(session, entry, request) for entry, request in queued])
-    session.later = partial(_run_as_batch, session, queued, watched)
+    start = session.later = partial(_run_as_batch, session, queued, watched)
+    if waiting is not None and claimed is not None:
+        # Clients that are blocked at other nodes get their data first.
+        session.later = lambda done: waiting.defer(claimed, partial(start, done))
     return None
 
 
