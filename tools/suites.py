@@ -3,6 +3,7 @@
 
 tools/suites.py                              all
 tools/suites.py redis unit/type/list ...     some units of Redis' tests
+tools/suites.py redis-three unit/multi ...   the same on three nodes, at one that is not the primary
 tools/suites.py redis-py tests/test_lock.py  some files of redis-py's
 """
 
@@ -17,12 +18,16 @@ import sys
 import tempfile
 import time
 import tomllib
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Iterator, Sequence
+    from collections.abc import Callable, Collection, Iterator, Sequence
+    from contextlib import AbstractContextManager
+
+    Start = Callable[[str], AbstractContextManager[int]]
 
 ROOT: Final = Path(__file__).parents[1]
 WORK: Final = ROOT / "build" / "suites"
@@ -76,6 +81,7 @@ A node says that it is one of a cluster, and is to be tried as any other client 
 
 TAGS: Final = "-slow -needs:repl"
 UNIT_SECONDS: Final = 1200
+JOIN_SECONDS: Final = 120
 OPENED: Final = ("acl", "acl-v2", "auth", "info", "limits", "pubsubshard")
 """Units whose first tests ask no more of a server than others do, and say all the same that they want one of their own start."""
 
@@ -126,10 +132,36 @@ def server(command: Sequence[str], port: int, name: str, fsync: str = "everysec"
         shutil.rmtree(directory, ignore_errors=True)
 
 
-def node(port: int) -> list[str]:
-    """Return what starts a node as the suites need it."""
-    ports = ("--resp", str(port), "--listen", "0", "--admin", "off", "--set", "resp_cluster.listen=off")
+def node(port: int, cluster_port: int = 0) -> list[str]:
+    """Return the command that starts a node as the suites need it."""
+    ports = ("--resp", str(port), "--listen", str(cluster_port), "--admin", "off", "--set", "resp_cluster.listen=off")
     return [str(BIN / "twistd"), "-n", "--pidfile=", "hypercache", "node", *ports]
+
+
+@contextmanager
+def one_node(fsync: str) -> Iterator[int]:
+    """Run a node, and yield its client port."""
+    port = free_port()
+    with server(node(port), port, "node", fsync):
+        yield port
+
+
+@contextmanager
+def three_nodes(fsync: str) -> Iterator[int]:
+    """Run three nodes with unsharded stores, and yield the client port of one that is not their primary."""
+    ports, first = [free_port() for _ in range(3)], free_port()
+    with ExitStack() as stack:
+        for number, port in enumerate(ports):
+            command = [*node(port), "--join", f"127.0.0.1:{first}"] if number else node(port, first)
+            stack.enter_context(server([*command, "--set", "cluster.sharding=off"], port, f"node-{number + 1}", fsync))
+        deadline = time.monotonic() + JOIN_SECONDS
+        while not all(" ready" in (WORK / f"node-{number}.log").read_text() for number in (1, 2, 3)):
+            if time.monotonic() > deadline:
+                sys.exit(f"the nodes have not formed a cluster: see {WORK}")
+            time.sleep(0.1)
+        query = ["redis-cli", "-p", str(ports[-1]), "SENTINEL", "get-master-addr-by-name", "default"]
+        primary = int(subprocess.run(query, capture_output=True, check=True).stdout.split()[1])
+        yield next(port for port in ports if port != primary)
 
 
 def redis_server(port: int) -> list[str]:
@@ -186,16 +218,15 @@ def redis_source() -> Path:
     return found[0].parent
 
 
-def run_redis(wanted: Sequence[str], known: Collection[str]) -> dict[str, str]:
-    """Run Redis' units, each on a node of its own; return what fails. What is known to is left out: it would spoil what follows."""
+def run_redis(wanted: Sequence[str], known: Collection[str], start: Start = one_node) -> dict[str, str]:
+    """Run Redis' units, each on fresh nodes, and return the failures. Known failures are skipped: they would spoil later tests."""
     skipped = [part for name in known for part in ("--skiptest", name)]
     source = redis_source()
     listed = re.search(r"set ::all_tests \{(.*?)\}", (source / "tests" / "test_helper.tcl").read_text(), re.DOTALL)
     assert listed is not None, "the suite lists its units"
     failures: dict[str, str] = {}
     for unit in wanted or listed[1].split():
-        port = free_port()
-        with server(node(port), port, "node", "always" if unit in ALWAYS_SYNCED else "everysec"):
+        with start("always" if unit in ALWAYS_SYNCED else "everysec") as port:
             command = ["./runtest", "--host", "127.0.0.1", "--port", str(port), "--baseport", str(free_port()), "--durable"]
             written = WORK / f"{unit.replace('/', '-')}.txt"
             with written.open("w") as output:
@@ -267,7 +298,8 @@ def run_redis_py(wanted: Sequence[str], known: Collection[str]) -> dict[str, str
 
 def main() -> None:
     """Run what the command line names."""
-    suites = {"redis": run_redis, "redis-py": run_redis_py}
+    suites: dict[str, Callable[[Sequence[str], Collection[str]], dict[str, str]]]
+    suites = {"redis": run_redis, "redis-three": partial(run_redis, start=three_nodes), "redis-py": run_redis_py}
     named, wanted = (sys.argv[1:2], sys.argv[2:]) if sys.argv[1:] else (list(suites), [])
     if not set(named) <= suites.keys():
         sys.exit(__doc__)
