@@ -1,8 +1,9 @@
-"""``hypercache config``: check and show settings."""
+"""``hypercache config``: check, show and convert settings."""
 
 from __future__ import annotations
 
 import os
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 import click
@@ -10,6 +11,7 @@ import msgspec
 
 from hypercache.cli.paths import HomePath
 from hypercache.config import Reading, as_toml, read_settings
+from hypercache.errors import ConfigurationError
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -39,7 +41,7 @@ def read(file: str | None, overrides: tuple[str, ...]) -> Reading:
 
 @click.group()
 def config() -> None:
-    """Validate a configuration file, or show the effective settings."""
+    """Validate a configuration file, show the effective settings, or convert a redis.conf."""
 
 
 @config.command()
@@ -82,3 +84,30 @@ def show(file: str | None, overrides: tuple[str, ...], as_json: bool) -> None:
         click.echo(msgspec.json.format(msgspec.json.encode(reading.settings)).decode())
     else:
         click.echo(as_toml(reading.settings, reading.origins), nl=False)
+
+
+@config.command()
+@click.argument("file", type=HomePath(path_type=Path))
+@click.option("--json", "as_json", is_flag=True, help="JSON instead of TOML.")
+def convert(file: Path, as_json: bool) -> None:
+    """Print the settings that correspond to a redis.conf or valkey.conf.
+
+    Directives without a counterpart are listed at the end, and counted on standard error.
+    """
+    # Imported late, as in `validate`.
+    from hypercache.cli import redis_conf
+
+    try:
+        result = redis_conf.convert(file)
+    except ConfigurationError as error:
+        raise click.ClickException(str(error)) from None
+    except OSError as error:
+        raise click.ClickException(f"{error.filename}: {error.strerror}") from None
+    if as_json:
+        click.echo(
+            msgspec.json.format(msgspec.json.encode({"settings": result.settings, "not_converted": result.remarks})).decode()
+        )
+        return
+    click.echo(result.as_toml(), nl=False)
+    if result.remarks:
+        click.echo(f"directives not converted: {len(result.remarks)}; see the end of the output", err=True)

@@ -1,0 +1,196 @@
+"""Converts a ``redis.conf`` or ``valkey.conf`` to HyperCache settings."""
+
+from __future__ import annotations
+
+import glob
+import json
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+from hypercache.config import given_settings
+from hypercache.config.saved_text import decoded
+from hypercache.errors import ConfigurationError
+from hypercache.limits import MIB
+from hypercache.net.addresses import format_address
+from hypercache.resp.parser import split_quoted
+from hypercache.roles.settings.reload import PARAMETERS
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+_FILE_MAX_BYTES: Final = 4 * MIB
+_INCLUDES_MAX_DEPTH: Final = 8
+_DEFAULT_SAVE: Final = "3600 1 300 100 60 10000"
+_LOOPBACK: Final = ("127.0.0.1", "::1", "localhost")
+
+_SETTINGS: Final = {
+    **{directive: setting for setting, directive in PARAMETERS.items()},
+    "aclfile": "resp.users_file",
+    "appendfsync": "persistence.fsync",
+    "auto-aof-rewrite-min-size": "persistence.rewrite_after",
+    "auto-aof-rewrite-percentage": "persistence.rewrite_growth",
+    "databases": "resp.databases",
+    "enable-debug-command": "resp.debug_command",
+}
+"""Directives whose value carries over."""
+
+_COMBINED: Final = frozenset(
+    """
+    port tls-port bind protected-mode unixsocket dir save appendonly tls-cert-file tls-key-file tls-ca-cert-file tls-auth-clients
+    """.split()  # noqa: SIM905 - a list of words
+)
+"""Directives that determine settings together with others."""
+
+_IMPORT: Final = "load the data with hypercache import"
+_ADVICE: Final = {
+    **dict.fromkeys(("replicaof", "masterauth", "masteruser", "cluster-enabled"), "nodes form a cluster with cluster.join"),
+    **dict.fromkeys(("dbfilename", "appendfilename", "appenddirname"), _IMPORT),
+    **dict.fromkeys(("daemonize", "pidfile", "logfile", "supervised"), "see twistd --help and the systemd unit"),
+    **dict.fromkeys(("slowlog-log-slower-than", "slowlog-max-len", "latency-monitor-threshold"), "use CONFIG SET"),
+    "client-output-buffer-limit": "resp.output_max is the limit for all clients",
+    "io-threads": "a node uses one core; run several nodes",
+    "loadmodule": "Redis modules are not supported",
+    "min-replicas-to-write": "use a store of level quorum",
+    "rename-command": "THE COMMAND STAYS AVAILABLE; restrict it with an ACL",
+    "user": "THE USER IS NOT CREATED; put this line into the file resp.users_file",
+}
+
+
+class _Directive(NamedTuple):
+    name: str
+    arguments: list[str]
+    origin: str  # file and line
+
+    @property
+    def value(self) -> str:
+        return " ".join(self.arguments)
+
+
+class Conversion(NamedTuple):
+    """The settings by name, and a line for each directive that was not converted."""
+
+    settings: dict[str, Any]
+    remarks: list[str]
+
+    def as_toml(self) -> str:
+        """Return the settings file. The remarks are comments at its end."""
+        sections: dict[str, list[str]] = {}
+        for name, value in sorted(self.settings.items()):
+            section, _, key = name.partition(".")
+            # A JSON string is a TOML string, except that TOML also requires DEL to be escaped.
+            text = json.dumps(value, ensure_ascii=False).replace("\x7f", "\\u007f")
+            sections.setdefault(section, [f"[{section}]"]).append(f"{key} = {text}")
+        comments = ["# Not converted:", *(f"# {remark}" for remark in self.remarks)] if self.remarks else []
+        return "\n\n".join("\n".join(lines) for lines in (*sections.values(), comments) if lines) + "\n"
+
+
+def convert(path: Path) -> Conversion:
+    """Convert a file and those that it includes. Raises ConfigurationError, or OSError, if one cannot be read."""
+    result = Conversion({}, [])
+    directives = list(_directives(path, 0))
+    last = {each.name: each for each in directives}
+    for name, each in last.items():
+        if name in _SETTINGS:
+            _convert_simple(each, result)
+        elif name not in _COMBINED:
+            # Values are left out, because they may be secrets.
+            result.remarks.append(f"{each.origin}: {name}: {_ADVICE.get(name, 'no counterpart')}")
+    values = {name: each.value for name, each in last.items()}
+    _convert_port(values, result)
+    _convert_persistence(values, [each.value for each in directives if each.name == "save"], result)
+    faults = given_settings(result.settings).faults
+    if faults:
+        raise ConfigurationError(f"{path}: {faults[0]}")
+    return result
+
+
+def _directives(path: Path, depth: int) -> Iterator[_Directive]:
+    with path.open("rb") as file:
+        data = file.read(_FILE_MAX_BYTES + 1)
+    if len(data) > _FILE_MAX_BYTES:
+        raise ConfigurationError(f"{path} has more than {_FILE_MAX_BYTES} bytes; is it the right file?")
+    for number, line in enumerate(decoded(data, str(path)).split("\n"), 1):
+        origin = f"{path.name if path.name.isprintable() else ascii(path.name)}:{number}"
+        words = [] if line.lstrip().startswith("#") else split_quoted(line.encode())
+        if words is None:
+            raise ConfigurationError(f"{origin}: unbalanced quotes")
+        if not words:
+            continue
+        try:
+            name, *arguments = (word.decode() for word in words)
+        except UnicodeDecodeError:
+            raise ConfigurationError(f"{origin}: the value is not UTF-8") from None
+        if not arguments or not name[:1].isalpha() or not name.isprintable() or arguments[0] == "=":
+            raise ConfigurationError(f"{origin}: expected a directive and its value, as in: maxmemory 1gb")
+        if name.lower() != "include":
+            yield _Directive(_current_name(name), arguments, origin)
+            continue
+        if depth == _INCLUDES_MAX_DEPTH:
+            raise ConfigurationError(f"{origin}: includes are nested more than {_INCLUDES_MAX_DEPTH} deep")
+        pattern = str(path.parent / arguments[0])
+        for included in sorted(glob.glob(pattern)) if glob.has_magic(arguments[0]) else [pattern]:  # noqa: PTH207 - may be absolute
+            yield from _directives(Path(included), depth + 1)
+
+
+def _current_name(name: str) -> str:
+    """Return the name that Redis 7 uses for a directive."""
+    name = name.lower().replace("slave", "replica").replace("ziplist", "listpack").replace("primary", "master")
+    return "busy-reply-threshold" if name == "lua-time-limit" else name
+
+
+def _convert_simple(directive: _Directive, result: Conversion) -> None:
+    setting, value = _SETTINGS[directive.name], directive.value
+    if setting == "resp.busy_reply_threshold":
+        value += "ms"
+    reading = given_settings({setting: value})
+    if reading.faults:
+        raise ConfigurationError(f"{directive.origin}: {reading.faults[0]}")
+    section, _, key = setting.partition(".")
+    parsed = getattr(getattr(reading.settings, section), key)
+    result.settings[setting] = int(value) if not isinstance(parsed, str) and value.removeprefix("-").isdecimal() else value
+
+
+def _convert_port(values: dict[str, str], result: Conversion) -> None:
+    """Choose the one client port: the TLS port if there is one, then the plain port, then the Unix socket."""
+    settings, port, tls_port = result.settings, values.get("port", "6379"), values.get("tls-port", "0")
+    hosts = [host.removeprefix("-") for host in values.get("bind", "*").split()] or ["*"]
+    has_login = bool(values.get("requirepass") or values.get("aclfile"))
+    is_protected = values.get("protected-mode", "yes").lower() == "yes" and not has_login
+    outside = [] if is_protected else [host for host in hosts if host not in _LOOPBACK]
+    host = "127.0.0.1" if not outside else "0.0.0.0" if "*" in outside[0] else outside[0]  # noqa: S104 - as configured
+    listeners = [f"{each} {values[each]}" for each in ("unixsocket",) if values.get(each)]
+    if tls_port != "0":
+        listeners += [f"port {port}"] * (port != "0")
+        port = tls_port
+        files = {"certificate": "tls-cert-file", "key": "tls-key-file", "ca": "tls-ca-cert-file"}
+        settings.update({f"resp_tls.{key}": values[name] for key, name in files.items() if name in values})
+        clients = values.get("tls-auth-clients", "yes").lower()
+        settings["resp_tls.clients"] = {"yes": "require", "no": "none"}.get(clients, clients)
+    if not port.isdecimal():
+        raise ConfigurationError(f"{port!r} is not a port number")
+    if port != "0":
+        settings["resp.listen"] = format_address(host, int(port))
+    else:
+        settings["resp.listen"] = f"unix:{values['unixsocket']}" if listeners else "off"
+        listeners = []
+    listeners += [f"bind {each}" for each in outside[1:] if "*" not in outside[0]]
+    result.remarks.extend(f"{each!a}: a node has one client port" for each in listeners)
+    if outside and not has_login and settings.get("resp_tls.clients") != "require":
+        result.remarks.append("protected-mode no: an exposed port needs resp.password, or security.insecure = true")
+
+
+def _convert_persistence(values: dict[str, str], saves: list[str], result: Conversion) -> None:
+    settings = result.settings
+    numbers: list[str] = []
+    for save in saves or [_DEFAULT_SAVE]:
+        numbers = [*numbers, *save.split()] if save else []
+    if len(numbers) % 2 or not all(map(str.isdecimal, numbers)):
+        raise ConfigurationError("save takes pairs of seconds and changes, as in: save 300 100")
+    if values.get("appendonly", "no").lower() == "yes":
+        settings["persistence.mode"] = "log"
+    elif numbers:
+        settings["persistence.mode"] = "snapshot"
+        settings["persistence.snapshot_after"] = [" ".join(pair) for pair in zip(numbers[::2], numbers[1::2], strict=True)]
+    if "dir" in values:
+        # A directory of its own, so that Redis can keep running during the migration.
+        settings["node.data_dir"] = str(Path(values["dir"]) / "hypercache-data")
