@@ -7,6 +7,7 @@ from typing import Final
 import click
 
 from hypercache.cli.certificates import certs
+from hypercache.cli.dev import dev
 from hypercache.cli.frames import encode, inspect, schema
 from hypercache.cli.keys import keygen
 from hypercache.cli.plugins import plugins_command
@@ -17,6 +18,7 @@ from hypercache.cli.transfer import backup, export, import_, restore
 from hypercache.version import __version__
 
 _TASKS: Final = {
+    "Try HyperCache": (dev,),
     "Monitor a cluster": (status, rebalance),
     "Move data in and out": (import_, backup, restore, export),
     "Configure a node": (config, plugins_command),

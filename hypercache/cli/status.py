@@ -69,16 +69,16 @@ def show(report: dict[str, Any], console: Console) -> None:
     console.print(source, highlight=False, markup=False)
     if node["disk_full"]:
         console.print("its disk is full: it does not take part in Raft", style="red", highlight=False)
-    _print_table(_members(report["members"], names), console)
+    print_table(_members(report["members"], names), console)
     for link in report.get("dead_links", ()):
         one, other, relay = (names.get(each, str(each)) for each in (*link["between"], link["relay"]))
         console.print(f"the link between {one} and {other} is dead; {relay} relays it", style="red", highlight=False, markup=False)
     if report["stores"]:
-        _print_table(_stores(report["stores"], report["replicas"]), console)
+        print_table(_stores(report["stores"], report["replicas"]), console)
     for store in report.get("unsharded", ()):
         console.print(_unsharded(store, len(report["ring"])), highlight=False, markup=False, soft_wrap=True)
     if report["ring"]:
-        _print_table(_ring(report, names), console)
+        print_table(_ring(report, names), console)
     if report["plan"] is not None:
         console.print(f"plan {report['plan']['index']} is in progress: {report['plan']['reason']}", highlight=False, markup=False)
 
@@ -90,7 +90,7 @@ def _unsharded(store: dict[str, Any], nodes: int) -> str:
     return line if store["nodes"] >= nodes else f"{line}; it uses only {store['nodes']} of {nodes} nodes"
 
 
-def _print_table(table: Table, console: Console) -> None:
+def print_table(table: Table, console: Console) -> None:
     """Print a table at its full width: a truncated id or address is useless."""
     console.width = max(console.width, console.measure(table, options=console.options.update(width=_WIDEST)).maximum)
     console.print(table)

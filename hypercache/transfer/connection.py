@@ -65,7 +65,8 @@ class CommandParser:
 
 def pack(*arguments: Argument) -> bytes:
     """Encode a command."""
-    return hiredis.pack_command(arguments)  # type: ignore[arg-type]  # the stub allows one argument only
+    packed: bytes = hiredis.pack_command(arguments)  # type: ignore[arg-type]  # the stub allows one argument only
+    return packed
 
 
 class Connection:

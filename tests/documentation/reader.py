@@ -31,7 +31,7 @@ TIMEOUT_SECONDS: Final = 1800.0
 """Per command; some commands install and compile."""
 NOT_TYPED: Final = {"make test"}
 """Skipped, because it would run this test recursively."""
-_SERVES: Final = re.compile(r"make run|twistd .*hypercache (node|proxy|storage)")
+_SERVES: Final = re.compile(r"make run|(\.venv/bin/)?hypercache dev|twistd .*hypercache (node|proxy|storage)")
 _PROMPT: Final = re.compile(r"(127\.0\.0\.1:\d+|>>)> ?")
 _ERROR: Final = re.compile(r"#(error|critical)\]|Traceback")
 _FILE: Final = re.compile(r"^`(\S+)`:\n\n\Z", re.MULTILINE)

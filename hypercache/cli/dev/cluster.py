@@ -1,0 +1,180 @@
+"""Starts, restarts and stops the processes of a local cluster."""
+
+from __future__ import annotations
+
+import ctypes
+import os
+import signal
+import socket
+import subprocess
+import sys
+import time
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, Final
+
+from hypercache.errors import ConfigurationError
+from hypercache.net.auth.handshake import CertificateIdentity
+from hypercache.net.auth.issuing import LOCAL_HOSTS, Authority, make_authority
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+    from pathlib import Path
+
+HOST: Final = "127.0.0.1"
+_OFFSETS: Final = {"resp": 0, "cluster": 1000, "admin": 2000, "resp_cluster": 3000}
+"""The distance of each port from the client port, as in the default settings."""
+
+_SECTIONS: Final = {"node": tuple(_OFFSETS), "proxy": ("resp", "cluster", "admin"), "storage": ("cluster", "admin")}
+_CLUSTER_ID: Final = 1
+_FIRST_IDS: Final = {"node": 0, "proxy": 100, "storage": 200}
+_HIGHEST_PORT: Final = 65535
+_STOP_SECONDS: Final = 15.0
+_SET_PARENT_DEATH_SIGNAL: Final = 1
+_TWIST: Final = (sys.executable, "-m", "twisted", "--log-format=text", "hypercache")
+
+
+class Member:
+    """One process of the cluster."""
+
+    def __init__(self, role: str, number: int, directory: Path, ports: dict[str, int]) -> None:
+        self.role = role
+        self.name = f"{role}-{number}"
+        self.node_id = _FIRST_IDS[role] + number
+        self.ports = ports
+        self.log = directory / f"{self.name}.log"
+        self.arguments = [f"--name={self.name}", f"--data-dir={directory / self.name}", f"--set=node.id={self.node_id}"]
+        self.arguments += [f"--set={section}.listen={HOST}:{port}" for section, port in ports.items()]
+        self._process: subprocess.Popen[bytes] | None = None
+        self._log_start = 0
+
+    @property
+    def pid(self) -> int:
+        """The process id; 0 before the start."""
+        return 0 if self._process is None else self._process.pid
+
+    @property
+    def is_running(self) -> bool:
+        """Whether the process has started and not exited."""
+        return self._process is not None and self._process.poll() is None
+
+    def output(self) -> str:
+        """Return the log of the current process."""
+        return self.log.read_bytes()[self._log_start :].decode(errors="replace")
+
+    def start(self) -> None:
+        """Start the process. It does not receive the terminal's Ctrl-C, and stops if this process is killed."""
+        prctl = ctypes.CDLL(None).prctl
+        # Settings for another node must not leak in.
+        environment = {name: value for name, value in os.environ.items() if not name.startswith("HYPERCACHE_") or "PURE" in name}
+        with self.log.open("ab") as log:
+            self._log_start = log.tell()
+            self._process = subprocess.Popen(  # noqa: S603 - a fixed program
+                [*_TWIST, self.role, *self.arguments],
+                stdin=subprocess.DEVNULL,
+                stdout=log,
+                stderr=log,
+                env=environment,
+                start_new_session=True,
+                preexec_fn=lambda: prctl(_SET_PARENT_DEATH_SIGNAL, signal.SIGTERM),
+            )
+
+    def terminate(self) -> None:
+        """Ask the process to stop."""
+        if self._process is not None:
+            self._process.terminate()
+
+    def wait(self, deadline: float) -> None:
+        """Wait for the process to exit, and kill it at the monotonic time ``deadline``."""
+        if self._process is not None:
+            with suppress(subprocess.TimeoutExpired):
+                self._process.wait(max(0.0, deadline - time.monotonic()))
+            self._process.kill()
+            self._process.wait()
+
+    def as_json(self) -> dict[str, Any]:
+        """Return the name, role, process id, addresses and log file."""
+        addresses = {section: f"{HOST}:{port}" for section, port in self.ports.items()}
+        return {"name": self.name, "role": self.role, "pid": self.pid, **addresses, "log": str(self.log)}
+
+
+class LocalCluster:
+    """The members of a cluster whose data and logs are in ``directory``.
+
+    Args:
+        counts: the number of processes by role.
+        port: the first client port. A port that is in use is replaced by a free one, and 0 means free ports only.
+        overrides: settings for all members, as ``section.key=value``.
+    """
+
+    def __init__(self, directory: Path, counts: dict[str, int], port: int, overrides: Sequence[str], *, tls: bool) -> None:
+        self.ca = directory / "certs" / "ca.pem" if tls else None
+        roles = [(role, number) for role, count in counts.items() for number in range(1, count + 1)]
+        ports = _choose_ports(port, [_SECTIONS[role] for role, _ in roles])
+        self.members = [Member(role, number, directory, each) for (role, number), each in zip(roles, ports, strict=True)]
+        # No node needs to wait for the others when all stop together.
+        common = ["replication.last_copy_wait=0", *(["persistence.mode=storage"] if counts["storage"] else [])]
+        nodes = [member for member in self.members if member.role == "node"]
+        is_new = not (directory / nodes[0].name).exists()
+        for member in self.members:
+            seeds = nodes[:1] if is_new else nodes
+            member.arguments += [f"--join={HOST}:{each.ports['cluster']}" for each in seeds if each is not member]
+            member.arguments += [f"--set={each}" for each in common if member.role == "node"]
+        if self.ca is not None:
+            self._secure(self.ca)
+        for member in self.members:
+            member.arguments += [f"--set={each}" for each in overrides]
+
+    def start(self) -> None:
+        """Start all processes."""
+        for member in self.members:
+            member.start()
+
+    def is_ready(self) -> bool:
+        """Return whether all members serve. Raises ConfigurationError if one has exited."""
+        for member in self.members:
+            if not member.is_running:
+                reason = member.output().strip().rpartition("\n")[2]
+                raise ConfigurationError(f"{member.name} did not start: {reason}")
+        return all(" ready: " in member.output() for member in self.members)
+
+    def stop(self) -> None:
+        """Stop the proxies, then the nodes, then the storage nodes, which receive the nodes' last writes."""
+        for role in ("proxy", "node", "storage"):
+            members, deadline = [each for each in self.members if each.role == role], time.monotonic() + _STOP_SECONDS
+            for member in members:
+                member.terminate()
+            for member in members:
+                member.wait(deadline)
+
+    def _secure(self, ca: Path) -> None:
+        """Issue certificates, and use TLS for clients and mutual TLS between members."""
+        ca.parent.mkdir(mode=0o700, exist_ok=True)
+        issued = make_authority("HyperCache development CA", time.time())
+        ca.write_bytes(issued.certificate)
+        for member in self.members:
+            own = Authority(issued).issue_node(CertificateIdentity(_CLUSTER_ID, member.node_id), time.time(), hosts=LOCAL_HOSTS)
+            files = {"certificate": ca.with_name(f"{member.name}.pem"), "key": ca.with_name(f"{member.name}.key"), "ca": ca}
+            files["certificate"].write_bytes(own.certificate)
+            files["key"].touch(0o600)
+            files["key"].write_bytes(own.key)
+            sections = [f"{each}_tls" for each in ("cluster", "resp") if each in member.ports]
+            member.arguments += [f"--set={section}.{key}={path}" for section in sections for key, path in files.items()]
+            member.arguments += [f"--set=cluster.id={_CLUSTER_ID}", "--set=security.auth=mtls"]
+
+
+def _choose_ports(first: int, members: Sequence[Sequence[str]]) -> list[dict[str, int]]:
+    """Return a port for each section of each member. All stay bound until the end, so that none is chosen twice."""
+    probes: list[socket.socket] = []
+
+    def reserve(wanted: int) -> int:
+        with suppress(OSError):
+            probes.append(socket.create_server((HOST, wanted if wanted <= _HIGHEST_PORT else 0)))
+            return int(probes[-1].getsockname()[1])
+        probes.append(socket.create_server((HOST, 0)))
+        return int(probes[-1].getsockname()[1])
+
+    try:
+        return [{each: reserve(first and first + i + _OFFSETS[each]) for each in sections} for i, sections in enumerate(members)]
+    finally:
+        for probe in probes:
+            probe.close()

@@ -1,0 +1,109 @@
+"""The options and the output of ``hypercache dev``."""
+
+from __future__ import annotations
+
+import json
+import signal
+import tempfile
+import threading
+import time
+from contextlib import ExitStack
+from pathlib import Path
+from typing import Final
+
+import click
+from rich.console import Console
+from rich.table import Table
+
+from hypercache.cli.dev.cluster import HOST, LocalCluster
+from hypercache.cli.dev.load import DemoLoad
+from hypercache.cli.paths import HomePath
+from hypercache.cli.status import print_table
+from hypercache.config import load_settings
+from hypercache.errors import ConfigurationError
+from hypercache.transfer.connection import Server
+
+_POLL_SECONDS: Final = 0.1
+_RESTART_SECONDS: Final = 15
+_COUNT: Final = click.IntRange(0, 20)
+_COLUMNS: Final = {"resp": "clients", "resp_cluster": "cluster clients", "cluster": "nodes", "admin": "admin", "pid": "pid"}
+
+
+@click.command()
+@click.option("--nodes", type=click.IntRange(1, 20), default=3, show_default=True, help="Number of cache nodes.")
+@click.option("--proxies", type=_COUNT, default=0, is_flag=False, flag_value=1, help="Add this many proxies, or one.")
+@click.option("--storage", type=_COUNT, default=0, is_flag=False, flag_value=1, help="Add this many storage nodes, or one.")
+@click.option("--tls", is_flag=True, help="Use TLS for clients and mutual TLS between nodes, with new certificates.")
+@click.option("--load", is_flag=True, help="Send demo traffic.")
+@click.option("--port", type=click.IntRange(0, 65535), default=6379, show_default=True, help="First client port; 0 for any.")
+@click.option("--dir", "directory", type=HomePath(file_okay=False, path_type=Path), help="Keep data and logs in this directory.")
+@click.option("--set", "overrides", multiple=True, metavar="SECTION.KEY=VALUE", help="Override a setting of all members.")
+@click.option("--json", "as_json", is_flag=True, help="Print the addresses as one line of JSON.")
+def dev(tls: bool, load: bool, port: int, directory: Path | None, overrides: tuple[str, ...], as_json: bool, **counts: int) -> None:
+    """Run a local cluster in this terminal, for development and demos.
+
+    It listens on localhost only. A port that is in use is replaced by a free one. A process that you kill is restarted after 15 s.
+    Ctrl-C stops all processes and, without --dir, deletes their data.
+    """
+    stopping = threading.Event()
+    roles = {"node": counts["nodes"], "proxy": counts["proxies"], "storage": counts["storage"]}
+    try:
+        load_settings(overrides=overrides)
+        with ExitStack() as stack:
+            for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+                stack.callback(signal.signal, number, signal.signal(number, lambda *_: stopping.set()))
+            directory = (directory or Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="hypercache-dev-")))).absolute()
+            directory.mkdir(parents=True, exist_ok=True)
+            cluster = LocalCluster(directory, roles, port, overrides, tls=tls)
+            stack.callback(cluster.stop)
+            cluster.start()
+            with Console(stderr=True).status("starting"):
+                while not cluster.is_ready():
+                    if stopping.wait(_POLL_SECONDS):
+                        return
+            _show(cluster, directory, as_json=as_json)
+            if load:
+                stack.callback(DemoLoad(_servers(cluster)).stop)
+            _supervise(cluster, stopping)
+    except ConfigurationError as error:
+        raise click.ClickException(str(error)) from None
+    except OSError as error:
+        raise click.ClickException(f"{error.filename}: {error.strerror}") from None
+
+
+def _servers(cluster: LocalCluster) -> list[Server]:
+    ca = None if cluster.ca is None else str(cluster.ca)
+    return [Server(f"{HOST}:{each.ports['resp']}", ca) for each in cluster.members if "resp" in each.ports]
+
+
+def _show(cluster: LocalCluster, directory: Path, *, as_json: bool) -> None:
+    members = [member.as_json() for member in cluster.members]
+    if as_json:
+        click.echo(json.dumps({"members": members, "ca": cluster.ca and str(cluster.ca), "directory": str(directory)}))
+        return
+    table = Table("member", *_COLUMNS.values(), box=None, pad_edge=False)
+    for member in members:
+        table.add_row(member["name"], *(str(member.get(key, "-")) for key in _COLUMNS))
+    print_table(table, Console())
+    first = cluster.members[0].ports
+    tls = f" --tls --cacert {cluster.ca}" if cluster.ca else ""
+    click.echo(f"\nconnect:  redis-cli -p {first['resp']}{tls}")
+    click.echo(f"inspect:  hypercache status --admin {HOST}:{first['admin']}")
+    click.echo(f"logs:     {directory}")
+    click.echo("\ncluster ready: press Ctrl-C to stop it")
+
+
+def _supervise(cluster: LocalCluster, stopping: threading.Event) -> None:
+    """Restart processes that have exited, until ``stopping`` is set."""
+    restart_at: dict[str, float] = {}
+    while not stopping.wait(_POLL_SECONDS):
+        for member in cluster.members:
+            if member.is_running:
+                continue
+            if member.name not in restart_at:
+                restart_at[member.name] = time.monotonic() + _RESTART_SECONDS
+                click.echo(f"{member.name} has exited; restarting it in {_RESTART_SECONDS} s. Its log is {member.log}", err=True)
+            elif time.monotonic() >= restart_at[member.name]:
+                del restart_at[member.name]
+                member.start()
+                click.echo(f"{member.name} restarted with pid {member.pid}", err=True)

@@ -1,0 +1,80 @@
+"""``hypercache dev``, with real processes."""
+
+import contextlib
+import json
+import os
+import signal
+import socket
+import subprocess
+import sys
+from pathlib import Path
+
+import psutil
+import pytest
+import redis
+
+from tests.conftest import PATIENCE_SECONDS, wait_until
+
+pytestmark = pytest.mark.trial
+
+DEV = [str(Path(sys.executable).with_name("hypercache")), "dev", "--json"]
+
+
+@contextlib.contextmanager
+def dev(*options, port=0):
+    with subprocess.Popen([*DEV, "--port", str(port), *map(str, options)], stdout=subprocess.PIPE) as process:
+        try:
+            yield process, json.loads(process.stdout.readline())
+        finally:
+            process.terminate()
+            process.wait(PATIENCE_SECONDS)
+
+
+def client(cluster, index):
+    tls = {"ssl": True, "ssl_ca_certs": cluster["ca"]} if cluster["ca"] else {}
+    return redis.Redis(port=int(cluster["members"][index]["resp"].rpartition(":")[2]), **tls)
+
+
+def is_alive(pid):
+    with contextlib.suppress(psutil.NoSuchProcess):
+        return psutil.Process(pid).status() != psutil.STATUS_ZOMBIE
+    return False
+
+
+def test_secure_cluster_of_all_roles_serves_survives_a_kill_and_stops_cleanly():
+    with dev("--tls", "--proxies", "--storage", "--load") as (process, cluster):
+        assert [each["role"] for each in cluster["members"]] == ["node", "node", "node", "proxy", "storage"]
+        proxy = client(cluster, 3)
+        wait_until(lambda: proxy.exists("leaderboard"))
+        assert client(cluster, 0).pipeline(transaction=False).set("k", "v").wait(2, 0).execute() == [True, 2]
+        os.kill(cluster["members"][1]["pid"], signal.SIGKILL)
+        assert client(cluster, 2).get("k") == b"v"
+        process.send_signal(signal.SIGINT)
+        assert process.wait(PATIENCE_SECONDS) == 0
+    assert not any(is_alive(each["pid"]) for each in cluster["members"])
+    assert not Path(cluster["directory"]).exists()
+
+
+def test_directory_keeps_the_cluster_across_runs(tmp_path):
+    options = ("--nodes", 2, "--dir", tmp_path, "--set", "persistence.mode=log")
+    with dev(*options) as (_, cluster):
+        client(cluster, 0).set("k", "v")
+    with dev(*options) as (_, cluster):
+        assert client(cluster, 1).get("k") == b"v"
+
+
+def test_busy_port_is_replaced_and_nodes_do_not_outlive_the_command(tmp_path):
+    with socket.create_server(("127.0.0.1", 0)) as busy:
+        with dev("--nodes", 1, "--dir", tmp_path, port=busy.getsockname()[1]) as (process, cluster):
+            assert client(cluster, 0).ping()
+            process.kill()
+        wait_until(lambda: not is_alive(cluster["members"][0]["pid"]))
+
+
+def test_member_that_cannot_start_ends_the_command_with_its_reason():
+    result = subprocess.run(
+        [*DEV, "--port", "0", "--nodes", "1", "--set", "memory.policy=lur"], capture_output=True, text=True, check=False
+    )
+    assert result.returncode == 1
+    assert "node-1 did not start: " in result.stderr
+    assert "did you mean lru" in result.stderr
