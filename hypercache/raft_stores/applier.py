@@ -35,7 +35,7 @@ class _Server:
 
     packing = Packing()
     redis_version = ServerContext.redis_version
-    router = None
+    router = auto_sharding = None
     steps = None
     unsupported: Final[Mapping[str, str]] = {}  # the proposer of an entry has checked its features
 
