@@ -217,6 +217,10 @@ class TransferError(HyperCacheError):
     """An import, backup, restore or export cannot continue. The text names the cause and the way out."""
 
 
+class InspectionError(HyperCacheError):
+    """A member gave no result for a query of the admin port."""
+
+
 class CommandError(HyperCacheError):
     """A RESP command failed.
 

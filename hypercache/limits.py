@@ -74,6 +74,16 @@ REFUSED_CLIENTS_MAX_COUNT: Final = 16
 
 # File descriptors reserved for the admin port, and for the node's own files, peers and backends.
 OPERATORS_MAX_COUNT: Final = 32
+# How long the admin port waits for another member's report.
+INSPECT_TIMEOUT_SECONDS: Final = 2.0
+# The traffic history of a member covers 10 minutes.
+TRAFFIC_INTERVAL_SECONDS: Final = 2.0
+TRAFFIC_INTERVALS_COUNT: Final = 300
+# The thresholds at which the cluster's health is degraded.
+HEALTH_LAG_SECONDS: Final = 5.0
+HEALTH_CLOCK_OFFSET_SECONDS: Final = 1.0
+HEALTH_EXPIRY_SECONDS: Final = 14 * 86_400.0
+HEALTH_MEMORY_SHARE: Final = 0.95
 OWN_DESCRIPTORS_COUNT: Final = 128
 
 # Peer links and replication

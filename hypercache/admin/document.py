@@ -12,6 +12,8 @@ BEGIN: Final = "<!-- metrics: begin (made from the declarations) -->"
 END: Final = "<!-- metrics: end -->"
 
 _TITLES: Final = {
+    "Health": {"cluster": figures.CLUSTER, "slots": figures.SLOTS, "lag": figures.LAG, "expiry": figures.EXPIRY},
+    "Memory and persistence": {"memory": figures.MEMORY, "persistence": figures.PERSISTENCE},
     "By message type": {"messages": figures.MESSAGES},
     "Links": {"links": Section((figures.STATES, figures.UNFINISHED, *figures.LINKS.figures))},
     "Clients": {"clients": figures.CLIENTS, "commands": figures.COMMANDS},
@@ -46,7 +48,7 @@ def _rows(name: str, section: Section) -> Iterator[str]:
 def _labels(figure: Figure, section: Section) -> str:
     if figure is figures.INFO:
         return "_info{name,id,version}"
-    label = "state" if figure is figures.STATES else section.label
+    label = "state" if figure is figures.STATES else ",".join(section.labels)
     return f"{{{label}}}" if label else ""
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import re
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
@@ -12,14 +11,16 @@ from twisted.protocols.policies import ProtocolWrapper, WrappingFactory
 from twisted.web.resource import Resource
 from twisted.web.server import Request, Site
 
+from hypercache.admin.responses import error_page, json_body, respond_later, with_string_ids
 from hypercache.limits import OPERATORS_MAX_COUNT
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Awaitable, Callable
 
     from hypercache.admin.prometheus import Exposition
 
 _PATHS: Final = {
+    "/cluster": "the status, the health and a report of each member; 503 before the node has joined",
     "/health": "200 while the node serves, 503 before that and while it shuts down",
     "/health/live": "200 while the process is alive",
     "/health/ready": "200 while the node serves clients, otherwise 503",
@@ -33,36 +34,47 @@ _NOT_FOUND: Final = (
 
 
 class AdminResource(Resource):
-    """Serves all routes."""
+    """Serves all routes. ``status`` and ``cluster`` return the data of theirs, or None until the node belongs to a cluster."""
 
     isLeaf = True
 
-    def __init__(self, exposition: Exposition, status: Callable[[], dict[str, Any] | None]) -> None:
+    def __init__(
+        self,
+        exposition: Exposition,
+        status: Callable[[], dict[str, Any] | None],
+        cluster: Callable[[], Awaitable[dict[str, Any] | None]] | None = None,
+    ) -> None:
         super().__init__()
         self._exposition = exposition
-        # Returns the JSON data of `hypercache.cluster_state.report`; None until the node belongs to a cluster.
-        self._status = status
-        self._pages: dict[str, Callable[[Request], bytes]] = {
-            "/": lambda request: _json(request, _PATHS),
+        self._pages: dict[str, Callable[[Request], bytes | int]] = {
+            "/": lambda request: json_body(request, _PATHS),
             "/health": partial(self._health, {"starting", "draining"}),
             "/health/live": partial(self._health, set()),
             "/health/ready": partial(self._health, {"starting", "draining", "not serving"}),
             "/metrics": self._metrics,
-            "/stats": lambda request: _json(request, exposition.stats()),
-            "/status": self._cluster,
+            "/stats": lambda request: json_body(request, with_string_ids(exposition.stats())),
+            "/status": lambda request: _report(request, status()),
         }
+        if cluster is not None:
+            self._pages["/cluster"] = lambda request: respond_later(request, _cluster_report(request, cluster))
         self.draining = False  # the node is shutting down
         self.waits_for = ""  # the start-up step that the node waits for; empty once it has started
         self.hindrance: Callable[[], str] = str  # returns why a started node is not ready; empty if it is
 
-    def render(self, request: Request) -> bytes:
+    def not_ready(self) -> str:
+        """Return why the node is not ready; empty if it is."""
+        if self.draining:
+            return "it is shutting down"
+        return f"it waits for {self.waits_for}" if self.waits_for else self.hindrance()
+
+    def render(self, request: Request) -> bytes | int:
         """Dispatch a request by its path."""
         page = self._pages.get(re.sub("/+", "/", unquote(request.path)))
         if page is None:
-            return _error_page(request, 404, "Not Found", _NOT_FOUND)
+            return error_page(request, 404, "Not Found", _NOT_FOUND)
         if request.method not in (b"GET", b"HEAD"):
             request.setHeader("allow", "HEAD, GET")
-            return _error_page(request, 405, "Method Not Allowed", "The method is not allowed for the requested URL.")
+            return error_page(request, 405, "Method Not Allowed", "The method is not allowed for the requested URL.")
         return page(request)
 
     def _health(self, failing: set[str], request: Request) -> bytes:
@@ -75,14 +87,7 @@ class AdminResource(Resource):
         elif hindrance := self.hindrance():
             condition = {"status": "not serving", "reason": hindrance}
         request.setResponseCode(503 if condition["status"] in failing else 200)
-        return _json(request, condition)
-
-    def _cluster(self, request: Request) -> bytes:
-        report = self._status()
-        if report is None:
-            request.setResponseCode(503)
-            report = {"error": "this node has not joined a cluster yet"}
-        return _json(request, report)
+        return json_body(request, condition)
 
     def _metrics(self, request: Request) -> bytes:
         body, content_type = self._exposition.render(request.getHeader("accept") or "")
@@ -90,15 +95,15 @@ class AdminResource(Resource):
         return body
 
 
-def _json(request: Request, data: Any) -> bytes:
-    request.setHeader("content-type", "application/json")
-    return json.dumps(data, indent=2).encode() + b"\n"
+def _report(request: Request, report: dict[str, Any] | None) -> bytes:
+    if report is None:
+        request.setResponseCode(503)
+        report = {"error": "this node has not joined a cluster yet"}
+    return json_body(request, with_string_ids(report))
 
 
-def _error_page(request: Request, code: int, title: str, text: str) -> bytes:
-    request.setResponseCode(code)
-    request.setHeader("content-type", "text/html; charset=utf-8")
-    return f"<!doctype html>\n<html lang=en>\n<title>{code} {title}</title>\n<h1>{title}</h1>\n<p>{text}</p>\n".encode()
+async def _cluster_report(request: Request, collect: Callable[[], Awaitable[dict[str, Any] | None]]) -> bytes:
+    return _report(request, await collect())
 
 
 class _Site(Site):

@@ -40,6 +40,12 @@ class Section(msgspec.Struct, frozen=True):
 
     figures: tuple[Figure, ...]
     label: str = ""  # the label that distinguishes instances, such as ``store``; empty if there is only one
+    name_label: str = ""  # a second label, with the value that each instance has under this key
+
+    @property
+    def labels(self) -> tuple[str, ...]:
+        """The names of its labels."""
+        return tuple(label for label in (self.label, self.name_label) if label)
 
 
 _COUNTER: Final = Kind.COUNTER
@@ -121,6 +127,12 @@ CLIENTS: Final = Section(
 STORES: Final = Section(
     (
         Figure("keys", "hypercache_store_keys", _GAUGE, "Keys in the store."),
+        Figure(
+            "primary_keys",
+            "hypercache_store_primary_keys",
+            _GAUGE,
+            "Keys whose primary this node is. The sum over all nodes counts each key once.",
+        ),
         Figure("bytes", "hypercache_store_memory_bytes", _GAUGE, "Approximate memory used by the store."),
         Figure("hits", "hypercache_store_hits", _COUNTER, "Look-ups that found their key."),
         Figure("misses", "hypercache_store_misses", _COUNTER, "Look-ups that did not find their key."),
@@ -260,6 +272,7 @@ RAFT: Final = Section(
     (
         Figure("term", "hypercache_raft_term", _GAUGE, "The current term; 0 if the node is not in a Raft group."),
         Figure("leads", "hypercache_raft_leads", _GAUGE, "1 while this node is the leader."),
+        Figure("has_leader", "hypercache_raft_has_leader", _GAUGE, "1 while this node knows a leader."),
         Figure("committed", "hypercache_raft_committed_index", _GAUGE, "The last entry known to be committed."),
         Figure("applied", "hypercache_raft_applied_index", _GAUGE, "The last entry applied here."),
         Figure("proposals", "hypercache_raft_proposals", _GAUGE, "Pending proposals of this node."),
@@ -302,7 +315,66 @@ QUORUM: Final = Section(
         ),
     )
 )
+CLUSTER: Final = Section(
+    (
+        Figure("ready", "hypercache_ready", _GAUGE, "1 while /health/ready returns 200."),
+        Figure("has_majority", "hypercache_has_majority", _GAUGE, "1 while this member reaches a majority of the voters."),
+        Figure("members_down", "hypercache_members_down", _GAUGE, "Members that are down, or unreachable from this one."),
+        Figure("rebalancing", "hypercache_rebalancing", _GAUGE, "1 while a rebalancing plan is in progress."),
+    )
+)
+SLOTS: Final = Section(
+    (
+        Figure("primary", "hypercache_slots_primary", _GAUGE, "Slots of sharded stores whose primary this node is."),
+        Figure("unserved", "hypercache_slots_unserved", _GAUGE, "Slots of sharded stores without a primary, as this node sees it."),
+    )
+)
+LAG: Final = Section(
+    (
+        Figure(
+            "seconds",
+            "hypercache_replication_lag_seconds",
+            _GAUGE,
+            "How long a replica has lacked changes that this node made to async stores, sampled every 100 ms.",
+        ),
+    ),
+    "member_id",
+    "member",
+)
+MEMORY: Final = Section(
+    (
+        Figure("used", "hypercache_memory_used_bytes", _GAUGE, "Memory of all stores, which maxmemory limits."),
+        Figure("maxmemory", "hypercache_memory_max_bytes", _GAUGE, "The current maxmemory; 0 for no limit."),
+        Figure("cgroup_limit", "hypercache_memory_cgroup_limit_bytes", _GAUGE, "The memory limit of the cgroup; 0 for none."),
+    )
+)
+PERSISTENCE: Final = Section(
+    (
+        Figure("ok", "hypercache_persistence_ok", _GAUGE, "0 while the log cannot be written, or if the last snapshot failed."),
+        Figure("loading", "hypercache_persistence_loading", _GAUGE, "1 while the stores are read from disk."),
+        Figure("last_save_at", "hypercache_persistence_last_save_timestamp_seconds", _GAUGE, "Unix time of the last snapshot."),
+        Figure("changes_since_save", "hypercache_persistence_changes_since_save", _GAUGE, "Changes since the last snapshot."),
+        Figure("disk_bytes", "hypercache_persistence_disk_bytes", _GAUGE, "Size of the log and its snapshot; 0 without a log."),
+    )
+)
+EXPIRY: Final = Section(
+    (
+        Figure(
+            "expires_at",
+            "hypercache_credential_expiry_timestamp_seconds",
+            _GAUGE,
+            "Unix time at which a certificate, the last authority or the last usable HMAC key expires. The label is the setting.",
+        ),
+    ),
+    "credential",
+)
 SECTIONS: Final = {
+    "cluster": CLUSTER,
+    "slots": SLOTS,
+    "lag": LAG,
+    "memory": MEMORY,
+    "persistence": PERSISTENCE,
+    "expiry": EXPIRY,
     "clients": CLIENTS,
     "stores": STORES,
     "plugins": PLUGINS,

@@ -30,9 +30,9 @@ _BUCKET_NAMES: Final = tuple(floatToGoString(bound) for bound in SHOWN_BOUNDS_SE
 _FAMILIES: Final = {Kind.COUNTER: CounterMetricFamily, Kind.GAUGE: GaugeMetricFamily, Kind.HISTOGRAM: HistogramMetricFamily}
 
 
-def _family(figure: Figure, label: str = "", **value: float) -> Any:
-    """Return a metric family, either with a value or empty with a label."""
-    return _FAMILIES[figure.kind](figure.name, figure.help, labels=(label,) if label else None, **value)
+def _family(figure: Figure, *labels: str, **value: float) -> Any:
+    """Return a metric family, either with a value or empty with labels."""
+    return _FAMILIES[figure.kind](figure.name, figure.help, labels=labels or None, **value)
 
 
 class NodeCollector(Collector):
@@ -88,9 +88,9 @@ def _section_metrics(section: Section, stats: Mapping[str, Any]) -> Iterator[Met
         if not section.label:
             yield _family(figure, value=stats[figure.key])
             continue
-        family = _family(figure, section.label)
+        family = _family(figure, *section.labels)
         for name, values in stats.items():
-            family.add_metric((name,), values[figure.key])
+            family.add_metric((name, *(values[label] for label in section.labels[1:])), values[figure.key])
         yield family
 
 

@@ -39,15 +39,24 @@ class AdminPort:
 
     def status(self) -> dict[str, Any]:
         """Return the node's `cluster_state.report.status_report`. Raises ConfigurationError if the request fails."""
+        return self._get("/status")
+
+    def cluster(self) -> dict[str, Any]:
+        """Return the status with ``health`` and each member's ``report``, or from an earlier release the status alone."""
+        return self._get("/cluster", fallback="/status")
+
+    def _get(self, path: str, fallback: str = "") -> dict[str, Any]:
         address, context = self._address, self._context
         scheme = "http" if context is None else "https"
         # Ignore any HTTP proxy in the environment.
         opener = build_opener(ProxyHandler({}), HTTPSHandler(context=context))
         try:
-            with opener.open(f"{scheme}://{address}/status", timeout=_TIMEOUT_SECONDS) as response:
+            with opener.open(f"{scheme}://{address}{path}", timeout=_TIMEOUT_SECONDS) as response:
                 body = response.read(_RESPONSE_MAX_BYTES)
         except HTTPError as error:
             with error:
+                if fallback and error.code == 404:
+                    return self._get(fallback)
                 raise ConfigurationError(f"{address} answers {_reason(error)}") from None
         except (URLError, HTTPException, OSError) as error:
             reason = error.reason if isinstance(error, URLError) else error

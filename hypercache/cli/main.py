@@ -14,12 +14,13 @@ from hypercache.cli.plugins import plugins_command
 from hypercache.cli.rebalance import rebalance
 from hypercache.cli.settings import config
 from hypercache.cli.status import status
+from hypercache.cli.top import top
 from hypercache.cli.transfer import backup, export, import_, restore
 from hypercache.version import __version__
 
 _TASKS: Final = {
     "Try HyperCache": (dev,),
-    "Monitor a cluster": (status, rebalance),
+    "Monitor a cluster": (status, top, rebalance),
     "Move data in and out": (import_, backup, restore, export),
     "Configure a node": (config, plugins_command),
     "Secure a cluster": (certs, keygen),

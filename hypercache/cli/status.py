@@ -13,8 +13,10 @@ from rich.text import Text
 from hypercache.cli.admin_client import AdminPort, admin_options, names_of
 from hypercache.errors import ConfigurationError
 from hypercache.levels import RAFT
+from hypercache.resp.commands.server.info import human
 
-_STATE_STYLES: Final = {"up": "green", "down": "red", "unknown": "red"}
+STATE_STYLES: Final = {"up": "green", "down": "red", "unknown": "red"}
+_HEALTH_STYLES: Final = {"healthy": "green", "degraded": "yellow", "unavailable": "red", "warning": "yellow", "critical": "red"}
 _WIDEST: Final = 1000
 # 1 is for a node that does not answer, and 2 for a usage error.
 _EXIT_UNAVAILABLE: Final = 3
@@ -26,13 +28,13 @@ _EXIT_DEGRADED: Final = 4
 @click.option("--json", "as_json", is_flag=True, help="JSON instead of tables.")
 @click.option("--strict", is_flag=True, help="Exit with 4 if any member is down or unreachable.")
 def status(as_json: bool, strict: bool, **port: Any) -> None:
-    """Show the members, their states, the leader and the ring, as seen by one node.
+    """Show the health, the members with their keys, memory, lag and version, and the ring.
 
-    A member that the node cannot reach is shown as unknown. Exits with 1 if the node does not answer, and with 3 if it has no
-    leader or cannot reach a majority of the voters.
+    This is the view of one node: a member that it cannot reach is shown as unknown. Exits with 1 if the node does not answer, and
+    with 3 if it has no leader or cannot reach a majority of the voters.
     """
     try:
-        report = AdminPort(**port).status()
+        report = AdminPort(**port).cluster()
     except ConfigurationError as error:
         raise click.ClickException(str(error)) from None
     if as_json:
@@ -63,6 +65,8 @@ def show(report: dict[str, Any], console: Console) -> None:
     node = report["node"]
     names = names_of(report)
     leader = names.get(report["leader"], str(report["leader"])) if report["leader"] else "none known"
+    for line in health_lines(report):
+        console.print(line, soft_wrap=True)
     console.print(f"cluster {report['cluster_id']}, ring version {report['ring_version']}", highlight=False)
     console.print(f"leader {leader}, term {node['term']}", highlight=False, markup=False)
     source = f"reported by {node['name'] or node['id']}: commit {node['commit']}, applied {node['applied']}"
@@ -70,6 +74,8 @@ def show(report: dict[str, Any], console: Console) -> None:
     if node["disk_full"]:
         console.print("its disk is full: it does not take part in Raft", style="red", highlight=False)
     print_table(_members(report["members"], names), console)
+    if "health" in report:
+        print_table(_resources(report["members"]), console)
     for link in report.get("dead_links", ()):
         one, other, relay = (names.get(each, str(each)) for each in (*link["between"], link["relay"]))
         console.print(f"the link between {one} and {other} is dead; {relay} relays it", style="red", highlight=False, markup=False)
@@ -102,12 +108,43 @@ def _members(members: list[dict[str, Any]], names: dict[int, str]) -> Table:
         table.add_row(
             Text(member["name"] or "-"),
             str(member["id"]),
-            Text(member["state"], _STATE_STYLES.get(member["state"], "yellow")),
+            Text(member["state"], STATE_STYLES.get(member["state"], "yellow")),
             member["role"],
             Text(member["address"] or "-"),
             "-" if member["match"] is None else str(member["match"]),
             Text(", ".join(names.get(each, str(each)) for each in member["suspected_by"]) or "-"),
         )
+    return table
+
+
+def health_lines(report: dict[str, Any]) -> list[Text]:
+    """Return the health verdict and its reasons; nothing for a node of an earlier release."""
+    health = report.get("health")
+    if health is None:
+        return []
+    reasons = [Text(f"  {each['text']}", _HEALTH_STYLES.get(each["severity"], "")) for each in health["reasons"]]
+    return [Text.assemble("health: ", (health["verdict"], _HEALTH_STYLES.get(health["verdict"], ""))), *reasons]
+
+
+def format_memory(memory: dict[str, Any]) -> str:
+    """Return the memory of a member's stores, and its limit if it has one."""
+    return human(memory["used"]) + (f"/{human(memory['maxmemory'])}" if memory["maxmemory"] else "")
+
+
+def format_lag(member: dict[str, Any]) -> str:
+    """Return a member's replication lag."""
+    return "-" if member.get("lag_seconds") is None else f"{member['lag_seconds']:.1f}s"
+
+
+def _resources(members: list[dict[str, Any]]) -> Table:
+    table = Table("resources", "type", "zone", "version", "keys", "memory", "rss", "lag", box=None, pad_edge=False)
+    for member in members:
+        report = member["report"]
+        cells = [f"({member['report_error']})", "-", "-", "-"]
+        if report:
+            cells = [report["version"], f"{report['keys']:,}", format_memory(report["memory"]), human(report["memory"]["rss"])]
+        row = (member["name"] or str(member["id"]), member["type"], member.get("zone") or "-", *cells, format_lag(member))
+        table.add_row(*map(Text, row))
     return table
 
 

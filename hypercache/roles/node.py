@@ -12,8 +12,7 @@ from twisted.internet.defer import ensureDeferred, inlineCallbacks
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from hypercache.admin.http import AdminResource, admin_site
-from hypercache.admin.prometheus import Exposition
+from hypercache.admin.http import admin_site
 from hypercache.changes.apply import Applier
 from hypercache.cluster.history import founding_wait
 from hypercache.errors import StorageError
@@ -41,6 +40,7 @@ from hypercache.roles.process.step_down import hand_over
 from hypercache.roles.process.tuning import log_script_message, log_shutdown_timeout, report_failure
 from hypercache.roles.role import Role
 from hypercache.roles.settings.exposure import enforce_exposure
+from hypercache.roles.wiring.admin import AdminWiring
 from hypercache.roles.wiring.client_port import close_clients_gracefully, make_client_factory, make_server, share_parameters
 from hypercache.roles.wiring.compiled_paths import CompiledPaths
 from hypercache.roles.wiring.consensus import ConsensusWiring
@@ -117,7 +117,9 @@ class NodeService(Role):
         self.paths.add_clients(server)
         self.paths.add_replication(self.keyspace, self.replicator)
         self.figures.paths = self.paths.stats
-        self.admin = AdminResource(Exposition(self.peering.metrics, self.figures.all), self._status)
+        self.figures.persistence = self.persistence.figures
+        self.monitoring = AdminWiring(basis, self.peering, self.figures.all, self._status, server)
+        self.admin = self.monitoring.resource
         self.admin.hindrance = lambda: self.sharing.hindrance(led=bool(control.leader))
 
         self._tending = PeriodicTask(self._tend, reactor, rests=True)
@@ -365,6 +367,8 @@ class NodeService(Role):
         control = self.agreement.control
         self.sharing.tend(led=bool(control.leader), level=control.vouches)
         self.clients.sample_rates()
+        self.figures.lag.sample()
+        self.monitoring.history.sample()
         if self._next_step is None:
             self._tend_some()
         self._rest.look()

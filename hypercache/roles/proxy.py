@@ -9,8 +9,7 @@ from typing import TYPE_CHECKING, Any
 from twisted.internet.defer import ensureDeferred, inlineCallbacks
 from twisted.logger import Logger
 
-from hypercache.admin.http import AdminResource, admin_site
-from hypercache.admin.prometheus import Exposition
+from hypercache.admin.http import admin_site
 from hypercache.cluster.observer import ClusterObserver
 from hypercache.errors import ConfigurationError
 from hypercache.limits import EXPIRY_TICK_SECONDS
@@ -19,6 +18,7 @@ from hypercache.net.reactor.periodic import PeriodicTask
 from hypercache.plugin_loader import log_plugins
 from hypercache.roles.base import RoleContext
 from hypercache.roles.role import Role
+from hypercache.roles.wiring.admin import AdminWiring
 from hypercache.roles.wiring.client_port import close_clients_gracefully, make_client_factory, make_server, share_parameters
 from hypercache.roles.wiring.compiled_paths import CompiledPaths
 from hypercache.roles.wiring.proxy import ProxyWiring
@@ -98,9 +98,9 @@ class ProxyService(Role):
         # The admin port.
         self.paths = CompiledPaths(self.ports, self.peering.peers)
         self.paths.add_clients(server)
-        self.admin = AdminResource(
-            Exposition(self.peering.metrics, self._figures), partial(basis.status, self.follower, self.peering)
-        )
+        status = partial(basis.status, self.follower, self.peering)
+        self.monitoring = AdminWiring(basis, self.peering, self._figures, status, server)
+        self.admin = self.monitoring.resource
         self.admin.hindrance = self.proxying.hindrance
 
         self._ticking = PeriodicTask(self._tick, reactor)
@@ -141,6 +141,7 @@ class ProxyService(Role):
         """Advance the keyspace clock and sample the rates."""
         self.keyspace.advance(int(time.time() * 1000))
         self.clients.sample_rates()
+        self.monitoring.history.sample()
 
     # Statistics
 

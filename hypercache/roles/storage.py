@@ -11,8 +11,7 @@ from twisted.internet.defer import Deferred, ensureDeferred, inlineCallbacks
 from twisted.internet.task import deferLater
 from twisted.logger import Logger, LogLevel
 
-from hypercache.admin.http import AdminResource, admin_site
-from hypercache.admin.prometheus import Exposition
+from hypercache.admin.http import admin_site
 from hypercache.cluster.observer import ClusterObserver
 from hypercache.errors import BackendError
 from hypercache.limits import DRAIN_SECONDS, STORAGE_COLLECT_COUNT, STORAGE_COLLECT_SECONDS, STORAGE_RETRY_SECONDS
@@ -23,6 +22,7 @@ from hypercache.replication.stream.handler import ReplicateHandler
 from hypercache.roles.base import RoleContext
 from hypercache.roles.process.tuning import log_shutdown_timeout
 from hypercache.roles.role import Role
+from hypercache.roles.wiring.admin import AdminWiring
 from hypercache.roles.wiring.compiled_paths import CompiledPaths
 from hypercache.roles.wiring.stats import identity_stats, peer_link_stats
 from hypercache.storage_tier.backends.registry import backend_named, built_in_backends
@@ -84,9 +84,7 @@ class StorageService(Role):
 
         # The admin port.
         self.paths = CompiledPaths(self.ports, self.peering.peers)
-        self.admin = AdminResource(
-            Exposition(self.peering.metrics, self._figures), partial(basis.status, self.following, self.peering)
-        )
+        self.admin = AdminWiring(basis, self.peering, self._figures, partial(basis.status, self.following, self.peering)).resource
         self.admin.hindrance = self._hindrance
 
         self._health: dict[str, Any] = {}

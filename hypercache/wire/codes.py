@@ -88,6 +88,8 @@ class Capability(IntFlag):
     # The features of one release share a bit. Bits 16 to 31 belong to plug-ins.
     BARRIERS = DRAINING
     """Understands Barrier and ParameterOverrides, and accepts ClusterState and Interests above 64 KiB."""
+    INSPECTION = DRAINING
+    """Answers InspectRequest."""
     DATABASE_MAP = DRAINING
     """Follows the cluster's mapping of database numbers to stores."""
     READ_SETS = DRAINING

@@ -20,6 +20,7 @@ FIGURES: dict[str, Any] = {
     "stores": {
         "default": {
             "keys": 11,
+            "primary_keys": 4,
             "bytes": 12,
             "hits": 13,
             "misses": 14,
@@ -32,6 +33,7 @@ FIGURES: dict[str, Any] = {
         },
         "sessions": {
             "keys": 21,
+            "primary_keys": 7,
             "bytes": 22,
             "hits": 23,
             "misses": 24,
@@ -69,6 +71,7 @@ FIGURES: dict[str, Any] = {
     "raft": {
         "term": 51,
         "leads": 1,
+        "has_leader": 1,
         "leader": 52,
         "committed": 53,
         "applied": 54,
@@ -86,6 +89,12 @@ FIGURES: dict[str, Any] = {
         "quorum_takeovers": 75,
         "quorum_lease_ms": 76,
     },
+    "cluster": {"ready": 1, "has_majority": 1, "members_down": 0, "rebalancing": 0},
+    "slots": {"primary": 5461, "unserved": 0},
+    "lag": {"7": {"member": "seven", "seconds": 1.5}},
+    "memory": {"used": 91, "maxmemory": 92, "cgroup_limit": 93},
+    "persistence": {"ok": 1, "loading": 0, "last_save_at": 94, "changes_since_save": 95, "disk_bytes": 96},
+    "expiry": {"security.key_file": {"expires_at": 97}},
     "storage": {"written": 81, "put_off": 82, "refused": 83, "fetched": 84, "found": 85},
     "links": {"states": {"connected": 41, "closing": 42}, "unfinished_bytes": 43},
 }

@@ -90,8 +90,9 @@ async def test_openmetrics_is_served_on_request(admin: Admin) -> None:
 async def test_the_other_pages_are_json(admin: Admin) -> None:
     status, content_type, body = await admin.get("/")
     assert (status, content_type) == (200, "application/json")
-    assert set(json.loads(body)) == {"/health", "/health/live", "/health/ready", "/metrics", "/stats", "/status"}
-    assert json.loads((await admin.get("/stats"))[2]) == FIGURES | {"messages": {}}
+    assert set(json.loads(body)) == {"/cluster", "/health", "/health/live", "/health/ready", "/metrics", "/stats", "/status"}
+    with_strings = {"node": FIGURES["node"] | {"id_str": "18446744073709551615"}, "raft": FIGURES["raft"] | {"leader_str": "52"}}
+    assert json.loads((await admin.get("/stats"))[2]) == FIGURES | with_strings | {"messages": {}}
     assert json.loads((await admin.get("/health"))[2]) == {"status": "serving"}
     admin.resource.draining = True
     assert (await admin.get("/health"))[0] == 503
@@ -119,7 +120,7 @@ async def test_status_is_503_until_the_node_has_a_cluster(admin: Admin) -> None:
     status, _, body = await admin.get("/status")
     assert (status, json.loads(body)) == (503, {"error": "this node has not joined a cluster yet"})
     admin.report = {"cluster_id": 7}
-    assert (await admin.get("/status"))[::2] == (200, b'{\n  "cluster_id": 7\n}\n')
+    assert (await admin.get("/status"))[::2] == (200, b'{\n  "cluster_id": 7,\n  "cluster_id_str": "7"\n}\n')
 
 
 @pytest_twisted.ensureDeferred

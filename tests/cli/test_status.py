@@ -128,7 +128,7 @@ def test_a_dead_link_is_shown_with_its_relay(port: Port) -> None:
 def test_tables_show_members_states_the_leader_and_the_stores(port: Port) -> None:
     port.tell(report())
     result = run("--admin", port.address)
-    assert (result.exit_code, port.asked) == (0, ["/status"])
+    assert (result.exit_code, port.asked) == (0, ["/cluster"])
     lines = [line.split() for line in result.output.splitlines()]
     assert ["leader", "n1,", "term", "9"] in lines
     assert "ring version 6" in result.output
@@ -238,7 +238,7 @@ def test_tls_port_is_queried_with_the_given_ca_and_certificate(tmp_path: Path) -
         assert run("--admin", port.address, "--ca", ca, *shown, "--json").exit_code == 0
         for options in (("--ca", ca), ("--tls",), ()):
             result = run("--admin", port.address, *options)
-            assert (result.exit_code, port.asked) == (1, ["/status"])
+            assert (result.exit_code, port.asked) == (1, ["/cluster"])
             assert result.output.startswith("Error: ")
 
 

@@ -87,6 +87,16 @@ class SharedKeyProvider:
         chosen = self._keys().choose(self._node_id, self._wall(), self._skew)
         return chosen.key_id if chosen is not None else ""
 
+    def usable_until(self) -> float:
+        """Return when this node will have no valid key, in Unix seconds. Keys whose periods overlap succeed each other."""
+        keys, now = self._keys(), self._wall()
+        candidates = sorted((*keys.of_node(self._node_id), *keys.of_node(ANY_NODE)), key=lambda each: each.valid_from)
+        end = 0.0
+        for each in candidates:
+            if each.valid_from <= max(now, end + self._skew):
+                end = max(end, each.valid_to)
+        return end
+
     def authenticate(self, handshake: Handshake) -> SharedKeyAuthentication:
         """Derive the session keys from the key that the dialler names. Raises AuthenticationError if that is not acceptable."""
         refusal = mismatch(handshake, self._cluster_id)

@@ -25,7 +25,7 @@ from hypercache.net.auth.certificates import identity_in
 from hypercache.net.log_limiter import LogLimiter
 from hypercache.net.reactor.file_watch import FileWatch
 from hypercache.net.reactor.periodic import PeriodicTask
-from hypercache.net.tls.context import check_settings, make_contexts, read_certificates
+from hypercache.net.tls.context import check_settings, make_contexts, read_certificates, read_chain
 from hypercache.net.tls.errors import explain, looks_like_http, looks_like_tls
 from hypercache.net.tls.plaintext_port import shown
 from hypercache.net.tls.transport import Handshakes, TLSFactory
@@ -109,6 +109,11 @@ class PortTLS:
         self._watch.start()
         self._expiry.start(TLS_EXPIRY_CHECK_SECONDS)
 
+    def expiry_dates(self) -> dict[str, float]:
+        """Return when the certificate and the last trusted authority expire, in Unix seconds, by the name of their setting."""
+        dates = {"certificate": self._not_after, "ca": self._authorities_not_after}
+        return {f"{self._section}.{name}": date.timestamp() for name, date in dates.items() if date is not None}
+
     def reread(self) -> None:
         """Reload the files now if they have changed. A failure is logged even if it was logged before."""
         self._reported = ""
@@ -176,6 +181,8 @@ class PortTLS:
         self.accepting, self.opening, self.identity = accepting, opening, identity
         self._subject = own.subject.rfc4514_string()
         self._not_after = own.not_valid_after_utc
+        authorities = read_chain(f"{section}.ca", settings.ca) if settings.ca else ()
+        self._authorities_not_after = max((each.not_valid_after_utc for each in authorities), default=None)
         if Path(settings.key).stat().st_mode & stat.S_IROTH:
             _log.warn("{section}.key: every user of this machine can read {file}", section=section, file=settings.key)
 

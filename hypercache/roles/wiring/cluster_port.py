@@ -18,6 +18,7 @@ from hypercache.cluster.membership import Membership
 from hypercache.cluster.relay import Relays
 from hypercache.limits import CREDENTIALS_CHECK_SECONDS
 from hypercache.net.addresses import ANYWHERE, advertised_address, format_address
+from hypercache.net.auth.hmac import SharedKeyProvider
 from hypercache.net.auth.providers import provider_named
 from hypercache.net.heartbeat_handler import HeartbeatHandler
 from hypercache.net.layers.built_in import built_in_layers
@@ -228,6 +229,13 @@ class Peering:
     def dead_links(self) -> list[tuple[int, int, int]]:
         """Return both ends and the relay of each relayed link in which this node takes part."""
         return self._relays.dead_links() if self._relays is not None else []
+
+    def expiry_dates(self) -> dict[str, float]:
+        """Return when the certificates and keys of the cluster port expire, in Unix seconds, by the name of their setting."""
+        dates = {} if self._tls is None else self._tls.expiry_dates()
+        if isinstance(self._provider, SharedKeyProvider):
+            dates["security.key_file"] = self._provider.usable_until()
+        return dates
 
     def reread(self) -> None:
         """Reload certificates and keys if they have changed."""

@@ -130,6 +130,10 @@ class Ports:
             raise ConfigurationError(f"port {port} is configured as another port of this node")
         return format_address(self.host_of("resp").host, port)
 
+    def expiry_dates(self) -> dict[str, float]:
+        """Return when the certificates of the ports expire, in Unix seconds, by the name of their setting."""
+        return {name: date for tls in self._tls.values() if tls is not None for name, date in tls.expiry_dates().items()}
+
     def reread(self) -> None:
         """Reload certificates if they have changed."""
         for tls in self._tls.values():

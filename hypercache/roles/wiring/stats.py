@@ -8,11 +8,15 @@ import resource
 import sys
 from typing import TYPE_CHECKING, Any
 
+from hypercache.admin.traffic import Traffic
 from hypercache.cluster.raft_stats import raft_metrics
 from hypercache.limits import EXPIRY_TICK_SECONDS
 from hypercache.net.metrics import links_by_state
 from hypercache.net.reactor.idle import idle_detector_of
+from hypercache.replication.lag import LagMonitor
 from hypercache.resp.commands.server.info import human
+from hypercache.ring import NOBODY
+from hypercache.roles.process.resources import system_memory
 from hypercache.version import __version__
 
 if TYPE_CHECKING:
@@ -24,7 +28,7 @@ if TYPE_CHECKING:
     from hypercache.replication.service import Replication
     from hypercache.resp import ServerContext
     from hypercache.roles.wiring.cluster_port import Peering
-    from hypercache.store import Keyspace
+    from hypercache.store import Keyspace, Store
 
 
 class NodeStats:
@@ -47,6 +51,8 @@ class NodeStats:
         self._replication = replication
         self._peering = peering
         self._control = control
+        self.lag = LagMonitor(replication.replicator.peers, clients.clock.seconds)
+        self.persistence: Callable[[], Mapping[str, Any]] = dict  # returns the persistence section of INFO
         self.quorum: Callable[[], Mapping[str, Any]] = dict  # returns the statistics of the stores of level quorum
         self.paths: Callable[[], Mapping[str, Any]] = dict  # returns which paths are compiled
         self.plugins: Callable[[], Mapping[str, Any]] = dict  # returns the statistics of plug-ins that blocked the event loop
@@ -62,6 +68,7 @@ class NodeStats:
 
     def all(self) -> dict[str, Any]:
         """Return all statistics except those per message type."""
+        view = self._replication.replicator.ring.view
         return {
             "node": {**identity_stats(self._name, self._identity), "resting": int(idle_detector_of(self._clients.clock).is_on)},
             "clients": client_stats(self._clients),
@@ -69,6 +76,7 @@ class NodeStats:
             "stores": {
                 store.name: {
                     "keys": len(store),
+                    "primary_keys": self._primary_keys(store),
                     "bytes": store.used_bytes(),
                     "hits": store.hits,
                     "misses": store.misses,
@@ -82,12 +90,49 @@ class NodeStats:
                 for store in self._keyspace.all_stores()
             },
             "replication": dict(self.replication()),
-            "raft": raft_metrics(self._control.consensus),
+            "lag": {
+                str(node_id): {"member": self._control.state.name_of(node_id), "seconds": round(seconds, 3)}
+                for node_id, seconds in self.lag.lags().items()
+            },
+            "slots": {"primary": view.primaries.count(view.own_id), "unserved": view.primaries.count(NOBODY)},
+            "persistence": persistence_stats(self.persistence()),
+            "raft": raft_metrics(self._control.consensus) | {"has_leader": int(bool(self._control.leader))},
             "quorum": dict(self.quorum()),
             "plugins": dict(self.plugins()),
             "paths": dict(self.paths()),
             "links": peer_link_stats(self._peering),
         }
+
+    def _primary_keys(self, store: Store) -> int:
+        """Return the keys that this node is the primary of. The leader counts those of Raft stores."""
+        if store.log is not None:
+            return len(store) if self._control.leads else 0
+        return len(store) if store.owned is None or not len(store) else store.count_among(store.owned)
+
+
+def persistence_stats(info: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the persistence section of /stats, given that of INFO."""
+    error = info.get("hypercache_log_fault") or ("the last snapshot failed" if info.get("rdb_last_bgsave_status") == "err" else "")
+    return {
+        "mode": info["hypercache_persistence_mode"],
+        "error": error,
+        "ok": int(not error),
+        "loading": info["loading"],
+        "last_save_at": info.get("rdb_last_save_time", 0),
+        "changes_since_save": info.get("rdb_changes_since_last_save", 0),
+        "disk_bytes": info.get("aof_current_size", 0),
+    }
+
+
+def traffic_counters(server: ServerContext) -> Traffic:
+    """Return the counters of the traffic history."""
+    server.settle()
+    entries = server.table.called()
+    keyspace: Any = server.keyspace
+    stores = keyspace.all_stores()
+    durations = tuple(map(sum, zip(*(entry.durations.counts for entry in entries), strict=True)))
+    hits, misses = sum(store.hits for store in stores), sum(store.misses for store in stores)
+    return Traffic(sum(entry.calls for entry in entries), hits, misses, durations)
 
 
 def identity_stats(name: str, identity: Identity) -> Mapping[str, Any]:
@@ -189,7 +234,7 @@ class ProcessStats:
     def memory(self) -> Mapping[str, str | int | float]:
         """Return the process fields of INFO's memory section. The fragmentation ratio is RSS / (baseline + data)."""
         figures: dict[str, str | int | float] = {
-            "total_system_memory": os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES"),
+            "total_system_memory": system_memory(),
             "mem_clients_normal": sum(read + waiting for read, waiting in self._clients.buffers()),
         }
         resident = resident_bytes()

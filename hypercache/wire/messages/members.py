@@ -142,6 +142,24 @@ class ParameterOverrides(Message, frozen=True, gc=False):
     overrides: tuple[ParameterOverride, ...]
 
 
+class InspectRequest(Message, frozen=True, gc=False):
+    """A member's query for its admin port, such as the topic "report"; the arguments are a MessagePack map."""
+
+    TYPE, ANSWER = 0x7E, 0x7F
+    PARTS = (short_text("topic"), rest("arguments"))
+    topic: str
+    arguments: bytes
+
+
+class InspectResponse(Message, frozen=True, gc=False):
+    """Response to InspectRequest: the result in MessagePack, or an error text if the query failed."""
+
+    TYPE = 0x7F
+    PARTS = (flag("failed"), rest("result"))
+    failed: bool
+    result: bytes
+
+
 class RingNode(Message, frozen=True, gc=False):
     """One node of the hash ring; host is host:port, or [v6]:port."""
 

@@ -1,0 +1,70 @@
+"""The report of `/cluster`: this node's status, each member's own report, and the health verdict."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+from twisted.internet.defer import ensureDeferred, gatherResults
+
+from hypercache.admin.health import assess
+from hypercache.errors import InspectionError
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from hypercache.admin.inspection import Inspector
+
+
+class ClusterReport:
+    """Collects the reports of the members. ``status`` returns the data of `/status`, or None outside a cluster."""
+
+    def __init__(self, inspector: Inspector, status: Callable[[], dict[str, Any] | None], wall: Callable[[], float]) -> None:
+        self._inspector = inspector
+        self._status = status
+        self._wall = wall
+
+    def members(self, *types: str) -> dict[int, str]:
+        """Return the names of the members that are not down, by id. ``types`` selects among cache, proxy and storage."""
+        status = self._status() or {"members": ()}
+        return {
+            member["id"]: member["name"] or str(member["id"])
+            for member in status["members"]
+            if (member["state"] != "down" or member["id"] == self._inspector.own_id) and (not types or member["type"] in types)
+        }
+
+    async def collect(self) -> dict[str, Any] | None:
+        """Return the report; None until this node has joined a cluster."""
+        cluster = self._status()
+        if cluster is None:
+            return None
+        members = cluster["members"]
+        await gatherResults([ensureDeferred(self._add_report(member)) for member in members], consumeErrors=True)
+        reports = {member["id"]: member["report"] for member in members if member["report"]}
+        for member in members:
+            lags = [report.get("lag", {}).get(str(member["id"])) for report in reports.values()]
+            member["lag_seconds"] = max((lag["seconds"] for lag in lags if lag), default=0.0) if member["type"] == "cache" else None
+        for node_id, report in reports.items():
+            # Only the leader knows the progress of all nodes, and proxies and storage nodes do not track the leader.
+            plan = report.pop("plan", None)
+            if report.get("raft", {}).get("leads"):
+                if cluster["node"]["role"] in ("proxy", "storage"):
+                    cluster["leader"] = node_id
+                if plan and cluster["plan"] and plan["index"] == cluster["plan"]["index"]:
+                    cluster["plan"] = plan
+        return cluster | {"health": assess(cluster)}
+
+    async def _add_report(self, member: dict[str, Any]) -> None:
+        member.update(report=None, report_error="", clock_offset_ms=None, round_trip_ms=None)
+        is_own = member["id"] == self._inspector.own_id
+        if member["state"] in ("down", "unknown") and not is_own:
+            member["report_error"] = "unreachable"
+            return
+        sent_ms = self._wall() * 1000
+        try:
+            member["report"] = report = await self._inspector.query(member["id"], "report")
+        except InspectionError as error:
+            member["report_error"] = str(error)
+            return
+        round_trip_ms = 0.0 if is_own else self._wall() * 1000 - sent_ms
+        member["round_trip_ms"] = round(round_trip_ms, 3)
+        member["clock_offset_ms"] = 0 if is_own else round(report["clock_ms"] - sent_ms - round_trip_ms / 2)

@@ -1,0 +1,105 @@
+"""Construction of the admin port: statistics, this member's report, and the report on the cluster."""
+
+from __future__ import annotations
+
+import os
+import platform
+import time
+from typing import TYPE_CHECKING, Any
+
+from hypercache.admin.cluster_report import ClusterReport
+from hypercache.admin.http import AdminResource
+from hypercache.admin.inspection import Inspector
+from hypercache.admin.prometheus import Exposition
+from hypercache.admin.traffic import Traffic, TrafficHistory, summarize
+from hypercache.core import COMPILED
+from hypercache.roles.process.resources import cgroup_memory_limit, disk_space, open_files_limit, system_memory
+from hypercache.roles.wiring.stats import resident_bytes, traffic_counters
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from hypercache.resp import ServerContext
+    from hypercache.roles.base import RoleContext
+    from hypercache.roles.wiring.cluster_port import Peering
+
+_REPORTED_SECTIONS = ("clients", "stores", "raft", "persistence", "lag", "slots", "memory", "expiry")
+
+
+class AdminWiring:
+    """The admin port of any role.
+
+    ``stats`` returns the role's own sections of `/stats`, and ``status`` the data of `/status`. ``server`` is None for a role
+    without clients.
+    """
+
+    def __init__(
+        self,
+        basis: RoleContext,
+        peering: Peering,
+        stats: Callable[[], dict[str, Any]],
+        status: Callable[[], dict[str, Any] | None],
+        server: ServerContext | None = None,
+    ) -> None:
+        self._basis = basis
+        self._peering = peering
+        self._role_stats = stats
+        self._status = status
+        self._server = server
+        self._started = basis.reactor.seconds()
+        self.history = TrafficHistory(Traffic if server is None else lambda: traffic_counters(server), time.time)
+        self.inspector = Inspector(basis.identity.node_id, peering.link_to)
+        self.inspector.topics["report"] = self._report
+        peering.handle_with(self.inspector.handler())
+        self.cluster = ClusterReport(self.inspector, status, time.time)
+        self.resource = AdminResource(Exposition(peering.metrics, self._stats), status, self.cluster.collect)
+
+    def _stats(self) -> dict[str, Any]:
+        """Return all statistics except those per message type."""
+        expiry = self._basis.ports.expiry_dates() | self._peering.expiry_dates()
+        return self._role_stats() | {
+            "cluster": self._cluster_stats(),
+            "memory": self._memory_stats(),
+            "expiry": {credential: {"expires_at": int(seconds)} for credential, seconds in expiry.items()},
+        }
+
+    def _cluster_stats(self) -> dict[str, int]:
+        status = self._status() or {"majority": False, "plan": None, "members": ()}
+        return {
+            "ready": int(not self.resource.not_ready()),
+            "has_majority": int(status["majority"]),
+            "members_down": sum(member["state"] in ("down", "unknown") for member in status["members"]),
+            "rebalancing": int(status["plan"] is not None),
+        }
+
+    def _memory_stats(self) -> dict[str, Any]:
+        keyspace: Any = self._server and self._server.keyspace
+        return {
+            "used": keyspace.used_bytes() if self._server else 0,
+            "maxmemory": keyspace.maxmemory if self._server else 0,
+            "policy": keyspace.policy.name if self._server else "none",
+            "rss": resident_bytes(),
+            "system": system_memory(),
+            "cgroup_limit": cgroup_memory_limit(),
+        }
+
+    def _report(self) -> dict[str, Any]:
+        """Return this member's part of `/cluster` (docs/reference/metrics.md). It must contain no keys, values or secrets."""
+        stats, settings, server = self._stats(), self._basis.settings, self._server
+        clients: Any = server and server.clients
+        return {
+            "version": stats["node"]["version"],
+            "compiled": COMPILED,
+            "host": platform.node(),
+            "pid": os.getpid(),
+            "uptime_seconds": int(self._basis.reactor.seconds() - self._started),
+            "cpu_seconds": round(time.process_time(), 3),
+            "not_ready": self.resource.not_ready(),
+            "limits": {"open_files": open_files_limit(), "max_clients": clients.limits.max_clients if server else 0},
+            "disk": disk_space(settings.node.data_dir),
+            "keys": sum(store["keys"] for store in stats.get("stores", {}).values()),
+            "traffic": summarize(self.history.latest(1)),
+            **{name: stats[name] for name in _REPORTED_SECTIONS if name in stats},
+            "plan": (self._status() or {}).get("plan"),
+            "clock_ms": int(time.time() * 1000),
+        }
