@@ -40,6 +40,7 @@ class MonitoredCluster:
         barrier: ClusterBarrier,
         *,
         clock: Any,
+        silence: float,
         changed: Callable[[], None],
     ) -> None:
         self.own_id = ring.own_id
@@ -48,6 +49,8 @@ class MonitoredCluster:
         self._topology = topology
         self._barrier = barrier
         self._clock = clock
+        # Seconds after which a silent node is reported as down. It precedes the failover, so clients have moved by then.
+        self._silence = silence
         self._changed = changed  # called when a primary may have changed
         self._waiters = StateWaiters(lambda: control.state, clock)
         self._checked: tuple[object, ...] = ()
@@ -57,7 +60,7 @@ class MonitoredCluster:
     def check(self) -> None:
         """Report a change of the ring, the cluster state or the reachable nodes. Call it often."""
         state = self._control.state
-        inputs = self._ring.view, state.version, [*map(self._control.reaches, state.members)]
+        inputs = self._ring.view, state.version, [*map(self._reaches, state.members)]
         if inputs != self._checked:
             self._checked = inputs
             self._changed()
@@ -99,7 +102,7 @@ class MonitoredCluster:
     def quorum(self) -> Quorum:
         """Count the voters. A node that is about to found a cluster is the only one."""
         voters = self._control.state.voters or (self.own_id,)
-        return Quorum(len(voters), sum(map(self._control.reaches, voters)))
+        return Quorum(len(voters), sum(map(self._reaches, voters)))
 
     def refer(self, session: Session, host: str, store: str, done: Callable[[], None]) -> None:
         """Record a referral on the other nodes. Earlier releases reply with an error, which is ignored."""
@@ -160,6 +163,10 @@ class MonitoredCluster:
         best = max(orders, key=lambda order: (len(set(order[:count]).intersection(holders)), order[1:2] == (primary.node_id,)))
         return view.table.places.index(view.table.orders.index(best))
 
+    def _reaches(self, node: int) -> bool:
+        heard = self._control.last_heard(node)
+        return node == self.own_id or (heard is not None and self._clock.seconds() - heard <= self._silence)
+
     def _view(self, store: str) -> View:
         return self._ring.view.of(store) if is_async(self._control.state, store) else self._ring.committed
 
@@ -173,6 +180,6 @@ class MonitoredCluster:
         """Describe the nodes that have a TCP port for clients."""
         members = self._control.state.members
         return [
-            Instance(node, *address, is_up=self._control.reaches(node) and (node not in members or members[node].lives))
+            Instance(node, *address, is_up=self._reaches(node) and (node not in members or members[node].lives))
             for node, address in self._topology.plain_addresses(nodes).items()
         ]

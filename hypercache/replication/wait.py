@@ -12,6 +12,7 @@ if TYPE_CHECKING:
 
     from hypercache.changes.dispatcher import Changes
     from hypercache.replication.sync.anti_entropy import AntiEntropy
+    from hypercache.ring import View
 
 _POLL_SECONDS: Final = 0.001
 
@@ -29,6 +30,32 @@ class ReplicaAcks:
         self._replicator = anti_entropy.replicator
         self._clock = clock
         self._voters = voters
+        # Returns whether this node must confirm that it is still a store's primary. If it is not, the replicas acknowledge its
+        # writes but discard them.
+        self.is_fenced: Callable[[str], bool] = lambda store: False
+        self._replaced_ms = 0  # when this node was last declared down or not in sync
+        # The primary of each unsharded store, and since when it has been, in Unix milliseconds.
+        self._primaries: dict[str, tuple[int, int]] = {}
+
+    def ring_changed(self, old: View, view: View, now_ms: int) -> None:
+        """Record the primaries of the unsharded stores, and whether this node was replaced."""
+        if view.own_id in old.live - view.live:
+            self._replaced_ms = now_ms
+        before, self._primaries = self._primaries, {}
+        for name, each in view.stores.items():
+            if each.unsharded:
+                primary, since_ms = before.get(name, (0, 0))
+                self._primaries[name] = each.primaries[0], since_ms if primary == each.primaries[0] else now_ms
+
+    def sole_writer(self, store: Any, since_ms: int) -> int:
+        """Return the node that has run all writes to a store since a time, or 0 if several may have."""
+        primary, primary_since_ms = self._primaries.get(store.name, (0, 0))
+        return primary if primary_since_ms < since_ms else 0
+
+    def may_have_lost(self, store: Any, since_ms: int) -> bool:
+        """Return whether a node that ran writes to a store since a time may have been lost before it replicated them."""
+        lost = max(self.lost_ms, self._replaced_ms) > since_ms
+        return lost and self.sole_writer(store, since_ms) != self._replicator.ring.view.own_id
 
     @property
     def lost_ms(self) -> int:
@@ -69,7 +96,7 @@ class ReplicaAcks:
             each for each in watches if each.peer.link is not None and not self._anti_entropy.has_missed(each.peer.node_id)
         ]
         in_sync = {each.peer.node_id for each in connected if each.is_in_sync()}
-        reached = self._min_replicas(store, in_sync)
+        reached = 0 if self.is_fenced(store.name) else self._min_replicas(store, in_sync)
         if reached >= wanted or len(in_sync) == len(connected) or self._clock.seconds() >= until:
             done(reached)
         else:

@@ -129,9 +129,10 @@ class Router(Protocol):
     ) -> None:
         """Run FLUSHALL on all nodes. ``call`` runs a command locally, and ``done`` gets the reply."""
 
-    @property
-    def ask_others(self) -> Callable[[Any, Command, list[bytes], Callable[[list[bytes]], None]], None]:
-        """Function that runs a store-independent command on all other nodes (`hypercache.routing.scatter_gather`)."""
+    def ask_others(
+        self, session: Session, entry: Command, request: list[bytes], done: Callable[[list[bytes]], None], only: int = 0
+    ) -> None:
+        """Run a store-independent command on all other nodes, or on ``only`` (`hypercache.routing.scatter_gather`)."""
 
     def elsewhere(self, session: Session, entry: Command, request: list[bytes]) -> str:
         """Return the error text that redirects a cluster client to a command's keys, or "" if they are local."""

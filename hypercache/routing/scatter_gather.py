@@ -100,7 +100,7 @@ class ScatterGather:
 
         self._query_primaries(session, task, shares.entry, shares.arguments, on_replies)
 
-    def ask_others(self, session: Session, entry: Command, request: list[bytes], done: Taker) -> None:
+    def ask_others(self, session: Session, entry: Command, request: list[bytes], done: Taker, only: int = 0) -> None:
         """Run a command on every other reachable node, and call ``done`` with their replies.
 
         Args:
@@ -108,8 +108,9 @@ class ScatterGather:
             entry: the command table entry. The command must not depend on a store.
             request: the command with its arguments.
             done: receives the replies, possibly before this method returns.
+            only: if set, the one node to ask.
         """
-        nodes = [node for node in self._reachable() if node != self._router.view.own_id]
+        nodes = [node for node in ([only] if only else self._reachable()) if node != self._router.view.own_id]
         if not nodes:
             done([])
             return

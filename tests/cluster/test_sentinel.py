@@ -237,3 +237,12 @@ def test_a_frozen_primary_is_replaced_as_soon_as_its_silence_is_too_long(phase):
     cluster.world.hosts[primary].sleep()
     cluster.run(2.15)
     assert cluster.node(other).sharing.ring.primary_of("default") not in (0, primary)
+
+
+def test_clients_are_sent_to_the_successor_of_a_frozen_primary_before_the_failover():
+    cluster = Cluster(3, "cluster.sharding=off")
+    primary, other, _ = cluster.roles()
+    cluster.world.hosts[primary].sleep()
+    cluster.run(1.55)
+    assert cluster.named(other) not in (None, primary)
+    assert cluster.node(other).sharing.ring.primary_of("default") == primary

@@ -148,11 +148,14 @@ class ShardingWiring:
         router.is_consistent_with = self.replication.is_consistent_with
         server.router = router
         server.topology = topology
+        silence = cluster.heartbeat + SUSPICION_PAUSE_SECONDS
         server.sentinel.cluster = self._monitored = MonitoredCluster(
-            control, self.ring, topology, peering.barrier, clock=self._reactor, changed=server.sentinel.announce
+            control, self.ring, topology, peering.barrier, clock=self._reactor, silence=silence, changed=server.sentinel.announce
         )
         replication = self.replication
         acks = ReplicaAcks(replication.changes, replication.anti_entropy, clock=self._reactor, voters=lambda: control.state.voters)
+        self.ring.changed.append(lambda old, new: acks.ring_changed(old, new, int(self._wall() * 1000)))
+        acks.is_fenced = lambda store: self.handover.of(store).handover.holding
         server.copies = WaitService(server, acks, self._reactor)
         server.sections["quorum"] = self.quorum.figures
         server.near = near = Invalidator(self.replication.changes, clock=self._reactor, view_of=self.ring.latest_view_of)
@@ -186,7 +189,6 @@ class ShardingWiring:
         self.handover.changed += (lambda: self._keyspace.own_slots(router.owned), router.wake)
         if server.waiting is not None:
             self.handover.changed.append(server.waiting.moved)
-        silence = cluster.heartbeat + SUSPICION_PAUSE_SECONDS
         majority = MajorityFence(control, self.ring, self.handover, clock=self._reactor, silence=silence)
         self.fence = StallFence(
             control, self.ring, self.handover, majority, clock=self._reactor, serves_alone=cluster.on_partition == "serve"

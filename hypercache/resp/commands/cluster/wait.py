@@ -28,9 +28,11 @@ _RETRY_SECONDS: Final = 0.05
 class ReplicationProgress(Protocol):
     """Replication progress of a node's own writes (`hypercache.replication.wait`)."""
 
-    @property
-    def lost_ms(self) -> int:
-        """Unix time in milliseconds at which a node and its unreplicated writes were last lost; 0 for never."""
+    def may_have_lost(self, store: Any, since_ms: int) -> bool:
+        """Return whether a node and its unreplicated writes to a store were lost after a time, in Unix milliseconds."""
+
+    def sole_writer(self, store: Any, since_ms: int) -> int:
+        """Return the node that has run all writes to a store since a time, or 0 if several may have."""
 
     def most(self, store: Any) -> int:
         """Return the number of other nodes that replicate each key of a store."""
@@ -63,21 +65,25 @@ class _Waiter:
 
 
 class WaitService:
-    """Serves WAIT. One query to all nodes covers all clients that arrived since the previous query."""
+    """Serves WAIT. One query covers all clients that arrived since the previous query.
+
+    A query goes to all nodes, or only to the primary of an unsharded store, so that a failed replica does not delay it.
+    """
 
     def __init__(self, server: ServerContext, written: ReplicationProgress, clock: Any) -> None:
         self.written = written
         self._server = server
         self._clock = clock
-        self._waiting: dict[StoreLike, list[_Waiter]] = {}
-        self._querying: set[StoreLike] = set()
+        # Both by store and by the node to query; 0 for all.
+        self._waiting: dict[tuple[StoreLike, int], list[_Waiter]] = {}
+        self._querying: set[tuple[StoreLike, int]] = set()
 
     def known(self, session: Session) -> int | None:
         """Return the replica count for a client's writes if it is known without a query, otherwise None."""
         store, written = session.store, self.written
         guaranteed = written.always(store)
         # It is unknown whether a lost node replicated the writes that it accepted.
-        if guaranteed is None and (not written.most(store) or written.lost_ms > session.copied_ms):
+        if guaranteed is None and (not written.most(store) or written.may_have_lost(store, session.copied_ms)):
             session.copied_ms = store.now_ms
             return 0
         return guaranteed
@@ -89,17 +95,23 @@ class WaitService:
         waiter = _Waiter(min(count, self.written.most(store)), since_ms, done)
         if timeout_ms:
             waiter.timer = self._clock.callLater(timeout_ms / 1000, waiter.end)
-        self._waiting.setdefault(store, []).append(waiter)
-        self._query(store)
+        self._enqueue(store, [waiter])
 
-    def _query(self, store: StoreLike) -> None:
+    def _enqueue(self, store: StoreLike, waiters: list[_Waiter]) -> None:
+        writers = [self.written.sole_writer(store, waiter.since_ms) for waiter in waiters]
+        for waiter, writer in zip(waiters, writers, strict=True):
+            self._waiting.setdefault((store, writer), []).append(waiter)
+        for writer in set(writers):
+            self._query(store, writer)
+
+    def _query(self, store: StoreLike, writer: int) -> None:
         """Start a query for all waiters, unless one is in flight."""
-        if store in self._querying:
+        if (store, writer) in self._querying:
             return
-        waiters = [waiter for waiter in self._waiting.pop(store, ()) if waiter.done is not None]
+        waiters = [waiter for waiter in self._waiting.pop((store, writer), ()) if waiter.done is not None]
         if not waiters:
             return
-        self._querying.add(store)
+        self._querying.add((store, writer))
         router = self._server.router
         assert router is not None, "a node with replicas has a router"
         wanted = max(waiter.wanted for waiter in waiters)
@@ -108,28 +120,25 @@ class WaitService:
         def on_count(replicas: int) -> None:
             counts.append(replicas)
             if len(counts) == 2:
-                self._on_result(store, waiters, min(counts))
+                self._on_result(store, writer, waiters, min(counts))
 
         internal = Session(0, self._server.keyspace, self._server, store.now_ms)
         internal.trust()
         internal.store = store
         self.written.count(store, wanted, _RESPONSE_SECONDS, on_count)
-        router.ask_others(internal, copied, [_COPIED.encode(), b"%d" % wanted], lambda replies: on_count(_min_count(replies)))
+        request = [_COPIED.encode(), b"%d" % wanted]
+        router.ask_others(internal, copied, request, lambda replies: on_count(_min_count(replies)), writer)
 
-    def _on_result(self, store: StoreLike, waiters: list[_Waiter], reached: int) -> None:
+    def _on_result(self, store: StoreLike, writer: int, waiters: list[_Waiter], reached: int) -> None:
         for waiter in waiters:
-            lost = self.written.lost_ms > waiter.since_ms
+            lost = self.written.may_have_lost(store, waiter.since_ms)
             waiter.reached = 0 if lost else reached
             if lost or reached >= waiter.wanted:
                 waiter.end()
-        self._querying.discard(store)
-        fresh = store in self._waiting
+        self._querying.discard((store, writer))
+        self._query(store, writer)
         if remaining := [waiter for waiter in waiters if waiter.done is not None]:
-            self._waiting.setdefault(store, []).extend(remaining)
-        if fresh:
-            self._query(store)
-        elif remaining:
-            self._clock.callLater(_RETRY_SECONDS, self._query, store)
+            self._clock.callLater(_RETRY_SECONDS, self._enqueue, store, remaining)
 
 
 def _min_count(replies: list[bytes]) -> int:

@@ -1,0 +1,61 @@
+"""WAIT on an unsharded store depends on its primary, not on every node."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.cluster.simulated import Cluster
+
+
+@pytest.fixture
+def cluster():
+    cluster = Cluster(3, "cluster.sharding=off")
+    cluster.run(1)
+    return cluster
+
+
+def replicas(cluster):
+    return [number for number in cluster.running() if number != cluster.primary()]
+
+
+@pytest.mark.parametrize("fault", ["sleep", "die"])
+def test_a_failed_replica_neither_delays_nor_fails_wait_at_the_primary(cluster, fault):
+    client = cluster.client(cluster.primary())
+    getattr(cluster.world.hosts[replicas(cluster)[-1]], fault)()
+    for _ in range(8):
+        assert [client.ask("SET", "key", 1), client.ask("WAIT", 1, 100)] == [b"OK", 1]
+        cluster.run(0.5)
+    assert [client.ask("SET", "key", 1), client.ask("WAIT", 2, 500)] == [b"OK", 1]
+
+
+def test_a_frozen_replica_does_not_delay_wait_at_the_other_replica(cluster):
+    one, other = replicas(cluster)
+    client = cluster.client(one)
+    cluster.world.hosts[other].sleep()
+    assert [client.ask("SET", "key", 1), client.ask("WAIT", 1, 400)] == [b"OK", 1]
+
+
+def test_wait_does_not_confirm_the_write_of_a_primary_that_was_replaced_meanwhile(cluster):
+    primary = cluster.primary()
+    client = cluster.client(primary)
+    cluster.world.wires.separate([primary], replicas(cluster))
+    assert client.ask("SET", "key", 1) == b"OK"
+    cluster.until(lambda: cluster.primary() != primary)
+    cluster.world.wires.heal()
+    cluster.run(10)
+    assert cluster.primary() == primary
+    assert client.ask("WAIT", 1, 100) == 0
+
+
+@pytest.mark.parametrize("later", [0.0, 0.05, 10.0])
+def test_wait_does_not_confirm_the_write_of_a_primary_that_was_replaced_while_it_was_frozen(cluster, later):
+    primary = cluster.primary()
+    client, host = cluster.client(primary), cluster.world.hosts[primary]
+    cluster.world.wires.separate([primary], replicas(cluster))
+    assert client.ask("SET", "key", 1) == b"OK"
+    host.sleep()
+    cluster.run(3)
+    cluster.world.wires.heal()
+    host.wake()
+    cluster.run(later)
+    assert client.ask("WAIT", 1, 1000) == 0
