@@ -20,11 +20,12 @@ from hypercache.cli.dev.load import DemoLoad
 from hypercache.cli.paths import HomePath
 from hypercache.cli.status import print_table
 from hypercache.config import load_settings
-from hypercache.errors import ConfigurationError
-from hypercache.transfer.connection import Server
+from hypercache.errors import ConfigurationError, TransferError
+from hypercache.transfer.connection import Connection, Server
 
 _POLL_SECONDS: Final = 0.1
 _RESTART_SECONDS: Final = 15
+_PROBES_COUNT: Final = 100
 _COUNT: Final = click.IntRange(0, 20)
 _COLUMNS: Final = {"resp": "clients", "resp_cluster": "cluster clients", "cluster": "nodes", "admin": "admin", "pid": "pid"}
 
@@ -58,7 +59,7 @@ def dev(tls: bool, load: bool, port: int, directory: Path | None, overrides: tup
             stack.callback(cluster.stop)
             cluster.start()
             with Console(stderr=True).status("starting"):
-                while not cluster.is_ready():
+                while not cluster.is_ready() or (roles["storage"] and not _tier_is_readable(cluster)):
                     if stopping.wait(_POLL_SECONDS):
                         return
             _show(cluster, directory, as_json=as_json)
@@ -74,6 +75,17 @@ def dev(tls: bool, load: bool, port: int, directory: Path | None, overrides: tup
 def _servers(cluster: LocalCluster) -> list[Server]:
     ca = None if cluster.ca is None else str(cluster.ca)
     return [Server(f"{HOST}:{each.ports['resp']}", ca) for each in cluster.members if "resp" in each.ports]
+
+
+def _tier_is_readable(cluster: LocalCluster) -> bool:
+    """Return False while new storage nodes are being backfilled, because a miss then fails."""
+    try:
+        with Connection(_servers(cluster)[0]) as connection:
+            reply = connection.attempt("EXISTS", *(f"probe:{i}" for i in range(_PROBES_COUNT)))
+    except TransferError:
+        # The settings require a login.
+        return True
+    return not str(reply).startswith("TRYAGAIN")
 
 
 def _show(cluster: LocalCluster, directory: Path, *, as_json: bool) -> None:
