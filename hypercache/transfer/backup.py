@@ -14,6 +14,7 @@ from hypercache.transfer.connection import ReplyError
 from hypercache.transfer.loader import Loader, databases_of, now_ms
 from hypercache.transfer.rdb_file import (
     BACKUP_HEADER,
+    DATABASE_FIELD,
     RDB_HEADER,
     STORE_FIELD,
     USER_FIELD,
@@ -44,10 +45,14 @@ _MODULE_TYPE, _EXPIRING_HASH_TYPE = 7, 24
 def backup(source: Connection, path: Path, report: Report) -> None:
     """Write all stores, their definitions, the users and the functions to a file."""
     named = _named_stores(source)
-    stores = {store: count for store, count in _key_counts(source, named).items() if not _is_alias(source, store, named)}
+    mapped = {number: name for number in databases_of(source) if (name := store_name(_selected(source, number))) in named}
+    stores = {store: count for store, count in _key_counts(source, named).items() if store not in mapped}
     with _new_file(path) as file:
         writer = RdbWriter(file, BACKUP_HEADER)
         _write_libraries(source, writer, report)
+        for number in databases_of(source):
+            if (sharding := _sharding(source, number)) != b"auto":
+                writer.field(DATABASE_FIELD, b"SET %d SHARDING %b" % (number, sharding))
         for store in stores:
             if isinstance(store, int):
                 writer.database(store)
@@ -56,6 +61,8 @@ def backup(source: Connection, path: Path, report: Report) -> None:
                 report.counts["named stores"] += 1
             for data in _read_store(source, store, sum(stores.values()), report):
                 writer.write(data)
+        for number, name in mapped.items():
+            writer.field(DATABASE_FIELD, f"MAP {number} {name}".encode())
         users = source.attempt("ACL", "LIST")
         if isinstance(users, ReplyError) and "unknown" not in str(users):
             raise TransferError(f"{source.name} refused ACL LIST: {users}")
@@ -105,6 +112,8 @@ def restore(path: Path, target: Connection, report: Report, *, merge: bool) -> N
                 loader.load(entry)
             elif entry.name == STORE_FIELD:
                 _restore_store(entry.value.split(), loader, existing)
+            elif entry.name == DATABASE_FIELD:
+                _restore_database(entry.value.split(), loader)
             elif entry.name == USER_FIELD:
                 users.append(entry.value.split(b" ")[1:])
             report.progress("restoring", reader.position, size)
@@ -129,9 +138,10 @@ def _key_counts(server: Connection, named: list[str]) -> dict[int | str, int]:
     return {store: count for store, count in counts.items() if count or isinstance(store, str)}
 
 
-def _is_alias(server: Connection, store: int | str, named: list[str]) -> bool:
-    """Return whether a database number is mapped to a named store."""
-    return isinstance(store, int) and store_name(_selected(server, store)) in named
+def _sharding(server: Connection, number: int) -> bytes:
+    """Return the sharding mode of a numbered store. Earlier releases have none."""
+    reply = server.attempt("HYPERCACHE.STORE", "INFO", number)
+    return b"auto" if isinstance(reply, ReplyError) else dict(zip(reply[::2], reply[1::2], strict=True)).get(b"sharding", b"auto")
 
 
 def _definition(server: Connection, name: str) -> list[bytes]:
@@ -192,6 +202,13 @@ def _restore_store(definition: list[bytes], loader: Loader, existing: list[str])
         )
     loader.report.counts["named stores"] += 1
     loader.select(name)
+
+
+def _restore_database(arguments: list[bytes], loader: Loader) -> None:
+    loader.flush()
+    reply = loader.target.attempt("HYPERCACHE.STORE", *arguments)
+    if isinstance(reply, ReplyError):
+        loader.report.omit(f"a setting of a database was refused: {reply}", b" ".join(arguments))
 
 
 def _restore_users(users: list[list[bytes]], target: Connection, report: Report) -> None:

@@ -30,6 +30,8 @@ RDB_HEADER: Final = b"REDIS%04d" % rdb.VERSION
 BACKUP_HEADER: Final = b"HCBACK001"
 STORE_FIELD: Final = b"hypercache-store"
 """Auxiliary field: a named store's name and options. The following keys belong to that store."""
+DATABASE_FIELD: Final = b"hypercache-database"
+"""Auxiliary field: the arguments of a HYPERCACHE.STORE command that configures a database number."""
 USER_FIELD: Final = b"hypercache-user"
 """Auxiliary field: a line of ACL LIST."""
 

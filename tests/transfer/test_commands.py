@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import stat
 
 import pytest
@@ -38,9 +39,11 @@ def source(tmp_path):
 
 def wipe(port):
     run = connect(port).execute_command
-    for name in run("HYPERCACHE.STORE", "LIST"):
-        if name == b"accounts":
-            run("HYPERCACHE.STORE", "DROP", name)
+    with contextlib.suppress(redis.ResponseError):
+        run("HYPERCACHE.STORE", "UNMAP", 7)
+    run("HYPERCACHE.STORE", "SET", 3, "SHARDING", "auto")
+    if b"accounts" in run("HYPERCACHE.STORE", "LIST"):
+        run("HYPERCACHE.STORE", "DROP", "accounts")
     run("FLUSHALL")
     run("FUNCTION", "FLUSH")
     run("ACL", "DELUSER", "reader")
@@ -150,13 +153,15 @@ def fill_cluster(port):
 def test_backup_restores_stores_definitions_users_and_functions(port, tmp_path):
     def state():
         run = connect(port).execute_command
-        definition = run("HYPERCACHE.STORE", "INFO", "accounts")[:14]
+        definition = run("HYPERCACHE.STORE", "INFO", "accounts")[:14], run("HYPERCACHE.STORE", "INFO", 3)[:6]
         fields = run("HPEXPIRETIME", "fields", "FIELDS", 1, "a")
-        return contents(port, (0, 3, "accounts")), definition, fields, run("ACL", "LIST"), run("FUNCTION", "LIST", "WITHCODE")
+        return contents(port, (0, 3, 7, "accounts")), definition, fields, run("ACL", "LIST"), run("FUNCTION", "LIST", "WITHCODE")
 
     fill_cluster(port)
+    connect(port).execute_command("HYPERCACHE.STORE", "MAP", 7, "accounts")
+    connect(port).execute_command("HYPERCACHE.STORE", "SET", 3, "SHARDING", "off")
     before, file = state(), tmp_path / "backup"
-    assert hypercache(port, "backup", file)["keys"] == len(before[0])
+    assert hypercache(port, "backup", file)["keys"] == len(contents(port, (0, 3, "accounts")))
     assert stat.S_IMODE(file.stat().st_mode) == 0o600
     assert "pass --merge" in hypercache(port, "restore", file, status=1)
     assert "use hypercache restore" in hypercache(port, "import", file, status=1)
