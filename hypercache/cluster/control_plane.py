@@ -444,7 +444,8 @@ class ControlPlane:
             # the change waits until all nodes have applied it.
             self.consensus.send_commits()
         if state.plan is not None and before.plan != state.plan:
-            self.report_progress()
+            # Deferred, because other components have yet to apply the plan.
+            self._clock.callLater(0, self.report_progress)
         if affects_sharding(before, state) and self._reconciler is not None:
             self._reconciler.schedule_check()
         if (before.members, before.removed, before.ring_version) == (state.members, state.removed, state.ring_version):
