@@ -8,9 +8,12 @@ from unittest.mock import patch
 from hypercache.changes import message_builder
 from hypercache.cluster_state import ring_actions
 from hypercache.replication.stream.feed import Feed
+from hypercache.replication.stream.inbound import InboundStreams
+from hypercache.replication.stream.peer_feed import PeerFeed
 from hypercache.replication.sync.catch_up import CatchUp
 from hypercache.replication.sync.handover import Handover
 from hypercache.replication.sync.repair import Repair
+from hypercache.replication.sync.stale_writes import StaleWrites
 from hypercache.resp.commands.cluster import shard_queries
 from hypercache.slots import SLOTS
 from hypercache.store.replica import Replica
@@ -92,3 +95,19 @@ def an_unsharded_store_is_served_slot_by_slot() -> list[Any]:
             self.waiting = bytearray(self._awaited().to_bytes(SLOTS))
 
     return [patch.object(Handover, "_refresh", refresh)]
+
+
+@mutant
+def a_transaction_is_replicated_change_by_change() -> list[Any]:
+    real = PeerFeed.follow
+
+    def follow(self: PeerFeed, link: Any) -> None:
+        real(self, link)
+        self.feed.supported = False
+
+    return [patch.object(PeerFeed, "follow", follow), patch.object(InboundStreams, "of", lambda self, link: None)]
+
+
+@mutant
+def stale_writes_are_merged_key_by_key() -> list[Any]:
+    return [patch.object(StaleWrites, "_is_stale", lambda *given: False)]

@@ -30,7 +30,11 @@ SCENARIOS: Final = {
     ),
     scenarios.deaths: ("a_returned_node_is_primary_before_it_is_level",),
     scenarios.partitions: ("what_a_member_missed_is_forgotten",),
-    scenarios.transfers: ("an_unsharded_store_is_served_slot_by_slot",),
+    scenarios.transfers: (
+        "an_unsharded_store_is_served_slot_by_slot",
+        "a_transaction_is_replicated_change_by_change",
+        "stale_writes_are_merged_key_by_key",
+    ),
 }
 
 
