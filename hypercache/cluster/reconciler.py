@@ -275,7 +275,7 @@ class Reconciler:
         if not self.is_fit():
             others = any(each.may_be_primary for each in state.members.values() if each is not known)
             return MemberLevel(own.node_id, own.boot, level=False) if known.is_in_sync and others else None
-        return MemberLevel(own.node_id, own.boot) if not known.is_in_sync and self.is_in_sync() else None
+        return MemberLevel(own.node_id, own.boot) if known.lives and not known.is_in_sync and self.is_in_sync() else None
 
     # Tasks of the leader
 

@@ -11,9 +11,9 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from hypercache.cluster_state.commands import BeginPlan, EndPlan, RemoveMember, SetMemberState
+from hypercache.cluster_state.commands import BeginPlan, EndPlan, MemberLevel, RemoveMember, SetMemberState
 from hypercache.cluster_state.ring_actions import PlanProgress, RingView, next_ring_action
-from hypercache.cluster_state.state import MemberState
+from hypercache.cluster_state.state import UNITS, MemberState
 from hypercache.limits import DATABASES_COUNT, RAFT_LEVEL_ENTRIES_COUNT, RAFT_OUT_AFTER_SECONDS, RAFT_VOTERS_MAX_COUNT
 
 if TYPE_CHECKING:
@@ -59,7 +59,7 @@ class ChangeGroup(msgspec.Struct, frozen=True):
     learners: tuple[int, ...]
 
 
-LeaderAction = SetMemberState | RemoveMember | ChangeGroup | BeginPlan | EndPlan
+LeaderAction = SetMemberState | MemberLevel | RemoveMember | ChangeGroup | BeginPlan | EndPlan
 
 
 def next_action(state: ControlState, view: GroupView, policy: Policy) -> LeaderAction | None:
@@ -80,7 +80,7 @@ def next_action(state: ControlState, view: GroupView, policy: Policy) -> LeaderA
 # Member states
 
 
-def _judge_members(state: ControlState, view: GroupView, policy: Policy) -> SetMemberState | None:
+def _judge_members(state: ControlState, view: GroupView, policy: Policy) -> SetMemberState | MemberLevel | None:
     for node_id in sorted(state.members):
         member = state.members[node_id]
         leaves = member.state is MemberState.LEAVING
@@ -94,8 +94,20 @@ def _judge_members(state: ControlState, view: GroupView, policy: Policy) -> SetM
         if leaves:
             continue
         if not suspected and member.state is not MemberState.UP and _serves(view, policy, member):
+            if _must_catch_up(state, member):
+                return MemberLevel(node_id, member.boot, level=False)
             return SetMemberState(node_id, MemberState.UP, "heard", member.state)
     return None
+
+
+def _must_catch_up(state: ControlState, member: Member) -> bool:
+    """Return True if a member returns without a restart, and must not be a primary before it has caught up.
+
+    It has missed writes, and may have some that must be discarded (consistency.md, rules 6 and 21). An older release reports that
+    it is in sync even while it is down, which would set the mark again.
+    """
+    was_replaced = member.state is MemberState.DOWN and any(each.may_be_primary for each in state.members.values())
+    return was_replaced and member.is_in_sync and state.in_ring(member.node_id) and bool(member.capabilities & UNITS)
 
 
 def _majority_suspects(state: ControlState, view: GroupView, node_id: int) -> bool:

@@ -17,6 +17,9 @@ from hypercache.slots import Placement
 ORDERED_SLOTS: Final = 1 << 10
 """The capability that every member needs if the cluster uses ordered slot placement."""
 
+UNITS: Final = 1 << 14
+"""`hypercache.wire.Capability.UNITS`."""
+
 UNSHARDED_STORES: Final = 1 << 14
 """The capability that every cache node and proxy needs before a store is unsharded."""
 

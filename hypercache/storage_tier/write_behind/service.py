@@ -402,12 +402,13 @@ class WriteBehind(Sink):
         if lagging is None:
             return
         store = self._keyspace.by_name(name[0])
-        record = store.record(name[1]) if store is not None else None
+        # A key that is still in the journal was written by a script that has not ended.
+        record = store.record(name[1]) if store is not None and name[1] not in (store.dirty or ()) else None
         if store is not None and record is not None and record.stamp >= lagging:
             self._buffer(self._large_values.full_change(store, name[1], record))
             self._changes.poke()
             return
-        # The key has expired or its slot has moved, so only the queue has the acknowledged value.
+        # The key has expired, is being changed or its slot has moved, so only the queue has the acknowledged value.
         self._large_values.postpone(name)
         if self._committing or name in self._deltas or name in self._buffered:
             return

@@ -132,7 +132,8 @@ def test_a_replica_that_is_not_in_sync_is_not_promoted(sharding: str, cause: str
 @both
 @pytest.mark.parametrize("fault", ["restart", "quick restart", "pause", "partition"])
 def test_unreplicated_writes_of_a_returning_primary_are_discarded(sharding: str, fault: str) -> None:
-    bank = Bank(sharding)
+    # The catch-up takes longer than the return to the cluster.
+    bank = Bank(sharding, "replication.rebalance_rate=100000")
     host, others = bank.world.hosts[bank.first], [bank.second, bank.third]
     bank.world.wires.separate([bank.first], others)
     bank.transfer(bank.first, 0, 1, 10)
@@ -145,6 +146,7 @@ def test_unreplicated_writes_of_a_returning_primary_are_discarded(sharding: str,
         bank.world.wires.heal()
         host.start()
     bank.transfer(bank.successor(), 1, 2, 5)
+    bank.node(bank.first if host.alive else bank.second).sharing.replication.anti_entropy.pace.spend(600_000)
     bank.world.wires.heal()
     host.wake()
     if not host.alive:
