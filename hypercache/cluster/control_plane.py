@@ -609,6 +609,13 @@ class ControlPlane:
             if report.slots_done >= report.slots_total:
                 self._reconciler.schedule_check()
 
+    def last_contact(self, node_id: int) -> float | None:
+        """Like `last_heard`, but traffic does not count while the member leaves this node's heartbeats unanswered."""
+        link = self._link_to(node_id)
+        if link is None:
+            return None
+        return link.last_heard if link.unanswered_since is None else min(link.last_heard, link.unanswered_since)
+
     def last_heard(self, node_id: int) -> float | None:
         """Return the clock time of a member's last traffic; None if it is not linked."""
         link = self._link_to(node_id)

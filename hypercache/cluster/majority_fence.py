@@ -32,8 +32,8 @@ class Group(Protocol):
     def state(self) -> ControlState:
         """The cluster state that this node has applied."""
 
-    def last_heard(self, node_id: int) -> float | None:
-        """Return the clock time of a member's last traffic; None if it is not linked."""
+    def last_contact(self, node_id: int) -> float | None:
+        """Return the clock time at which traffic with a member last flowed both ways; None if it is not linked."""
 
     def read(self) -> Deferred[None]:
         """Fire once this node has applied every entry that was committed before the call."""
@@ -83,7 +83,7 @@ class MajorityFence:
             self._heard = {}
             return inf
         voters, own, now = self._group.state.voters, self._ring.own_id, self._clock.seconds()
-        self._heard = {node: self._group.last_heard(node) or self._heard.get(node, now) for node in voters if node != own}
+        self._heard = {node: self._group.last_contact(node) or self._heard.get(node, now) for node in voters if node != own}
         others = len(voters) // 2 + 1 - (own in voters)
         return sorted(self._heard.values())[-others] + self._silence if 0 < others <= len(self._heard) else inf
 

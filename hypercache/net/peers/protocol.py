@@ -80,6 +80,7 @@ class PeerLink(SendingLink):
         key_id: the id of the key that authenticated the link; empty if keys are not used.
         expires: when the link's credentials expire, in Unix seconds.
         last_heard: reactor time of the last read.
+        unanswered_since: reactor time of the first heartbeat since the last response to one; None if there is none.
         layering: the pipeline of frame layers.
         shutdown: the graceful shutdown of the link.
         reassembler: reassembles fragmented messages.
@@ -102,6 +103,7 @@ class PeerLink(SendingLink):
         self.key_id = ""
         self.expires = inf
         self.last_heard = factory.clock.seconds()
+        self.unanswered_since: float | None = None
         self.ended = False
         self.ending = ""
         self.negotiation: Negotiation | None = None

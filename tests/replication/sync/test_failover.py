@@ -155,6 +155,14 @@ def test_unreplicated_writes_of_a_returning_primary_are_discarded(sharding: str,
     assert bank.counts() == [3, 3, 3]
 
 
+def test_a_primary_that_hears_but_is_not_heard_stops_before_it_gets_its_successors_writes() -> None:
+    bank = Bank("off")
+    bank.world.wires.separate([bank.first], [bank.second, bank.third], one_way=True)
+    bank.transfer(bank.first, 0, 1, 10)
+    bank.run(2.1)
+    assert bank.first not in bank.serving()
+
+
 def test_a_stale_write_does_not_return_from_the_disk_after_another_restart() -> None:
     bank = Bank("off")
     bank.stall(bank.second, bank.third)
