@@ -193,7 +193,8 @@ def _prepare(scenario: Scenario, name: str, servers: list[Server]) -> load.Acces
         setup.client(servers[0]).execute_command("HYPERCACHE.STORE", "CREATE", scenario.level, "LEVEL", scenario.level)
         login.append(f"SELECT {LEVEL_DATABASES[scenario.level]}")
     access = load.Access(setup.tls, ";".join(login))
-    load.ask(servers[0], "SCRIPT LOAD SHORT", 1, depth=1, access=access)
+    if "EVALSHA" in scenario.requests:
+        load.ask(servers[0], "SCRIPT LOAD SHORT", 1, depth=1, access=access)
     load.ask(servers[0], next(iter(scenario.requests.values())), scenario.keys, keys=scenario.keys, depth=10, access=access)
     wait_until_idle(servers)
     return access

@@ -87,6 +87,15 @@ async def test_cluster_with_tls_and_a_log_is_compiled(start, tmp_path, in_python
 
 
 @pytest_twisted.ensureDeferred
+async def test_batch_delay_is_reported_once_there_is_a_replica(start):
+    first, _ = await start({"cluster.listen": "0", "cluster.batch_delay": 0.001})
+    assert await fallbacks(first) == {}
+    await start({"cluster.listen": "0", "cluster.join": [first.address]})
+    await until(lambda: any(peer.link is not None for peer in first._running.replicator.peers.values()), 30)
+    assert await fallbacks(first) == {"replication": "cluster.batch_delay is set"}
+
+
+@pytest_twisted.ensureDeferred
 async def test_tls_fallback_is_reported_with_its_reason(start, tmp_path, monkeypatch):
     monkeypatch.setattr(transport, "load_binding", lambda: (None, "a=b\nfailed"))
     node, line = await start(tls(TestAuthority(tmp_path).node(1), "resp_tls"))
