@@ -123,7 +123,8 @@ class Replication:
     def is_consistent_with(self, primary: int) -> bool:
         """Return True if this node's copy of a primary's slots has only complete transactions, so that it may serve reads."""
         committed = self.replicator.ring.committed
-        return committed.own_id in committed.live and not self.inbound.is_torn(primary)
+        # A primary that may not serve now may have been replaced, or may still be waiting for changes.
+        return committed.own_id in committed.live and primary != committed.own_id and not self.inbound.is_torn(primary)
 
     def figures(self) -> dict[str, str | int | float]:
         """Return the statistics for INFO and the admin port."""

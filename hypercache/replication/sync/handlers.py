@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 from zope.interface import implementer
 
@@ -32,6 +32,9 @@ if TYPE_CHECKING:
     from hypercache.replication.sync.handover_source import HandoverSource
     from hypercache.replication.sync.stale_writes import StaleWrites
     from hypercache.wire import Message
+
+_FAILOVER_FIRST: Final = GenericError(ErrorCode.STALE_RING, 0, "the cluster has not recorded the restart of that node yet")
+"""A restarted primary must not catch up from this node before the failover, because another replica may be further ahead."""
 
 
 @implementer(IMessageHandler)
@@ -62,7 +65,14 @@ def sync_handlers(
 ) -> list[SyncHandler]:
     """Return all sync handlers of a node."""
 
+    def digests(context: PeerContext, message: DigestRequest) -> Any:
+        if stale_writes.is_unannounced(context.link):
+            return _FAILOVER_FIRST
+        return anti_entropy.answer_digests(message, context.stamp, _view(context))
+
     def pull(context: PeerContext, message: SlotPull) -> Any:
+        if stale_writes.is_unannounced(context.link):
+            return _FAILOVER_FIRST
         stale_writes.on_pull(context.link, _view(context))
         return anti_entropy.answer_pull(context.node_id, message, _view(context))
 
@@ -74,7 +84,7 @@ def sync_handlers(
         return True
 
     return [
-        SyncHandler(DigestRequest, lambda context, message: anti_entropy.answer_digests(message, context.stamp, _view(context))),
+        SyncHandler(DigestRequest, digests),
         SyncHandler(JointDigest, lambda context, message: anti_entropy.answer_joint(message, context.stamp, _view(context))),
         SyncHandler(SlotPull, pull),
         SyncHandler(

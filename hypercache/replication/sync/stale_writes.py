@@ -73,11 +73,18 @@ class StaleWrites:
         else:
             self._pulling.pop(link.node_id, None)
 
+    def is_unannounced(self, link: PeerLink) -> bool:
+        """Return True if a member has restarted, but is still a primary in this node's ring. Its failover is yet to come."""
+        committed = self._replicator.ring.committed
+        is_live = link.node_id in committed.live and committed.own_id in committed.live
+        boot = self._failover.boot_of(link.node_id) if is_live else None
+        return boot is not None and link.boot > boot
+
     def accepts_unit(self, link: PeerLink, parts: Iterable[Part]) -> bool:
         """Like `accepts`, for a unit. During its failover, a member's position here must not change at all."""
         failed = self._failover.failed.get(link.node_id)
         if failed is None:
-            return not self._is_unannounced(link)
+            return not self.is_unannounced(link)
         if failed.outcome in (Outcome.PENDING, Outcome.BEHIND):
             return False
         accepted = [self.accepts_single(link, message, extension.stamp) for message, extension in parts]
@@ -96,7 +103,7 @@ class StaleWrites:
 
     def accepts(self, link: PeerLink, name: str, versions: Iterable[tuple[bytes, int]]) -> bool:
         """Supersede the stale writes among some (key, stamp) pairs. Returns False if any remain, so that none may be applied."""
-        if self._is_unannounced(link):
+        if self.is_unannounced(link):
             return False
         failures, ring, store = self._failover.failed, self._replicator.ring, self._keyspace.by_name(name, create=True)
         if not failures or link.node_id in ring.committed.live or store is None:
@@ -134,13 +141,6 @@ class StaleWrites:
             return True
         # One of two nodes cannot tell whether it has missed a few writes or was cut off for hours before the other restarted.
         return link.node_id != failed.node_id or (link.boot != failed.boot and len(view.everyone()) >= _PAIR)
-
-    def _is_unannounced(self, link: PeerLink) -> bool:
-        """Return True if a member has restarted, but is still a primary in this node's ring. Its failover is yet to come."""
-        committed = self._replicator.ring.committed
-        is_live = link.node_id in committed.live and committed.own_id in committed.live
-        boot = self._failover.boot_of(link.node_id) if is_live else None
-        return boot is not None and link.boot > boot
 
 
 def versions_of(message: SlotRecords) -> Iterable[tuple[bytes, int]]:

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
+from hypercache.cluster.reconciler import Reconciler
 from hypercache.slots import slot_of
 from tests.cluster.simulated import Cluster
 
@@ -87,6 +89,19 @@ def test_a_write_that_only_the_other_replica_has_confirmed_survives(sharding: st
     assert bank.balances(bank.second) == [90, 110, 100]
 
 
+def test_a_restarted_primary_does_not_catch_up_before_its_failover() -> None:
+    bank = Bank("off")
+    bank.stall(bank.second)
+    bank.transfer(bank.first, 0, 1, 10)
+    bank.until(lambda: bank.balances(bank.third) == [90, 110, 100])
+    bank.world.hosts[bank.first].die()
+    bank.world.hosts[bank.first].start()
+    with patch.object(Reconciler, "_member_update", lambda self, state: None):
+        bank.run(1.0)
+        assert not bank.node(bank.first).sharing.replication.groups.is_in_sync
+    bank.settle([90, 110, 100])
+
+
 def test_the_successor_sends_the_other_replica_what_that_lacks() -> None:
     bank = Bank("off")
     bank.stall(bank.third)
@@ -161,6 +176,11 @@ def test_a_primary_that_hears_but_is_not_heard_stops_before_it_gets_its_successo
     bank.transfer(bank.first, 0, 1, 10)
     bank.run(2.1)
     assert bank.first not in bank.serving()
+    client = bank.client(bank.first)
+    assert client.ask("READONLY") == b"OK"
+    client.send("GET", bank.accounts[0])
+    bank.run(0.1)
+    assert b"90" not in client.replies
 
 
 def test_a_stale_write_does_not_return_from_the_disk_after_another_restart() -> None:
