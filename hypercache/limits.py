@@ -559,6 +559,8 @@ SHARDING_SWITCH_SECONDS: Final = 60.0
 # How long a node tries to record a store's use, and then how long it does not try. Commands meanwhile run on the sharded store.
 SHARDING_REQUEST_SECONDS: Final = 10.0
 SHARDING_RETRY_SECONDS: Final = 0.25
+# How long cross-slot commands wait after a restart for the node to learn which stores are unsharded.
+OUTDATED_STATE_SECONDS: Final = 3.0
 
 # Sentinel
 # The master names, besides the configured ones, for which a node publishes +switch-master. The least recently used is dropped.

@@ -11,6 +11,7 @@ from hypercache.levels import ASYNC, QUORUM
 from hypercache.limits import (
     FORWARD_TIMEOUT_SECONDS,
     FORWARD_WAIT_SHARE,
+    OUTDATED_STATE_SECONDS,
     REDIRECT_DELAY_SECONDS,
 )
 from hypercache.replication.quorum.guard import bounded
@@ -103,6 +104,8 @@ class Router:
     ) -> None:
         self._ring = ring
         self.halted = ""
+        # Returns whether the ring is from before this node's restart, and a current one is likely to arrive.
+        self.may_be_outdated: Callable[[], bool] = lambda: False
         # Returns whether the local copy of a primary's slots has only complete transactions.
         self.is_consistent_with: Callable[[int], bool] = lambda _: True
         self._quorum = quorum
@@ -360,6 +363,10 @@ class Router:
             # This node has not received the ring yet, or an election is under way.
             self._retry_later(session, list(tasks))
             return
+        if self.may_be_outdated() and self._ring_age() < OUTDATED_STATE_SECONDS and any(map(_spans_slots, tasks)):
+            # The store may be unsharded by now, and the command must then be neither split nor refused.
+            self._retry_later(session, list(tasks))
+            return
         if self._sends_whole(session):
             self._dispatch_whole(session, tasks, primaries[0])
             return
@@ -584,6 +591,10 @@ class Router:
 def _is_for_this_node(entry: Command) -> bool:
     """Return whether a command is an internal query that its sender has addressed to this particular node."""
     return entry.between_nodes and not entry.has_keys
+
+
+def _spans_slots(task: CommandTask) -> bool:
+    return only_slot(task.entry, task.request) < 0 and bool(key_places(task.entry, task.request))
 
 
 def _first_marked_slot(slots: Sequence[int], entry: Command, request: list[bytes]) -> int:

@@ -209,6 +209,23 @@ def test_the_new_primary_serves_no_slot_while_any_waits_for_its_handover() -> No
     cluster.until(lambda: cluster.serving() == [primary], 1.0)
 
 
+def test_a_restarted_node_that_has_forgotten_the_switch_does_not_refuse_a_cross_slot_command() -> None:
+    cluster = Cluster(3, "cluster.sharding=on")
+    sharded_at = cluster.world.log.last
+    cluster.set_sharding("off")
+    host = cluster.world.hosts[next(number for number in (2, 3) if number != cluster.primary())]
+    host.die()
+    host.applied = sharded_at
+    cluster.world.log.lagging.add(host.number)
+    host.start()
+    client = cluster.client(host.number)
+    client.send("MSETNX", "a", 1, "b", 2)
+    cluster.run(1.0)
+    cluster.world.log.lagging.clear()
+    cluster.until(lambda: client.replies)
+    assert client.replies == [1]
+
+
 # Partitions
 
 

@@ -146,6 +146,7 @@ class ShardingWiring:
         router.everywhere.is_backlogged = self.replication.replicator.is_backlogged
         router.everywhere.skew_max_ms = int(self._settings.replication.clock_skew_max * 1000)
         router.is_consistent_with = self.replication.is_consistent_with
+        router.may_be_outdated = self._may_be_outdated
         server.router = router
         server.topology = topology
         silence = cluster.heartbeat + SUSPICION_PAUSE_SECONDS
@@ -208,6 +209,10 @@ class ShardingWiring:
         self.quorum.applied(before, after)
         if affects_sharding(before, after):
             self.handover.publish()
+
+    def _may_be_outdated(self) -> bool:
+        own = self._state().members.get(self._identity.node_id)
+        return own is not None and own.boot != self._identity.boot and not self.ring.suspects
 
     def _heard_until(self) -> int | None:
         """Return the time (Unix milliseconds) up to which every member has seen all deletions; None if all members are up.

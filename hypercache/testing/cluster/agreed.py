@@ -142,7 +142,7 @@ class GroupMember:
 class SimulatedLog:
     """The cluster's single, shared log."""
 
-    def __init__(self, clock: HeapClock, random: random.Random, reaches: Callable[[int, int], bool]) -> None:
+    def __init__(self, clock: HeapClock, random: random.Random, delivers: Callable[[int, int], bool]) -> None:
         self.machine = ControlMachine()  # the state machine after the last entry
         self.terms = [0]  # the term of each entry
         self.term = 1  # the current term
@@ -151,7 +151,7 @@ class SimulatedLog:
         self.configuration_index = 0
         self.members: dict[int, GroupMember] = {}  # the running members, by node id
         self.lagging: set[int] = set()  # nodes that receive no entries
-        self.reaches = reaches  # returns whether two nodes are running and connected
+        self._delivers = delivers  # returns whether two nodes are running, and the first one's messages reach the second
         self._states = [self.machine.state]
         self._clock = clock
         self._random = random  # source of delays
@@ -167,6 +167,10 @@ class SimulatedLog:
     def last(self) -> int:
         """The index of the last entry."""
         return len(self.terms) - 1
+
+    def reaches(self, one: int, other: int) -> bool:
+        """Return whether two nodes are running and connected in both directions."""
+        return self._delivers(one, other) and self._delivers(other, one)
 
     def found(self, members: Sequence[AddMember], replicas: int) -> None:
         """Bootstrap the cluster with members that are up, in sync and have their share of slots."""
@@ -272,7 +276,7 @@ class SimulatedLog:
     def _push(self, node: int) -> None:
         """Send a member its missing entries."""
         seat = self.members[node]
-        if seat.applied == self.last or node in self.lagging or not (self.leader and self.reaches(self.leader, node)):
+        if seat.applied == self.last or node in self.lagging or not (self.leader and self._delivers(self.leader, node)):
             return
         if self.state.in_group(node):
             self._clock.schedule(self._way() if node != self.leader else 0.0, self._arrive, seat, self.last)

@@ -37,7 +37,7 @@ class World:
         self.clock = HeapClock(1000.0)  # the true time
         self.settings = load_settings(overrides=overrides)
         self.wires = Wires(self.clock, self.random)
-        self.log = SimulatedLog(self.clock, self.random, self._reaches)
+        self.log = SimulatedLog(self.clock, self.random, self._delivers)
         self.leaving: set[int] = set()
         self.tracer: Callable[[str], None] | None = None  # called with a description of each event, if set
         # The machines, by the ids of their nodes.
@@ -102,10 +102,10 @@ class World:
         if self.tracer is not None:
             self.tracer(text)
 
-    def _reaches(self, one: int, other: int) -> bool:
-        """Return whether two nodes are running and connected in both directions."""
+    def _delivers(self, one: int, other: int) -> bool:
+        """Return whether two nodes are running, and the first one's messages reach the second."""
         hosts, wires = self.hosts, self.wires
-        return hosts[one].is_running and hosts[other].is_running and not wires.is_cut(one, other) and not wires.is_cut(other, one)
+        return hosts[one].is_running and hosts[other].is_running and not wires.is_cut(one, other)
 
 
 def _founder(host: Host, vnodes: int, settings: Settings) -> AddMember:
