@@ -28,6 +28,8 @@ ROOT = Path(__file__).parents[2]
 SEEDS = 2
 SEEDS_LONG = 5_000
 QUICK = (
+    "a_transaction_is_replicated_change_by_change",
+    "an_unsharded_store_is_served_slot_by_slot",
     "a_new_primary_does_not_wait_for_the_old_one",
     "deletions_are_not_remembered",
     "shares_are_counted_by_different_rings",
@@ -47,6 +49,12 @@ def run(*arguments: str, seed_of_hashes: str = "0") -> str:
 def test_invariants_hold_for_many_seeds() -> None:
     told = run("hypercache.testing", "--cluster", "--seeds", f"0-{SEEDS - 1}", "--seconds", "15", "--jobs", "1")
     assert told.startswith(f"{SEEDS} runs, ")
+
+
+@pytest.mark.trial
+@pytest.mark.parametrize("seed", [5, 6, 20], ids=["switches", "transfers", "transfers with a one-way partition"])
+def test_invariants_hold_for_unsharded_stores(seed: int) -> None:
+    run("hypercache.testing", "--cluster", "--seed", str(seed), "--seconds", "15")
 
 
 @pytest.mark.long
