@@ -585,6 +585,11 @@ class Router:
     def _retry(self, session: Session, tasks: list[CommandTask]) -> None:
         # A command that waited ahead of these may have stalled this node (`hypercache.cluster.stall_fence`).
         session.keyspace.before_advance()
+        blocking = [task for task in tasks if task.entry.blocks is not None]
+        if blocking and (session.closing or session.is_disconnected()):
+            # The client has timed out meanwhile, and a popped job would be lost.
+            tasks = [task for task in tasks if task.entry.blocks is None]
+            refuse(blocking, "ERR the client has disconnected")
         self._dispatch(session, tasks)
 
 

@@ -26,10 +26,13 @@ class Client:
         self._engine = engine_for(self.session, self._node.server.table, RequestParser())
         self.run("HELLO", 3)
 
-    def run(self, *command):
-        """Return the reply, or the text of an error."""
+    def send(self, *command):
         self._reader.feed(self._engine.feed(request(*command), self._node.now_ms()))
         self._node.sharing.replication.changes.poke()
+
+    def run(self, *command):
+        """Return the reply, or the text of an error."""
+        self.send(*command)
         for _ in range(2000):
             if (reply := self._reader.gets()) is not False:
                 return str(reply) if isinstance(reply, Exception) else reply
@@ -246,3 +249,29 @@ def test_clients_are_sent_to_the_successor_of_a_frozen_primary_before_the_failov
     cluster.run(1.55)
     assert cluster.named(other) not in (None, primary)
     assert cluster.node(other).sharing.ring.primary_of("default") == primary
+
+
+def test_a_read_that_was_forwarded_to_a_frozen_primary_is_repeated_at_the_failover():
+    cluster = Cluster(3, "cluster.sharding=off")
+    cluster.run(3)
+    primary, other, _ = cluster.roles()
+    assert cluster.reply(other, "SET", "a", 1) == "OK"
+    cluster.run(0.5)
+    cluster.world.hosts[primary].sleep()
+    before = cluster.world.clock.seconds()
+    assert cluster.reply(other, "GET", "a") == "1"
+    assert cluster.world.clock.seconds() - before < 3
+
+
+def test_a_pop_that_waits_for_a_failover_takes_no_job_once_its_client_has_disconnected():
+    cluster = Cluster(3, "cluster.sharding=off")
+    primary, other, _ = cluster.roles()
+    assert cluster.reply(other, "RPUSH", "jobs", "job") == 1
+    cluster.run(0.5)
+    cluster.world.hosts[primary].die()
+    cluster.run(0.1)
+    worker = Client(cluster, other)
+    worker.send("BRPOP", "jobs", 0)
+    worker.session.closing = True
+    cluster.run(6)
+    assert cluster.reply(other, "LRANGE", "jobs", 0, -1) == ["job"]

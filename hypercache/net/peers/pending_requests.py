@@ -157,6 +157,11 @@ class PendingRequests:
         if batch is not None:
             _tell(batch.sink, number, error)
 
+    def refuse_all(self, response_type: int, error: RequestError) -> None:
+        """Fail the numbered requests that expect a type of response. The link stays open."""
+        for number in [number for number, batch in self.numbered.items() if batch.answer_type == response_type]:
+            self.refuse(number, error)
+
     def answer(self, number: int, message: Message, retry_after_ms: int | None = None) -> bool:
         """Deliver the response to a numbered request. Return whether it matched a pending request.
 
