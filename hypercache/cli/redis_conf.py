@@ -31,6 +31,7 @@ _SETTINGS: Final = {
     "auto-aof-rewrite-percentage": "persistence.rewrite_growth",
     "databases": "resp.databases",
     "enable-debug-command": "resp.debug_command",
+    "loglevel": "log.level",
 }
 """Directives whose value carries over."""
 
@@ -142,6 +143,8 @@ def _convert_simple(directive: _Directive, result: Conversion) -> None:
     setting, value = _SETTINGS[directive.name], directive.value
     if setting == "resp.busy_reply_threshold":
         value += "ms"
+    elif setting == "log.level":
+        value = {"verbose": "debug", "notice": "info", "nothing": "error"}.get(value.lower(), value)
     reading = given_settings({setting: value})
     if reading.faults:
         raise ConfigurationError(f"{directive.origin}: {reading.faults[0]}")

@@ -260,6 +260,13 @@ class TracingSettings(_Section, frozen=True):
     endpoint: str = ""
 
 
+class LogSettings(_Section, frozen=True):
+    """``[log]``."""
+
+    level: Annotated[str, Spec(choices=("debug", "info", "warning", "error"))] = "info"
+    format: Annotated[str, Spec(choices=("text", "json"))] = "text"
+
+
 class PluginSettings(_Section, frozen=True):
     """``[plugins]``."""
 
@@ -291,6 +298,7 @@ class Settings(_Section, frozen=True):
     tracing: TracingSettings = TracingSettings()
     plugins: PluginSettings = PluginSettings()
     encoding: EncodingSettings = EncodingSettings()
+    log: LogSettings = LogSettings()
 
 
 @cache

@@ -12,6 +12,7 @@ import time
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final
 
+from hypercache.config import load_settings
 from hypercache.errors import ConfigurationError
 from hypercache.net.auth.handshake import CertificateIdentity
 from hypercache.net.auth.issuing import LOCAL_HOSTS, Authority, make_authority
@@ -123,6 +124,9 @@ class LocalCluster:
             self._secure(self.ca)
         for member in self.members:
             member.arguments += [f"--set={each}" for each in overrides]
+            if load_settings(overrides=overrides).log.level != "debug":
+                # `is_ready` reads the log.
+                member.arguments.append("--set=log.level=info")
 
     def start(self) -> None:
         """Start all processes."""

@@ -18,6 +18,7 @@ from hypercache.errors import ConfigurationError
 from hypercache.limits import START_WATCHED_SECONDS
 from hypercache.roles.process.fatal_signals import log_fatal_signals
 from hypercache.roles.process.huge_pages import use_huge_pages
+from hypercache.roles.process.log_output import configure_log
 from hypercache.roles.process.ownership import DataDirectoryOwner
 from hypercache.roles.process.signals import install_signal_handlers
 from hypercache.roles.process.systemd import ServiceManager
@@ -76,6 +77,11 @@ class Launch(Service):
         if self._owner is not None:
             self._owner.transfer()
         return role
+
+    def setServiceParent(self, parent: Any) -> None:
+        """Join the application, and set up its log."""
+        super().setServiceParent(parent)
+        configure_log(self._settings.log, self._twistd, parent)
 
     def privilegedStartService(self) -> None:
         """Build the role if this is a daemon."""
