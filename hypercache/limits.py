@@ -609,6 +609,13 @@ LEAVE_DRAIN_SECONDS: Final = DRAIN_SECONDS + 5.0
 # A draining node does not wait for a client that has read nothing for this long.
 DRAIN_STALL_SECONDS: Final = 1.0
 
+# hypercache doctor
+
+DOCTOR_DISK_FREE_SHARE: Final = 0.1
+# The rest is for connections, buffers, fragmentation and Python itself.
+DOCTOR_MAXMEMORY_SHARE: Final = 0.75
+DOCTOR_EXPIRY_SECONDS: Final = 60 * 86_400.0
+
 # Import, backup and restore
 
 # A node ends a page of HYPERCACHE.DUMPSLOTS after the slot that reaches this size.

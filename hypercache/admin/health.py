@@ -12,7 +12,7 @@ from hypercache.limits import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Iterable, Iterator
 
 CRITICAL: Final = "critical"
 WARNING: Final = "warning"
@@ -20,72 +20,99 @@ NOTICE: Final = "notice"
 _VERDICTS: Final = {CRITICAL: "unavailable", WARNING: "degraded", NOTICE: "healthy"}
 _DAY_SECONDS: Final = 86_400
 
+Reason = tuple[str, str, str]
+"""The severity, what is wrong, and what to do."""
+
 
 def assess(cluster: dict[str, Any]) -> dict[str, Any]:
     """Return the verdict, which the most severe reason determines, and the reasons in order of severity."""
     reasons = [*_cluster_reasons(cluster), *(reason for member in cluster["members"] for reason in _member_reasons(member))]
-    reasons.sort(key=lambda reason: list(_VERDICTS).index(reason[0]))
-    return {
-        "verdict": _VERDICTS[reasons[0][0] if reasons else NOTICE],
-        "reasons": [{"severity": severity, "text": text} for severity, text in reasons],
-    }
+    ordered = reasons_as_json(reasons)
+    return {"verdict": _VERDICTS[ordered[0]["severity"] if ordered else NOTICE], "reasons": ordered}
 
 
-def _cluster_reasons(cluster: dict[str, Any]) -> Iterator[tuple[str, str]]:
-    names = {member["id"]: _name(member) for member in cluster["members"]}
+def reasons_as_json(reasons: Iterable[Reason]) -> list[dict[str, str]]:
+    """Return the reasons in order of severity."""
+    ordered = sorted(reasons, key=lambda reason: list(_VERDICTS).index(reason[0]))
+    return [{"severity": severity, "text": text, "advice": advice} for severity, text, advice in ordered]
+
+
+def _cluster_reasons(cluster: dict[str, Any]) -> Iterator[Reason]:
+    names = {member["id"]: member_name(member) for member in cluster["members"]}
     reports = [member["report"] for member in cluster["members"] if member["report"]]
     if not cluster["majority"]:
-        yield CRITICAL, f"{cluster['node']['name']} cannot reach a majority of the voters"
+        yield (
+            CRITICAL,
+            f"{cluster['node']['name']} cannot reach a majority of the voters",
+            "start the missing voters, or restore the network between them",
+        )
     elif not cluster["leader"] and cluster["node"]["role"] not in ("proxy", "storage"):
-        yield CRITICAL, "the cluster has no leader"
+        yield CRITICAL, "the cluster has no leader", "check the network between the voters, and their logs"
     unserved = min((report["slots"]["unserved"] for report in reports if "slots" in report), default=0)
     if unserved:
-        yield CRITICAL, f"{unserved:,} slots have no primary"
+        yield CRITICAL, f"{unserved:,} slots have no primary", "start the nodes that are down"
     for link in cluster.get("dead_links", ()):
         one, other, relay = (names.get(each, each) for each in (*link["between"], link["relay"]))
-        yield WARNING, f"the link between {one} and {other} is dead; {relay} relays it"
+        yield WARNING, f"the link between {one} and {other} is dead; {relay} relays it", "repair the network between the two"
     if cluster["plan"] is not None:
-        yield NOTICE, f"rebalancing: {cluster['plan']['reason']}"
+        yield NOTICE, f"rebalancing: {cluster['plan']['reason']}", "wait for it: hypercache rebalance --watch"
     if len(versions := sorted({report["version"] for report in reports})) > 1:
-        yield NOTICE, f"the members run different versions: {', '.join(versions)}"
+        yield NOTICE, f"the members run different versions: {', '.join(versions)}", "finish the rolling upgrade"
 
 
-def _member_reasons(member: dict[str, Any]) -> Iterator[tuple[str, str]]:
-    name, state, report = _name(member), member["state"], member["report"]
+def _member_reasons(member: dict[str, Any]) -> Iterator[Reason]:
+    name, state, report = member_name(member), member["state"], member["report"]
     if state in ("down", "unknown", "rejoining"):
-        yield WARNING, f"{name} is {'unreachable' if state == 'unknown' else state}"
+        yield (
+            WARNING,
+            f"{name} is {'unreachable' if state == 'unknown' else state}",
+            "start it, or remove it with hypercache node remove",
+        )
         return
     if state != "up":
-        yield NOTICE, f"{name} is {state}"
+        yield NOTICE, f"{name} is {state}", "wait for it to finish"
     if (member["lag_seconds"] or 0) >= HEALTH_LAG_SECONDS:
-        yield WARNING, f"{name} has a replication lag of {member['lag_seconds']:.0f} s"
+        yield WARNING, f"{name} has a replication lag of {member['lag_seconds']:.0f} s", "check its load and its network"
     if report is None:
         if member["report_error"] == "no response":
-            yield WARNING, f"{name} does not respond"
+            yield WARNING, f"{name} does not respond", "check its load and its log"
         elif member["report_error"] == "earlier release":
-            yield NOTICE, f"{name} runs an earlier release, which sends no report"
+            yield NOTICE, f"{name} runs an earlier release, which sends no report", "finish the rolling upgrade"
         return
     if report["not_ready"] and state == "up":
-        yield WARNING, f"{name} is not ready: {report['not_ready']}"
+        yield WARNING, f"{name} is not ready: {report['not_ready']}", "see its log"
     if report.get("raft", {}).get("disk_full"):
-        yield WARNING, f"the disk of {name} is full"
+        yield WARNING, f"the disk of {name} is full", "free or add space in node.data_dir"
     if error := report.get("persistence", {}).get("error"):
-        yield WARNING, f"{name} cannot persist its data: {error}"
+        yield WARNING, f"{name} cannot persist its data: {error}", "check its disk"
     memory = report["memory"]
     if memory["policy"] in ("none", "noeviction") and 0 < HEALTH_MEMORY_SHARE * memory["maxmemory"] <= memory["used"]:
-        yield WARNING, f"{name} uses {memory['used'] / memory['maxmemory']:.0%} of maxmemory and has no eviction policy"
+        yield (
+            WARNING,
+            f"{name} uses {memory['used'] / memory['maxmemory']:.0%} of maxmemory and has no eviction policy",
+            "raise memory.maxmemory or set memory.policy",
+        )
     if 0 < HEALTH_MEMORY_SHARE * memory["cgroup_limit"] <= memory["rss"]:
-        yield WARNING, f"{name} uses {memory['rss'] / memory['cgroup_limit']:.0%} of its cgroup's memory limit"
+        yield (
+            WARNING,
+            f"{name} uses {memory['rss'] / memory['cgroup_limit']:.0%} of its cgroup's memory limit",
+            "lower memory.maxmemory, or raise the limit",
+        )
     # The measurement is uncertain by half of the round trip.
     if abs(member["clock_offset_ms"]) - member["round_trip_ms"] / 2 >= HEALTH_CLOCK_OFFSET_SECONDS * 1000:
         offset = member["clock_offset_ms"] / 1000
-        yield WARNING, f"the clock of {name} is {abs(offset):.1f} s {'ahead' if offset > 0 else 'behind'}"
+        yield (
+            WARNING,
+            f"the clock of {name} is {abs(offset):.1f} s {'ahead' if offset > 0 else 'behind'}",
+            "synchronize the clocks with NTP",
+        )
     for credential, each in report["expiry"].items():
         remaining = each["expires_at"] - report["clock_ms"] / 1000
         if remaining < HEALTH_EXPIRY_SECONDS:
             when = f"expires within {remaining // _DAY_SECONDS + 1:.0f} d" if remaining > 0 else "has expired"
-            yield WARNING, f"{credential} of {name} {when}"
+            yield WARNING, f"{credential} of {name} {when}", "renew it (docs/guide/security.md) before connections are refused"
 
 
-def _name(member: dict[str, Any]) -> str:
+def member_name(member: dict[str, Any]) -> str:
+    """Return a member's name, or its id if it has none."""
     return str(member["name"] or member["id"])

@@ -8,8 +8,10 @@ import click
 
 from hypercache.cli.certificates import certs
 from hypercache.cli.dev import dev
+from hypercache.cli.doctor import doctor
 from hypercache.cli.frames import encode, inspect, schema
 from hypercache.cli.keys import keygen
+from hypercache.cli.node import node
 from hypercache.cli.plugins import plugins_command
 from hypercache.cli.rebalance import rebalance
 from hypercache.cli.settings import config
@@ -20,7 +22,8 @@ from hypercache.version import __version__
 
 _TASKS: Final = {
     "Try HyperCache": (dev,),
-    "Monitor a cluster": (status, top, rebalance),
+    "Monitor a cluster": (status, top, rebalance, doctor),
+    "Change its members": (node,),
     "Move data in and out": (import_, backup, restore, export),
     "Configure a node": (config, plugins_command),
     "Secure a cluster": (certs, keygen),

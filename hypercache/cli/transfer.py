@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import os
 import signal
 import sys
 import time
@@ -15,6 +14,7 @@ import click
 from rich.console import Console
 from rich.progress import BarColumn, Progress, TaskProgressColumn, TextColumn, TimeElapsedColumn
 
+from hypercache.cli.client_port import client_options, connect, tls_options
 from hypercache.cli.paths import HomePath
 from hypercache.errors import ConfigurationError, TransferError
 from hypercache.transfer import backup as backups
@@ -24,9 +24,7 @@ from hypercache.transfer.replica import Replica
 from hypercache.transfer.report import Report
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
-
-    Decorator = Callable[[Callable[..., None]], Callable[..., None]]
+    from collections.abc import Iterator
 
 _EXIT_INCOMPLETE: Final = 3
 _REFRESH_SECONDS: Final = 0.1
@@ -34,39 +32,11 @@ _LAG_LINE_SECONDS: Final = 5.0
 _MERGE: Final = click.option("--merge", is_flag=True, help="Allow a cluster that has keys. Keys of the same name are overwritten.")
 
 
-def _tls_options(prefix: str, server: str) -> list[Decorator]:
-    return [
-        click.option(f"--{prefix}ca", type=HomePath(), help=f"PEM file with the CAs of {server}; implies TLS."),
-        click.option(f"--{prefix}certificate", type=HomePath(), help="PEM file with a client certificate for it; implies TLS."),
-        click.option(f"--{prefix}key", type=HomePath(), help="PEM file with its key. [default: the certificate's file]"),
-    ]
-
-
-def _options(*more: Decorator) -> Decorator:
-    """Return a decorator that adds the options for the cluster's client port, and ``more``."""
-    url = click.option(
-        "--url",
-        default="redis://127.0.0.1:6379",
-        envvar="HYPERCACHE_URL",
-        show_default=True,
-        help="Client port of a node or proxy: redis[s]://[USER:PASSWORD@]HOST:PORT. The password may be in $REDISCLI_AUTH.",
-    )
-    as_json = click.option("--json", "as_json", is_flag=True, help="Print the result as JSON.")
-    options: list[Decorator] = [url, *_tls_options("", "the cluster"), *more, as_json]
-
-    def decorate(function: Callable[..., None]) -> Callable[..., None]:
-        for option in reversed(options):
-            function = option(function)
-        return function
-
-    return decorate
-
-
 @click.command("import")
 @click.argument("path", type=HomePath(), required=False)
 @click.option("--from", "source", metavar="URL", help="A running Redis or Valkey server: redis[s]://[USER:PASSWORD@]HOST:PORT.")
 @click.option("--follow", is_flag=True, help="Keep applying that server's changes. Ctrl-C or SIGTERM applies the rest and exits.")
-@_options(_MERGE, *_tls_options("from-", "the source"))
+@client_options(_MERGE, *tls_options("from-", "the source"))
 def import_(path: str | None, source: str | None, follow: bool, merge: bool, as_json: bool, **options: Any) -> None:
     """Import an RDB file, an AOF directory, or a running Redis or Valkey server.
 
@@ -92,7 +62,7 @@ def import_(path: str | None, source: str | None, follow: bool, merge: bool, as_
 
 @click.command()
 @click.argument("file", type=HomePath())
-@_options()
+@client_options()
 def backup(file: str, as_json: bool, **options: Any) -> None:
     """Write all stores, users and functions of a running cluster to a file.
 
@@ -104,7 +74,7 @@ def backup(file: str, as_json: bool, **options: Any) -> None:
 
 @click.command()
 @click.argument("file", type=HomePath())
-@_options(_MERGE)
+@client_options(_MERGE)
 def restore(file: str, merge: bool, as_json: bool, **options: Any) -> None:
     """Load a backup into a cluster of any size.
 
@@ -116,7 +86,7 @@ def restore(file: str, merge: bool, as_json: bool, **options: Any) -> None:
 
 @click.command()
 @click.argument("file", type=HomePath())
-@_options()
+@client_options()
 def export(file: str, as_json: bool, **options: Any) -> None:
     """Write all keys and functions to an RDB file for Redis 7 or Valkey.
 
@@ -163,7 +133,7 @@ def _transfer(verb: str, options: dict[str, Any], *, as_json: bool) -> Iterator[
     display, started = _Display(as_json=as_json), time.monotonic()
     report = Report(display.progress)
     try:
-        with display.bar, Connection(Server(**options, password=os.environ.get("REDISCLI_AUTH"))) as cluster:
+        with display.bar, connect(options) as cluster:
             if cluster.database is not None:
                 raise click.UsageError("all stores are transferred; remove the database from --url")
             yield cluster, report, display

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
+from twisted.logger import Logger
+
 from hypercache.cluster_state.commands import SetWeight, decode_outcome, proposal
 from hypercache.cluster_state.state import ControlState, Member, NodeKind
 from hypercache.errors import HyperCacheError
@@ -19,6 +21,8 @@ if TYPE_CHECKING:
 
     from hypercache.cluster.control_plane import ControlPlane
     from hypercache.wire.messages import NodeLeaveResponse
+
+_log = Logger()
 
 
 class MemberCommands:
@@ -52,6 +56,7 @@ class MemberCommands:
             else:
                 done(error(f"ERR node {node_id} is not a member, or is the last voter; see the node's log"))
 
+        self._warn_of_fewer_copies(node_id)
         self._plane.admission.leave(node_id).addCallback(answered)
 
     def transfer(self, node_id: int, done: Callable[[bytes], None]) -> None:
@@ -78,7 +83,17 @@ class MemberCommands:
         def failed(failure: Failure) -> None:
             done(error(refusal_line(failure, UNKNOWN)))
 
+        if not command.vnodes:
+            self._warn_of_fewer_copies(command.node_id)
         self._log.propose(proposal(command)).addCallbacks(answered, failed)
+
+    def _warn_of_fewer_copies(self, node_id: int) -> None:
+        state = self._plane.state
+        remaining = len(state.ring) - 1
+        if state.in_ring(node_id) and 0 < remaining < state.longest_list():
+            _log.warn(
+                "without node {node}, the number of copies of each key falls to {count}", node=state.shown(node_id), count=remaining
+            )
 
 
 def member_facts(state: ControlState, member: Member, slots: int, *, own_id: int, leader: int = 0) -> MemberFacts:

@@ -14,6 +14,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable
 
     from hypercache.config import Settings, TLSSettings
+    from hypercache.resp import ServerContext
 
 _log = Logger()
 
@@ -38,15 +39,10 @@ def check_exposure(
     if settings.security.insecure:
         return warnings
     for section in sections:
-        listen = getattr(settings, section).listen
-        # By default, the port for Redis Cluster clients is on the same interface as the main client port.
-        endpoint = endpoint_string(listen, f"{section}.listen") if listen.strip() else None
-        if endpoint is None or is_loopback(endpoint):
+        if not _is_reachable(settings, section) or _has_credentials(settings, section, uses_users_file):
             continue
-        tls_section = "resp_tls" if section in _CLIENT_PORTS else f"{section}_tls"
+        listen, tls_section = getattr(settings, section).listen, _tls_section(section)
         tls: TLSSettings = getattr(settings, tls_section)
-        if (tls.certificate and tls.clients == "require") or _has_credentials(settings, section, uses_users_file):
-            continue
         advice = (
             f'{_credentials_advice(section, uses_users_file)}require client certificates ({tls_section}.clients = "require"), '
             "listen on a loopback address, or, if the network is trusted, set security.insecure = true"
@@ -66,6 +62,26 @@ def enforce_exposure(settings: Settings, sections: Iterable[str], *, uses_users_
     """Run `check_exposure` and log its warnings."""
     for warning in check_exposure(settings, sections, uses_users_file=uses_users_file):
         _log.warn("{warning}", warning=warning)
+
+
+def unprotected_ports(settings: Settings, server: ServerContext | None) -> list[str]:
+    """Return the sections of the ports that other machines can use now without authentication, even if the settings allow that."""
+    is_open = {"cluster": not _has_credentials(settings, "cluster", uses_users_file=False), "admin": True}
+    is_open |= dict.fromkeys(_CLIENT_PORTS, server is not None and server.users.is_open)
+    return [section for section in is_open if is_open[section] and _is_reachable(settings, section)]
+
+
+def _tls_section(section: str) -> str:
+    return "resp_tls" if section in _CLIENT_PORTS else f"{section}_tls"
+
+
+def _is_reachable(settings: Settings, section: str) -> bool:
+    """Return whether other machines can connect to a port without a client certificate."""
+    listen = getattr(settings, section).listen
+    # By default, the port for Redis Cluster clients is on the same interface as the main client port.
+    endpoint = endpoint_string(listen, f"{section}.listen") if listen.strip() else None
+    tls: TLSSettings = getattr(settings, _tls_section(section))
+    return endpoint is not None and not is_loopback(endpoint) and not (tls.certificate and tls.clients == "require")
 
 
 def _has_credentials(settings: Settings, section: str, uses_users_file: bool) -> bool:

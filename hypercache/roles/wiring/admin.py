@@ -5,15 +5,18 @@ from __future__ import annotations
 import os
 import platform
 import time
+from operator import attrgetter
 from typing import TYPE_CHECKING, Any
 
 from hypercache.admin.cluster_report import ClusterReport
+from hypercache.admin.diagnosis import SHARED_SETTINGS
 from hypercache.admin.http import AdminResource
 from hypercache.admin.inspection import Inspector
 from hypercache.admin.prometheus import Exposition
 from hypercache.admin.traffic import Traffic, TrafficHistory, summarize
 from hypercache.core import COMPILED
 from hypercache.roles.process.resources import cgroup_memory_limit, disk_space, open_files_limit, system_memory
+from hypercache.roles.settings.exposure import unprotected_ports
 from hypercache.roles.wiring.stats import resident_bytes, traffic_counters
 
 if TYPE_CHECKING:
@@ -96,6 +99,8 @@ class AdminWiring:
             "cpu_seconds": round(time.process_time(), 3),
             "not_ready": self.resource.not_ready(),
             "limits": {"open_files": open_files_limit(), "max_clients": clients.limits.max_clients if server else 0},
+            "settings": {name: attrgetter(name)(settings) for name in SHARED_SETTINGS},
+            "unprotected_ports": unprotected_ports(settings, server),
             "disk": disk_space(settings.node.data_dir),
             "keys": sum(store["keys"] for store in stats.get("stores", {}).values()),
             "traffic": summarize(self.history.latest(1)),

@@ -1,0 +1,122 @@
+"""Checks of a cluster's configuration, for ``hypercache doctor``. They add to the health reasons of `/cluster`."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, Final
+
+from hypercache.admin.health import NOTICE, WARNING, member_name
+from hypercache.limits import (
+    CLIENTS_MAX_COUNT,
+    DOCTOR_DISK_FREE_SHARE,
+    DOCTOR_EXPIRY_SECONDS,
+    DOCTOR_MAXMEMORY_SHARE,
+    HEALTH_EXPIRY_SECONDS,
+    MIB,
+)
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from hypercache.admin.health import Reason
+
+SHARED_SETTINGS: Final = (
+    *(
+        "resp.databases",
+        "resp.stores",
+        "resp.value_max",
+        "memory.maxmemory",
+        "memory.policy",
+        "persistence.mode",
+        "persistence.fsync",
+    ),
+    *("cluster.sharding", "cluster.on_partition", "cluster.routing", "cluster.heartbeat", "cluster.max_frame"),
+    *("replication.replicas", "replication.lease", "raft.heartbeat", "raft.election", "raft.voters", "raft.out_after"),
+    *("security.auth", "compression.codec", "loading.loader"),
+)
+"""The settings that cache nodes report, because they should be the same on all of them. None is a secret."""
+
+_DAY_SECONDS: Final = 86_400
+
+
+def diagnose(cluster: dict[str, Any]) -> Iterator[Reason]:
+    """Yield the findings."""
+    nodes = [each for each in cluster["members"] if each["type"] == "cache"]
+    yield from _placement(cluster, nodes)
+    yield from _differing_settings([each for each in nodes if each["report"]])
+    for member in cluster["members"]:
+        if member["report"]:
+            yield from _resources(member_name(member), member["report"], holds_keys=member["type"] == "cache")
+            yield from _security(member_name(member), member["report"])
+
+
+def _placement(cluster: dict[str, Any], nodes: list[dict[str, Any]]) -> Iterator[Reason]:
+    holders = [each for each in nodes if each["vnodes"]]
+    zones = {each.get("zone") or (each["report"] or {}).get("host") or each["address"] for each in holders}
+    copies = min(cluster["replicas"], len(holders))
+    if len(zones) < copies:
+        yield (
+            WARNING,
+            f"the {copies} copies of each key are in only {len(zones)} {'zone' if len(zones) == 1 else 'zones'}",
+            f"run the nodes on at least {copies} machines, or set node.zone if they already are",
+        )
+    if len(holders) < cluster["replicas"]:
+        yield NOTICE, f"the number of copies is {copies} instead of {cluster['replicas']}", "add nodes to survive the loss of one"
+    for store in cluster.get("unsharded", ()):
+        if store["nodes"] < len(holders):
+            yield (
+                NOTICE,
+                f"store {store['name']} is unsharded, so it uses only {store['nodes']} of {len(holders)} nodes",
+                "keep data that needs no cross-slot commands in another store",
+            )
+
+
+def _differing_settings(nodes: list[dict[str, Any]]) -> Iterator[Reason]:
+    for setting in SHARED_SETTINGS:
+        by_value: dict[str, list[str]] = {}
+        for node in nodes:
+            if setting in node["report"]["settings"]:
+                by_value.setdefault(str(node["report"]["settings"][setting]), []).append(member_name(node))
+        if len(by_value) > 1:
+            values = "; ".join(f"{value or 'empty'} on {', '.join(names)}" for value, names in by_value.items())
+            yield WARNING, f"{setting} differs: {values}", "give all nodes the same value"
+
+
+def _resources(name: str, report: dict[str, Any], *, holds_keys: bool) -> Iterator[Reason]:
+    memory, limits, disk = report["memory"], report["limits"], report["disk"]
+    available = memory["cgroup_limit"] or memory["system"]
+    source = "its cgroup's limit" if memory["cgroup_limit"] else "its machine's memory"
+    advice = f"set memory.maxmemory to at most {int(available * DOCTOR_MAXMEMORY_SHARE) // MIB}mb"
+    if holds_keys and not memory["maxmemory"]:
+        yield (
+            WARNING if memory["cgroup_limit"] else NOTICE,
+            f"{name} has no maxmemory, and is killed if it exceeds {source}",
+            advice,
+        )
+    elif holds_keys and memory["maxmemory"] > available * DOCTOR_MAXMEMORY_SHARE:
+        yield WARNING, f"maxmemory of {name} is {memory['maxmemory'] / available:.0%} of {source}", advice
+    if limits["open_files"] // 2 < limits["max_clients"] < min(limits["open_files"], CLIENTS_MAX_COUNT):
+        yield (
+            WARNING,
+            f"{name} accepts only {limits['max_clients']} clients, because it may open only {limits['open_files']} files",
+            "raise the limit with ulimit -n or LimitNOFILE, and restart it",
+        )
+    # A snapshot is written beside the previous one.
+    is_persistent = report["settings"].get("persistence.mode") in ("snapshot", "log")
+    if disk["total"] and disk["free"] < max(disk["total"] * DOCTOR_DISK_FREE_SHARE, memory["used"] if is_persistent else 0):
+        yield WARNING, f"the disk of {name} has only {disk['free'] // MIB:,} MiB free", "free or add space in node.data_dir"
+    if not report["compiled"]:
+        yield WARNING, f"{name} runs without the compiled core, which is several times slower", "see its first log line"
+
+
+def _security(name: str, report: dict[str, Any]) -> Iterator[Reason]:
+    for section in report["unprotected_ports"]:
+        is_admin = section == "admin"
+        yield (
+            NOTICE if is_admin else WARNING,
+            f"other machines can reach {section}.listen of {name} without authentication",
+            "restrict the port to a trusted network" if is_admin else "configure authentication (docs/guide/security.md)",
+        )
+    for credential, each in report["expiry"].items():
+        remaining = each["expires_at"] - report["clock_ms"] / 1000
+        if HEALTH_EXPIRY_SECONDS <= remaining < DOCTOR_EXPIRY_SECONDS:
+            yield NOTICE, f"{credential} of {name} expires in {remaining // _DAY_SECONDS:.0f} days", "plan its renewal"

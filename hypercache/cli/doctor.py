@@ -1,0 +1,42 @@
+"""``hypercache doctor``: problems of a running cluster, and what to do about them."""
+
+from __future__ import annotations
+
+import json
+from typing import Any, Final
+
+import click
+
+from hypercache.admin.diagnosis import diagnose
+from hypercache.admin.health import CRITICAL, NOTICE, WARNING, reasons_as_json
+from hypercache.cli.admin_client import AdminPort, admin_options
+from hypercache.errors import ConfigurationError
+
+_COLORS: Final = {CRITICAL: "red", WARNING: "yellow", NOTICE: "cyan"}
+_EXIT_STATUS: Final = {CRITICAL: 3, WARNING: 4, NOTICE: 0}
+
+
+@click.command()
+@admin_options
+@click.option("--json", "as_json", is_flag=True, help="JSON instead of text.")
+def doctor(as_json: bool, **port: Any) -> None:
+    """Check a running cluster for problems, and say what to do about each.
+
+    It checks health, clocks, limits, disk space, memory, exposed ports, differing settings and versions, zones, and the expiry of
+    keys and certificates. Exits with 3 after a critical finding, and with 4 after a warning.
+    """
+    try:
+        cluster = AdminPort(**port).cluster()
+    except ConfigurationError as error:
+        raise click.ClickException(str(error)) from None
+    if "health" not in cluster:
+        raise click.ClickException("that node runs an earlier release; give the admin port of an upgraded one")
+    health = [(each["severity"], each["text"], each["advice"]) for each in cluster["health"]["reasons"]]
+    findings = reasons_as_json([*health, *diagnose(cluster)])
+    if as_json:
+        click.echo(json.dumps({"findings": findings}, indent=2))
+    else:
+        for each in findings:
+            click.echo(f"{click.style(each['severity'], _COLORS[each['severity']], bold=True)}: {each['text']}\n  {each['advice']}")
+        click.echo(f"members checked: {sum(bool(each['report']) for each in cluster['members'])}; findings: {len(findings)}")
+    raise SystemExit(_EXIT_STATUS[findings[0]["severity"]] if findings else 0)

@@ -1,0 +1,68 @@
+"""The configuration checks of ``hypercache doctor``."""
+
+from operator import attrgetter
+
+import pytest
+
+from hypercache.admin.diagnosis import SHARED_SETTINGS, diagnose
+from hypercache.config import Settings
+from hypercache.config.sections import secret_names
+
+GIB = 1 << 30
+DAY = 86_400
+
+
+def member(number, **changes):
+    report = {
+        "host": f"host-{number}",
+        "compiled": True,
+        "clock_ms": 0,
+        "memory": {"used": GIB, "maxmemory": 2 * GIB, "cgroup_limit": 0, "system": 8 * GIB},
+        "limits": {"open_files": 65536, "max_clients": 10_000},
+        "disk": {"free": 50 * GIB, "total": 100 * GIB},
+        "settings": {"persistence.mode": "log"},
+        "unprotected_ports": [],
+        "expiry": {"security.key_file": {"expires_at": 300 * DAY}},
+    }
+    report |= {key: report[key] | value if isinstance(value, dict) else value for key, value in changes.items()}
+    return {"id": number, "name": f"n{number}", "type": "cache", "vnodes": 128, "address": f"a{number}:1", "report": report}
+
+
+def findings(*members, **more):
+    return [f"{severity}: {text}" for severity, text, _ in diagnose({"members": members, "replicas": 3, **more})]
+
+
+def test_sound_cluster_has_no_findings():
+    assert findings(member(1), member(2), member(3, limits={"max_clients": 100})) == []
+
+
+@pytest.mark.parametrize(
+    ("changes", "expected"),
+    [
+        ({"host": "host-1"}, "warning: the 3 copies of each key are in only 2 zones"),
+        ({"settings": {"persistence.mode": "none"}}, "warning: persistence.mode differs: log on n1, n2; none on n3"),
+        ({"memory": {"cgroup_limit": 2 * GIB}}, "warning: maxmemory of n3 is 100% of its cgroup's limit"),
+        ({"memory": {"maxmemory": 0, "cgroup_limit": GIB}}, "warning: n3 has no maxmemory"),
+        ({"memory": {"maxmemory": 0}}, "notice: n3 has no maxmemory"),
+        ({"limits": {"open_files": 1024, "max_clients": 736}}, "warning: n3 accepts only 736 clients"),
+        ({"disk": {"free": 9 * GIB}}, "warning: the disk of n3 has only 9,216 MiB free"),
+        ({"disk": {"free": GIB // 2, "total": GIB}}, "warning: the disk of n3 has only 512 MiB free"),
+        ({"compiled": False}, "warning: n3 runs without the compiled core"),
+        ({"unprotected_ports": ["resp"]}, "warning: other machines can reach resp.listen of n3"),
+        ({"expiry": {"security.key_file": {"expires_at": 30 * DAY}}}, "notice: security.key_file of n3 expires in 30 days"),
+    ],
+)
+def test_each_problem_is_one_finding(changes, expected):
+    (finding,) = findings(member(1), member(2), member(3, **changes))
+    assert finding.startswith(expected)
+
+
+def test_unsharded_store_is_reported_if_it_leaves_nodes_unused():
+    unsharded = [{"name": "default", "nodes": 3}]
+    assert findings(*map(member, range(3)), unsharded=unsharded) == []
+    assert "uses only 3 of 4 nodes" in findings(*map(member, range(4)), unsharded=unsharded)[0]
+
+
+def test_reported_settings_exist_and_are_not_secret():
+    assert len(attrgetter(*SHARED_SETTINGS)(Settings())) == len(SHARED_SETTINGS)
+    assert not set(SHARED_SETTINGS) & set(secret_names())
