@@ -12,7 +12,7 @@ if TYPE_CHECKING:
     from hypercache.cluster.auto_sharding import AutoSharding
     from hypercache.core import contracts
     from hypercache.net.layers.pipeline import LayerPipeline
-    from hypercache.net.metrics import MessageMetrics, Meter
+    from hypercache.net.metrics import LinkMeters, Meter
     from hypercache.net.peers.factory import LinkSettings, PeerFactory
     from hypercache.net.peers.fast_path import FastPath
     from hypercache.net.peers.handler_registry import Router as HandlerRegistry
@@ -133,7 +133,7 @@ if TYPE_CHECKING:
     sealer: list[contracts.SealerLike] = [instance(Sealer)]
     unsealer: list[contracts.UnsealerLike] = [instance(Unsealer)]
     meter: list[contracts.MeterLike] = [instance(Meter)]
-    metrics: list[contracts.MetricsLike] = [instance(MessageMetrics)]
+    metrics: list[contracts.MetricsLike] = [instance(LinkMeters)]
     handlers: list[contracts.HandlersLike] = [instance(HandlerRegistry)]
     request_numbers: list[contracts.RequestNumbersLike] = [instance(RequestNumbers)]
     request_batch: list[contracts.RequestBatchLike] = [instance(RequestBatch)]

@@ -640,7 +640,7 @@ class MeterLike(Protocol):
 
 
 class MetricsLike(Protocol):
-    """The metrics of all message types."""
+    """The metrics of all message types on one link."""
 
     @property
     def meter(self) -> Callable[[int], Any]: ...
@@ -755,8 +755,6 @@ class PeerFactoryLike(Protocol):
     @property
     def clock(self) -> ClockLike: ...
     @property
-    def metrics(self) -> MetricsLike: ...
-    @property
     def numbers(self) -> RequestNumbersLike: ...
     @property
     def router(self) -> HandlersLike: ...
@@ -771,6 +769,8 @@ class LinkLike(Protocol):
 
     @property
     def factory(self) -> PeerFactoryLike: ...
+    @property
+    def meters(self) -> MetricsLike: ...
     @property
     def transport(self) -> TransportLike: ...
     @property

@@ -22,13 +22,15 @@ class PyHistogram:
         counts: the count per bucket of `BOUNDS_SECONDS`, followed by an overflow bucket.
         average_seconds: the exponential moving average with weight 0.5, reported as `_latency_ms`.
         slowest_seconds, total_seconds: the maximum and the sum.
+        parent: a histogram that records everything that this one does, or None.
     """
 
-    __slots__ = ("average_seconds", "counts", "slowest_seconds", "total_seconds")
+    __slots__ = ("average_seconds", "counts", "parent", "slowest_seconds", "total_seconds")
 
     def __init__(self) -> None:
         self.counts = [0] * (len(BOUNDS_SECONDS) + 1)
         self.average_seconds = self.slowest_seconds = self.total_seconds = 0.0
+        self.parent: PyHistogram | None = None
 
     def record(self, seconds: float, count: int = 1) -> None:
         """Record ``count`` samples of one duration. A negative duration, caused by a clock step, counts as 0."""
@@ -38,6 +40,8 @@ class PyHistogram:
         self.slowest_seconds = max(self.slowest_seconds, seconds)
         average = self.average_seconds
         self.average_seconds = (average + seconds) / 2 if count == 1 else seconds + (average - seconds) * 0.5**count
+        if self.parent is not None:
+            self.parent.record(seconds, count)
 
 
 if TYPE_CHECKING or not COMPILED:

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from typing import TYPE_CHECKING, Annotated, Final, get_type_hints
+from typing import TYPE_CHECKING, Annotated, Any, Final, get_type_hints
 
 from hypercache.net.histogram import PERCENTILES, Latency
 from hypercache.net.peers.lifecycle import LinkState
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator
+    from collections.abc import Callable, Iterable, Iterator
 
     from hypercache.net.peers.protocol import PeerLink
     from hypercache.wire.schema import Schema
@@ -74,20 +74,88 @@ class Meter:
         self.handling.record(seconds)
 
 
+class _Sum:
+    """A counter of a `TotalMeter`."""
+
+    def __set_name__(self, owner: type, name: str) -> None:
+        self._name = name
+
+    def __get__(self, total: TotalMeter, owner: type | None = None) -> Any:
+        if total is None:
+            return self
+        return total.others[self._name] + sum(getattr(meter, self._name) for meter in total.links)
+
+    def __set__(self, total: TotalMeter, value: int) -> None:
+        total.others[self._name] += value - self.__get__(total)
+
+
+class TotalMeter(Meter):
+    """The metrics of one message type on all links. Counters are summed when read, so a message is counted only once."""
+
+    __slots__ = ("links", "others")
+
+    sent: Any = _Sum()
+    received: Any = _Sum()
+    errors: Any = _Sum()
+
+    def __init__(self) -> None:
+        self.links: set[Meter] = set()  # the meters of the open links
+        self.others = dict.fromkeys(("sent", "received", "errors"), 0)  # the counts that are in none of those
+        super().__init__()
+
+    def open_link(self) -> Meter:
+        """Return a meter that contributes to this one."""
+        meter = Meter()
+        meter.round_trips.parent, meter.handling.parent = self.round_trips, self.handling
+        self.links.add(meter)
+        return meter
+
+    def close_link(self, meter: Meter) -> None:
+        """Release a link's meter, and keep its counts."""
+        self.links.remove(meter)
+        for name in self.others:
+            self.others[name] += getattr(meter, name)
+
+
+class LinkMeters(dict[int, Meter]):
+    """The meters of one link, by message type. `meter` returns one, and creates it at first use."""
+
+    __slots__ = ("_metrics", "meter")
+
+    def __init__(self, metrics: MessageMetrics) -> None:
+        self._metrics = metrics
+        # It is called per message, so it is a C method instead of a Python function.
+        self.meter: Callable[[int], Meter] = self.__getitem__
+
+    def __missing__(self, message_type: int) -> Meter:
+        meter = self[message_type] = self._metrics.meter(message_type).open_link()
+        return meter
+
+    def close(self) -> None:
+        """Release the meters. Later messages count in the totals only."""
+        for message_type, meter in self.items():
+            self._metrics.meter(message_type).close_link(meter)
+        self.clear()
+        self.meter = self._metrics.meter
+
+
 class MessageMetrics(LinkCounters):
     """The metrics of all message types, and the link counters."""
 
     def __init__(self, schema: Schema) -> None:
         self._schema = schema
-        self._meters: defaultdict[int, Meter] = defaultdict(Meter)
-        # Returns the `Meter` of a type. It is called per message, so it is a C method instead of a Python function.
-        self.meter = self._meters.__getitem__
+        self._meters: defaultdict[int, TotalMeter] = defaultdict(TotalMeter)
+        self.meter = self._meters.__getitem__  # returns the meter of a type
 
     def __iter__(self) -> Iterator[tuple[str, Meter]]:
         """Yield the class name and `Meter` of each type that was sent or received."""
         for message_type, meter in sorted(self._meters.items()):
-            cls = self._schema.by_type(message_type)
-            yield cls.__name__ if cls is not None else f"Unknown_{message_type:02x}", meter
+            yield self.name_of(message_type), meter
+
+    def name_of(self, message_type: int) -> str:
+        """Return the name of a message type."""
+        cls = self._schema.by_type(message_type)
+        return cls.__name__ if cls is not None else f"Unknown_{message_type:02x}"
 
     def message_stats(self) -> dict[str, int | float]:
         """Return the metrics of each type, with keys such as ``Heartbeat_sent``.

@@ -9,7 +9,7 @@ from twisted.internet.task import Clock
 
 from hypercache.errors import LinkLostError
 from hypercache.net.histogram import PERCENTILES, Latency
-from hypercache.net.metrics import LINK_COUNTERS, LinkCounters, MessageMetrics, Meter, links_by_state
+from hypercache.net.metrics import LINK_COUNTERS, LinkCounters, LinkMeters, MessageMetrics, Meter, links_by_state
 from hypercache.net.peers.lifecycle import LinkState
 from hypercache.net.peers.pending_requests import PendingRequests
 from hypercache.wire import Capability, Extension, encode_extended
@@ -228,3 +228,15 @@ def test_links_are_counted_by_the_state_of_their_life_cycle() -> None:
     counts = links_by_state(links)
     assert counts == dict.fromkeys(counts, 0) | {"connected": 2, "closing": 1}
     assert list(counts) == [state.name.lower() for state in LinkState]
+
+
+def test_totals_include_open_and_closed_links() -> None:
+    metrics = MessageMetrics(SCHEMA)
+    one, two = LinkMeters(metrics), LinkMeters(metrics)
+    one.meter(Heartbeat.TYPE).handled(3, 0.3)
+    two.meter(Heartbeat.TYPE).handled(4, 0.8)
+    total = metrics.meter(Heartbeat.TYPE)
+    assert (total.received, total.handling.count, two.meter(Heartbeat.TYPE).handling.count) == (7, 7, 4)
+    one.close()
+    one.meter(Heartbeat.TYPE).received += 1
+    assert (total.received, len(total.links)) == (8, 1)

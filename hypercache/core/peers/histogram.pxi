@@ -15,6 +15,8 @@ cdef class Durations:
 
     cdef readonly double average_seconds, slowest_seconds, total_seconds
     cdef int64_t[BOUNDS_COUNT + 1] buckets
+    # A histogram that records everything that this one does, or None.
+    cdef public Durations parent
 
     @property
     def counts(self):
@@ -35,7 +37,13 @@ cdef class Durations:
                 low = middle + 1
             else:
                 high = middle
-        self.buckets[low] += count
+        self.add(low, seconds, count)
+        if self.parent is not None:
+            self.parent.add(low, seconds, count)
+
+    @cython.final
+    cdef inline void add(self, int bucket, double seconds, int64_t count) noexcept:
+        self.buckets[bucket] += count
         self.total_seconds += seconds * count
         self.slowest_seconds = max(self.slowest_seconds, seconds)
         if count == 1:

@@ -116,7 +116,7 @@ cdef class Sender:
 
     cdef object meter(self, uint8_t type):
         if self.meters[type] is None:
-            self.meters[type] = self.peer.factory.metrics.meter(type)
+            self.meters[type] = self.peer.meters.meter(type)
         return self.meters[type]
 
     # Frames

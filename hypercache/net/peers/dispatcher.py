@@ -131,7 +131,7 @@ class Dispatcher:
         message = received[index]
         message_type: int = message.TYPE
         if message_type in HANDSHAKE_TYPES and link.negotiation is not None:
-            self._factory.metrics.meter(message_type).received += 1
+            self._link.meters.meter(message_type).received += 1
             if link.state in (LinkState.HANDSHAKING, LinkState.AUTHENTICATING) and not self._served_unauthenticated:
                 link.negotiation.received(message, link.decoder.greeting)
             elif message_type == Hello.TYPE and not link.extended:
@@ -144,7 +144,7 @@ class Dispatcher:
                 link.close_after_pending("it sent a second Hello")
             return index + 1
         if message_type == KeepAlive.TYPE:
-            self._factory.metrics.meter(message_type).received += 1
+            self._link.meters.meter(message_type).received += 1
             return index + 1
         if link.state is not LinkState.CONNECTED and not self._admit(message):
             return index + 1
@@ -168,7 +168,7 @@ class Dispatcher:
         if link.state is LinkState.CLOSING:
             return True
         if link.dialled and link.negotiation is not None and isinstance(message, GenericError):
-            self._factory.metrics.meter(message.TYPE).received += 1
+            self._link.meters.meter(message.TYPE).received += 1
             link.negotiation.refused(message)
             return False
         if link.state is LinkState.AUTHENTICATING:
@@ -218,15 +218,15 @@ class Dispatcher:
                     add(factory.last_frame)
                     repeated += 1
                 elif response is not None:
-                    repeated = factory.count_repeated(repeated)
+                    repeated = answering.count_repeated(repeated)
                     if response.__class__ is Deferred:
                         deferred += 1
                     answering.answer(response, cls.TYPE)
             except Exception:  # noqa: BLE001 - a handler bug must not close the link; the peer gets an error
-                repeated = factory.count_repeated(repeated)
+                repeated = answering.count_repeated(repeated)
                 answering.answer(answering.internal_error(cls.TYPE), cls.TYPE)
-        factory.count_repeated(repeated)
-        factory.metrics.meter(cls.TYPE).handled(index - start, time.perf_counter() - started, deferred)
+        answering.count_repeated(repeated)
+        self._link.meters.meter(cls.TYPE).handled(index - start, time.perf_counter() - started, deferred)
         return index
 
     def _handler(self, message_type: int, extension: Extension | None) -> Any | None:
@@ -240,7 +240,7 @@ class Dispatcher:
         elif handler.requires_auth and not self._link.decoder.authenticated:
             error = FrameError(message_type, ErrorCode.NOT_AUTHORIZED, "authentication is required")
         if error is not None:
-            self._factory.metrics.meter(message_type).received += 1
+            self._link.meters.meter(message_type).received += 1
             self.answering.refuse(error, extension)
             return None
         return handler
@@ -259,14 +259,14 @@ class Dispatcher:
             if not response(message, message_type):
                 dropped += 1
         metrics = self._factory.metrics
-        metrics.meter(message_type).received += index - start
+        self._link.meters.meter(message_type).received += index - start
         metrics.unexpected_answers += dropped
         return index
 
     def _deliver_response(self, response: Message) -> None:
         """Deliver one response. A GenericError matches a request of any type."""
         metrics = self._factory.metrics
-        meter = metrics.meter(response.TYPE)
+        meter = self._link.meters.meter(response.TYPE)
         meter.received += 1
         response_type = response.TYPE
         if isinstance(response, GenericError):
@@ -318,7 +318,7 @@ class Dispatcher:
                 continue
             if stream is not None:
                 stream.consumed(event.size)
-        self._factory.metrics.meter(cls.TYPE).handled(index - start, time.perf_counter() - started, deferred)
+        self._link.meters.meter(cls.TYPE).handled(index - start, time.perf_counter() - started, deferred)
         return index
 
     def _deliver_numbered(self, response: Message, extension: Extension) -> None:

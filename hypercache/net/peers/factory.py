@@ -143,12 +143,6 @@ class PeerFactory(Factory):
             errors_max=settings.errors_max,
         )
 
-    def count_repeated(self, count: int) -> int:
-        """Count responses that reused `last_frame`. Return 0, the caller's new count."""
-        if count:
-            self.metrics.meter(self.last_answer.TYPE).sent += count
-        return 0
-
     def opened(self, link: PeerLink) -> None:
         """Register a link and start checking its timeouts."""
         self.links[link] = None

@@ -316,6 +316,7 @@ class PeerLink(SendingLink):
         self.ended = self._closed = True
         self.machine.lose()
         self.factory.closed(self)
+        self.meters.close()
         self._partial_frame.release()
         self.outgoing.lost()
         self.layering.close()

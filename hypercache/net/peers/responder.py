@@ -69,6 +69,12 @@ class Responder:
         answer.addErrback(self._failed, message_type)
         answer.addCallback(self._fill_slot, slot, message_type, started)
 
+    def count_repeated(self, count: int) -> int:
+        """Count responses that reused the factory's `last_frame`. Return 0, the caller's new count."""
+        if count:
+            self._link.meters.meter(self._factory.last_answer.TYPE).sent += count
+        return 0
+
     def _encoded(self, response: Message | None) -> bytes:
         if response is None:
             return b""
@@ -76,7 +82,7 @@ class Responder:
         if response is not factory.last_answer:
             factory.last_frame = response.encode_frame()
             factory.last_answer = response
-        factory.metrics.meter(response.TYPE).sent += 1
+        self._link.meters.meter(response.TYPE).sent += 1
         frame: bytes = factory.last_frame
         return frame
 
@@ -84,7 +90,7 @@ class Responder:
         return self._encoded(self.internal_error(message_type, failure))
 
     def _fill_slot(self, frame: bytes, slot: ResponseSlot, message_type: int, started: float) -> None:
-        self._factory.metrics.meter(message_type).took(time.perf_counter() - started)
+        self._link.meters.meter(message_type).took(time.perf_counter() - started)
         self.turns.fill(slot, frame)
         self._link.answered()
 
@@ -109,17 +115,17 @@ class Responder:
             except RequestError:
                 answer = GenericError(ErrorCode.MESSAGE_TOO_LARGE, 0, "too much data is in flight to send such a large response")
             else:
-                self._factory.metrics.meter(answer.TYPE).sent += 1
+                self._link.meters.meter(answer.TYPE).sent += 1
                 return
             payload = answer.encode_payload()
         self.last_payload_of, self.last_payload = answer, payload
-        self._factory.metrics.meter(answer.TYPE).sent += 1
+        self._link.meters.meter(answer.TYPE).sent += 1
         link.put_frame(answer.TYPE, head + payload)
 
     def repeat(self, exchange: int | None) -> None:
         """Send `last_payload` again, during a read. Most requests of a batch get the same response object."""
         message_type = self.last_payload_of.TYPE
-        self._factory.metrics.meter(message_type).sent += 1
+        self._link.meters.meter(message_type).sent += 1
         self._link.outgoing.frames.append(
             (message_type, (PLAIN_HEAD if exchange is None else reply_head(exchange)) + self.last_payload)
         )
@@ -133,7 +139,7 @@ class Responder:
 
         def ready(result: Any) -> None:
             self.later -= 1
-            self._factory.metrics.meter(message_type).took(time.perf_counter() - started)
+            self._link.meters.meter(message_type).took(time.perf_counter() - started)
             if done is not None:
                 done()
             if isinstance(result, Failure):
@@ -160,20 +166,20 @@ class Responder:
             traced=traced,
             request_id=trace.request_id.hex() if trace is not None else "",
         )
-        self._factory.metrics.meter(message_type).errors += 1
+        self._link.meters.meter(message_type).errors += 1
         return GenericError(ErrorCode.INTERNAL_ERROR, 0, f"internal error, reference {reference}{traced}")
 
     def refuse(self, error: FrameError, extension: Extension | None = None) -> None:
         """Send an error for an invalid frame, unless that frame was itself an error or a response."""
         link = self._link
-        meter = self._factory.metrics.meter(error.message_type)
+        meter = self._link.meters.meter(error.message_type)
         meter.errors += 1
         if error.message_type == GenericError.TYPE or (extension is not None and extension.reply):
             return
         if link.extended:
             response = error.answer(extended=True)
             exchange = extension.exchange if extension is not None else error.exchange
-            self._factory.metrics.meter(response.TYPE).sent += 1
+            self._link.meters.meter(response.TYPE).sent += 1
             more = More(retry_after=error.retry_after_ms) if error.retry_after_ms else None
             full = Extension(exchange, exchange is not None, more=more)
             link.put_frame(response.TYPE, encode_extension(full, response.encode_payload()))

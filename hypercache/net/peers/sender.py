@@ -9,6 +9,7 @@ from twisted.internet.protocol import Protocol
 
 from hypercache.errors import BusyError, LinkLostError, MessageTooLargeError, RequestError
 from hypercache.limits import HEADER_BYTES, REQUESTS_MAX_COUNT, TRANSFER_MAX_BYTES, TRANSFER_PART_BYTES
+from hypercache.net.metrics import LinkMeters
 from hypercache.net.peers.lifecycle import LinkState
 from hypercache.net.peers.pending_requests import PendingRequests, Sink, sink_of
 from hypercache.net.peers.value_references import RetainedCommands
@@ -55,6 +56,7 @@ class SendingLink(Protocol):
 
     def __init__(self, factory: PeerFactory, *, dialled: bool) -> None:
         self.factory = factory
+        self.meters = LinkMeters(factory.metrics)
         self.dialled = dialled
         self.state = LinkState.DISCONNECTED
         self.usable = False
@@ -100,7 +102,7 @@ class SendingLink(Protocol):
             frame = message.encode_frame()
             self.check_size(message.TYPE, len(frame) - HEADER_BYTES)
             self.put(frame)
-        self.factory.metrics.meter(message.TYPE).sent += 1
+        self.meters.meter(message.TYPE).sent += 1
 
     def carries(self, message_type: int) -> int:
         """Return the maximum payload size for a type in bytes, with fragmentation if the peer supports streams."""
@@ -122,7 +124,7 @@ class SendingLink(Protocol):
 
     def send_frame(self, frame: bytes, message_type: int) -> None:
         """Send an encoded version 0x01 frame of the handshake."""
-        self.factory.metrics.meter(message_type).sent += 1
+        self.meters.meter(message_type).sent += 1
         self.put(frame)
 
     def request(self, message: Message, *, timeout: float | None = None, extension: Extension | None = None) -> Deferred[Any]:
@@ -292,7 +294,7 @@ class SendingLink(Protocol):
         payload = encode_extension(full, message.encode_body())
         self.check_size(message.TYPE, len(payload))
         self._put_on(stream, message.TYPE, payload)
-        self.factory.metrics.meter(message.TYPE).sent += 1
+        self.meters.meter(message.TYPE).sent += 1
 
     def register_producer(self, producer: Any) -> None:
         """Register an `IPushProducer`. It is paused while the peer is not reading, and stopped when the link is lost."""
@@ -334,7 +336,7 @@ class SendingLink(Protocol):
 
     def _send_urgent(self, message: Message) -> None:
         if self.connected_now and self.extended:
-            self.factory.metrics.meter(message.TYPE).sent += 1
+            self.meters.meter(message.TYPE).sent += 1
             self.outgoing.put_urgent((message.TYPE, PLAIN_HEAD + message.encode_body()))
 
     def _schedule_flush(self) -> None:
@@ -343,7 +345,7 @@ class SendingLink(Protocol):
 
     def _expect(self, message_type: int, number: int, response_type: int, sink: Sink, timeout: float, count: int = 1) -> None:
         """Register ``sink`` for the responses, and count and time the requests."""
-        meter = self.factory.metrics.meter(message_type)
+        meter = self.meters.meter(message_type)
         meter.sent += count
         now = self.factory.clock.seconds()
         self.exchanges.expect(number, response_type, sink, now + timeout, count, round_trips=meter.round_trips, started=now)
