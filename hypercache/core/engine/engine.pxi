@@ -55,7 +55,7 @@ cdef class Engine:
     cdef size_t large_request_size
     cdef int large_reads_left
     # `relays`: the session qualifies for the fast path, but the router forwards all commands (a proxy).
-    cdef bint plain, relays, clustered, scripted, authenticated, resp3, waits, closing, large, finishing, listens, tracks
+    cdef bint plain, relays, clustered, scripted, authenticated, resp3, waits, closing, large, finishing, listens, tracks, forwarded
     # On a proxy, whether GETs are simply forwarded too. Otherwise they go to Python, for its near cache or replica reads.
     cdef bint relays_gets
     # The sampler for tracing, or None; and how many of `runs` it has counted.
@@ -320,6 +320,7 @@ cdef class Engine:
         while status == PARSE_COMPLETE:
             found = self.read_batch(base, size, requests, &status)
             self.core.record_batch_time()
+            self.core.serves_peer = self.forwarded
             for i in range(found):
                 self.prefetch_ahead(requests, i, found)
                 if played:
@@ -512,7 +513,8 @@ cdef class Engine:
         self.closing = session.closing
         self.waits = self.pending is not None or self.python_engine.stalled
         self.listens = bool(session.channels)
-        self.tracks = session.tracking is not None and not session.forwarded
+        self.forwarded = session.forwarded
+        self.tracks = session.tracking is not None and not self.forwarded
         self.reader.arguments_max = 1048576 if self.authenticated else 1024
         self.reader.length_max = self.parser.value_max_bytes if self.authenticated else min(16384, self.parser.value_max_bytes)
         transaction = session.transaction

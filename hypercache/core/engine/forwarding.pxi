@@ -727,6 +727,7 @@ cdef bint finish_pending_batch(Engine engine, OutputBuffer* out) except -1:
     if pending.reads is not None:
         run_cleared(engine, pending, out)
     took = max(<int64_t>0, monotonic_ns() - pending.since_ns)
+    core.serves_peer = engine.forwarded
     for at in range(pending.count):
         if pending.reply_slots[at].op >= 0:
             core.record_time(pending.reply_slots[at].op, took)

@@ -102,6 +102,9 @@ cdef class SharedState:
     cdef ForwardQueue post
     # Latency histogram (`hypercache.resp.stats.histogram`) and total time by opcode; the opcodes run since the clock was last read.
     cdef int64_t[COMMANDS_MAX_COUNT][DURATIONS_COUNT] durations
+    # Whether the running commands were forwarded by another member, and the histogram of all such commands.
+    cdef bint serves_peer
+    cdef int64_t[DURATIONS_COUNT] durations_for_peers
     cdef int64_t[COMMANDS_MAX_COUNT] total_ns
     cdef int[BATCH_COUNT] ran
     cdef int ran_count
@@ -278,6 +281,10 @@ cdef class SharedState:
                 total += calls
         return total
 
+    def peer_durations(self):
+        """Return the histogram of the commands that other members have forwarded, since the start."""
+        return self.durations_for_peers
+
     cdef void record_batch_time(self) noexcept:
         """Record the commands run since the last call with their average duration. Reading the clock costs as much as a GET."""
         cdef int64_t now = monotonic_ns()
@@ -290,6 +297,7 @@ cdef class SharedState:
             for i in range(self.ran_count):
                 self.durations[self.ran[i]][index] += 1
                 self.total_ns[self.ran[i]] += took
+            self.durations_for_peers[index] += self.serves_peer * self.ran_count
             self.ran_count = 0
         self.since_ns = now
 
@@ -299,6 +307,7 @@ cdef class SharedState:
         while index < DURATIONS_COUNT - 1 and took >> 2 * index:
             index += 1
         self.durations[op][index] += 1
+        self.durations_for_peers[index] += self.serves_peer
         self.total_ns[op] += took
 
     cdef inline int op_of(self, Argument* name) noexcept:

@@ -263,8 +263,8 @@ class Engine(Executor):
             if self._rebind:
                 self._rebind = False
                 execute = self._execute_watched if self._due or session.trace is not None else self._chosen()
-            if session.server.monitor.monitors:
-                session.server.monitor.show(session, request)
+            if session.server.monitor.is_observed:
+                session.server.monitor.observe(session, request)
             reply = execute(request)
             if reply is None:
                 self.stalled_requests = [request, *pending]
@@ -343,6 +343,7 @@ class Engine(Executor):
         run = self._awaited = self._new_batch(entries, log, writes=writes)
         if writes:
             session.trace = None
+            self._observe_batched(len(entries))
             for entry in entries:
                 entry.calls += 1
             log.write(session.resp, self.stalled_requests[: len(entries)], partial(self._on_replies, run))
@@ -382,9 +383,17 @@ class Engine(Executor):
                     if entry is None or entry.name in EVERYWHERE:
                         break
                     entries.append(entry)
+        self._observe_batched(len(entries))
         for entry in entries:
             entry.calls += 1
         return self._send(entries)
+
+    def _observe_batched(self, count: int) -> None:
+        """Show the commands of a batch to MONITOR and the sampler, which have seen only its first."""
+        monitor = self._session.server.monitor
+        if monitor.is_observed:
+            for request in self.stalled_requests[1:count]:
+                monitor.observe(self._session, request)
 
     def _send(self, entries: list[Command]) -> bool:
         """Send the leading stalled commands to their keys' nodes. Return True if the replies are already available."""
@@ -409,6 +418,8 @@ class Engine(Executor):
         store = session.store
         log = store.log
         if self._due or session.trace is not None or session.server.halts or session.tracking is not None or session.holds:
+            return False
+        if session.server.monitor.is_observed:
             return False
         name, size = requests[0][0], len(requests[0])
         if size == 3 and name in _SETS:
@@ -473,7 +484,10 @@ class Engine(Executor):
             return True
         if session.tracking is not None:
             session.tracking.settled()
-        _record(run.entries, server.monitor.timer() - run.since_ns)
+        took_ns = server.monitor.timer() - run.since_ns
+        _record(run.entries, took_ns)
+        if session.forwarded:
+            server.peer_durations.record(took_ns, count)
         if isinstance(outcome, str):
             outcome = [error(outcome)] * count
         if isinstance(outcome, bytes):

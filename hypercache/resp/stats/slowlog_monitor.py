@@ -70,6 +70,8 @@ class CommandMonitor:
         self.slow_ns = self._slower_than * 1000
         self.entries: deque[bytes] = deque(maxlen=128)  # encoded SLOWLOG GET entries, newest first
         self.monitors: dict[Session, None] = {}  # sessions in MONITOR mode
+        self._sampler: Callable[[Session, list[bytes]], None] | None = None
+        self.is_observed = False  # whether there is a MONITOR client or a sampler
         self.latencies = Latencies()
         self.reports_latencies = True  # whether INFO reports command latencies
         self.percentiles: tuple[float, ...] = (50.0, 99.0, 99.9)  # the percentiles that INFO reports
@@ -114,7 +116,7 @@ class CommandMonitor:
     @property
     def observes_all(self) -> bool:
         """Whether every command must be observed, however fast it is."""
-        return bool(self.monitors) or 0 <= self._slower_than < _CORE_MAX_MICROSECONDS
+        return self.is_observed or 0 <= self._slower_than < _CORE_MAX_MICROSECONDS
 
     def note_slow(self, session: Session, request: list[bytes], microseconds: int) -> None:
         """Record a slow command."""
@@ -137,6 +139,22 @@ class CommandMonitor:
         self.entries.appendleft(array([*numbers, bulks(arguments), bulk(session.address.encode()), bulk(session.name)]))
         self._next_id += 1
 
+    def observe(self, session: Session, request: list[bytes]) -> None:
+        """Pass a connection's command to the sampler and the MONITOR clients."""
+        if self._sampler is not None:
+            self._sampler(session, request)
+        if self.monitors:
+            self.show(session, request)
+
+    def sample_with(self, sampler: Callable[[Session, list[bytes]], None] | None) -> None:
+        """Pass each command to a function; None stops that. As with MONITOR, commands run in Python meanwhile."""
+        self._sampler = sampler
+        self._observers_changed()
+
+    def _observers_changed(self) -> None:
+        self.is_observed = bool(self.monitors) or self._sampler is not None
+        self._server.choose_engine()
+
     def show(self, session: Session, request: list[bytes]) -> None:
         """Send a command to the MONITOR clients."""
         entry = self._server.table.resolve(request)
@@ -153,13 +171,13 @@ class CommandMonitor:
     def watch(self, session: Session) -> None:
         """Put a session in MONITOR mode."""
         self.monitors[session] = None
-        self._server.choose_engine()
+        self._observers_changed()
 
     def leave(self, session: Session) -> None:
         """Take a session out of MONITOR mode."""
         if session in self.monitors:
             del self.monitors[session]
-            self._server.choose_engine()
+            self._observers_changed()
 
 
 def _quoted(data: bytes) -> bytes:

@@ -77,6 +77,7 @@ class NodeStats:
                 store.name: {
                     "keys": len(store),
                     "primary_keys": self._primary_keys(store),
+                    "unsharded": int(view.of(store.name).unsharded),
                     "bytes": store.used_bytes(),
                     "hits": store.hits,
                     "misses": store.misses,
@@ -125,14 +126,18 @@ def persistence_stats(info: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def traffic_counters(server: ServerContext) -> Traffic:
-    """Return the counters of the traffic history."""
+    """Return the counters of the traffic history. A forwarded command counts only at the member that received it."""
     server.settle()
     entries = server.table.called()
     keyspace: Any = server.keyspace
     stores = keyspace.all_stores()
-    durations = tuple(map(sum, zip(*(entry.durations.counts for entry in entries), strict=True)))
+    for_peers = [server.peer_durations.counts, *([] if server.core is None else [server.core.peer_durations()])]
+    durations = tuple(
+        sum(entry.durations.counts[bucket] for entry in entries) - sum(counts)
+        for bucket, counts in enumerate(zip(*for_peers, strict=True))
+    )
     hits, misses = sum(store.hits for store in stores), sum(store.misses for store in stores)
-    return Traffic(sum(entry.calls for entry in entries), hits, misses, durations)
+    return Traffic(sum(entry.calls for entry in entries) - sum(map(sum, for_peers)), hits, misses, durations)
 
 
 def identity_stats(name: str, identity: Identity) -> Mapping[str, Any]:
