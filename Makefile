@@ -1,5 +1,5 @@
 # On a fresh Debian-like machine, `make run` and `make test` install everything that they need.
-.PHONY: run test build lint types pytest trial watched sanitize fmt pages bench servers fuzzer frameworks suites clean
+.PHONY: run test build lint types pytest trial watched sanitize fmt pages bench servers fuzzer frameworks browser suites clean
 # Concurrent installations would corrupt the virtual environment. `test` enables parallelism where it is safe.
 ifndef TOGETHER
 .NOTPARALLEL:
@@ -51,7 +51,7 @@ endif
 
 # Fault injection with real processes, and searches for planted bugs. `make trial SEED=7` repeats the same faults.
 # Also tests the stores and commands without the compiled core, and in-process clusters with the full slot count.
-trial: $(VENV)/.installed-dev build servers fuzzer frameworks
+trial: $(VENV)/.installed-dev build servers fuzzer frameworks browser
 	$(BIN)/pytest -n $$(nproc) --dist worksteal -m trial --durations 20 --seed $(SEED) $(ARGS)
 	HYPERCACHE_PURE=1 $(BIN)/pytest -n $$(nproc) --dist loadfile -m "not trial and not process" tests/store tests/resp
 	$(BIN)/pytest -n $$(nproc) --dist loadfile -m "not trial and few_slots"
@@ -149,6 +149,15 @@ frameworks: $(VENV)/.installed-dev
 		install -D -m 644 -t $(FRAMEWORKS)/node tests/frameworks/package.json \
 		&& npm install --prefix $(FRAMEWORKS)/node --engine-strict --ignore-scripts --no-package-lock --no-audit --no-fund --loglevel error >/dev/null \
 		&& touch $(FRAMEWORKS)/node/.installed; } || true
+
+# Chromium and the tools that drive it, for the dashboard's trial. The trial is skipped if they cannot be installed.
+BROWSER_TOOLS := $(VENV)/browser
+browser: $(VENV)/.installed-dev
+	@command -v chromium >/dev/null 2>&1 || ./tools/apt-install chromium || true
+	@test $(BROWSER_TOOLS)/.installed -nt tests/admin/browser/package.json || { \
+		install -D -m 644 -t $(BROWSER_TOOLS) tests/admin/browser/package.json \
+		&& npm install --prefix $(BROWSER_TOOLS) --ignore-scripts --no-package-lock --no-audit --no-fund --loglevel error >/dev/null \
+		&& touch $(BROWSER_TOOLS)/.installed; } || true
 
 # Runs the test suites of Redis and redis-py against nodes: `make suites ARGS="redis unit/type/list"` (docs/internals/testing.md).
 suites: $(VENV)/.installed-dev build servers

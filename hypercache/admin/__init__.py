@@ -1,1 +1,1 @@
-"""The HTTP admin port: health probes, statistics and Prometheus metrics."""
+"""The HTTP admin port: health probes, statistics, Prometheus metrics and the dashboard."""

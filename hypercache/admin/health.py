@@ -26,7 +26,9 @@ Reason = tuple[str, str, str]
 
 def assess(cluster: dict[str, Any]) -> dict[str, Any]:
     """Return the verdict, which the most severe reason determines, and the reasons in order of severity."""
-    reasons = [*_cluster_reasons(cluster), *(reason for member in cluster["members"] for reason in _member_reasons(member))]
+    # A member that is not up often explains the state of the others.
+    members = sorted(cluster["members"], key=lambda member: (member["state"] == "up", member_name(member)))
+    reasons = [*_cluster_reasons(cluster), *(reason for member in members for reason in _member_reasons(member))]
     ordered = reasons_as_json(reasons)
     return {"verdict": _VERDICTS[ordered[0]["severity"] if ordered else NOTICE], "reasons": ordered}
 

@@ -12,7 +12,7 @@ from twisted.web.resource import Resource
 from twisted.web.server import Request, Site
 
 from hypercache.admin.responses import error_page, json_body, respond_later, with_string_ids
-from hypercache.limits import OPERATORS_MAX_COUNT
+from hypercache.limits import ADMIN_BODY_MAX_BYTES, OPERATORS_MAX_COUNT
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -57,6 +57,8 @@ class AdminResource(Resource):
         }
         if cluster is not None:
             self._pages["/cluster"] = lambda request: respond_later(request, _cluster_report(request, cluster))
+        # Responds to a request and its path if they belong to the dashboard.
+        self.dashboard: Callable[[Request, str], bytes | int | None] = lambda *_: None
         self.draining = False  # the node is shutting down
         self.waits_for = ""  # the start-up step that the node waits for; empty once it has started
         self.hindrance: Callable[[], str] = str  # returns why a started node is not ready; empty if it is
@@ -69,7 +71,10 @@ class AdminResource(Resource):
 
     def render(self, request: Request) -> bytes | int:
         """Dispatch a request by its path."""
-        page = self._pages.get(re.sub("/+", "/", unquote(request.path)))
+        path = re.sub("/+", "/", unquote(request.path))
+        if (response := self.dashboard(request, path)) is not None:
+            return response
+        page = self._pages.get(path)
         if page is None:
             return error_page(request, 404, "Not Found", _NOT_FOUND)
         if request.method not in (b"GET", b"HEAD"):
@@ -106,6 +111,17 @@ async def _cluster_report(request: Request, collect: Callable[[], Awaitable[dict
     return _report(request, await collect())
 
 
+class _LimitedRequest(Request):
+    """Closes the connection if the body is too long, instead of spooling it to disk."""
+
+    def handleContentChunk(self, data: bytes) -> None:
+        assert self.content is not None
+        if self.content.tell() + len(data) > ADMIN_BODY_MAX_BYTES:
+            self.channel.forceAbortClient()
+        else:
+            super().handleContentChunk(data)
+
+
 class _Site(Site):
     noisy = False
 
@@ -137,4 +153,4 @@ class _ConnectionLimit(WrappingFactory):
 
 def admin_site(resource: AdminResource) -> WrappingFactory:
     """Return the protocol factory of the admin port."""
-    return _ConnectionLimit(_Site(resource))
+    return _ConnectionLimit(_Site(resource, requestFactory=_LimitedRequest))

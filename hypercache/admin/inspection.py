@@ -34,6 +34,11 @@ class Inspector:
         """Return the handler for InspectRequest."""
         return FunctionHandler(InspectRequest.TYPE, self._respond)
 
+    def can_query(self, node_id: int) -> bool:
+        """Return whether another member is linked and answers queries."""
+        link = self._link_to(node_id)
+        return link is not None and bool(link.capabilities & Capability.INSPECTION)
+
     async def query(self, node_id: int, topic: str, *, timeout: float = INSPECT_TIMEOUT_SECONDS, **arguments: Any) -> Any:
         """Return a member's result for a topic. Raises InspectionError if there is none."""
         if node_id == self.own_id:

@@ -106,6 +106,7 @@ class AdminSettings(_Section, frozen=True):
     """``[admin]``: the HTTP admin port."""
 
     listen: str = "8379"
+    hosts: tuple[str, ...] = ()
 
 
 class MemorySettings(_Section, frozen=True):

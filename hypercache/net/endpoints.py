@@ -32,7 +32,7 @@ def endpoint_string(setting: str, what: str) -> str | None:
         text = _tcp(text, kind, rest, f"{what} = {setting!r} is not a valid listen address")
     elif kind == "unix":
         text = f"unix:{at_home(rest)}"
-    host = _interface(text)
+    host = interface_of(text)
     if host.replace(".", "").isdecimal() and _address(host) is None:
         raise ConfigurationError(f"{what} = {setting!r} is not a valid listen address; {host} is not an IP address")
     return text
@@ -84,7 +84,7 @@ def port_asked(endpoint: str) -> int:
 
 def are_one_place(endpoint: str, other: str) -> bool:
     """Return whether two endpoint strings conflict, so that only one of them can be bound."""
-    port, hosts = port_asked(endpoint), {_interface(endpoint), _interface(other)}
+    port, hosts = port_asked(endpoint), {interface_of(endpoint), interface_of(other)}
     if not port:
         return endpoint == other and endpoint.startswith("unix:")
     return port == port_asked(other) and (len(hosts) == 1 or not hosts.isdisjoint(("", *ANYWHERE)))
@@ -94,12 +94,12 @@ def is_loopback(endpoint: str) -> bool:
     """Return whether an endpoint is reachable only from this machine."""
     if endpoint.startswith("unix:"):
         return True
-    host = _interface(endpoint)
+    host = interface_of(endpoint)
     address = _address(host)
     return host in _LOOPBACK_NAMES or (address is not None and address.is_loopback)
 
 
-def _interface(endpoint: str) -> str:
+def interface_of(endpoint: str) -> str:
     """Return the host in an endpoint string; empty if it has none."""
     for option in endpoint.replace("\\:", "\0").split(":"):
         name, _, value = option.partition("=")

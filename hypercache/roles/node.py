@@ -12,6 +12,7 @@ from twisted.internet.defer import ensureDeferred, inlineCallbacks
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
+from hypercache.admin.dashboard.events import EventLog
 from hypercache.admin.http import admin_site
 from hypercache.changes.apply import Applier
 from hypercache.cluster.history import founding_wait
@@ -44,6 +45,7 @@ from hypercache.roles.wiring.admin import AdminWiring
 from hypercache.roles.wiring.client_port import close_clients_gracefully, make_client_factory, make_server, share_parameters
 from hypercache.roles.wiring.compiled_paths import CompiledPaths
 from hypercache.roles.wiring.consensus import ConsensusWiring
+from hypercache.roles.wiring.dashboard import add_dashboard, data_access
 from hypercache.roles.wiring.persistence import LocalPersistence
 from hypercache.roles.wiring.ports import CLUSTER_CLIENTS
 from hypercache.roles.wiring.sharding import ShardingWiring
@@ -120,6 +122,11 @@ class NodeService(Role):
         self.figures.persistence = self.persistence.figures
         self.monitoring = AdminWiring(basis, self.peering, self.figures.all, self._status, server)
         self.admin = self.monitoring.resource
+        self._events = EventLog(self.identity.node_id, self.identity.boot, time.time)
+        self.agreement.observed = self._events.state_changed
+        self.monitoring.inspector.topics["events"] = self._events.recent
+        data = data_access(basis, self.monitoring, self.clients, self.sharing.ring, lambda: control.state, lambda: control.leader)
+        add_dashboard(basis, self.monitoring, self.peering, data)
         self.admin.hindrance = lambda: self.sharing.hindrance(led=bool(control.leader))
 
         self._tending = PeriodicTask(self._tend, reactor, rests=True)
@@ -369,6 +376,8 @@ class NodeService(Role):
         self.clients.sample_rates()
         self.figures.lag.sample()
         self.monitoring.history.sample()
+        if control.consensus is not None:
+            self._events.leader_known(control.state, control.leader, control.consensus.raft.term)
         if self._next_step is None:
             self._tend_some()
         self._rest.look()

@@ -21,6 +21,7 @@ from hypercache.roles.role import Role
 from hypercache.roles.wiring.admin import AdminWiring
 from hypercache.roles.wiring.client_port import close_clients_gracefully, make_client_factory, make_server, share_parameters
 from hypercache.roles.wiring.compiled_paths import CompiledPaths
+from hypercache.roles.wiring.dashboard import add_dashboard, data_access
 from hypercache.roles.wiring.proxy import ProxyWiring
 from hypercache.roles.wiring.stats import (
     ProcessStats,
@@ -101,6 +102,8 @@ class ProxyService(Role):
         status = partial(basis.status, self.follower, self.peering)
         self.monitoring = AdminWiring(basis, self.peering, self._figures, status, server)
         self.admin = self.monitoring.resource
+        data = data_access(basis, self.monitoring, self.clients, self.proxying.ring, lambda: self.follower.state)
+        add_dashboard(basis, self.monitoring, self.peering, data)
         self.admin.hindrance = self.proxying.hindrance
 
         self._ticking = PeriodicTask(self._tick, reactor)

@@ -24,6 +24,7 @@ from hypercache.roles.process.tuning import log_shutdown_timeout
 from hypercache.roles.role import Role
 from hypercache.roles.wiring.admin import AdminWiring
 from hypercache.roles.wiring.compiled_paths import CompiledPaths
+from hypercache.roles.wiring.dashboard import add_dashboard
 from hypercache.roles.wiring.stats import identity_stats, peer_link_stats
 from hypercache.storage_tier.backends.registry import backend_named, built_in_backends
 from hypercache.storage_tier.server.reads import ReadHandler
@@ -84,7 +85,9 @@ class StorageService(Role):
 
         # The admin port.
         self.paths = CompiledPaths(self.ports, self.peering.peers)
-        self.admin = AdminWiring(basis, self.peering, self._figures, partial(basis.status, self.following, self.peering)).resource
+        monitoring = AdminWiring(basis, self.peering, self._figures, partial(basis.status, self.following, self.peering))
+        add_dashboard(basis, monitoring, self.peering)
+        self.admin = monitoring.resource
         self.admin.hindrance = self._hindrance
 
         self._health: dict[str, Any] = {}

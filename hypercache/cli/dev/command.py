@@ -100,6 +100,7 @@ def _show(cluster: LocalCluster, directory: Path, *, as_json: bool) -> None:
     first = cluster.members[0].ports
     tls = f" --tls --cacert {cluster.ca}" if cluster.ca else ""
     click.echo(f"\nconnect:  redis-cli -p {first['resp']}{tls}")
+    click.echo(f"watch:    http://{HOST}:{first['admin']}/ (the dashboard)")
     click.echo(f"inspect:  hypercache status --admin {HOST}:{first['admin']}")
     click.echo(f"logs:     {directory}")
     click.echo("\ncluster ready: press Ctrl-C to stop it")

@@ -61,6 +61,7 @@ class ConsensusWiring:
         self.applied: Callable[[ControlState], None] = lambda _: None  # called with each committed state
         # Called with the states before and after each change, once all other components have applied it.
         self.settled: Callable[[ControlState, ControlState], None] = lambda *_: None
+        self.observed: Callable[[ControlState, ControlState], None] = lambda *_: None  # likewise, for the event log
         # Called with the cluster's mapping of database numbers, when it or the set of stores changes.
         self.databases_changed: Callable[[Mapping[int, str]], None] = lambda _: None
         # The stores of level raft.
@@ -133,4 +134,5 @@ class ConsensusWiring:
         self.applied(after)
         self.control.agreed(before, after)
         self.settled(before, after)
+        self.observed(before, after)
         self.stores.waiters.applied(after)

@@ -1,0 +1,155 @@
+"""Access control of the dashboard's API: the origin of a request, and logins of ACL users.
+
+A login is a bearer token that the page sends in a header. Browsers attach no such header on their own, so another site cannot use
+the login (CSRF). The Host header must name this machine, so that another site cannot become the same origin (DNS rebinding).
+"""
+
+from __future__ import annotations
+
+import secrets
+from contextlib import suppress
+from ipaddress import IPv6Address, ip_address
+from typing import TYPE_CHECKING, Final
+from urllib.parse import urlsplit
+
+import msgspec
+
+from hypercache.errors import CommandError, HyperCacheError
+from hypercache.limits import DASHBOARD_LOGIN_SECONDS, DASHBOARD_LOGINS_MAX_COUNT
+from hypercache.resp import Session
+from hypercache.resp.acl.rules import hashed
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable
+
+    from twisted.web.server import Request
+
+    from hypercache.resp import ServerContext
+
+_PROXY_HEADERS: Final = ("forwarded", "x-forwarded-for", "x-real-ip")
+
+
+class ApiError(HyperCacheError):
+    """A request that the API refuses, with its HTTP status."""
+
+    def __init__(self, status: int, message: str) -> None:
+        super().__init__(message)
+        self.status = status
+
+
+class AccessPolicy(msgspec.Struct, frozen=True):
+    """Who may use the API. The client port's protection by network address or certificate applies to the dashboard too."""
+
+    hosts: frozenset[str]  # the host names of the admin port, in lower case, besides localhost and IP addresses
+    refusal: str = ""  # why nobody may log in; empty if users may
+    trusts_local: bool = False  # a user without a password may log in from this machine
+    trusts_remote: bool = False  # likewise from other machines
+
+    def check_origin(self, request: Request) -> None:
+        """Raise ApiError unless a request comes from the dashboard's own page, or from a program other than a browser."""
+        host, origin = (request.getHeader(name) for name in (b"host", b"origin"))
+        try:
+            authority = (host or b"").decode("ascii").lower()
+            name = urlsplit(f"//{authority}").hostname or ""
+        except ValueError:
+            raise ApiError(400, "the Host header is malformed") from None
+        if name != "localhost" and name not in self.hosts and not _is_address(name):
+            raise ApiError(403, f'the host name "{name}" is not allowed; add it to admin.hosts, or use an IP address')
+        if origin is not None and origin.lower().partition(b"://")[2] != authority.encode():
+            raise ApiError(403, "cross-origin requests are not allowed")
+        # An HTML form cannot send this type, and a script of another origin needs a CORS preflight, which fails.
+        if (request.getHeader(b"content-type") or b"").partition(b";")[0].strip().lower() != b"application/json":
+            raise ApiError(415, "the content type must be application/json")
+
+    def trusts(self, request: Request) -> bool:
+        """Return whether the sender of a request may log in without a password."""
+        peer = getattr(request.getClientAddress(), "host", None)
+        is_local = (peer is None or _is_loopback(peer)) and not any(map(request.requestHeaders.hasHeader, _PROXY_HEADERS))
+        return self.trusts_local if is_local else self.trusts_remote
+
+
+def host_names(addresses: Iterable[str]) -> frozenset[str]:
+    """Return the hosts of ``HOST`` or ``HOST:PORT`` values, in lower case."""
+    return frozenset(address.partition(":")[0].strip().lower() for address in addresses) - {""}
+
+
+def _is_address(host: str) -> bool:
+    with suppress(ValueError):
+        ip_address(host)
+        return True
+    return False
+
+
+def _is_loopback(host: str) -> bool:
+    address = ip_address(host)
+    return ((address.ipv4_mapped if isinstance(address, IPv6Address) else None) or address).is_loopback
+
+
+class _Login(msgspec.Struct, frozen=True):
+    user: str
+    password_hash: bytes | None  # None if the user had no password
+    expires: float
+
+
+class Logins:
+    """The logins on this member. One ends when its user is disabled or deleted, or no longer has that password."""
+
+    def __init__(self, server: ServerContext, policy: AccessPolicy, seconds: Callable[[], float]) -> None:
+        self._server = server
+        self._policy = policy
+        self._seconds = seconds
+        self._logins: dict[str, _Login] = {}  # by token, oldest first
+
+    def log_in(self, request: Request, user: str, password: str) -> str:
+        """Return a new token. Raises ApiError if the login is refused."""
+        server = self._server
+        if self._policy.refusal:
+            raise ApiError(403, self._policy.refusal)
+        if not server.users.settled:
+            raise ApiError(503, "the users are not loaded yet")
+        session = Session(0, server.keyspace, server, server.keyspace.now_ms)
+        session.address = peer_address(request)
+        try:
+            server.users.authenticate(session, user.encode(), password.encode())
+        except CommandError:
+            raise ApiError(401, "wrong user name or password, or the user is disabled") from None
+        is_open = session.account.user.nopass
+        if is_open and not self._policy.trusts(request):
+            raise ApiError(403, "a user without a password may log in only from where the client port can be reached")
+        if len(self._logins) >= DASHBOARD_LOGINS_MAX_COUNT:
+            del self._logins[next(iter(self._logins))]
+        token = secrets.token_urlsafe(32)
+        password_hash = None if is_open else hashed(password.encode())
+        self._logins[token] = _Login(session.account.name, password_hash, self._seconds() + DASHBOARD_LOGIN_SECONDS)
+        return token
+
+    def open_user(self, request: Request) -> str | None:
+        """Return the user that the sender of a request may log in as without a password, if any."""
+        users = self._server.users
+        is_allowed = users.settled and users.is_open and not self._policy.refusal and self._policy.trusts(request)
+        return users.default.name if is_allowed else None
+
+    def log_out(self, request: Request) -> None:
+        """End the login of a request, if it has one."""
+        self._logins.pop(_token(request), None)
+
+    def user_of(self, request: Request) -> str:
+        """Return the name of a request's user. Raises ApiError if it has no valid login."""
+        login = self._logins.get(_token(request))
+        if login is not None and self._seconds() < login.expires:
+            account = self._server.users.get(login.user.encode())
+            user = None if account is None else account.user
+            if user and user.enabled and (user.nopass if login.password_hash is None else login.password_hash in user.passwords):
+                return login.user
+        self.log_out(request)
+        raise ApiError(401, "log in first")
+
+
+def peer_address(request: Request) -> str:
+    """Return the sender of a request, for the ACL log."""
+    address = request.getClientAddress()
+    return f"{getattr(address, 'host', 'unix')}:{getattr(address, 'port', 0)}"
+
+
+def _token(request: Request) -> str:
+    return (request.getHeader(b"authorization") or b"").decode("latin-1").removeprefix("Bearer ")

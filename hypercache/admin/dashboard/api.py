@@ -1,0 +1,240 @@
+"""The dashboard's JSON API. Each route is a POST to ``/api/NAME``, and combines the results of queries to the members."""
+
+from __future__ import annotations
+
+import time
+from base64 import urlsafe_b64decode
+from collections import defaultdict
+from functools import partial
+from itertools import zip_longest
+from typing import TYPE_CHECKING, Annotated, Any, Final
+
+import msgspec
+
+from hypercache.admin.dashboard.access import ApiError
+from hypercache.admin.dashboard.display import key_fields
+from hypercache.admin.dashboard.events import merge_events
+from hypercache.admin.responses import json_body
+from hypercache.admin.traffic import Traffic, summarize
+from hypercache.errors import CommandError, InspectionError
+from hypercache.limits import (
+    DASHBOARD_COMMAND_SECONDS,
+    DASHBOARD_PAGE_COUNT,
+    DASHBOARD_REQUESTS_MAX_COUNT,
+    DASHBOARD_SCAN_COUNT,
+    DASHBOARD_SCANS_MAX_COUNT,
+    TRAFFIC_INTERVAL_SECONDS,
+    TRAFFIC_INTERVALS_COUNT,
+)
+from hypercache.slots import SLOTS, slot_of
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable
+
+    from twisted.web.server import Request
+
+    from hypercache.admin.cluster_report import ClusterReport
+    from hypercache.admin.dashboard.access import AccessPolicy, Logins
+    from hypercache.admin.dashboard.commands import UserCommands
+    from hypercache.admin.inspection import Inspector
+
+_WITH_CLIENTS: Final = ("cache", "proxy")
+
+
+class Arguments(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The body of a request. Each route uses some of the fields."""
+
+    user: str = ""
+    password: str = ""
+    store: Annotated[str, msgspec.Meta(min_length=1)] = "default"
+    key: str = ""  # in URL-safe base64
+    pattern: str = "*"
+    cursor: Annotated[str, msgspec.Meta(max_length=64)] = ""
+    slot: Annotated[int, msgspec.Meta(ge=0, lt=SLOTS)] = 0
+    seconds: int | None = None
+    member: Annotated[str, msgspec.Meta(pattern="^[0-9]{1,20}$")] = "0"
+    client: Annotated[int, msgspec.Meta(ge=0, lt=1 << 62)] = 0
+    intervals: Annotated[int, msgspec.Meta(ge=1, le=TRAFFIC_INTERVALS_COUNT)] = 1
+
+    def key_bytes(self) -> bytes:
+        """Return the decoded key. Raises ApiError if it is malformed."""
+        try:
+            return urlsafe_b64decode(self.key)
+        except ValueError:
+            raise ApiError(400, "the key is not in base64") from None
+
+
+class DataAccess(msgspec.Struct, frozen=True):
+    """What the routes for users need. A storage node has none of it."""
+
+    logins: Logins
+    commands: UserCommands
+    # Returns the primary (0 for none) and all replicas of a store's slot.
+    placement: Callable[[str, int], tuple[int, tuple[int, ...]]]
+
+
+class Api:
+    """Serves the routes. The public ones show what `/stats` shows; the others require a login."""
+
+    def __init__(self, policy: AccessPolicy, inspector: Inspector, cluster: ClusterReport, data: DataAccess | None) -> None:
+        self._policy = policy
+        self._inspector = inspector
+        self._cluster = cluster
+        self._optional_data = data
+        self._pending = 0
+        self._public: dict[str, Callable[[Request, Arguments], Awaitable[Any]]] = {
+            "access": self._access,
+            "login": self._log_in,
+            "logout": self._log_out,
+            "history": self._history,
+            "events": self._events,
+            "links": lambda *_: self._rows("links"),
+        }
+        self._for_users: dict[str, Callable[[str, Arguments], Awaitable[Any]]] = {
+            "slowlog": partial(self._user_rows, "slowlog", _WITH_CLIENTS),
+            "slowlog/reset": partial(self._user_rows, "slowlog/reset", _WITH_CLIENTS),
+            "clients": partial(self._user_rows, "clients", _WITH_CLIENTS),
+            "clients/kill": self._kill_client,
+            "hotkeys": partial(self._user_rows, "hotkeys", ("cache",)),
+            "bigkeys": self._big_keys,
+            "keys": self._keys,
+            "key": self._key,
+            "key/delete": self._delete,
+            "key/expire": self._expire,
+        }
+
+    async def respond(self, request: Request, route: str) -> bytes:
+        """Return the body of the response, and set its status."""
+        self._pending += 1
+        try:
+            result = await self._dispatch(request, route)
+        except ApiError as error:
+            request.setResponseCode(error.status)
+            result = {"error": str(error)}
+        except (CommandError, InspectionError) as error:
+            request.setResponseCode(403 if str(error).startswith("NOPERM") else 409)
+            result = {"error": str(error)}
+        finally:
+            self._pending -= 1
+        return json_body(request, result, indent=None)
+
+    async def _dispatch(self, request: Request, route: str) -> Any:
+        if route not in self._public and route not in self._for_users:
+            raise ApiError(404, "no such route")
+        if request.method != b"POST":
+            request.setHeader("allow", "POST")
+            raise ApiError(405, "the method must be POST")
+        self._policy.check_origin(request)
+        if self._pending > DASHBOARD_REQUESTS_MAX_COUNT:
+            raise ApiError(503, "too many requests are in progress")
+        try:
+            assert request.content is not None
+            arguments = msgspec.json.decode(request.content.read(), type=Arguments)
+        except (msgspec.MsgspecError, UnicodeDecodeError) as error:
+            raise ApiError(400, f"bad request: {error}") from None
+        if route in self._public:
+            return await self._public[route](request, arguments)
+        return await self._for_users[route](self._data.logins.user_of(request), arguments)
+
+    @property
+    def _data(self) -> DataAccess:
+        if self._optional_data is None:
+            raise ApiError(403, "a storage node has no users; open the dashboard of a cache node or a proxy")
+        return self._optional_data
+
+    # Public routes
+
+    async def _access(self, request: Request, _: Arguments) -> dict[str, Any]:
+        return {"open_user": self._data.logins.open_user(request)}
+
+    async def _log_in(self, request: Request, arguments: Arguments) -> dict[str, Any]:
+        return {"token": self._data.logins.log_in(request, arguments.user, arguments.password), "user": arguments.user}
+
+    async def _log_out(self, request: Request, _: Arguments) -> dict[str, Any]:
+        self._data.logins.log_out(request)
+        return {}
+
+    async def _history(self, _: Request, arguments: Arguments) -> dict[str, Any]:
+        members = self._cluster.members(*_WITH_CLIENTS)
+        last = int(time.time() // TRAFFIC_INTERVAL_SECONDS)
+        results, _errors = await self._inspector.gather(members, "history", count=arguments.intervals)
+        histories = [msgspec.convert(each, list[Traffic]) for each in results.values()]
+        points = [summarize(rates) for rates in zip_longest(*histories, fillvalue=Traffic())]
+        return {"interval_seconds": TRAFFIC_INTERVAL_SECONDS, "last": last, "points": points[::-1]}
+
+    async def _events(self, *_: object) -> dict[str, Any]:
+        results, _errors = await self._inspector.gather(self._cluster.members("cache"), "events")
+        return {"rows": merge_events(results.values())}
+
+    async def _rows(self, topic: str, types: tuple[str, ...] = (), **arguments: Any) -> dict[str, Any]:
+        """Return the rows of all members, and the reason for each member that sent none."""
+        names = self._cluster.members(*types)
+        results, errors = await self._inspector.gather(names, topic, **arguments)
+        if not results and errors:
+            raise InspectionError(next(iter(errors.values())))
+        return {
+            "rows": [row | {"member": names[each], "member_id": str(each)} for each in results for row in results[each]["rows"]],
+            "total": sum(result.get("total", 0) for result in results.values()),
+            "cursor": min((result.get("cursor", SLOTS) for result in results.values()), default=SLOTS),
+            "missing": {names[node_id]: reason for node_id, reason in errors.items()},
+        }
+
+    # Routes for users
+
+    async def _user_rows(self, topic: str, types: tuple[str, ...], user: str, _: Arguments) -> dict[str, Any]:
+        return await self._rows(topic, types, timeout=DASHBOARD_COMMAND_SECONDS, user=user)
+
+    async def _kill_client(self, user: str, arguments: Arguments) -> dict[str, Any]:
+        return {"closed": await self._inspector.query(int(arguments.member), "clients/kill", user=user, client=arguments.client)}
+
+    async def _big_keys(self, user: str, arguments: Arguments) -> dict[str, Any]:
+        store, cursor = arguments.store, arguments.slot
+        return await self._rows("bigkeys", ("cache",), timeout=DASHBOARD_COMMAND_SECONDS, user=user, store=store, cursor=cursor)
+
+    async def _keys(self, user: str, arguments: Arguments) -> dict[str, Any]:
+        store, cursor, count = arguments.store, arguments.cursor or "0", DASHBOARD_PAGE_COUNT
+        keys: list[bytes] = []
+        for _ in range(DASHBOARD_SCANS_MAX_COUNT):
+            scan = ("SCAN", cursor, "MATCH", arguments.pattern, "COUNT", count)
+            ((following, found),) = await self._data.commands.run(user, store, scan)
+            cursor, keys = following.decode(), keys + found
+            if cursor == "0" or len(keys) >= DASHBOARD_PAGE_COUNT // 2:
+                break
+            count = min(4 * count, DASHBOARD_SCAN_COUNT)
+        # A slot is scanned as a whole, and may have any number of keys.
+        shown = keys[:DASHBOARD_SCAN_COUNT]
+        by_primary: defaultdict[int, list[bytes]] = defaultdict(list)
+        for key in shown:
+            by_primary[self._data.placement(store, slot_of(key))[0]].append(key)
+        rows: list[dict[str, Any]] = []
+        for primary, group in by_primary.items():
+            described = await self._at_primary(primary, "keys", user=user, store=store, keys=group)
+            rows.extend(key_fields(key) | facts for key, facts in zip(group, described, strict=True) if facts)
+        return {"rows": rows, "cursor": None if cursor == "0" else cursor, "skipped": len(keys) - len(shown)}
+
+    async def _key(self, user: str, arguments: Arguments) -> dict[str, Any]:
+        key, store = arguments.key_bytes(), arguments.store
+        primary, replicas = self._data.placement(store, slot_of(key))
+        value: dict[str, Any] = await self._at_primary(primary, "key", user=user, store=store, key=key, cursor=arguments.cursor)
+        others = [str(each) for each in replicas if each != primary]
+        return value | key_fields(key) | {"slot": slot_of(key), "primary": str(primary), "replicas": others}
+
+    async def _delete(self, user: str, arguments: Arguments) -> dict[str, Any]:
+        return await self._change(user, arguments, "UNLINK")
+
+    async def _expire(self, user: str, arguments: Arguments) -> dict[str, Any]:
+        if arguments.seconds is None:
+            return await self._change(user, arguments, "PERSIST")
+        if arguments.seconds <= 0:
+            raise ApiError(400, "the TTL must be at least 1 second")
+        return await self._change(user, arguments, "EXPIRE", str(arguments.seconds))
+
+    async def _change(self, user: str, arguments: Arguments, command: str, *options: str) -> dict[str, Any]:
+        key, store = arguments.key_bytes(), arguments.store
+        primary, _ = self._data.placement(store, slot_of(key))
+        return {"changed": await self._at_primary(primary, "key/change", user=user, store=store, request=[command, key, *options])}
+
+    async def _at_primary(self, primary: int, topic: str, **arguments: Any) -> Any:
+        """Query a key's primary if it supports that. Otherwise this member runs the commands, which it forwards as usual."""
+        target = primary if self._inspector.can_query(primary) else self._inspector.own_id
+        return await self._inspector.query(target, topic, timeout=DASHBOARD_COMMAND_SECONDS, **arguments)

@@ -1,0 +1,94 @@
+"""Runs commands for the dashboard as an ACL user, through the same engine, checks and routing as those of any client."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Any, Final
+
+import hiredis
+from twisted.internet.task import deferLater
+
+from hypercache.errors import CommandError
+from hypercache.limits import DASHBOARD_COMMAND_SECONDS
+from hypercache.resp import RequestParser, Session
+from hypercache.resp.execution.engine import Engine
+from hypercache.resp.replies import bulks
+from hypercache.store.keyspace import store_name
+
+if TYPE_CHECKING:
+    from hypercache.net.resp_server.protocol import ClientFactory
+    from hypercache.resp.acl.account import Account
+
+_POLL_SECONDS: Final = 0.002
+
+Request = Sequence[bytes | str | int]
+
+
+class UserCommands:
+    """Runs commands on this member. Each call has a session of its own."""
+
+    def __init__(self, clients: ClientFactory) -> None:
+        self._clients = clients
+
+    def require(self, user: str, *request: bytes) -> None:
+        """Raise CommandError unless a user may run a command."""
+        if denial := self.denial(user, *request):
+            raise CommandError(denial)
+
+    def denial(self, user: str, *request: bytes) -> str:
+        """Return why a user may not run a command; empty if it may."""
+        permissions, entry = self._account(user).permissions, self._clients.table.resolve(list(request))
+        assert entry is not None, "the dashboard uses built-in commands"
+        denial = None if permissions is None else permissions.denial(entry, request)
+        return "" if denial is None else denial.line()
+
+    async def run(self, user: str, store: str, *requests: Request) -> list[Any]:
+        """Return the replies. Raises CommandError for the first error reply."""
+        replies = await self.attempt(user, store, *requests)
+        for reply in replies:
+            if isinstance(reply, CommandError):
+                raise reply
+        return replies
+
+    async def attempt(self, user: str, store: str, *requests: Request) -> list[Any]:
+        """Return the replies, with a CommandError for each error reply. ``store`` is empty for commands without keys."""
+        server = self._clients.server
+        session = Session(0, server.keyspace, server, server.keyspace.now_ms)
+        session.account, session.authenticated, session.name = self._account(user), True, b"dashboard"
+        engine = Engine(session, self._clients.table, RequestParser(), lambda: None)
+        try:
+            if store and store != session.store.name:
+                numbers = {store_name(number): number for number in range(server.keyspace.databases)}
+                (reply,) = await self._exchange(engine, [("SELECT", numbers.get(store, store))])
+                if isinstance(reply, CommandError):
+                    raise reply
+                if session.store.name != store:
+                    raise CommandError(f"ERR the number of {store} is mapped to the store {session.store.name}")
+            return await self._exchange(engine, requests)
+        finally:
+            session.closing = True
+            engine.close()
+
+    async def _exchange(self, engine: Engine, requests: Sequence[Request]) -> list[Any]:
+        clients, reader = self._clients, hiredis.Reader(replyError=CommandError)
+        deadline = clients.clock.seconds() + DASHBOARD_COMMAND_SECONDS
+        data = b"".join(bulks([each if isinstance(each, bytes) else str(each).encode() for each in args]) for args in requests)
+        while True:
+            output = engine.feed(data, int(clients.wall() * 1000))
+            reader.feed(output if isinstance(output, bytes) else b"".join(output))
+            clients.after_feed()
+            if not engine.stalled:
+                break
+            if clients.clock.seconds() >= deadline:
+                raise CommandError("ERR the command timed out; it may still take effect")
+            # Polling also covers CLIENT PAUSE and running scripts, whose end is not signalled.
+            await deferLater(clients.clock, _POLL_SECONDS)
+            data = b""
+        replies = [reader.gets() for _ in requests]
+        return [CommandError("ERR the command was not run") if reply is False else reply for reply in replies]
+
+    def _account(self, user: str) -> Account:
+        account = self._clients.server.users.get(user.encode())
+        if account is None or not account.user.enabled:
+            raise CommandError("NOPERM the user does not exist or is disabled")
+        return account

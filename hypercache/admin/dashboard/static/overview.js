@@ -1,0 +1,93 @@
+// The overview: health, traffic, members, the ring and the latest events.
+import { call } from "./api.js";
+import { nameOf, reportsOf, sortedMembers, storesOf, sum } from "./cluster.js";
+import { html, svg, update } from "./dom.js";
+import { eventTable } from "./events.js";
+import { bytes, capitalized, count, duration, latency, percent } from "./format.js";
+import { rebalancingCard, ringCard } from "./ring.js";
+import { numberColumn, table, textColumn } from "./table.js";
+import { trafficCharts } from "./traffic.js";
+import { badge, bar, card, muted, stateBadge, terms, toneOf } from "./widgets.js";
+
+const ICONS = { healthy: "M7.5 12.5l3 3 6-6.5", degraded: "M12 7v6m0 4v0", unavailable: "M8.5 8.5l7 7m0-7l-7 7" };
+const EVENTS_COUNT = 4;
+
+function healthBanner({ verdict, reasons }) {
+  const lines = reasons.length ? reasons.map((reason) => reason.text) : ["All members are up, and every slot is served."];
+  return html(
+    "div",
+    { class: `health ${toneOf(verdict)}` },
+    svg("svg", { viewBox: "0 0 24 24", "aria-hidden": "true" }, svg("circle", { cx: 12, cy: 12, r: 12 }), svg("path", { d: ICONS[verdict] })),
+    html("div", {}, html("h2", {}, capitalized(verdict)), html("ul", {}, lines.map((line) => html("li", {}, line)))),
+  );
+}
+
+function headlineFigures(cluster, traffic) {
+  const reports = reportsOf(cluster);
+  return terms([
+    ["Members up", `${cluster.members.filter((member) => member.state === "up").length} of ${cluster.members.length}`],
+    ["Requests/s", count(traffic.requests_per_second)],
+    ["Latency, p99", latency(traffic.p99_ms)],
+    ["Hit ratio", percent(traffic.hit_ratio)],
+    ["Keys", count(sum(storesOf(cluster), (store) => store.primary_keys))],
+    ["Memory", bytes(sum(reports, (report) => report.memory.used))],
+    ["Clients", count(sum(reports, (report) => report.clients?.connected))],
+  ]);
+}
+
+function memoryCell(used, { report }) {
+  const limit = report?.memory.maxmemory;
+  return limit ? [bytes(used), muted(` of ${bytes(limit)}`), bar(used / limit)] : bytes(used);
+}
+
+const memberTable = () =>
+  table({
+    label: "Members",
+    key: (member) => member.id_str,
+    columns: [
+      textColumn("Name", nameOf, (name, member) => html("strong", { title: `id ${member.id_str}` }, name)),
+      textColumn("State", (member) => member.state, stateBadge),
+      textColumn("Role", (member) => member.shownRole, (role) => (role === "leader" ? badge("Leader", "info") : capitalized(role))),
+      textColumn("Zone", (member) => member.zone || "–"),
+      textColumn("Address", (member) => member.client_address || member.address, muted),
+      textColumn("Version", (member) => member.report?.version ?? "", (version, member) => version || muted(member.report_error)),
+      numberColumn("Uptime", (member) => member.report?.uptime_seconds, duration),
+      numberColumn("Requests/s", (member) => member.report?.traffic.requests_per_second, count),
+      numberColumn("Keys held", (member) => member.report?.keys, count),
+      numberColumn("Memory", (member) => member.report?.memory.used, memoryCell),
+      numberColumn("Lag", (member) => member.lag_seconds, duration),
+    ],
+  });
+
+function roleOf(cluster, member) {
+  if (member.type !== "cache") return member.type;
+  if (member.id_str === cluster.leader_str) return "leader";
+  return member.role === "none" ? "cache" : member.role;
+}
+
+export function overviewPage() {
+  const health = html("div");
+  const figures = html("dl", { class: "figures" });
+  const [traffic, members, ring, rebalancing, events] = [trafficCharts(), memberTable(), ringCard(), rebalancingCard(), eventTable()];
+  let latest = {};
+  return {
+    content: [
+      html("section", { class: "card" }, health, figures),
+      rebalancing.element,
+      traffic.element,
+      card("Members", null, members.element),
+      html("div", { class: "split" }, ring.element, card("Recent events", html("a", { href: "#events" }, "All events"), events.element)),
+    ],
+    async refresh(cluster) {
+      update(health, healthBanner(cluster.health));
+      update(figures, headlineFigures(cluster, latest));
+      members.show(sortedMembers(cluster).map((member) => ({ ...member, shownRole: roleOf(cluster, member) })));
+      ring.show(cluster);
+      rebalancing.show(cluster);
+      const [point, { rows }] = await Promise.all([traffic.refresh(), call("events")]);
+      latest = point;
+      update(figures, headlineFigures(cluster, latest));
+      events.show(rows.slice(0, EVENTS_COUNT));
+    },
+  };
+}

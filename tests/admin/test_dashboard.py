@@ -1,0 +1,231 @@
+"""The dashboard's API, on clusters in this process."""
+
+from __future__ import annotations
+
+from base64 import urlsafe_b64encode
+from http.client import HTTPException
+from types import SimpleNamespace
+
+import pytest
+import pytest_twisted
+from twisted.internet.address import IPv4Address
+from twisted.internet.defer import ensureDeferred, gatherResults
+from twisted.web.test.requesthelper import DummyRequest
+
+from hypercache.admin.dashboard import outliers
+from hypercache.admin.dashboard.display import display
+from hypercache.config import load_settings
+from hypercache.limits import ADMIN_BODY_MAX_BYTES, DASHBOARD_STRING_BYTES
+from hypercache.roles.wiring.dashboard import access_policy
+from hypercache.roles.wiring.stats import traffic_counters
+from hypercache.wire import Capability
+from tests.net.sockets import until
+
+USER_ROUTES = (
+    "slowlog",
+    "slowlog/reset",
+    "clients",
+    "clients/kill",
+    "hotkeys",
+    "bigkeys",
+    "keys",
+    "key",
+    "key/delete",
+    "key/expire",
+)
+
+
+def encoded(key):
+    return urlsafe_b64encode(key.encode()).decode()
+
+
+async def log_in(node, user="default", password=""):
+    """Return a function that calls the API as a user, and checks the status."""
+    status, _, login = await node.http("/api/login", {"user": user, "password": password})
+    assert status == 200, login
+
+    async def call(route, expected=200, **arguments):
+        status, _, body = await node.http(f"/api/{route}", arguments, Authorization=f"Bearer {login['token']}")
+        assert status == expected, (route, body)
+        return body
+
+    return call
+
+
+@pytest_twisted.ensureDeferred
+async def test_only_the_own_page_and_valid_logins_are_served(cluster):
+    (node,) = await cluster(1, "resp.password=secret", "admin.hosts=Cache.Example")
+    status, headers, page = await node.http("/", Accept="text/html,*/*")
+    assert (status, page[:15]) == (200, b"<!doctype html>")
+    assert "default-src 'none'; script-src 'self';" in headers["content-security-policy"]
+    assert "/metrics" in await node.json("/")
+    assert [(await node.http(f"/static/{name}"))[0] for name in ("app.js", "../site.py", "%2e%2e/site.py")] == [200, 404, 404]
+
+    for route in USER_ROUTES:
+        assert (await node.http(f"/api/{route}", {}, Authorization="Bearer guess"))[0] == 401
+    assert (await node.http("/api/access", {}))[2] == {"open_user": None}
+    assert (await node.http("/api/login", {"user": "default", "password": "wrong"}))[0] == 401
+    assert b"default" in repr(await node.execute("ACL", "LOG")).encode()
+    credentials = {"user": "default", "password": "secret"}
+    for headers, expected in (
+        ({"Host": "cache.example:1", "Origin": "https://cache.example:1"}, 200),
+        ({"Host": "[::1]:1"}, 200),
+        ({"Host": "rebound.example", "Origin": "http://rebound.example"}, 403),
+        ({"Host": "localhost.rebound.example"}, 403),
+        ({"Host": "[bad"}, 400),
+        ({"Origin": "http://127.0.0.1:1"}, 403),
+        ({"Origin": "null"}, 403),
+        ({"content-type": "text/plain"}, 415),
+    ):
+        assert (await node.http("/api/login", credentials, **headers))[0] == expected, headers
+    assert [(await node.http(path, Host="scraper.example"))[0] for path in ("/metrics", "/health", "/status")] == [200] * 3
+    assert (await node.http("/api/login"))[0] == 405
+    assert (await node.http("/api/login", {"user": 7}))[0] == 400
+    with pytest.raises((OSError, HTTPException)):
+        await node.http("/api/login", {"user": "x" * ADMIN_BODY_MAX_BYTES})
+
+    for change in (("SETUSER", "ann", "off"), ("SETUSER", "ann", "resetpass", ">other"), ("DELUSER", "ann")):
+        await node.execute("ACL", "SETUSER", "ann", "on", ">pw", "+@all", "~*")
+        call = await log_in(node, "ann", "pw")
+        await call("clients")
+        await node.execute("ACL", *change)
+        await call("clients", 401)
+    call = await log_in(node, **credentials)
+    await call("logout")
+    await call("clients", 401)
+
+
+@pytest.mark.parametrize(
+    ("settings", "trusted"),
+    [
+        ((), [True, False, False]),
+        (("resp.listen=10.0.0.5:6379",), [True, False, False]),
+        (("resp.listen=0.0.0.0:6379",), [True, True, True]),
+        (("resp.listen=unix:/run/cache.sock",), [False, False, False]),
+        (("resp.listen=off",), [False, False, False]),
+    ],
+)
+def test_a_user_without_a_password_gets_no_further_than_on_the_client_port(settings, trusted):
+    requests = [DummyRequest([]) for _ in range(3)]
+    for request, host in zip(requests, ("127.0.0.1", "192.0.2.1", "127.0.0.1"), strict=True):
+        request.client = IPv4Address("TCP", host, 1)
+    requests[2].requestHeaders.addRawHeader("x-forwarded-for", "192.0.2.1")
+    assert list(map(access_policy(load_settings(overrides=settings)).trusts, requests)) == trusted
+
+
+def test_required_client_certificates_apply_to_logins():
+    settings = load_settings()
+    required = SimpleNamespace(certificate="node.pem", clients="require")
+    sections = {name: getattr(settings, name) for name in ("admin", "node", "resp")} | {"resp_tls": required}
+    assert "admin_tls.clients" in access_policy(SimpleNamespace(**sections, admin_tls=settings.admin_tls)).refusal
+    assert not access_policy(SimpleNamespace(**sections, admin_tls=required)).refusal
+
+
+def test_unprintable_bytes_are_escaped_and_long_ones_cut():
+    assert display("é\0\u202e".encode() + b"\xff") == "é\\x00\\u202e\\xff"
+    assert display(b"abcdef", 2) == "ab… (4 more bytes)"
+
+
+async def check_values(first, call):
+    numbers = [str(number) for number in range(250)]
+    doubled = [each for number in numbers for each in (number, number)]
+    await first.execute("RPUSH", "list", *numbers)
+    await first.execute("SADD", "set", *numbers)
+    await first.execute("HSET", "hash", *doubled)
+    await first.execute("ZADD", "zset", *doubled)
+    for number in numbers[:101]:
+        await first.execute("XADD", "stream", f"1-{number}", "f", number)
+    await first.execute("SET", "string", "x" * DASHBOARD_STRING_BYTES + "end", "EX", 100)
+    await first.execute("RPUSH", "huge", "x" * (2 << 20))
+    listed = {row["name"]: row["type"] for row in (await call("keys"))["rows"]}
+    assert listed == {name: name for name in ("list", "set", "hash", "zset", "stream", "string")} | {"huge": "list"}
+    for name in ("list", "set", "hash", "zset", "stream"):
+        cursor, cells = "", []
+        while cursor is not None:
+            page = await call("key", key=encoded(name), cursor=cursor)
+            cursor, cells = page["cursor"], cells + [row[-1].removeprefix("f: ") for row in page["rows"]]
+        assert sorted(cells, key=int) == numbers[: page["length"]] and len(cells) > 100, name
+    page = await call("key", key=encoded("string"), cursor=(await call("key", key=encoded("string")))["cursor"])
+    assert (page["text"], page["cursor"], len({page["primary"], *page["replicas"]})) == ("end", None, 2)
+    assert 0 < page["ttl_ms"] <= 100_000
+    assert "too large" in (await call("key", key=encoded("huge")))["note"]
+    assert [row["name"] for row in (await call("bigkeys"))["rows"]].count("huge") == 1
+    await call("key/expire", key=encoded("string"))
+    assert await first.execute("TTL", "string") == -1
+    await call("key/delete", key=encoded("string"))
+    await call("key", 409, key=encoded("string"))
+    await call("key", 409, key=encoded("list"), cursor="-1")
+    await call("keys", 409, store="nowhere")
+    await first.execute("HYPERCACHE.STORE", "CREATE", "jobs", "LEVEL", "raft")
+    for store, selector in (("jobs", "jobs"), ("db3", 3)):
+        await first.execute("SELECT", selector)
+        await first.set("where", store)
+        assert [row["name"] for row in (await call("keys", store=store))["rows"]] == ["where"]
+        assert (await call("key", store=store, key=encoded("where")))["text"] == store
+    await first.execute("SELECT", 0)
+
+
+async def check_permissions(first, second):
+    await first.execute("ACL", "SETUSER", "reader", "on", ">pw", "+@read", "+monitor", "~l*")
+    call = await log_in(second, "reader", "pw")
+    assert [row["name"] for row in (await call("keys"))["rows"]] == ["list"]
+    assert [row["name"] for row in (await call("bigkeys"))["rows"]] == ["list"]
+    await call("key", key=encoded("list"))
+    await call("key", 403, key=encoded("hash"))
+    await call("keys", 403, store="jobs")
+    for route in ("key/delete", "key/expire", "slowlog", "slowlog/reset", "clients"):
+        await call(route, 403, key=encoded("list"))
+    await call("clients/kill", 403, member=str(first.service.identity.node_id), client=1)
+    sample = ensureDeferred(call("hotkeys"))
+    while not sample.called:
+        await first.execute("LLEN", "list")
+        await second.execute("HLEN", "hash")
+    assert [row["name"] for row in (await sample)["rows"]] == ["list"]
+    for server in (first.service.clients.server, second.service.clients.server):
+        assert not server.monitor.observes_all and not (server.core and server.core.paused)
+
+
+async def check_members(first, second, call):
+    def requests():
+        return sum(traffic_counters(node.service.clients.server).requests for node in (first, second))
+
+    before = requests()
+    for number in range(40):
+        await second.get(f"key:{number}")
+    assert requests() - before == 40
+    observed, monitor = [], second.service.clients.server.monitor
+    monitor.sample_with(lambda _, request: observed.append(request[1]))
+    await gatherResults([second.get(f"key:{number}") for number in range(40)])
+    monitor.sample_with(None)
+    assert observed == [b"key:%d" % number for number in range(40)]
+    assert (await call("history", intervals=5))["interval_seconds"] == 2
+    events = [event["text"] for event in (await call("events"))["rows"]]
+    assert events.count("n2 joined") == events.count("store jobs was created") == 1
+    links = {(row["member"], row["type"]): row for row in (await call("links"))["rows"]}
+    assert links["n2", "Command"]["sent"] == links["n1", "Command"]["received"] > 0
+    assert links["n2", "Command"]["round_trip_p99_ms"] > 0
+
+    await first.execute("CONFIG", "SET", "slowlog-log-slower-than", 0)
+    await first.execute("ECHO", "slow")
+    await first.execute("CLIENT", "SETNAME", "<b>")
+    assert ("n1", "ECHO slow") in [(row["member"], row["command"]) for row in (await call("slowlog"))["rows"]]
+    (client,) = [row for row in (await call("clients"))["rows"] if row["name"] == "<b>"]
+
+    link = second.service.peering.link_to(first.service.identity.node_id)
+    link.capabilities &= ~Capability.INSPECTION
+    assert (await call("slowlog"))["missing"] == {"n1": "earlier release"}
+    assert len((await call("keys"))["rows"]) == 6
+    link.capabilities |= Capability.INSPECTION
+
+    assert await call("clients/kill", member=client["member_id"], client=int(client["id"])) == {"closed": 1}
+    await until(lambda: all(each.session.name != b"<b>" for each in first.service.clients))
+
+
+@pytest_twisted.ensureDeferred
+async def test_one_dashboard_shows_the_data_of_all_nodes_within_the_users_permissions(cluster, monkeypatch):
+    monkeypatch.setattr(outliers, "HOT_KEYS_BURSTS_COUNT", 3)
+    first, second = await cluster(2, "cluster.sharding=on")
+    call = await log_in(second)
+    await check_values(first, call)
+    await check_permissions(first, second)
+    await check_members(first, second, call)
