@@ -218,9 +218,9 @@ UNIT_DEADLINE_ONLY_MIN_BYTES: Final = KIB
 UNIT_REFUSALS_MAX_COUNT: Final = 4
 UNIT_BACKLOG_MAX_BYTES: Final = 8 * MIB
 """Units that a node keeps because another replica may lack them, for all senders together. Beyond it, the oldest are dropped."""
-# A value of this size is not sent back to the replica that forwarded it; for a smaller one, keeping costs more than sending.
+# A value of this size is not sent back to the replica that forwarded it; the core sends a smaller one faster than Python keeps it.
 # Then: how long the primary may refer to a kept value, and how much a replica keeps per link.
-KEPT_VALUE_MIN_BYTES: Final = 256 * KIB
+KEPT_VALUE_MIN_BYTES: Final = 256 * KIB + 1
 KEPT_COMMANDS_SECONDS: Final = 0.05
 KEPT_COMMANDS_MAX_BYTES: Final = 16 * MIB
 # A change to a value of this size may be replicated as a delta: the command that made it. Then: the operation log's size per store

@@ -71,6 +71,7 @@ class MissingKeysLike(Protocol):
 class OperationLogLike(Protocol):
     """The commands that changed large values."""
 
+    def leads_to(self, key: bytes, stamp: int) -> bool: ...
     def note(self, key: bytes, follows: int, stamp: int, command: Sequence[bytes]) -> None: ...
 
 

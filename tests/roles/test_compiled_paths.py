@@ -62,7 +62,7 @@ def pair(tmp_path, monkeypatch):
         given = dict(each.split("=", 1) for each in overrides)
         for name in ("first", "second"):
             join = {"cluster.join": [nodes[0].address]} if nodes else {}
-            nodes.append(Node({"node.data_dir": tmp_path / name, **given, **join}))
+            nodes.append(Node({"node.data_dir": tmp_path / name, "replication.last_copy_wait": 0, **given, **join}))
             await nodes[-1].start()
         servers = [node._running.clients.server for node in nodes]
         await until(lambda: all(map(serves_its_half, servers)))
@@ -120,3 +120,16 @@ async def test_links_stay_compiled_with_every_layer(pair, in_python, tmp_path, m
     await write_and_read(second, TEXT)
     assert {name: in_python[name] for name in FREQUENT if in_python[name] > FEW} == {}
     await until(lambda: all(node._running.keyspace.stores["default"].peek(b"key:7") == TEXT + b"7" for node in (first, second)))
+
+
+@pytest.mark.parametrize("setting", ["persistence.mode=none", "persistence.mode=log"])
+@pytest_twisted.ensureDeferred
+async def test_large_values_are_forwarded_and_replicated_by_the_core(pair, in_python, setting):
+    first, second = await pair(setting)
+    await write_and_read(second, b"warm")
+    in_python.clear()
+    await write_and_read(second, TEXT * 50)
+    assert {name: in_python[name] for name in FREQUENT if in_python[name] > FEW} == {}
+    await until(
+        lambda: all(node._running.keyspace.stores["default"].peek(b"key:7") == TEXT * 50 + b"7" for node in (first, second))
+    )

@@ -160,20 +160,21 @@ cdef class ChangeSender:
         cdef bytes key
         for key in keys:
             if plan.targets is None:
-                if not self.add(sender, plan, table, key, change):
+                if not self.add(sender, plan, table, key, change, len(keys)):
                     return False
                 continue
             for node in plan.targets[slot_of(PyBytes_AS_STRING(key), PyBytes_GET_SIZE(key))]:
                 sender = plan.senders.get(node)
                 if sender is not None:
-                    if not self.add(sender, plan, table, key, change):
+                    if not self.add(sender, plan, table, key, change, len(keys)):
                         return False
                     sender.keys.append(key)
         return True
 
-    cdef inline bint add(self, ReplicaSender sender, ReplicationPlan plan, Table table, bytes key, change) except -1:
+    cdef inline bint add(self, ReplicaSender sender, ReplicationPlan plan, Table table, bytes key, change, size_t count) except -1:
         if not encode_key(&sender.batch, plan.store, table, key, change, BATCHED_VALUE_MAX_BYTES, self.deletion_of):
-            return False
+            if not encode_large_string(&sender.batch, plan.store, table, key, count):
+                return False
         return not is_batch_full(&sender.batch)
 
     cdef bint transmit(self, ReplicationPlan plan, Table table, change) except -1:
@@ -181,6 +182,7 @@ cdef class ChangeSender:
         cdef ReplicaSender sender, builder, source = None
         cdef uint64_t position, settled, previous, source_previous = 0
         cdef size_t size, begin = 0
+        cdef bint is_shared
         cdef uint32_t number = (<ReplicaSender>plan.builders[0]).conn.next_number()
         for sender in plan.recipients:
             builder = plan.builders[0] if plan.targets is None else sender
@@ -193,7 +195,8 @@ cdef class ChangeSender:
             if not builder.batch.count:
                 continue
             size, previous = unit_bytes(&builder.batch), sender.feed.previous
-            if plan.targets is None and source is not None and previous == source_previous:
+            is_shared = plan.targets is None and builder.batch.records.size < LARGE_DATA_BYTES
+            if is_shared and source is not None and previous == source_previous:
                 # The frame is the same, including its checksum.
                 sender.conn.out.size = sender.conn.complete_size
                 add(&sender.conn.out, source.conn.out.ptr + begin, source.conn.complete_size - begin)
@@ -201,8 +204,8 @@ cdef class ChangeSender:
             else:
                 source, source_previous, begin = sender, previous, sender.conn.complete_size
                 sender.conn.begin(REPLICATE_DATA, IS_NUMBERED, number)
-                add_unit(&sender.conn.out, &builder.batch, position, previous, settled, table.clock >> 16)
-                sender.conn.end()
+                begin_unit(&sender.conn.out, &builder.batch, position, previous, settled, table.clock >> 16)
+                sender.conn.end_with(builder.batch.records.ptr, builder.batch.records.size)
                 keys = self.make_keys(builder.keys, change)
                 sent = self.make_sent(plan.store.name, b"", UNIT_OPERATION, size, boxed_position, change, None, keys)
             sender.window[number] = sent
@@ -214,16 +217,31 @@ cdef class ChangeSender:
         return True
 
 
+cdef bint encode_large_string(RecordBatch* batch, store, Table table, bytes key, size_t count) except -1:
+    """Append the record of one of `count` keys. Return False if its value is an object, or can be replicated as a delta."""
+    cdef Record* record = table.find(key)
+    if record == NULL or record.value_size == OBJECT:
+        return False
+    if store.operation_log and store.operation_log.leads_to(key, stamp_from(record.clock, origin_of(record, table.own))):
+        return False
+    if batch.records.size < BATCHED_VALUE_MAX_BYTES:
+        # The other values are probably as large, and growing would copy the earlier ones.
+        reserve(&batch.records, min(count * value_size(record), <size_t>batch.maximum))
+    encode_record(&batch.records, record, table.own)
+    batch.count += 1
+    return True
+
+
 cdef inline size_t unit_bytes(RecordBatch* batch) noexcept:
     """Return the payload size of a batch's unit, which contains the store name twice."""
     cdef size_t heads = NUMBERED_BYTES + REPLICATE_HEAD_BYTES + UNIT_HEAD_BYTES + 2 * batch.head.size - BATCH_HEAD_BYTES
     return heads + batch.deletions.size + batch.records.size
 
 
-cdef int add_unit(
+cdef int begin_unit(
     OutputBuffer* out, RecordBatch* batch, uint64_t position, uint64_t previous, uint64_t settled, uint64_t latest_ms
 ) except -1:
-    """Append the ReplicateData message of a unit without parts (`hypercache.changes.units.commit_request`)."""
+    """Append the ReplicateData message of a unit without parts, up to its records (`hypercache.changes.units.commit_request`)."""
     cdef size_t name_size = batch.head.size - BATCH_HEAD_BYTES
     cdef uint8_t* ptr = <uint8_t*>reserve(out, REPLICATE_HEAD_BYTES + name_size + UNIT_HEAD_BYTES)
     ptr[0], ptr[1] = UNIT_OPERATION, <uint8_t>name_size
@@ -239,5 +257,4 @@ cdef int add_unit(
     out.size += REPLICATE_HEAD_BYTES + name_size + UNIT_HEAD_BYTES
     hc_put32(<uint8_t*>batch.head.ptr + 1, batch.count)
     add(out, batch.head.ptr, batch.head.size)
-    add(out, batch.deletions.ptr, batch.deletions.size)
-    return add(out, batch.records.ptr, batch.records.size)
+    return add(out, batch.deletions.ptr, batch.deletions.size)

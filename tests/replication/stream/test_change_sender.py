@@ -9,7 +9,7 @@ import pytest
 
 from hypercache.changes.dispatcher import Sink
 from hypercache.core import COMPILED, REASON
-from hypercache.limits import AMENDED_VALUE_MIN_BYTES, REPLICATION_RUN_BYTES
+from hypercache.limits import AMENDED_VALUE_MIN_BYTES, KEPT_VALUE_MIN_BYTES, REPLICATION_RUN_BYTES
 from hypercache.wire.extension import Trace
 from hypercache.wire.messages import ReplicateData
 from tests.replication.test_ring import KEYS, Cluster
@@ -96,11 +96,25 @@ def test_new_deadline_of_a_small_value_is_sent_by_the_core(net: Network) -> None
     cluster.assert_alike()
 
 
-@pytest.mark.parametrize("change", ["value", "deadline"])
+@pytest.mark.parametrize("replicas", [2, 3])
+def test_large_strings_are_sent_by_the_core(net: Network, replicas: int) -> None:
+    cluster = Steady(net, 3, replicas)
+    for key, size in zip(cluster.keys, (1, AMENDED_VALUE_MIN_BYTES, 100_000, KEPT_VALUE_MIN_BYTES - 1), strict=False):
+        cluster.store.put(key, b"v" * size)
+    assert cluster.told()
+    cluster.assert_alike()
+
+
+@pytest.mark.parametrize("change", ["value", "delta", "deadline"])
 def test_one_large_value_leaves_the_whole_journal_to_the_feed(net: Network, change: str) -> None:
     cluster = Steady(net)
     long, short = cluster.keys[:2]
-    cluster.store.put(long, bytes(AMENDED_VALUE_MIN_BYTES))
+    cluster.store.put(long, bytes(KEPT_VALUE_MIN_BYTES if change == "value" else AMENDED_VALUE_MIN_BYTES))
+    if change == "delta":
+        cluster.assert_alike()
+        before_append = cluster.store.table.stamp_of(long)
+        cluster.store.put(long, bytes(AMENDED_VALUE_MIN_BYTES) + b"!")
+        cluster.store.operation_log.note(long, before_append, cluster.store.table.stamp_of(long), (b"APPEND", long, b"!"))
     if change == "deadline":
         cluster.assert_alike()
         cluster.store.set_deadline(long, cluster.writer.now_ms() + 60_000)
