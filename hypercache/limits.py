@@ -226,6 +226,10 @@ KEPT_COMMANDS_MAX_BYTES: Final = 16 * MIB
 # A change to a value of this size may be replicated as a delta: the command that made it. Then: the operation log's size per store
 # and per key, and the number and length of the keys for which a feed remembers the peer's version.
 AMENDED_VALUE_MIN_BYTES: Final = 8 * KIB
+# How long a large hash without field deadlines stays in the form that supports them.
+HASH_LINGER_SECONDS: Final = 10.0
+# From this size on, a replica applies a delta to a string in place. The table copies smaller ones on access anyway.
+PATCHED_STRING_MIN_BYTES: Final = 256 * KIB
 OPERATION_LOG_MAX_BYTES: Final = 16 * MIB
 OPERATION_LOG_KEY_MAX_BYTES: Final = 2 * MIB
 OPERATION_LOG_KEY_MAX_COUNT: Final = 8192

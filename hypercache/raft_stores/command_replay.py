@@ -19,7 +19,7 @@ class Replayer:
 
     def __init__(self, report_failure: Callable[[str, Exception], None]) -> None:
         self._applier = Applier(report_failure, value_max_bytes=TRANSFER_MAX_BYTES)
-        self._store = Store("", origin=0, rng=random.Random(0))
+        self._store = Store("", origin=0, rng=random.Random(0)).blank(0)
 
     def replay(self, key: bytes, value: Any, commands: bytes) -> Any:
         """Return the value after the commands.

@@ -8,11 +8,14 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
 
-from hypercache.limits import AMENDED_VALUE_MIN_BYTES
+from hypercache.limits import AMENDED_VALUE_MIN_BYTES, HASH_LINGER_SECONDS
 from hypercache.slots import slot_of
 from hypercache.store.clock_correction import ClockCorrection
 from hypercache.store.replica import new_table
 from hypercache.values import measured, type_of
+from hypercache.values.expiring_hashes import LingeringHash
+from hypercache.values.hashes import Hash
+from hypercache.values.registry import COMPACT_MAX_COUNT
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -73,6 +76,9 @@ class FieldExpiry(ClockCorrection):
             parts = None if value is None else type_of(value).parts
             if parts is None:
                 due.delete(key)
+                if type(value) is LingeringHash:
+                    value.__class__ = Hash  # type: ignore[assignment]
+                    self.table.put(key, value, self.table.deadline(key) or 0, self.table.stamp_of(key))
             elif parts.soonest(value) > self.now_ms:
                 due.put(key, b"", parts.soonest(value), 0)
             else:
@@ -101,15 +107,24 @@ class FieldExpiry(ClockCorrection):
         """Update the expiry index for a newly stored non-string value."""
         parts = type_of(value).parts
         due = self._due
-        if parts is None:
+        if parts is None and type(value) is not LingeringHash:
             self.unwatch_fields(key)
             return
         if due is None:
             due = self._due = new_table(0, self._rng)
-        if due.put(key, b"", parts.soonest(value), 0):
+        if due.put(key, b"", value.until if parts is None else parts.soonest(value), 0):
             for other in due.sample(_STALE_CHECKS_COUNT):
                 if self.table.deadline(other) is None and other != key:
                     due.delete(other)
+
+    def _linger(self, key: bytes, value: Any) -> None:
+        """Keep a large hash in its class for a while if it has just lost its last deadline. Call this before storing it.
+
+        A Raft store cannot: the class determines the order of the fields, and with it the digests that its members compare.
+        """
+        has_lost_deadlines = type(value) is Hash and self._due is not None and self._due.deadline(key) is not None
+        if has_lost_deadlines and len(value) > COMPACT_MAX_COUNT and not self.table.logged:
+            value.__class__, value.until = LingeringHash, self.now_ms + int(HASH_LINGER_SECONDS * 1000)
 
     def _expire_parts(self, key: bytes, value: Any, parts: Parts) -> Any:
         expired = parts.expire(value, self.now_ms)
@@ -133,6 +148,7 @@ class FieldExpiry(ClockCorrection):
             self._succeed(key)
         stamp = follows + 1 if self._expires_alone and self._histories is None and dirty is not None else table.next_stamp()
         if value:
+            self._linger(key, value)
             table.put(key, value, table.deadline(key) or 0, stamp)
             self._watch_fields(key, value)
             if dirty is not None and self._histories is None and measured(value) >= AMENDED_VALUE_MIN_BYTES:

@@ -19,6 +19,7 @@ from hypercache.levels import ASYNC
 from hypercache.limits import (
     AMENDED_VALUE_MIN_BYTES,
     EVICTION_SAMPLES_COUNT,
+    PATCHED_STRING_MIN_BYTES,
     TOMBSTONE_TTL_SECONDS,
     TOMBSTONES_MAX_COUNT,
     WATCH_HANDOVER_SECONDS,
@@ -453,6 +454,8 @@ class Store(FieldExpiry):
                 command is replicated. None if there is no such command, or it is not shorter than the value.
         """
         deadline = self.deadline(key) or 0
+        if self._due is not None:
+            self._linger(key, value)
         logs_deltas = self.dirty is not None and self._conflict_resolver is None
         if by is None or not logs_deltas or (len(value) if type(value) is bytes else measured(value)) < AMENDED_VALUE_MIN_BYTES:
             self.put(key, value, deadline)
@@ -508,13 +511,27 @@ class Store(FieldExpiry):
         if self.table.stamp_of(key) != follows:
             return None
         value = self.table.get(key)
-        if commands:
+        if commands and type(value) is bytes and len(value) >= PATCHED_STRING_MIN_BYTES:
+            value = replay(key, StringOverlay(value), commands)
+            if value is not None:
+                value = self._patched(key, value.detach())
+        elif commands:
             value = replay(key, self._copy_on_write(key, value), commands)
         if value is None:
             return None
         if type(value) is not bytes:
             self._watch_fields(key, value)
         return self.apply_put(key, value, deadline, stamp)
+
+    def _patched(self, key: bytes, patches: Sequence[tuple[int, bytes]]) -> bytes:
+        """Apply (offset, data) pairs to a string, in place unless it is shared. Returns the result, which must be stored."""
+        if all(self.table.patch(key, *each) >= 0 for each in patches):
+            value: bytes = self.table.get(key)
+            return value
+        overlay = StringOverlay(self.table.get(key))
+        for each in patches:
+            overlay.patch(*each)
+        return overlay.copied()
 
     def delete(self, key: bytes) -> bool:
         """Delete a live key. Returns False if there is none."""

@@ -14,7 +14,7 @@ from sortedcontainers import SortedList
 from hypercache.errors import MalformedMessageError
 from hypercache.values.hashes import HASH, Hash
 from hypercache.values.members import Members
-from hypercache.values.registry import Parts, ValueType, register
+from hypercache.values.registry import Parts, ValueType, register, stand_in
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, MutableMapping
@@ -101,6 +101,28 @@ class ExpiringHash(Hash):
         if self.order is None:
             return [field for field, deadline in self.deadlines.items() if deadline <= now_ms]
         return [field for _, field in self.order[: self.order.bisect_left((now_ms + 1, b""))]]
+
+
+class LingeringHash(Hash):
+    """A large hash that has recently lost its last deadline.
+
+    The compiled table would copy a `Hash` into its own class, and the next deadline would copy it back. This class is left alone.
+    """
+
+    __slots__ = ()
+
+    until: int  # when it becomes a `Hash`, in Unix milliseconds
+
+    def copied(self) -> Hash:
+        """Return a copy."""
+        return Hash(self.items())
+
+    def encoded(self) -> bytes:
+        """Serialize the fields."""
+        return HASH.encode(self)
+
+
+stand_in(LingeringHash, HASH)
 
 
 class FieldDeadlines:

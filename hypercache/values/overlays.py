@@ -421,10 +421,18 @@ class StringOverlay(Overlay):
             page[within : within + len(chunk)] = chunk
             done += len(chunk)
 
+    def detach(self) -> list[tuple[int, bytes]]:
+        """Release the base, and return the changes as (offset, data). The overlay becomes unusable."""
+        self._base = b""
+        pages = sorted(self._pages.items())
+        return [(number * _PAGE_BYTES, bytes(page[: self._length - number * _PAGE_BYTES])) for number, page in pages]
+
     def copied(self) -> bytes:
         """Return the string."""
-        value: bytes = self[:]
-        return value
+        value = bytearray(self._base.ljust(self._length, b"\0"))
+        for number, page in self._pages.items():
+            value[number * _PAGE_BYTES : (number + 1) * _PAGE_BYTES] = page[: self._length - number * _PAGE_BYTES]
+        return bytes(value)
 
 
 def _register() -> None:
