@@ -32,6 +32,7 @@ if TYPE_CHECKING:
     from hypercache.raft_stores.gateway import _StoreLog
     from hypercache.raft_stores.stores import RefusingLog
     from hypercache.replication.quorum.guard import QuorumGuard
+    from hypercache.replication.quorum.handlers import WriteHandler
     from hypercache.replication.ring_view import RingView
     from hypercache.replication.stream.handler import ReplicateHandler
     from hypercache.replication.stream.inbound import InboundStream
@@ -151,6 +152,7 @@ if TYPE_CHECKING:
     reply_budget: list[contracts.ReplyBudgetLike] = [instance(ReplyBudget)]
     command_handler: list[contracts.CommandHandlerLike] = [instance(CommandHandler)]
     command_runner: list[contracts.CommandRunnerLike] = [instance(_CommandRunner)]
+    quorum_handler: list[contracts.QuorumHandlerLike] = [instance(WriteHandler)]
     replicate_handler: list[contracts.ReplicateHandlerLike] = [instance(ReplicateHandler)]
     change: list[contracts.ChangeLike] = [instance(Change)]
     changes: list[contracts.ChangesLike] = [instance(Changes)]

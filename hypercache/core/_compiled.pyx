@@ -25,7 +25,7 @@ from os import urandom
 from random import Random
 from sys import intern
 
-from hypercache.core.handlers import CommandFastPath, RaftFastPath, ReplicationFastPath
+from hypercache.core.handlers import CommandFastPath, QuorumFastPath, RaftFastPath, ReplicationFastPath
 from hypercache.limits import AMENDED_VALUE_MIN_BYTES
 from hypercache.values.rdb import VERSION as _DUMP_VERSION, VERSION_MAX as _DUMP_VERSION_MAX
 from hypercache.values.registry import COMPACT_MAX_BYTES as _MOST_BYTES, COMPACT_MAX_COUNT as _MOST_COUNT, stand_in
@@ -109,4 +109,5 @@ include "peers/layers.pxi"
 include "peers/change_receiver.pxi"
 include "peers/change_sender.pxi"
 include "peers/raft.pxi"
+include "peers/quorum.pxi"
 include "peers/codec.pxi"

@@ -46,6 +46,16 @@ class ReplicationFastPath(ABC):
         """Make sure that the acknowledgements that the core has batched on a connection are sent in time."""
 
 
+class QuorumFastPath(ABC):
+    """Handler of QuorumWrite messages that takes them undecoded."""
+
+    success: Any  # the response if all records were stored
+
+    @abstractmethod
+    def write_packed(self, link: Any, payload: bytes, now_ms: int) -> Any:
+        """Return the response to a message's payload, or None, with nothing done, if the message must go to ``handle``."""
+
+
 class RaftFastPath(ABC):
     """Handler of Raft requests that the core may decode and deliver."""
 

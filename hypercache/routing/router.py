@@ -301,6 +301,10 @@ class Router:
             may_bundle = may_bundle and self._quorum.has_majorities
         return self.primaries(store) if may_bundle else _NOWHERE
 
+    def is_settled(self, store: Any) -> bool:
+        """Return True if what was just read from a quorum store may be revealed at once (`QuorumStores.is_settled`)."""
+        return self._quorum is not None and self._quorum.is_settled(store)
+
     def bounded(self, session: Session, call: Call) -> Call:
         """Wrap ``call`` so that it rejects commands that would create a value too large to replicate."""
         store: Any = session.store

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from hypercache.cluster_state.entries import split_entry
+from hypercache.core import COMPILED
 from hypercache.raft_stores.batches import batch_entry, decode_batch, encode_unit
 from hypercache.raft_stores.read_sets import ReadSetCheck, log_mark
 from hypercache.resp.execution.batch import batch_request
@@ -133,9 +134,8 @@ SMALL_CHANGES = {
 }
 
 
-def allocated(work: Callable[[], object]) -> int:
+def peak_bytes(work: Callable[[], object]) -> int:
     """Return the most memory that some work has in use, in bytes. A copy or digest of a value needs the value's size."""
-    work()
     tracemalloc.start()
     try:
         work()
@@ -157,10 +157,11 @@ def test_work_does_not_grow_with_the_value(kind: str) -> None:
             node.run("watch", "k")
             assert b"QUEUED\r\n*1" in node.raw(request("multi") + request(*lines[0].split()) + request("exec"))
 
-        return allocated(work)
+        work()
+        return peak_bytes(work)
 
     # The pure Python table has no way to patch a string in place.
-    if kind != "string" or type(started().store().table).__module__ != "hypercache.store.table":
+    if kind != "string" or COMPILED:
         assert cost(8000) < cost(1000) + 10_000
 
 

@@ -95,6 +95,21 @@ def test_replies_not_held_by_the_barrier_keep_their_order(doorway: Doorway) -> N
     assert doorway.node.client().raw(sent) == expected
 
 
+def test_reads_skip_the_barrier_only_while_the_store_is_settled(doorway: Doorway, monkeypatch: pytest.MonkeyPatch) -> None:
+    guard, caller, reads = Guard(doorway.node.store), doorway.call(), request("GET", doorway.net.key_of(1, 0)) * 300
+    monkeypatch.setattr(doorway.node.router, "is_settled", lambda _: True)
+    caller.send(reads)
+    doorway.turn()
+    assert (caller.received(), guard.asked) == (b"$-1\r\n" * 300, [])
+    settled = [True]
+    monkeypatch.setattr(doorway.node.router, "is_settled", lambda _: settled and settled.pop())
+    caller.send(reads)
+    doorway.turn()
+    assert 0 < len(guard.asked[0][0]) < 300
+    guard.held.pop()("ERR so")
+    assert caller.received() == error("ERR so") * 300
+
+
 def test_barrier_error_affects_only_local_commands(three: Doorway) -> None:
     guard, caller = Guard(three.node.store), three.call()
     caller.send(b"".join(request("SET", three.net.key_of(node, 0), 1) for node in (2, 1, 3)))

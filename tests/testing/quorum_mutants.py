@@ -9,6 +9,8 @@ from msgspec.structs import replace
 from twisted.internet.defer import succeed
 
 from hypercache.replication.quorum import store as quorum_store
+from hypercache.replication.quorum.group_writer import GroupWriter
+from hypercache.replication.quorum.local_ack import LocalAcks
 from hypercache.replication.quorum.manager import QuorumStores
 from hypercache.replication.quorum.model import takeover
 from hypercache.replication.quorum.model.leases import Grants, Lease
@@ -102,6 +104,12 @@ def takes_back_a_write_that_found_no_majority() -> list[Any]:
     return [patch.object(PendingWrites, "overdue", overdue)]
 
 
+@mutant
+def a_refused_group_counts_as_stored() -> list[Any]:
+    real = GroupWriter._on_response
+    return [patch.object(GroupWriter, "_on_response", lambda self, group, node_id, _is_stored: real(self, group, node_id, True))]
+
+
 # Rule 2: ring versions and synced epochs
 
 
@@ -185,12 +193,7 @@ def acknowledges_before_the_disk_has_it() -> list[Any]:
 
 @mutant
 def a_primary_counts_itself_before_its_disk_has_it() -> list[Any]:
-    real = PendingWrites.write
-
-    def write(self: PendingWrites, slot: int, key: bytes, stamp: int, *, held: bool = True) -> Any:
-        return real(self, slot, key, stamp, held=True)
-
-    return [patch.object(PendingWrites, "write", write)]
+    return [patch.object(LocalAcks, "waits", False)]
 
 
 @mutant

@@ -23,6 +23,7 @@ SCENARIOS = {
         "levels_with_one_replica",
         "takes_nothing_over",
         "takes_back_a_write_that_found_no_majority",
+        "a_refused_group_counts_as_stored",
         "listens_to_former_primaries",
         "answers_by_a_version_of_the_ring_that_it_has_not_applied",
         "the_latest_stamp_of_any_replica_wins",

@@ -498,9 +498,9 @@ cdef bint start_pending_batch(Engine engine, const char* base, size_t size, Requ
             # A write may evict the key of a later command, which then needs the source after all.
             end = at + 1 if writes and engine.table.source_needs and has_memory_limit(engine) else found
             if queue_forwarded(post, pending, base, &requests[at], end - at):
-                if guarded and gated is None:
-                    gated = BarrierBatch(pending, post)
-                run_all_local(pending, gated, &requests[at], end - at)
+                run_all_local(pending, &requests[at], end - at)
+                if guarded:
+                    gated = add_to_barrier(pending, gated, post, &requests[at], end - at)
             if reads is not None and pending.count <= JOINED_MAX_COUNT:
                 open_reads(engine, post, pending, reads, &requests[at], end - at)
             pending.end_at = requests[end - 1].end
@@ -528,6 +528,9 @@ cdef bint start_pending_batch(Engine engine, const char* base, size_t size, Requ
         post.busy -= 1
         pending.large_strings = engine.large_strings
         engine.large_strings, engine.large_bytes = long_texts, long_bytes
+    if guarded and not pending.missing and not engine.session.forwarded:
+        # Forwarded commands run in `run_and_flush`, which continues at once.
+        resume_after_round(pending, post)
     pending.begin()
     return True
 
@@ -675,8 +678,8 @@ cdef bint queue_forwarded(ForwardQueue post, PendingBatch pending, const char* b
     return own
 
 
-cdef int run_all_local(PendingBatch pending, BarrierBatch gated, Request* requests, int count) except -1:
-    """Run the local commands, and add them to the barrier batch if the store has a reply barrier."""
+cdef int run_all_local(PendingBatch pending, Request* requests, int count) except -1:
+    """Run the local commands."""
     cdef Engine engine = pending.engine
     cdef ReplySlot* stop
     cdef int at
@@ -686,8 +689,6 @@ cdef int run_all_local(PendingBatch pending, BarrierBatch gated, Request* reques
             run_local(engine, &requests[at], &pending.own)
             stop = &pending.reply_slots[pending.count - count + at]
             stop.own_end, stop.long_count = pending.own.size, 0 if engine.large_strings is None else len(engine.large_strings)
-            if gated is not None:
-                gated.add(&requests[at], engine.list_of(&requests[at]))
     return 0
 
 

@@ -85,11 +85,16 @@ cdef class BarrierBatch:
         cdef PendingBatch pending = self.pending
         cdef Engine engine = pending.engine
         cdef bytes reply
-        cdef int at = 0
+        cdef int i, at = 0
         if type(outcome) is str:
             outcome = [b"-%b\r\n" % outcome.encode()] * len(self.entries)
+        entries = self.entries
+        if self.log is None:
+            # A barrier's error also replaces the replies of earlier reads that needed no barrier.
+            entries = [engine.core.entries[pending.reply_slots[i].op] for i in range(pending.count) if pending.reply_slots[i].forwarded_batch < 0]
+            outcome = outcome[:1] * len(entries)
         pending.own.size, pending.large_strings, pending.may_have_errors = 0, None, True
-        for entry, reply in zip(self.entries, outcome):
+        for entry, reply in zip(entries, outcome):
             while pending.reply_slots[at].forwarded_batch >= 0:
                 at += 1
             add_reply(engine, entry, reply, &pending.own)
@@ -161,6 +166,27 @@ cdef class MergedWrites:
                 fault = failure
         if fault is not None:
             raise fault
+
+
+cdef BarrierBatch add_to_barrier(PendingBatch pending, BarrierBatch batch, ForwardQueue post, Request* requests, int count):
+    """Add local commands that have just run to a batch, creating it if necessary. Reads of a settled store need no barrier."""
+    cdef Engine engine = pending.engine
+    cdef int i
+    if not pending.writes and engine.router.is_settled(engine.store):
+        return batch
+    if batch is None:
+        batch = BarrierBatch(pending, post)
+    for i in range(count):
+        if is_own(engine, &requests[i]):
+            batch.add(&requests[i], engine.list_of(&requests[i]))
+    return batch
+
+
+cdef int resume_after_round(PendingBatch pending, ForwardQueue post) except -1:
+    """Have a pending batch that waits for nothing end when the queue is flushed."""
+    cdef BarrierBatch batch = BarrierBatch(pending, post)
+    batch.is_submitted = batch.is_answered = True
+    return 0
 
 
 cdef int submit_all(list batches) except -1:

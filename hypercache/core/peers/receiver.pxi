@@ -251,6 +251,8 @@ cdef class PeerConnection(Sender):
     cdef inline bint has_fast_path(self, uint8_t type) noexcept:
         if self.version == BASE:
             return type == REPLICATE_DATA
+        if type == QUORUM_WRITE or type == QUORUM_WRITTEN:
+            return True
         return type in (COMMAND, COMMAND_REPLY, REPLICATE_DATA, RECORDS_TAKEN) or is_raft_request(type) or is_raft_response(type)
 
     cdef inline bint handle_and_count(self, Frame* frame) except -1:
@@ -276,6 +278,10 @@ cdef class PeerConnection(Sender):
             return handle_replicate_data(self, frame)
         if frame.type == RECORDS_TAKEN:
             return handle_batched_ack(self, frame)
+        if frame.type == QUORUM_WRITE:
+            return handle_quorum_write(self, frame)
+        if frame.type == QUORUM_WRITTEN:
+            return handle_quorum_written(self, frame)
         return handle_raft_request(self, frame) if is_raft_request(frame.type) else handle_raft_response(self, frame)
 
     cdef int deliver(self, sink, uint32_t number, answer) except -1:

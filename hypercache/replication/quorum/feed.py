@@ -8,10 +8,9 @@ import msgspec
 
 from hypercache.changes.acked_stamps import AcknowledgedStamps
 from hypercache.changes.outbox import COPIED, Change, Outbox
-from hypercache.changes.record_codec import AMENDED, RECORD_BYTES
+from hypercache.changes.record_codec import RECORD_BYTES, stamp_in
 from hypercache.changes.stamps import joined
 from hypercache.limits import (
-    AMENDED_VALUE_MIN_BYTES,
     QUORUM_BATCH_BYTES,
     QUORUM_BATCH_COUNT,
     QUORUM_FRAME_SPARE_BYTES,
@@ -20,7 +19,8 @@ from hypercache.limits import (
     TRANSFER_MAX_BYTES,
 )
 from hypercache.replication.quorum.model.takeover import SETTLED, Epoch
-from hypercache.replication.quorum.records import logged_operation
+from hypercache.replication.quorum.records import WRITTEN, PackedWrite, logged_operation
+from hypercache.slots import slot_of
 from hypercache.wire import Status
 from hypercache.wire.messages import QuorumRecord, QuorumWrite, QuorumWritten
 
@@ -109,6 +109,28 @@ class QuorumFeed:
         while self.outbox and self._unanswered < QUORUM_WINDOW_COUNT and now >= self.retry_at:
             self._send_next(now)
 
+    def is_ready(self, now: float) -> bool:
+        """Return True if a message can be sent now, without overtaking queued keys."""
+        return not (self.outbox or self._refused) and self._unanswered < QUORUM_WINDOW_COUNT and now >= self.retry_at
+
+    def send_packed(self, message: PackedWrite, epochs: Callable[[], Mapping[int, Epoch]], done: Callable[[bool], None]) -> None:
+        """Send records that bypass the outbox. ``done`` gets whether the replica has stored them all.
+
+        Any other outcome is then handled key by key, with the epochs by slot that ``epochs`` returns.
+        """
+
+        def answered(response: Message | None) -> None:
+            self._unanswered -= 1
+            done(response == WRITTEN)
+            if response != WRITTEN:
+                by_slot, records = epochs(), message.unpacked().records
+                changes = [SentChange(slot := slot_of(each.key), each.key, stamp_in(each), by_slot[slot]) for each in records]
+                self._on_response(changes, response)
+
+        self._unanswered += 1
+        if not self._primary.ask(self._node_id, message, answered):
+            answered(None)
+
     # Internals
 
     def _send_next(self, now: float) -> None:
@@ -125,9 +147,7 @@ class QuorumFeed:
                 continue
             first, before = len(records), size
             for key in keys:
-                change, record = primary.told(slot, key, epoch)
-                if self._acknowledged.held or len(record.value) >= AMENDED_VALUE_MIN_BYTES:
-                    record = self._delta_or_full(change, record)
+                change, record = self._delta_or_full(slot, key, epoch)
                 record_size = len(key) + len(record.value) + RECORD_BYTES
                 if first and size + record_size > 2 * QUORUM_BATCH_BYTES:
                     # Send the preceding slots first, so that this one does not delay them.
@@ -162,16 +182,20 @@ class QuorumFeed:
                 deletions.append((slot, deleted))
         return deletions
 
-    def _delta_or_full(self, change: SentChange, record: QuorumRecord) -> QuorumRecord:
-        """Return a delta instead of a large value if the replica has its base, and remember the stamp sent."""
-        acknowledged, key = self._acknowledged, change.key
+    def _delta_or_full(self, slot: int, key: bytes, epoch: Epoch) -> tuple[SentChange, QuorumRecord]:
+        """Return a delta if the replica has the base of a large value, which is then not encoded. Remember the stamp sent."""
+        acknowledged, store = self._acknowledged, self._primary.store
         peer_stamp = acknowledged.of("", key)
-        record = (logged_operation(self._primary.store, key, peer_stamp) if peer_stamp else None) or record
-        if record.kind == AMENDED or len(record.value) >= AMENDED_VALUE_MIN_BYTES:
-            acknowledged.told("", key, change.stamp, whole=record.kind != AMENDED)
-        else:
+        delta = logged_operation(store, key, peer_stamp) if peer_stamp else None
+        if delta is not None:
+            acknowledged.told("", key, stamp_in(delta), whole=False)
+            return SentChange(slot, key, stamp_in(delta), epoch), delta
+        change, record = self._primary.told(slot, key, epoch)
+        if store.is_large(key):
+            acknowledged.told("", key, change.stamp, whole=True)
+        elif peer_stamp:
             acknowledged.forget("", key)
-        return record
+        return change, record
 
     def _send(self, changes: list[SentChange], records: list[QuorumRecord], now: float) -> None:
         primary = self._primary

@@ -5,13 +5,14 @@ The primary's lease must still be valid after the commands have run. Otherwise t
 
 from __future__ import annotations
 
+from itertools import chain
+from operator import attrgetter, getitem
 from typing import TYPE_CHECKING, Final
 
 from hypercache.net.streams.fragments import transfer_seconds
 from hypercache.resp.execution.failover import NO_LEASE
 from hypercache.resp.placement import key_places
 from hypercache.resp.replies import error
-from hypercache.slots import slot_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -24,8 +25,8 @@ if TYPE_CHECKING:
     Call = Callable[[Command, list[bytes]], bytes]
 
 _MAYBE: Final = "UNKNOWN this node's lease has ended meanwhile; the write may or may not have happened"
-
-
+_HAS_KEYS: Final = attrgetter("has_keys")
+_ONLY_KEY: Final = attrgetter("only_key")
 _TOO_LARGE: Final = "ERR a value of a store of level quorum has at most {most} bytes: it travels in one message"
 
 
@@ -56,16 +57,16 @@ class QuorumGuard:
                 return False
             node.call_later(done, _MAYBE if wrote else NO_LEASE)
             return True
-        if not all(entry.has_keys for entry in entries):
+        if not all(map(_HAS_KEYS, entries)):
             # A data command without keys can reveal any key.
-            return primary.hold(primary.pending.unsettled(), done, node.seconds() + self._timeout, wrote=wrote)
+            return primary.hold(None, done, node.seconds() + self._timeout, wrote=wrote)
         # A large value takes longer to reach the replicas.
-        timeout = self._timeout + transfer_seconds(sum(sum(map(len, request)) for request in requests))
-        keys = [
-            (slot_of(request[i]), request[i])
-            for entry, request in zip(entries, requests, strict=True)
-            for i in key_places(entry, request)
-        ]
+        timeout = self._timeout + transfer_seconds(sum(map(len, chain.from_iterable(requests))))
+        indexes = list(map(_ONLY_KEY, entries))
+        if all(indexes):
+            keys = list(map(getitem, requests, indexes))
+        else:
+            keys = [request[i] for entry, request in zip(entries, requests, strict=True) for i in key_places(entry, request)]
         return primary.hold(keys, done, node.seconds() + timeout, wrote=wrote)
 
 

@@ -6,9 +6,12 @@ from typing import TYPE_CHECKING, Any
 
 from zope.interface import implementer
 
+from hypercache.core.handlers import QuorumFastPath
+from hypercache.errors import MalformedMessageError
 from hypercache.interfaces import IMessageHandler
 from hypercache.net.peers.handlers import OneWayHandler
 from hypercache.net.peers.sender_check import check_sender
+from hypercache.replication.quorum.records import WRITTEN, PackedWrite
 from hypercache.wire import ErrorCode
 from hypercache.wire.messages import (
     GenericError,
@@ -52,6 +55,26 @@ class QuorumHandler:
         return response if self._answers else None
 
 
+class WriteHandler(QuorumHandler, QuorumFastPath):
+    """Handles QuorumWrite, also in the undecoded form that the compiled core delivers."""
+
+    success = WRITTEN
+
+    def __init__(self, stores: QuorumStores) -> None:
+        super().__init__(stores, QuorumWrite.TYPE, "write")
+
+    def write_packed(self, link: Any, payload: bytes, now_ms: int) -> Any:
+        """Handle a member's message of small records. Returns None for any other."""
+        try:
+            message = PackedWrite.decode_payload(payload)
+        except MalformedMessageError:
+            return None
+        if message.latest_ms() < 0:
+            return None
+        self._stores.advance(now_ms)
+        return self._stores.take("packed", link.node_id, message)
+
+
 @implementer(IMessageHandler)
 class LeaseHandler:
     """Handles LeaseRequest."""
@@ -90,7 +113,7 @@ def quorum_handlers(stores: QuorumStores, leases: LeaseService) -> list[Any]:
     """Return all quorum handlers of a node."""
     return [
         QuorumHandler(stores, QuorumCompare.TYPE, "compare"),
-        QuorumHandler(stores, QuorumWrite.TYPE, "write"),
+        WriteHandler(stores),
         QuorumHandler(stores, QuorumPull.TYPE, "pull"),
         QuorumHandler(stores, QuorumLevel.TYPE, "level", answers=False),
         LeaseHandler(leases),

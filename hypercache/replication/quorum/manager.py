@@ -31,6 +31,7 @@ from hypercache.replication.quorum.model.leases import Lease
 from hypercache.replication.quorum.model.pending_writes import is_majority
 from hypercache.replication.quorum.model.takeover import SETTLED
 from hypercache.replication.quorum.pause import HandoverPause
+from hypercache.replication.quorum.records import note_deadlines
 from hypercache.replication.quorum.store import QuorumStore
 from hypercache.wire import ErrorCode
 from hypercache.wire.messages import GenericError, QuorumPull, QuorumRecords
@@ -193,7 +194,7 @@ class QuorumStores(Sink):
             self.opened()
         for primary in closed:
             # This comes last, because a client that gets its reply may send another command at once.
-            primary.step_down(list(primary.epochs))
+            primary.close()
         self._process_deferred()
         self.pause.ring_changed()
         self.schedule_send()
@@ -259,6 +260,11 @@ class QuorumStores(Sink):
             and not quorum_store.primary.pending.is_full
             and 1 not in quorum_store.primary.unserved
         )
+
+    def is_settled(self, store: Any) -> bool:
+        """Return True if a majority has all changes of a quorum store, and this node has its lease. Call it after reading."""
+        quorum_store = self.of(store)
+        return quorum_store is not None and not (store.dirty or quorum_store.primary.pending.count) and self.holds_lease()
 
     # Implementation of `hypercache.replication.quorum.contracts.QuorumNode`
 
@@ -332,6 +338,7 @@ class QuorumStores(Sink):
         if quorum_store is not None:
             quorum_store.primary.changed(whole)
             if deadlines:
+                note_deadlines(store, deadlines)
                 quorum_store.primary.changed(deadlines)
 
     def on_iteration_end(self) -> None:
@@ -498,11 +505,12 @@ def _pull(store: QuorumStore, node_id: int, message: QuorumPull) -> QuorumRecord
 _HANDLERS: Final[dict[str, Callable[[QuorumStore, int, Any], Any]]] = {
     "compare": lambda store, node_id, message: store.replica.compare(node_id, message),
     "write": lambda store, node_id, message: store.replica.write(node_id, message),
+    "packed": lambda store, node_id, message: store.replica.write_packed(node_id, message),
     "pull": _pull,
     "level": lambda store, node_id, message: store.primary.syncing.synced(node_id, message),
 }
 
-_NEED_DURABILITY: Final = frozenset(("compare", "write"))
+_NEED_DURABILITY: Final = frozenset(("compare", "write", "packed"))
 """Requests whose responses vouch for local data, which must therefore be durable first."""
 
 _FULL: Final = GenericError(ErrorCode.RATE_LIMITED, 0, "the disk is full")

@@ -16,10 +16,11 @@ from hypercache.limits import QUORUM_EXPIRE_COUNT
 from hypercache.replication.quorum.digest_compare import DigestComparer
 from hypercache.replication.quorum.epochs import Epochs
 from hypercache.replication.quorum.feed import QuorumFeed, SentChange
+from hypercache.replication.quorum.group_writer import GroupWriter
 from hypercache.replication.quorum.local_ack import LocalAcks
 from hypercache.replication.quorum.model.pending_writes import PendingWrites
 from hypercache.replication.quorum.model.takeover import SETTLED, Confirm, Epoch, Pause, Phase, Probe, Serve, Settle, Take
-from hypercache.replication.quorum.records import rewrite, stamp_of, told
+from hypercache.replication.quorum.records import rewrite, stamp_of, stamp_of_change, told
 from hypercache.replication.quorum.replica_sync import ReplicaSyncer
 from hypercache.replication.quorum.takeover_pull import TakeoverPuller
 from hypercache.slots import SLOTS, slot_of
@@ -81,6 +82,7 @@ class QuorumPrimary:
         self._local_acks = LocalAcks(node)
         self._outbox_max = outbox_max
         self._feeds: dict[int, QuorumFeed] = {}
+        self._groups = GroupWriter(self, self._local_acks)
         # Cache of encoded records that the feeds share during one `send`.
         self._record_cache: dict[bytes, tuple[SentChange, QuorumRecord]] = {}
         # The epochs that need a `tick`, and when.
@@ -113,6 +115,7 @@ class QuorumPrimary:
 
     def begin(self, slots: Iterable[int], acting: Acting, *, until: float, former: tuple[int, int] | None) -> None:
         """Start taking over slots as their primary (`hypercache.replication.quorum.model.takeover.Epoch`)."""
+        self._groups.dissolve_all()
         by_level: dict[int, list[int]] = {}
         for slot in slots:
             by_level.setdefault(self._levels.level(slot), []).append(slot)
@@ -125,6 +128,7 @@ class QuorumPrimary:
 
     def continue_epoch(self, epoch: Epoch, slots: Collection[int], acting: Acting) -> None:
         """Remain the primary of slots of one epoch in a new view, possibly with new replica lists."""
+        self._groups.dissolve_all()
         group = self._split(epoch, slots)
         self._tick_at[group] = group.due
         self._execute(group, group.changed(acting))
@@ -135,6 +139,7 @@ class QuorumPrimary:
         removed = set(slots)
         if not removed:
             return
+        self._groups.dissolve_all()
         for epoch in self.epoch_groups.end(removed):
             self._tick_at.pop(epoch, None)
         for slot in removed:
@@ -145,6 +150,13 @@ class QuorumPrimary:
         for slot in removed:
             self._fail(self.pending.close(slot))
 
+    def close(self) -> None:
+        """Step down from all slots, because the store was dropped or emptied."""
+        # Dissolving the groups would give their keys tombstones in the next store of this name.
+        overdue = self.pending.close_groups()
+        self.step_down(list(self.epochs))
+        self._fail(overdue)
+
     def heard(self, epoch: Epoch, slots: Collection[int], hear: Hear) -> None:
         """Deliver an event to slots of one epoch, and re-evaluate their pending writes if the quorum changes.
 
@@ -153,6 +165,7 @@ class QuorumPrimary:
             slots: the slots.
             hear: applies the event to the given epoch and returns the effects.
         """
+        self._groups.dissolve_all()
         group = self._split(epoch, slots)
         counted = len(group.quorum.level), group.quorum.planned
         self._execute(group, hear(group))
@@ -254,7 +267,9 @@ class QuorumPrimary:
         for key in store.due_keys(QUORUM_EXPIRE_COUNT):
             store.delete_expired(key)
         store.expire_fields(QUORUM_EXPIRE_COUNT)
+        self._groups.tick()
         for epoch in [epoch for epoch, due in self._tick_at.items() if due <= now]:
+            self._groups.dissolve_all()
             self._execute(epoch, epoch.tick(now))
             if self._is_quiet(epoch):
                 del self._tick_at[epoch]
@@ -273,10 +288,11 @@ class QuorumPrimary:
 
     def send(self) -> None:
         """Send the messages queued in this reactor iteration."""
+        now = self.now()
+        self._groups.send(now)
         self._local_acks.wait()
         self.comparer.send()
         self.puller.send()
-        now = self.now()
         try:
             for feed in self._feeds.values():
                 feed.send(now)
@@ -295,29 +311,30 @@ class QuorumPrimary:
 
     def changed(self, keys: Iterable[bytes]) -> None:
         """Queue local changes for the replicas, and mark them pending until a majority has them."""
+        self._groups.add(keys)
+        self.schedule_send()
+        # Wait now, so that the upcoming disk write covers these changes.
+        self._local_acks.wait()
+
+    def track_singly(self, keys: Iterable[bytes]) -> None:
+        """Like `changed`, for keys that cannot be part of a group."""
         store, epochs = self.store, self.epochs
         for key in keys:
             slot = slot_of(key)
             epoch = epochs.get(slot)
             if epoch is None or epoch.phase not in SETTLED:
                 continue
-            stamp = stamp_of(store, key)
-            if not stamp:
-                # The key is gone without a tombstone. Create one, so that the deletion can be replicated.
-                stamp = store.next_stamp()
-                store.add_tombstone(key, stamp)
+            stamp = stamp_of_change(store, key)
             if epoch.serves:
                 self._write(slot, key, stamp, epoch)
             self._enqueue(slot, key, epoch)
         self.schedule_send()
-        # Wait now, so that the upcoming disk write covers these changes.
-        self._local_acks.wait()
 
     def _write(self, slot: int, key: bytes, stamp: int, epoch: Epoch) -> None:
         """Mark a change as pending until a majority of the replicas, which may include this node, has it."""
         waits = self._local_acks.waits
         if done := self.pending.write(slot, key, stamp, held=not waits):
-            self._release(done)
+            self.release(done)
         if waits:
             self._local_acks.then((key,), partial(self._on_durable, SentChange(slot, key, stamp, epoch)))
 
@@ -328,10 +345,14 @@ class QuorumPrimary:
         keys = {key: COPIED}
         for node_id in epoch.acting.nodes:
             if node_id != self.own_id:
-                feed = self._feeds.get(node_id)
-                if feed is None:
-                    feed = self._feeds[node_id] = QuorumFeed(node_id, self, self._outbox_max)
-                feed.add(slot, keys)
+                self.feed_to(node_id).add(slot, keys)
+
+    def feed_to(self, node_id: int) -> QuorumFeed:
+        """Return the feed to a replica."""
+        feed = self._feeds.get(node_id)
+        if feed is None:
+            feed = self._feeds[node_id] = QuorumFeed(node_id, self, self._outbox_max)
+        return feed
 
     def supersede(self, slot: int, epoch: Epoch, key: bytes, above: int) -> None:
         """Rewrite the key's local state with a stamp later than another node's stamp ``above``."""
@@ -352,7 +373,7 @@ class QuorumPrimary:
             if is_in(change.slot, change.epoch):
                 done += pending.acknowledged(change.slot, change.key, node_id, change.stamp)
         # This comes last, because a client that gets its reply may send another command at once.
-        self._release(done)
+        self.release(done)
 
     def on_later_stamp(self, node_id: int, change: SentChange, stamp: int) -> None:
         """Handle a replica that holds the key with a later stamp: rewrite the local state above that stamp."""
@@ -362,15 +383,24 @@ class QuorumPrimary:
 
     # Waiting replies
 
-    def hold(self, keys: Iterable[tuple[int, bytes]], done: Release, deadline: float, *, wrote: bool) -> bool:
-        """Hold a reply until its keys have reached a majority, then call ``done``. Returns False if it need not wait."""
-        return self.pending.hold(keys, done, deadline, wrote=wrote)
+    def hold(self, keys: Collection[bytes] | None, done: Release, deadline: float, *, wrote: bool) -> bool:
+        """Hold a reply until its keys have reached a majority, then call ``done``. Returns False if it need not wait.
+
+        ``keys`` is None if the reply may reveal any key.
+        """
+        pending = self.pending
+        if keys is None:
+            return pending.hold(
+                pending.unsettled(), done, deadline, [key for group in pending.groups for key in group.keys], wrote=wrote
+            )
+        return pending.hold(zip(map(slot_of, keys), keys, strict=True), done, deadline, keys, wrote=wrote)
 
     def _recount(self, slots: Iterable[int]) -> None:
         for slot in self.pending.with_changes(slots):
-            self._release(self.pending.recount(slot))
+            self.release(self.pending.recount(slot))
 
-    def _release(self, tokens: Iterable[object]) -> None:
+    def release(self, tokens: Iterable[object]) -> None:
+        """Send held replies."""
         for token in tokens:
             token(None)  # type: ignore[operator]
 

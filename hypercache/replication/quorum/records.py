@@ -8,17 +8,24 @@ from xxhash import xxh64_intdigest
 
 from hypercache.changes.record_codec import AMENDED, NOTHING, RECORD, RECORD_BYTES, TOMBSTONE, entry, stamp_in, value_in
 from hypercache.changes.stamps import halves, joined
-from hypercache.limits import QUORUM_PULL_BYTES
+from hypercache.core import COMPILED
+from hypercache.limits import AMENDED_VALUE_MIN_BYTES, QUORUM_BATCH_BYTES, QUORUM_PULL_BYTES
 from hypercache.resp.replies import bulks
 from hypercache.slots import SLOTS, slot_of
-from hypercache.wire.messages import KnownKey, QuorumRecord
+from hypercache.wire import Message, Status
+from hypercache.wire.kinds import length, rest, text, u32, u64
+from hypercache.wire.messages import KnownKey, QuorumRecord, QuorumWrite, QuorumWritten, SlotRecords
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping
 
+    from hypercache.changes.outbox import Change
     from hypercache.store import Store
     from hypercache.store.store import Replay
     from hypercache.wire.messages import LevelSlot, QuorumPull
+
+if COMPILED:
+    from hypercache.core import _compiled
 
 LEVEL_PULL: Final = 0
 """QuorumPull kinds: by a replica; by a primary that wants later records; by a primary that wants all differences."""
@@ -28,6 +35,67 @@ WHOLE_PULL: Final = 2
 _DELETED: Final = b"\0"
 _STAMP_BYTES: Final = 16
 _U64_MASK: Final = (1 << 64) - 1
+_BATCH_HEAD_BYTES: Final = 5
+"""The header of a `SlotRecords` without a store name: a zero byte and the number of records."""
+_PACKED_MAX_BYTES: Final = 2 * QUORUM_BATCH_BYTES
+
+WRITTEN: Final = QuorumWritten(Status.SUCCESS, ())
+"""The response if all records of a write were stored."""
+
+
+class PackedWrite(Message, frozen=True, gc=False):
+    """A QuorumWrite whose records are not decoded. It is the same on the wire."""
+
+    TYPE, ANSWER, IDEMPOTENT = QuorumWrite.TYPE, QuorumWrite.ANSWER, QuorumWrite.IDEMPOTENT
+    PARTS = (length("store", 1), u64("view"), u32("number"), text("store"), rest("data"))
+    view: int
+    number: int  # of records
+    store: str
+    data: bytes
+
+    def slot_records(self) -> bytes:
+        """Return the records as the payload of a `SlotRecords`."""
+        return self.number.to_bytes(_BATCH_HEAD_BYTES) + self.data
+
+    def latest_ms(self) -> int:
+        """Return the latest stamp time, in Unix milliseconds; -1 unless the compiled core can apply the records."""
+        return _compiled.latest_time_in(self.slot_records(), AMENDED_VALUE_MIN_BYTES) if COMPILED else -1
+
+    def unpacked(self) -> QuorumWrite:
+        """Decode the records."""
+        return QuorumWrite(self.view, self.store, SlotRecords.decode_payload(self.slot_records()).records)
+
+
+def packed_write(view: int, store: Store, keys: list[bytes]) -> PackedWrite | None:
+    """Return one message with the current state of changed keys, or None if a value is large or the message would be."""
+    payload = None
+    if COMPILED:
+        payload = _compiled.pack_changes(store, keys, _PACKED_MAX_BYTES, AMENDED_VALUE_MIN_BYTES, _deletion_of)
+    elif not any(map(store.is_large, keys)) and sum(map(store.table.size_of, keys)) < _PACKED_MAX_BYTES:
+        for key in keys:
+            stamp_of_change(store, key)
+        payload = SlotRecords("", tuple([told(store, key) for key in keys])).encode_payload()
+    return None if payload is None else PackedWrite(view, len(keys), store.name, payload[_BATCH_HEAD_BYTES:])
+
+
+def _deletion_of(store: Store, key: bytes, change: None) -> tuple[int, bool]:
+    return stamp_of_change(store, key), False
+
+
+def stamp_of_change(store: Store, key: bytes) -> int:
+    """Return the stamp of a changed key. If it is gone without a tombstone, create one, so that the deletion can be replicated."""
+    stamp = stamp_of(store, key)
+    if not stamp:
+        stamp = store.next_stamp()
+        store.add_tombstone(key, stamp)
+    return stamp
+
+
+def note_deadlines(store: Store, deadlines: Mapping[bytes, Change]) -> None:
+    """Make deadline changes of large values available as deltas."""
+    for key, change in deadlines.items():
+        if store.is_large(key) and not store.operation_log.leads_to(key, change.stamp):
+            store.operation_log.note(key, change.follows, change.stamp, ())
 
 
 def stamp_of(store: Store, key: bytes) -> int:

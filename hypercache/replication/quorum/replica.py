@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 from hypercache.changes.record_batches import apply_newer_records
 from hypercache.changes.record_codec import AMENDED, TOMBSTONE, latest_stamp_in, stamp_in
 from hypercache.changes.stamps import halves, is_too_far_ahead
+from hypercache.core import COMPILED
 from hypercache.limits import (
     CLOCK_SKEW_MAX_SECONDS,
     QUORUM_PULL_KEYS_COUNT,
@@ -18,6 +19,8 @@ from hypercache.limits import (
 from hypercache.replication.quorum.records import (
     LEVEL_PULL,
     WHOLE_PULL,
+    WRITTEN,
+    PackedWrite,
     answer_pull,
     apply_delta,
     digests_of,
@@ -51,6 +54,9 @@ if TYPE_CHECKING:
     from hypercache.replication.quorum.model.views import SlotViews
     from hypercache.store import Keyspace, Store
     from hypercache.wire import Message
+
+if COMPILED:
+    from hypercache.core import _compiled
 
 _SKEW_MAX_MS = int(CLOCK_SKEW_MAX_SECONDS * 1000)
 _SLACK_SHARE = 8
@@ -142,6 +148,16 @@ class QuorumReplica:
             if held > stamp or (record.kind == AMENDED and held != stamp):
                 ahead.append(LaterRecord(index, *halves(held)))
         return QuorumWritten(Status.SUCCESS, tuple(ahead))
+
+    def write_packed(self, node_id: int, message: PackedWrite) -> QuorumWritten:
+        """Like `write`, but without decoding the records if they fit in memory and are simply newer than the local ones."""
+        store = self._store
+        latest_ms = store.now_ms + _SKEW_MAX_MS
+        is_plain = 0 <= message.latest_ms() < latest_ms and self._keyspace.fits_without_eviction(store, 2 * len(message.data))
+        if is_plain and _compiled.take_records(store, message.slot_records(), latest_ms, None, True) < 0:
+            return WRITTEN
+        # Records that are applied already have no further effect.
+        return self.write(node_id, message.unpacked())
 
     def _has_slack(self) -> bool:
         """Return True if memory use is within the slack, which makes a primary refuse writes before replicas stall them."""

@@ -20,7 +20,7 @@ from hypercache.raft_stores.named_stores import ClusterStores
 from hypercache.replication.quorum.lease_service import LeaseRenewer
 from hypercache.replication.quorum.manager import QuorumStores
 from hypercache.replication.quorum.model.takeover import Epoch
-from hypercache.replication.quorum.records import LEVEL_PULL, digest_of
+from hypercache.replication.quorum.records import LEVEL_PULL, PackedWrite, digest_of
 from hypercache.resp import built_in_commands
 from hypercache.store import Keyspace, Store, built_in_policies
 from hypercache.testing.quorum.control import CONTROL, EPOCH_MS, START_SECONDS, STORE, Entries, ReadyFor, Register, Synced
@@ -45,7 +45,13 @@ _SKEW_MS: Final = 10_000
 _TABLE: Final = built_in_commands()
 _POLICIES: Final = built_in_policies()
 _NAMES: Final = {"get": b"GET", "set": b"SET", "incr": b"INCR", "delete": b"DEL"}
-_ASKED: Final[dict[Any, str]] = {QuorumCompare: "compare", QuorumWrite: "write", QuorumPull: "pull", QuorumLevel: "level"}
+_ASKED: Final[dict[Any, str]] = {
+    QuorumCompare: "compare",
+    QuorumWrite: "write",
+    PackedWrite: "packed",
+    QuorumPull: "pull",
+    QuorumLevel: "level",
+}
 
 
 class DataLink:

@@ -7,10 +7,16 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from hypercache.limits import MIB
+from hypercache.core import COMPILED
+from hypercache.limits import HASH_LINGER_SECONDS, MIB
+from hypercache.replication.quorum.feed import QuorumFeed
+from hypercache.replication.quorum.replica import QuorumReplica
 from hypercache.resp.replies import OK, bulk
+from hypercache.values.expiring_hashes import LingeringHash, expire_at
 from hypercache.wire.messages import QuorumCompare, QuorumWrite
+from tests.raft_stores.test_large_values import SMALL_CHANGES, fill, peak_bytes
 from tests.replication.quorum.quorums import TIMEOUT_SECONDS, Cluster
+from tests.resp.exchange import EngineClient
 
 if TYPE_CHECKING:
     from tests.cluster.network import Network
@@ -45,6 +51,70 @@ def test_small_change_to_a_large_value_is_replicated_as_a_delta(cluster: Cluster
     assert deadlines != {0}
 
 
+MORE_CHANGES = {
+    "string": "expire k 999",
+    "list": "lmove k k left right|linsert k before m3 x|lpop k|ltrim k 0 -2|expire k 999",
+    "set": "sadd k y|smove k {k}other y|expire k 999",
+    "zset": "zincrby k 1 m7|geoadd k 1 1 y|zremrangebyrank k 0 0|expire k 999",
+    "stream": "xadd k maxlen ~ 99999 * f v|xclaim k g d 0 30-0|xgroup createconsumer k g e|xgroup delconsumer k g e|expire k 999",
+    "hash": "hincrbyfloat k m2 1.5|hexpire k 99 fields 1 m5|hpersist k fields 1 m5|hsetex k ex 99 fields 1 y 1"
+    "|hgetdel k fields 1 y",
+    "expiring": "hgetex k ex 99 fields 1 m5|hsetex k px 1 fields 1 y 1|hincrby k m3 1|expire k 999",
+}
+
+
+def test_a_small_change_encodes_and_copies_no_large_value(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    client = cluster.primary_of(b"k").client()
+    peaks: list[int] = []
+
+    def measured(function: Any) -> Any:
+        def run(*arguments: Any) -> Any:
+            results = []
+            peaks.append(peak_bytes(lambda: results.append(function(*arguments))))
+            return results[0]
+
+        return run
+
+    monkeypatch.setattr(QuorumFeed, "_send_next", measured(QuorumFeed._send_next))
+    monkeypatch.setattr(QuorumReplica, "write", measured(QuorumReplica.write))
+
+    def cost(line: str) -> int:
+        """Return the most memory that a node needs to run, send or apply a command, in bytes."""
+        peaks.clear()
+        measured(client.send)(*line.split())
+        stamps = [node.part.store.table.stamp_of for node in cluster.nodes]
+        cluster.net.until(lambda: not client.waits and len({stamp_of(b"k") for stamp_of in stamps}) == 1)
+        assert not client.replies().startswith(b"-"), line
+        return max(peaks)
+
+    costly = []
+    for kind, lines in SMALL_CHANGES.items():
+        client.run("del", "k")
+        reference = EngineClient()
+        fill(reference.run, kind, 8000 if kind == "string" else 3000)
+        value = reference.session.store.peek(b"k")
+        if kind == "expiring":
+            for field in list(value.deadlines):
+                expire_at(value, field, 1 << 45)
+        cluster.primary_of(b"k").part.store.put(b"k", value)
+        cost("exists k")
+        requests = f"{lines}|{MORE_CHANGES[kind]}".split("|")
+        # The first round may convert a value once.
+        rounds = [[cost(line.replace("99 x", f"99 {number}")) for line in requests] for number in range(2)]
+        if COMPILED or kind != "string":
+            costly += [(line, size) for line, size in zip(requests, rounds[1], strict=True) if size > 20_000]
+    assert not costly
+
+
+def test_a_new_deadline_does_not_resend_a_large_value(cluster: Cluster) -> None:
+    client = cluster.primary_of(b"k").client()
+    assert client.run("set", "k", bytes(LENGTH)) == OK
+    cluster.net.until(lambda: is_everywhere(cluster, b"k", bytes(LENGTH)))
+    before = sum(transport.written for transport in cluster.net.transports)
+    assert [client.run("expire", "k", 99), client.run("persist", "k")] == [b":1\r\n"] * 2
+    assert sum(transport.written for transport in cluster.net.transports) - before < LENGTH
+
+
 def test_large_value_gets_a_longer_quorum_timeout(cluster: Cluster) -> None:
     primary = cluster.primary_of(b"k")
     clients = [primary.client() for _ in range(2)]
@@ -52,7 +122,7 @@ def test_large_value_gets_a_longer_quorum_timeout(cluster: Cluster) -> None:
         # Block both replication and background sync to the replicas.
         for message_type in (QuorumWrite.TYPE, QuorumCompare.TYPE):
             handler: Any = node.peers.router.handler_for(message_type)
-            handler.handle = lambda context, message: None
+            handler.handle = handler.write_packed = lambda *_: None
     clients[0].send("set", "k", "short")
     clients[1].send("set", "l{k}", bytes(3 * MIB))
     cluster.net.until(lambda: not clients[0].waits, TIMEOUT_SECONDS)
@@ -102,3 +172,17 @@ def test_large_values_converge_despite_link_resets(cluster: Cluster) -> None:
     for key in keys:
         cluster.net.until(lambda key=key: is_everywhere(cluster, key, bytes(model[key])), 20)  # type: ignore[misc]
         assert client.run("get", key) == bulk(bytes(model[key]))
+
+
+def test_a_hash_that_has_lost_its_deadlines_returns_to_the_compiled_form() -> None:
+    client = EngineClient()
+    fill(client.run, "hash", 200)
+    store = client.session.store
+    usual = type(store.peek(b"k"))
+    client.run("hpexpire", "k", 5, "fields", 1, "m0")
+    for wait_ms, expected in ((5, LingeringHash), (int(HASH_LINGER_SECONDS * 1000), usual)):
+        client.now_ms += wait_ms
+        client.run("hset", "k", "m1", "v")
+        stamp = store.table.stamp_of(b"k")
+        store.expire_due()
+        assert (type(store.peek(b"k")), store.table.stamp_of(b"k"), client.run("hlen", "k")) == (expected, stamp, b":199\r\n")

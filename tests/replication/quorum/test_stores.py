@@ -9,6 +9,7 @@ import pytest
 from hypercache.changes.apply import NOT_A_MEMBER
 from hypercache.cluster_state.commands import CreateStore, DropStore, SetMemberState, SetWeight
 from hypercache.cluster_state.state import MemberState
+from hypercache.replication.quorum.records import PackedWrite
 from hypercache.slots import SLOTS, slot_of
 from hypercache.wire import ErrorCode, Extension
 from hypercache.wire.messages import ComparedSlots, GenericError, QuorumCompare, QuorumCompared, QuorumWrite, ReplicateData
@@ -449,8 +450,9 @@ def test_multi_key_command_is_replicated_atomically(cluster: Cluster) -> None:
     ask = home.part.primary.ask
 
     def asked(node_id: int, message: Any, sink: Any) -> bool:
-        if isinstance(message, QuorumWrite):
-            told.append((node_id, {record.key: record.value for record in message.records}))
+        write = message.unpacked() if isinstance(message, PackedWrite) else message
+        if isinstance(write, QuorumWrite):
+            told.append((node_id, {record.key: record.value for record in write.records}))
         return bool(ask(node_id, message, sink))
 
     home.part.primary.ask = asked

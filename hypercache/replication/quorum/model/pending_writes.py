@@ -10,7 +10,7 @@ import msgspec
 from hypercache.limits import QUORUM_KEYS_MAX_COUNT, QUORUM_WAITERS_MAX_COUNT
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping
+    from collections.abc import Callable, Collection, Iterable, Mapping
 
 
 class SlotQuorum:
@@ -67,7 +67,7 @@ class _Waiter:
         self.token = token
         self.deadline = deadline
         self.wrote = wrote
-        # Number of keys that it still waits for; 0 once it has completed or failed.
+        # Number of keys and groups that it still waits for; 0 once it has completed or failed.
         self.left = 0
 
 
@@ -81,6 +81,31 @@ class _Entry:
         self.held: dict[int, int] = {}
         # (stamp that must reach a majority, waiter), ordered by stamp.
         self.waiting: deque[tuple[int, _Waiter]] = deque()
+
+
+class WriteGroup:
+    """Changed keys that are sent and acknowledged together, which saves tracking each key.
+
+    A group is valid only while the quorums of its keys stay as they are. Otherwise it must be dissolved into single keys.
+
+    Attributes:
+        keys: the keys.
+        quorums: the distinct quorums of their slots. Empty while more keys may be added.
+        held: 1 for each node that has all the changes.
+    """
+
+    __slots__ = ("held", "keys", "quorums", "waiting")
+
+    def __init__(self) -> None:
+        self.keys: set[bytes] = set()
+        self.quorums: list[SlotQuorum] = []
+        self.held: dict[int, int] = {}
+        # Each waiter, and all the keys that it waits for.
+        self.waiting: list[tuple[_Waiter, Collection[bytes]]] = []
+
+    def is_reached_by(self, held: Mapping[int, int]) -> bool:
+        """Return True if these nodes are a majority for every key."""
+        return bool(self.quorums) and all(quorum.reached(held) for quorum in self.quorums)
 
 
 class PendingWrites:
@@ -102,6 +127,7 @@ class PendingWrites:
         # Keyed by sequence number, which is also the order of their deadlines.
         self._waiters: OrderedDict[int, _Waiter] = OrderedDict()
         self._places = 0
+        self.groups: dict[WriteGroup, None] = {}  # the groups that have not reached their majorities
         self.count = 0
 
     @property
@@ -194,42 +220,78 @@ class PendingWrites:
         return _in_order(done)
 
     def is_pending(self, slot: int, key: bytes) -> bool:
-        """Return True if the key's latest change has not reached a majority yet."""
+        """Return True if the key's latest change outside a group has not reached a majority yet."""
         entries = self._slots.get(slot)
         return entries is not None and key in entries
 
     def unsettled(self) -> list[tuple[int, bytes]]:
-        """Return all pending keys as (slot, key)."""
+        """Return all pending keys outside groups as (slot, key)."""
         return [(slot, key) for slot, entries in self._slots.items() for key in entries]
+
+    # Groups
+
+    def add_to_group(self, group: WriteGroup, keys: Iterable[bytes]) -> None:
+        """Add local changes to a group that has not been sent."""
+        self.groups[group] = None
+        before = len(group.keys)
+        group.keys.update(keys)
+        self.count += len(group.keys) - before
+
+    def group_acknowledged(self, group: WriteGroup, node: int) -> list[object]:
+        """Record that a node holds all changes of a group. Returns the tokens of released waiters."""
+        group.held[node] = 1
+        if group not in self.groups or not group.is_reached_by(group.held):
+            return []
+        return self._end_group(group)
+
+    def dissolve(self, group: WriteGroup, slot_of: Callable[[bytes], int]) -> None:
+        """Make a group's waiters wait for its single keys, which the caller has made pending with `write`."""
+        for waiter, keys in group.waiting:
+            if waiter.left:
+                self._attach(waiter, [(slot_of(key), key) for key in keys if key in group.keys])
+        released = self._end_group(group)
+        assert not released, "each waiter has a pending key"
+
+    def close_groups(self) -> list[Overdue]:
+        """Drop all groups, because the store is gone. Returns the replies that waited for them."""
+        groups, self.groups = self.groups, {}
+        self.count -= sum(len(group.keys) for group in groups)
+        sequences = {waiter.place for group in groups for waiter, _ in group.waiting if waiter.left}
+        return [self._give_up(sequence) for sequence in sorted(sequences)]
+
+    def _end_group(self, group: WriteGroup) -> list[object]:
+        del self.groups[group]
+        self.count -= len(group.keys)
+        done: list[_Waiter] = []
+        for waiter, _ in group.waiting:
+            self._count_down(waiter, done)
+        return _in_order(done)
 
     # Replies
 
-    def hold(self, keys: Iterable[tuple[int, bytes]], token: object, deadline: float, *, wrote: bool) -> bool:
+    def hold(
+        self, keys: Iterable[tuple[int, bytes]], token: object, deadline: float, names: Collection[bytes] = (), *, wrote: bool
+    ) -> bool:
         """Make a reply wait until the changes it reveals have reached a majority. Returns False if it need not wait.
 
         Args:
             keys: (slot, key) of each key that was read or written.
             token: identifies the waiter.
             deadline: the timeout, in seconds. It must not decrease from call to call.
+            names: the same keys without their slots, for the groups. ``keys`` is not read if all changes are in groups.
             wrote: whether the command changed anything.
         """
-        waiter: _Waiter | None = None
-        for slot, key in keys:
-            entries = self._slots.get(slot)
-            entry = entries.get(key) if entries is not None else None
-            if entry is None:
-                continue
-            if waiter is None:
-                self._places += 1
-                waiter = _Waiter(self._places, token, deadline, wrote=wrote)
-                self._waiters[waiter.place] = waiter
-            waiter.left += 1
-            waiting = entry.waiting
-            while waiting and not waiting[0][1].left:
-                # Drop timed-out waiters, so that they do not accumulate while a key has no majority.
-                waiting.popleft()
-            waiting.append((entry.stamp, waiter))
-        return waiter is not None
+        self._places += 1
+        waiter = _Waiter(self._places, token, deadline, wrote=wrote)
+        if self._slots:
+            self._attach(waiter, keys)
+        for group in self.groups:
+            if not group.keys.isdisjoint(names):
+                waiter.left += 1
+                group.waiting.append((waiter, names))
+        if waiter.left:
+            self._waiters[waiter.place] = waiter
+        return waiter.left > 0
 
     def overdue(self, now: float) -> list[Overdue]:
         """Remove and return the waiters whose deadline has passed. Their writes stay pending."""
@@ -242,6 +304,26 @@ class PendingWrites:
 
     # Internals
 
+    def _attach(self, waiter: _Waiter, keys: Iterable[tuple[int, bytes]]) -> None:
+        for slot, key in keys:
+            entries = self._slots.get(slot)
+            entry = entries.get(key) if entries is not None else None
+            if entry is None:
+                continue
+            waiter.left += 1
+            waiting = entry.waiting
+            while waiting and not waiting[0][1].left:
+                # Drop timed-out waiters, so that they do not accumulate while a key has no majority.
+                waiting.popleft()
+            waiting.append((entry.stamp, waiter))
+
+    def _count_down(self, waiter: _Waiter, done: list[_Waiter]) -> None:
+        if waiter.left:
+            waiter.left -= 1
+            if not waiter.left:
+                del self._waiters[waiter.place]
+                done.append(waiter)
+
     def _give_up(self, sequence: int) -> Overdue:
         waiter = self._waiters.pop(sequence)
         waiter.left = 0
@@ -253,12 +335,7 @@ class PendingWrites:
         reached = quorum.reached(entry.held)
         waiting = entry.waiting
         while waiting and waiting[0][0] <= reached:
-            waiter = waiting.popleft()[1]
-            if waiter.left:
-                waiter.left -= 1
-                if not waiter.left:
-                    del self._waiters[waiter.place]
-                    done.append(waiter)
+            self._count_down(waiting.popleft()[1], done)
         if reached >= entry.stamp:
             entries = self._slots[slot]
             del entries[key]
