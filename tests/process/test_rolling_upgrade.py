@@ -20,6 +20,7 @@ pytestmark = [pytest.mark.process, pytest.mark.trial]
 
 ROOT = Path(__file__).parents[2]
 FIRST_RELEASE = "7382932"
+SECOND_RELEASE = "c86b21b"
 
 # The first release served its admin port with Klein, which is no longer a dependency.
 KLEIN_STUB = """
@@ -81,6 +82,15 @@ def start(tmp_path: Path) -> Iterator[Callable[..., Node]]:
         node.kill()
 
 
+def extract(release: str, directory: Path) -> None:
+    archive = subprocess.run(["git", "archive", release, "hypercache", "twisted"], cwd=ROOT, capture_output=True)
+    if archive.returncode:
+        pytest.skip(f"release {release} is not in this checkout")
+    with tarfile.open(fileobj=io.BytesIO(archive.stdout)) as files:
+        files.extractall(directory)
+    (directory / "klein.py").write_text(KLEIN_STUB)
+
+
 def in_sync(node: Node, count: int) -> bool:
     status = node.json("/status")
     return status["plan"] is None and len(status["ring"]) == count and all(each["level"] for each in status["members"])
@@ -89,12 +99,7 @@ def in_sync(node: Node, count: int) -> bool:
 def test_new_types_are_refused_until_the_last_node_is_upgraded(
     start: Callable[..., Node], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    archive = subprocess.run(["git", "archive", FIRST_RELEASE, "hypercache", "twisted"], cwd=ROOT, capture_output=True)
-    if archive.returncode:
-        pytest.skip("the first release is not in this checkout")
-    with tarfile.open(fileobj=io.BytesIO(archive.stdout)) as files:
-        files.extractall(tmp_path / "release")
-    (tmp_path / "release" / "klein.py").write_text(KLEIN_STUB)
+    extract(FIRST_RELEASE, tmp_path / "release")
     # twistd imports from the working directory first.
     monkeypatch.chdir(tmp_path)
     old = start("old", environment={"PYTHONPATH": str(tmp_path / "release")})
@@ -131,3 +136,29 @@ def test_a_backend_plugin_that_drops_the_type_makes_the_cluster_refuse_hashes(st
         until(lambda: client("SET", "s", "v"))
         until(lambda: client("EXISTS", "h") == 0)
         assert "upgrade the node or its storage backend plug-in" in str(client.ask("HSET", "h", "f", "v"))
+
+
+def test_an_unsharded_store_is_sharded_while_an_older_node_is_a_member(
+    start: Callable[..., Node], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    extract(SECOND_RELEASE, tmp_path / "release")
+    monkeypatch.chdir(tmp_path)
+    keys = [f"key:{number}" for number in range(20)]
+    new = start("new")
+    with new.client() as client:
+        assert client("MSETNX", *(word for key in keys for word in (key, key))) == 1
+    until(lambda: new.json("/status")["unsharded"])
+    old = start("old", join=[new], environment={"PYTHONPATH": str(tmp_path / "release")})
+    until(lambda: in_sync(new, 2) and in_sync(old, 2))
+    assert new.json("/status")["unsharded"] == []
+    assert new.json("/status")["ring_version"] == old.json("/status")["ring_version"]
+    with old.client() as client:
+        assert client("EXISTS", *keys) == len(keys)
+
+    stop(old)
+    old.environment = {}
+    old.start()
+    old.wait_ready()
+    until(lambda: in_sync(new, 2) and old.json("/status")["unsharded"])
+    with old.client() as client:
+        assert client("MSETNX", *keys) == 0
