@@ -140,6 +140,18 @@ def test_another_anchor_moves_the_primary_without_loss() -> None:
     counters.check()
 
 
+def test_a_primary_that_steps_down_hands_over_without_a_comparison() -> None:
+    cluster = Cluster(3, "cluster.sharding=off")
+    old = cluster.primary()
+    counters = Counters(cluster, [1, 2, 3])
+    cluster.run(0.2)
+    cluster.node(old).control.step_back()
+    cluster.until(lambda: cluster.serving() not in ([], [old]))
+    handover = cluster.node(cluster.primary()).sharing.handover.of("default").handover
+    assert (handover.compared, handover.given_up) == (0, 0)
+    counters.check()
+
+
 def test_a_switch_that_moves_no_data_does_not_wait_for_a_dead_node() -> None:
     cluster = Cluster(3)
     cluster.fill()

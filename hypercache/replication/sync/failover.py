@@ -100,6 +100,10 @@ class Failover:
         """Whether this node must be marked as not in sync, so that another replica is promoted."""
         return any(failed.outcome is Outcome.BEHIND for failed in self.failed.values())
 
+    def has_whole_units(self, node_id: int) -> bool:
+        """Return True if a member has not failed, and all its changes have arrived here in units."""
+        return node_id not in self.failed and not self._inbound.is_torn(node_id)
+
     def has_stepped_back(self, node_id: int) -> bool:
         """Return True if a member gives up its slots because it lacks data that this node has. It has none that this node lacks."""
         return any(node_id in failed.lagging and failed.outcome is not Outcome.UNKNOWN for failed in self.failed.values())

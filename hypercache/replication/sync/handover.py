@@ -14,6 +14,7 @@ old primary, so that an empty node does not answer for keys that another node ho
 The wait ends after `HANDOVER_MAX_SECONDS` without progress: stores of level ``async`` continue without an unresponsive node.
 
 An unsharded store is served all or nothing. Otherwise a script could write, and then reach a slot that is not served yet.
+A comparison would block all of it, so a replica that is in sync takes it over as soon as it has acknowledged the last change.
 
 A node that was stalled takes its own slots back in the same way (`Handover.hold`, `Handover.release`).
 """
@@ -96,6 +97,8 @@ class Handover:
         self._retries: dict[int, Any] = {}
         # Slots that this node takes back after `hold` (`slots_in`). Its copy lacks only the changes that are queued for it.
         self._reclaimed = 0
+        # The old primary of an unsharded store, if both it and this node were in sync, so that no comparison is needed.
+        self._followed = NOBODY
         ring.changed.append(self._ring_changed)
 
     def inherit(self, other: Handover) -> None:
@@ -115,7 +118,7 @@ class Handover:
 
         A replica without contact to a majority may have served the slot on its own suspicion, which the log does not show.
         """
-        self.holding = False
+        self.holding, self._followed = False, NOBODY
         sources = self._reclaim() if reclaim else set()
         self._publish()
         for source in sources:
@@ -151,6 +154,8 @@ class Handover:
         gained = owned & ~int.from_bytes(old.owned)
         self._reclaimed &= ~gained
         added = old.by_primary(gained) if gained else {}
+        if gained or own not in new.live:
+            self._followed = _followed_primary(old) if new.unsharded and own in new.live else NOBODY
         known = _unsynced_replicas(old)
         for source, slots in _unsynced_replicas(new).items():
             added[source] = added.get(source, 0) | slots & ~known.get(source, 0)
@@ -196,7 +201,8 @@ class Handover:
         if not isinstance(response, HandoverResponse):
             self._schedule_retry(source)
             return
-        if response.told and self._failover.has_stepped_back(source):
+        is_followed = source == self._followed and self._failover.has_whole_units(source)
+        if response.told and (is_followed or self._failover.has_stepped_back(source)):
             self.taken += self._settle(source, slots)
         elif response.told:
             self._settle(source, slots & self._reclaimed)
@@ -266,6 +272,13 @@ class Handover:
 
     def _awaited(self) -> int:
         return reduce(or_, self._by_source.values(), 0)
+
+
+def _followed_primary(view: View) -> int:
+    """Return the primary of an unsharded store if it and this node are replicas that are in sync, otherwise `NOBODY`."""
+    primary = view.primaries[0]
+    is_replica = view.unsharded and view.own_id in view.holders(0, view.table.length)
+    return primary if is_replica and {primary, view.own_id} <= view.live else NOBODY
 
 
 def _unsynced_replicas(view: View) -> dict[int, int]:

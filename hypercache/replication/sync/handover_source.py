@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any, Final
 from twisted.internet.defer import Deferred
 
 from hypercache.limits import HANDOVER_MAX_SECONDS, STORES_MAX_COUNT
+from hypercache.replication.stream.peer_feed import AckWatch
 from hypercache.wire import ErrorCode
 from hypercache.wire.messages import GenericError, HandoverResponse
 
@@ -71,16 +72,21 @@ class HandoverSource:
             return
         # Move the writes accepted so far into the feed.
         self._anti_entropy.replicator.queue_changes()
-        self._poll(node_id, answer, self._clock.seconds() + _DRAIN_SECONDS)
+        peer = self._anti_entropy.replicator.peers.get(node_id)
+        # The new primary of an unsharded store compares nothing, so it must have applied the changes, not just been sent them.
+        acks = AckWatch(peer) if peer is not None and self._ring.view.stores else None
+        if acks is not None:
+            acks.peer.feed.prompt()
+        self._poll(node_id, answer, self._clock.seconds() + _DRAIN_SECONDS, acks)
 
-    def _poll(self, node_id: int, answer: Deferred[Message], until: float) -> None:
+    def _poll(self, node_id: int, answer: Deferred[Message], until: float, acks: AckWatch | None) -> None:
         """Respond once the feed has sent everything."""
         peer = self._anti_entropy.replicator.peers.get(node_id)
         if peer is None or peer.link is None or peer.feed.overflowed or self._anti_entropy.has_missed(node_id):
             answer.callback(HandoverResponse(False))
-        elif not peer.feed.has_unsent:
+        elif not peer.feed.has_unsent if acks is None else acks.is_in_sync():
             answer.callback(HandoverResponse(True))
         elif self._clock.seconds() >= until:
             answer.callback(HandoverResponse(False))
         else:
-            self._clock.callLater(_POLL_SECONDS, self._poll, node_id, answer, until)
+            self._clock.callLater(_POLL_SECONDS, self._poll, node_id, answer, until, acks)
