@@ -84,7 +84,8 @@ HEAD = """
 
 HyperCache implements the commands of Redis 7, plus the hash field expiry commands of Redis 8. Any node or proxy accepts any
 command, and the tables show where it runs. "One slot" means that the keys must share a hash slot (use a `{hash tag}`), or the
-command fails with `-CROSSSLOT`. Differences from Redis are listed below each table.
+command fails with `-CROSSSLOT` on a [sharded store](../guide/stores.md#sharded-and-unsharded-stores).
+Differences from Redis are listed below each table.
 
 HyperCache adds [HYPERCACHE.STORE](../guide/stores.md), [HYPERCACHE.NODE](../guide/operating.md#add-and-remove-nodes),
 [HYPERCACHE.CONFIG](../guide/configuration.md#cluster-wide-values-and-the-settings) and [HYPERCACHE.TRACE](../guide/tracing.md).
