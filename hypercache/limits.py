@@ -269,6 +269,8 @@ FORWARD_REPLIES_SLICE_BYTES: Final = 64 * KIB
 # Approximate number of keys per page when a node lists its share of a store.
 SHARE_KEYS_COUNT: Final = 1000
 FLUSH_AHEAD_MAX_SECONDS: Final = 86_400.0
+# For how long other nodes reply BUSY after the last notice of a primary that runs a long script.
+BUSY_NOTICE_SECONDS: Final = 1.0
 BLOCKED_SLICE_SECONDS: Final = 3.0
 """How often a node rechecks its blocked clients, and how long one remote wait lasts."""
 BLOCKED_SLICE_COUNT: Final = 64

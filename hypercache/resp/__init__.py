@@ -45,6 +45,7 @@ _COMMAND_MODULES: Final = (
     "commands.types.bitfield",
     "commands.types.lcs",
     "commands.server.transactions",
+    "lua.busy_primaries",
     "lua.eval",
     "lua.functions",
     "execution.run_as",

@@ -8,6 +8,7 @@ from hypercache.limits import OUTPUT_BUFFER_MAX_BYTES, VALUE_MAX_BYTES
 from hypercache.resp.acl.users import Users
 from hypercache.resp.databases import DatabaseMap
 from hypercache.resp.execution.long_running import ScriptScheduler
+from hypercache.resp.lua.busy_primaries import BusyPrimaries
 from hypercache.resp.lua.runner import Scripting
 from hypercache.resp.pubsub.channels import Channels
 from hypercache.resp.pubsub.keyspace_events import KeyspaceEvents
@@ -97,6 +98,7 @@ class ServerContext:
         self.unsupported: Mapping[str, str] = {}
         self.monitor = CommandMonitor(self)
         self.scheduler = ScriptScheduler(self)
+        self.busy_primaries = BusyPrimaries(self)
         self.pause_until_ms = 0
         self.pause_writes_only = False  # whether CLIENT PAUSE affects only writes
         # Key density estimated by the last SCAN in a cluster, by store name and client kind. For cluster clients (True) it covers
@@ -172,7 +174,7 @@ class ServerContext:
     def choose_engine(self) -> None:
         """Make the compiled engines defer to Python while commands must be observed, paused or refused."""
         # Whether commands may have to wait for a pause or a suspended script to end.
-        self.halts = bool(self._pause_until_ms) or self.scheduler.suspended
+        self.halts = bool(self._pause_until_ms) or self.scheduler.suspended or bool(self.busy_primaries.errors)
         if self.core is not None:
             self.core.paused = self.halts or self.scheduler.closed or bool(self._write_refusal) or self.monitor.observes_all
             self.core.lacks_features = bool(self.unsupported)

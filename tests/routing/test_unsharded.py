@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from hypercache.core import COMPILED, REASON
+from hypercache.limits import BUSY_NOTICE_SECONDS
 from hypercache.resp.execution.blocking import WaitQueues
 from hypercache.resp.execution.engine import Engine
 from hypercache.resp.execution.failover import NO_PRIMARY
@@ -162,6 +163,23 @@ def test_node_without_a_primary_closes_its_connections_even_if_they_are_blocked(
     assert other.raw(request("PING") + request("GET", "a") + request("PING")) == b"+PONG\r\n"
     assert blocked.raw(b"", seconds=0.1) == b""
     assert blocked.session.withheld_error == other.session.withheld_error == NO_PRIMARY
+
+
+@pytest.mark.parametrize("ending", ["the script ends", "the primary dies"])
+def test_other_nodes_are_busy_while_the_primary_is(monkeypatch: pytest.MonkeyPatch, ending: str) -> None:
+    net = Net(3, replicas=3, primary=2)
+    primary, client, sharded = net.nodes[2].server, net.nodes[1].client(), net.nodes[1].client()
+    sharded.run("SELECT", 5)
+    net.nodes[1].server.scheduler.clock = net.clock
+    monkeypatch.setattr(type(primary.scripting), "is_busy", property(lambda scripting: scripting is primary.scripting))
+    primary.busy_primaries.script_continues()
+    net.clock.pump([0.001] * 3)
+    assert run_all(client, "MULTI; INCR a").startswith(OK + b"-BUSY Redis is busy running a script")
+    assert sharded.run("PING") == b"+PONG\r\n"
+    if ending == "the script ends":
+        primary.busy_primaries.script_ended()
+    net.clock.pump([0.001 if ending == "the script ends" else BUSY_NOTICE_SECONDS] * 3)
+    assert client.run("EXEC").startswith(b"-EXECABORT Transaction discarded because of previous errors")
 
 
 WAY_OUT = b"HYPERCACHE.STORE SET default SHARDING off"

@@ -99,6 +99,8 @@ cdef object node_for_exec(Engine engine, Request* request):
         return 0
     if engine.session.watched and any([store is not engine.store for store, _ in engine.session.watched]):
         return 0
+    if queue.grows and not engine.ensure_memory():
+        return 0
     if engine.sends_whole:
         for i in range(queue.count):
             if not find_fixed_keys(engine.core, &queue.requests[i], &keys):

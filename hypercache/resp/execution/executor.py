@@ -109,13 +109,11 @@ class Executor:
         if denial is not None:
             session.server.users.denials.add(session, denial.reason, denial.name)
             return self._refuse(entry, denial.line())
-        if (
-            session.server.halts
-            and entry.name not in _WHILE_BUSY
-            and "allow_busy" not in entry.flags
-            and session.server.scripting.is_busy
-        ):
-            return self._refuse(entry, session.server.scripting.busy_error)
+        if session.server.halts and entry.name not in _WHILE_BUSY and "allow_busy" not in entry.flags:
+            if session.server.scripting.is_busy:
+                return self._refuse(entry, session.server.scripting.busy_error)
+            if not session.forwarded and (busy := session.server.busy_primaries.errors.get(session.store.name)):
+                return self._refuse(entry, busy)
         if entry.denies_oom and not session.server.scheduler.suspended and not session.keyspace.make_room(session.store):
             return self._refuse(entry, OUT_OF_MEMORY)
         if session.channels and session.in_subscriber_mode and entry.name not in ALLOWED:

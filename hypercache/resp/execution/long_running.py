@@ -155,7 +155,9 @@ class ScriptScheduler:
         keyspace.advance(now_ms)
         if result is LEFT:
             self._resumption = self._clock.callLater(0, self._resume)
+            self._server.busy_primaries.script_continues()
             return
+        self._server.busy_primaries.script_ended()
         self._set_suspended(suspended=False)
         on_end, self.on_end, self.entry, self._suspended_session = self.on_end, None, None, None
         if on_end is not None:

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from hypercache.resp.session import Session
 
 _GROUP: Final = "cluster"
-_FLAGS: Final = "noscript loading stale"
+_FLAGS: Final = "noscript loading stale allow_busy"
 NO_REPLICA: Final = "NOGOODSLAVE No suitable replica to promote"
 
 # Not in the ACL category admin, unlike in Redis: applications use their own user to find the primary.
