@@ -257,6 +257,8 @@ FORWARD_TIMEOUT_SECONDS: Final = 5.0
 # A forwarded command waits at most this share of the timeout for capacity at its target. It is then sent again, at most this often.
 FORWARD_WAIT_SHARE: Final = 0.25
 FORWARD_WAITS_MAX_COUNT: Final = 64
+# Commands in flight to a node that has left the ring view fail once it has been silent for this long.
+FORWARD_ABANDON_SECONDS: Final = 0.25
 FORWARD_RETRY_FIRST_SECONDS: Final = 0.01
 FORWARD_RETRY_MAX_SECONDS: Final = 0.25
 # Clients are not redirected for this long after a ring change: a node with the old ring would redirect them back.

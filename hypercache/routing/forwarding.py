@@ -13,7 +13,6 @@ from twisted.logger import Logger
 from hypercache.backoff import Backoff
 from hypercache.errors import (
     BusyError,
-    DeadlineError,
     LinkLostError,
     MalformedMessageError,
     MessageTooLargeError,
@@ -52,7 +51,6 @@ if TYPE_CHECKING:
     from hypercache.net.tracing import Tracer
     from hypercache.resp import ServerContext
     from hypercache.resp.session import Session
-    from hypercache.ring import View
     from hypercache.routing.forwarded_batches import ForwardedBatch
     from hypercache.wire import Message
 
@@ -334,14 +332,6 @@ class Forwarding:
         """Route tasks again after a delay."""
         self.retried += len(tasks)
         self._retry(session, tasks)
-
-
-def abandon_replaced_primaries(link_to: Callable[[int], PeerLink | None], old: View, new: View) -> None:
-    """Stop waiting for replies from the failed primary of an unsharded store. The link to a frozen node outlasts the failover."""
-    for name, before in old.stores.items():
-        primary, after = before.primaries[0], new.of(name)
-        if before.unsharded and primary not in after.live | after.syncing and (link := link_to(primary)) is not None:
-            link.exchanges.refuse_all(wire.CommandReply.TYPE, DeadlineError("it is no longer the primary"))
 
 
 def _leading_replies(data: bytes, count: int) -> list[bytes]:

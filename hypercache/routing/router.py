@@ -7,8 +7,10 @@ from math import inf
 from typing import TYPE_CHECKING, Any, Final
 from weakref import WeakKeyDictionary
 
+from hypercache.errors import LinkLostError
 from hypercache.levels import ASYNC, QUORUM
 from hypercache.limits import (
+    FORWARD_ABANDON_SECONDS,
     FORWARD_TIMEOUT_SECONDS,
     FORWARD_WAIT_SHARE,
     OUTDATED_STATE_SECONDS,
@@ -28,6 +30,7 @@ from hypercache.routing.forwarding import CommandTask, Forwarding, must_reroute,
 from hypercache.routing.pending_batch import PendingBatch
 from hypercache.routing.scatter_gather import ScatterGather
 from hypercache.slots import SLOTS, slot_of
+from hypercache.wire.messages import CommandReply
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -103,6 +106,7 @@ class Router:
         quorum: QuorumStores | None = None,
     ) -> None:
         self._ring = ring
+        self._link_to = link_to
         self.halted = ""
         # Returns whether the ring is from before this node's restart, and a current one is likely to arrive.
         self.may_be_outdated: Callable[[], bool] = lambda: False
@@ -480,9 +484,24 @@ class Router:
 
     def on_ring_changed(self) -> None:
         """If the ring has changed, note the time and retry the commands that wait for a new primary."""
-        if self._ring.view is not self._last_view:
-            self._last_view, self._changed_at = self._ring.view, self._clock.seconds()
-            self.wake()
+        old, new = self._last_view, self._ring.view
+        if new is old:
+            return
+        self._last_view, self._changed_at = new, self._clock.seconds()
+        self.wake()
+        # A node that refuses to serve hides all others, which says nothing about them.
+        up = new.live | new.syncing
+        for node in (old.live | old.syncing) - up if up else ():
+            for delay in (0, FORWARD_ABANDON_SECONDS):
+                self._clock.callLater(delay, self._abandon, node)
+
+    def _abandon(self, node: int) -> None:
+        """Stop waiting for the replies of a node that is down and silent. A node that shuts down in order still sends them."""
+        view, link = self._ring.view, self._link_to(node)
+        if link is None or node in view.live | view.syncing:
+            return
+        if self._clock.seconds() - link.last_heard >= FORWARD_ABANDON_SECONDS:
+            link.exchanges.refuse_all(CommandReply.TYPE, LinkLostError("it is down"))
 
     def _ring_age(self) -> float:
         """Return the seconds since this node's ring last changed."""

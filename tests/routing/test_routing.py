@@ -94,7 +94,7 @@ def test_single_slot_multi_key_commands_run_in_the_primarys_compiled_core(
         assert client.run("SINTER", *keys).startswith(b"-CROSSSLOT")
         assert client.run("ZUNIONSTORE", keys[0], 1, keys[1]).startswith(b"-CROSSSLOT")
     assert client.run("SINTER", away, away) == b"*0\r\n"
-    assert len(asked) == 7
+    assert len(asked) == 6
 
 
 @pytest.mark.parametrize("asked", [1, 2, 3])

@@ -22,7 +22,6 @@ from hypercache.proxy.stores import ClusterClient, ProxyMembers, ProxyStores
 from hypercache.proxy.users import ProxyUsers
 from hypercache.replication.ring_view import RingView
 from hypercache.roles.wiring.notifications import connect_notifications
-from hypercache.routing.forwarding import abandon_replaced_primaries
 from hypercache.wire.messages import Barrier, Invalidate
 
 if TYPE_CHECKING:
@@ -127,7 +126,7 @@ class ProxyWiring:
             if server.waiting is not None:
                 server.waiting.moved()
 
-        self.ring.changed += (moved, partial(abandon_replaced_primaries, self._link_to))
+        self.ring.changed.append(moved)
         self._questions = ClusterClient(
             self._anywhere, server.table, self._keyspace, self._follower, clock=self._reactor, timeout=timeout
         )

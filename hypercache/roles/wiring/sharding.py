@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import time
-from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.cluster.auto_sharding import AutoSharding
@@ -31,7 +30,6 @@ from hypercache.resp.commands.cluster.wait import WaitService
 from hypercache.ring import NOBODY, View
 from hypercache.roles.wiring.notifications import connect_notifications
 from hypercache.routing.command_handler import CommandHandler
-from hypercache.routing.forwarding import abandon_replaced_primaries
 from hypercache.routing.router import Router
 from hypercache.slots import SLOTS
 from hypercache.wire.messages import Invalidate
@@ -184,7 +182,6 @@ class ShardingWiring:
                 server.waiting.moved()
 
         self.ring.changed += (moved, near.ring_changed, remote_tracking.ring_changed)
-        self.ring.changed.append(partial(abandon_replaced_primaries, peering.link_to))
         self.quorum.opened = lambda: self._keyspace.own_slots(router.owned)
         self._lease(peering, control)
         self.replication.groups.caught_up = control.report_progress
