@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from twisted.internet.defer import ensureDeferred, gatherResults
+from twisted.internet.defer import Deferred, ensureDeferred, gatherResults
 
 from hypercache.admin.health import assess
 from hypercache.errors import InspectionError
@@ -22,6 +22,7 @@ class ClusterReport:
         self._inspector = inspector
         self._status = status
         self._wall = wall
+        self._waiters: list[Deferred[dict[str, Any] | None]] = []
 
     def members(self, *types: str) -> dict[int, str]:
         """Return the names of the members that are not down, by id. ``types`` selects among cache, proxy and storage."""
@@ -32,8 +33,23 @@ class ClusterReport:
             if (member["state"] != "down" or member["id"] == self._inspector.own_id) and (not types or member["type"] in types)
         }
 
-    async def collect(self) -> dict[str, Any] | None:
-        """Return the report; None until this node has joined a cluster."""
+    def collect(self) -> Deferred[dict[str, Any] | None]:
+        """Return the report; None until this node has joined a cluster.
+
+        Concurrent callers share one report, so a member never has more than one such request from this node to answer.
+        """
+        waiter: Deferred[dict[str, Any] | None] = Deferred()
+        self._waiters.append(waiter)
+        if len(self._waiters) == 1:
+            ensureDeferred(self._collect()).addBoth(self._deliver)
+        return waiter
+
+    def _deliver(self, outcome: Any) -> None:
+        waiters, self._waiters = self._waiters, []
+        for waiter in waiters:
+            waiter.callback(outcome)
+
+    async def _collect(self) -> dict[str, Any] | None:
         cluster = self._status()
         if cluster is None:
             return None

@@ -9,6 +9,7 @@ from types import SimpleNamespace
 import pytest
 import pytest_twisted
 from click.testing import CliRunner
+from twisted.internet.defer import gatherResults
 from twisted.internet.threads import deferToThread
 
 from hypercache.admin.health import assess
@@ -39,6 +40,10 @@ async def test_one_admin_port_reports_on_all_members(cluster, tmp_path):
     metrics = (await second.http("/metrics"))[2].decode()
     assert "hypercache_raft_has_leader 1.0\n" in metrics and "hypercache_has_majority 1.0\n" in metrics
     assert f'hypercache_replication_lag_seconds{{member="n1",member_id="{first.service.identity.node_id}"}}' in metrics
+
+    collect = second.service.monitoring.cluster.collect
+    one, other = await gatherResults([collect(), collect()])
+    assert one is other
 
     async def run(*arguments):
         result = await deferToThread(CliRunner().invoke, main, [*arguments, "--admin", second.admin])

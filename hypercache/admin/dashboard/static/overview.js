@@ -12,8 +12,10 @@ import { badge, bar, card, muted, stateBadge, terms, toneOf } from "./widgets.js
 const ICONS = { healthy: "M7.5 12.5l3 3 6-6.5", degraded: "M12 7v6m0 4v0", unavailable: "M8.5 8.5l7 7m0-7l-7 7" };
 const EVENTS_COUNT = 4;
 
+const reasonLine = ({ text, advice }) => [text, advice && muted(` – ${advice}`)];
+
 function healthBanner({ verdict, reasons }) {
-  const lines = reasons.length ? reasons.map((reason) => reason.text) : ["All members are up, and every slot is served."];
+  const lines = reasons.length ? reasons.map(reasonLine) : ["All members are up, and every slot is served."];
   return html(
     "div",
     { class: `health ${toneOf(verdict)}` },
