@@ -4,23 +4,29 @@ from __future__ import annotations
 
 import copy
 import json
+from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
 import pytest_twisted
 from click.testing import CliRunner
+from cryptography.x509 import load_pem_x509_certificate
 from twisted.internet.defer import gatherResults
+from twisted.internet.task import Clock
 from twisted.internet.threads import deferToThread
 
 from hypercache.admin.health import assess
 from hypercache.admin.traffic import Traffic, TrafficHistory, summarize
 from hypercache.cli import main
+from hypercache.config import TLSSettings
 from hypercache.net.auth.credentials import Keyring, NodeCredential
 from hypercache.net.auth.hmac import SharedKeyProvider
+from hypercache.net.tls.port import port_tls
 from hypercache.replication.lag import LagMonitor
 from hypercache.roles.process.resources import cgroup_memory_limit
 from hypercache.version import __version__
 from hypercache.wire import Capability
+from tests.certificates import TestAuthority
 from tests.net.peers.secured.nodes import credential, hmac
 
 
@@ -169,3 +175,13 @@ def test_the_lowest_cgroup_limit_applies(tmp_path, membership, files, limit):
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / name).write_text(f"{text}\n")
     assert cgroup_memory_limit(tmp_path) == limit
+
+
+def test_a_port_reports_when_its_certificates_expire(tmp_path):
+    files = TestAuthority(tmp_path).node(1)
+    paths = {"certificate": files.certificate, "ca": files.ca}
+    settings = TLSSettings(certificate=str(files.certificate), key=str(files.key), ca=str(files.ca), clients="require")
+    assert port_tls(settings, "resp_tls", clock=Clock()).expiry_dates() == {
+        f"resp_tls.{name}": load_pem_x509_certificate(Path(path).read_bytes()).not_valid_after_utc.timestamp()
+        for name, path in paths.items()
+    }
