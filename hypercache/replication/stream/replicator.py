@@ -385,7 +385,8 @@ class RingReplicator(Sink):
             return None, False
         plan = _compiled.ReplicationPlan(store, senders, view.targets_by(count) if common is None else None)
         is_complete = len(senders) == len(members) and all(peer.feed.extended for peer in peers.values())
-        if is_complete:
+        # While a plan is cached, the core handles acks without telling the callers of `flush`.
+        if is_complete and not self._waiting:
             self._plans[store] = plan
         return plan, is_complete
 
