@@ -614,7 +614,8 @@ class ControlPlane:
         link = self._link_to(node_id)
         if link is None:
             return None
-        return link.last_heard if link.unanswered_since is None else min(link.last_heard, link.unanswered_since)
+        heard: float = link.last_heard
+        return heard if link.unanswered_since is None else min(heard, link.unanswered_since)
 
     def last_heard(self, node_id: int) -> float | None:
         """Return the clock time of a member's last traffic; None if it is not linked."""
