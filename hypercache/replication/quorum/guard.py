@@ -6,7 +6,7 @@ The primary's lease must still be valid after the commands have run. Otherwise t
 from __future__ import annotations
 
 from itertools import chain
-from operator import attrgetter, getitem
+from operator import attrgetter
 from typing import TYPE_CHECKING, Final
 
 from hypercache.net.streams.fragments import transfer_seconds
@@ -64,7 +64,7 @@ class QuorumGuard:
         timeout = self._timeout + transfer_seconds(sum(map(len, chain.from_iterable(requests))))
         indexes = list(map(_ONLY_KEY, entries))
         if all(indexes):
-            keys = list(map(getitem, requests, indexes))
+            keys = [request[i] for request, i in zip(requests, indexes, strict=True)]
         else:
             keys = [request[i] for entry, request in zip(entries, requests, strict=True) for i in key_places(entry, request)]
         return primary.hold(keys, done, node.seconds() + timeout, wrote=wrote)
