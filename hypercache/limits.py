@@ -181,6 +181,9 @@ JOIN_TIMEOUT_SECONDS: Final = 5.0
 # A node with a configured cluster id listens this long for members before it founds the cluster. It is below
 # FORWARD_TIMEOUT_SECONDS, so that a command that arrives meanwhile succeeds.
 FOUNDING_WAIT_SECONDS: Final = 4.0
+# With `cluster.bootstrap_expect`: the pause between attempts to form a cluster, and between DNS lookups while a member is missing.
+BOOTSTRAP_ROUND_SECONDS: Final = 0.3
+SEED_REFRESH_SECONDS: Final = 2.0
 HEARTBEAT_INTERVAL_SECONDS: Final = 0.5
 # A node becomes idle after this long without activity. It then wakes up once per tick. To a member that it hears anyway it sends
 # only every nth heartbeat, which carries its clock.

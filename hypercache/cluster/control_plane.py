@@ -13,6 +13,7 @@ from twisted.logger import Logger
 
 from hypercache.cluster.admission import Admission
 from hypercache.cluster.boot_barrier import BootBarrier
+from hypercache.cluster.bootstrap import check_bootstrap
 from hypercache.cluster.failure_detector import FailureDetector
 from hypercache.cluster.handlers import leave_handler, plan_handler
 from hypercache.cluster.history import founding_wait
@@ -123,15 +124,16 @@ class ControlPlane:
         # Fires when this node has decided whether to found its cluster (`founding_wait`).
         self.founding_decided: Deferred[None] = Deferred()
         self._founding: Any = None
+        check_bootstrap(settings.cluster)
         if not founding_wait(settings, identity):
             self._found_or_find()
             self.founding_decided.callback(None)
 
-    def _found_or_find(self) -> None:
-        """Recover the cluster from disk, or found one if there is none and no seed is set (consistency.md, rule 13)."""
+    def _found_or_find(self, *, chosen: bool = False) -> None:
+        """Recover the cluster from disk, or found one if no seed is set or the seeds have ``chosen`` this node (rule 13)."""
         identity, join = self._identity, self._settings.cluster.join
         if not identity.cluster_id:
-            if join:
+            if join and not chosen:
                 return
             if identity.clustered:
                 raise _joins_anew("has left its cluster in order to rejoin")
@@ -196,12 +198,13 @@ class ControlPlane:
         if not self.founding_decided.called:
             seconds, cluster = founding_wait(self._settings, self._identity), self._identity.expected_cluster
             _log.info("founding cluster {id} in {seconds:g} s unless one of its members connects", id=cluster, seconds=seconds)
-            self._founding = self._clock.callLater(seconds, self._found_now)
+            self._founding = self._clock.callLater(seconds, self.found)
             membership.found_member = self._end_founding_wait
 
-    def _found_now(self) -> None:
+    def found(self) -> None:
+        """Found the cluster now. Call after `attach`, and only if the node has no cluster."""
         try:
-            self._found_or_find()
+            self._found_or_find(chosen=True)
             self._take_part()
         except (HyperCacheError, OSError) as error:
             self._failed(error)

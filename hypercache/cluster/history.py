@@ -27,7 +27,8 @@ class History(NamedTuple):
     """A node's record of its cluster's origin."""
 
     clustered: bool  # whether the cluster has ever had a second member
-    founding: int  # identifies the founding; 0 if unknown
+    # Identifies the founding; 0 if unknown. A node without a cluster sends its roster here (`hypercache.cluster.bootstrap`).
+    founding: int
 
     @classmethod
     def from_nonce(cls, nonce: bytes) -> History:

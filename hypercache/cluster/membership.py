@@ -82,6 +82,8 @@ class Membership:
         self.expects_members: Callable[[], None] = lambda: None
         self.adopted: Callable[[], None] = lambda: None  # called when this node has joined a cluster that uses consensus
         self.found_member: Callable[[], None] = lambda: None  # called if the cluster that this node would found exists already
+        self.greeted: Callable[[PeerLink, Hello | HelloReply], None] = lambda *_: None  # called with each authenticated Hello
+        self.roster = 0  # sent in Hello while this node has no cluster (`hypercache.cluster.bootstrap`)
         self.agreement: MembershipAuthority | None = None  # decides membership; None without consensus
         self.has_met_peer = False  # whether another node has completed a handshake since the start
         self._members: dict[int, Member] = {}
@@ -134,6 +136,12 @@ class Membership:
         """Return the links to members."""
         return [member.link for member in self._members.values() if member.link is not None]
 
+    def use_seeds(self, addresses: Iterable[str], *, keep: bool = False) -> None:
+        """Replace the seed addresses, or add to them with ``keep``. Invalid addresses are ignored."""
+        seeds = self._joining.seeds
+        given = {address: seeds.get(address, 0) for address in sorted(map(_dialable, addresses)) if address}
+        self._joining.seeds = seeds | given if keep else given
+
     async def link_through(self, endpoint: Any, member: Member) -> None:
         """Link a member over a tunnel. Raises HyperCacheError if that fails."""
         await self._joining.link_through(endpoint, member)
@@ -142,6 +150,7 @@ class Membership:
 
     def hello(self, cls: type[Hello | HelloReply], key_id: str) -> Hello | HelloReply:
         """Build this node's Hello or HelloReply."""
+        history = self._history() if self.identity.cluster_id else History(self.identity.clustered, self.roster)
         return cls(
             lowest_version=BASE_VERSION,
             highest_version=HIGHEST_VERSION,
@@ -151,7 +160,7 @@ class Membership:
             cluster_id=self.identity.cluster_id,
             node_type=NodeType(self.facts.node_type),
             clock=int(self.wall() * 1000) << 16,
-            nonce=self._history().nonce(self._rng),
+            nonce=history.nonce(self._rng),
             max_frame=self.facts.max_frame,
             schema_hash=self.facts.schema_hash,
             key_id=key_id,
@@ -202,6 +211,8 @@ class Membership:
 
     def settle(self, link: PeerLink) -> str | None:
         """Decide whether to keep an authenticated link; return the reason to drop it, or None."""
+        if link.negotiation is not None and link.negotiation.greeting is not None:
+            self.greeted(link, link.negotiation.greeting)
         expected = link.meant
         if expected is not None:
             self._joining.identified(expected.address, link.node_id)

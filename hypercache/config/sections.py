@@ -71,6 +71,7 @@ class ClusterSettings(_Section, frozen=True):
 
     listen: str = "7379"
     join: tuple[str, ...] = ()
+    bootstrap_expect: int = 0
     id: Annotated[int, Spec(max=(1 << 64) - 1)] = 0
     heartbeat: Annotated[float, Spec(unit="seconds", min=0.01)] = limits.HEARTBEAT_INTERVAL_SECONDS
     silence: Annotated[float, Spec(unit="seconds", min=0.1)] = limits.LINK_SILENCE_SECONDS

@@ -6,12 +6,13 @@ import random
 from typing import TYPE_CHECKING, Any
 
 from twisted.internet.address import IPv4Address
-from twisted.internet.defer import Deferred, fail
+from twisted.internet.defer import Deferred, fail, succeed
 from twisted.internet.error import ConnectionDone, ConnectionLost, ConnectionRefusedError
 from twisted.internet.task import Clock
 from twisted.python.failure import Failure
 
 from hypercache.changes.apply import Applier
+from hypercache.cluster.bootstrap import Bootstrap
 from hypercache.cluster.control_plane import ControlPlane
 from hypercache.cluster.dialer import Dialer
 from hypercache.cluster.handlers import membership_handlers
@@ -178,6 +179,8 @@ class Network:
         self.transports: list[Transport] = []
         self.dials: list[tuple[str, str]] = []
         self.nodes: list[Node] = []
+        # Takes a node and a seed address, and returns the addresses that DNS gives that node.
+        self.resolve: Callable[[Node, str], list[str]] = lambda node, seed: [seed]
         self.change: Callable[[Transport, bytes], list[bytes]] = lambda transport, data: [data]
         self._cuts: set[frozenset[str]] = set()
 
@@ -364,10 +367,13 @@ class Node:
         self.control: Any = None
         self.failures: list[BaseException] = []
         self.left = False
+        bootstraps = False
         if agrees:
             given = [f"cluster.join={','.join(seeds)}", f"cluster.max_nodes={max_nodes}", f"cluster.id={cluster_id}", *overrides]
             try:
-                self.control = self._agree(kept, load_settings(overrides=given), rng)
+                loaded = load_settings(overrides=given)
+                bootstraps = bool(loaded.cluster.bootstrap_expect)
+                self.control = self._agree(kept, loaded, rng)
             except HyperCacheError:
                 self.identity.close()
                 raise
@@ -375,7 +381,7 @@ class Node:
         self.membership = Membership(
             self.identity,
             facts,
-            seeds,
+            () if bootstraps else seeds,
             dialer=self.dialer,
             clock=self.clock,
             rng=rng,
@@ -404,6 +410,16 @@ class Node:
         if self.follower is not None:
             self.follower.attach(self.membership)
             self.follower.left = self._note_left
+        if bootstraps:
+            Bootstrap(
+                loaded.cluster,
+                self.membership,
+                kept,
+                dialer=self.dialer,
+                resolve=lambda seed: succeed(net.resolve(self, seed)),
+                found=self.control.found,
+                clock=self.clock,
+            ).start()
         self.membership.start()
         self.heartbeats.start()
         self.replication.start()

@@ -14,6 +14,7 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
+from hypercache.cluster.bootstrap import check_bootstrap
 from hypercache.config import ClusterSettings, Reading, Settings, names_in
 from hypercache.config.choices import choose
 from hypercache.errors import ConfigurationError
@@ -99,6 +100,7 @@ def _checks(settings: Settings, role: str, plugins: Plugins, reactor: Any) -> It
         yield partial(policy_named, settings.memory.policy, policies, "memory.policy")
         yield partial(save_points, settings.persistence.snapshot_after)
         yield partial(raft_options, settings)
+        yield partial(check_bootstrap, settings.cluster)
         if settings.resp.users_file:
             yield partial(_check_users, settings.resp.users_file, plugins)
         if settings.loading.loader:

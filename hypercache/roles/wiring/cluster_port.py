@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import platform
+from functools import partial
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from msgspec import convert
@@ -10,6 +12,7 @@ from msgspec.structs import replace
 from twisted.internet.defer import Deferred, ensureDeferred
 
 from hypercache.cluster.barrier import ClusterBarrier
+from hypercache.cluster.bootstrap import Bootstrap
 from hypercache.cluster.dialer import Dialer
 from hypercache.cluster.handlers import membership_handlers
 from hypercache.cluster.heartbeats import Heartbeats
@@ -29,6 +32,7 @@ from hypercache.net.peers.handler_registry import Router
 from hypercache.net.peers.handlers import OneWayHandler
 from hypercache.net.peers.retry import Retrying
 from hypercache.net.peers.write_queue import BatchLimits
+from hypercache.net.resolver import resolve_all
 from hypercache.net.schema_handler import SchemaHandler
 from hypercache.net.services import Services
 from hypercache.net.tls.port import port_tls
@@ -128,6 +132,7 @@ class Peering:
         self._heartbeats: Heartbeats | None = None
         self._may_relay = settings.cluster.relay and control is not None and node_type == NodeType.CACHE
         self._relays: Relays | None = None
+        self._bootstrap: Bootstrap | None = None
 
     def watch_links(self, watcher: Any) -> None:
         """Register an observer with ``link_up``, ``link_down`` and ``link_moved`` methods. Call before `join`."""
@@ -166,10 +171,11 @@ class Peering:
             node_type=self._node_type,
             cluster_client_address=cluster_client_address,
         )
+        bootstraps = bool(cluster.bootstrap_expect and cluster.join) and self._node_type == NodeType.CACHE
         membership = Membership(
             self._identity,
             facts,
-            cluster.join,
+            () if bootstraps else cluster.join,
             dialer=dialer,
             clock=self._reactor,
             rng=self._rng,
@@ -208,10 +214,25 @@ class Peering:
         if self._control is not None:
             self._control.attach(membership)
             self.peers.before_responses = self._control.turn
+            if bootstraps:
+                self._start_bootstrap(membership, dialer, self._control)
         self.peers.accepting = True
         membership.start()
         self._heartbeats.start()
         self._replication.start()
+
+    def _start_bootstrap(self, membership: Membership, dialer: Dialer, control: ControlPlane) -> None:
+        membership.expects_members()
+        self._bootstrap = Bootstrap(
+            self._settings.cluster,
+            membership,
+            Path(self._settings.node.data_dir),
+            dialer=dialer,
+            resolve=partial(resolve_all, self._reactor),
+            found=control.found,
+            clock=self._reactor,
+        )
+        self._bootstrap.start()
 
     def withdraw_cluster_client_address(self) -> None:
         """Have the cluster direct Redis Cluster clients to this node's main client port."""
@@ -247,6 +268,8 @@ class Peering:
     def leave(self) -> Deferred[Any]:
         """Close all links gracefully. The Deferred fires when the last one is closed."""
         self._replication.stop()
+        if self._bootstrap is not None:
+            self._bootstrap.stop()
         if self._heartbeats is not None:
             self._heartbeats.stop()
         if self._relays is not None:
