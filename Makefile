@@ -1,5 +1,5 @@
 # On a fresh Debian-like machine, `make run` and `make test` install everything that they need.
-.PHONY: run test build lint types pytest trial watched sanitize fmt pages bench servers fuzzer frameworks browser suites clean
+.PHONY: run test build lint types pytest trial watched sanitize fmt pages bench servers fuzzer prometheus frameworks browser suites clean
 # Concurrent installations would corrupt the virtual environment. `test` enables parallelism where it is safe.
 ifndef TOGETHER
 .NOTPARALLEL:
@@ -51,7 +51,7 @@ endif
 
 # Fault injection with real processes, and searches for planted bugs. `make trial SEED=7` repeats the same faults.
 # Also tests the stores and commands without the compiled core, and in-process clusters with the full slot count.
-trial: $(VENV)/.installed-dev build servers fuzzer frameworks browser
+trial: $(VENV)/.installed-dev build servers fuzzer prometheus frameworks browser
 	$(BIN)/pytest -n $$(nproc) --dist worksteal -m trial --durations 20 --seed $(SEED) $(ARGS)
 	HYPERCACHE_PURE=1 $(BIN)/pytest -n $$(nproc) --dist loadfile -m "not trial and not process" tests/store tests/resp
 	$(BIN)/pytest -n $$(nproc) --dist loadfile -m "not trial and few_slots"
@@ -136,6 +136,10 @@ servers:
 fuzzer: $(VENV)/.installed-dev
 	@command -v clang >/dev/null 2>&1 || ./tools/apt-install clang || true
 	@$(BIN)/python -c 'import atheris' 2>/dev/null || $(BIN)/python -m pip install --quiet --disable-pip-version-check atheris || true
+
+# For the tests of the alert rules and the Grafana dashboard, which are skipped without it.
+prometheus:
+	@command -v promtool >/dev/null 2>&1 || ./tools/apt-install prometheus || true
 
 # Frameworks that use Redis (tests/frameworks). They get their own environment, to keep their dependencies separate.
 # npm picks the newest version of each package that the installed Node.js supports.

@@ -1,0 +1,24 @@
+# Build in a checkout: docker build -f etc/Dockerfile -t hypercache .
+# The container runs as a non-root user and writes only to /data, so its root file system can be read-only.
+# Ports listen on localhost until you set HYPERCACHE_RESP_LISTEN and so on; etc/compose.yaml has a complete example.
+
+FROM python:3.13-bookworm AS build
+COPY . /src
+RUN python -m venv /opt/hypercache
+RUN /opt/hypercache/bin/pip install --no-cache-dir /src
+# Fail instead of shipping an image without the compiled core.
+RUN /opt/hypercache/bin/python -P -c "import hypercache.core as core; assert core.COMPILED, core.REASON"
+# twistd writes its plug-in cache on first use, which a read-only file system would prevent.
+RUN /opt/hypercache/bin/twistd --help
+
+FROM python:3.13-slim-bookworm
+COPY --from=build /opt/hypercache /opt/hypercache
+RUN install -d -o 10001 -g 10001 /data
+ENV PATH=/opt/hypercache/bin:$PATH HYPERCACHE_NODE_DATA_DIR=/data GLIBC_TUNABLES=glibc.malloc.hugetlb=1
+USER 10001:10001
+WORKDIR /data
+VOLUME /data
+EXPOSE 6379 7379 8379 9379
+HEALTHCHECK --interval=10s --start-period=60s CMD ["python", "-c", "import urllib.request as r; r.urlopen('http://127.0.0.1:8379/health/ready')"]
+ENTRYPOINT ["twistd", "-n", "--pidfile=", "hypercache"]
+CMD ["node"]

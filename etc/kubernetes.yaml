@@ -1,0 +1,126 @@
+# A three-node cluster. docs/guide/kubernetes.md explains the image and the secret that it needs.
+
+# Clients connect here. Any ready node serves any key.
+apiVersion: v1
+kind: Service
+metadata:
+  name: hypercache
+spec:
+  selector: {app.kubernetes.io/name: hypercache}
+  ports:
+    - {name: resp, port: 6379}
+---
+# Nodes find each other here, before they are ready.
+apiVersion: v1
+kind: Service
+metadata:
+  name: hypercache-nodes
+spec:
+  clusterIP: None
+  publishNotReadyAddresses: true
+  selector: {app.kubernetes.io/name: hypercache}
+  ports:
+    - {name: resp, port: 6379}
+    - {name: cluster, port: 7379}
+    - {name: admin, port: 8379}
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: hypercache
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels: {app.kubernetes.io/name: hypercache}
+---
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: hypercache
+spec:
+  replicas: 3
+  serviceName: hypercache-nodes
+  # No node is ready before a majority runs.
+  podManagementPolicy: Parallel
+  selector:
+    matchLabels: {app.kubernetes.io/name: hypercache}
+  template:
+    metadata:
+      labels: {app.kubernetes.io/name: hypercache}
+      annotations: {prometheus.io/scrape: "true", prometheus.io/port: "8379"}
+    spec:
+      enableServiceLinks: false
+      automountServiceAccountToken: false
+      # A node with the last copy of a slot waits up to 60 s, and then up to 10 s for its clients.
+      terminationGracePeriodSeconds: 90
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 10001
+        fsGroup: 10001
+        seccompProfile: {type: RuntimeDefault}
+      topologySpreadConstraints:
+        - maxSkew: 1
+          topologyKey: kubernetes.io/hostname
+          whenUnsatisfiable: DoNotSchedule
+          labelSelector:
+            matchLabels: {app.kubernetes.io/name: hypercache}
+      containers:
+        - name: node
+          image: hypercache:0.1.0
+          args:
+            - node
+            - --name=$(POD)
+            - --advertise=$(POD).hypercache-nodes.$(NAMESPACE).svc
+            - --join=hypercache-nodes.$(NAMESPACE).svc:7379
+            - --listen=0.0.0.0:7379
+            - --resp=0.0.0.0:6379
+            - --admin=0.0.0.0:8379
+            - --set=resp.advertise=$(POD).hypercache-nodes.$(NAMESPACE).svc
+            - --set=cluster.bootstrap_expect=3
+            - --set=resp.password_file=/run/secrets/hypercache/password
+            - --set=security.auth=hmac
+            - --set=security.key_file=/run/secrets/hypercache/keys
+            # Allows the admin port without client certificates, which probes cannot present.
+            - --set=security.insecure=true
+            - --set=memory.maxmemory=1gb
+            - --set=persistence.mode=log
+            - --set=log.format=json
+          env:
+            - {name: POD, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
+            - {name: NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
+            - {name: HYPERCACHE_NODE_ZONE, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
+          ports:
+            - {name: resp, containerPort: 6379}
+            - {name: cluster, containerPort: 7379}
+            - {name: admin, containerPort: 8379}
+          startupProbe:
+            httpGet: {path: /health/live, port: admin}
+            periodSeconds: 2
+            failureThreshold: 60
+          livenessProbe:
+            httpGet: {path: /health/live, port: admin}
+            timeoutSeconds: 5
+            failureThreshold: 6
+          readinessProbe:
+            httpGet: {path: /health/ready, port: admin}
+            periodSeconds: 2
+          resources:
+            # A node uses one core. A CPU limit would stall it and cause failovers.
+            requests: {cpu: "1", memory: 2Gi}
+            limits: {memory: 2Gi}
+          securityContext:
+            readOnlyRootFilesystem: true
+            allowPrivilegeEscalation: false
+            capabilities: {drop: [ALL]}
+          volumeMounts:
+            - {name: data, mountPath: /data}
+            - {name: secrets, mountPath: /run/secrets/hypercache, readOnly: true}
+      volumes:
+        - name: secrets
+          secret: {secretName: hypercache, defaultMode: 0440}
+  volumeClaimTemplates:
+    - metadata: {name: data}
+      spec:
+        accessModes: [ReadWriteOnce]
+        resources:
+          requests: {storage: 5Gi}

@@ -1,0 +1,93 @@
+# Alerting rules for Prometheus. They assume a scrape job named "hypercache" with the admin port of every member.
+groups:
+  - name: hypercache
+    rules:
+      - alert: HyperCacheUnreachable
+        expr: up{job="hypercache"} == 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "Prometheus cannot scrape {{ $labels.instance }}"
+          description: "Check that the process runs and that its admin port is reachable."
+      - alert: HyperCacheNoMajority
+        expr: hypercache_has_majority == 0
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} cannot reach a majority of the voters"
+          description: "Start the missing nodes, or restore the network between them."
+      - alert: HyperCacheNoLeader
+        expr: hypercache_raft_has_leader == 0
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} knows no leader"
+          description: "Check the network between the voters, and their logs."
+      - alert: HyperCacheSlotsUnserved
+        expr: hypercache_slots_unserved > 0
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $value }} slots have no primary"
+          description: "Start the nodes that are down."
+      - alert: HyperCacheMemberDown
+        expr: max by (job) (hypercache_members_down) > 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "Members that are down: {{ $value }}"
+          description: "Run hypercache status. Start them, or remove them with hypercache node remove."
+      - alert: HyperCacheNotReady
+        expr: hypercache_ready == 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} is not ready"
+          description: "The body of /health/ready gives the reason."
+      - alert: HyperCacheFrequentElections
+        expr: max by (job) (changes(hypercache_raft_term[15m])) > 3
+        labels: {severity: warning}
+        annotations:
+          summary: "The leader changes often"
+          description: "Look for CPU limits, swapping, slow disks and slow commands."
+      - alert: HyperCacheReplicationLag
+        expr: hypercache_replication_lag_seconds > 5
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.member }} lags {{ $value | humanizeDuration }} behind {{ $labels.instance }}"
+          description: "Check its load and its network. A failover now would lose these writes."
+      - alert: HyperCacheMemoryFull
+        expr: hypercache_memory_used_bytes / (hypercache_memory_max_bytes > 0) > 0.95 unless on (instance) rate(hypercache_store_evicted_keys_total[10m]) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} is at maxmemory and evicts nothing"
+          description: "Raise memory.maxmemory or set memory.policy. Writes fail at the limit."
+      - alert: HyperCacheNearCgroupLimit
+        expr: process_resident_memory_bytes / (hypercache_memory_cgroup_limit_bytes > 0) > 0.9
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} is close to the memory limit of its cgroup"
+          description: "Lower memory.maxmemory or raise the limit, before the kernel kills it."
+      - alert: HyperCachePersistenceFailing
+        expr: hypercache_persistence_ok == 0 or hypercache_raft_disk_full == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} cannot write to its disk"
+          description: "Free or add space in node.data_dir."
+      - alert: HyperCacheClientsRejected
+        expr: rate(hypercache_clients_rejected_total[5m]) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} rejects clients"
+          description: "Raise resp.max_clients and the limit on open files."
+      - alert: HyperCacheCredentialExpiring
+        expr: hypercache_credential_expiry_timestamp_seconds - time() < 14 * 86400
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.credential }} of {{ $labels.instance }} expires within 14 days"
+          description: "Renew it, or connections will be refused."
