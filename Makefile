@@ -144,7 +144,10 @@ prometheus:
 # Frameworks that use Redis (tests/frameworks). They get their own environment, to keep their dependencies separate.
 # npm picks the newest version of each package that the installed Node.js supports.
 FRAMEWORKS := $(VENV)/frameworks
+DEBIAN_FRAMEWORKS := haproxy php-cli php-illuminate-cache php-illuminate-config php-illuminate-events php-illuminate-queue
+DEBIAN_FRAMEWORKS += php-illuminate-redis php-predis php-redis ruby-sidekiq
 frameworks: $(VENV)/.installed-dev
+	@dpkg -s $(DEBIAN_FRAMEWORKS) >/dev/null 2>&1 || ./tools/apt-install $(DEBIAN_FRAMEWORKS) || true
 	@test $(FRAMEWORKS)/.installed -nt tests/frameworks/requirements.txt || { \
 		$(PYTHON) -m venv $(FRAMEWORKS) \
 		&& $(FRAMEWORKS)/bin/python -m pip install --quiet --disable-pip-version-check -r tests/frameworks/requirements.txt \

@@ -1,14 +1,33 @@
-// What people of Node.js put in front of a Redis, used as its own first pages show it: `node cases.js URL NAME [PREFIX]`, as of cases.py.
+// Quick-start usage of Node.js frameworks that run on Redis: `node cases.js URL NAME`, with the URLs of cases.py.
 "use strict";
 
 const assert = require("node:assert/strict");
 const { once } = require("node:events");
 
-const [url, name, prefix = ""] = process.argv.slice(2);
-const { hostname: host, port, password, protocol } = new URL(url);
-const options = { host, port: Number(port), password: password || undefined, tls: protocol === "rediss:" ? {} : undefined };
+const [url, name] = process.argv.slice(2);
+const sentinels = url.startsWith("sentinel:") && url.replace("sentinel://", "").split(",").map((address) => parse(`redis://${address}`));
+// The options of ioredis and of node-redis.
+const options = sentinels ? { sentinels, name: "mymaster" } : parse(url);
+const nodeOptions = sentinels ? { sentinelRootNodes: sentinels, name: "mymaster" } : { url };
 
-// Two servers, of whose clients one is in the room.
+function parse(address) {
+  const { hostname: host, port, password, protocol } = new URL(address);
+  return { host, port: Number(port), password: password || undefined, tls: protocol === "rediss:" ? {} : undefined };
+}
+
+async function connect() {
+  const { createClient, createSentinel } = require("redis");
+  const client = (sentinels ? createSentinel : createClient)(nodeOptions);
+  await client.connect();
+  return client;
+}
+
+// The Socket.IO adapters support Sentinel through ioredis.
+function adapterClient() {
+  return sentinels ? new (require("ioredis").Redis)(options) : connect();
+}
+
+// Starts two servers, and emits on the first to a client of the second.
 async function hearAcrossServers(adapter) {
   const { Server } = require("socket.io");
   const { io } = require("socket.io-client");
@@ -25,7 +44,7 @@ async function hearAcrossServers(adapter) {
   const client = io(`http://127.0.0.1:${servers[1].httpServer.address().port}`);
   const heard = new Promise((resolve) => client.on("event", resolve));
   await new Promise((resolve) => client.on("joined", resolve));
-  // The servers know each other once their first words have gone round.
+  // Wait until the servers have discovered each other.
   while ((await servers[0].in("room").fetchSockets().catch(() => [])).length < 1) await new Promise((resolve) => setTimeout(resolve, 50));
   servers[0].to("room").emit("event", { a: 1 });
   assert.deepEqual(await heard, { a: 1 });
@@ -33,14 +52,14 @@ async function hearAcrossServers(adapter) {
 
 const cases = {
   async nodeRedis() {
-    const client = await require("redis").createClient({ url }).connect();
+    const client = await connect();
     assert.deepEqual(await client.multi().set("a", "1").incr("a").get("a").exec(), ["OK", 2, "2"]);
     await client.hSet("hash", { b: "1", c: "2" });
     assert.deepEqual({ ...(await client.hGetAll("hash")) }, { b: "1", c: "2" });
     const found = [];
     for await (const keys of client.scanIterator({ MATCH: "h*" })) found.push(...keys);
     assert.deepEqual(found, ["hash"]);
-    const subscriber = await client.duplicate().connect();
+    const subscriber = await connect();
     const heard = new Promise((resolve) => subscriber.subscribe("channel", resolve).then(() => client.publish("channel", "hello")));
     assert.equal(await heard, "hello");
   },
@@ -59,11 +78,13 @@ const cases = {
     assert.deepEqual(await Promise.all([client.get("a"), client.get("b")]), ["2", "5"]);
     const [waiting] = await Promise.all([client.duplicate().blpop("list", 60), client.rpush("list", "c")]);
     assert.deepEqual(waiting, ["list", "c"]);
+    // ioredis checks the role that INFO reports.
+    if (sentinels) assert.equal(await new Redis({ ...options, role: "slave" }).get("b"), "5");
   },
 
   async ioredisCluster() {
     const { Cluster } = require("ioredis");
-    const client = new Cluster([{ host, port: options.port }], { redisOptions: { password: options.password, tls: options.tls }, scaleReads: "all" });
+    const client = new Cluster([{ host: options.host, port: options.port }], { redisOptions: { password: options.password, tls: options.tls }, scaleReads: "all" });
     const keys = Array.from({ length: 50 }, (_, number) => `key${number}`);
     await Promise.all(keys.map((key) => client.set(key, key)));
     await client.wait(client.nodes("master").length - 1, 10000);
@@ -76,7 +97,7 @@ const cases = {
 
   async bullmq() {
     const { FlowProducer, Queue, QueueEvents, Worker } = require("bullmq");
-    const settings = { connection: { ...options, maxRetriesPerRequest: null }, prefix: `${prefix}bull` };
+    const settings = { connection: { ...options, maxRetriesPerRequest: null } };
     const queue = new Queue("queue", settings);
     const events = new QueueEvents("queue", settings);
     await events.waitUntilReady();
@@ -112,33 +133,24 @@ const cases = {
 
   async socketIo() {
     const { createAdapter } = require("@socket.io/redis-adapter");
-    const { createClient } = require("redis");
-    await hearAcrossServers(async () => {
-      const client = createClient({ url });
-      return createAdapter(...(await Promise.all([client.connect(), client.duplicate().connect()])));
-    });
+    await hearAcrossServers(async () => createAdapter(await adapterClient(), await adapterClient()));
   },
 
   async socketIoSharded() {
     const { createShardedAdapter } = require("@socket.io/redis-adapter");
-    const { createClient } = require("redis");
-    await hearAcrossServers(async () => {
-      const client = createClient({ url });
-      return createShardedAdapter(...(await Promise.all([client.connect(), client.duplicate().connect()])));
-    });
+    await hearAcrossServers(async () => createShardedAdapter(await adapterClient(), await adapterClient()));
   },
 
   async socketIoStreams() {
     const { createAdapter } = require("@socket.io/redis-streams-adapter");
-    const { createClient } = require("redis");
-    await hearAcrossServers(async () => createAdapter(await createClient({ url }).connect()));
+    await hearAcrossServers(async () => createAdapter(await adapterClient()));
   },
 
   async connectRedis() {
     const { RedisStore } = require("connect-redis");
     const express = require("express");
     const session = require("express-session");
-    const store = new RedisStore({ client: await require("redis").createClient({ url }).connect() });
+    const store = new RedisStore({ client: await connect() });
     const app = express();
     app.use(session({ store, secret: "secret", resave: false, saveUninitialized: false }));
     app.get("/", (request, response) => {
@@ -169,7 +181,7 @@ const cases = {
   async keyv() {
     const { Keyv } = require("keyv");
     const { default: KeyvRedis } = require("@keyv/redis");
-    const cache = new Keyv({ store: new KeyvRedis(url), namespace: `${prefix}keyv` });
+    const cache = new Keyv({ store: new KeyvRedis(sentinels ? nodeOptions : url) });
     await cache.setMany([{ key: "a", value: 1, ttl: 60000 }, { key: "b", value: { c: 2 } }]);
     assert.deepEqual(await cache.getMany(["a", "b", "none"]), [1, { c: 2 }, undefined]);
     assert.deepEqual([await cache.delete("a"), await cache.has("a")], [true, false]);
@@ -178,13 +190,7 @@ const cases = {
   },
 };
 
-async function main() {
-  const client = await require("redis").createClient({ url }).connect();
-  await client.flushAll();
-  await cases[name]();
-}
-
-main().then(
+cases[name]().then(
   () => process.exit(0),
   (failure) => {
     console.error(failure);

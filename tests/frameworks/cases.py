@@ -1,6 +1,6 @@
-"""Quick-start usage of frameworks that run on Redis: ``cases.py URL NAME [PREFIX]``.
+"""Quick-start usage of frameworks that run on Redis: ``cases.py URL NAME``.
 
-With a prefix such as ``{app}``, all keys are in one slot, as transactions and scripts in a cluster require.
+The URL ``sentinel://HOST:PORT,HOST:PORT`` makes each framework use its own Sentinel support.
 """
 
 from __future__ import annotations
@@ -16,16 +16,21 @@ from pathlib import Path
 import redis
 
 URL = sys.argv[1]
-PREFIX = "".join(sys.argv[3:])
 SECONDS = 60
-CLIENT = redis.Redis.from_url(URL)
-PLACE = {name: CLIENT.get_connection_kwargs().get(name) for name in ("host", "port", "password")}
-IS_TLS = URL.startswith("rediss:")
+MASTER = "mymaster"
+ADDRESSES = URL.removeprefix("sentinel://").split(",") if URL.startswith("sentinel:") else []
+SENTINELS = [(host, int(port)) for host, port in (each.split(":") for each in ADDRESSES)]
+SENTINEL_URL = f"redis+sentinel://{','.join(ADDRESSES)}"
+CONNECT = f"redis.Sentinel({SENTINELS}).master_for({MASTER!r})" if SENTINELS else f"redis.Redis.from_url({URL!r})"
+"""The expression that creates a client, for the modules that workers import."""
+
+CLIENT = redis.Sentinel(SENTINELS).master_for(MASTER) if SENTINELS else redis.Redis.from_url(URL)
 
 
 def module(name: str, text: str) -> None:
     """Write a module that the workers import too."""
-    Path(f"{name}.py").write_text(f"URL, PREFIX = {URL!r}, {PREFIX!r}\n{text}")
+    head = f"import redis\nURL, SENTINELS, MASTER = {URL!r}, {SENTINELS}, {MASTER!r}\nCLIENT = {CONNECT}\n"
+    Path(f"{name}.py").write_text(head + text)
 
 
 def program(name: str, *arguments: str) -> list[str]:
@@ -50,15 +55,6 @@ def finish(*command: str) -> None:
     subprocess.run(command, env={**os.environ, "PYTHONPATH": "."}, timeout=SECONDS, check=True)
 
 
-def whole_store() -> str | int:
-    """Return a store with cross-slot transactions, for frameworks that cannot prefix their keys."""
-    if not PREFIX:
-        return 0
-    if b"jobs" not in CLIENT.execute_command("HYPERCACHE.STORE", "LIST"):
-        CLIENT.execute_command("HYPERCACHE.STORE", "CREATE", "jobs", "LEVEL", "raft")
-    return "jobs"
-
-
 def celery() -> None:
     module(
         "celery_app",
@@ -66,8 +62,11 @@ def celery() -> None:
 from celery import Celery
 if URL.startswith("rediss:"):
     URL += "?ssl_cert_reqs=required"
+if SENTINELS:
+    URL = ";".join(f"sentinel://{host}:{port}" for host, port in SENTINELS)
 app = Celery("celery_app", broker=URL, backend=URL)
-app.conf.broker_transport_options = app.conf.result_backend_transport_options = {"global_keyprefix": PREFIX}
+if SENTINELS:
+    app.conf.broker_transport_options = app.conf.result_backend_transport_options = {"master_name": MASTER}
 
 @app.task
 def add(a, b):
@@ -98,7 +97,7 @@ def rq() -> None:
     import rq_jobs
     from rq import Queue, Worker
 
-    queue = Queue(connection=redis.Redis(**PLACE, ssl=IS_TLS, db=whole_store()))
+    queue = Queue(connection=CLIENT)
     job = queue.enqueue(rq_jobs.add, 1, 2)
     Worker([queue]).work(burst=True)
     assert job.return_value(refresh=True) == 3
@@ -108,13 +107,13 @@ def dramatiq() -> None:
     module(
         "dramatiq_app",
         """
-import dramatiq, redis
+import dramatiq
 from dramatiq.brokers.redis import RedisBroker
-dramatiq.set_broker(RedisBroker(url=URL, namespace=PREFIX + "dramatiq"))
+dramatiq.set_broker(RedisBroker(client=CLIENT))
 
 @dramatiq.actor
 def mark(value):
-    redis.Redis.from_url(URL).rpush("marks", value)
+    CLIENT.rpush("marks", value)
 """,
     )
     import dramatiq_app
@@ -125,7 +124,17 @@ def mark(value):
 
 
 def huey() -> None:
-    module("huey_app", "from huey import RedisHuey\nhuey = RedisHuey(url=URL)\n@huey.task()\ndef add(a, b):\n    return a + b\n")
+    module(
+        "huey_app",
+        """
+from huey import RedisHuey
+huey = RedisHuey(connection_pool=CLIENT.connection_pool)
+
+@huey.task()
+def add(a, b):
+    return a + b
+""",
+    )
     import huey_app
 
     result = huey_app.add(1, 2)
@@ -136,7 +145,6 @@ def huey() -> None:
 def arq() -> None:
     module(
         "arq_app",
-        f"STORE = {whole_store()!r}"
         """
 from arq.connections import RedisSettings
 
@@ -145,8 +153,7 @@ async def add(context, a, b):
 
 class Settings:
     functions = [add]
-    redis_settings = RedisSettings.from_dsn(URL)
-    redis_settings.database = STORE
+    redis_settings = RedisSettings(SENTINELS, sentinel=True, sentinel_master=MASTER) if SENTINELS else RedisSettings.from_dsn(URL)
 """,
     )
 
@@ -166,7 +173,7 @@ def limits() -> None:
     from limits.storage import storage_from_string
     from limits.strategies import STRATEGIES
 
-    storage = storage_from_string(URL)
+    storage = storage_from_string(f"{SENTINEL_URL}/{MASTER}" if SENTINELS else URL)
     for name, strategy in STRATEGIES.items():
         limiter = strategy(storage)
         assert [limiter.hit(parse("2/hour"), name) for _ in range(3)] == [True, True, False], name
@@ -180,7 +187,7 @@ def slowapi() -> None:
     from starlette.routing import Route
     from starlette.testclient import TestClient
 
-    limiter = Limiter(key_func=lambda: "one", storage_uri=URL)
+    limiter = Limiter(key_func=lambda: "one", storage_uri=f"{SENTINEL_URL}/{MASTER}" if SENTINELS else URL)
 
     @limiter.limit("2/hour")
     def page(request: object) -> PlainTextResponse:
@@ -196,9 +203,17 @@ def django() -> None:
     import django
     from django.conf import settings
 
-    backends = {"default": "django.core.cache.backends.redis.RedisCache", "other": "django_redis.cache.RedisCache"}
+    built_in = {"BACKEND": "django.core.cache.backends.redis.RedisCache", "LOCATION": URL}
+    other = {"BACKEND": "django_redis.cache.RedisCache", "LOCATION": URL}
+    if SENTINELS:
+        # The built-in backend has no Sentinel support.
+        options = {"CLIENT_CLASS": "django_redis.client.SentinelClient", "SENTINELS": SENTINELS}
+        options["CONNECTION_FACTORY"] = "django_redis.pool.SentinelConnectionFactory"
+        options["CONNECTION_POOL_CLASS"] = "redis.sentinel.SentinelConnectionPool"
+        built_in = other = {**other, "LOCATION": f"redis://{MASTER}/0", "OPTIONS": options}
+    backends = {"default": built_in, "other": {**other, "KEY_PREFIX": "other"}}
     settings.configure(
-        CACHES={name: {"BACKEND": backend, "LOCATION": URL, "KEY_PREFIX": PREFIX} for name, backend in backends.items()},
+        CACHES=backends,
         SESSION_ENGINE="django.contrib.sessions.backends.cache",
         INSTALLED_APPS=["django.contrib.sessions"],
     )
@@ -230,6 +245,8 @@ def flask() -> None:
 
     app = Flask("app")
     app.config.update(CACHE_TYPE="RedisCache", CACHE_REDIS_URL=URL, SESSION_TYPE="redis", SESSION_REDIS=CLIENT)
+    if SENTINELS:
+        app.config.update(CACHE_TYPE="RedisSentinelCache", CACHE_REDIS_SENTINELS=SENTINELS, CACHE_REDIS_SENTINEL_MASTER=MASTER)
     cache = Cache(app)
     Session(app)
 
@@ -258,7 +275,7 @@ def socketio() -> None:
 
     async def run() -> None:
         heard = asyncio.Event()
-        managers = [socketio.AsyncRedisManager(URL) for _ in range(2)]
+        managers = [socketio.AsyncRedisManager(f"{SENTINEL_URL}/0/{MASTER}" if SENTINELS else URL) for _ in range(2)]
         servers = [socketio.AsyncServer(client_manager=manager, async_mode="asgi") for manager in managers]
 
         async def hear(*_: object, **__: object) -> None:
@@ -279,10 +296,10 @@ def channels() -> None:
     from channels_redis.core import RedisChannelLayer
     from channels_redis.pubsub import RedisPubSubChannelLayer
 
-    host = {"address": URL.removesuffix("/0"), "db": whole_store()}
+    host = {"sentinels": SENTINELS, "master_name": MASTER} if SENTINELS else URL
 
     async def run() -> None:
-        for layer in (RedisChannelLayer(hosts=[host]), RedisPubSubChannelLayer(hosts=[URL])):
+        for layer in (RedisChannelLayer(hosts=[host]), RedisPubSubChannelLayer(hosts=[host])):
             channel = await layer.new_channel()
             await layer.group_add("group", channel)
             await layer.group_send("group", {"type": "event", "a": 1})
@@ -295,9 +312,7 @@ def apscheduler() -> None:
     from apscheduler.jobstores.redis import RedisJobStore
     from apscheduler.schedulers.background import BackgroundScheduler
 
-    scheduler = BackgroundScheduler(
-        jobstores={"default": RedisJobStore(jobs_key=PREFIX + "jobs", run_times_key=PREFIX + "run_times", **PLACE, ssl=IS_TLS)}
-    )
+    scheduler = BackgroundScheduler(jobstores={"default": RedisJobStore(connection_pool=CLIENT.connection_pool)})
     scheduler.start()
     scheduler.add_job(time.sleep, "interval", minutes=1, args=[0], id="later")
     scheduler.add_job(subprocess.check_call, args=[["touch", "done"]], id="now")
@@ -312,10 +327,10 @@ def aiocache() -> None:
     from aiocache import Cache
     from aiocache.lock import RedLock
 
-    host, port, password = PLACE.values()
+    host, port, password = map(CLIENT.get_connection_kwargs().get, ("host", "port", "password"))
 
     async def run() -> None:
-        async with Cache(Cache.REDIS, endpoint=host, port=port, password=password, ssl=IS_TLS, namespace=PREFIX) as cache:
+        async with Cache(Cache.REDIS, endpoint=host, port=port, password=password, ssl=URL.startswith("rediss:")) as cache:
             await cache.multi_set([("a", "1"), ("b", "2")], ttl=30)
             assert await cache.multi_get(["a", "b"]) == ["1", "2"]
             assert await cache.increment("c") == 1
@@ -328,8 +343,9 @@ def aiocache() -> None:
 def dogpile() -> None:
     from dogpile.cache import make_region
 
-    arguments = {"url": URL, "distributed_lock": True, "thread_local_lock": False}
-    region = make_region().configure("dogpile.cache.redis", arguments=arguments)
+    arguments = {"sentinels": SENTINELS, "service_name": MASTER} if SENTINELS else {"url": URL}
+    arguments |= {"distributed_lock": True, "thread_local_lock": False}
+    region = make_region().configure("dogpile.cache.redis_sentinel" if SENTINELS else "dogpile.cache.redis", arguments=arguments)
     assert region.get_or_create("a", lambda: 5) == 5
     region.set_multi({"b": 1})
     assert region.get_multi(["a", "b"]) == [5, 1]
@@ -337,5 +353,4 @@ def dogpile() -> None:
 
 if __name__ == "__main__":
     sys.path.insert(0, ".")
-    CLIENT.flushall()
     globals()[sys.argv[2]]()

@@ -25,6 +25,7 @@ from typing import TYPE_CHECKING, Any
 import redis
 import rq
 from celery import Celery, bootsteps
+from celery.worker.state import all_total_count
 from kombu.exceptions import OperationalError
 from redis.backoff import ConstantBackoff
 from redis.retry import Retry
@@ -35,7 +36,7 @@ if TYPE_CHECKING:
 MASTER = "mymaster"
 SENTINELS = [(host, int(port)) for host, port in (each.split(":") for each in os.environ["SENTINELS"].split(","))]
 TIMEOUTS = {"socket_timeout": 0.4, "socket_connect_timeout": 0.4}
-SENTINEL_TIMEOUTS = {"socket_timeout": 0.2, "socket_connect_timeout": 0.2}
+SENTINEL_TIMEOUTS = {"socket_timeout": 0.15, "socket_connect_timeout": 0.15}
 WAIT_MS = 200
 PAUSE_SECONDS = 0.1
 ACCOUNTS = [f"account{number}" for number in range(10)]
@@ -64,19 +65,31 @@ def produce(framework: str, client: Callable[[], redis.Redis], send: Callable[[s
 
 # Celery
 
-app = Celery("failover_apps", broker=";".join(f"sentinel://{host}:{port}" for host, port in SENTINELS))
+# Celery pauses for 2 s after it has tried each URL once.
+app = Celery("failover_apps", broker=";".join(f"sentinel://{host}:{port}" for host, port in SENTINELS * 2))
 app.conf.broker_transport_options = {"master_name": MASTER, "sentinel_kwargs": SENTINEL_TIMEOUTS, **TIMEOUTS}
 app.conf.task_publish_retry = False
+# Each further connection would wait for the frozen Sentinel again.
+app.conf.worker_enable_remote_control = False
 
 
 class Watchdog(bootsteps.StartStopStep):
-    """Reconnects a worker whose broker has frozen. Celery has no timeout for BRPOP."""
+    """Reconnects a worker that cannot reach its broker or gets none of the waiting jobs. Celery has no timeout for BRPOP."""
 
     requires = ("celery.worker.consumer.tasks:Tasks",)
     timer = None
 
     def start(self, consumer: Any) -> None:
-        self.timer = consumer.timer.call_repeatedly(0.25, consumer.connection.default_channel._create_client().ping)
+        channel = consumer.connection.default_channel
+        client, backlog_at = channel._create_client(), None
+
+        def check() -> None:
+            nonlocal backlog_at
+            before, backlog_at = backlog_at, all_total_count[0] if client.llen("celery") and channel.qos.can_consume() else None
+            if backlog_at is not None and backlog_at == before:
+                raise redis.ConnectionError("no job has arrived")
+
+        self.timer = consumer.timer.call_repeatedly(0.25, check)
 
     def stop(self, consumer: Any) -> None:
         if self.timer is not None:

@@ -1,4 +1,4 @@
-"""Frameworks that run on Redis work with HyperCache."""
+"""Frameworks that run on Redis work with HyperCache, with their default settings."""
 
 from __future__ import annotations
 
@@ -11,24 +11,29 @@ from pathlib import Path
 from typing import NamedTuple
 
 import pytest
+import redis
 
 from tests.certificates import TestAuthority
-from tests.conftest import NodeProcess
+from tests.conftest import NodeProcess, program
+from tests.frameworks.installed import HERE, PACKAGES, PYTHON, needs_node_js, needs_python
 
-HERE = Path(__file__).parent
-INSTALLED = HERE.parents[1] / ".venv" / "frameworks"
-"""Installed by `make frameworks`."""
-
-PYTHON = INSTALLED / "bin" / "python"
 PYTHON_CASES = [
     each.name
     for each in ast.parse((HERE / "cases.py").read_text()).body
     if isinstance(each, ast.FunctionDef) and ast.unparse(each).startswith(f"def {each.name}() -> None:")
 ]
-PACKAGES = INSTALLED / "node" / "node_modules"
 NODE_CASES = re.findall(r"^  async (\w+)\(\) {$", (HERE / "cases.js").read_text(), re.MULTILINE)
+NOT_APPLICABLE = {
+    ("sentinel", "aiocache"): "it has no Sentinel support",
+    ("sentinel", "ioredisCluster"): "it is a cluster client",
+    ("proxy", "ioredisCluster"): "it is a cluster client",
+}
 
 pytestmark = pytest.mark.trial
+
+
+class ProxyProcess(NodeProcess):
+    role = "proxy"
 
 
 class Server(NamedTuple):
@@ -36,45 +41,78 @@ class Server(NamedTuple):
 
     Attributes:
         url: the server's URL.
-        prefix: the prefix of all keys.
         environment: the variables that make a program trust the server's certificate.
     """
 
     url: str
-    prefix: str
     environment: dict[str, str]
 
 
-@pytest.fixture(scope="module", params=["one_node", "three_nodes", "password_and_tls"])
-def server(request, tmp_path_factory):
+@pytest.fixture(scope="module")
+def start(tmp_path_factory):
     directory = tmp_path_factory.mktemp("nodes")
     with contextlib.ExitStack() as nodes:
 
-        def start(name, *options):
-            node = NodeProcess(directory / name, "--resp", "0", "--listen", "0", "--admin", "off", *options)
+        def start(name, *options, kind=NodeProcess):
+            node = kind(directory / name, "--resp", "0", "--listen", "0", "--admin", "off", *options)
             nodes.callback(node.kill)
             return node.wait_ready()
 
-        if request.param == "password_and_tls":
-            files = TestAuthority(directory).node(1)
-            settings = ("resp.password=secret", f"resp_tls.certificate={files.certificate}", f"resp_tls.key={files.key}")
-            node = start("first", *(part for each in settings for part in ("--set", each)))
-            trust = dict.fromkeys(("SSL_CERT_FILE", "NODE_EXTRA_CA_CERTS"), str(files.ca))
-            yield Server(f"rediss://:secret@localhost:{node.resp_port}/0", "", trust)
-            return
-        node = start("first")
-        url = f"redis://127.0.0.1:{node.resp_port}/0"
-        if request.param == "one_node":
-            yield Server(url, "", {})
-            return
-        for name in ("second", "third"):
-            start(name, "--join", node.cluster)
-        yield Server(url, "{app}", {})
+        yield start
 
 
-def run(server, name, directory, *command, **environment):
+@pytest.fixture(scope="module")
+def single(start):
+    return start("single")
+
+
+@pytest.fixture(scope="module")
+def secured(start, tmp_path_factory):
+    files = TestAuthority(tmp_path_factory.mktemp("certificates")).node(1)
+    settings = ("resp.password=secret", f"resp_tls.certificate={files.certificate}", f"resp_tls.key={files.key}")
+    return start("secured", *(part for each in settings for part in ("--set", each))), str(files.ca)
+
+
+@pytest.fixture(scope="module")
+def cluster(start):
+    """Return three nodes and a proxy."""
+    first = start("first")
+    others = [start(name, "--join", first.cluster) for name in ("second", "third")]
+    return [first, *others], start("proxy", "--join", first.cluster, kind=ProxyProcess)
+
+
+@pytest.fixture(params=["one_node", "password_and_tls", "primary", "another_node", "proxy", "sentinel"])
+def server(request):
+    """Return an empty server. In the cluster, the default store is sharded, as it is before an application first uses it."""
+    if reason := NOT_APPLICABLE.get((request.param, request.node.callspec.params.get("name"))):
+        pytest.skip(reason)
+    if request.param == "password_and_tls":
+        node, authority = request.getfixturevalue("secured")
+        url = f"rediss://:secret@localhost:{node.resp_port}/0"
+        with redis.Redis.from_url(url, ssl_ca_certs=authority) as client:
+            client.flushall()
+        return Server(url, dict.fromkeys(("SSL_CERT_FILE", "NODE_EXTRA_CA_CERTS"), authority))
+    if request.param == "one_node":
+        node = request.getfixturevalue("single")
+        with redis.Redis(port=node.resp_port) as client:
+            client.flushall()
+        return Server(f"redis://{node.resp}/0", {})
+    nodes, proxy = request.getfixturevalue("cluster")
+    with redis.Redis(port=nodes[0].resp_port) as client:
+        client.flushall()
+        for mode in ("on", "auto"):
+            client.execute_command("HYPERCACHE.STORE", "SET", "default", "SHARDING", mode)
+        _, port = client.sentinel_get_master_addr_by_name("mymaster")
+    if request.param == "sentinel":
+        return Server("sentinel://" + ",".join(node.resp for node in nodes), {})
+    primary, another, _ = sorted(nodes, key=lambda node: node.resp_port != port)
+    node = {"primary": primary, "another_node": another, "proxy": proxy}[request.param]
+    return Server(f"redis://{node.resp}/0", {})
+
+
+def run(server, directory, *command, name="", **environment):
     ran = subprocess.run(
-        [*command, server.url, name, server.prefix],
+        [*command, server.url, name],
         cwd=directory,
         env={**os.environ, **server.environment, **environment},
         timeout=240,
@@ -85,15 +123,23 @@ def run(server, name, directory, *command, **environment):
     assert not ran.returncode, ran.stdout.decode()
 
 
-@pytest.mark.skipif(not (INSTALLED / ".installed").exists(), reason="`make frameworks` could not install them")
+@needs_python
 @pytest.mark.parametrize("name", PYTHON_CASES)
 def test_a_framework_of_python_works(server, name, tmp_path):
-    run(server, name, tmp_path, PYTHON, HERE / "cases.py")
+    run(server, tmp_path, PYTHON, HERE / "cases.py", name=name)
 
 
-@pytest.mark.skipif(
-    not (INSTALLED / "node" / ".installed").exists(), reason="`make frameworks` could not install them: it takes npm and Node.js 20"
-)
+@needs_node_js
 @pytest.mark.parametrize("name", NODE_CASES)
 def test_a_framework_of_node_js_works(server, name, tmp_path):
-    run(server, name, tmp_path, "node", HERE / "cases.js", NODE_PATH=str(PACKAGES))
+    run(server, tmp_path, "node", HERE / "cases.js", name=name, NODE_PATH=str(PACKAGES))
+
+
+def test_sidekiq_works(server, tmp_path):
+    program("sidekiq", "ruby-sidekiq")
+    run(server, tmp_path, "ruby", HERE / "sidekiq_case.rb")
+
+
+@pytest.mark.skipif(not Path("/usr/share/php/Illuminate/Queue").exists(), reason="`make frameworks` could not install Laravel")
+def test_laravel_works(server, tmp_path):
+    run(server, tmp_path, program("php", "php-cli"), HERE / "laravel_case.php")
