@@ -14,7 +14,6 @@ from hypercache.resp.pubsub.channels import Channels
 from hypercache.resp.pubsub.keyspace_events import KeyspaceEvents
 from hypercache.resp.pubsub.tracking import Trackers
 from hypercache.resp.sentinel import Sentinel
-from hypercache.resp.stats.histogram import Durations
 from hypercache.resp.stats.rates import Rates
 from hypercache.resp.stats.slowlog_monitor import CommandMonitor
 from hypercache.values.encoding_limits import Packing
@@ -88,8 +87,6 @@ class ServerContext:
         self.last_error = b"-ERR"  # the reply for the most recent exception raised by a command
         self._counted_in_script = b""
         self.protocol_errors = 0
-        # The commands that other members have forwarded and Python has run. Both members count them in their command statistics.
-        self.peer_durations = Durations()
         self.core: Any = None  # state shared by the compiled engines; created with the first one
         self.processed = 0  # commands run, excluding those that the compiled engines have not reported yet
         self._pause_until_ms = 0

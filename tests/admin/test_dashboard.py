@@ -205,9 +205,12 @@ async def check_members(first, second, call):
         await second.get(f"key:{number}")
     assert requests() - before == 40
     observed, monitor = [], second.service.clients.server.monitor
+    first.service.clients.server.monitor.sample_with(lambda *_: None)
     monitor.sample_with(lambda _, request: observed.append(request[1]))
     await gatherResults([second.get(f"key:{number}") for number in range(40)])
     monitor.sample_with(None)
+    first.service.clients.server.monitor.sample_with(None)
+    assert requests() - before == 80
     assert observed == [b"key:%d" % number for number in range(40)]
     assert (await call("history", intervals=5))["interval_seconds"] == 2
     events = [event["text"] for event in (await call("events"))["rows"]]

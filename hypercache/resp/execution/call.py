@@ -84,8 +84,6 @@ def perform(session: Session, entry: Command, request: list[bytes]) -> bytes | N
         entry.calls = 1
     if reply is not None:
         entry.durations.record(session.server.monitor.took_ns + session.waited_ns)
-        if session.forwarded:
-            session.server.peer_durations.record(session.server.monitor.took_ns + session.waited_ns)
     if reply and reply[0] == _ERROR:
         session.server.count_error(entry, reply)
     return reply

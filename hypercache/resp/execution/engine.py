@@ -484,10 +484,7 @@ class Engine(Executor):
             return True
         if session.tracking is not None:
             session.tracking.settled()
-        took_ns = server.monitor.timer() - run.since_ns
-        _record(run.entries, took_ns)
-        if session.forwarded:
-            server.peer_durations.record(took_ns, count)
+        _record(run.entries, server.monitor.timer() - run.since_ns)
         if isinstance(outcome, str):
             outcome = [error(outcome)] * count
         if isinstance(outcome, bytes):

@@ -15,6 +15,7 @@ from hypercache.net.metrics import links_by_state
 from hypercache.net.reactor.idle import idle_detector_of
 from hypercache.replication.lag import LagMonitor
 from hypercache.resp.commands.server.info import human
+from hypercache.resp.stats.histogram import Durations
 from hypercache.ring import NOBODY
 from hypercache.roles.process.resources import system_memory
 from hypercache.version import __version__
@@ -131,13 +132,11 @@ def traffic_counters(server: ServerContext) -> Traffic:
     entries = server.table.called()
     keyspace: Any = server.keyspace
     stores = keyspace.all_stores()
-    for_peers = [server.peer_durations.counts, *([] if server.core is None else [server.core.peer_durations()])]
-    durations = tuple(
-        sum(entry.durations.counts[bucket] for entry in entries) - sum(counts)
-        for bucket, counts in enumerate(zip(*for_peers, strict=True))
-    )
+    # Python runs forwarded commands with a table of their own, but the compiled core counts them in this one.
+    for_peers = Durations().counts if server.core is None else server.core.peer_durations()
+    durations = tuple(sum(entry.durations.counts[bucket] for entry in entries) - count for bucket, count in enumerate(for_peers))
     hits, misses = sum(store.hits for store in stores), sum(store.misses for store in stores)
-    return Traffic(sum(entry.calls for entry in entries) - sum(map(sum, for_peers)), hits, misses, durations)
+    return Traffic(sum(entry.calls for entry in entries) - sum(for_peers), hits, misses, durations)
 
 
 def identity_stats(name: str, identity: Identity) -> Mapping[str, Any]:
