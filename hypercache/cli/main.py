@@ -14,6 +14,7 @@ from hypercache.cli.keys import keygen
 from hypercache.cli.node import node
 from hypercache.cli.plugins import plugins_command
 from hypercache.cli.rebalance import rebalance
+from hypercache.cli.recover import recover
 from hypercache.cli.settings import config
 from hypercache.cli.status import status
 from hypercache.cli.top import top
@@ -23,7 +24,7 @@ from hypercache.version import __version__
 _TASKS: Final = {
     "Try HyperCache": (dev,),
     "Monitor a cluster": (status, top, rebalance, doctor),
-    "Change its members": (node,),
+    "Change its members": (node, recover),
     "Move data in and out": (import_, backup, restore, export),
     "Configure a node": (config, plugins_command),
     "Secure a cluster": (certs, keygen),

@@ -224,6 +224,9 @@ class Membership:
         refusal = self._compare_history(link)
         if refusal is not None:
             return refusal
+        if link.dialled and self.agreement is not None and self.agreement.has_left(link.node_id):
+            # After `hypercache recover` it would accept a join request, because its own state still lists this node.
+            return "it was removed from the cluster"
         incumbent = self._members.get(link.node_id)
         if incumbent is None or incumbent.link is None or incumbent.link is link or self._replaces(link, incumbent.link):
             return None
@@ -400,7 +403,7 @@ class Membership:
             identity.note_fork(link.address)
         return (
             f"it and this node belong to two clusters that were founded separately with the id {greeting.cluster_id}; "
-            "start the newer one's nodes with empty data directories and --join"
+            "start the newer one's nodes with empty data directories and --join (after hypercache recover, the former members)"
         )
 
     def _changed(self) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import fcntl
 import os
+from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Final
 
@@ -16,7 +17,8 @@ from hypercache.persistence.directory_probe import owner_of
 
 if TYPE_CHECKING:
     import random
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterator
+    from io import BufferedRandom
 
 _log = Logger()
 FILE_NAME: Final = "identity.json"
@@ -50,18 +52,7 @@ class Identity:
 
     def __init__(self, directory: Path, rng: random.Random, *, node_id: int = 0, expected_cluster: int = 0) -> None:
         self._path = directory / FILE_NAME
-        try:
-            directory.mkdir(parents=True, exist_ok=True)
-            self._lock = (directory / _LOCK_NAME).open("a+b")
-        except OSError as error:
-            raise ConfigurationError(f"the data directory {directory} cannot be used: {error.strerror}") from None
-        try:
-            fcntl.flock(self._lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except OSError:
-            self._lock.close()
-            raise ConfigurationError(
-                f"the data directory {directory} is in use by another node; give this one its own with --data-dir"
-            ) from None
+        self._lock = _lock(directory, "give this one its own with --data-dir")
         try:
             stored = _read(self._path, node_id, expected_cluster, warn=_log.warn)
             self._mark = lock_clone_token(self._lock, anew=stored is None)
@@ -72,11 +63,9 @@ class Identity:
             self._lock.close()
             raise
         self.is_new = stored is None  # whether the directory had no identity
-        # Each start writes the copy first; older versions do not write it.
-        copied = _copied(self._path)
         # Whether the manifests (`hypercache.persistence.manifest`) are valid. They are not if an older version, which does not
         # maintain them, has run since.
-        self.manifests_count = stored is None or (copied is not None and copied.boot >= stored.boot)
+        self.manifests_count = stored is None or _has_current_manifests(self._path, stored)
         self.node_id = stored.node_id if stored else node_id or rng.randrange(1, _UINT64_MAX)  # assigned once, never 0
         self.expected_cluster = expected_cluster
         self.boot = stored.boot + 1 if stored else 1  # incremented at each start
@@ -172,6 +161,42 @@ class Identity:
                 os.close(directory)
         except OSError as error:
             raise ConfigurationError(f"{self._path} cannot be written: {error.strerror}") from None
+
+
+@contextmanager
+def stopped_node(directory: Path) -> Iterator[tuple[int, int, bool]]:
+    """Lock a data directory without counting a boot. Yields the node id, the cluster id and `Identity.manifests_count`.
+
+    Raises ConfigurationError if the directory is in use or has no valid identity.
+    """
+    path = directory / FILE_NAME
+    if not path.exists():
+        raise ConfigurationError(f"{directory} is not the data directory of a node: it has no {FILE_NAME}")
+    with _lock(directory, "stop that node first"):
+        stored = _read(path, 0, 0)
+        assert stored is not None
+        yield stored.node_id, stored.cluster_id, _has_current_manifests(path, stored)
+
+
+def _lock(directory: Path, advice: str) -> BufferedRandom:
+    """Create and lock a data directory. ``advice`` ends the error if it is in use."""
+    try:
+        directory.mkdir(parents=True, exist_ok=True)
+        file = (directory / _LOCK_NAME).open("a+b")
+    except OSError as error:
+        raise ConfigurationError(f"the data directory {directory} cannot be used: {error.strerror}") from None
+    try:
+        fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except OSError:
+        file.close()
+        raise ConfigurationError(f"the data directory {directory} is in use by another node; {advice}") from None
+    return file
+
+
+def _has_current_manifests(path: Path, stored: _Stored) -> bool:
+    # Each start writes the copy first; older versions do not write it.
+    copied = _copied(path)
+    return copied is not None and copied.boot >= stored.boot
 
 
 def check_directory(directory: Path, node_id: int = 0, expected_cluster: int = 0) -> int:

@@ -1,7 +1,8 @@
-"""Real nodes with identical settings form one cluster."""
+"""Real nodes with identical settings form one cluster, and recover it from one survivor."""
 
 from __future__ import annotations
 
+import json
 import shutil
 from contextlib import ExitStack
 from typing import TYPE_CHECKING
@@ -77,4 +78,40 @@ def test_identical_nodes_form_a_cluster_that_a_wiped_founder_joins(identical: Id
     founder.start()
     wait_until(lambda: client(founder).info()["hypercache_cluster_id"])
     assert client(founder).info()["hypercache_cluster_id"] == cluster_id
+    assert not any("Traceback" in node.log.read_text() for node in nodes)
+
+
+def test_recovered_node_keeps_all_levels_and_refuses_the_former_majority(identical: IdenticalNodes) -> None:
+    def store(node: NodeProcess, level: str) -> redis.Redis:
+        connection = redis.Redis(port=node.wait_ready().resp_port, protocol=2, single_connection_client=True)
+        connection.execute_command("SELECT", f"{level}-store")
+        return connection
+
+    def has_value(node: NodeProcess, level: str, value: bytes) -> bool:
+        try:
+            return store(node, level).get("key") == value
+        except (redis.ResponseError, redis.ConnectionError, redis.exceptions.ClusterError):
+            return False
+
+    levels = ("async", "quorum", "raft")
+    survivor, *former = nodes = [identical.start(number) for number in range(3)]
+    wait_for_voters(nodes)
+    for level in levels:
+        client(survivor).execute_command("HYPERCACHE.STORE", "CREATE", f"{level}-store", "LEVEL", level)
+        assert store(survivor, level).set("key", "kept")
+    wait_until(lambda: all(has_value(survivor, level, b"kept") for level in levels))
+    survivor.terminate()
+    assert store(former[0], "async").set("key", "of the former majority")
+    done = CliRunner().invoke(main, ["recover", "--data-dir", str(survivor.directory / "data"), "--yes", "--json"])
+    assert json.loads(done.stdout)["raft_keys"] == {"raft-store": 1}
+    survivor.start()
+    wait_until(lambda: "two clusters" in survivor.log.read_text())
+    wait_until(lambda: all(has_value(survivor, level, b"kept") for level in levels))
+    for node in former:
+        node.kill()
+        shutil.rmtree(node.directory / "data")
+        node.start()
+    wait_for_voters(nodes)
+    wait_until(lambda: all(has_value(former[1], level, b"kept") for level in levels))
+    assert all(store(former[0], level).set("key", "new") for level in levels)
     assert not any("Traceback" in node.log.read_text() for node in nodes)

@@ -1,0 +1,44 @@
+"""The cluster state from which one survivor starts a new majority (docs/guide/disaster-recovery.md)."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from msgspec.structs import replace
+
+from hypercache.cluster_state.state import Level, MemberState, NodeKind, RingMember
+from hypercache.limits import REMOVED_NODES_MAX_COUNT, VNODES_COUNT
+
+if TYPE_CHECKING:
+    from hypercache.cluster_state.state import ControlState
+
+_VERSION_GAP: Final = 1024
+"""The versions skip this far, to pass those that the lost majority committed without the survivor."""
+
+
+def recovered_state(state: ControlState, survivor: int, *, index: int, history: int) -> ControlState:
+    """Return the state in which a member is the only voter and holds all slots.
+
+    The other cache nodes and the proxies are removed. Storage nodes stay, because they would otherwise have to discard their data.
+    ``index`` is the log index of the recovery. The new ``history`` makes the handshake refuse all nodes that have the old log.
+    """
+    own = state.members[survivor]
+    vnodes = own.vnodes or own.said_vnodes or VNODES_COUNT
+    members = {node_id: member for node_id, member in state.members.items() if member.node_type == NodeKind.STORAGE}
+    members[survivor] = replace(own, state=MemberState.UP, reason="recovered", gone=False, vnodes=vnodes, level_boot=own.boot)
+    stores = {
+        name: replace(store, accepted_index=index) if store.level is Level.QUORUM else store for name, store in state.stores.items()
+    }
+    return replace(
+        state,
+        version=state.version + _VERSION_GAP,
+        ring_version=state.ring_version + _VERSION_GAP,
+        members=members,
+        removed=(*state.removed, *sorted(state.members.keys() - members.keys()))[-REMOVED_NODES_MAX_COUNT:],
+        stores=stores,
+        plan=None,
+        voters=(survivor,),
+        learners=(),
+        ring=(RingMember(survivor, vnodes),),
+        history=history,
+    )
