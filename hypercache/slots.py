@@ -10,7 +10,7 @@ from itertools import compress
 from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator
+    from collections.abc import Hashable, Iterable, Iterator, Mapping
 
 SLOTS: Final = 16384
 SLOT_MASK: Final = SLOTS - 1
@@ -76,3 +76,20 @@ def numbers_in(data: bytes) -> array[int]:
     if sys.byteorder == "little":
         numbers.byteswap()
     return numbers
+
+
+def spread_over_zones(nodes: Iterable[int], zones: Mapping[int, Hashable]) -> list[int]:
+    """Return the first node of each zone, then the second of each, and so on; otherwise the order is kept.
+
+    Every prefix of the result is spread over the zones as evenly as possible.
+    """
+    counts: dict[Hashable, int] = {}
+    rounds: list[list[int]] = []
+    for node in nodes:
+        zone = zones[node]
+        count = counts.get(zone, 0)
+        counts[zone] = count + 1
+        if count == len(rounds):
+            rounds.append([])
+        rounds[count].append(node)
+    return [node for each in rounds for node in each]

@@ -260,6 +260,7 @@ class ControlPlane:
             detector=FailureDetector(interval=settings.cluster.heartbeat),
             interval=settings.cluster.heartbeat,
             sharding=Sharding(settings.cluster.sharding),
+            zone=membership.facts.zone,
         )
         reconciler.plans.figures = lambda plan: self.plan_figures(plan)
         # Until a member's restart is committed it looks in sync, and this node may have compared with an empty copy.

@@ -59,6 +59,7 @@ class NodeFacts(msgspec.Struct, frozen=True):
     capabilities: int = CAPABILITIES
     node_type: int = NodeType.CACHE
     cluster_client_address: str = ""
+    zone: str = ""
 
 
 def node_hash(node_id: int) -> int:

@@ -32,6 +32,7 @@ from hypercache.cluster_state.commands import (
 from hypercache.cluster_state.leader_actions import ChangeGroup, GroupView, Policy, next_action
 from hypercache.cluster_state.sharding import is_supported
 from hypercache.cluster_state.state import ControlState, Member, MemberState, NodeKind, Sharding, format_node
+from hypercache.cluster_state.zones import supports_zones
 from hypercache.errors import HyperCacheError
 from hypercache.limits import HEARTBEAT_INTERVAL_SECONDS, LEAVE_DRAIN_SECONDS, SUSPICION_REPORT_SECONDS
 from hypercache.net.reactor.periodic import PeriodicTask
@@ -86,6 +87,7 @@ class Reconciler:
         detector: FailureDetector | None = None,
         interval: float = HEARTBEAT_INTERVAL_SECONDS,
         sharding: Sharding = Sharding.AUTO,
+        zone: str = "",
     ) -> None:
         self.suspects: frozenset[int] = frozenset()
         # The nodes' progress on the current rebalancing plan.
@@ -111,6 +113,7 @@ class Reconciler:
         self._detector = detector or FailureDetector(interval=interval)
         self._interval = interval  # seconds between checks; the heartbeat interval
         self._sharding = sharding  # this node's `cluster.sharding`
+        self._zone = zone
         self._checked_at = 0.0
         self._last_report: tuple[int, frozenset[int]] = (0, frozenset())
         # Leader state: each member's suspects with the time of the report, and since when each member has been down.
@@ -255,15 +258,17 @@ class Reconciler:
     def _own_update(self, state: ControlState) -> Command | None:
         """Return the next update about this node that the cluster state lacks and that Hello does not carry.
 
-        In order: its address for Redis Cluster clients, which must precede its slots; its configured weight and sharding; that it
-        has closed its clients, if it is leaving; and whether it is in sync.
+        In order: its address for Redis Cluster clients and its zone, which must precede its slots; its configured weight and
+        sharding; that it has closed its clients, if it is leaving; and whether it is in sync.
         """
         own = self._own().founder
         known = state.members.get(own.node_id)
         if known is None or known.boot != own.boot or not known.may_vote or known.state is MemberState.REJOINING:
             return None
-        if own.cluster_client_address not in (None, known.cluster_client_address):
-            return UpdateMember(own.node_id, cluster_client_address=own.cluster_client_address)
+        # An earlier release would ignore the zone, and so lack it after its upgrade.
+        zone = self._zone if known.zone != self._zone and supports_zones(state) else None
+        if own.cluster_client_address not in (None, known.cluster_client_address) or zone is not None:
+            return UpdateMember(own.node_id, cluster_client_address=own.cluster_client_address, zone=zone)
         if known.said_vnodes != own.vnodes:
             return SetWeight(own.node_id, own.vnodes, said=True)
         if known.configured_sharding is not self._sharding and is_supported(state):
@@ -416,7 +421,8 @@ def _describe(command: Command, state: ControlState) -> str:
         return f"node {state.shown(command.node_id)} {'is in sync' if command.level else 'steps down'} (boot {command.boot})"
     if isinstance(command, UpdateMember):
         where = command.cluster_client_address or "its plain client port"
-        return f"Redis Cluster clients reach node {state.shown(command.node_id)} at {where}"
+        zone = f"; its zone is {command.zone}" if command.zone else ""
+        return f"Redis Cluster clients reach node {state.shown(command.node_id)} at {where}{zone}"
     if isinstance(command, SetWeight):
         return f"node {state.shown(command.node_id)} has {command.vnodes} virtual nodes"
     if isinstance(command, SetDefaultSharding):

@@ -47,13 +47,14 @@ class FoundCluster(_Command, frozen=True):
 
 
 class UpdateMember(_Command, frozen=True):
-    """Change a member's addresses or name. Fields that are None stay unchanged."""
+    """Change a member's addresses, name or zone. Fields that are None stay unchanged."""
 
     node_id: int
     address: str | None = None
     client_address: str | None = None
     name: str | None = None
     cluster_client_address: str | None = None
+    zone: str | None = None
 
 
 class SetMemberState(_Command, frozen=True):

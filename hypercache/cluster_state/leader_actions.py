@@ -14,6 +14,7 @@ import msgspec
 from hypercache.cluster_state.commands import BeginPlan, EndPlan, MemberLevel, RemoveMember, SetMemberState
 from hypercache.cluster_state.ring_actions import PlanProgress, RingView, next_ring_action
 from hypercache.cluster_state.state import UNITS, MemberState
+from hypercache.cluster_state.zones import choose_voters
 from hypercache.limits import DATABASES_COUNT, RAFT_LEVEL_ENTRIES_COUNT, RAFT_OUT_AFTER_SECONDS, RAFT_VOTERS_MAX_COUNT
 
 if TYPE_CHECKING:
@@ -166,7 +167,7 @@ def _belongs(state: ControlState, view: GroupView, member: Member) -> bool:
 
 
 def _wanted_voters(state: ControlState, view: GroupView, policy: Policy, belongs: Collection[int]) -> set[int]:
-    """Return the desired voters: an odd number, with preference for the current voters."""
+    """Return the desired voters: an odd number, spread over the zones, with preference for the current voters."""
     present = [voter for voter in view.voters if voter in belongs]
     out = {voter for voter in present if view.down_seconds.get(voter, -1.0) >= policy.out_after_seconds}
     stay = _worthiest(state, view, (voter for voter in present if voter not in out))
@@ -174,7 +175,7 @@ def _wanted_voters(state: ControlState, view: GroupView, policy: Policy, belongs
         state, view, (each for each in view.learners if _lives(state, view, each) and _is_in_sync(view, policy, each))
     )
     limit = min(policy.voters, RAFT_VOTERS_MAX_COUNT)
-    wanted = [*stay, *ready][: _odd(min(limit, len(stay) + len(ready)))]
+    wanted = choose_voters(state, [*stay, *ready], _odd(min(limit, len(stay) + len(ready))))
     if out and _deaths_survived(state, view, wanted) <= _deaths_survived(state, view, present):
         # No node can replace the voters that are out, so they stay.
         wanted = present

@@ -10,7 +10,8 @@ import xxhash
 from hypercache.cluster_state.commands import Code
 from hypercache.cluster_state.effects import Effect, refused
 from hypercache.cluster_state.rings import is_last_holder
-from hypercache.cluster_state.state import ORDERED_SLOTS, Member, MemberState, NodeKind, RingMember
+from hypercache.cluster_state.state import ORDERED_SLOTS, ZONES, Member, MemberState, NodeKind, RingMember
+from hypercache.cluster_state.zones import uses_zones
 from hypercache.limits import (
     MAX_NODES_COUNT,
     MEMBER_TEXT_MAX_BYTES,
@@ -66,7 +67,7 @@ def add(state: ControlState, command: AddMember, index: int, when_ms: int) -> Ef
     error = _fault(command)
     if error:
         return refused(state, Code.INVALID, error)
-    if state.placement != Placement.SCATTERED and command.extended and not command.capabilities & ORDERED_SLOTS:
+    if command.extended and not _knows_ring(state, command):
         return refused(
             state, Code.INVALID, f"node {command.node_id} runs an older release, which does not know this cluster's ring"
         )
@@ -83,16 +84,16 @@ def add(state: ControlState, command: AddMember, index: int, when_ms: int) -> Ef
         rejoining = _in_state(known, MemberState.REJOINING, "it came back without its log", when_ms)
         return Effect(_with(state, rejoining), Code.REJOIN, f"node {command.node_id} must leave the Raft group first; try again")
     vnodes, configured = _weights(known, command)
-    member = msgspec.structs.replace(_member(command, index, when_ms), vnodes=vnodes, said_vnodes=configured)
+    member = msgspec.structs.replace(_member(command, index, when_ms), vnodes=vnodes, said_vnodes=configured, zone=known.zone)
     return Effect(_with(state, member), forget=(command.node_id,))
 
 
 def update(state: ControlState, command: UpdateMember) -> Effect:
-    """Update a member's addresses or name."""
+    """Update a member's addresses, name or zone."""
     known = state.members.get(command.node_id)
     if known is None:
         return _unknown(state, command.node_id)
-    texts = {field: value for field in _TEXTS if (value := getattr(command, field)) is not None}
+    texts = {field: value for field in (*_TEXTS, "zone") if (value := getattr(command, field)) is not None}
     if any(_too_long(text) for text in texts.values()):
         return refused(state, Code.INVALID, f"addresses and names have at most {MEMBER_TEXT_MAX_BYTES} bytes")
     return Effect(_with(state, msgspec.structs.replace(known, **texts)))
@@ -129,6 +130,14 @@ def remove(state: ControlState, command: RemoveMember) -> Effect:
     members = {each: member for each, member in state.members.items() if each != node_id}
     removed = (*(each for each in state.removed if each != node_id), node_id)[-REMOVED_NODES_MAX_COUNT:]
     return Effect(msgspec.structs.replace(state, members=members, removed=removed), forget=(node_id,))
+
+
+def _knows_ring(state: ControlState, command: AddMember) -> bool:
+    """Return True if a node's release can compute the ring. A member's downgrade is recorded, so that a plan drops the zones."""
+    if state.placement != Placement.SCATTERED and not command.capabilities & ORDERED_SLOTS:
+        return False
+    is_exempt = command.node_id in state.members or command.node_type == NodeKind.STORAGE
+    return is_exempt or bool(command.capabilities & ZONES) or not uses_zones(state)
 
 
 def _newcomer(state: ControlState, command: AddMember, index: int, when_ms: int) -> Effect:

@@ -128,6 +128,7 @@ def _member(member: Member, status: GroupStatus) -> dict[str, Any]:
         "reason": member.reason,
         "changed_ms": member.changed_ms,
         "role": _role(node_id, status),
+        "zone": member.zone,
         "address": member.address,
         "client_address": member.client_address,
         "cluster_client_address": member.cluster_client_address,

@@ -15,6 +15,7 @@ from hypercache.cluster_state.commands import BeginPlan, EndPlan
 from hypercache.cluster_state.plans import PlanData, encode_plan, target_layout_of, target_of
 from hypercache.cluster_state.sharding import changed_stores, desired_layout, is_async, is_held_by_all
 from hypercache.cluster_state.state import MemberState, RingMember
+from hypercache.cluster_state.zones import supports_zones, with_zones
 from hypercache.limits import DATABASES_COUNT, MEMBER_TEXT_MAX_BYTES
 
 if TYPE_CHECKING:
@@ -74,7 +75,7 @@ def desired_ring(state: ControlState, view: RingView) -> tuple[RingMember, ...]:
         for node_id, member in sorted(state.members.items())
         if _should_hold(member) and (_stays(view, member) if state.in_ring(node_id) else _may_come(view, member))
     )
-    return wanted or state.ring
+    return with_zones(state, wanted) or state.ring
 
 
 def _should_hold(member: Member) -> bool:
@@ -129,6 +130,8 @@ def _end_switch(state: ControlState, view: RingView) -> EndPlan | None:
 
 def _is_lost(state: ControlState, view: RingView, target: Sequence[RingMember]) -> bool:
     """Return True if a plan is obsolete: a target node died or must leave, or a node that it removes is wanted again."""
+    if any(each.zone for each in target) and not supports_zones(state):
+        return True
     members = state.members
     for each in target:
         member = members.get(each.node_id)
@@ -183,6 +186,8 @@ def _reason(state: ControlState, wanted: Sequence[RingMember], layout: Layout) -
         for node_id, vnodes in after.items()
         if before.get(node_id, vnodes) != vnodes
     ]
+    if not parts and tuple(wanted) != state.ring:
+        parts.append("the zones have changed")
     active = state.layout
     parts += [f"store {name} is unsharded" for name in layout.unsharded if name not in active.unsharded]
     parts += [f"store {name} is sharded" for name in active.unsharded if name not in layout.unsharded]

@@ -20,6 +20,9 @@ ORDERED_SLOTS: Final = 1 << 10
 UNITS: Final = 1 << 14
 """`hypercache.wire.Capability.UNITS`."""
 
+ZONES: Final = 1 << 14
+"""`hypercache.wire.Capability.ZONES`."""
+
 UNSHARDED_STORES: Final = 1 << 14
 """The capability that every cache node and proxy needs before a store is unsharded."""
 
@@ -94,6 +97,7 @@ class Member(msgspec.Struct, frozen=True):
     gone: bool = False  # it is leaving and dead, so no node waits for its data
     cluster_client_address: str = ""  # address for Redis Cluster clients; empty to use `client_address`
     configured_sharding: Sharding = Sharding.AUTO  # the last `cluster.sharding` that it reported
+    zone: str = ""  # its failure domain; empty until it has reported one
 
     @property
     def may_vote(self) -> bool:
@@ -121,11 +125,12 @@ class Member(msgspec.Struct, frozen=True):
         return self.state in (MemberState.UP, MemberState.LEAVING) and self.lives and self.is_in_sync
 
 
-class RingMember(msgspec.Struct, frozen=True, order=True):
+class RingMember(msgspec.Struct, frozen=True, order=True, omit_defaults=True):
     """A node that owns slots."""
 
     node_id: int
     vnodes: int  # its number of ring positions
+    zone: int = 0  # equal for nodes in one zone; 0 for all nodes of a ring that ignores zones
 
 
 class StoreDefinition(msgspec.Struct, frozen=True):

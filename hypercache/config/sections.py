@@ -28,6 +28,7 @@ class NodeSettings(_Section, frozen=True):
     id: Annotated[int, Spec(max=(1 << 64) - 1)] = 0
     data_dir: Annotated[str, Spec(path=True)] = "./hypercache-data"
     advertise: Annotated[str, Spec(advertised=True)] = ""
+    zone: Annotated[str, Spec(advertised=True)] = ""
 
 
 class RespSettings(_Section, frozen=True):

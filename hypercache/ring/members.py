@@ -25,12 +25,18 @@ class Weighted(Protocol):
         """The number of tokens, to which the node's share of slots is proportional. 0 means no slots."""
         ...
 
+    @property
+    def zone(self) -> int:
+        """A number that the nodes of one zone share."""
+        ...
+
 
 class RingMember(msgspec.Struct, frozen=True, order=True):
     """A node of the ring."""
 
     node_id: int
     vnodes: int  # number of tokens
+    zone: int = 0  # equal for nodes in one zone
 
 
 def node_hash(node_id: int) -> int:

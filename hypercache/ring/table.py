@@ -8,7 +8,7 @@ from operator import itemgetter
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from hypercache.ring.members import RingMember, slot_position, tokens_of
-from hypercache.slots import SLOTS, Placement
+from hypercache.slots import SLOTS, Placement, spread_over_zones
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -45,7 +45,7 @@ class SlotTable:
     """The replica list of every slot. The table does not depend on the order of the members.
 
     A slot belongs to the first distinct nodes clockwise from its position, starting with the first token at or after it. Equal
-    tokens are ordered by node id.
+    tokens are ordered by node id. If the nodes are in several zones, each zone gets one replica before any gets a second.
 
     There are far fewer distinct lists than slots, so properties are computed once per list and then expanded to slots by `spread`
     and `paint`.
@@ -85,7 +85,7 @@ class SlotTable:
         nodes, if there are that many.
         """
         assert length > 0
-        ordered = sorted(RingMember(each.node_id, each.vnodes) for each in members if each.vnodes)
+        ordered = sorted(RingMember(each.node_id, each.vnodes, each.zone) for each in members if each.vnodes)
         ids = [member.node_id for member in ordered]
         assert len(set(ids)) == len(ids), "a node stands in the ring twice"
         if not ids:
@@ -95,7 +95,10 @@ class SlotTable:
         sizes: list[int] = []
         walked: list[int] = []
         places = positions_of(placement)
-        for count, ranks in _walk(_ranked_tokens(ordered), min(length, len(ids)), places.bounds):
+        zones = {rank: member.zone for rank, member in enumerate(ordered)}
+        is_zoned = len(set(zones.values())) > 1
+        for count, walk in _walk(_ranked_tokens(ordered), len(ids) if is_zoned else min(length, len(ids)), places.bounds):
+            ranks = _first_spread(walk, zones, length) if is_zoned else walk
             place = found.setdefault(ranks, len(found))
             if place == len(sizes):
                 sizes.append(0)
@@ -146,6 +149,16 @@ class SlotTable:
     def is_uniform(self) -> bool:
         """Whether every node holds every slot."""
         return len(self.members) <= self.length
+
+
+def _first_spread(ranks: Replicas, zones: dict[int, int], length: int) -> Replicas:
+    """Return the first nodes of `spread_over_zones`. With enough zones, that needs only a few of the nodes."""
+    firsts: dict[int, int] = {}
+    for rank in ranks:
+        firsts.setdefault(zones[rank], rank)
+        if len(firsts) == length:
+            return tuple(firsts.values())
+    return tuple(spread_over_zones(ranks, zones)[:length])
 
 
 def _ranked_tokens(ordered: list[RingMember]) -> list[int]:

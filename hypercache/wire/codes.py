@@ -100,6 +100,8 @@ class Capability(IntFlag):
     """Accepts the options of HEXPIRE, HGETEX and HSETEX in any order."""
     UNSHARDED = DRAINING
     """Supports unsharded stores."""
+    ZONES = DRAINING
+    """Computes replica lists that are spread over zones."""
 
 
 class RelayKind(IntEnum):

@@ -170,6 +170,7 @@ class Peering:
             capabilities=self._capabilities(),
             node_type=self._node_type,
             cluster_client_address=cluster_client_address,
+            zone=settings.node.zone or platform.node(),
         )
         bootstraps = bool(cluster.bootstrap_expect and cluster.join) and self._node_type == NodeType.CACHE
         membership = Membership(
