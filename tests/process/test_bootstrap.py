@@ -76,8 +76,7 @@ def test_identical_nodes_form_a_cluster_that_a_wiped_founder_joins(identical: Id
     founder.terminate()
     shutil.rmtree(founder.directory / "data")
     founder.start()
-    wait_until(lambda: client(founder).info()["hypercache_cluster_id"])
-    assert client(founder).info()["hypercache_cluster_id"] == cluster_id
+    wait_until(lambda: f"joined cluster {cluster_id} " in founder.log.read_text())
     assert not any("Traceback" in node.log.read_text() for node in nodes)
 
 
