@@ -10,7 +10,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, BinaryIO, Final
 
 from hypercache.errors import TransferError
-from hypercache.transfer.connection import ReplyError
+from hypercache.store.keyspace import store_name as numbered_store
+from hypercache.transfer.connection import CommandParser, ReplyError, pack
 from hypercache.transfer.loader import Loader, databases_of, now_ms
 from hypercache.transfer.rdb_file import (
     BACKUP_HEADER,
@@ -22,6 +23,7 @@ from hypercache.transfer.rdb_file import (
     Key,
     RdbReader,
     RdbWriter,
+    Strings,
     parse_entries,
     verify,
 )
@@ -34,6 +36,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from hypercache.transfer.connection import Connection
+    from hypercache.transfer.rdb_file import Entry
     from hypercache.transfer.report import Report
 
 _STORE_OPTIONS: Final = (b"level", b"replicas", b"maxmemory", b"eviction", b"ttl", b"conflict", b"resolver", b"sharding")
@@ -45,17 +48,20 @@ _MODULE_TYPE, _EXPIRING_HASH_TYPE = 7, 24
 def backup(source: Connection, path: Path, report: Report) -> None:
     """Write all stores, their definitions, the users and the functions to a file."""
     named = _named_stores(source)
-    mapped = {number: name for number in databases_of(source) if (name := store_name(_selected(source, number))) in named}
-    stores = {store: count for store, count in _key_counts(source, named).items() if store not in mapped}
+    mapped = _mapped_databases(source, named)
+    counts = _key_counts(source, [*named, *_hidden_stores(source, mapped)])
+    stores = {store: count for store, count in counts.items() if store not in mapped}
     with _new_file(path) as file:
         writer = RdbWriter(file, BACKUP_HEADER)
         _write_libraries(source, writer, report)
         for number in databases_of(source):
-            if (sharding := _sharding(source, number)) != b"auto":
+            if number not in mapped and (sharding := _sharding(source, number)) != b"auto":
                 writer.field(DATABASE_FIELD, b"SET %d SHARDING %b" % (number, sharding))
         for store in stores:
             if isinstance(store, int):
                 writer.database(store)
+            elif store not in named:
+                writer.field(STORE_FIELD, store.encode())
             else:
                 writer.field(STORE_FIELD, b" ".join(_definition(source, store)))
                 report.counts["named stores"] += 1
@@ -75,6 +81,7 @@ def backup(source: Connection, path: Path, report: Report) -> None:
 def export(source: Connection, path: Path, report: Report) -> None:
     """Write an RDB file that Redis 7.0 loads. Each named store gets the lowest unused database number."""
     named = _named_stores(source)
+    named += _hidden_stores(source, _mapped_databases(source, named))
     counts = _key_counts(source, named)
     numbers: dict[int | str, int] = {store: store for store in counts if isinstance(store, int)}
     aliased = {store_name(_selected(source, number)) for number in numbers}
@@ -105,13 +112,21 @@ def restore(path: Path, target: Connection, report: Report, *, merge: bool) -> N
         file.seek(0)
         loader, users, existing = Loader(target, report), [], _named_stores(target)
         if not merge:
-            loader.require_empty([*databases_of(target), *existing])
+            # By name, because `resp.stores` may map a number to a store that does not exist yet.
+            loader.require_empty([*map(numbered_store, databases_of(target)), *existing])
         reader, size = RdbReader(file.read, str(path)), path.stat().st_size
+        stores_with_ttl = set()
         for entry in reader.entries(now_ms=now_ms()):
             if not isinstance(entry, Field):
                 loader.load(entry)
+                for key in _keys_without_deadline(entry) if loader.selected in stores_with_ttl else ():
+                    # Writing the key has given it the store's default TTL.
+                    loader.add(pack(b"PERSIST", key))
             elif entry.name == STORE_FIELD:
-                _restore_store(entry.value.split(), loader, existing)
+                definition = entry.value.split()
+                _restore_store(definition, loader, existing)
+                if b"TTL" in definition[1::2]:
+                    stores_with_ttl.add(loader.selected)
             elif entry.name == DATABASE_FIELD:
                 _restore_database(entry.value.split(), loader)
             elif entry.name == USER_FIELD:
@@ -124,6 +139,16 @@ def restore(path: Path, target: Connection, report: Report, *, merge: bool) -> N
 def _named_stores(server: Connection) -> list[str]:
     names = [name.decode() for name in server.call("HYPERCACHE.STORE", "LIST")]
     return [name for name in names if not _NUMBERED.fullmatch(name)]
+
+
+def _mapped_databases(server: Connection, named: list[str]) -> dict[int, str]:
+    """Return the named store of each database number that selects one."""
+    return {number: name for number in databases_of(server) if (name := store_name(_selected(server, number))) in named}
+
+
+def _hidden_stores(server: Connection, mapped: dict[int, str]) -> list[str]:
+    """Return the numbered stores that have keys although their numbers select other stores."""
+    return [name for name in map(numbered_store, mapped) if _selected(server, name).call("DBSIZE")]
 
 
 def _selected(server: Connection, store: int | str) -> Connection:
@@ -194,6 +219,9 @@ def _for_redis(key: Key, report: Report) -> bytes:
 def _restore_store(definition: list[bytes], loader: Loader, existing: list[str]) -> None:
     name, target = definition[0].decode(), loader.target
     loader.flush()
+    if _NUMBERED.fullmatch(name):
+        loader.select(name)
+        return
     if name not in existing:
         target.call("HYPERCACHE.STORE", "CREATE", *definition)
     elif _definition(target, name) != definition:
@@ -202,6 +230,12 @@ def _restore_store(definition: list[bytes], loader: Loader, existing: list[str])
         )
     loader.report.counts["named stores"] += 1
     loader.select(name)
+
+
+def _keys_without_deadline(entry: Entry) -> list[bytes]:
+    if isinstance(entry, Strings):
+        return [key for _, key, _value, *expiry in CommandParser().parse(entry.commands) if not expiry]
+    return [entry.name] if isinstance(entry, Key) and not entry.deadline else []
 
 
 def _restore_database(arguments: list[bytes], loader: Loader) -> None:

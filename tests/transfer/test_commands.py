@@ -175,6 +175,40 @@ def test_backup_restores_stores_definitions_users_and_functions(port, tmp_path):
     assert state() == before
 
 
+def test_keys_of_a_database_whose_number_is_mapped_are_saved(port, tmp_path):
+    run = connect(port).execute_command
+    connect(port, 7).execute_command("SET", "former", 1)
+    run("HYPERCACHE.STORE", "CREATE", "accounts")
+    run("HYPERCACHE.STORE", "MAP", 7, "accounts")
+    connect(port, 7).execute_command("SET", "current", 1)
+    assert hypercache(port, "export", tmp_path / "dump.rdb")["notes"] == ["store db7 is database 0"]
+    assert hypercache(port, "backup", tmp_path / "backup")["keys"] == 2
+    wipe(port)
+    hypercache(port, "restore", tmp_path / "backup")
+    assert sorted(contents(port, ("accounts", "db7"))) == [("accounts", b"current"), ("db7", b"former")]
+
+
+def test_restore_creates_a_store_that_the_settings_map(port, start_node, tmp_path):
+    connect(port).execute_command("HYPERCACHE.STORE", "CREATE", "accounts", "LEVEL", "raft")
+    connect(port).execute_command("HYPERCACHE.STORE", "MAP", 7, "accounts")
+    connect(port, 7).execute_command("SET", "ada", 1)
+    hypercache(port, "backup", tmp_path / "backup")
+    target = start_node("--set", "resp.stores=7=accounts").resp_port
+    hypercache(target, "restore", tmp_path / "backup")
+    assert connect(target, 7).execute_command("GET", "ada") == b"1"
+
+
+def test_restore_gives_persistent_keys_no_default_ttl(port, tmp_path):
+    connect(port).execute_command("HYPERCACHE.STORE", "CREATE", "accounts", "TTL", 600_000)
+    for command in ("SET string 1", "PERSIST string", "HSET hash a 1", "PERSIST hash", "SET volatile 1", "SADD set 1"):
+        connect(port, "accounts").execute_command(*command.split())
+    before = contents(port, ("accounts",))
+    hypercache(port, "backup", tmp_path / "backup")
+    wipe(port)
+    hypercache(port, "restore", tmp_path / "backup")
+    assert contents(port, ("accounts",)) == before
+
+
 def test_restore_never_removes_the_password_of_the_default_user(port, tmp_path, monkeypatch):
     hypercache(port, "backup", tmp_path / "backup")
     admin = connect(port)

@@ -177,7 +177,11 @@ def select(session: Session, args: list[bytes]) -> bytes | None:
 
 
 def _select_named(session: Session, name: str, number: int) -> bool:
-    store = session.keyspace.named(name)
+    keyspace = session.keyspace
+    store = keyspace.named(name)
+    if store is None and name in (f"db{index}" for index in range(1, keyspace.databases)):
+        # A numbered store is created on first use.
+        store = keyspace.by_name(name, create=True)
     if store is None:
         return False
     session.use_database(number, store)
