@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 import shlex
+from itertools import islice
 from typing import TYPE_CHECKING, Any, BinaryIO, Final
 
 from hypercache.errors import TransferError
@@ -11,7 +12,7 @@ from hypercache.limits import TRANSFER_BATCH_BYTES, VALUE_MAX_BYTES
 from hypercache.transfer.connection import ReplyError, pack
 from hypercache.transfer.loader import Loader, databases_of, now_ms
 from hypercache.transfer.rdb_file import BACKUP_HEADER, RdbReader, is_rdb, verify
-from hypercache.transfer.replay import Replayer
+from hypercache.transfer.replay import WHOLE_DATABASES, Replayer, other_databases
 from hypercache.transfer.scan import scan_keys
 
 if TYPE_CHECKING:
@@ -26,6 +27,7 @@ _SHIFT_MS: Final = 1 << 45
 """Added to deadlines while an AOF is replayed, so that no key expires before a later command extends its TTL. About 1,100 years."""
 
 _LINE_MAX_BYTES: Final = 1024
+_CHECK_BATCH_COUNT: Final = 100
 _COUNT: Final = re.compile(rb"\*([1-9]\d{0,9})\r\n")
 _LENGTH: Final = re.compile(rb"\$(\d{1,10})\r\n")
 
@@ -38,6 +40,8 @@ def import_files(path: Path, target: Connection, report: Report, *, merge: bool)
     loader = Loader(target, report, _SHIFT_MS if any(has_commands) else 0)
     if not merge:
         loader.require_empty([*databases_of(target)])
+    elif any(has_commands):
+        _require_mergeable(paths, Loader(target, report))
     total, done = sum(each.stat().st_size for each in paths), 0
     for each in paths:
         with each.open("rb") as file:
@@ -92,6 +96,47 @@ def _verify(path: Path, report: Report, *, is_last: bool) -> bool:
                 raise TransferError(f"{path} is truncated after byte {end}")
             report.notes.append(f"{path} ends with an incomplete command of {incomplete} bytes, which was ignored")
         return end > start
+
+
+def _require_mergeable(paths: list[Path], loader: Loader) -> None:
+    if not all(map(loader.is_empty, databases_of(loader.target))):
+        loader.report.progress("comparing keys", 0, 0)
+        for each in paths:
+            _require_other_keys(each, loader)
+
+
+def _require_other_keys(path: Path, loader: Loader) -> None:
+    """Raise TransferError if a file's commands would act on keys that the target has. RPUSH, for one, overwrites nothing."""
+    target, database = loader.target, 0
+    advice = "flush the target, or merge an RDB file instead"
+    with path.open("rb") as file:
+        has_rdb = is_rdb(file.read(len(BACKUP_HEADER)))
+        file.seek(0)
+        if has_rdb and verify(file, str(path)):
+            return
+        commands = ([command[0].upper(), *command[1:]] for command, _ in _commands(file, str(path)))
+        while batch := list(islice(commands, _CHECK_BATCH_COUNT)):
+            target.send(b"".join([pack(b"COMMAND", b"GETKEYS", *command) for command in batch]))
+            named: dict[int, list[bytes]] = {}
+            for command, keys in zip(batch, target.replies(len(batch)), strict=True):
+                if command[0] in WHOLE_DATABASES:
+                    raise TransferError(f"{path} has {command[0].decode()}, which would affect the target's own keys; {advice}")
+                if command[0] == b"SELECT":
+                    database = int(command[1])
+                elif isinstance(keys, list) and not _overwrites(command):
+                    for number in (database, *other_databases(command)):
+                        named.setdefault(number, []).extend(keys)
+            for number, keys in named.items():
+                loader.select(number)
+                target.send(b"".join([pack(b"EXISTS", key) for key in keys]))
+                for key, count in zip(keys, target.replies(len(keys)), strict=True):
+                    if count:
+                        raise TransferError(f"{path} changes {repr(key)[1:]}, which the target already has; {advice}")
+
+
+def _overwrites(command: Command) -> bool:
+    """Return whether a command's result is certainly independent of the key's earlier state."""
+    return command[0] == b"SET" and not {b"NX", b"XX", b"KEEPTTL"}.intersection(map(bytes.upper, command[3:]))
 
 
 def _load(file: BinaryIO, name: str, loader: Loader) -> Iterator[int]:

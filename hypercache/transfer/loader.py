@@ -76,6 +76,11 @@ class Loader:
                 )
         self.selected = None
 
+    def is_empty(self, store: int | str) -> bool:
+        """Select a store, and return whether it has no keys."""
+        self.select(store)
+        return not self.target.call("DBSIZE")
+
     def select(self, store: int | str) -> None:
         """Send the following keys to a database or a named store."""
         if store == self.selected:

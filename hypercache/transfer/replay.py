@@ -16,6 +16,8 @@ if TYPE_CHECKING:
 Command = list[bytes]
 
 _IGNORED: Final = frozenset((b"PING", b"REPLCONF", b"PUBLISH", b"SPUBLISH"))
+WHOLE_DATABASES: Final = frozenset((b"FLUSHALL", b"FLUSHDB", b"SWAPDB"))
+"""Commands that would also affect the keys that the target had before a merge."""
 _WITHOUT_KEYS: Final = frozenset((b"FLUSHDB", b"SWAPDB", b"FUNCTION", b"SCRIPT"))
 
 

@@ -14,7 +14,7 @@ from hypercache.transfer.connection import CommandParser, Connection, Connection
 from hypercache.transfer.loader import Loader, databases_of, now_ms
 from hypercache.transfer.rdb_file import Field, Library, RdbReader
 from hypercache.transfer.recopy import Recopier
-from hypercache.transfer.replay import Replayer
+from hypercache.transfer.replay import WHOLE_DATABASES, Replayer
 from hypercache.transfer.scan import scan_dumps
 from hypercache.values.rdb import restore_libraries
 
@@ -47,6 +47,7 @@ class Replica:
         self._parser = CommandParser()
         self._replication_id = b"?"
         self._received_at = 0.0
+        self._is_merging = False
         self.offset = -1  # the replication offset up to which the stream has been received
 
     def close(self) -> None:
@@ -56,7 +57,7 @@ class Replica:
 
     def copy(self, *, merge: bool, follows: bool) -> None:
         """Load a snapshot. If the server refuses replicas and ``follows`` is false, read its keys one by one instead."""
-        source = self._source
+        source, self._is_merging = self._source, merge
         if source.database is not None:
             raise TransferError("all databases are imported; remove the database number from the source's URL")
         if source.info("cluster").get("cluster_enabled") == "1":
@@ -138,14 +139,21 @@ class Replica:
     def _copy_keys(self) -> None:
         source, loader = self._source, self._loader
         libraries = source.attempt("FUNCTION", "DUMP")
+        if isinstance(libraries, ReplyError) and "unknown" not in str(libraries):
+            self._report.omit(f"the functions could not be read: {libraries}", b"FUNCTION DUMP")
         for code in [] if isinstance(libraries, ReplyError) else restore_libraries(libraries):
             loader.load(Library(code))
+        in_use = source.info("keyspace")
         for number in databases_of(source):
-            if source.attempt("SELECT", number) == b"OK" and source.call("DBSIZE"):
+            # A source with only database 0 may refuse SELECT.
+            if number and isinstance(refusal := source.attempt("SELECT", number), ReplyError):
+                if f"db{number}" in in_use:
+                    raise TransferError(f"{source.name} refused SELECT {number}: {refusal}")
+                continue
+            for key, deadline, dump in scan_dumps(source):
                 loader.select(number)
-                for key, deadline, dump in scan_dumps(source):
-                    loader.restore(key, deadline, dump)
-                    self._report.progress("copying", self._report.counts["keys"], 0)
+                loader.restore(key, deadline, dump)
+                self._report.progress("copying", self._report.counts["keys"], 0)
         loader.flush()
 
     def _receive(self) -> bytes:
@@ -162,6 +170,8 @@ class Replica:
 
     def _apply(self, data: bytes) -> None:
         commands = self._parser.parse(data)
+        if self._is_merging and (names := WHOLE_DATABASES.intersection(command[0].upper() for command in commands)):
+            raise TransferError(f"the source ran {min(names).decode()}, which --merge cannot apply to its keys alone; import again")
         self._replayer.run(commands)
         self.offset += len(data)
         # WAIT at the source asks for an acknowledgement.

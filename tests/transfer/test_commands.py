@@ -8,7 +8,10 @@ import stat
 import pytest
 import redis
 
-from hypercache.transfer.connection import pack
+from hypercache.errors import TransferError
+from hypercache.transfer.connection import Connection, Server, pack
+from hypercache.transfer.replica import Replica
+from hypercache.transfer.report import Report
 from tests.conftest import NodeProcess, free_port, program, redis_server, wait_until
 from tests.transfer.data import FAR, connect, contents, fill, hypercache
 
@@ -134,6 +137,34 @@ def test_keys_in_the_target_are_overwritten_only_with_merge(port, tmp_path):
     assert "database 3" in hypercache(port, "import", file, status=1)
     hypercache(port, "import", file, "--merge")
     assert connect(port, 3).execute_command("MGET", "a", "b") == [b"new", b"old"]
+
+
+@pytest.mark.parametrize("command", ["RPUSH queue job", "flushall", "FLUSHDB", "SWAPDB 0 3", "RENAME new queue", "SET queue 1 NX"])
+def test_aof_that_would_change_the_keys_of_the_target_is_not_merged(port, tmp_path, command):
+    connect(port, 3).execute_command("RPUSH", "queue", "job")
+    before, file = contents(port), aof(tmp_path / "a.aof", "RPUSH queue other", "SELECT 3", "SET new 1", command)
+    assert "merge an RDB file instead" in hypercache(port, "import", file, "--merge", status=1)
+    assert contents(port) == before
+
+
+def test_flush_at_a_followed_server_spares_the_keys_of_a_merge(port, source):
+    connect(port).execute_command("SET", "mine", 1)
+    with Connection(Server(f"127.0.0.1:{port}")) as target:
+        replica = Replica(Server(f"127.0.0.1:{source}"), target, Report())
+        with contextlib.closing(replica):
+            replica.copy(merge=True, follows=True)
+            connect(source).execute_command("FLUSHALL")
+            with pytest.raises(TransferError, match="the source ran FLUSHALL"):
+                replica.follow(lambda *_: None, lambda: True)
+    assert connect(port).execute_command("GET", "mine") == b"1"
+
+
+def test_data_that_the_source_user_may_not_read_is_not_skipped_silently(port, source):
+    run, arguments = connect(source).execute_command, ("import", "--from", f"127.0.0.1:{source}", "--merge")
+    run("ACL", "SETUSER", "default", "-psync", "-function")
+    assert "functions could not be read" in hypercache(port, *arguments, status=3)["omitted"][0]["reason"]
+    run("ACL", "SETUSER", "default", "-select")
+    assert "refused SELECT 3" in hypercache(port, *arguments, status=1)
 
 
 def test_missing_server_or_file_gets_one_line(port, tmp_path):
