@@ -139,6 +139,9 @@ def rq_producer() -> None:
     queue, parked = rq.Queue(connection=client), rq.Queue("parked", connection=client)
 
     def send(job: str) -> None:
+        # The worker is slower than the producer, and a backlog would look like an outage.
+        while queue.count > 1:
+            time.sleep(PAUSE_SECONDS / 2)
         queue.enqueue("failover_apps.run_rq_job", job)
         parked.enqueue("failover_apps.run_rq_job", job, job_id=job)
 

@@ -26,8 +26,11 @@ pytestmark = [pytest.mark.trial, needs_python, needs_node_js]
 
 FRAMEWORKS = ("celery", "rq", "bullmq", "django")
 RESUME_SECONDS = 3.0
+CELERY_OPTIONS = ("--without-heartbeat", "--without-gossip", "--without-mingle")
+"""These features open further connections and add 1 s to each reconnect."""
+
 PROGRAMS = {
-    "celery": (PYTHON, "-m", "celery", "-A", "failover_apps", "worker", "--pool=solo", "--without-heartbeat", "--without-gossip"),
+    "celery": (PYTHON, "-m", "celery", "-A", "failover_apps", "worker", "--pool=solo", *CELERY_OPTIONS),
     "rq": (PYTHON, HERE / "failover_apps.py", "rq"),
     "producers": (PYTHON, HERE / "failover_apps.py", "producers"),
     "bullmq": ("node", HERE / "failover_apps.js"),
@@ -118,7 +121,9 @@ async def check_jobs(cluster: ChaosCluster, applications: Applications, kind: st
         }
     assert {name: jobs.difference(parked[name]) for name, jobs in promised.items()} == {name: set() for name in FRAMEWORKS}
     for name, jobs in promised.items():
-        await eventually(lambda name=name, jobs=jobs: jobs <= applications.jobs("done", name), 10, f"the run of all jobs of {name}")
+        await eventually(
+            lambda name=name, jobs=jobs: jobs <= applications.jobs("done", name), SOON_SECONDS, f"the run of all jobs of {name}"
+        )
     assert applications.events("wrong") == []
 
 
