@@ -129,6 +129,13 @@ async def test_report_follows_changes_at_run_time(start):
 
 
 @pytest_twisted.ensureDeferred
+async def test_default_ttl_leaves_forwarding_compiled(start):
+    node, _ = await start({})
+    await node.execute("HYPERCACHE.STORE", "CREATE", "sessions", "TTL", 60)
+    assert await fallbacks(node) == {"commands": "writes to store sessions: it has a default TTL"}
+
+
+@pytest_twisted.ensureDeferred
 async def test_without_the_core_all_paths_share_one_reason(start, monkeypatch):
     monkeypatch.setattr(compiled_paths, "COMPILED", False)
     monkeypatch.setattr(compiled_paths, "REASON", "it was not built")

@@ -94,8 +94,8 @@ def _sockets(ports: Ports, *sections: str) -> Iterator[str]:
             yield f"the event loop does not own the sockets of {section}.listen"
 
 
-def _commands(server: ServerContext) -> Iterator[str]:
-    """Yield why the core runs no commands, or none of some store."""
+def _commands(server: ServerContext, *, reads_suffice: bool = False) -> Iterator[str]:
+    """Yield why the core runs no commands, or not all of some store."""
     if server.core is not None and server.core.paused:
         if server.monitor.observes_all:
             yield "MONITOR or a very low slowlog-log-slower-than observes every command"
@@ -103,7 +103,7 @@ def _commands(server: ServerContext) -> Iterator[str]:
     keyspace: Any = server.keyspace
     for store in keyspace.all_stores():
         table = store.table
-        if not (table.direct or table.guarded or table.logged):
+        if not (table.direct or table.guarded or table.logged or (reads_suffice and table.readable)):
             yield f"{'writes to' if table.readable else 'commands of'} store {store.name}: {_store_feature(store)}"
 
 
@@ -119,10 +119,10 @@ def _store_feature(store: Store) -> str:
 
 
 def _forwarding(server: ServerContext) -> Iterator[str]:
-    """Yield why commands for other nodes are not bundled by the core, which bundles only commands that it may run."""
+    """Yield why commands for other nodes are not bundled by the core. It bundles the writes too if it may run the reads."""
     if server.router is not None and getattr(server.router, "post", None) is None:
         yield "the router has no compiled queue"
-    yield from _commands(server)
+    yield from _commands(server, reads_suffice=True)
 
 
 def _links(ports: Ports, peers: PeerFactory) -> Iterator[str]:
