@@ -45,3 +45,12 @@ def test_commands_in_flight_to_a_frozen_primary_end_with_the_failover() -> None:
     cluster.until(lambda: reader.replies and writer.replies, FORWARD_TIMEOUT_SECONDS - 1)
     assert reader.replies == [b"1"]
     assert str(writer.replies[0]).endswith("(it is down); the write may or may not have happened")
+
+
+def test_script_load_in_a_forwarded_transaction_replies_with_the_digest() -> None:
+    cluster = Cluster(3)
+    cluster.set_sharding("off")
+    client = cluster.client(cluster.primary() % 3 + 1)
+    for command in (["MULTI"], ["SCRIPT", "LOAD", "return 1"], ["INCR", "a"]):
+        client.ask(*command)
+    assert client.ask("EXEC") == [b"e0e1f9fabfc9d4800c877a703b823ac0578ff8db", 1]

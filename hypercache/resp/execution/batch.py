@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Final
 from hypercache.errors import CommandError
 from hypercache.resp.arguments import parse_int
 from hypercache.resp.execution.call import OUT_OF_MEMORY, call
+from hypercache.resp.execution.confirmation import Confirmation
 from hypercache.resp.execution.internal_request import runs_locally, submit
 from hypercache.resp.execution.run_as import as_user, unwrap_request
 from hypercache.resp.lua.eval import fetch
@@ -118,10 +119,11 @@ def batch(session: Session, args: list[bytes]) -> bytes | None:
         if session.store is not store and not entry.touches_session and not runs_locally(session):
             return error(_NOT_ALLOWED.format(name=entry.name))
         reply = call(session, entry, request)
-        if reply is None:
-            session.later = None
-            return error(_NOT_ALLOWED.format(name=entry.name))
-        return reply
+        if reply is not None:
+            return reply
+        later, session.later = session.later, None
+        # SCRIPT LOAD has run, and need not wait: a node that lacks a script fetches it.
+        return later.reply if isinstance(later, Confirmation) else error(_NOT_ALLOWED.format(name=entry.name))
 
     if not any(entry.runs_script for entry in entries):
         return run()

@@ -2,10 +2,24 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from hypercache.resp.contracts import Barrier
     from hypercache.resp.session import Session
+
+
+class Confirmation(NamedTuple):
+    """The `Session.later` of a forwarded command that has run, and whose reply only waits for a barrier."""
+
+    barrier: Barrier
+    reply: bytes
+
+    def __call__(self, done: Callable[[bytes], None]) -> None:
+        """Pass the reply to ``done`` after the barrier."""
+        self.barrier.wait(lambda: done(self.reply))
 
 
 def confirmed(session: Session, reply: bytes) -> bytes | None:
@@ -21,6 +35,6 @@ def confirmed(session: Session, reply: bytes) -> bytes | None:
     if session.hold_output is not None:
         barrier.wait(session.hold_output())
     elif session.forwarded:
-        session.later = lambda done: barrier.wait(lambda: done(reply))
+        session.later = Confirmation(barrier, reply)
         return None
     return reply
