@@ -613,7 +613,8 @@ class Router:
             # The client has timed out meanwhile, and a popped job would be lost.
             tasks = [task for task in tasks if task.entry.blocks is None]
             refuse(blocking, "ERR the client has disconnected")
-        self._dispatch(session, tasks)
+        if tasks:
+            self._dispatch(session, tasks)
 
 
 def _is_for_this_node(entry: Command) -> bool:

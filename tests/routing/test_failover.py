@@ -87,3 +87,15 @@ def test_read_that_ran_without_a_lease_is_repeated(entry: int) -> None:
     net.nodes[2].store.guard = Guard()
     assert net.nodes[entry].client().run("GET", key) == bulk(b"v")
     assert not failures
+
+
+def test_pop_of_a_client_that_leaves_during_an_election_is_dropped() -> None:
+    net = Net(3, replicas=3)
+    node = net.nodes[1]
+    client = node.client()
+    node.ring.agreed, node.ring.view = node.ring.view, View(node.ring.view.table, 1, (), version=1)
+    client.send(request("BLPOP", "jobs", 0))
+    client.session.closing = True
+    net.clock.pump([0.1] * 5)
+    assert not node.failures
+    assert not net.clock.getDelayedCalls()
