@@ -4,11 +4,13 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
 
+from hypercache.errors import CommandError
 from hypercache.levels import ASYNC, RAFT
 from hypercache.limits import FORWARD_TIMEOUT_SECONDS
 from hypercache.proxy.batches import Batches
 from hypercache.proxy.forwarding import ProxyForwarding, written_keys
 from hypercache.proxy.reads import InFlightRead, ProxyReads, ReadOptions
+from hypercache.resp.execution.batch import batch, parse_batch
 from hypercache.resp.execution.failover import NO_PRIMARY
 from hypercache.resp.placement import cross_slot_error, key_places, may_split, only_slot
 from hypercache.resp.session import REPLY_ON, Session
@@ -87,7 +89,7 @@ class ProxyRouter(Router):
             pairs = enumerate(zip(entries, requests, strict=True))
             self._anywhere.send(session, [CommandTask(entry, request, pending, place) for place, (entry, request) in pairs])
             return pending.settle()
-        flushed = entries[0].flushes
+        flushed = "all" if entries[0].name == batch.name and _writes_unlisted_keys(session, requests[0]) else entries[0].flushes
         emptied = None if flushed == "all" else store.name
 
         def answered(replies: list[bytes] | bytes) -> None:
@@ -234,6 +236,15 @@ class _Followed:
 
     def __init__(self) -> None:
         self.waiting = object()
+
+
+def _writes_unlisted_keys(session: Session, request: list[bytes]) -> bool:
+    """Return whether a transaction flushes a store or reaches another one, so that its key list does not cover its writes."""
+    try:
+        entries = map(session.server.table.resolve, parse_batch(request)[1])
+    except CommandError:
+        return False
+    return any(entry is not None and (entry.flushes or entry.name == "select") for entry in entries)
 
 
 def _fail_hedge(session: Session, pieces: list[CommandTask]) -> None:

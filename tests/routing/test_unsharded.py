@@ -210,3 +210,12 @@ def test_script_may_list_the_keys_of_its_own_hash_tag_on_a_sharded_store() -> No
     assert client.run("EVAL", "return redis.call('KEYS', 'job:{t}:*')", 1, "{t}") == bulks([b"job:{t}:1"])
     scan = "return redis.call('SCAN', 0, 'MATCH', 'job:{t}:*', 'COUNT', 1000)"
     assert client.run("EVAL", scan, 1, "{t}") == array([bulk(b"0"), bulks([b"job:{t}:1"])])
+
+
+@pytest.mark.parametrize(
+    ("session", "value"), [("MULTI; FLUSHDB; EXEC", b"$-1\r\n"), ("SELECT 1; MULTI; SELECT 0; INCR a; EXEC", bulk(b"2"))]
+)
+def test_near_cache_does_not_hide_a_transaction_that_writes_unlisted_keys(session: str, value: bytes) -> None:
+    client = filled(Proxy(Net(3, replicas=3, primary=2), near=1 << 20).client())
+    assert run_all(client, "GET a") == run_all(client, "GET a") == bulk(b"1")
+    assert run_all(client, f"{session}; GET a").endswith(value)
