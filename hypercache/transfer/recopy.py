@@ -23,6 +23,8 @@ if TYPE_CHECKING:
 
 _KEY_TTL: Final = frozenset((b"PEXPIREAT", b"PERSIST"))
 _FIELD_TTL: Final = frozenset((b"HPEXPIREAT", b"HPERSIST"))
+_NEEDS_KEY: Final = frozenset((b"SET", b"LMOVE", b"RPOPLPUSH", b"SMOVE", b"COPY", b"MOVE"))
+"""Commands that reply with nil or 0, and write nothing, if a key is missing. The source sends them only if they did write."""
 
 
 class Recopier:
@@ -55,6 +57,7 @@ class Recopier:
             isinstance(reply, ReplyError)
             # In the backlog, a key may have expired here and been partly recreated before its TTL is extended.
             or (name in _KEY_TTL and (reply == 0 or self._is_in_backlog))
+            or (name in _NEEDS_KEY and not reply)
             or (name in _FIELD_TTL and -2 in reply)
             or (self._names and not self._names.isdisjoint(command[1:]))
         ):
