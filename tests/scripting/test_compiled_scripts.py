@@ -145,3 +145,65 @@ def test_functions_run_in_the_core_until_they_are_replaced() -> None:
     ) == bulk(b"l")
     assert client.run("FCALL", "count", 1, "a", 5) == b"-ERR Function not found\r\n"
     assert client.run("FCALL", "other", 0) == integer(7)
+
+
+def restricted_client(rules: str) -> EngineClient:
+    client = EngineClient()
+    assert client.run("ACL", "SETUSER", "app", "on", "nopass", *rules.split()) == OK
+    assert client.run("AUTH", "app", "x") == OK
+    return client
+
+
+@pytest.mark.usefixtures("alone")
+@pytest.mark.parametrize("keys", ["~*", "~app:*"])
+def test_scripts_of_a_restricted_user_run_in_the_core(keys: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("hypercache.resp.lua.runner.Scripting.invoke", lambda *_: (b"a command ran in Python", b"refused"))
+    client = restricted_client(f"{keys} +@all -@dangerous")
+    assert client.run("EVAL", COUNT, 2, "app:a", "app:b", "argument") == integer(1)
+    assert client.run("EVAL", "return redis.call('incr', 'app:a')", 0) == integer(2)
+
+
+@pytest.mark.usefixtures("alone")
+@pytest.mark.parametrize(
+    ("rules", "command"),
+    [
+        ("~* +@all -set", "set app:a 1"),
+        ("~* +@all -time", "time"),
+        ("~* +@all resetchannels", "publish channel text"),
+        ("~app:* +@all", "set other 1"),
+        ("~app:* +@all", "mset app:a 1 other 1"),
+        ("~app:* +@all", "del app:a other"),
+        ("~app:* +@all", "rename app:a other"),
+        ("~app:* %R~other +@all", "set other 1"),
+        ("~app:* +eval +dbsize +acl (~other +set)", "set app:a 1"),
+    ],
+)
+def test_commands_in_a_script_need_the_users_permission(rules: str, command: str) -> None:
+    client = restricted_client(rules)
+    reply = client.run("EVAL", "return redis.call(unpack(ARGV))", 0, *command.split())
+    assert reply.startswith(b"-ERR The user executing the script can't ")
+    assert b"\r\nlua\r\n" in client.run("ACL", "LOG")
+    assert not list(client.session.store.keys())
+
+
+def test_declared_keys_need_the_users_permission() -> None:
+    client = restricted_client("~app:* +@all -eval_ro")
+    assert client.run("EVAL", "return 1", 2, "app:a", "other").startswith(b"-NOPERM")
+    assert client.run("EVAL", "return 1", 1, "other", "app:a").startswith(b"-NOPERM")
+    assert client.run("EVAL_RO", "return 1", 1, "app:a").startswith(b"-NOPERM")
+    for count in (2, -1, "x"):
+        assert client.run("EVAL", "return 1", count, "app:a").startswith(b"-ERR")
+
+
+@pytest.mark.usefixtures("alone")
+def test_permissions_that_change_during_a_script_apply_to_its_next_command() -> None:
+    node = busy_node()
+    client = node.client()
+    client.send(request("ACL", "SETUSER", "app", "on", "nopass", "~*", "+@all", "-keys") + request("AUTH", "app", "x"))
+    client.send(request("ACL", "SETUSER", "reader", "~*", "+@read"))
+    assert client.replies() == OK * 3
+    client.send(request("EVAL", f"{LONG} return redis.call('incr', 'a')", 0))
+    assert node.server.scheduler.suspended
+    users = node.server.users
+    users.get(b"app").permissions = users.get(b"reader").permissions
+    assert finish(node, client)[0].startswith(b"-ERR The user executing the script can't run this command")

@@ -709,11 +709,19 @@ cdef class Engine:
 
     cdef inline bint is_permitted(self, Request* request) noexcept:
         """Return True if the user is certainly allowed to run a command."""
-        cdef Argument* a = &self.reader.arguments[request.first]
+        return self.permits(request, &self.reader.arguments[request.first])
+
+    cdef inline bint permits(self, Request* request, Argument* a) noexcept:
+        """Like `is_permitted`, for a command whose arguments another engine has, such as that of a script."""
         cdef int i = 1, last = 1, step = 1
+        cdef int64_t keys = 0
         if self.allows[request.op] != IF_PREFIXED:
             return self.allows[request.op]
-        if family_of(request.op) == FAMILY_MULTI_KEY:
+        if self.core.runs_scripts[request.op]:
+            if request.count < 3 or not to_int64(a[2].ptr, a[2].size, &keys) or not 0 <= keys <= request.count - 3:
+                return False
+            i, last = 3, 2 + <int>keys
+        elif family_of(request.op) == FAMILY_MULTI_KEY:
             last = request.count - 1
             step = 2 if key_layout(request.op) == KEYS_PAIRS else 1
         while i <= last and i < request.count and self.is_prefixed(&a[i]):

@@ -241,7 +241,7 @@ cdef class LuaRuntime:
 
     cdef bint run_lua_command(self, lua_State* state, int count) noexcept:
         """Run the command on the Lua stack. Return False to fall back to Python. Must not call Lua functions that can raise."""
-        cdef Engine engine = self.engine
+        cdef Engine engine = self.engine, caller = self.script_batch.caller
         cdef SharedState core = engine.core
         cdef RequestParser reader = engine.reader
         cdef Request request
@@ -256,6 +256,9 @@ cdef class LuaRuntime:
         if self.run is not None and (engine.session.resp != 2 or engine.session.store is not engine.store):
             return False
         try:
+            # The user's permissions may have changed while the script was suspended.
+            if self.run is not None and caller.session.account.permissions is not caller.permissions:
+                return False
             reader.leave(0)
             for index in range(count):
                 kind = lua.type(state, index + 1)
@@ -280,6 +283,8 @@ cdef class LuaRuntime:
                 return False
             request.first, request.count, request.op, request.begin, request.end = 0, count, op, 0, 0
             request.slot, request.hashed = 0, 0
+            if caller.allows != NULL and not caller.permits(&request, name):
+                return False
             self.state.command_reply.size = 0
             if op == core.time_op:
                 if count > 1:
@@ -482,7 +487,7 @@ cdef int run_scripts(Engine caller, Request* requests, int count, OutputBuffer* 
         # The node's first script: start Lua.
         core.server.scripting.scripts.begin()
     programme = core.script_batch
-    if programme is None or caller.permissions is not None or caller.session.tracking is not None or out.size > caller.replies_max:
+    if programme is None or caller.session.tracking is not None or out.size > caller.replies_max:
         return 0
     core.hand_in()
     programme.caller, programme.count, programme.done, programme.must_serve_blocked = caller, count, 0, False

@@ -257,8 +257,9 @@ cdef class SharedState:
                     continue
                 if entry.name in rights.free:
                     mask[op] = 1
-                elif entry.name in rights.prefixed and entry.reaches is None and (self.has_one_key[op] or family_of(op) == FAMILY_MULTI_KEY):
-                    mask[op] = IF_PREFIXED
+                elif entry.name in rights.prefixed and entry.reaches is None:
+                    if self.has_one_key[op] or self.runs_scripts[op] or family_of(op) == FAMILY_MULTI_KEY:
+                        mask[op] = IF_PREFIXED
             rights.mask = bytes(mask)
         return rights.mask
 
