@@ -355,6 +355,8 @@ FAILOVER_SUPPLY_SECONDS: Final = 1.0
 REPAIR_LOOK_SECONDS: Final = 0.25
 REPAIR_TICK_SECONDS: Final = 0.025
 REPAIR_RECORDS_COUNT: Final = 1024
+# Slots that one tick compares individually. Each takes time even if it is empty.
+REPAIR_SINGLE_SLOTS_COUNT: Final = 256
 # Slots that share one digest, if at most `REPAIR_RECORDS_COUNT` records in them have changed.
 REPAIR_JOINT_SLOTS_COUNT: Final = 1024
 # Combined digests that a store caches while it does not change.

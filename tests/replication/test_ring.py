@@ -385,6 +385,21 @@ def test_members_of_older_releases_are_compared_slot_by_slot(net: Network, monke
     net.until(lambda: replica.store().get(KEYS[0]) == b"v", 8)
 
 
+def test_slot_by_slot_comparisons_are_spread_over_the_round(net: Network, monkeypatch: pytest.MonkeyPatch) -> None:
+    # As under heavy writes: too many records have changed for a joint digest.
+    monkeypatch.setattr("hypercache.store.Store.joint_digest", lambda *_: None)
+    node = Cluster(net, 2, 2, repair=4.0).nodes[0]
+    repair, requests = node.replication.repair, node.metrics.meter(DigestRequest.TYPE)
+    rounds = repair.rounds
+    net.until(lambda: repair.rounds > rounds, 8)
+    per_second = []
+    for _ in range(4):
+        before = requests.sent
+        net.run(1)
+        per_second.append(requests.sent - before)
+    assert 0 < max(per_second) <= 2 * min(per_second)
+
+
 def test_slots_that_are_the_same_are_compared_by_one_digest(net: Network) -> None:
     cluster = Cluster(net, 3, 2, repair=2.0)
     cluster.write(KEYS)

@@ -25,6 +25,7 @@ from hypercache.limits import (
     REPAIR_JOINT_SLOTS_COUNT,
     REPAIR_LOOK_SECONDS,
     REPAIR_RECORDS_COUNT,
+    REPAIR_SINGLE_SLOTS_COUNT,
     REPAIR_STRIKES_COUNT,
     REPAIR_TICK_SECONDS,
     TOMBSTONE_SETTLE_SECONDS,
@@ -89,7 +90,8 @@ class Repair:
         self._chunks: deque[_Chunk] = deque()
         # Generator that plans the chunks of a round.
         self._planning: Generator[None, None, None] | None = None
-        self._total = 0
+        # The slots of this round, and those in `_chunks`. The pace is in slots, because a chunk may be split.
+        self._total = self._queued = 0
         # Cache until the ring changes, by view and replication factor: this node's primary slots, grouped by their other replicas.
         self._planned: dict[tuple[View, int], dict[Replicas, list[int]]] = {}
         self._planned_by: View | None = None  # the ring that this round was planned with
@@ -166,9 +168,10 @@ class Repair:
         # A round that overruns its interval continues without skipping anything. An idle node does the whole round at once, so that
         # it wakes the members only once.
         left = 0.0 if self._rest.is_on else max(0.0, self._total * (1 - (now - self._began) / self._interval))
-        records = 0
-        while len(self._chunks) > left and records < REPAIR_RECORDS_COUNT:
+        records = single_slots = 0
+        while self._queued > left and records < REPAIR_RECORDS_COUNT and single_slots < REPAIR_SINGLE_SLOTS_COUNT:
             name, slots, members, jointly = self._chunks.popleft()
+            self._queued -= len(slots)
             store = self._keyspace.stores.get(name)
             if store is None:
                 continue
@@ -176,9 +179,10 @@ class Repair:
                 self._compare_jointly(members, store, slots)
             else:
                 records += sum(map(store.count_in_slot, slots))
+                single_slots += len(slots)
                 self._compare(members, name, slots)
         self._recheck_mismatches()
-        return bool(len(self._chunks) > left)
+        return self._queued > left
 
     def _update_tombstone_collection(self) -> None:
         """Collect tombstones by age only while no member is offline, since it could resurrect the records."""
@@ -216,10 +220,11 @@ class Repair:
             for members, slots in planned.items():
                 parts = range(0, len(slots), REPAIR_JOINT_SLOTS_COUNT)
                 self._chunks += ((name, slots[i : i + REPAIR_JOINT_SLOTS_COUNT], members, True) for i in parts)
+                self._queued += len(slots)
             moved = store.nonempty_slots() & ~view.held_by(count)
             if moved:
                 self._give_up(store, list(slots_in(moved)), view.primaries_by(count))
-        self._total = len(self._chunks)
+        self._total = self._queued
 
     def _split(self, store: Store, slots: Sequence[int]) -> Iterator[Sequence[int]]:
         """Split slots into chunks with a limited number of slots and records."""
@@ -258,9 +263,8 @@ class Repair:
 
     def _compare_singly(self, members: Sequence[int], store: Store, slots: Sequence[int]) -> None:
         """Queue slots for individual comparison in this round."""
-        parts = [(store.name, some, members, False) for some in self._split(store, slots)]
-        self._chunks.extendleft(parts)
-        self._total += len(parts)
+        self._chunks.extendleft((store.name, some, members, False) for some in self._split(store, slots))
+        self._queued += len(slots)
 
     def _compare(self, members: Iterable[int], name: str, slots: Sequence[int]) -> None:
         """Send the digests of these slots to members."""
