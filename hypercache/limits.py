@@ -649,6 +649,8 @@ DRAIN_SECONDS: Final = 10.0
 LEAVE_DRAIN_SECONDS: Final = DRAIN_SECONDS + 5.0
 # A draining node does not wait for a client that has read nothing for this long.
 DRAIN_STALL_SECONDS: Final = 1.0
+# A stopping node serves other commands for this long after its last blocking pop.
+DRAIN_WORKERS_SECONDS: Final = 0.25
 
 # hypercache doctor
 

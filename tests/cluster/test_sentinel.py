@@ -275,3 +275,18 @@ def test_a_pop_that_waits_for_a_failover_takes_no_job_once_its_client_has_discon
     worker.session.closing = True
     cluster.run(6)
     assert cluster.reply(other, "LRANGE", "jobs", 0, -1) == ["job"]
+
+
+def test_a_stopping_node_hands_out_no_more_jobs_but_lets_workers_record_theirs():
+    cluster = Cluster(3, "cluster.sharding=off")
+    primary, other, _ = cluster.roles()
+    blocked, later, busy = (Client(cluster, other) for _ in range(3))
+    blocked.send("BRPOP", "jobs", 0)
+    cluster.run(0.1)
+    assert cluster.node(other).server.waiting.stop()
+    assert cluster.reply(primary, "RPUSH", "jobs", "job") == 1
+    for client in (blocked, later):
+        client.send("BRPOP", "jobs", 0)
+        cluster.run(0.1)
+        assert client.session.closing
+    assert busy.run("LLEN", "jobs") == 1

@@ -176,6 +176,8 @@ class WaitQueues:
         self._watched: dict[tuple[object, str, bytes, str], RemoteWaiter] = {}
         # Commands deferred until a key's waiters have been served, in FIFO order, each with its timer.
         self._deferred: dict[Place, dict[Callable[[], None], Any]] = {}
+        self._has_workers = False  # whether any client has sent a blocking command
+        self._stopped = False
         self._serving = False
         self._serve_call: Any = None
         self._sweep: Any = None
@@ -190,8 +192,20 @@ class WaitQueues:
 
     # Waiters
 
+    def stop(self) -> bool:
+        """Close the plain clients that block, now or later, so that they get no more jobs. Return whether any may have got one."""
+        self._stopped = True
+        for waiter in {waiter for queue in self._queues.values() for waiter in queue}:
+            if isinstance(waiter, BlockedClient) and not waiter.session.clustered:
+                waiter.end(error(NO_PRIMARY))
+        return self._has_workers
+
     def run(self, session: Session, entry: Command, request: list[bytes], done: Callable[[bytes], None]) -> None:
         """Run a command that may block. ``done`` is called with the reply, possibly before this returns."""
+        if self._stopped and not session.clustered:
+            done(error(NO_PRIMARY))
+            return
+        self._has_workers = True
         blocks = entry.blocks
         assert blocks is not None, "only such commands come here"
         question = blocks.settle(request) if blocks.settle is not None and blocks.seconds(request) is not None else None
@@ -214,8 +228,8 @@ class WaitQueues:
 
         def on_reply(reply: bytes) -> None:
             seconds = blocks.seconds(request) if reply in _NIL_REPLIES and not session.closing else None
-            if seconds is None:
-                done(reply)
+            if seconds is None or (self._stopped and not session.clustered):
+                done(reply if seconds is None else error(NO_PRIMARY))
                 return
             session.blocked = client = BlockedClient(self, session, entry, request, reply, done)
             if seconds:

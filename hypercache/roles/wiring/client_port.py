@@ -10,11 +10,12 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 from twisted.internet.defer import Deferred, DeferredList
+from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
 from hypercache.cluster.overrides import ClusterOverrides
 from hypercache.errors import ConfigurationError
-from hypercache.limits import DRAIN_SECONDS, STORE_NAME_MAX_BYTES
+from hypercache.limits import DRAIN_SECONDS, DRAIN_WORKERS_SECONDS, STORE_NAME_MAX_BYTES
 from hypercache.net.auth.certificates import user_in
 from hypercache.net.resp_server.migrate_pool import TargetConnections
 from hypercache.net.resp_server.protocol import ClientFactory, ClientLimits
@@ -122,6 +123,10 @@ def share_parameters(basis: RoleContext, server: ServerContext, peering: Peering
 
 async def close_clients_gracefully(clients: ClientFactory, clock: Any, *others: Deferred[Any]) -> None:
     """Stop reading commands, wait up to `DRAIN_SECONDS` for pending replies and for ``others``, then close the clients."""
+    waiting = clients.server.waiting
+    if waiting is not None and waiting.stop():
+        # A worker records a job that it has just popped with a second command. Celery drops the job if that one fails.
+        await deferLater(clock, DRAIN_WORKERS_SECONDS)
     drained: Deferred[None] = Deferred()
     clients.drain(lambda: drained.callback(None))
     waits = [drained, *others]
