@@ -105,6 +105,7 @@ def test_a_snapshot_holds_all_of_the_state() -> None:
         sharding={"db1": StoreSharding("db1", Sharding.AUTO, Use.SCRIPT, eager=True, anchor=7)},
         default_sharding=Sharding.OFF,
         eager_sharding=True,
+        databases={0: "bank"},
     )
     # Every field is set, so that a lost one is detected.
     assert all(getattr(state, field) for field in state.__struct_fields__)
