@@ -152,7 +152,7 @@ class _Asker:
             while room >= each and unasked:
                 first = numbers.take(each)
                 payloads = [request_head(number) + content.encode_payload() for number in range(first, first + each)]
-                link.ask_run(Echo.TYPE, EchoReply.TYPE, first, payloads, answered)
+                link.request_batch(Echo.TYPE, EchoReply.TYPE, first, payloads, answered)
                 room -= each
                 unasked -= each
 

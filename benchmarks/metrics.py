@@ -105,7 +105,7 @@ class _Pair:
         started = time.process_time()
         for _ in range(repeats):
             self._answers = 0
-            self._link.ask_run(ReplicateData.TYPE, ReplicateResponse.TYPE, 1, frames, self._answered)
+            self._link.request_batch(ReplicateData.TYPE, ReplicateResponse.TYPE, 1, frames, self._answered)
             _iterate(lambda: self._answers == len(frames))
         return time.process_time() - started
 

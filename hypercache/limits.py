@@ -140,7 +140,7 @@ FOREIGN_REPORTS_SECONDS: Final = 60.0
 # Minimum interval between log lines about an ongoing outage: with a new reason, and with the same reason.
 OUTAGE_CHANGED_SECONDS: Final = 10.0
 OUTAGE_REPEATED_SECONDS: Final = 300.0
-DUTY_REPORTS_SECONDS: Final = 60.0
+PERIODIC_TASK_REPORT_SECONDS: Final = 60.0
 CERTIFICATE_LIFE_DAYS: Final = 365
 AUTHORITY_LIFE_DAYS: Final = 3650
 CERTIFICATE_BACKDATE_SECONDS: Final = 3600.0
@@ -228,7 +228,7 @@ KEPT_COMMANDS_SECONDS: Final = 0.05
 KEPT_COMMANDS_MAX_BYTES: Final = 16 * MIB
 # A change to a value of this size may be replicated as a delta: the command that made it. Then: the operation log's size per store
 # and per key, and the number and length of the keys for which a feed remembers the peer's version.
-AMENDED_VALUE_MIN_BYTES: Final = 8 * KIB
+DELTA_VALUE_MIN_BYTES: Final = 8 * KIB
 # How long a large hash without field deadlines stays in the form that supports them.
 HASH_LINGER_SECONDS: Final = 10.0
 # From this size on, a replica applies a delta to a string in place. The table copies smaller ones on access anyway.
@@ -362,7 +362,7 @@ REPAIR_JOINT_SLOTS_COUNT: Final = 1024
 # Combined digests that a store caches while it does not change.
 JOINT_DIGESTS_MAX_COUNT: Final = 256
 REPAIR_DOUBT_SECONDS: Final = 1.0
-REPAIR_DOUBTS_MAX_COUNT: Final = 65_536
+REPAIR_SUSPECTS_MAX_COUNT: Final = 65_536
 REPAIR_STRIKES_COUNT: Final = 8
 # A tombstone is kept at least this long after all replicas were seen in sync.
 TOMBSTONE_SETTLE_SECONDS: Final = 60.0
@@ -381,8 +381,8 @@ EVICTION_STEPS_PER_MS_COUNT: Final = 250
 EXPIRY_TICK_SECONDS: Final = 0.1
 EXPIRY_TICK_BUDGET_SECONDS: Final = 0.005
 # Store maintenance delays a client by at most one step, and uses at most 25 % of the time.
-TENDING_STEP_SECONDS: Final = 0.001
-TENDING_PAUSE_SECONDS: Final = 0.003
+MAINTENANCE_STEP_SECONDS: Final = 0.001
+MAINTENANCE_PAUSE_SECONDS: Final = 0.003
 
 # Storage tier
 STORAGE_BATCH_COUNT: Final = 512
@@ -424,7 +424,7 @@ STORAGE_WAITING_LOOK_SECONDS: Final = 0.1
 STORAGE_COMPARED_COUNT: Final = 512
 STORAGE_COMPARED_SLOTS_COUNT: Final = 1024
 # Timeout for background requests to a storage node. Retrying sooner would only add load to a busy one.
-STORAGE_PATIENCE_SECONDS: Final = 60.0
+STORAGE_SLOW_REQUEST_SECONDS: Final = 60.0
 STORAGE_SCANS_COUNT: Final = 64
 # The share of the write-behind queue that backfill may use.
 STORAGE_FILLING_SHARE: Final = 0.5
@@ -550,7 +550,7 @@ RAFT_RESIGN_SECONDS: Final = 1.0
 # How long a change to a quorum store's definition waits until the log has the restarts of all linked nodes.
 STARTS_KNOWN_SECONDS: Final = 5.0
 # How long a stopping node waits for other nodes to take over its slots.
-PARTING_SECONDS: Final = 2.0
+STEP_DOWN_SECONDS: Final = 2.0
 # A stopping node with the last complete copy of a slot waits this long for other replicas to catch up, and this long for one of
 # them to connect.
 LAST_COPY_WAIT_SECONDS: Final = 60.0
@@ -622,14 +622,14 @@ SCRIPTS_EVALUATED_MAX_COUNT: Final = 500
 # Attempts of a script on a raft store whose keys keep changing concurrently.
 SCRIPT_ATTEMPTS_MAX_COUNT: Final = 100
 # How long a script blocks the event loop before it is first suspended, and how long each later slice runs.
-ASIDE_FIRST_SECONDS: Final = 0.02
-ASIDE_SLICE_SECONDS: Final = 0.01
+SCRIPT_FIRST_SLICE_SECONDS: Final = 0.02
+SCRIPT_SLICE_SECONDS: Final = 0.01
 BUSY_SECONDS: Final = 5.0
 # How long a node that stops waits for a script that has written. After that it keeps nothing of the script.
 SCRIPT_STOP_SECONDS: Final = 20.0
 
 # Start and shutdown: how often the service manager's timeout is extended, and how long twistd waits for a daemon to start.
-MANAGER_PATIENCE_SECONDS: Final = 10.0
+SERVICE_MANAGER_EXTEND_SECONDS: Final = 10.0
 START_WATCHED_SECONDS: Final = 10.0
 # The event loop gives up after this many consecutive iterations that raise.
 LOOP_FAILURES_MAX_COUNT: Final = 10

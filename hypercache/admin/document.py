@@ -5,26 +5,26 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
-from hypercache.admin import metrics as figures
-from hypercache.admin.metrics import Figure, Section
+from hypercache.admin import metrics
+from hypercache.admin.metrics import MetricSpec, Section
 
 BEGIN: Final = "<!-- metrics: begin (made from the declarations) -->"
 END: Final = "<!-- metrics: end -->"
 
 _TITLES: Final = {
-    "Health": {"cluster": figures.CLUSTER, "slots": figures.SLOTS, "lag": figures.LAG, "expiry": figures.EXPIRY},
-    "Memory and persistence": {"memory": figures.MEMORY, "persistence": figures.PERSISTENCE},
-    "By message type": {"messages": figures.MESSAGES},
-    "Links": {"links": Section((figures.STATES, figures.UNFINISHED, *figures.LINKS.figures))},
-    "Clients": {"clients": figures.CLIENTS, "commands": figures.COMMANDS},
-    "Stores": {"stores": figures.STORES},
-    "Replication": {"replication": figures.REPLICATION},
-    "Raft, and stores of level quorum": {"raft": figures.RAFT, "quorum": figures.QUORUM},
-    "Storage nodes": {"storage": figures.STORAGE},
+    "Health": {"cluster": metrics.CLUSTER, "slots": metrics.SLOTS, "lag": metrics.LAG, "expiry": metrics.EXPIRY},
+    "Memory and persistence": {"memory": metrics.MEMORY, "persistence": metrics.PERSISTENCE},
+    "By message type": {"messages": metrics.MESSAGES},
+    "Links": {"links": Section((metrics.STATES, metrics.UNFINISHED, *metrics.LINKS.metrics))},
+    "Clients": {"clients": metrics.CLIENTS, "commands": metrics.COMMANDS},
+    "Stores": {"stores": metrics.STORES},
+    "Replication": {"replication": metrics.REPLICATION},
+    "Raft, and stores of level quorum": {"raft": metrics.RAFT, "quorum": metrics.QUORUM},
+    "Storage nodes": {"storage": metrics.STORAGE},
     "The node": {
-        "node": Section((figures.INFO, figures.BOOT, figures.RESTING)),
-        "paths": Section((figures.COMPILED,), "path,reason"),
-        "plugins": figures.PLUGINS,
+        "node": Section((metrics.INFO, metrics.BOOT, metrics.RESTING)),
+        "paths": Section((metrics.COMPILED,), "path,reason"),
+        "plugins": metrics.PLUGINS,
     },
 }
 
@@ -40,21 +40,21 @@ def metric_tables() -> str:
 
 
 def _rows(name: str, section: Section) -> Iterator[str]:
-    for figure in section.figures:
-        labels, place = _labels(figure, section), _place(figure, name, section.label)
-        yield f"| `{figure.shown}{labels}` | {figure.kind.value} | `{place}` | {figure.help.replace('|', chr(92) + '|')} |"
+    for metric in section.metrics:
+        labels, place = _labels(metric, section), _place(metric, name, section.label)
+        yield f"| `{metric.shown}{labels}` | {metric.kind.value} | `{place}` | {metric.help.replace('|', chr(92) + '|')} |"
 
 
-def _labels(figure: Figure, section: Section) -> str:
-    if figure is figures.INFO:
+def _labels(metric: MetricSpec, section: Section) -> str:
+    if metric is metrics.INFO:
         return "_info{name,id,version}"
-    label = "state" if figure is figures.STATES else ",".join(section.labels)
+    label = "state" if metric is metrics.STATES else ",".join(section.labels)
     return f"{{{label}}}" if label else ""
 
 
-def _place(figure: Figure, name: str, label: str) -> str:
+def _place(metric: MetricSpec, name: str, label: str) -> str:
     if label == "type":
-        return f"{name}.TYPE_{figure.key}"
+        return f"{name}.TYPE_{metric.key}"
     if label:
-        return f"{name}.NAME.{figure.key}"
-    return f"{name}.{figure.key}" if figure.key else name
+        return f"{name}.NAME.{metric.key}"
+    return f"{name}.{metric.key}" if metric.key else name

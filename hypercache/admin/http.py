@@ -61,13 +61,13 @@ class AdminResource(Resource):
         self.dashboard: Callable[[Request, str], bytes | int | None] = lambda *_: None
         self.draining = False  # the node is shutting down
         self.waits_for = ""  # the start-up step that the node waits for; empty once it has started
-        self.hindrance: Callable[[], str] = str  # returns why a started node is not ready; empty if it is
+        self.not_ready_reason: Callable[[], str] = str  # returns why a started node is not ready; empty if it is
 
     def not_ready(self) -> str:
         """Return why the node is not ready; empty if it is."""
         if self.draining:
             return "it is shutting down"
-        return f"it waits for {self.waits_for}" if self.waits_for else self.hindrance()
+        return f"it waits for {self.waits_for}" if self.waits_for else self.not_ready_reason()
 
     def render(self, request: Request) -> bytes | int:
         """Dispatch a request by its path."""
@@ -89,7 +89,7 @@ class AdminResource(Resource):
             condition = {"status": "draining"}
         elif self.waits_for:
             condition = {"status": "starting", "waits_for": self.waits_for}
-        elif hindrance := self.hindrance():
+        elif hindrance := self.not_ready_reason():
             condition = {"status": "not serving", "reason": hindrance}
         request.setResponseCode(503 if condition["status"] in failing else 200)
         return json_body(request, condition)

@@ -21,7 +21,7 @@ class Kind(Enum):
     HISTOGRAM = "histogram"
 
 
-class Figure(msgspec.Struct, frozen=True):
+class MetricSpec(msgspec.Struct, frozen=True):
     """A metric."""
 
     key: str  # its key in its section of `/stats`
@@ -38,7 +38,7 @@ class Figure(msgspec.Struct, frozen=True):
 class Section(msgspec.Struct, frozen=True):
     """The metrics of a section of `/stats`."""
 
-    figures: tuple[Figure, ...]
+    metrics: tuple[MetricSpec, ...]
     label: str = ""  # the label that distinguishes instances, such as ``store``; empty if there is only one
     name_label: str = ""  # a second label, with the value that each instance has under this key
 
@@ -52,36 +52,36 @@ _COUNTER: Final = Kind.COUNTER
 _GAUGE: Final = Kind.GAUGE
 _HISTOGRAM: Final = Kind.HISTOGRAM
 
-INFO: Final = Figure("", "hypercache_node", _GAUGE, "Always 1. The labels name, id and version identify the node.")
-BOOT: Final = Figure("boot", "hypercache_node_boot", _GAUGE, "Number of starts with this data directory.")
-RESTING: Final = Figure("resting", "hypercache_node_resting", _GAUGE, "1 while the node is idle.")
-COMPILED: Final = Figure(
+INFO: Final = MetricSpec("", "hypercache_node", _GAUGE, "Always 1. The labels name, id and version identify the node.")
+BOOT: Final = MetricSpec("boot", "hypercache_node_boot", _GAUGE, "Number of starts with this data directory.")
+RESTING: Final = MetricSpec("resting", "hypercache_node_resting", _GAUGE, "1 while the node is idle.")
+COMPILED: Final = MetricSpec(
     "compiled", "hypercache_path_compiled", _GAUGE, "1 if a data path runs in the compiled core. If not, the label reason says why."
 )
-STATES: Final = Figure("states", "hypercache_links", _GAUGE, "Links to peers, by state.")
-UNFINISHED: Final = Figure(
+STATES: Final = MetricSpec("states", "hypercache_links", _GAUGE, "Links to peers, by state.")
+UNFINISHED: Final = MetricSpec(
     "unfinished_bytes",
     "hypercache_links_unfinished_bytes",
     _GAUGE,
     "Memory used by partially received frames on all links; limited by cluster.receive_budget.",
 )
-LINKS: Final = Section(tuple(Figure(name, f"hypercache_{name}", _COUNTER, what) for name, what in LINK_COUNTERS.items()))
+LINKS: Final = Section(tuple(MetricSpec(name, f"hypercache_{name}", _COUNTER, what) for name, what in LINK_COUNTERS.items()))
 
-SENT: Final = Figure("sent", "hypercache_messages_sent", _COUNTER, "Messages sent to peers.")
-RECEIVED: Final = Figure("received", "hypercache_messages_received", _COUNTER, "Messages received, including rejected ones.")
-ERRORS: Final = Figure(
+SENT: Final = MetricSpec("sent", "hypercache_messages_sent", _COUNTER, "Messages sent to peers.")
+RECEIVED: Final = MetricSpec("received", "hypercache_messages_received", _COUNTER, "Messages received, including rejected ones.")
+ERRORS: Final = MetricSpec(
     "errors",
     "hypercache_message_errors",
     _COUNTER,
     "Received messages that were unknown, malformed or rejected, or whose handler failed. For GenericError, all received.",
 )
-ROUND_TRIPS: Final = Figure(
+ROUND_TRIPS: Final = MetricSpec(
     "latency_ms",
     "hypercache_request_round_trip_seconds",
     _HISTOGRAM,
     "Time from sending a request to reading its response.",
 )
-HANDLING: Final = Figure(
+HANDLING: Final = MetricSpec(
     "handling_ms",
     "hypercache_message_handling_seconds",
     _HISTOGRAM,
@@ -91,15 +91,15 @@ MESSAGES: Final = Section((SENT, RECEIVED, ERRORS, ROUND_TRIPS, HANDLING), "type
 
 COMMANDS: Final = Section(
     (
-        Figure("calls", "hypercache_commands", _COUNTER, "Client commands; client|list is a subcommand."),
-        Figure("failures", "hypercache_command_failures", _COUNTER, "Commands answered with an error."),
-        Figure(
+        MetricSpec("calls", "hypercache_commands", _COUNTER, "Client commands; client|list is a subcommand."),
+        MetricSpec("failures", "hypercache_command_failures", _COUNTER, "Commands answered with an error."),
+        MetricSpec(
             "rejections",
             "hypercache_command_rejections",
             _COUNTER,
             "Commands rejected before execution: wrong arguments, not authenticated, or out of memory.",
         ),
-        Figure(
+        MetricSpec(
             "seconds",
             "hypercache_command_seconds",
             _HISTOGRAM,
@@ -111,47 +111,47 @@ COMMANDS: Final = Section(
 )
 CLIENTS: Final = Section(
     (
-        Figure("connected", "hypercache_clients", _GAUGE, "Connected clients."),
-        Figure("accepted", "hypercache_clients_accepted", _COUNTER, "Client connections accepted."),
-        Figure(
+        MetricSpec("connected", "hypercache_clients", _GAUGE, "Connected clients."),
+        MetricSpec("accepted", "hypercache_clients_accepted", _COUNTER, "Client connections accepted."),
+        MetricSpec(
             "rejected",
             "hypercache_clients_rejected",
             _COUNTER,
             "Clients rejected because of resp.max_clients or the open file limit.",
         ),
-        Figure("cut", "hypercache_clients_cut", _COUNTER, "Clients disconnected because they did not read their replies."),
-        Figure("received_bytes", "hypercache_clients_received_bytes", _COUNTER, "Bytes received from clients."),
-        Figure("sent_bytes", "hypercache_clients_sent_bytes", _COUNTER, "Bytes of replies to clients."),
+        MetricSpec("cut", "hypercache_clients_cut", _COUNTER, "Clients disconnected because they did not read their replies."),
+        MetricSpec("received_bytes", "hypercache_clients_received_bytes", _COUNTER, "Bytes received from clients."),
+        MetricSpec("sent_bytes", "hypercache_clients_sent_bytes", _COUNTER, "Bytes of replies to clients."),
     )
 )
 STORES: Final = Section(
     (
-        Figure("keys", "hypercache_store_keys", _GAUGE, "Keys in the store."),
-        Figure(
+        MetricSpec("keys", "hypercache_store_keys", _GAUGE, "Keys in the store."),
+        MetricSpec(
             "primary_keys",
             "hypercache_store_primary_keys",
             _GAUGE,
             "Keys whose primary this node is. The sum over all nodes counts each key once.",
         ),
-        Figure("bytes", "hypercache_store_memory_bytes", _GAUGE, "Approximate memory used by the store."),
-        Figure("hits", "hypercache_store_hits", _COUNTER, "Look-ups that found their key."),
-        Figure("misses", "hypercache_store_misses", _COUNTER, "Look-ups that did not find their key."),
-        Figure("expired", "hypercache_store_expired_keys", _COUNTER, "Keys that expired."),
-        Figure("evicted", "hypercache_store_evicted_keys", _COUNTER, "Keys evicted to free memory."),
-        Figure("conflicts", "hypercache_store_conflicts", _COUNTER, "Concurrent writes to one key that this node detected."),
-        Figure(
+        MetricSpec("bytes", "hypercache_store_memory_bytes", _GAUGE, "Approximate memory used by the store."),
+        MetricSpec("hits", "hypercache_store_hits", _COUNTER, "Look-ups that found their key."),
+        MetricSpec("misses", "hypercache_store_misses", _COUNTER, "Look-ups that did not find their key."),
+        MetricSpec("expired", "hypercache_store_expired_keys", _COUNTER, "Keys that expired."),
+        MetricSpec("evicted", "hypercache_store_evicted_keys", _COUNTER, "Keys evicted to free memory."),
+        MetricSpec("conflicts", "hypercache_store_conflicts", _COUNTER, "Concurrent writes to one key that this node detected."),
+        MetricSpec(
             "resolver_failures",
             "hypercache_store_resolver_failures",
             _COUNTER,
             "Conflicts that the store's resolver did not decide.",
         ),
-        Figure(
+        MetricSpec(
             "tombstones",
             "hypercache_store_tombstones",
             _GAUGE,
             "Tombstones: records of deleted keys, kept until all replicas have received the deletion.",
         ),
-        Figure(
+        MetricSpec(
             "tombstones_lost",
             "hypercache_store_tombstones_lost",
             _COUNTER,
@@ -163,104 +163,106 @@ STORES: Final = Section(
 )
 PLUGINS: Final = Section(
     (
-        Figure("slow_calls", "hypercache_plugin_slow_calls", _COUNTER, "Plug-in calls that blocked the node for 50 ms or more."),
-        Figure("slowest_seconds", "hypercache_plugin_slowest_seconds", _GAUGE, "Duration of the slowest plug-in call."),
+        MetricSpec(
+            "slow_calls", "hypercache_plugin_slow_calls", _COUNTER, "Plug-in calls that blocked the node for 50 ms or more."
+        ),
+        MetricSpec("slowest_seconds", "hypercache_plugin_slowest_seconds", _GAUGE, "Duration of the slowest plug-in call."),
     ),
     "plugin",
 )
 REPLICATION: Final = Section(
     (
-        Figure("hypercache_members", "hypercache_members", _GAUGE, "Members of the cluster, this node included."),
-        Figure("hypercache_linked_members", "hypercache_members_linked", _GAUGE, "Other members with a link."),
-        Figure("hypercache_level_members", "hypercache_members_level", _GAUGE, "Other members that are in sync."),
-        Figure("hypercache_outbox_keys", "hypercache_replication_outbox_keys", _GAUGE, "Changed keys that are not sent yet."),
-        Figure(
+        MetricSpec("hypercache_members", "hypercache_members", _GAUGE, "Members of the cluster, this node included."),
+        MetricSpec("hypercache_linked_members", "hypercache_members_linked", _GAUGE, "Other members with a link."),
+        MetricSpec("hypercache_level_members", "hypercache_members_level", _GAUGE, "Other members that are in sync."),
+        MetricSpec("hypercache_outbox_keys", "hypercache_replication_outbox_keys", _GAUGE, "Changed keys that are not sent yet."),
+        MetricSpec(
             "hypercache_hint_keys",
             "hypercache_replication_hint_keys",
             _GAUGE,
             "Hinted handoff: changed keys that offline members receive when they return.",
         ),
-        Figure(
+        MetricSpec(
             "hypercache_levelling_members",
             "hypercache_replication_levelling_members",
             _GAUGE,
             "Anti-entropy: members that are being brought up to date.",
         ),
-        Figure(
+        MetricSpec(
             "hypercache_levelled_records",
             "hypercache_replication_levelled_records",
             _COUNTER,
             "Records that anti-entropy sent and received.",
         ),
-        Figure(
+        MetricSpec(
             "hypercache_levelled_bytes",
             "hypercache_replication_levelled_bytes",
             _COUNTER,
             "Bytes that anti-entropy sent and received.",
         ),
-        Figure(
+        MetricSpec(
             "hypercache_slots_behind",
             "hypercache_replication_slots_behind",
             _GAUGE,
             "Slots of this node that are not up to date yet.",
         ),
-        Figure(
+        MetricSpec(
             "hypercache_slots_mended",
             "hypercache_replication_slots_mended",
             _COUNTER,
             "Slots that the background comparison found to differ and repaired.",
         ),
-        Figure(
+        MetricSpec(
             "hypercache_unit_fallbacks",
             "hypercache_replication_unit_fallbacks",
             _COUNTER,
             "Times that a replica was too far behind for atomic replication.",
         ),
-        Figure(
+        MetricSpec(
             "hypercache_failover_keys",
             "hypercache_replication_failover_keys",
             _COUNTER,
             "Keys of failed primaries that this node sent to replicas that lacked them.",
         ),
-        Figure(
+        MetricSpec(
             "hypercache_stale_writes",
             "hypercache_replication_stale_writes",
             _COUNTER,
             "Unreplicated writes of failed primaries that this node discarded.",
         ),
-        Figure("hypercache_slots_dropped", "hypercache_replication_slots_dropped", _COUNTER, "Slots released to other nodes."),
-        Figure(
+        MetricSpec("hypercache_slots_dropped", "hypercache_replication_slots_dropped", _COUNTER, "Slots released to other nodes."),
+        MetricSpec(
             "hypercache_slots_taken_over",
             "hypercache_replication_slots_taken_over",
             _COUNTER,
             "Slots taken over from live primaries.",
         ),
-        Figure(
+        MetricSpec(
             "hypercache_slots_taken_unheard",
             "hypercache_replication_slots_taken_unheard",
             _COUNTER,
             "Slots served although their live previous primary did not confirm the handover in time.",
         ),
-        Figure(
+        MetricSpec(
             "hypercache_relief_evictions",
             "hypercache_replication_relief_evictions",
             _COUNTER,
             "Keys evicted because another member had no memory for replicas.",
         ),
         # These gauges are sums over the current feeds, so they decrease when a feed ends.
-        Figure(
+        MetricSpec(
             "hypercache_full_copies",
             "hypercache_replication_full_copies",
             _GAUGE,
             "Full copies started to base peers, on the current links.",
         ),
-        Figure(
+        MetricSpec(
             "hypercache_oversized_records",
             "hypercache_replication_oversized_records",
             _GAUGE,
             "Records too large for the peer, on the current links.",
         ),
-        Figure(
+        MetricSpec(
             "hypercache_refused_messages",
             "hypercache_replication_refused_messages",
             _GAUGE,
@@ -270,44 +272,44 @@ REPLICATION: Final = Section(
 )
 RAFT: Final = Section(
     (
-        Figure("term", "hypercache_raft_term", _GAUGE, "The current term; 0 if the node is not in a Raft group."),
-        Figure("leads", "hypercache_raft_leads", _GAUGE, "1 while this node is the leader."),
-        Figure("has_leader", "hypercache_raft_has_leader", _GAUGE, "1 while this node knows a leader."),
-        Figure("committed", "hypercache_raft_committed_index", _GAUGE, "The last entry known to be committed."),
-        Figure("applied", "hypercache_raft_applied_index", _GAUGE, "The last entry applied here."),
-        Figure("proposals", "hypercache_raft_proposals", _GAUGE, "Pending proposals of this node."),
-        Figure("log_bytes", "hypercache_raft_log_bytes", _GAUGE, "Bytes of entries held in memory."),
-        Figure("leaderships", "hypercache_raft_leaderships", _COUNTER, "Number of times this node became leader."),
-        Figure("writes", "hypercache_raft_log_writes", _COUNTER, "Batches written to the log and made durable."),
-        Figure("disk_full", "hypercache_raft_disk_full", _GAUGE, "1 while the log cannot be written because the disk is full."),
+        MetricSpec("term", "hypercache_raft_term", _GAUGE, "The current term; 0 if the node is not in a Raft group."),
+        MetricSpec("leads", "hypercache_raft_leads", _GAUGE, "1 while this node is the leader."),
+        MetricSpec("has_leader", "hypercache_raft_has_leader", _GAUGE, "1 while this node knows a leader."),
+        MetricSpec("committed", "hypercache_raft_committed_index", _GAUGE, "The last entry known to be committed."),
+        MetricSpec("applied", "hypercache_raft_applied_index", _GAUGE, "The last entry applied here."),
+        MetricSpec("proposals", "hypercache_raft_proposals", _GAUGE, "Pending proposals of this node."),
+        MetricSpec("log_bytes", "hypercache_raft_log_bytes", _GAUGE, "Bytes of entries held in memory."),
+        MetricSpec("leaderships", "hypercache_raft_leaderships", _COUNTER, "Number of times this node became leader."),
+        MetricSpec("writes", "hypercache_raft_log_writes", _COUNTER, "Batches written to the log and made durable."),
+        MetricSpec("disk_full", "hypercache_raft_disk_full", _GAUGE, "1 while the log cannot be written because the disk is full."),
     )
 )
 STORAGE: Final = Section(
     (
-        Figure("written", "hypercache_storage_records_written", _COUNTER, "Records written to the backend."),
-        Figure(
+        MetricSpec("written", "hypercache_storage_records_written", _COUNTER, "Records written to the backend."),
+        MetricSpec(
             "put_off", "hypercache_storage_records_put_off", _COUNTER, "Records deferred because the backend could not write them."
         ),
-        Figure(
+        MetricSpec(
             "refused", "hypercache_storage_records_refused", _COUNTER, "Records that the backend rejected while it accepted others."
         ),
-        Figure("fetched", "hypercache_storage_keys_fetched", _COUNTER, "Keys that nodes requested."),
-        Figure("found", "hypercache_storage_keys_found", _COUNTER, "Requested keys that were found."),
+        MetricSpec("fetched", "hypercache_storage_keys_fetched", _COUNTER, "Keys that nodes requested."),
+        MetricSpec("found", "hypercache_storage_keys_found", _COUNTER, "Requested keys that were found."),
     )
 )
 QUORUM: Final = Section(
     (
-        Figure("quorum_slots", "hypercache_quorum_slots", _GAUGE, "Slots of quorum stores whose primary this node is."),
-        Figure("quorum_serving", "hypercache_quorum_slots_served", _GAUGE, "Primary quorum slots that this node is serving."),
-        Figure(
+        MetricSpec("quorum_slots", "hypercache_quorum_slots", _GAUGE, "Slots of quorum stores whose primary this node is."),
+        MetricSpec("quorum_serving", "hypercache_quorum_slots_served", _GAUGE, "Primary quorum slots that this node is serving."),
+        MetricSpec(
             "quorum_pending",
             "hypercache_quorum_pending_keys",
             _GAUGE,
             "Keys whose latest change is not yet on a majority of replicas.",
         ),
-        Figure("quorum_waiting", "hypercache_quorum_waiting_answers", _GAUGE, "Replies that wait for a majority."),
-        Figure("quorum_takeovers", "hypercache_quorum_takeovers", _COUNTER, "Quorum slots that this node has taken over."),
-        Figure(
+        MetricSpec("quorum_waiting", "hypercache_quorum_waiting_answers", _GAUGE, "Replies that wait for a majority."),
+        MetricSpec("quorum_takeovers", "hypercache_quorum_takeovers", _COUNTER, "Quorum slots that this node has taken over."),
+        MetricSpec(
             "quorum_lease_ms",
             "hypercache_quorum_lease_milliseconds",
             _GAUGE,
@@ -317,21 +319,23 @@ QUORUM: Final = Section(
 )
 CLUSTER: Final = Section(
     (
-        Figure("ready", "hypercache_ready", _GAUGE, "1 while /health/ready returns 200."),
-        Figure("has_majority", "hypercache_has_majority", _GAUGE, "1 while this member reaches a majority of the voters."),
-        Figure("members_down", "hypercache_members_down", _GAUGE, "Members that are down, or unreachable from this one."),
-        Figure("rebalancing", "hypercache_rebalancing", _GAUGE, "1 while a rebalancing plan is in progress."),
+        MetricSpec("ready", "hypercache_ready", _GAUGE, "1 while /health/ready returns 200."),
+        MetricSpec("has_majority", "hypercache_has_majority", _GAUGE, "1 while this member reaches a majority of the voters."),
+        MetricSpec("members_down", "hypercache_members_down", _GAUGE, "Members that are down, or unreachable from this one."),
+        MetricSpec("rebalancing", "hypercache_rebalancing", _GAUGE, "1 while a rebalancing plan is in progress."),
     )
 )
 SLOTS: Final = Section(
     (
-        Figure("primary", "hypercache_slots_primary", _GAUGE, "Slots of sharded stores whose primary this node is."),
-        Figure("unserved", "hypercache_slots_unserved", _GAUGE, "Slots of sharded stores without a primary, as this node sees it."),
+        MetricSpec("primary", "hypercache_slots_primary", _GAUGE, "Slots of sharded stores whose primary this node is."),
+        MetricSpec(
+            "unserved", "hypercache_slots_unserved", _GAUGE, "Slots of sharded stores without a primary, as this node sees it."
+        ),
     )
 )
 LAG: Final = Section(
     (
-        Figure(
+        MetricSpec(
             "seconds",
             "hypercache_replication_lag_seconds",
             _GAUGE,
@@ -343,23 +347,23 @@ LAG: Final = Section(
 )
 MEMORY: Final = Section(
     (
-        Figure("used", "hypercache_memory_used_bytes", _GAUGE, "Memory of all stores, which maxmemory limits."),
-        Figure("maxmemory", "hypercache_memory_max_bytes", _GAUGE, "The current maxmemory; 0 for no limit."),
-        Figure("cgroup_limit", "hypercache_memory_cgroup_limit_bytes", _GAUGE, "The memory limit of the cgroup; 0 for none."),
+        MetricSpec("used", "hypercache_memory_used_bytes", _GAUGE, "Memory of all stores, which maxmemory limits."),
+        MetricSpec("maxmemory", "hypercache_memory_max_bytes", _GAUGE, "The current maxmemory; 0 for no limit."),
+        MetricSpec("cgroup_limit", "hypercache_memory_cgroup_limit_bytes", _GAUGE, "The memory limit of the cgroup; 0 for none."),
     )
 )
 PERSISTENCE: Final = Section(
     (
-        Figure("ok", "hypercache_persistence_ok", _GAUGE, "0 while the log cannot be written, or if the last snapshot failed."),
-        Figure("loading", "hypercache_persistence_loading", _GAUGE, "1 while the stores are read from disk."),
-        Figure("last_save_at", "hypercache_persistence_last_save_timestamp_seconds", _GAUGE, "Unix time of the last snapshot."),
-        Figure("changes_since_save", "hypercache_persistence_changes_since_save", _GAUGE, "Changes since the last snapshot."),
-        Figure("disk_bytes", "hypercache_persistence_disk_bytes", _GAUGE, "Size of the log and its snapshot; 0 without a log."),
+        MetricSpec("ok", "hypercache_persistence_ok", _GAUGE, "0 while the log cannot be written, or if the last snapshot failed."),
+        MetricSpec("loading", "hypercache_persistence_loading", _GAUGE, "1 while the stores are read from disk."),
+        MetricSpec("last_save_at", "hypercache_persistence_last_save_timestamp_seconds", _GAUGE, "Unix time of the last snapshot."),
+        MetricSpec("changes_since_save", "hypercache_persistence_changes_since_save", _GAUGE, "Changes since the last snapshot."),
+        MetricSpec("disk_bytes", "hypercache_persistence_disk_bytes", _GAUGE, "Size of the log and its snapshot; 0 without a log."),
     )
 )
 EXPIRY: Final = Section(
     (
-        Figure(
+        MetricSpec(
             "expires_at",
             "hypercache_credential_expiry_timestamp_seconds",
             _GAUGE,

@@ -11,7 +11,7 @@ from prometheus_client.registry import Collector
 from prometheus_client.utils import floatToGoString
 
 from hypercache.admin import metrics as figures
-from hypercache.admin.metrics import Figure, Kind, Section
+from hypercache.admin.metrics import Kind, MetricSpec, Section
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping
@@ -21,18 +21,18 @@ if TYPE_CHECKING:
 
 _OPENMETRICS: Final = "application/openmetrics-text"
 
-SHOWN_BOUNDS_SECONDS: Final = (*(float(f"{step}e{exponent}") for exponent in range(-6, 1) for step in (1, 2, 5)), 10.0)
+EXPORTED_BOUNDS_SECONDS: Final = (*(float(f"{step}e{exponent}") for exponent in range(-6, 1) for step in (1, 2, 5)), 10.0)
 """The exported bucket bounds: a third of the internal ones, because each adds a line per message type to every scrape."""
 
-_BUCKET_NAMES: Final = tuple(floatToGoString(bound) for bound in SHOWN_BOUNDS_SECONDS)
+_BUCKET_NAMES: Final = tuple(floatToGoString(bound) for bound in EXPORTED_BOUNDS_SECONDS)
 
 
 _FAMILIES: Final = {Kind.COUNTER: CounterMetricFamily, Kind.GAUGE: GaugeMetricFamily, Kind.HISTOGRAM: HistogramMetricFamily}
 
 
-def _family(figure: Figure, *labels: str, **value: float) -> Any:
+def _family(spec: MetricSpec, *labels: str, **value: float) -> Any:
     """Return a metric family, either with a value or empty with labels."""
-    return _FAMILIES[figure.kind](figure.name, figure.help, labels=labels or None, **value)
+    return _FAMILIES[spec.kind](spec.name, spec.help, labels=labels or None, **value)
 
 
 class NodeCollector(Collector):
@@ -66,12 +66,12 @@ class NodeCollector(Collector):
             states.add_metric((state,), count)
         yield states
         yield _family(figures.UNFINISHED, value=links["unfinished_bytes"])
-        for figure in figures.LINKS.figures:
-            yield _family(figure, value=getattr(self._metrics, figure.key))
+        for spec in figures.LINKS.metrics:
+            yield _family(spec, value=getattr(self._metrics, spec.key))
         yield from self._message_metrics()
 
     def _message_metrics(self) -> Iterator[Metric]:
-        families = [_family(figure, figures.MESSAGES.label) for figure in figures.MESSAGES.figures]
+        families = [_family(spec, figures.MESSAGES.label) for spec in figures.MESSAGES.metrics]
         sent, received, errors, round_trips, handling = families
         for name, meter in self._metrics:
             label = (name,)
@@ -84,22 +84,22 @@ class NodeCollector(Collector):
 
 
 def _section_metrics(section: Section, stats: Mapping[str, Any]) -> Iterator[Metric]:
-    for figure in section.figures:
+    for spec in section.metrics:
         if not section.label:
-            yield _family(figure, value=stats[figure.key])
+            yield _family(spec, value=stats[spec.key])
             continue
-        family = _family(figure, *section.labels)
+        family = _family(spec, *section.labels)
         for name, values in stats.items():
-            family.add_metric((name, *(values[label] for label in section.labels[1:])), values[figure.key])
+            family.add_metric((name, *(values[label] for label in section.labels[1:])), values[spec.key])
         yield family
 
 
 def _command_metrics(commands: Mapping[str, Mapping[str, Any]]) -> Iterator[Metric]:
-    families = [_family(figure, figures.COMMANDS.label) for figure in figures.COMMANDS.figures]
+    families = [_family(spec, figures.COMMANDS.label) for spec in figures.COMMANDS.metrics]
     *counters, seconds = families
     for name, stats in commands.items():
-        for figure, family in zip(figures.COMMANDS.figures, counters, strict=False):
-            family.add_metric((name,), stats[figure.key])
+        for spec, family in zip(figures.COMMANDS.metrics, counters, strict=False):
+            family.add_metric((name,), stats[spec.key])
         seconds.add_metric((name,), list(stats["within"].items()), stats["seconds"])
     yield from families
 
@@ -107,7 +107,7 @@ def _command_metrics(commands: Mapping[str, Mapping[str, Any]]) -> Iterator[Metr
 def _add_histogram(family: HistogramMetricFamily, label: tuple[str], latency: Latency) -> None:
     count = latency.count
     if count:
-        buckets = list(zip(_BUCKET_NAMES, latency.cumulative(SHOWN_BOUNDS_SECONDS), strict=True))
+        buckets = list(zip(_BUCKET_NAMES, latency.cumulative(EXPORTED_BOUNDS_SECONDS), strict=True))
         family.add_metric(label, [*buckets, ("+Inf", count)], latency.total_seconds)
 
 

@@ -100,7 +100,7 @@ class TargetKeyspace(Protocol):
     maxmemory: int
 
     @property
-    def aside(self) -> Mapping[str, Any]:
+    def undefined(self) -> Mapping[str, Any]:
         """Stores loaded from disk, by name, that are not yet known to be the cluster's stores of that name."""
         ...
 
@@ -160,7 +160,7 @@ class Applier:
         if message.operation == _RECORDS:
             return self._apply_batch(message, now_ms, reserved=reserved) if member else RETRY_LATER
         keyspace = self.keyspace
-        if keyspace.aside and member and message.store in keyspace.aside:
+        if keyspace.undefined and member and message.store in keyspace.undefined:
             return RETRY_LATER
         if keyspace.now_ms != now_ms:
             keyspace.advance(now_ms)
@@ -234,7 +234,7 @@ class Applier:
     def _open(self, name: str, now_ms: int) -> TargetStore | ReplicateResponse:
         """Return the target store for a batch of records, or the response that refuses the batch."""
         keyspace = self.keyspace
-        if name in keyspace.aside:
+        if name in keyspace.undefined:
             return RETRY_LATER
         if keyspace.now_ms != now_ms:
             keyspace.advance(now_ms)

@@ -1,8 +1,8 @@
 """Dispatches the stores' changes to sinks at the end of each reactor iteration.
 
 A store journals the keys that change: `Store.dirty` for local changes, `Store.received` for changes from other nodes, and
-`Store.lapsed` for changes that are not replicated. The journals hold only keys. A sink looks up the record when it needs it, so
-frequent writes to one key are cheap.
+`Store.invalidated` for changes that are not replicated. The journals hold only keys. A sink looks up the record when it needs it,
+so frequent writes to one key are cheap.
 """
 
 from __future__ import annotations
@@ -21,8 +21,8 @@ if TYPE_CHECKING:
 class Sink:
     """Consumer of changes. All methods default to no-ops.
 
-    Within one dispatch the order is `flushed`, `changed`, `received`, `lapsed`. A store of level `raft` reports only `lapsed` and
-    `flushed`.
+    Within one dispatch the order is `flushed`, `changed`, `received`, `invalidated`. A store of level `raft` reports only
+    `invalidated` and `flushed`.
     """
 
     def wants_changes(self, store: Store) -> bool:
@@ -41,7 +41,7 @@ class Sink:
     def received(self, store: Store, keys: Collection[bytes]) -> None:
         """Handle keys changed by replication from other nodes."""
 
-    def lapsed(self, store: Store, keys: Collection[bytes]) -> None:
+    def invalidated(self, store: Store, keys: Collection[bytes]) -> None:
         """Handle keys that expired or were changed by Raft log entries."""
 
     def flushing(self, store: Store) -> None:
@@ -88,17 +88,17 @@ class Changes:
         self.script_suspended: Callable[[], bool] = _never
         self.plans: dict[Any, Any] = {}
 
-    def add(self, sink: Sink, *, received: bool = True, lapsed: bool = False) -> None:
+    def add(self, sink: Sink, *, received: bool = True, invalidated: bool = False) -> None:
         """Report all future changes to a sink.
 
         Args:
             sink: the sink. Adding it again can only extend its subscriptions.
             received: also report changes from other nodes. Journaling them has a small cost per record.
-            lapsed: also report expired keys and changes by Raft log entries, at a similar cost.
+            invalidated: also report expired keys and changes by Raft log entries, at a similar cost.
         """
         # Earlier changes must not reach the new sink.
         self.drain()
-        for sinks, wanted in ((self._sinks, True), (self._received_sinks, received), (self._invalidation_sinks, lapsed)):
+        for sinks, wanted in ((self._sinks, True), (self._received_sinks, received), (self._invalidation_sinks, invalidated)):
             if wanted and sink not in sinks:
                 sinks.append(sink)
         self._start_journals()
@@ -124,7 +124,7 @@ class Changes:
 
     def _start_journals(self) -> None:
         self._keyspace.start_journals(
-            self._before_flush, received=bool(self._received_sinks), lapsed=bool(self._invalidation_sinks)
+            self._before_flush, received=bool(self._received_sinks), invalidated=bool(self._invalidation_sinks)
         )
 
     def is_sole_reader(self, sink: Sink, store: Store) -> bool:
@@ -190,16 +190,16 @@ class Changes:
                 self._report_invalidated(store)
 
     def _report_invalidated(self, store: Store) -> None:
-        keys = store.lapsed
+        keys = store.invalidated
         if keys is None:
             # The store is new, or its content was replaced.
-            store.lapsed = {}
+            store.invalidated = {}
             for sink in self._invalidation_sinks:
                 sink.flushed(store, store.floor)
         elif keys:
-            store.lapsed = {}
+            store.invalidated = {}
             for sink in self._invalidation_sinks:
-                sink.lapsed(store, keys)
+                sink.invalidated(store, keys)
 
     def correct(self, store: Store, limit: int, *, anew: bool) -> int:
         """Run `Store.correct` and notify the sinks."""

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
 from hypercache.changes.outbox import Change
 from hypercache.changes.record_codec import SETS, set_message
 from hypercache.changes.stamps import ttl_of
-from hypercache.limits import AMENDED_VALUE_MIN_BYTES, TRANSFER_PART_BYTES
+from hypercache.limits import DELTA_VALUE_MIN_BYTES, TRANSFER_PART_BYTES
 from hypercache.wire import Extension, More, Operation
 from hypercache.wire.extension import encode_extension, request_head, stamped_head
 from hypercache.wire.messages import ReplicateData
@@ -131,7 +131,7 @@ class EncodedRequest(NamedTuple):
     @property
     def is_long(self) -> bool:
         """Whether the value is large enough to send its next change as a delta."""
-        return len(self.payload) >= AMENDED_VALUE_MIN_BYTES or self.operation == SET_KEPT
+        return len(self.payload) >= DELTA_VALUE_MIN_BYTES or self.operation == SET_KEPT
 
 
 class _Route(NamedTuple):

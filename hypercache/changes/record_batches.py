@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Final
 from hypercache.changes.message_builder import deletion_of
 from hypercache.changes.record_codec import EVICTED, RECORD, TOMBSTONE, entry
 from hypercache.core import COMPILED
-from hypercache.limits import AMENDED_VALUE_MIN_BYTES, REPLICATION_RUN_BYTES
+from hypercache.limits import DELTA_VALUE_MIN_BYTES, REPLICATION_RUN_BYTES
 from hypercache.wire.messages import SlotRecords
 
 if TYPE_CHECKING:
@@ -32,7 +32,7 @@ PROMPT: Final = bytes(_HEAD_BYTES)
 """An empty encoded `SlotRecords`. It makes the receiver send its deferred acks."""
 
 
-def tell_records(
+def encode_records_batch(
     store: SourceStore, keys: Keys, start: int, acknowledged: Container[tuple[str, bytes]]
 ) -> tuple[bytes, Keys, Keys, int]:
     """Encode the records and deletions of the next keys into one message.
@@ -49,11 +49,15 @@ def tell_records(
     """
     table: Any = getattr(store, "table", None)
     if COMPILED and type(table) is _compiled.Table:
-        return _compiled.tell_records(store, keys, start, REPLICATION_RUN_BYTES, AMENDED_VALUE_MIN_BYTES, acknowledged, deletion_of)
+        return _compiled.encode_records_batch(
+            store, keys, start, REPLICATION_RUN_BYTES, DELTA_VALUE_MIN_BYTES, acknowledged, deletion_of
+        )
     return encode_batch_in_python(store, keys, start, acknowledged)
 
 
-def tell_keys(store: SourceStore, keys: list[bytes], start: int, change: Change) -> tuple[bytes, list[bytes], list[bytes], int]:
+def encode_keys_batch(
+    store: SourceStore, keys: list[bytes], start: int, change: Change
+) -> tuple[bytes, list[bytes], list[bytes], int]:
     """Encode the full records of the next keys into one message.
 
     Args:
@@ -63,11 +67,11 @@ def tell_keys(store: SourceStore, keys: list[bytes], start: int, change: Change)
         change: the change that all keys share.
 
     Returns:
-        The same as `tell_records`, with bare keys instead of pairs.
+        The same as `encode_records_batch`, with bare keys instead of pairs.
     """
     table: Any = getattr(store, "table", None)
     if COMPILED and type(table) is _compiled.Table:
-        return _compiled.tell_keys(store, keys, start, REPLICATION_RUN_BYTES, AMENDED_VALUE_MIN_BYTES, change, deletion_of)
+        return _compiled.encode_keys_batch(store, keys, start, REPLICATION_RUN_BYTES, DELTA_VALUE_MIN_BYTES, change, deletion_of)
     payload, batch, individual, end = encode_batch_in_python(store, [(key, change) for key in keys[start:]], 0, ())
     return payload, [key for key, _ in batch], [key for key, _ in individual], start + end
 
@@ -75,7 +79,7 @@ def tell_keys(store: SourceStore, keys: list[bytes], start: int, change: Change)
 def encode_batch_in_python(
     store: SourceStore, keys: Keys, start: int, acknowledged: Container[tuple[str, bytes]]
 ) -> tuple[bytes, Keys, Keys, int]:
-    """Pure Python version of `tell_records`, for any store."""
+    """Pure Python version of `encode_records_batch`, for any store."""
     deletions: list[QuorumRecord] = []
     records: list[QuorumRecord] = []
     batch: Keys = []
@@ -84,7 +88,7 @@ def encode_batch_in_python(
     while start < len(keys) and size < REPLICATION_RUN_BYTES:
         key, change = keys[start]
         record = None if change.follows else store.record(key)
-        if change.follows or (store.name, key) in acknowledged or (record is not None and record.size >= AMENDED_VALUE_MIN_BYTES):
+        if change.follows or (store.name, key) in acknowledged or (record is not None and record.size >= DELTA_VALUE_MIN_BYTES):
             individual.append(keys[start])
         else:
             batch.append(keys[start])
@@ -121,7 +125,7 @@ def take_records(store: Any, data: bytes, latest_ms: int, has_room: Callable[[An
 
 def apply_newer_records(store: Any, records: tuple[QuorumRecord, ...], latest_ms: int) -> int:
     """Apply the leading records while each is simply newer than the local one. Returns how many were applied."""
-    if not COMPILED or max([len(each.value) for each in records], default=0) >= AMENDED_VALUE_MIN_BYTES:
+    if not COMPILED or max([len(each.value) for each in records], default=0) >= DELTA_VALUE_MIN_BYTES:
         return 0
     applied = _compiled.take_records(store, SlotRecords("", records).encode_payload(), latest_ms, None, True)
     return len(records) if applied < 0 else applied

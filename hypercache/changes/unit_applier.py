@@ -38,7 +38,7 @@ def check_unit(applier: Applier, parts: Sequence[Part], latest_ms: int, now_ms: 
     by_store: dict[Any, list[Part]] = {}
     for part in parts:
         name = part.message.store
-        if name in keyspace.aside:
+        if name in keyspace.undefined:
             return RETRY_LATER
         store = keyspace.by_name(name, create=True)
         if store is None:

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, BinaryIO, Final
 
 import click
 
-from hypercache.cli.plugins import understood
+from hypercache.cli.plugins import known_schema
 from hypercache.config.saved_text import lines_of
 from hypercache.errors import ConfigurationError, HyperCacheError, MalformedMessageError
 from hypercache.wire import SCHEMA, encode_extended
@@ -70,7 +70,7 @@ def inspect(file: BinaryIO, as_lines: bool, is_hex: bool, is_capture: bool) -> N
     FILE defaults to standard input. Exits with 1 if any byte is not part of a valid frame.
     """
     valid = True
-    known = understood()
+    known = known_schema()
     if is_capture:
         try:
             streams = streams_of(file)
@@ -89,7 +89,7 @@ def inspect(file: BinaryIO, as_lines: bool, is_hex: bool, is_capture: bool) -> N
 def encode(file: BinaryIO) -> None:
     """Encode JSON lines, as printed by inspect --json, into frames on standard output."""
     out = sys.stdout.buffer
-    known = understood()
+    known = known_schema()
     try:
         for number, line in enumerate(lines_of(file, _INPUT), 1):
             if line.strip():
@@ -139,7 +139,7 @@ def _class_of(row: dict[str, Any], schema: Schema) -> type[Message] | None:
 @click.option("--json", "as_data", is_flag=True, help="JSON instead of a table.")
 def schema(as_data: bool) -> None:
     """Show the layout of every message type, including those of plug-ins."""
-    known = understood()
+    known = known_schema()
     if as_data:
         click.echo(json.dumps(known.document(), indent=2))
         return

@@ -11,7 +11,7 @@ from hypercache.plugin_loader import Plugin, Plugins, complaint, load_plugins
 from hypercache.wire import Schema
 
 
-def understood() -> Schema:
+def known_schema() -> Schema:
     """Return the schema of the built-in and plug-in messages. Plug-ins that fail to load are reported on standard error."""
     plugins = load_plugins(PluginSettings())
     for plugin in plugins.failed:

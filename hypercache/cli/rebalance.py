@@ -30,7 +30,7 @@ def rebalance(watch: bool, every: float, **port: Any) -> None:
         report = admin.status()
         plan = report["plan"]
         if plan is None:
-            console.print(f"no rebalancing in progress; {ring_in_words(report)}", highlight=False, markup=False)
+            console.print(f"no rebalancing in progress; {describe_ring(report)}", highlight=False, markup=False)
             return
         console.print(f"plan {plan['index']}: {plan['reason']}", highlight=False, markup=False)
         with _bars(console) as bars:
@@ -46,7 +46,7 @@ def rebalance(watch: bool, every: float, **port: Any) -> None:
         raise click.ClickException(str(error)) from None
 
 
-def ring_in_words(report: dict[str, Any]) -> str:
+def describe_ring(report: dict[str, Any]) -> str:
     """Return the ring's version, members and weights in one line."""
     names = names_of(report)
     shares = ", ".join(f"{names.get(each['id'], str(each['id']))} ({each['vnodes']})" for each in report["ring"])
@@ -55,8 +55,8 @@ def ring_in_words(report: dict[str, Any]) -> str:
 
 def _end_of(plan: dict[str, Any], report: dict[str, Any]) -> str:
     if report["ring"] == plan["target"]:
-        return f"plan {plan['index']} finished; {ring_in_words(report)}"
-    return f"plan {plan['index']} was abandoned; {ring_in_words(report)}"
+        return f"plan {plan['index']} finished; {describe_ring(report)}"
+    return f"plan {plan['index']} was abandoned; {describe_ring(report)}"
 
 
 def _bars(console: Console) -> Progress:

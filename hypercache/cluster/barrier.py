@@ -114,7 +114,7 @@ class ClusterBarrier:
     def _start_rounds(self) -> None:
         queued, self._queued = self._queued, {}
         self.before_round()
-        links = {node_id: link for node_id, link in self._links.items() if self._suspects.get(node_id) != link.last_heard}
+        links = {node_id: link for node_id, link in self._links.items() if self._suspects.get(node_id) != link.last_received}
         for request, callbacks in queued.items():
             round_ = _Round(request, callbacks, self._clock.seconds() + BARRIER_MAX_SECONDS, dict(links))
             self._rounds[round_] = None
@@ -142,7 +142,7 @@ class ClusterBarrier:
         now = self._clock.seconds()
         silent = {node_id for node_id, link in self._links.items() if link.silence(now) > self._silence_max}
         suspects = silent & silent_before
-        self._suspects.update({node_id: self._links[node_id].last_heard for node_id in suspects})
+        self._suspects.update({node_id: self._links[node_id].last_received for node_id in suspects})
         for round_ in list(self._rounds):
             for node_id in list(round_.pending):
                 if node_id in suspects or node_id not in self._links or now >= round_.deadline:

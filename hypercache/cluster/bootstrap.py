@@ -145,11 +145,11 @@ class Bootstrap:
     def _greeted(self, link: PeerLink, greeting: Hello | HelloReply) -> None:
         if self._identity.cluster_id:
             return
-        if link.meant is not None:
-            self._greetings[link.meant.address] = greeting
+        if link.expected_peer is not None:
+            self._greetings[link.expected_peer.address] = greeting
         if greeting.cluster_id:
             # A member that dials this node counts too, even if DNS does not list it.
-            self._members.add(greeting.cluster_address if link.meant is None else link.meant.address)
+            self._members.add(greeting.cluster_address if link.expected_peer is None else link.expected_peer.address)
             self._membership.use_seeds(self._members, keep=True)
 
     def _missing(self, seeds: dict[str, list[str]]) -> str:

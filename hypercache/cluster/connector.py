@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from hypercache.net.peers.factory import PeerLink
 
 _log = Logger()
-_TEND_SECONDS: Final = 0.1
+_MAINTENANCE_SECONDS: Final = 0.1
 
 
 class Connector:
@@ -38,16 +38,16 @@ class Connector:
         self._stopped = False
         # The link on which this node has a pending join request, while it has no cluster id.
         self._asked: PeerLink | None = None
-        self._tending = PeriodicTask(self._tend, clock, rests=True)
+        self._maintenance = PeriodicTask(self._maintain, clock, rests=True)
 
     def start(self) -> None:
         """Start dialling."""
-        self._tending.start(_TEND_SECONDS)
+        self._maintenance.start(_MAINTENANCE_SECONDS)
 
     def stop(self) -> None:
         """Stop dialling, and close the outbound links gracefully."""
         self._stopped = True
-        self._tending.stop()
+        self._maintenance.stop()
         for reconnector in self._reaches.values():
             reconnector.stop()
         self._reaches.clear()
@@ -87,9 +87,9 @@ class Connector:
         targets |= {member.address: member.node_id for member in members.values() if not member.has_direct_link and member.address}
         return targets
 
-    def _tend(self) -> None:
+    def _maintain(self) -> None:
         # A process that lost its node id to a duplicate dials no peers.
-        targets = {} if self._membership.identity.rival else self._targets()
+        targets = {} if self._membership.identity.duplicate else self._targets()
         linked = set(self._membership.links())
         for address, reconnector in list(self._reaches.items()):
             if address not in targets and reconnector.link not in linked:
@@ -106,7 +106,7 @@ class Connector:
                 expected_id = 0 if address in self.seeds else node_id
                 reconnector = self._reaches[address] = Reconnector(address, expected_id, self._dialer, self._introduce)
                 member = self._membership.member(node_id)
-                reconnector.spoke_hello = member is not None and member.extended
+                reconnector.sent_hello = member is not None and member.extended
                 reconnector.start()
 
     async def _introduce(self, link: PeerLink, address: str) -> None:

@@ -29,7 +29,7 @@ from hypercache.cluster_state.report import GroupStatus, status_report
 from hypercache.cluster_state.sharding import affects_sharding
 from hypercache.cluster_state.state import MemberState, Sharding, format_node
 from hypercache.errors import ConfigurationError, HyperCacheError, NotLeaderError
-from hypercache.limits import PARTING_SECONDS, RAFT_ANSWER_SECONDS, RAFT_RESIGN_SECONDS
+from hypercache.limits import RAFT_ANSWER_SECONDS, RAFT_RESIGN_SECONDS, STEP_DOWN_SECONDS
 from hypercache.net.peers.handlers import OneWayHandler
 from hypercache.persistence.raft.log import RaftStorage, Recovered, open_raft_storage
 from hypercache.raft import Configuration, HardState, Raft, SnapshotMeta
@@ -87,7 +87,7 @@ class ControlPlane:
         self.left: Callable[[], None] = lambda: None  # called when this node is removed from the cluster
         # Takes a rebalancing plan's index and returns this node's progress: slots done, slots gained, records and bytes received.
         # Returns None if the progress is not known yet.
-        self.plan_figures: Callable[[int], PlanStats | None] = empty_plan_stats
+        self.plan_stats: Callable[[int], PlanStats | None] = empty_plan_stats
         # Returns whether this boot of the node has all the data that the active ring assigns to it.
         self.is_in_sync: Callable[[], bool] = always_true
         self.is_fit: Callable[[], bool] = always_true  # returns whether the node is eligible to be a primary
@@ -119,7 +119,7 @@ class ControlPlane:
         self._journals = journals  # write queues for the log and for snapshots
         self._links = Links(self._link_to, self._step, RAFT_ANSWER_SECONDS)
         self.admission = Admission(self, settings.cluster.max_nodes)
-        self._telling = StatePusher(lambda: self.state, self._member_links, clock)
+        self._state_pusher = StatePusher(lambda: self.state, self._member_links, clock)
         self.starts = BootBarrier(identity, lambda: self.state, self._member_links, clock)
         # Fires when this node has decided whether to found its cluster (`founding_wait`).
         self.founding_decided: Deferred[None] = Deferred()
@@ -136,7 +136,7 @@ class ControlPlane:
             if join and not chosen:
                 return
             if identity.clustered:
-                raise _joins_anew("has left its cluster in order to rejoin")
+                raise _must_rejoin("has left its cluster in order to rejoin")
             identity.adopt_cluster(identity.expected_cluster or self._rng.randrange(1, 1 << 64))
             _log.info("founded cluster {id}", id=identity.cluster_id)
         if self._manifest is not None and identity.clustered and not self._disk.names():
@@ -152,7 +152,7 @@ class ControlPlane:
             _log.warn("{path} is empty: this node has lost its Raft log and rejoins its cluster", path=self._disk.path)
             identity.leave_cluster()
         else:
-            raise _joins_anew(f"belongs to cluster {identity.cluster_id}, and its log is gone")
+            raise _must_rejoin(f"belongs to cluster {identity.cluster_id}, and its log is gone")
 
     def _found(self, storage: RaftStorage) -> None:
         """Bootstrap a cluster that never had a second member, if not done yet. This node is the only initial voter."""
@@ -220,7 +220,7 @@ class ControlPlane:
     def stop(self) -> None:
         """Stop the Raft group and close its storage."""
         self._end_founding_wait()
-        self._telling.stop()
+        self._state_pusher.stop()
         self.starts.stop()
         if self._reconciler is not None:
             self._reconciler.stop()
@@ -254,7 +254,7 @@ class ControlPlane:
             self._own,
             linked_members=self._accounts,
             clock=self._clock,
-            last_heard=self.last_heard,
+            last_received=self.last_received,
             send=self._tell,
             policy=Policy(settings.raft.voters, settings.raft.out_after, databases=settings.resp.databases),
             detector=FailureDetector(interval=settings.cluster.heartbeat),
@@ -262,7 +262,7 @@ class ControlPlane:
             sharding=Sharding(settings.cluster.sharding),
             zone=membership.facts.zone,
         )
-        reconciler.plans.figures = lambda plan: self.plan_figures(plan)
+        reconciler.plans.stats = lambda plan: self.plan_stats(plan)
         # Until a member's restart is committed it looks in sync, and this node may have compared with an empty copy.
         reconciler.is_in_sync = lambda: self.starts.all_known() and self.is_in_sync()
         reconciler.is_fit = lambda: self._stepping_back is None and self.is_fit()
@@ -319,7 +319,7 @@ class ControlPlane:
         return self._identity
 
     @property
-    def log_fault(self) -> str:
+    def log_error(self) -> str:
         """A non-fatal error of the log storage; empty if there is none."""
         return "" if self._storage is None else self._storage.denied
 
@@ -365,7 +365,7 @@ class ControlPlane:
         self.consensus.transfer(target)
 
     @property
-    def vouches(self) -> bool:
+    def is_marked_in_sync(self) -> bool:
         """Whether the cluster state marks this boot of the node as in sync, which a primary requires."""
         known = self.state.members.get(self._identity.node_id)
         return known is not None and known.boot == self._identity.boot and known.is_in_sync
@@ -383,7 +383,7 @@ class ControlPlane:
         if self._reconciler is None or not self.leader or known is None or not known.may_be_primary or not self._has_successor():
             done.callback(False)
             return done
-        done.addTimeout(PARTING_SECONDS, self._clock).addErrback(_not_in_time)
+        done.addTimeout(STEP_DOWN_SECONDS, self._clock).addErrback(_not_in_time)
         self._reconciler.propose_own_update()
         return done
 
@@ -442,7 +442,7 @@ class ControlPlane:
         membership = self._membership
         if membership is None:
             return
-        self._telling.changed()
+        self._state_pusher.changed()
         if self.consensus is not None:
             # Announce the commit at once: commands on moving slots wait while nodes use different rings, and the client that made
             # the change waits until all nodes have applied it.
@@ -455,7 +455,7 @@ class ControlPlane:
         if (before.members, before.removed, before.ring_version) == (state.members, state.removed, state.ring_version):
             return
         if self._stepping_back is not None:
-            if self.stepped_back_in is None and not self.vouches:
+            if self.stepped_back_in is None and not self.is_marked_in_sync:
                 self.stepped_back_in = state
             self._clock.callLater(0, self._stepped_back)
         membership.agreed(state, before.members.keys() - state.members.keys())
@@ -511,7 +511,7 @@ class ControlPlane:
         """Handle a new link to a member."""
         if self.consensus is not None:
             self.consensus.lost(link.node_id)
-            self._telling.greet(link)
+            self._state_pusher.greet(link)
 
     def link_down(self, link: PeerLink) -> None:
         """Handle the loss of a link to a member."""
@@ -614,17 +614,17 @@ class ControlPlane:
                 self._reconciler.schedule_check()
 
     def last_contact(self, node_id: int) -> float | None:
-        """Like `last_heard`, but traffic does not count while the member leaves this node's heartbeats unanswered."""
+        """Like `last_received`, but traffic does not count while the member leaves this node's heartbeats unanswered."""
         link = self._link_to(node_id)
         if link is None:
             return None
-        heard: float = link.last_heard
+        heard: float = link.last_received
         return heard if link.unanswered_since is None else min(heard, link.unanswered_since)
 
-    def last_heard(self, node_id: int) -> float | None:
+    def last_received(self, node_id: int) -> float | None:
         """Return the clock time of a member's last traffic; None if it is not linked."""
         link = self._link_to(node_id)
-        return None if link is None else link.last_heard
+        return None if link is None else link.last_received
 
     def _tell(self, node_id: int, message: Message) -> None:
         link = self._link_to(node_id)
@@ -632,7 +632,7 @@ class ControlPlane:
             link.send(message)
 
 
-def _joins_anew(reason: str) -> ConfigurationError:
+def _must_rejoin(reason: str) -> ConfigurationError:
     return ConfigurationError(
         f"this node {reason}; give --join HOST:PORT of a member, or start with an empty data directory to found another cluster"
     )

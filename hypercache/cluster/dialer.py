@@ -87,7 +87,7 @@ class Dialer:
         """
         host, port = parse_address(address)
         link = PeerLink(self._factory, dialled=True)
-        link.meant = ExpectedPeer(address, meant_id)
+        link.expected_peer = ExpectedPeer(address, meant_id)
         factory: Any = _OneLink(link)
         if self._secure is not None:
             factory = self._secure(factory, host)
@@ -126,8 +126,8 @@ class Reconnector:
     ) -> None:
         self.address = address
         self.link: PeerLink | None = None  # None while disconnected
-        self.spoke_hello = False  # the peer has sent Hello before, so never fall back to the base protocol
-        self._meant_id = meant_id  # the expected node id; 0 for any
+        self.sent_hello = False  # the peer has sent Hello before, so never fall back to the base protocol
+        self._expected_id = meant_id  # the expected node id; 0 for any
         self._dialer = dialer
         # Takes a connected link and its address, and joins the link to the cluster. Fails if that is refused.
         self._introduce = introduce
@@ -186,11 +186,11 @@ class Reconnector:
 
     async def _open(self) -> PeerLink:
         try:
-            link = await self._dialer.open(self.address, self._meant_id, base_peer=self._base_peer)
+            link = await self._dialer.open(self.address, self._expected_id, base_peer=self._base_peer)
         except HelloUnsupportedError:
             # A peer that has sent Hello before is slow or shutting down. A fallback would drop stamps, and with them the order of
             # writes.
-            self._base_peer = not self.spoke_hello and self._dialer.base_peers_allowed
+            self._base_peer = not self.sent_hello and self._dialer.base_peers_allowed
             raise
         try:
             await self._introduce(link, self.address)
@@ -198,7 +198,7 @@ class Reconnector:
             self._base_peer = False
             link.lose(str(error) or "the attempt was cancelled")
             raise
-        self.spoke_hello = link.extended
+        self.sent_hello = link.extended
         return link
 
     async def _renew(self) -> None:

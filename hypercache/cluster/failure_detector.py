@@ -101,7 +101,7 @@ class FailureDetector:
             arrivals.sampled = now
         arrivals.last = now
 
-    def forgive(self, seconds: float) -> None:
+    def discount_stall(self, seconds: float) -> None:
         """Discount a period during which this node itself was stalled."""
         for arrivals in self._nodes.values():
             arrivals.last += seconds

@@ -89,13 +89,13 @@ class Heartbeats:
                 self._silent[link] = known.get(link, 0) + 1
             if silence > self._silence and 2 * self._silent.get(link, 0) * self._interval > self._silence:
                 link.cut(f"nothing was received for {self._silence:g} seconds")
-            elif send_to_all or silence >= self._interval or link.last_heard == self._answered.get(link):
+            elif send_to_all or silence >= self._interval or link.last_received == self._answered.get(link):
                 if link.unanswered_since is None:
                     link.unanswered_since = now
                 link.request(message).addCallbacks(self._note_answer, _unanswered, callbackArgs=(link,))
 
     def _note_answer(self, _: object, link: PeerLink) -> None:
-        self._answered[link] = link.last_heard
+        self._answered[link] = link.last_received
         link.unanswered_since = None
 
 

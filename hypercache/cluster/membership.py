@@ -213,7 +213,7 @@ class Membership:
         """Decide whether to keep an authenticated link; return the reason to drop it, or None."""
         if link.negotiation is not None and link.negotiation.greeting is not None:
             self.greeted(link, link.negotiation.greeting)
-        expected = link.meant
+        expected = link.expected_peer
         if expected is not None:
             self._joining.identified(expected.address, link.node_id)
         if link.node_id == self.identity.node_id:
@@ -262,10 +262,12 @@ class Membership:
         address = _dialable(format_address(host, request.port)) if request.port else ""
         success = NodeJoinResponse(Status.SUCCESS, 0, self.identity.cluster_id)
         if self.agreement is None or self.agreement.knows(link, node_id):
-            return self._welcome(success, link, request, address)
-        return self.agreement.admit(link, request, address).addCallback(self._welcome, link, request, address)
+            return self._admit_after_response(success, link, request, address)
+        return self.agreement.admit(link, request, address).addCallback(self._admit_after_response, link, request, address)
 
-    def _welcome(self, response: NodeJoinResponse, link: PeerLink, request: NodeJoinRequest, address: str) -> NodeJoinResponse:
+    def _admit_after_response(
+        self, response: NodeJoinResponse, link: PeerLink, request: NodeJoinRequest, address: str
+    ) -> NodeJoinResponse:
         """Admit the peer after the response is sent, so that the response precedes all other messages."""
         if response.status == Status.SUCCESS:
             link.node_id = request.node_id

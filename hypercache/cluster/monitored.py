@@ -16,7 +16,7 @@ from hypercache.resp.commands.cluster.referral import referral
 from hypercache.resp.commands.cluster.sentinel import NO_REPLICA
 from hypercache.resp.replies import OK, error
 from hypercache.resp.sentinel import Instance, Quorum
-from hypercache.ring import NOBODY
+from hypercache.ring import NO_NODE
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection
@@ -86,7 +86,7 @@ class MonitoredCluster:
             return None
         view = self._view(store)
         first = view.primaries_by(self._control.state.replicas_of(store))[self._ring.anchor_of(store)]
-        if first == NOBODY:
+        if first == NO_NODE:
             return None
         candidates = self._instances([first, *(node for node in self._holders(store) if node in view.live)])
         return next((each for each in candidates if each.is_up), None)
@@ -115,7 +115,7 @@ class MonitoredCluster:
         router = session.server.router
         assert router is not None
         timeout = self._clock.callLater(SENTINEL_REFERRAL_WAIT_SECONDS, done)
-        router.ask_others(session, referral, [referral.name.encode(), host.encode(), store.encode()], recorded)
+        router.run_on_others(session, referral, [referral.name.encode(), host.encode(), store.encode()], recorded)
 
     def fail_over(self, store: str, done: Callable[[bytes], None]) -> None:
         """Make another node a store's primary. ``done`` is called later with the reply."""
@@ -164,7 +164,7 @@ class MonitoredCluster:
         return view.table.places.index(view.table.orders.index(best))
 
     def _reaches(self, node: int) -> bool:
-        heard = self._control.last_heard(node)
+        heard = self._control.last_received(node)
         return node == self.own_id or (heard is not None and self._clock.seconds() - heard <= self._silence)
 
     def _view(self, store: str) -> View:

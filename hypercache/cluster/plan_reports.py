@@ -32,7 +32,7 @@ class PlanReports:
         interval: float,  # seconds between reports; the heartbeat interval
     ) -> None:
         # Takes a plan's index and returns this node's progress, or None if it is not known yet.
-        self.figures: Callable[[int], PlanStats | None] = empty_plan_stats
+        self.stats: Callable[[int], PlanStats | None] = empty_plan_stats
         self._node_id = node_id
         self._state = state
         self._clock = clock
@@ -90,7 +90,7 @@ class PlanReports:
         reporters = (*target, *state.ring) if state.has_quorum else target
         if all(each.node_id != self._node_id for each in reporters):
             return None
-        stats = self.figures(state.plan.index)
+        stats = self.stats(state.plan.index)
         view = state.ring_version if state.has_quorum else 0
         return None if stats is None else PlanProgress(state.plan.index, member.boot, *stats, view)
 

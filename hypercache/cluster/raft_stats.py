@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from hypercache.cluster_state.state import ControlState
     from hypercache.raft_driver.driver import Consensus
 
-_FIGURES: Final = (
+_METRICS: Final = (
     "term",
     "leads",
     "leader",
@@ -65,7 +65,7 @@ def group_status(
 def raft_metrics(consensus: Consensus | None) -> dict[str, int]:
     """Return a node's Raft metrics; all zero if it is in no Raft group."""
     if consensus is None:
-        return dict.fromkeys(_FIGURES, 0)
+        return dict.fromkeys(_METRICS, 0)
     raft, log = consensus.raft, consensus.raft.log
     values = (
         raft.term,
@@ -79,4 +79,4 @@ def raft_metrics(consensus: Consensus | None) -> dict[str, int]:
         consensus.writes,
         int(consensus.disk_full),
     )
-    return dict(zip(_FIGURES, values, strict=True))
+    return dict(zip(_METRICS, values, strict=True))

@@ -81,7 +81,7 @@ class Reconciler:
         *,
         linked_members: Callable[[], Iterable[AddMember]] = tuple,
         clock: Any,
-        last_heard: Callable[[int], float | None],
+        last_received: Callable[[int], float | None],
         send: Callable[[int, Message], None],
         policy: Policy | None = None,
         detector: FailureDetector | None = None,
@@ -107,7 +107,7 @@ class Reconciler:
         self._own = own  # describes this node and its cluster: id, address, boot
         self._linked_members = linked_members  # describes the linked members, from their Hello
         self._clock = clock
-        self._last_heard = last_heard  # returns the clock time of a member's last traffic; None if it is not linked
+        self._last_heard = last_received  # returns the clock time of a member's last traffic; None if it is not linked
         self._send = send  # sends a message to a member, best effort
         self._policy = policy or Policy()
         self._detector = detector or FailureDetector(interval=interval)
@@ -225,7 +225,7 @@ class Reconciler:
         self._checked_at = now
         if late > self._interval:
             # This node itself was stalled, so the silence is no evidence against other nodes.
-            self._detector.forgive(late)
+            self._detector.discount_stall(late)
         own = self._group.raft.node_id
         watched = [node_id for node_id in self._state().members if node_id != own]
         self._detector.watch(watched, now)

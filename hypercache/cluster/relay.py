@@ -124,7 +124,7 @@ class Relays:
         return bool(self._clock.seconds() - seen[1] >= self._after)
 
     def _needs_tunnel(self, member: Member) -> bool:
-        if not member.address or member.node_id in self._dialling or self._membership.identity.rival:
+        if not member.address or member.node_id in self._dialling or self._membership.identity.duplicate:
             return False
         if member.link is None:
             return self._is_steady(member.node_id)

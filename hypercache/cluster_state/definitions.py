@@ -31,7 +31,7 @@ _LEVELS: Final = {str(level): level for level in Level}
 
 def create_store(state: ControlState, command: CreateStore, index: int) -> Effect:
     """Define a store."""
-    error = _store_fault(command)
+    error = _store_error(command)
     if error is not None:
         return refused(state, *error)
     if command.name in state.stores:
@@ -110,7 +110,7 @@ def is_resolver_name(name: str) -> bool:
     return _RESOLVER.fullmatch(name) is not None
 
 
-def _store_fault(command: CreateStore) -> tuple[Code, str] | None:
+def _store_error(command: CreateStore) -> tuple[Code, str] | None:
     """Validate a definition in isolation; return the error code and text, or None."""
     if not _NAME.fullmatch(command.name):
         return Code.INVALID, (

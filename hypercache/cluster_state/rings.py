@@ -63,7 +63,7 @@ def begin_plan(state: ControlState, command: BeginPlan, index: int) -> Effect:
         target = decode_plan(command.data).target
     except MalformedMessageError as error:
         return refused(state, Code.INVALID, str(error))
-    non_member = _stranger(state, target)
+    non_member = _non_member(state, target)
     if non_member:
         return refused(state, Code.UNKNOWN, f"node {non_member} is not a member that can hold slots")
     return Effect(msgspec.structs.replace(state, plan=Plan(index, command.reason, command.data)))
@@ -80,7 +80,7 @@ def end_plan(state: ControlState, command: EndPlan) -> Effect:
         # The nodes' readiness was valid only in that ring version.
         return refused(state, Code.STALE, f"ring version {command.view} is outdated")
     target = decode_plan(plan.data).target
-    non_member = _stranger(state, target)
+    non_member = _non_member(state, target)
     if non_member:
         return refused(state, Code.STALE, f"node {non_member}, which plan {plan.index} gives slots to, is no longer a member")
     members = state.members
@@ -102,7 +102,7 @@ def _may_hold(member: Member) -> bool:
     return member.may_vote and member.vnodes > 0 and member.state is not MemberState.LEAVING
 
 
-def _stranger(state: ControlState, target: Iterable[RingMember]) -> int:
+def _non_member(state: ControlState, target: Iterable[RingMember]) -> int:
     """Return a node of the target ring that is not a cache member, or 0 if there is none."""
     members = state.members
     return next((each.node_id for each in target if each.node_id not in members or not members[each.node_id].may_vote), 0)

@@ -26,7 +26,7 @@ from random import Random
 from sys import intern
 
 from hypercache.core.handlers import CommandFastPath, QuorumFastPath, RaftFastPath, ReplicationFastPath
-from hypercache.limits import AMENDED_VALUE_MIN_BYTES
+from hypercache.limits import DELTA_VALUE_MIN_BYTES
 from hypercache.values.rdb import VERSION as _DUMP_VERSION, VERSION_MAX as _DUMP_VERSION_MAX
 from hypercache.values.registry import COMPACT_MAX_BYTES as _MOST_BYTES, COMPACT_MAX_COUNT as _MOST_COUNT, stand_in
 from hypercache.values.hashes import Hash
@@ -35,7 +35,7 @@ from hypercache.values.sets import Set
 from hypercache.values.members import bytes_cost, drawn
 from hypercache.values.sorted_sets import Row as Pairs, SortedSet
 from hypercache.values.streams import ENTRY_BYTES, LAST, PENDING_BYTES, UNKNOWN, ZERO, Group as StreamGroup, Node as StreamNode, Pending, Stream, trim_limit
-from hypercache.values import Encoded, compacted, decoded, dwindles, measured, type_coded, type_of
+from hypercache.values import Encoded, compacted, decoded, free_step, measured, type_coded, type_of
 
 # Indexed by type code.
 cdef tuple _CLASSES = (None, List, Set, SortedSet, Hash, Stream)

@@ -30,7 +30,7 @@ class ReplicationFastPath(ABC):
         """Return the store, the latest acceptable stamp time and a memory check, or None if the message must go to ``handle``."""
 
     @abstractmethod
-    def store_of_stranger(self, link: Any, name: bytes, now_ms: int) -> Any:
+    def store_of_non_member(self, link: Any, name: bytes, now_ms: int) -> Any:
         """Return the store for the SETs of a base peer, or None if they must go to ``handle``."""
 
     @abstractmethod

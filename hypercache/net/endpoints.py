@@ -75,7 +75,7 @@ def make_endpoint(setting: str, what: str, reactor: Any) -> Any:
         raise ConfigurationError(f"{what} = {setting!r} is not a valid listen address ({error}); {_USAGE}") from error
 
 
-def port_asked(endpoint: str) -> int:
+def requested_port(endpoint: str) -> int:
     """Return the port number in an endpoint string; 0 if it has none or requests any free port."""
     kind, _, rest = endpoint.partition(":")
     port = rest.partition(":")[0].removeprefix("port=")
@@ -84,10 +84,10 @@ def port_asked(endpoint: str) -> int:
 
 def are_one_place(endpoint: str, other: str) -> bool:
     """Return whether two endpoint strings conflict, so that only one of them can be bound."""
-    port, hosts = port_asked(endpoint), {interface_of(endpoint), interface_of(other)}
+    port, hosts = requested_port(endpoint), {interface_of(endpoint), interface_of(other)}
     if not port:
         return endpoint == other and endpoint.startswith("unix:")
-    return port == port_asked(other) and (len(hosts) == 1 or not hosts.isdisjoint(("", *ANYWHERE)))
+    return port == requested_port(other) and (len(hosts) == 1 or not hosts.isdisjoint(("", *ANYWHERE)))
 
 
 def is_loopback(endpoint: str) -> bool:

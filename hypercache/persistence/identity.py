@@ -72,7 +72,7 @@ class Identity:
         self.cluster_id = stored.cluster_id if stored else 0  # 0 while the node belongs to no cluster
         self.clustered = stored.clustered if stored else False  # whether the cluster has ever had another member
         # If a duplicate of this node runs on a copy of the directory and takes precedence, where that was detected; else empty.
-        self.rival = ""
+        self.duplicate = ""
         self.forked = False  # whether this node's own cluster has turned out to be a duplicate of an existing one
         if self._mark is None:
             self.yield_to_duplicate("this machine")
@@ -111,7 +111,7 @@ class Identity:
         """The error reply for client writes; empty if writes are accepted."""
         if self.forked:
             return f"CLUSTERDOWN {FORKED}"
-        return f"READONLY {REPLACED}" if self.rival else ""
+        return f"READONLY {REPLACED}" if self.duplicate else ""
 
     def note_fork(self, member: str) -> None:
         """Serve nothing from now on: the node at address ``member`` is in an existing cluster with the same id."""
@@ -128,8 +128,8 @@ class Identity:
 
     def yield_to_duplicate(self, rival: str) -> None:
         """Become read-only because a duplicate of this node is running: writes here would not be replicated."""
-        if not self.rival:
-            self.rival = rival
+        if not self.duplicate:
+            self.duplicate = rival
             _log.critical(
                 "another process runs as node {id} (known from {rival}), on a copy of one data directory: this one refuses "
                 "writes. Stop one of them; with an empty data directory it can start as a node of its own",
@@ -218,14 +218,14 @@ def _read(path: Path, node_id: int, expected_cluster: int, *, warn: Callable[...
     try:
         stored = msgspec.json.decode(path.read_bytes(), type=_Stored)
     except FileNotFoundError:
-        _require_nobody(path)
+        _require_no_data(path)
         stored = None
     except OSError as error:
         raise ConfigurationError(f"{path} cannot be read: {error.strerror}") from None
     except msgspec.DecodeError as error:
         stored = _copied(path)
         if stored is None:
-            raise ConfigurationError(f"{path} is damaged ({error}); {_way_out(path)}") from None
+            raise ConfigurationError(f"{path} is damaged ({error}); {_recovery_advice(path)}") from None
         if warn is not None:
             warn("{path} is damaged ({reason}): using its backup copy", path=path, reason=str(error))
     _compare("node.id", node_id, stored.node_id if stored else 0, path.parent)
@@ -233,14 +233,14 @@ def _read(path: Path, node_id: int, expected_cluster: int, *, warn: Callable[...
     return stored
 
 
-def _require_nobody(path: Path) -> None:
+def _require_no_data(path: Path) -> None:
     """Raise if the identity file is missing although the directory holds a node's data."""
     owner = _owner(path.parent)
     if owner is not None:
-        raise ConfigurationError(f"{path} is missing, but the directory has data of node {owner[0]}; {_way_out(path)}")
+        raise ConfigurationError(f"{path} is missing, but the directory has data of node {owner[0]}; {_recovery_advice(path)}")
 
 
-def _way_out(path: Path) -> str:
+def _recovery_advice(path: Path) -> str:
     """Return advice for the operator on a lost identity."""
     owner = _owner(path.parent)
     if _copied(path) is not None:

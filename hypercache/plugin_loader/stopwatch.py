@@ -56,7 +56,7 @@ class Stopwatch:
         directlyProvides(found, interface)
         return found
 
-    def figures(self) -> dict[str, dict[str, float]]:
+    def stats(self) -> dict[str, dict[str, float]]:
         """Return the statistics by plug-in name."""
         return {name: {"slow_calls": slow.count, "slowest_seconds": slow.longest} for name, slow in self.slow.items()}
 

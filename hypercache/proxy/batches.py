@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.levels import ASYNC
 from hypercache.limits import FORWARDS_MAX_COUNT
-from hypercache.ring.view import NOBODY
+from hypercache.ring.view import NO_NODE
 from hypercache.routing.forwarded_batches import ForwardedBatch, spread
 from hypercache.routing.forwarding import CommandTask
 from hypercache.slots import BRACE, SLOT_MASK, slot_of
@@ -150,7 +150,7 @@ class Batches:
             nodes = [primaries[slot_of(key)] for key in keys]
         else:
             nodes = [primaries[crc & SLOT_MASK] for crc in map(crc_hqx, keys, repeat(0))]
-        if NOBODY in nodes:
+        if NO_NODE in nodes:
             return False
         self.number += 1
         first = nodes[0]

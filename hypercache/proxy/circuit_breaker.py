@@ -47,20 +47,20 @@ class CircuitBreakers:
         self._seconds: Callable[[], float] = clock.seconds
         self._failures = failures  # consecutive failures that open a breaker; 0 disables them
         self._backoff = Backoff(backoff, max(backoff, backoff_max))
-        self._patience = patience  # timeout of the half-open probe, in seconds
-        self.troubles: dict[int, _BreakerState] = {}  # nodes that have failed since their last response
+        self._timeout = patience  # timeout of the half-open probe, in seconds
+        self.failing_nodes: dict[int, _BreakerState] = {}  # nodes that have failed since their last response
         # `opened`: how often a breaker opened.
         # `refused`: requests rejected by open breakers.
         self.opened = self.refused = 0
 
     def is_open(self, node: int) -> bool:
         """Return whether a node's breaker is open."""
-        trouble = self.troubles.get(node)
+        trouble = self.failing_nodes.get(node)
         return trouble is not None and trouble.until > self._seconds()
 
     def allows(self, node: int) -> bool:
         """Return whether a request may be sent to a node. Call this once per request."""
-        trouble = self.troubles.get(node)
+        trouble = self.failing_nodes.get(node)
         if trouble is None or not trouble.until:
             return True
         now = self._seconds()
@@ -69,16 +69,16 @@ class CircuitBreakers:
             return False
         # This request is the probe. The breaker stays open for others until its outcome is known.
         trouble.tried = now
-        trouble.until = now + self._patience
+        trouble.until = now + self._timeout
         return True
 
     def failed(self, node: int, began: float) -> None:
         """Record a request that got no response or could not be sent. ``began`` is its start in reactor time."""
         if not self._failures:
             return
-        trouble = self.troubles.get(node)
+        trouble = self.failing_nodes.get(node)
         if trouble is None:
-            trouble = self.troubles[node] = _BreakerState(began, 0)
+            trouble = self.failing_nodes[node] = _BreakerState(began, 0)
         trouble.since = min(trouble.since, began)
         trouble.failures += 1
         now = self._seconds()
@@ -93,13 +93,13 @@ class CircuitBreakers:
 
     def succeeded(self, node: int) -> None:
         """Close a node's breaker after a response or a new link."""
-        if node in self.troubles:
-            del self.troubles[node]
+        if node in self.failing_nodes:
+            del self.failing_nodes[node]
 
-    def figures(self) -> dict[str, int]:
+    def stats(self) -> dict[str, int]:
         """Return the counters for INFO and metrics."""
         return {
-            "breakers_open": sum(self.is_open(node) for node in self.troubles),
+            "breakers_open": sum(self.is_open(node) for node in self.failing_nodes),
             "breakers_opened": self.opened,
             "breakers_refused": self.refused,
         }

@@ -46,7 +46,7 @@ class ProxyForwarding(Forwarding):
         self._seconds: Callable[[], float] = clock.seconds
         self._find = link_to
         self._breakers = breakers
-        self.troubles = breakers.troubles
+        self.failing_nodes = breakers.failing_nodes
         self._wrote = wrote
         self._is_unsharded = is_unsharded
 
@@ -67,8 +67,8 @@ class ProxyForwarding(Forwarding):
     def _open_error(self, node: int, session: Session) -> str:
         return NO_PRIMARY if self._is_unsharded(session.store) else _OPEN.format(node=node)
 
-    def way_to(self, node: int) -> PeerLink | None:
-        """Return the link to a node, unless its breaker is open (`Forwarding.way_to`)."""
+    def usable_link(self, node: int) -> PeerLink | None:
+        """Return the link to a node, unless its breaker is open (`Forwarding.usable_link`)."""
         return self._linked(node) if self._breakers.allows(node) else None
 
     def delivered(self, node: int, session: Session, written: Collection[bytes]) -> None:

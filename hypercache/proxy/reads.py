@@ -350,7 +350,7 @@ class ProxyReads:
         if self._timer is not None and self._timer.active():
             self._timer.cancel()
 
-    def figures(self) -> dict[str, int]:
+    def stats(self) -> dict[str, int]:
         """Return the counters for INFO and metrics."""
         budget = self.means.budget
         return {

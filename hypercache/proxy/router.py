@@ -116,7 +116,7 @@ class ProxyRouter(Router):
             return ()
         return self.primaries(store)
 
-    def ask_any(self, session: Session, entry: Command, request: list[bytes], done: Callable[[bytes], None]) -> None:
+    def run_on_any(self, session: Session, entry: Command, request: list[bytes], done: Callable[[bytes], None]) -> None:
         """Forward a command to any cache node."""
         self._anywhere.ask(session, entry, request, done)
 
@@ -217,9 +217,9 @@ class ProxyRouter(Router):
     def _last_read_number(self) -> int:
         return self.reads.number if self.batches is None else self.batches.number
 
-    def figures(self) -> dict[str, int]:
+    def stats(self) -> dict[str, int]:
         """Return the counters for INFO and metrics."""
-        figures = self.reads.figures()
+        figures = self.reads.stats()
         if self.batches is not None:
             figures["reads_joined"] += self.batches.joined
         return figures

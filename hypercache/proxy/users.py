@@ -1,4 +1,4 @@
-"""ACL users on a proxy. Changes are committed through the cluster (`hypercache.resp.contracts.UserKeeper`)."""
+"""ACL users on a proxy. Changes are committed through the cluster (`hypercache.resp.contracts.UserCommitter`)."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ class ProxyUsers:
     def __init__(self, questions: ClusterClient, users: Users) -> None:
         self._questions = questions
         self._users = users
-        users.keeper = self
+        users.committer = self
         users.settled = False
 
     def applied(self, state: ControlState) -> None:

@@ -124,7 +124,7 @@ class Consensus:
         first = self._limits.tick - since_due(self._clock, self._limits.tick)
         self._next_tick = self._clock.seconds() + first
         self._tick_call = self._clock.callLater(first, self._tick)
-        self.stir()
+        self.schedule_turn()
 
     def stop(self) -> None:
         """Stop, and fail the pending proposals and reads. The caller must stop the journals."""
@@ -147,7 +147,7 @@ class Consensus:
         """
         self._catch_up()
         answer = self._proposals.propose(data)
-        self.stir()
+        self.schedule_turn()
         return answer
 
     def read(self) -> Deferred[None]:
@@ -157,7 +157,7 @@ class Consensus:
         """
         self._catch_up()
         ready = self._reads.read()
-        self.stir()
+        self.schedule_turn()
         return ready
 
     def proposals_after(self, index: int, max_count: int) -> list[tuple[int, bytes]] | None:
@@ -189,23 +189,23 @@ class Consensus:
         try:
             self.raft.step(sender, message, exchange)
         except MalformedMessageError:
-            self.stir()
+            self.schedule_turn()
             raise
         except Exception as error:  # noqa: BLE001 - any other exception from the core is an invariant violation
             self._fail(error)
             return
-        self.stir()
+        self.schedule_turn()
 
     def lost(self, node_id: int) -> None:
         """Report that the link to a peer was replaced, so messages in flight may be lost."""
         self.raft.lost(node_id)
-        self.stir()
+        self.schedule_turn()
 
     def hung_up(self, node_id: int) -> None:
         """Report that the last link to a peer has closed."""
         self._catch_up()
         self.raft.hung_up(node_id)
-        self.stir()
+        self.schedule_turn()
 
     def change_members(self, voters: Iterable[int], learners: Iterable[int]) -> None:
         """Start a membership change. `StateMachine.membership_changed` is called when it is complete.
@@ -214,7 +214,7 @@ class Consensus:
         progress, and BusyError if it must be retried later.
         """
         self.raft.propose_configuration(voters, learners)
-        self.stir()
+        self.schedule_turn()
 
     def transfer(self, target: int) -> None:
         """Transfer leadership to another voter.
@@ -224,18 +224,18 @@ class Consensus:
         """
         self._catch_up()
         self.raft.transfer_leadership(target)
-        self.stir()
+        self.schedule_turn()
 
     def send_commits(self) -> None:
         """As leader, send the commit index now instead of with the next entries or heartbeat."""
         self.raft.send_commits()
-        self.stir()
+        self.schedule_turn()
 
     def campaign(self) -> None:
         """Start an election now. Raises RaftError if this node is not a voter."""
         self._catch_up()
         self.raft.campaign()
-        self.stir()
+        self.schedule_turn()
 
     @property
     def leads(self) -> bool:
@@ -254,7 +254,7 @@ class Consensus:
 
     # Turns
 
-    def stir(self) -> None:
+    def schedule_turn(self) -> None:
         """Schedule a turn, which also covers all input that arrives before it runs."""
         if self._turn_call is None and not self.stopped:
             self._turn_call = self._clock.callLater(0, self._scheduled_turn)
@@ -264,7 +264,7 @@ class Consensus:
         if self.stopped or not (self.raft.has_ready or self._reads.wanted):
             return
         if self._turning:
-            self.stir()
+            self.schedule_turn()
             return
         self._turning = True
         try:
@@ -298,7 +298,7 @@ class Consensus:
             if leader_changed:
                 self._proposals.leader_changed()
                 self._reads.leader_changed()
-                self.stir()
+                self.schedule_turn()
             self.changed()
 
     def _send_withheld(self) -> None:
@@ -323,7 +323,7 @@ class Consensus:
         if ready.reads:
             self._reads.indexed(ready.reads)
             if self._reads.wanted:
-                self.stir()
+                self.schedule_turn()
         self._reads.applied(self.applying.applied)
 
     def _view(self) -> tuple[int, int, int]:
@@ -387,7 +387,7 @@ class Consensus:
         self._waiting = self._writing + self._waiting
         self._writing = []
         self._retry_call = self._clock.callLater(RAFT_DISK_RETRY_SECONDS, self._begin_write)
-        self.stir()
+        self.schedule_turn()
 
     # Ticks
 
@@ -404,7 +404,7 @@ class Consensus:
         self._tick_call = self._clock.callLater(seconds, self._tick)
         if self.raft.has_ready or self._reads.wanted:
             # Most ticks produce no work. A reactor iteration for each would dominate an idle node's CPU use.
-            self.stir()
+            self.schedule_turn()
 
     def _wake(self) -> None:
         if not self.stopped:

@@ -37,7 +37,7 @@ class Proposals:
         self._raft = raft
         self._boot = boot  # the node's start count
         self._prepare = prepare  # run by the leader on each proposal (`StateMachine.prepare`)
-        self._patience = patience  # timeout in ticks
+        self._timeout = patience  # timeout in ticks
         self._resend = resend  # retry interval in ticks
         self._ticks = 0
         self._counter = 0
@@ -58,7 +58,7 @@ class Proposals:
             return fail(BusyError("too many proposals of this node are pending"))
         sequence = sequence_of(self._boot, self._counter)
         self._counter += 1
-        proposal = _Proposal(sequence, data, Deferred(), self._ticks + self._patience)
+        proposal = _Proposal(sequence, data, Deferred(), self._ticks + self._timeout)
         self._pending[sequence] = proposal
         self._bytes += len(data)
         try:

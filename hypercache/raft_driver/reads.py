@@ -34,7 +34,7 @@ class Reads:
 
     def __init__(self, raft: Raft, boot: int, *, patience: int, resend: int) -> None:
         self._raft = raft
-        self._patience = patience
+        self._timeout = patience
         self._resend = resend
         self._ticks = 0
         self._contexts = sequence_of(boot, 0)
@@ -53,7 +53,7 @@ class Reads:
         """Wait until the local state machine may be read. The Deferred may fail with BusyError or NotLeaderError."""
         if self._count >= RAFT_READS_MAX_COUNT:
             return fail(BusyError("too many reads are pending"))
-        waiting = _PendingRead(Deferred(), self._ticks + self._patience)
+        waiting = _PendingRead(Deferred(), self._ticks + self._timeout)
         self._gathered.append(waiting)
         self._count += 1
         return waiting.ready
@@ -84,7 +84,7 @@ class Reads:
                 self._asked = []
             else:
                 self._refused = True
-            self._ask_again()
+            self._resend_reads()
 
     def applied(self, index: int) -> None:
         """Release the reads whose index has been applied."""
@@ -100,7 +100,7 @@ class Reads:
         self._ticks += 1
         self._refused = False
         if self._round and self._lost <= self._ticks:
-            self._ask_again()
+            self._resend_reads()
         if self._gathered and self._gathered[0].deadline <= self._ticks:
             expired = [each for each in self._gathered if each.deadline <= self._ticks]
             self._gathered = self._gathered[len(expired) :]
@@ -112,17 +112,17 @@ class Reads:
         """Retry the current round with the new leader."""
         self._refused = False
         if self._round:
-            self._ask_again()
+            self._resend_reads()
 
     def stop(self) -> None:
         """Fail all pending reads."""
-        self._ask_again()
+        self._resend_reads()
         expired, self._gathered = self._gathered, []
         self._give_up(expired)
         while self._indexed:
             self._give_up(self._indexed.popleft()[1])
 
-    def _ask_again(self) -> None:
+    def _resend_reads(self) -> None:
         self._round = 0
         self._gathered = self._asked + self._gathered
         self._asked = []

@@ -95,7 +95,7 @@ class _Session:
         """Return True: a node's free memory must not affect the result of an entry."""
         return True
 
-    def empty_aside(self, stamp: int = 0) -> None:
+    def flush_undefined(self, stamp: int = 0) -> None:
         """Do nothing: other stores stay unchanged."""
 
 
@@ -138,8 +138,8 @@ class Applier:
                 replies += [OK] * count
             else:
                 store.put(request[1], request[2])
-                if store.lapsed is not None:
-                    store.lapsed[request[1]] = 0
+                if store.invalidated is not None:
+                    store.invalidated[request[1]] = 0
                 replies.append(OK)
         return replies
 
@@ -148,12 +148,12 @@ class Applier:
         if entry is None or not entry.logged or not entry.accepts(len(request)):
             return _REFUSED
         store = self._session.store
-        if store.lapsed is not None:
+        if store.invalidated is not None:
             key_indexes = key_places(entry, request)
-            store.lapsed.update(dict.fromkeys([request[i] for i in key_indexes], 0))
+            store.invalidated.update(dict.fromkeys([request[i] for i in key_indexes], 0))
             if not key_indexes:
                 # The command affects all keys, or does not declare its keys.
-                store.lapsed = None
+                store.invalidated = None
         try:
             reply = entry.function(self._session, request)
         except CommandError as refusal:

@@ -226,7 +226,7 @@ class RaftStores:
             else:
                 existing.become(store)
                 existing.advance(loaded.now_ms)
-                existing.lapsed = None
+                existing.invalidated = None
 
     def digest(self) -> int:
         """Return an order-independent checksum of the log time and all records."""

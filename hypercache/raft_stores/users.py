@@ -1,4 +1,4 @@
-"""ACL users replicated through the cluster state (`hypercache.resp.contracts.UserKeeper`)."""
+"""ACL users replicated through the cluster state (`hypercache.resp.contracts.UserCommitter`)."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ class ClusterUsers:
     def serve(self, users: Users) -> None:
         """Manage the users of the node's client ports. Raises ConfigurationError if the configured users file is invalid."""
         self._users = users
-        users.keeper = self
+        users.committer = self
         users.settled = False
         users.take(self._known or {})
         self._file = users.missing()
@@ -104,7 +104,7 @@ class ClusterUsers:
             self._apply(after.users)
 
     def change(self, change: Change, again: Callable[[], Change], done: Callable[[bytes], None]) -> None:
-        """Change users (`hypercache.resp.contracts.UserKeeper`). ``done`` is called later with the reply."""
+        """Change users (`hypercache.resp.contracts.UserCommitter`). ``done`` is called later with the reply."""
         self._clock.callLater(0, self._propose, change, again, done)
 
     def _propose(self, change: Change, again: Callable[[], Change], done: Callable[[bytes], None]) -> None:

@@ -71,7 +71,7 @@ class RingView:
         return anchor_slot(self._layout, store)
 
     def primary_of(self, store: str) -> int:
-        """Return the primary of an unsharded store, or that of a sharded store's anchor slot; `NOBODY` if there is none."""
+        """Return the primary of an unsharded store, or that of a sharded store's anchor slot; `NO_NODE` if there is none."""
         return self.view.of(store).primaries[self.anchor_of(store)]
 
     def begin_alone(self) -> None:

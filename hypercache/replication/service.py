@@ -126,7 +126,7 @@ class Replication:
         # A primary that may not serve now may have been replaced, or may still be waiting for changes.
         return committed.own_id in committed.live and primary != committed.own_id and not self.inbound.is_torn(primary)
 
-    def figures(self) -> dict[str, str | int | float]:
+    def stats(self) -> dict[str, str | int | float]:
         """Return the statistics for INFO and the admin port."""
         peers = self.replicator.peers.values()
         feeds = [peer.feed for peer in peers]
@@ -147,7 +147,7 @@ class Replication:
             "hypercache_unit_fallbacks": sum(feed.fallbacks for feed in feeds if isinstance(feed, UnitFeed)),
             "hypercache_failover_keys": self.failover.supplied_keys,
             "hypercache_stale_writes": self.stale_writes.discarded,
-            "hypercache_slots_mended": self.repair.mended,
+            "hypercache_slots_mended": self.repair.repaired,
             "hypercache_slots_dropped": self.repair.dropped,
             "hypercache_relief_evictions": self.replicator.remote_eviction.evicted,
             "hypercache_conflicts": sum(resolver.conflicts for resolver in resolvers),

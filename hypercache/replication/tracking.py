@@ -39,7 +39,7 @@ class TrackingSink(Sink):
         """Register or unregister the sink, depending on whether any client tracks keys."""
         wanted = bool(self._trackers or self._prefixes)
         if wanted and not self._registered:
-            self._changes.add(self, lapsed=True)
+            self._changes.add(self, invalidated=True)
         elif self._registered and not wanted:
             self._changes.remove(self)
         self._registered = wanted
@@ -82,7 +82,7 @@ class TrackingSink(Sink):
         """Invalidate keys changed by other nodes."""
         self._trackers.changes(store.name, keys)
 
-    def lapsed(self, store: Store, keys: Collection[bytes]) -> None:
+    def invalidated(self, store: Store, keys: Collection[bytes]) -> None:
         """Invalidate expired keys. Of all replicas, only the primary broadcasts them."""
         writer, self._trackers.writer = self._trackers.writer, None
         self._trackers.changes(store.name, keys)

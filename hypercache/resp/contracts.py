@@ -129,7 +129,7 @@ class Router(Protocol):
     ) -> None:
         """Run FLUSHALL on all nodes. ``call`` runs a command locally, and ``done`` gets the reply."""
 
-    def ask_others(
+    def run_on_others(
         self, session: Session, entry: Command, request: list[bytes], done: Callable[[list[bytes]], None], only: int = 0
     ) -> None:
         """Run a store-independent command on all other nodes, or on ``only`` (`hypercache.routing.scatter_gather`)."""
@@ -137,7 +137,7 @@ class Router(Protocol):
     def elsewhere(self, session: Session, entry: Command, request: list[bytes]) -> str:
         """Return the error text that redirects a cluster client to a command's keys, or "" if they are local."""
 
-    def ask_any(self, session: Session, entry: Command, request: list[bytes], done: Callable[[bytes], None]) -> None:
+    def run_on_any(self, session: Session, entry: Command, request: list[bytes], done: Callable[[bytes], None]) -> None:
         """Run a store-independent command on any node. Used by proxies."""
 
     def run(
@@ -256,7 +256,7 @@ class Libraries(Protocol):
         """
 
 
-class UserKeeper(Protocol):
+class UserCommitter(Protocol):
     """Commits ACL user changes through Raft."""
 
     def change(self, change: Change, again: Callable[[], Change], done: Callable[[bytes], None]) -> None:
@@ -374,7 +374,7 @@ class KeyspaceLike(Protocol):
     databases: int
     mapped: Mapping[int, str]
     alone: bool
-    expires_unasked: bool
+    expires_actively: bool
     peak_bytes: int
     events: Any
     before_advance: Callable[[], None]
@@ -386,7 +386,7 @@ class KeyspaceLike(Protocol):
     def named(self, name: str) -> StoreLike | None: ...
     def index_of(self, store: Any) -> int: ...
     def all_stores(self) -> Iterable[StoreLike]: ...
-    def empty_aside(self, stamp: int = 0) -> None: ...
+    def flush_undefined(self, stamp: int = 0) -> None: ...
     def used_bytes(self) -> int: ...
     def keep_expired(self, *, kept: bool) -> None: ...
     def make_room(self, store: Any) -> bool: ...
@@ -409,7 +409,7 @@ class Client(Protocol):
     def finish(self) -> None:
         """Close the connection after all pending replies are sent."""
 
-    def look_again(self) -> None:
+    def refresh_session(self) -> None:
         """Refresh cached session state after its permissions or its store were changed from outside."""
 
 

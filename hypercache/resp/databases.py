@@ -64,7 +64,7 @@ class DatabaseMap:
                 client.kill()
             else:
                 session.use_database(number, store)
-                client.look_again()
+                client.refresh_session()
 
     def _has_started(self, session: Session, *, is_stalled: bool) -> bool:
         """Return True if a connection has commands in flight, a transaction or cached keys in its store."""

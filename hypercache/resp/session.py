@@ -30,7 +30,6 @@ class Session:
         "account",
         "address",
         "asked",
-        "asker",
         "asking",
         "authenticated",
         "blocked",
@@ -59,6 +58,7 @@ class Session:
         "name",
         "no_evict",
         "no_touch",
+        "origin_link",
         "push",
         "readonly",
         "reply_mode",
@@ -96,7 +96,7 @@ class Session:
         # `scripted`: the commands come from a script.
         self.clustered = self.forwarded = self.scripted = False
         self.asked: list[bytes] | None = None  # the client's current top-level request; only its reply may be deferred
-        self.asker: object | None = None  # for a forwarded session, the link to the originating node
+        self.origin_link: object | None = None  # for a forwarded session, the link to the originating node
         # For scripts on a Raft store, the draft that receives their writes; None if commands change the store directly.
         self.draft: Draft | None = None
         self.seen = 0  # the last shared read that started before this client's last reply was sent (`hypercache.proxy.reads`)

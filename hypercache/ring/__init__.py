@@ -3,10 +3,10 @@
 from hypercache.ring.difference import Difference, difference
 from hypercache.ring.members import RingMember, node_hash
 from hypercache.ring.table import Replicas, SlotTable
-from hypercache.ring.view import NOBODY, View, changed_slots, moved_slots
+from hypercache.ring.view import NO_NODE, View, changed_slots, moved_slots
 
 __all__ = [
-    "NOBODY",
+    "NO_NODE",
     "Difference",
     "Replicas",
     "RingMember",

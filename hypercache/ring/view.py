@@ -11,7 +11,7 @@ if TYPE_CHECKING:
 
     from hypercache.ring.table import Replicas, SlotTable
 
-NOBODY: Final = 0
+NO_NODE: Final = 0
 """The primary of a slot that has no live replica. No node has this id."""
 
 _FEW_LISTS: Final = 256
@@ -34,7 +34,7 @@ class View:
 
     __slots__ = (
         "_acting",
-        "_alike",
+        "_common_targets",
         "_has",
         "_held",
         "_holders",
@@ -84,10 +84,10 @@ class View:
         self._owned: dict[int, bytearray] = {}
         self._has: dict[int, int] = {}
         self._held: dict[int, int] = {}
-        self._alike: dict[int, Replicas | None] = {}
+        self._common_targets: dict[int, Replicas | None] = {}
         if before is not None and before.table == table and before.own_id == own_id:
             self._share(before)
-        self.primaries = self.primaries_by(table.length)  # primary of each slot, or `NOBODY`
+        self.primaries = self.primaries_by(table.length)  # primary of each slot, or `NO_NODE`
         self.owned = self.owned_by(table.length)  # 1 for each slot of which this node is the primary, else 0
 
     def _share(self, before: View) -> None:
@@ -123,7 +123,7 @@ class View:
     # Single slots
 
     def primary(self, slot: int) -> int:
-        """Return a slot's primary, or `NOBODY`."""
+        """Return a slot's primary, or `NO_NODE`."""
         return self.primaries[slot]
 
     def targets(self, slot: int, count: int) -> Replicas:
@@ -222,12 +222,12 @@ class View:
         tables = (self.table,) if self.pending is None else (self.table, self.pending)
         return all(len(table.members) <= min(count, table.length) for table in tables)
 
-    def alike(self, count: int) -> Replicas | None:
+    def common_targets(self, count: int) -> Replicas | None:
         """Return the write targets common to all slots, or None if they depend on the slot."""
         try:
-            return self._alike[count]
+            return self._common_targets[count]
         except KeyError:
-            found = self._alike[count] = self.everyone() if self.is_uniform(count) else None
+            found = self._common_targets[count] = self.everyone() if self.is_uniform(count) else None
             return found
 
     def everyone(self) -> Replicas:
@@ -238,7 +238,7 @@ class View:
     def unserved(self, count: int) -> list[int]:
         """Return the slots that have no primary at this replica count."""
         acting = self.acting(count)
-        flags = self.table.paint(bytes([node == NOBODY for node in acting])) if NOBODY in acting else b""
+        flags = self.table.paint(bytes([node == NO_NODE for node in acting])) if NO_NODE in acting else b""
         return list(slots_in(int.from_bytes(flags)))
 
     def _first(self, order: Replicas) -> int:
@@ -246,7 +246,7 @@ class View:
             for node in order:
                 if node in candidates:
                     return node
-        return NOBODY
+        return NO_NODE
 
     def _holder_rows(self, count: int) -> Sequence[Replicas]:
         rows = self._holders[count] = self.table.spread([order[:count] for order in self.table.orders])

@@ -21,11 +21,11 @@ from hypercache.interfaces import ILoader
 from hypercache.limits import (
     DRAIN_SECONDS,
     EXPIRY_TICK_SECONDS,
+    MAINTENANCE_PAUSE_SECONDS,
+    MAINTENANCE_STEP_SECONDS,
     READY_STALLED_SECONDS,
     REST_TICK_SECONDS,
     SCRIPT_STOP_SECONDS,
-    TENDING_PAUSE_SECONDS,
-    TENDING_STEP_SECONDS,
 )
 from hypercache.net.auth.users_file import UsersFile
 from hypercache.net.reactor.idle import idle_detector_of
@@ -75,7 +75,7 @@ class NodeService(Role):
 
     def __init__(self, settings: Settings, reactor: Any) -> None:
         super().__init__()
-        self._basis = basis = RoleContext("node", settings, (*_SECTIONS, CLUSTER_CLIENTS), reactor)
+        self._context = basis = RoleContext("node", settings, (*_SECTIONS, CLUSTER_CLIENTS), reactor)
         self.settings = settings = basis.settings
         self._reactor = reactor = basis.reactor
         self.ports = basis.ports
@@ -94,19 +94,19 @@ class NodeService(Role):
         control = self.agreement.control
 
         # The client port and the cluster port.
-        self.clients = self.door = make_client_factory(basis)
+        self.clients = self.client_factory = make_client_factory(basis)
         self.clients.after_feed = self.replication.changes.look
         self.peering = self._make_peering()
         self.agreement.confirmed_log.attach(self.peering.barrier)
 
         # Statistics, and the context that commands run in.
-        self.figures = NodeStats(basis.name, self.identity, self.keyspace, self.clients, self.replication, self.peering, control)
-        self.figures.quorum, self.figures.plugins = self.sharing.quorum.figures, basis.stopwatch.figures
+        self.stats = NodeStats(basis.name, self.identity, self.keyspace, self.clients, self.replication, self.peering, control)
+        self.stats.quorum, self.stats.plugins = self.sharing.quorum.stats, basis.stopwatch.stats
         self.process = ProcessStats(self.keyspace, self.clients)
         server = self._make_server(policies)
         server.scheduler.on_idle = self.replication.changes.poke
         self.replication.changes.script_suspended = partial(getattr, server.scheduler, "suspended")
-        self.sharing.serve(server, self.peering, control, self.ports.told_to_clients)
+        self.sharing.serve(server, self.peering, control, self.ports.advertised_addresses)
         self.sharing.router.everywhere.empty = self.agreement.stores.empty
         self.sharing.unshard_on_demand(self.agreement.stores)
 
@@ -118,18 +118,18 @@ class NodeService(Role):
         self.paths = CompiledPaths(self.ports, self.peering.peers)
         self.paths.add_clients(server)
         self.paths.add_replication(self.keyspace, self.replicator)
-        self.figures.paths = self.paths.stats
-        self.figures.persistence = self.persistence.figures
-        self.monitoring = AdminWiring(basis, self.peering, self.figures.all, self._status, server)
+        self.stats.paths = self.paths.stats
+        self.stats.persistence = self.persistence.stats
+        self.monitoring = AdminWiring(basis, self.peering, self.stats.all, self._status, server)
         self.admin = self.monitoring.resource
         self._events = EventLog(self.identity.node_id, self.identity.boot, time.time)
         self.agreement.observed = self._events.state_changed
         self.monitoring.inspector.topics["events"] = self._events.recent
         data = data_access(basis, self.monitoring, self.clients, self.sharing.ring, lambda: control.state, lambda: control.leader)
         add_dashboard(basis, self.monitoring, self.peering, data)
-        self.admin.hindrance = lambda: self.sharing.hindrance(led=bool(control.leader))
+        self.admin.not_ready_reason = lambda: self.sharing.not_ready_reason(led=bool(control.leader))
 
-        self._tending = PeriodicTask(self._tend, reactor, rests=True)
+        self._maintenance = PeriodicTask(self._maintain, reactor, rests=True)
         self._rest = idle_detector_of(reactor)
         self._next_step: IDelayedCall | None = None
 
@@ -139,7 +139,7 @@ class NodeService(Role):
         memory, replication = self.settings.memory, self.settings.replication
         keyspace = Keyspace(
             origin=self.identity.node_id,
-            rng=self._basis.rng,
+            rng=self._context.rng,
             maxmemory=memory.maxmemory,
             policy=policy_named(memory.policy, policies, "memory.policy"),
             samples=memory.samples,
@@ -156,7 +156,7 @@ class NodeService(Role):
             self.identity,
             self.keyspace,
             reactor=self._reactor,
-            tracer=self._basis.tracer,
+            tracer=self._context.tracer,
             alone=not (self.settings.cluster.join or self.identity.clustered or founding_wait(self.settings, self.identity)),
         )
 
@@ -168,7 +168,7 @@ class NodeService(Role):
             self.replication.changes,
             data_dir=Path(self.settings.node.data_dir),
             reactor=self._reactor,
-            failed=self._cannot_go_on,
+            failed=self._exit_on_failure,
             stop=self._let_go,
         )
         self.sharing.quorum.keeping = persistence.levels
@@ -181,16 +181,16 @@ class NodeService(Role):
             self.identity,
             self.keyspace,
             policies,
-            self._basis.plugins.resolvers,
+            self._context.plugins.resolvers,
             reactor=self._reactor,
-            rng=self._basis.rng,
+            rng=self._context.rng,
             report_failure=report_failure,
-            failed=self._cannot_go_on,
+            failed=self._exit_on_failure,
         )
         control = agreement.control
         control.left = self._let_go
         control.drain_clients = lambda: ensureDeferred(self._drain_clients())
-        control.plan_figures, control.is_in_sync = sharing.plan_figures, sharing.is_in_sync
+        control.plan_stats, control.is_in_sync = sharing.plan_stats, sharing.is_in_sync
         control.is_fit = sharing.is_fit
         control.slots_held, control.suspects_changed = sharing.slots_held, sharing.suspects_changed
         agreement.applied = sharing.ring.applied
@@ -202,7 +202,7 @@ class NodeService(Role):
         applier = Applier(self.keyspace, int(self.settings.replication.clock_skew_max * 1000))
         applier.refuses_quorum = True
         applier.replay = self.sharing.quorum.replay = Replayer(report_failure).replay
-        return self._basis.peering(
+        return self._context.peering(
             self.keyspace,
             replication=self.replication,
             applier=applier,
@@ -219,35 +219,35 @@ class NodeService(Role):
             link_to=self.peering.link_to,
             reactor=self._reactor,
         )
-        server.sections["storage"] = tier.figures
+        server.sections["storage"] = tier.stats
         self.sharing.back(tier)
         return tier
 
     def _make_loading(self, server: ServerContext) -> OriginSource | None:
-        loader = loader_named(self.settings, self._basis.plugins.loaders, self._reactor)
+        loader = loader_named(self.settings, self._context.plugins.loaders, self._reactor)
         if loader is None:
             return None
         loading = OriginSource(
-            self._basis.stopwatch.watched(ILoader, loader, self.settings.loading.loader),
+            self._context.stopwatch.watched(ILoader, loader, self.settings.loading.loader),
             self.settings.loading,
             keyspace=self.keyspace,
             clock=self._reactor,
             wall=time.time,
-            rng=self._basis.rng,
+            rng=self._context.rng,
             changed=self.replication.changes.poke,
         )
-        server.sections["loading"] = loading.figures
+        server.sections["loading"] = loading.stats
         return loading
 
     def _make_server(self, policies: Mapping[str, EvictionPolicy]) -> ServerContext:
         sections = {
-            "replication": self.figures.replication,
-            "raft": self.figures.raft,
-            "persistence": self.persistence.figures,
+            "replication": self.stats.replication,
+            "raft": self.stats.raft,
+            "persistence": self.persistence.stats,
             "cluster": lambda: {"cluster_enabled": 1},
         }
-        server = make_server(self._basis, self.clients, self.keyspace, self.process, policies, sections)
-        share_parameters(self._basis, server, self.peering)
+        server = make_server(self._context, self.clients, self.keyspace, self.process, policies, sections)
+        share_parameters(self._context, server, self.peering)
         server.stores = self.agreement.stores
         self.agreement.databases_changed = server.database_map.update
         server.database_map.update(self.agreement.databases)
@@ -271,7 +271,7 @@ class NodeService(Role):
     # Start
 
     async def _start(self) -> None:
-        log_plugins(self._basis.plugins)
+        log_plugins(self._context.plugins)
         await self.ports.listen("admin", admin_site(self.admin))
         if self.tier is not None:
             self.tier.start()
@@ -284,12 +284,12 @@ class NodeService(Role):
         await self.persistence.start()
         # Open the cluster port before joining, because the node advertises its address.
         await self.ports.listen("cluster", self.peering.port_factory)
-        self.peering.join(self.ports.host_of("cluster"), *self.ports.told_to_clients())
+        self.peering.join(self.ports.host_of("cluster"), *self.ports.advertised_addresses())
         self.agreement.start()
         if getattr(self._reactor, "alone", False):
             # Only if the node has the process to itself: an embedding program sends commands without a socket.
             self._rest.activity = self._activity
-        self._tending.start(EXPIRY_TICK_SECONDS, now=False)
+        self._maintenance.start(EXPIRY_TICK_SECONDS, now=False)
         self.process.begin()
         self.admin.waits_for = "members of its cluster"
         await self.agreement.control.founding_decided
@@ -299,9 +299,9 @@ class NodeService(Role):
 
     def _log_ready(self) -> None:
         addresses = ", ".join(f"{section} {self.ports.address_of(section)}" for section in _SECTIONS)
-        _log.info("HyperCache node {name} ready: {shown}{hint}", name=self._basis.name, shown=addresses, hint=self.ports.hint())
+        _log.info("HyperCache node {name} ready: {shown}{hint}", name=self._context.name, shown=addresses, hint=self.ports.hint())
 
-    def _cannot_go_on(self, error: BaseException) -> None:
+    def _exit_on_failure(self, error: BaseException) -> None:
         """Exit immediately. Continuing could violate a guarantee, and a restart recovers all acknowledged writes."""
         _log.critical("this node ends: {reason}", reason=error)
         if not isinstance(error, StorageError):
@@ -331,8 +331,8 @@ class NodeService(Role):
         self.agreement.stop()
         yield self.peering.leave()
         yield ensureDeferred(self.ports.close("cluster"))
-        yield self._basis.tracer.stop()
-        self._tending.stop()
+        yield self._context.tracer.stop()
+        self._maintenance.stop()
         if self._next_step is not None:
             self._next_step.cancel()
         if self.loading is not None:
@@ -342,7 +342,7 @@ class NodeService(Role):
             yield self.tier.stop()
         yield ensureDeferred(self.ports.close("admin"))
         self.identity.close()
-        _log.info("HyperCache node {name} stopped", name=self._basis.name)
+        _log.info("HyperCache node {name} stopped", name=self._context.name)
         yield super().stopService()
 
     async def _step_down(self) -> None:
@@ -369,17 +369,17 @@ class NodeService(Role):
         dead_links = [{"between": [one, other], "relay": relay} for one, other, relay in self.peering.dead_links()]
         return self.agreement.control.status() | {"dead_links": dead_links}
 
-    def _tend(self) -> None:
+    def _maintain(self) -> None:
         """Run periodic maintenance. Work on the stores is incremental, so that clients are served between steps."""
         control = self.agreement.control
-        self.sharing.tend(led=bool(control.leader), level=control.vouches)
+        self.sharing.maintain(led=bool(control.leader), level=control.is_marked_in_sync)
         self.clients.sample_rates()
-        self.figures.lag.sample()
+        self.stats.lag.sample()
         self.monitoring.history.sample()
         if control.consensus is not None:
             self._events.leader_known(control.state, control.leader, control.consensus.raft.term)
         if self._next_step is None:
-            self._tend_some()
+            self._maintain_some()
         self._rest.look()
 
     def _activity(self) -> object:
@@ -399,15 +399,15 @@ class NodeService(Role):
         requests = self.clients.bytes_in, server.commands_processed
         return requests, changes, raft.term, raft.log.last_index, raft.commit, *self.peering.peers.links
 
-    def _tend_some(self) -> None:
+    def _maintain_some(self) -> None:
         self._next_step = None
         if self.clients.server.scheduler.suspended:
             # A suspended script is using the stores.
             return
         begin = time.perf_counter()
-        end = begin + min(self.settings.memory.expiry_budget, TENDING_STEP_SECONDS)
+        end = begin + min(self.settings.memory.expiry_budget, MAINTENANCE_STEP_SECONDS)
         self.keyspace.advance(int(time.time() * 1000))
-        self.keyspace.tend(lambda: time.perf_counter() > end)
+        self.keyspace.maintain(lambda: time.perf_counter() > end)
         server = self.clients.server
         if server.pause_until_ms and self.keyspace.now_ms >= server.pause_until_ms:
             # No command has arrived to clear the expired pause.
@@ -416,6 +416,6 @@ class NodeService(Role):
         server.monitor.latencies.sample("expire-cycle", self.keyspace.now_ms, time.perf_counter() - begin)
         # Replicate expirations and evictions incrementally too.
         self.replication.changes.look()
-        if time.perf_counter() > end and self._tending.running:
+        if time.perf_counter() > end and self._maintenance.running:
             # The budget ran out before the work was finished.
-            self._next_step = self._reactor.callLater(TENDING_PAUSE_SECONDS, self._tend_some)
+            self._next_step = self._reactor.callLater(MAINTENANCE_PAUSE_SECONDS, self._maintain_some)

@@ -52,7 +52,7 @@ class ProxyService(Role):
         super().__init__()
         if not settings.cluster.join:
             raise ConfigurationError("a proxy needs a cluster: pass --join HOST:PORT of a member")
-        self._basis = basis = RoleContext("proxy", settings, _SECTIONS, reactor)
+        self._context = basis = RoleContext("proxy", settings, _SECTIONS, reactor)
         self.settings = settings = basis.settings
         self._reactor = reactor = basis.reactor
         self.ports = basis.ports
@@ -69,7 +69,7 @@ class ProxyService(Role):
         )
 
         # The client port.
-        self.clients = self.door = make_client_factory(basis)
+        self.clients = self.client_factory = make_client_factory(basis)
 
         # The cluster port.
         self.peering = basis.peering(
@@ -85,7 +85,7 @@ class ProxyService(Role):
         self.process = ProcessStats(self.keyspace, self.clients)
         sections = {
             "replication": lambda: membership_info(self.identity, self.peering),
-            "proxy": self.proxying.figures,
+            "proxy": self.proxying.stats,
             # Clients see a single server that has all keys.
             "cluster": lambda: {"cluster_enabled": 0},
         }
@@ -100,18 +100,18 @@ class ProxyService(Role):
         self.paths = CompiledPaths(self.ports, self.peering.peers)
         self.paths.add_clients(server)
         status = partial(basis.status, self.follower, self.peering)
-        self.monitoring = AdminWiring(basis, self.peering, self._figures, status, server)
+        self.monitoring = AdminWiring(basis, self.peering, self._stats, status, server)
         self.admin = self.monitoring.resource
         data = data_access(basis, self.monitoring, self.clients, self.proxying.ring, lambda: self.follower.state)
         add_dashboard(basis, self.monitoring, self.peering, data)
-        self.admin.hindrance = self.proxying.hindrance
+        self.admin.not_ready_reason = self.proxying.not_ready_reason
 
         self._ticking = PeriodicTask(self._tick, reactor)
 
     # Start
 
     async def _start(self) -> None:
-        log_plugins(self._basis.plugins)
+        log_plugins(self._context.plugins)
         await self.ports.listen("admin", admin_site(self.admin))
         # Open the cluster port first, because the proxy advertises its address.
         await self.ports.listen("cluster", self.peering.port_factory)
@@ -122,7 +122,7 @@ class ProxyService(Role):
 
     def _log_ready(self) -> None:
         addresses = ", ".join(f"{section} {self.ports.address_of(section)}" for section in _SECTIONS)
-        _log.info("HyperCache proxy {name} ready: {shown}{hint}", name=self._basis.name, shown=addresses, hint=self.ports.hint())
+        _log.info("HyperCache proxy {name} ready: {shown}{hint}", name=self._context.name, shown=addresses, hint=self.ports.hint())
 
     # Stop
 
@@ -134,10 +134,10 @@ class ProxyService(Role):
         yield ensureDeferred(close_clients_gracefully(self.clients, self._reactor))
         yield self.peering.leave()
         yield ensureDeferred(self.ports.close("cluster", "admin"))
-        yield self._basis.tracer.stop()
+        yield self._context.tracer.stop()
         self._ticking.stop()
         self.identity.close()
-        _log.info("HyperCache proxy {name} stopped", name=self._basis.name)
+        _log.info("HyperCache proxy {name} stopped", name=self._context.name)
         yield super().stopService()
 
     def _tick(self) -> None:
@@ -148,14 +148,14 @@ class ProxyService(Role):
 
     # Statistics
 
-    def _figures(self) -> dict[str, Any]:
+    def _stats(self) -> dict[str, Any]:
         """Return all statistics except those per message type."""
         return {
-            "node": identity_stats(self._basis.name, self.identity),
+            "node": identity_stats(self._context.name, self.identity),
             "clients": client_stats(self.clients),
             "commands": command_stats(self.clients.server),
-            "proxy": dict(self.proxying.figures()),
-            "plugins": self._basis.stopwatch.figures(),
+            "proxy": dict(self.proxying.stats()),
+            "plugins": self._context.stopwatch.stats(),
             "paths": self.paths.stats(),
             "links": peer_link_stats(self.peering),
         }

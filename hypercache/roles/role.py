@@ -28,7 +28,7 @@ class Role(Service):
 
     admin: AdminResource
     peering: Peering
-    door: ClientFactory | None = None  # the client port's factory; None if the role has none
+    client_factory: ClientFactory | None = None  # the client port's factory; None if the role has none
     ports: Ports
     paths: CompiledPaths
     _reactor: Any
@@ -48,7 +48,7 @@ class Role(Service):
         if isinstance(self._reactor, EpollReactor):
             self._reactor.on_failure = lambda: self._reactor.callLater(0, self.on_failure)
         self.admin.waits_for = "the rest of its start"
-        self._readiness = ReadinessWait(lambda: self.admin.hindrance(), self._ready_timeout, self._reactor)
+        self._readiness = ReadinessWait(lambda: self.admin.not_ready_reason(), self._ready_timeout, self._reactor)
         self.ready = self._readiness.done.addCallback(lambda _: self._log_ready())
         self.started = ensureDeferred(self._start())
         self.started.addCallback(self._has_started)
@@ -88,6 +88,6 @@ class Role(Service):
 
     def reload(self, before: Settings, after: Settings) -> None:
         """Apply the settings, keys and certificates that can change at run time."""
-        apply_settings(before, after, self.door)
+        apply_settings(before, after, self.client_factory)
         self.ports.reread()
         self.peering.reread()

@@ -50,7 +50,7 @@ class StorageService(Role):
         super().__init__()
         # A storage node has no client port.
         settings = replace(settings, resp=replace(settings.resp, listen="off", max_clients=1))
-        self._basis = basis = RoleContext("storage", settings, ("cluster", "admin"), reactor)
+        self._context = basis = RoleContext("storage", settings, ("cluster", "admin"), reactor)
         self.settings = settings = basis.settings
         self._reactor = reactor = basis.reactor
         self.ports = basis.ports
@@ -85,21 +85,21 @@ class StorageService(Role):
 
         # The admin port.
         self.paths = CompiledPaths(self.ports, self.peering.peers)
-        monitoring = AdminWiring(basis, self.peering, self._figures, partial(basis.status, self.following, self.peering))
+        monitoring = AdminWiring(basis, self.peering, self._stats, partial(basis.status, self.following, self.peering))
         add_dashboard(basis, monitoring, self.peering)
         self.admin = monitoring.resource
-        self.admin.hindrance = self._hindrance
+        self.admin.not_ready_reason = self._not_ready_reason
 
         self._health: dict[str, Any] = {}
         self._opening = Outage(_log, reactor, "the backend cannot be opened yet", "the backend is open")
         self._warning = Outage(_log, reactor, "the backend may lose records", "the backend keeps its records")
-        self._tending = Outage(_log, reactor, "backend maintenance is failing", "backend maintenance has resumed")
+        self._maintenance = Outage(_log, reactor, "backend maintenance is failing", "backend maintenance has resumed")
         self._collecting = PeriodicTask(self._collect, reactor)
 
     # Start
 
     async def _start(self) -> None:
-        log_plugins(self._basis.plugins)
+        log_plugins(self._context.plugins)
         self.admin.waits_for = "the backend"
         await self.ports.listen("admin", admin_site(self.admin))
         await self._open_backend()
@@ -111,7 +111,7 @@ class StorageService(Role):
         shown = ", ".join(f"{section} {self.ports.address_of(section)}" for section in ("cluster", "admin"))
         _log.info(
             "HyperCache storage node {name} ready: resp off, {shown}; backend {backend}",
-            name=self._basis.name,
+            name=self._context.name,
             shown=shown,
             backend=self.backend.name,
         )
@@ -138,7 +138,7 @@ class StorageService(Role):
         try:
             await self._look()
         except BackendError as error:
-            self._tending.failed(error)
+            self._maintenance.failed(error)
 
     async def _check_backend(self) -> None:
         """Have the cluster refuse values that a backend plug-in cannot hold."""
@@ -169,10 +169,10 @@ class StorageService(Role):
         closed: Deferred[Any] = self.backend.close()
         closed.addTimeout(DRAIN_SECONDS, self._reactor).addErrback(log_shutdown_timeout)
         yield closed
-        yield self._basis.tracer.stop()
+        yield self._context.tracer.stop()
         yield ensureDeferred(self.ports.close("admin"))
         self.identity.close()
-        _log.info("HyperCache storage node {name} stopped", name=self._basis.name)
+        _log.info("HyperCache storage node {name} stopped", name=self._context.name)
         yield super().stopService()
 
     # Running
@@ -187,9 +187,9 @@ class StorageService(Role):
             yield self._look()
         except Exception as error:  # noqa: BLE001 - a plug-in may raise anything; the next run retries
             self._health = {"error": str(error)}
-            self._tending.failed(error)
+            self._maintenance.failed(error)
         else:
-            self._tending.worked()
+            self._maintenance.worked()
 
     @inlineCallbacks
     def _look(self) -> Generator[Any, Any, None]:
@@ -203,16 +203,16 @@ class StorageService(Role):
 
     # Status and statistics
 
-    def _hindrance(self) -> str:
+    def _not_ready_reason(self) -> str:
         """Return why this node is not ready; empty if it is."""
         if not self.following.state.version:
             return "it has not joined the cluster yet"
         return f"its backend fails: {self._health['error']}" if "error" in self._health else ""
 
-    def _figures(self) -> dict[str, Any]:
+    def _stats(self) -> dict[str, Any]:
         """Return all statistics except those per message type."""
         return {
-            "node": identity_stats(self._basis.name, self.identity),
+            "node": identity_stats(self._context.name, self.identity),
             "storage": {
                 "backend": self.backend.name,
                 "written": self.intake.records,

@@ -52,7 +52,7 @@ class Bundles:
         """Send a bundle. If that fails, forward its commands through the general path."""
         forwarding, count, size = self._forwarding, bundle.count, bundle.size
         bundle.deadline = self._clock.seconds() + self._timeout
-        link = forwarding.way_to(bundle.node)
+        link = forwarding.usable_link(bundle.node)
         if link is not None and not forwarding.is_full(count, size):
             self._remember(bundle.node, link.line)
             retain = bundle.writes and forwarding.keeps(bundle.session, count, size)

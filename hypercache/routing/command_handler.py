@@ -116,7 +116,7 @@ class CommandHandler(CommandFastPath):
         session.resp = 3 if resp == 3 else 2
         session.trace = session.tracking = None
         session.readonly = False
-        session.asker = link
+        session.origin_link = link
         return runner
 
     def _store_named(self, name: str) -> StoreLike | None:
@@ -184,7 +184,7 @@ class _CommandRunner:
 
     def answer(self, replies: bytes) -> CommandReply | Deferred[CommandReply]:
         """Given the first replies, run the remaining commands. Return the response or a Deferred for it."""
-        link: Any = self.session.asker
+        link: Any = self.session.origin_link
         self._max_response = link.carries(CommandReply.TYPE) - REPLY_HEAD_BYTES if link is not None else 0
         if len(replies) <= min(self._max_response, LARGE_REPLY_BYTES) and not self.engine.stalled:
             # The common case.

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 from hypercache.errors import MalformedMessageError
 from hypercache.resp.replies import request_parts
 from hypercache.resp.reply_scanner import are_replies, split_replies
-from hypercache.ring import NOBODY
+from hypercache.ring import NO_NODE
 from hypercache.routing.forwarding import CommandTask
 from hypercache.slots import BRACE, SLOT_MASK, slot_of
 from hypercache.wire.messages import CommandReply
@@ -48,7 +48,7 @@ def spread(entries: Iterable[Command], requests: Iterable[list[bytes]], primarie
             by_node[node].append(index)
         else:
             by_node[node] = [index]
-    return None if NOBODY in by_node else by_node
+    return None if NO_NODE in by_node else by_node
 
 
 class ForwardedBatch:

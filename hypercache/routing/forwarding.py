@@ -134,7 +134,7 @@ class Forwarding:
     Attributes:
         sent, answered, retried, unknown: counters of commands.
         waiting, waiting_bytes: the number and size of in-flight commands.
-        troubles: the nodes for which `way_to` and `delivered` must be called every time.
+        failing_nodes: the nodes for which `usable_link` and `delivered` must be called every time.
     """
 
     def __init__(
@@ -151,7 +151,7 @@ class Forwarding:
         self._timeout = timeout
         self._tracer = tracer
         self._has_copies = has_copies
-        self.troubles: Mapping[int, object] = {}
+        self.failing_nodes: Mapping[int, object] = {}
         self.waiting = 0
         self.waiting_bytes = 0
         # The part of `waiting_bytes` in messages larger than `FORWARD_BATCH_BYTES`.
@@ -242,7 +242,7 @@ class Forwarding:
         """Return whether writes are large enough to retain for value references (`hypercache.net.peers.value_references`)."""
         return size >= count * KEPT_VALUE_MIN_BYTES and self._has_copies and session.store.level == ASYNC
 
-    def way_to(self, node: int) -> PeerLink | None:
+    def usable_link(self, node: int) -> PeerLink | None:
         """Return the link for sending commands to a member, or None."""
         return self._link_to(node)
 

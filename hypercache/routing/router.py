@@ -23,7 +23,7 @@ from hypercache.resp.placement import CROSS_SLOT, are_whole, cross_slot_error, j
 from hypercache.resp.replies import error
 from hypercache.resp.session import REPLY_ON
 from hypercache.resp.table import Part
-from hypercache.ring import NOBODY
+from hypercache.ring import NO_NODE
 from hypercache.routing.bundles import Bundles
 from hypercache.routing.forwarded_batches import ForwardedBatch, spread
 from hypercache.routing.forwarding import CommandTask, Forwarding, must_reroute, next_attempt, refuse
@@ -63,7 +63,7 @@ if TYPE_CHECKING:
 
 
 _VERSION_BITS: Final = 31
-_NOWHERE: Final = (NOBODY,) * SLOTS
+_NOWHERE: Final = (NO_NODE,) * SLOTS
 DOWN: Final = "CLUSTERDOWN Hash slot {slot} is not served: none of its replicas is alive"
 TOO_MANY_PENDING: Final = "TRYAGAIN too many writes are waiting for a majority of their replicas"
 _UNREACHABLE: Final = "CLUSTERDOWN the node that serves this key cannot be reached, or is not known yet; try again"
@@ -126,7 +126,7 @@ class Router:
         self.forwarding = Forwarding(link_to, self._retry_later, timeout=timeout, tracer=tracer, has_copies=replicas != 1)
         self.post = Bundles(self.forwarding, clock, timeout).post
         self.everywhere = ScatterGather(self, link_to, clock)
-        self.ask_others = self.everywhere.ask_others
+        self.run_on_others = self.everywhere.run_on_others
         self._seen: View | None = None
         self._owned: dict[tuple[str, int], bytearray | None] = {}
         # Retry timers, in order, to fire early when the ring changes or this node starts to serve more slots.
@@ -354,7 +354,7 @@ class Router:
             return self._quorum.primaries(quorum)
         return self._ring.view.of(store.name).primaries_by(store.replicas or self._replicas)
 
-    def ask_any(self, session: Session, entry: Command, request: list[bytes], done: Callable[[bytes], None]) -> None:
+    def run_on_any(self, session: Session, entry: Command, request: list[bytes], done: Callable[[bytes], None]) -> None:
         """Raise AssertionError. Only a proxy delegates such commands; a node runs them itself."""
         raise AssertionError(f"{entry.name} is for nodes")
 
@@ -474,7 +474,7 @@ class Router:
             return CROSS_SLOT
         store: Any = session.store
         node = self.primaries(store)[slot]
-        if node in (NOBODY, self._ring.view.own_id) or (session.readonly and self._may_read_here(store, entry, slot)):
+        if node in (NO_NODE, self._ring.view.own_id) or (session.readonly and self._may_read_here(store, entry, slot)):
             return ""
         return self._moved(slot, node) if self._ring_has_propagated() and self._client_address(node) else ""
 
@@ -500,7 +500,7 @@ class Router:
         view, link = self._ring.view, self._link_to(node)
         if link is None or node in view.live | view.syncing:
             return
-        if self._clock.seconds() - link.last_heard >= FORWARD_ABANDON_SECONDS:
+        if self._clock.seconds() - link.last_received >= FORWARD_ABANDON_SECONDS:
             link.exchanges.refuse_all(CommandReply.TYPE, LinkLostError("it is down"))
 
     def _ring_age(self) -> float:

@@ -100,7 +100,7 @@ class ScatterGather:
 
         self._query_primaries(session, task, shares.entry, shares.arguments, on_replies)
 
-    def ask_others(self, session: Session, entry: Command, request: list[bytes], done: Taker, only: int = 0) -> None:
+    def run_on_others(self, session: Session, entry: Command, request: list[bytes], done: Taker, only: int = 0) -> None:
         """Run a command on every other reachable node, and call ``done`` with their replies.
 
         Args:

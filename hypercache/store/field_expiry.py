@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
 
-from hypercache.limits import AMENDED_VALUE_MIN_BYTES, HASH_LINGER_SECONDS
+from hypercache.limits import DELTA_VALUE_MIN_BYTES, HASH_LINGER_SECONDS
 from hypercache.slots import slot_of
 from hypercache.store.clock_correction import ClockCorrection
 from hypercache.store.replica import new_table
@@ -151,7 +151,7 @@ class FieldExpiry(ClockCorrection):
             self._linger(key, value)
             table.put(key, value, table.deadline(key) or 0, stamp)
             self._watch_fields(key, value)
-            if dirty is not None and self._histories is None and measured(value) >= AMENDED_VALUE_MIN_BYTES:
+            if dirty is not None and self._histories is None and measured(value) >= DELTA_VALUE_MIN_BYTES:
                 self.operation_log.note(key, follows, stamp, by)
         else:
             table.delete(key)
@@ -161,8 +161,8 @@ class FieldExpiry(ClockCorrection):
                 self._tombstones.bury(slot_of(key), key, stamp)
         if dirty is not None:
             dirty[key] = 0
-        elif self.lapsed is not None:
-            self.lapsed[key] = 0
+        elif self.invalidated is not None:
+            self.invalidated[key] = 0
 
     def _expire_some(self) -> tuple[int, int]:
         checked = self.expire_fields()

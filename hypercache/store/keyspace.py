@@ -62,14 +62,14 @@ class Keyspace:
         self.stores: dict[str, Store] = {}  # local stores (not driven by a Raft log), by name
         # Stores driven by a Raft log (`Store.log`), by name. They have their own time, and never expire or evict keys on their own.
         self.logged: Mapping[str, Store] = {}
-        self.aside: dict[str, Store] = {}  # stores loaded from disk that have not been defined since, by name
+        self.undefined: dict[str, Store] = {}  # stores loaded from disk that have not been defined since, by name
         self.databases = databases  # number of databases available to SELECT
         self.mapped: Mapping[int, str] = {}  # the named stores that take the place of databases, by number
         self._mapped_numbers: Mapping[str, int] = {}  # the lowest number of each
         self._stand_ins: dict[str, Store] = {}  # what these numbers select while their store does not exist
         self.memory = new_memory()
         self.maxmemory = maxmemory  # limit for all stores together, in bytes; 0 for none
-        self.expires_unasked = True  # whether keys expire in the background
+        self.expires_actively = True  # whether keys expire in the background
         self.now_ms = 0  # the time of the current batch
         # Called by `advance`, so before either engine runs or stamps a command at a later time.
         self.before_advance: Callable[[], None] = lambda: None
@@ -154,9 +154,9 @@ class Keyspace:
         keys, by a write (rule 9). ``conflict_resolver`` resolves concurrent writes; with None the later stamp wins. ``created`` is
         the index of the control plane entry that created the store.
         """
-        found = self.aside.get(name)
+        found = self.undefined.get(name)
         if found is not None and found.created <= created:
-            del self.aside[name]
+            del self.undefined[name]
             if found.created not in (0, created):
                 found.discard_all()
             if level != QUORUM:
@@ -185,9 +185,9 @@ class Keyspace:
         preserved, because the control plane's log replays every create and drop after each start. ``created`` is the index of the
         entry that created the store.
         """
-        found = self.aside.get(name)
+        found = self.undefined.get(name)
         if found is not None and (found.created <= created or not created):
-            del self.aside[name]
+            del self.undefined[name]
         store = self.stores.get(name)
         if store is not None:
             store.log = log
@@ -202,11 +202,11 @@ class Keyspace:
             store.now_ms = 0
 
     def fill(self, name: str) -> Store | None:
-        """Return the store to load saved records into, or None if there are too many. Unless numbered, it goes into `aside`."""
-        store = self.stores.get(name, self.aside.get(name))
-        if store is None and len(self.stores) + len(self.aside) < STORES_MAX_COUNT:
+        """Return the store to load saved records into, or None if there are too many. Unless numbered, it goes into `undefined`."""
+        store = self.stores.get(name, self.undefined.get(name))
+        if store is None and len(self.stores) + len(self.undefined) < STORES_MAX_COUNT:
             store = self._create(name)
-            (self.stores if _number_of(name) >= 0 else self.aside)[name] = store
+            (self.stores if _number_of(name) >= 0 else self.undefined)[name] = store
         return store
 
     def end_loading(self) -> None:
@@ -258,31 +258,31 @@ class Keyspace:
         return [*self.stores.values(), *self.logged.values()]
 
     def kept(self) -> list[Store]:
-        """Return all local stores, including those in `aside`. Node-wide settings apply to all of them."""
-        return [*self.stores.values(), *self.aside.values()]
+        """Return all local stores, including those in `undefined`. Node-wide settings apply to all of them."""
+        return [*self.stores.values(), *self.undefined.values()]
 
-    def empty_aside(self, stamp: int = 0) -> None:
+    def flush_undefined(self, stamp: int = 0) -> None:
         """Flush the undefined stores up to ``stamp`` (0 for everything) once they are defined, unless their level is `quorum`."""
-        for store in self.aside.values():
+        for store in self.undefined.values():
             self._undefined_floor = max(self._undefined_floor, stamp or store.next_stamp())
 
-    def start_journals(self, before_flush: Callable[[Store], None], *, received: bool = False, lapsed: bool = False) -> None:
-        """Make all current and future stores journal changes (optionally ``received`` and ``lapsed`` keys) and announce flushes."""
+    def start_journals(self, before_flush: Callable[[Store], None], *, received: bool = False, invalidated: bool = False) -> None:
+        """Make all current and future stores journal changes (optionally received and invalidated keys) and announce flushes."""
         self._before_flush = before_flush
         self._journals_received = received
-        self._journals_invalidated = lapsed
+        self._journals_invalidated = invalidated
         for store in self.kept():
             self._start_journal(store)
         for store in self.logged.values():
-            if not lapsed or store.lapsed is None:
-                store.lapsed = {} if lapsed else None
+            if not invalidated or store.invalidated is None:
+                store.invalidated = {} if invalidated else None
 
     def stop_journals(self) -> None:
         """Turn off journaling in all stores."""
         self._before_flush = None
         self._journals_received = self._journals_invalidated = False
         for store in [*self.kept(), *self.logged.values()]:
-            store.dirty = store.received = store.lapsed = None
+            store.dirty = store.received = store.invalidated = None
             store.before_flush = None
 
     def _start_journal(self, store: Store) -> None:
@@ -291,8 +291,8 @@ class Keyspace:
             store.before_flush = self._before_flush
         if self._journals_received and store.received is None:
             store.received = {}
-        if not self._journals_invalidated or store.lapsed is None:
-            store.lapsed = {} if self._journals_invalidated else None
+        if not self._journals_invalidated or store.invalidated is None:
+            store.invalidated = {} if self._journals_invalidated else None
 
     def guard_stores(self, guard_of: Callable[[Store], Any]) -> None:
         """Make replies of all current and future stores wait for the guard that ``guard_of`` returns, if any (`Store.guard`)."""
@@ -331,7 +331,7 @@ class Keyspace:
         self.now_ms = now_ms
         self._steps_left = EVICTION_STEPS_PER_MS_COUNT
         if self._loading is None:
-            for store in self.kept() if self.aside else self.stores.values():
+            for store in self.kept() if self.undefined else self.stores.values():
                 store.table.advance(now_ms)
 
     @property
@@ -395,8 +395,8 @@ class Keyspace:
         """Evict until both the store's and the node's memory limit are met.
 
         After a limit was lowered, only a limited number of keys is evicted per millisecond, so that the node stays responsive.
-        Beyond that, each write evicts only as much as it adds, as in Redis, and `tend` does the rest. Returns False if a limit is
-        exceeded and nothing can be evicted.
+        Beyond that, each write evicts only as much as it adds, as in Redis, and `maintain` does the rest. Returns False if a
+        limit is exceeded and nothing can be evicted.
         """
         if store.maxmemory:
             if store.log is not None:
@@ -452,11 +452,11 @@ class Keyspace:
             not owner.maxmemory or owner.used_bytes() <= owner.maxmemory + owner.maxmemory // _OWN_SHARE for owner in (store, self)
         )
 
-    def tend(self, out_of_time: Callable[[], bool]) -> None:
+    def maintain(self, out_of_time: Callable[[], bool]) -> None:
         """Do a time-limited slice of background work, starting with a different store each time, and evict down to the limits."""
         if self._loading is not None:
             return
-        for store in (*self.logged.values(), *self.aside.values()):
+        for store in (*self.logged.values(), *self.undefined.values()):
             while store.release_one():
                 if out_of_time():
                     return
@@ -465,7 +465,7 @@ class Keyspace:
         for store in stores[first:] + stores[:first]:
             if store.log is not None and store.count:
                 store.discard_all()
-            store.tend(out_of_time, expires=self.expires_unasked)
+            store.maintain(out_of_time, expires=self.expires_actively)
             while store.maxmemory and store.used_bytes() > store.maxmemory and self._evict(store) and not out_of_time():
                 pass
             if out_of_time():

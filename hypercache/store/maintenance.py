@@ -193,11 +193,11 @@ class MaintainedStore(Versioned):
         return self.table.release(_RELEASE_STEP_COUNT)
 
     def release_all(self) -> None:
-        """Free everything that was removed. The owner of a store that gets no `tend` calls must call this."""
+        """Free everything that was removed. The owner of a store that gets no `maintain` calls must call this."""
         while self.release_one():
             pass
 
-    def tend(self, out_of_time: Callable[[], bool], *, expires: bool = True) -> None:
+    def maintain(self, out_of_time: Callable[[], bool], *, expires: bool = True) -> None:
         """Free memory, collect tombstones and expire keys, until the work is done or ``out_of_time()`` returns True."""
         while self.release_one():
             if out_of_time():
@@ -213,7 +213,7 @@ class MaintainedStore(Versioned):
 
     def _expire_some(self) -> tuple[int, int]:
         """Remove some expired keys. Returns the numbers of records checked and removed."""
-        has_listener = self._events is not None or self.table.lapsed is not None
+        has_listener = self._events is not None or self.table.invalidated is not None
         need_keys = has_listener or (self.dirty is not None and not self.alone)
         checked, dropped, expired = self.table.expire(_EXPIRY_STEP_COUNT, need_keys)
         for key, stamp in expired or ():

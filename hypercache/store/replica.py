@@ -129,7 +129,7 @@ class Replica:
     now_ms = table_property("now_ms", "The time of the current batch, Unix milliseconds; `advance` sets it.")
     dirty = table_property("dirty", "The journal of keys to replicate.")
     received = table_property("received", "The keys that changes from other nodes changed.")
-    lapsed = table_property("lapsed", "The keys that have expired, or that a log has changed.")
+    invalidated = table_property("invalidated", "The keys that have expired, or that a log has changed.")
     owned = table_property("owned", "1 for each slot whose primary this node is; None for all.")
     alone = table_property("alone", "Whether the store has no replicas, and so keeps no tombstones.")
     expired = table_property("expired", "How many keys have expired.")
@@ -317,7 +317,8 @@ class Replica:
     def apply_flush(self, stamp: int) -> None:
         """Drop all records at or below ``stamp``, and refuse such records from now on.
 
-        The flush is lazy and takes constant time. Newer records are restored on access or by `tend`; until then `len` omits them.
+        The flush is lazy and takes constant time. Newer records are restored on access or by `maintain`; until then `len`
+        omits them.
         """
         if stamp <= self.floor:
             return
@@ -384,8 +385,8 @@ class Replica:
 
     def _notify_expired(self, key: bytes) -> None:
         """Report an expired key. Of all its replicas, only the primary publishes the keyspace event."""
-        if self.table.lapsed is not None:
-            self.table.lapsed[key] = 0
+        if self.table.invalidated is not None:
+            self.table.invalidated[key] = 0
         if self._events is not None and (self.owned is None or self.owned[slot_of(key)]):
             self._events.happened(self, "x", "expired", key)
 

@@ -138,7 +138,7 @@ class SlotOperations(MaintainedStore):
         return joint.digest
 
     def drop_slot(self, slot: int) -> None:
-        """Drop a slot's records and metadata at once, without journaling. `tend` frees the memory."""
+        """Drop a slot's records and metadata at once, without journaling. `maintain` frees the memory."""
         self.table.drop(slot)
         if self._missing is not None and self._missing.slots[slot]:
             self._missing.discard_if(lambda key: slot_of(key) == slot)

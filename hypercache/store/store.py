@@ -17,7 +17,7 @@ from xxhash import xxh3_128_intdigest
 from hypercache.core import COMPILED
 from hypercache.levels import ASYNC
 from hypercache.limits import (
-    AMENDED_VALUE_MIN_BYTES,
+    DELTA_VALUE_MIN_BYTES,
     EVICTION_SAMPLES_COUNT,
     PATCHED_STRING_MIN_BYTES,
     TOMBSTONE_TTL_SECONDS,
@@ -126,8 +126,8 @@ class Store(FieldExpiry):
             `delete_expired`.
         forgets: whether old tombstones are collected. False while a node that may lack them is offline.
         received: the journal of keys changed by other nodes, like `dirty`; None if it has no consumer.
-        lapsed: the journal of keys that expired or were changed by a Raft log, for client-side caching. None if it has no consumer,
-            or if the whole content has changed.
+        invalidated: the journal of keys that expired or were changed by a Raft log, for client-side caching. None if it has no
+            consumer, or if the whole content has changed.
         level: the consistency level: `async`, `quorum` or `raft`.
         conflict_resolver: resolves concurrent writes (`hypercache.changes.merge`), which requires version vectors. None if the
             later stamp wins.
@@ -221,7 +221,7 @@ class Store(FieldExpiry):
     @property
     def is_bare(self) -> bool:
         """Whether setting a string only writes the table and the `dirty` journal."""
-        return not self._ttl_ms and self._conflict_resolver is None and self._events is None and self.table.lapsed is None
+        return not self._ttl_ms and self._conflict_resolver is None and self._events is None and self.table.invalidated is None
 
     @property
     def expires_alone(self) -> bool:
@@ -311,7 +311,7 @@ class Store(FieldExpiry):
 
     def is_large(self, key: bytes) -> bool:
         """Return True if a key's value is too large to copy or digest for a small change."""
-        return self.table.size_of(key) >= AMENDED_VALUE_MIN_BYTES
+        return self.table.size_of(key) >= DELTA_VALUE_MIN_BYTES
 
     def unchanged_until(self, key: bytes) -> int:
         """Return when a key or the first of its fields expires, in Unix milliseconds."""
@@ -457,7 +457,7 @@ class Store(FieldExpiry):
         if self._due is not None:
             self._linger(key, value)
         logs_deltas = self.dirty is not None and self._conflict_resolver is None
-        if by is None or not logs_deltas or (len(value) if type(value) is bytes else measured(value)) < AMENDED_VALUE_MIN_BYTES:
+        if by is None or not logs_deltas or (len(value) if type(value) is bytes else measured(value)) < DELTA_VALUE_MIN_BYTES:
             self.put(key, value, deadline)
             return
         follows = self.table.stamp_of(key)
@@ -579,7 +579,7 @@ class Store(FieldExpiry):
             self.dirty[key] = 0
 
     def flush(self) -> None:
-        """Empty the store at once. The memory is freed lazily, by `tend` or when memory is full."""
+        """Empty the store at once. The memory is freed lazily, by `maintain` or when memory is full."""
         if self.before_flush is not None:
             self.before_flush(self)
         self._empty()
@@ -589,7 +589,7 @@ class Store(FieldExpiry):
     def discard_all(self) -> None:
         """Reset the store to empty without journaling or raising the floor, so that records from peers are accepted again."""
         self._empty()
-        self.lapsed = None
+        self.invalidated = None
         self._tombstones.clear()
         self._invalidate_marks()
 
@@ -613,7 +613,7 @@ class Store(FieldExpiry):
             store._joint_digests.clear()
             if store.operation_log:
                 store.operation_log.clear()
-            store.lapsed = None
+            store.invalidated = None
             if store.dirty is not None:
                 store.floor = store.next_stamp()
                 for key in list(store.keys()):

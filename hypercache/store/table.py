@@ -132,7 +132,7 @@ class Table:
         # Store state that compiled commands need, from `dirty` to `limit`. See `hypercache.store.Store`.
         self.dirty: dict[bytes, int] | None = None
         self.received: dict[bytes, int] | None = None
-        self.lapsed: dict[bytes, int] | None = None
+        self.invalidated: dict[bytes, int] | None = None
         self.owned: Sequence[int] | None = None
         self.tombstones: Any = None
         self.alone = self.direct = self.guarded = self.logged = self.readable = self.backed = False

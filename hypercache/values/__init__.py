@@ -2,7 +2,7 @@
 
 from hypercache.values.expiring_hashes import EXPIRING_HASH
 from hypercache.values.hashes import HASH
-from hypercache.values.lazy_free import dwindles
+from hypercache.values.lazy_free import free_step
 from hypercache.values.lists import LIST
 from hypercache.values.registry import Encoded, ValueType, compacted, decoded, encoded, measured, register, type_coded, type_of
 from hypercache.values.sets import SET
@@ -22,8 +22,8 @@ __all__ = [
     "ValueType",
     "compacted",
     "decoded",
-    "dwindles",
     "encoded",
+    "free_step",
     "measured",
     "register",
     "type_coded",

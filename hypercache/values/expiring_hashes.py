@@ -57,7 +57,7 @@ class ExpiringHash(Hash):
         self.persist(field)
         return Hash.put(self, field, value)
 
-    def amend(self, field: bytes, value: bytes) -> None:
+    def put_keeping_ttl(self, field: bytes, value: bytes) -> None:
         """Set a field and keep its TTL."""
         Hash.put(self, field, value)
 

@@ -52,7 +52,7 @@ class Hash(dict[bytes, bytes]):
             self.size += bytes_cost(field)
         return True
 
-    def amend(self, field: bytes, value: bytes) -> None:
+    def put_keeping_ttl(self, field: bytes, value: bytes) -> None:
         """Set a field and keep its TTL."""
         self.put(field, value)
 

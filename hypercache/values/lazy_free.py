@@ -14,7 +14,7 @@ _OWN: Final = ("hypercache.", "sortedcontainers.")
 """Module prefixes of the classes whose attributes are searched for containers."""
 
 
-def dwindles(value: Any) -> bool:
+def free_step(value: Any) -> bool:
     """Free part of a value, which becomes unusable. Return False once nothing is left to free."""
     for container in _containers_in(value):
         count = min(len(container), _STEP_COUNT)

@@ -54,7 +54,7 @@ class List(deque[bytes]):
         self.size += len(element) - len(self[place])
         self[place] = element
 
-    def put_beside(self, pivot: bytes, element: bytes, *, before: bool) -> bool:
+    def insert_next_to(self, pivot: bytes, element: bytes, *, before: bool) -> bool:
         """Insert an element next to the first occurrence of ``pivot``. Return False if there is none."""
         try:
             index = self.index(pivot)

@@ -9,7 +9,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
     from random import Random
 
-DRAWN_MAX_COUNT: Final = 1 << 24
+RANDOM_SAMPLE_MAX_COUNT: Final = 1 << 24
 """Maximum size of a random sample with repetitions."""
 
 _BYTES_HEAD = 48

@@ -201,7 +201,7 @@ class HashOverlay(MappingOverlay[bytes, bytes], FieldDeadlines, Overlay):
         self.deadlines.pop(field, None)
         return is_new
 
-    def amend(self, field: bytes, value: bytes) -> None:
+    def put_keeping_ttl(self, field: bytes, value: bytes) -> None:
         """Set a field and keep its TTL."""
         self[field] = value
 
@@ -368,7 +368,7 @@ class ListOverlay(Overlay):
         else:
             self._tail.set(in_base - self._end, element)
 
-    def put_beside(self, pivot: bytes, element: bytes, *, before: bool) -> bool:
+    def insert_next_to(self, pivot: bytes, element: bytes, *, before: bool) -> bool:
         """Insert an element next to the first occurrence of ``pivot``. Return False if there is none."""
         index = next((i for i, each in enumerate(self) if each == pivot), None)
         if index is not None:

@@ -64,7 +64,7 @@ class Set(Members):
         return True
 
     @property
-    def says_its_encoding(self) -> bool:
+    def has_canonical_encoding(self) -> bool:
         """Whether the members alone determine the encoding. Not so for a set of integers that once had other members."""
         return self._has_only_integers() or not all(map(_is_integer, self._rows))
 
@@ -98,6 +98,6 @@ SET: Final = register(
         copy=Set,
         measure=lambda value: value.size,
         encoding=lambda value, packing: "intset" if value.is_intset(packing) else "hashtable",
-        compacts=lambda value: value.says_its_encoding,
+        compacts=lambda value: value.has_canonical_encoding,
     )
 )

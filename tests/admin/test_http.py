@@ -107,7 +107,7 @@ async def test_probes_distinguish_liveness_from_readiness(admin: Admin) -> None:
         return json.loads(body), [status for status, _, _ in found]
 
     assert await answers() == ({"status": "serving"}, [200, 200, 200])
-    admin.resource.hindrance = lambda: "nobody is there"
+    admin.resource.not_ready_reason = lambda: "nobody is there"
     assert await answers() == ({"status": "not serving", "reason": "nobody is there"}, [200, 200, 503])
     admin.resource.waits_for = "its stores"
     assert await answers() == ({"status": "starting", "waits_for": "its stores"}, [503, 200, 503])

@@ -8,7 +8,7 @@ import pytest
 from prometheus_client.openmetrics.parser import text_string_to_metric_families as parse_openmetrics
 from prometheus_client.parser import text_string_to_metric_families as parse_text
 
-from hypercache.admin.prometheus import SHOWN_BOUNDS_SECONDS, Exposition
+from hypercache.admin.prometheus import EXPORTED_BOUNDS_SECONDS, Exposition
 from hypercache.net.histogram import BOUNDS_SECONDS
 from hypercache.net.metrics import LINK_COUNTERS, MessageMetrics
 from hypercache.wire.messages import SCHEMA, Heartbeat, ReplicateData
@@ -75,7 +75,7 @@ def test_histograms_hold_every_duration(accept: str) -> None:
         for sample in round_trips.samples
         if sample.name.endswith("_bucket") and sample.labels["type"] == "ReplicateData"
     }
-    assert list(buckets) == [*SHOWN_BOUNDS_SECONDS, float("inf")]
+    assert list(buckets) == [*EXPORTED_BOUNDS_SECONDS, float("inf")]
     assert (buckets[0.02], buckets[0.05], buckets[10.0], buckets[float("inf")]) == (0, 600, 600, 601)
     handling = told["hypercache_message_handling_seconds"]
     # Types that were never handled have no histogram.
@@ -83,7 +83,7 @@ def test_histograms_hold_every_duration(accept: str) -> None:
 
 
 def test_exported_buckets_are_a_subset_of_the_recorded_ones() -> None:
-    assert set(SHOWN_BOUNDS_SECONDS) <= set(BOUNDS_SECONDS)
+    assert set(EXPORTED_BOUNDS_SECONDS) <= set(BOUNDS_SECONDS)
 
 
 def test_node_metrics_are_exported() -> None:

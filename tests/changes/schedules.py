@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 from hypothesis import strategies as st
 
-from hypercache.limits import AMENDED_VALUE_MIN_BYTES
+from hypercache.limits import DELTA_VALUE_MIN_BYTES
 from tests.changes.pipes import Pipe, PureNode, commands, settle
 
 if TYPE_CHECKING:
@@ -83,7 +83,7 @@ def do(step: tuple[Any, ...], nodes: list[PureNode], pipes: list[Pipe]) -> None:
     elif what == "put for a while":
         store.put(arguments[0], b"mortal", store.now_ms + arguments[1])
     elif what == "put much":
-        store.put(arguments[0], b"%d" % arguments[1] * AMENDED_VALUE_MIN_BYTES)
+        store.put(arguments[0], b"%d" % arguments[1] * DELTA_VALUE_MIN_BYTES)
     elif what == "change":
         name, *rest = arguments[1]
         (reply,) = commands.run(store, 2, [[name, arguments[0], *rest]])

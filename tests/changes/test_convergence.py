@@ -57,8 +57,8 @@ def test_field_expiry_in_a_large_hash_is_replicated_as_commands() -> None:
     assert copy.soonest == NOW_MS + 5000
     for node in nodes:
         node.now_ms += 6000
-    nodes[1].store().tend(lambda: False)
-    nodes[0].store().tend(lambda: False)
+    nodes[1].store().maintain(lambda: False)
+    nodes[0].store().maintain(lambda: False)
     commands.run(store, 2, [[b"HINCRBY", b"h", b"f1", b"1"]])
     pipe.produce()
     (event,) = pipe.waiting

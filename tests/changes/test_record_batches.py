@@ -10,11 +10,11 @@ import pytest
 from hypercache.changes import apply
 from hypercache.changes.apply import DONE, FULL, REFUSED, RETRY_LATER, Applier
 from hypercache.changes.outbox import Change
-from hypercache.changes.record_batches import encode_batch_in_python, take_records, tell_keys, tell_records
+from hypercache.changes.record_batches import encode_batch_in_python, encode_keys_batch, encode_records_batch, take_records
 from hypercache.changes.record_codec import EVICTED, RECORD, TOMBSTONE, entry
 from hypercache.changes.stamps import make_stamp
 from hypercache.core import COMPILED
-from hypercache.limits import AMENDED_VALUE_MIN_BYTES, REPLICATION_RUN_BYTES
+from hypercache.limits import DELTA_VALUE_MIN_BYTES, REPLICATION_RUN_BYTES
 from hypercache.store import Keyspace
 from hypercache.values import Encoded, encoded, type_of
 from hypercache.values.hashes import Hash
@@ -77,7 +77,7 @@ def test_both_implementations_encode_any_changes_identically(seed: int) -> None:
         elif kind == 3:
             store.put(key, fields(rng.choice((1, 5))))
         elif kind == 4:
-            store.put(key, bytes(AMENDED_VALUE_MIN_BYTES * 2))
+            store.put(key, bytes(DELTA_VALUE_MIN_BYTES * 2))
         elif kind == 5:
             store.apply_put(key, b"of another", 0, make_stamp(NOW_MS, 7, number))
         else:
@@ -91,7 +91,7 @@ def test_both_implementations_encode_any_changes_identically(seed: int) -> None:
     acknowledged = {("default", b"3"), ("default", b"4")}
     at = 0
     while at < len(keys):
-        told = tell_records(store, keys, at, acknowledged)
+        told = encode_records_batch(store, keys, at, acknowledged)
         assert told[0] == encode_batch_in_python(store, keys, at, acknowledged)[0]
         assert told[1:] == encode_batch_in_python(store, keys, at, acknowledged)[1:]
         at = told[3]
@@ -105,13 +105,13 @@ def test_both_implementations_encode_full_records_identically(seed: int, monkeyp
     for key in keys:
         # Some values are large, and some keys are missing.
         if rng.random() < 0.9:
-            store.put(key, bytes(rng.choice((10, 100, 2 * AMENDED_VALUE_MIN_BYTES))))
+            store.put(key, bytes(rng.choice((10, 100, 2 * DELTA_VALUE_MIN_BYTES))))
     at = 0
     while at < len(keys):
-        told = tell_keys(store, keys, at, WHOLE)
+        told = encode_keys_batch(store, keys, at, WHOLE)
         with monkeypatch.context() as without:
             without.setattr("hypercache.changes.record_batches.COMPILED", False)
-            assert tell_keys(store, keys, at, WHOLE) == told
+            assert encode_keys_batch(store, keys, at, WHOLE) == told
         assert sorted(told[1] + told[2]) == sorted(keys[at : told[3]])
         at = told[3]
 
@@ -121,9 +121,9 @@ def test_batch_ends_at_its_size_limit() -> None:
     store = store_of(source)
     keys = [(b"%d" % number, WHOLE) for number in range(100)]
     for key, _ in keys:
-        store.put(key, bytes(AMENDED_VALUE_MIN_BYTES - 1))
-    told, run, alone, at = tell_records(store, keys, 0, ())
-    assert REPLICATION_RUN_BYTES <= len(told) < REPLICATION_RUN_BYTES + 2 * AMENDED_VALUE_MIN_BYTES
+        store.put(key, bytes(DELTA_VALUE_MIN_BYTES - 1))
+    told, run, alone, at = encode_records_batch(store, keys, 0, ())
+    assert REPLICATION_RUN_BYTES <= len(told) < REPLICATION_RUN_BYTES + 2 * DELTA_VALUE_MIN_BYTES
     assert (run, alone) == (keys[:at], [])
 
 

@@ -90,7 +90,7 @@ class Whole(ChaosCluster):
         names = ("storage_queue_keys", "storage_slots_unsettled", "storage_nodes_failing")
         return all(each and not any(int(each[name]) for name in names) for each in told)
 
-    async def figures(self) -> str:
+    async def stats(self) -> str:
         """Return the nodes' stats, for a failure report."""
         told = []
         for node in self.serving:

@@ -210,7 +210,7 @@ def test_full_deployment_keeps_its_guarantees_under_faults(tmp_path: Path, secon
                 assert not seconds or trial.latest < LEVEL_SECONDS, trial.latest
             except BaseException as error:
                 told = "\n".join(trial.nemesis.events)
-                raise AssertionError(f"--seed {seed}: {error!r}\n{told}\n{await whole.figures()}\n{whole.logs()}") from error
+                raise AssertionError(f"--seed {seed}: {error!r}\n{told}\n{await whole.stats()}\n{whole.logs()}") from error
             (tmp_path / "events").write_text("\n".join(trial.nemesis.events))
 
     asyncio.run(run())

@@ -80,7 +80,7 @@ class Node:
         self.vnodes = VNODES_COUNT
         self.cluster_client_address: str | None = None
         # Stubs for the data plane.
-        self.figures: Callable[[int], tuple[int, int, int, int] | None] = empty_plan_stats
+        self.stats: Callable[[int], tuple[int, int, int, int] | None] = empty_plan_stats
         self.is_in_sync: Callable[[], bool] = always_true
         self.told: list[tuple[int, Suspicion]] = []
         self.wipe(voters)
@@ -121,12 +121,12 @@ class Node:
             lambda: self.state,
             self.own,
             clock=net.clock,
-            last_heard=lambda node_id: self.heard.get(node_id) if net.reach(node_id, self.node_id) else None,
+            last_received=lambda node_id: self.heard.get(node_id) if net.reach(node_id, self.node_id) else None,
             send=self.tell,
             policy=net.policy,
             interval=BEAT_SECONDS,
         )
-        self.reconciler.plans.figures = lambda plan: self.figures(plan)
+        self.reconciler.plans.stats = lambda plan: self.stats(plan)
         self.reconciler.is_in_sync = lambda: self.is_in_sync()
         self.driver.changed = self.reconciler.schedule_check
         self.machine.control.changed = lambda before, behind: self.reconciler.schedule_check()

@@ -21,7 +21,7 @@ SILENCE_SECONDS = 2.0
 
 class Link:
     def __init__(self, node_id: int, capabilities: int = Capability.BARRIERS, node_type: int = NodeType.CACHE) -> None:
-        self.node_id, self.capabilities, self.last_heard = node_id, capabilities, 0.0
+        self.node_id, self.capabilities, self.last_received = node_id, capabilities, 0.0
         self.greeting = SimpleNamespace(node_type=node_type)
         self.requests: list[tuple[Barrier, Deferred[Any]]] = []
 
@@ -30,7 +30,7 @@ class Link:
         return self.requests[-1][1]
 
     def silence(self, now: float) -> float:
-        return now - self.last_heard
+        return now - self.last_received
 
     def respond(self) -> None:
         self.requests[-1][1].callback(BarrierPassed())
@@ -82,7 +82,7 @@ def test_silent_member_delays_one_round_and_is_waited_for_again_once_heard() -> 
     member.run(SILENCE_SECONDS + 0.5)
     assert passed == [pytest.approx(SILENCE_SECONDS, abs=3 * BARRIER_CHECK_SECONDS)]
     assert member.wait()
-    link.last_heard = member.clock.seconds()
+    link.last_received = member.clock.seconds()
     assert not member.wait()
 
 
@@ -91,14 +91,14 @@ def test_own_stall_does_not_count_against_a_member() -> None:
     member = Member(link)
     passed = member.wait()
     member.clock.advance(SILENCE_SECONDS + 0.5)
-    link.last_heard = member.clock.seconds()
+    link.last_received = member.clock.seconds()
     member.run(2 * BARRIER_CHECK_SECONDS)
     assert not passed
 
 
 def test_member_that_is_heard_but_never_responds_is_given_up() -> None:
     link = Link(1)
-    link.last_heard = BARRIER_MAX_SECONDS
+    link.last_received = BARRIER_MAX_SECONDS
     member = Member(link)
     passed = member.wait()
     member.run(BARRIER_MAX_SECONDS + 0.5)

@@ -24,9 +24,9 @@ def test_duplicate_detects_the_original_and_disturbs_no_links(net: Network, log_
     one, two, three = cluster(net, 3)
     links = [other.membership.link_to(two.identity.node_id) for other in (one, three)]
     copy = copied(net, two, join=(one,))
-    net.until(lambda: copy.identity.rival, 1)
+    net.until(lambda: copy.identity.duplicate, 1)
     net.run(3)
-    assert not two.identity.rival
+    assert not two.identity.duplicate
     assert copy.linked() == set()
     assert [other.membership.link_to(two.identity.node_id) for other in (one, three)] == links
     assert len([line for line in log_lines if f"another process runs as node {two.identity.node_id}" in line]) == 1
@@ -35,7 +35,7 @@ def test_duplicate_detects_the_original_and_disturbs_no_links(net: Network, log_
 def test_duplicate_in_a_two_node_cluster_does_not_break_the_majority(net: Network) -> None:
     one, two = cluster(net, 2)
     copy = copied(net, two, join=(one,))
-    net.until(lambda: copy.identity.rival, 1)
+    net.until(lambda: copy.identity.duplicate, 1)
     net.run(3)
     assert (one.linked(), two.linked()) == ({two.identity.node_id}, {one.identity.node_id})
     assert one.control.leader == two.control.leader != 0
@@ -48,9 +48,9 @@ def test_without_other_members_the_later_boot_is_the_duplicate(net: Network) -> 
     # Each has the other as its join address.
     one = net.node(1, agrees=True, join=("10.0.0.9:7379",))
     copy = copied(net, one, join=(one,))
-    net.until(lambda: copy.identity.rival, 3)
+    net.until(lambda: copy.identity.duplicate, 3)
     net.run(3)
-    assert not one.identity.rival
+    assert not one.identity.duplicate
 
 
 def test_node_restarted_at_another_address_is_not_a_duplicate(net: Network) -> None:
@@ -60,7 +60,7 @@ def test_node_restarted_at_another_address_is_not_a_duplicate(net: Network) -> N
     moved = net.node(9, directory="node2", join=(one,), agrees=True)
     net.until(lambda: len(moved.linked()) == 2, 1)
     net.run(3)
-    assert not any(node.identity.rival for node in (one, moved, three))
+    assert not any(node.identity.duplicate for node in (one, moved, three))
 
 
 def test_unresponsive_process_is_replaced(net: Network) -> None:
@@ -69,4 +69,4 @@ def test_unresponsive_process_is_replaced(net: Network) -> None:
         net.cut(two, other)
     moved = copied(net, two, join=(one,))
     net.until(lambda: len(moved.linked()) == 2, LINK_SILENCE_SECONDS)
-    assert not moved.identity.rival
+    assert not moved.identity.duplicate

@@ -167,7 +167,7 @@ def test_running_sums_do_not_drift() -> None:
 def test_local_pause_does_not_count_as_silence() -> None:
     made = detector()
     last = beat(made, 50)
-    made.forgive(60.0)
+    made.discount_stall(60.0)
     assert not made.suspects(last + 60.5)
     assert made.suspects(last + 63.0)
 

@@ -43,7 +43,7 @@ def report(node_id: int, plan: int = PLAN) -> PlanReport:
 
 def test_target_members_report_to_the_leader() -> None:
     told = Reporting()
-    told.reports.figures = lambda plan: (3, 9, 30, 3000) if plan == PLAN else None
+    told.reports.stats = lambda plan: (3, 9, 30, 3000) if plan == PLAN else None
     told.reports.send(2)
     assert told.sent == [(2, report(1))]
     told.reports.send(0)
@@ -53,10 +53,10 @@ def test_target_members_report_to_the_leader() -> None:
 
 def test_no_report_without_progress_or_a_plan() -> None:
     told = Reporting()
-    told.reports.figures = lambda plan: None
+    told.reports.stats = lambda plan: None
     told.reports.send(2)
     assert told.reports.progress() == {}
-    told.reports.figures = lambda plan: (0, 0, 0, 0)
+    told.reports.stats = lambda plan: (0, 0, 0, 0)
     assert told.reports.progress() == {1: PlanProgress(PLAN, 5)}
     told.state = msgspec.structs.replace(told.state, plan=None)
     told.reports.send(2)
@@ -65,7 +65,7 @@ def test_no_report_without_progress_or_a_plan() -> None:
 
 def test_report_is_tied_to_the_known_boot_and_expires_unless_repeated() -> None:
     told = Reporting()
-    told.reports.figures = lambda plan: None
+    told.reports.stats = lambda plan: None
     told.reports.take(2, report(2))
     told.reports.take(9, report(9))
     assert told.reports.progress() == {2: PlanProgress(PLAN, 5, 3, 9, 30, 3000)}
@@ -80,7 +80,7 @@ def test_report_is_tied_to_the_known_boot_and_expires_unless_repeated() -> None:
 
 def test_reports_for_another_plan_or_from_removed_members_are_dropped() -> None:
     told = Reporting()
-    told.reports.figures = lambda plan: None
+    told.reports.stats = lambda plan: None
     told.reports.take(2, report(2, PLAN - 1))
     assert told.reports.progress() == {}
     told.reports.take(2, report(2))

@@ -34,9 +34,9 @@ class Filling:
     def __init__(self, node: Node) -> None:
         self.done = 0
         self.plans: list[int] = []
-        node.figures = self._figures
+        node.stats = self._stats
 
-    def _figures(self, plan: int) -> tuple[int, int, int, int]:
+    def _stats(self, plan: int) -> tuple[int, int, int, int]:
         if plan not in self.plans:
             self.plans.append(plan)
         return self.done, 10, self.done * 3, self.done * 100

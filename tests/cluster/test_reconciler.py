@@ -396,7 +396,7 @@ def lone_reconciler(group: LoneGroup, clock: Clock, *, linked_members: tuple[Add
         lambda: state,
         lambda: FoundCluster(CLUSTER, AddMember(1, "a:1", boot=1)),
         clock=clock,
-        last_heard=lambda node_id: None,
+        last_received=lambda node_id: None,
         send=lambda node_id, message: None,
         linked_members=lambda: linked_members,
         interval=BEAT_SECONDS,

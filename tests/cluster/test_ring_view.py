@@ -19,7 +19,7 @@ from hypercache.cluster_state.state import (
     StoreDefinition,
 )
 from hypercache.replication.ring_view import RingView
-from hypercache.ring import NOBODY, SlotTable, View
+from hypercache.ring import NO_NODE, SlotTable, View
 from hypercache.slots import SLOTS
 
 BOOT = 7
@@ -57,7 +57,7 @@ FIVE = state_of(*map(member, (1, 2, 3, 4, 5)))
 
 def test_no_slot_has_a_primary_before_the_first_state() -> None:
     ring = RingView(1, BOOT)
-    assert set(ring.view.primaries) == {NOBODY}
+    assert set(ring.view.primaries) == {NO_NODE}
     assert not any(ring.view.owned)
     assert ring.view_of(3) == 0
 
@@ -197,7 +197,7 @@ def test_restarted_node_does_not_assume_it_is_the_last_replica_from_a_stale_stat
     ring = RingView(1, BOOT + 1)
     ring.applied(others_missing)
     assert not any(ring.view.owned)
-    assert NOBODY not in ring.view.primaries
+    assert NO_NODE not in ring.view.primaries
     # Local suspicion decides, and so does the cluster state once it has this boot.
     ring.suspect({2, 3, 4, 5})
     assert any(ring.view.owned)
@@ -220,9 +220,9 @@ def test_refusing_node_shows_no_primaries_until_it_serves_again() -> None:
     ring.applied(FIVE)
     before = ring.view
     seen: list[bool] = []
-    ring.changed.append(lambda old, new: seen.append(NOBODY in new.primaries))
+    ring.changed.append(lambda old, new: seen.append(NO_NODE in new.primaries))
     ring.refuse(refusing=True)
-    assert set(ring.view.primaries) == {NOBODY}
+    assert set(ring.view.primaries) == {NO_NODE}
     assert ring.committed is before
     ring.refuse(refusing=False)
     assert ring.view is before

@@ -193,7 +193,7 @@ def test_round_trip_is_measured_from_send_to_response(extended: bool) -> None:
     link.dataReceived(answers(HeartbeatResponse(2, 0), number, 1))
     body = ReplicateData(1, 0, "", b"k", b"v").encode_payload()
     payloads = [request_head(100 + place) + body for place in range(3)] if extended else [write(b"v")] * 3
-    link.ask_run(0x20, 0x21, 100, payloads, lambda number, answer: None)
+    link.request_batch(0x20, 0x21, 100, payloads, lambda number, answer: None)
     clock.advance(0.125)
     link.dataReceived(answers(DONE, 100, 3))
     beats, writes = factory.metrics.meter(0x32), factory.metrics.meter(0x20)

@@ -81,11 +81,11 @@ def test_copied_data_directory_is_detected_while_the_original_runs(tmp_path: Pat
     for name in (FILE_NAME, "identity.copy"):
         (new / name).unlink()
     other = open_identity(new)
-    assert not other.rival
+    assert not other.duplicate
     for each in (original, second, other):
         each.close()
     moved = open_identity(copy)
-    assert not moved.rival
+    assert not moved.duplicate
     moved.close()
 
 

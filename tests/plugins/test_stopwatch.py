@@ -59,12 +59,12 @@ def test_slow_resolver_is_counted_and_logged_at_a_limited_rate(warnings: list[st
     earlier, later = Version(b"1"), Version(b"2")
     slow.seconds = PLUGIN_SLOW_SECONDS / 2
     assert resolver.resolve("s", b"k", earlier, later) is later
-    assert stopwatch.figures() == {}
+    assert stopwatch.stats() == {}
     for slow.seconds in (0.25, 1.5, 0.5):
         resolver.resolve("s", b"k", earlier, later)
     with pytest.raises(ValueError, match="broken"):
         resolver.resolve("broken", b"k", earlier, later)
-    assert stopwatch.figures() == {"slow": {"slow_calls": 4, "slowest_seconds": 1.5}}
+    assert stopwatch.stats() == {"slow": {"slow_calls": 4, "slowest_seconds": 1.5}}
     assert len(warnings) == 1
     assert "plug-in slow took 250 ms" in warnings[0]
     clock.advance(REPORTS_SECONDS)
@@ -91,7 +91,7 @@ def test_timed_commands_and_policies_keep_their_behaviour(warnings: list[str]) -
     (watched,) = plugins.commands
     assert watched.function(None, [b"slow"]) == b"+whole\r\n"  # type: ignore[arg-type]
     assert watched.subcommands[b"part"].function(None, [b"slow", b"part"]) == b"+part\r\n"  # type: ignore[arg-type]
-    assert list(stopwatch.figures()) == ["slow|part"]
+    assert list(stopwatch.stats()) == ["slow|part"]
     policy = plugins.policies["lru"]
     assert verifyObject(IEvictionPolicy, policy)
     assert (policy.name, policy.evicts, policy.volatile_only) == (lru.name, lru.evicts, lru.volatile_only)

@@ -29,7 +29,7 @@ def test_breaker_opens_after_consecutive_failures_outlast_the_grace_period() -> 
     breakers.failed(1, clock.seconds())
     assert not breakers.allows(1)
     assert breakers.allows(2)
-    assert breakers.figures() == {"breakers_open": 1, "breakers_opened": 1, "breakers_refused": 1}
+    assert breakers.stats() == {"breakers_open": 1, "breakers_opened": 1, "breakers_refused": 1}
 
 
 def test_success_resets_the_failure_count() -> None:

@@ -43,7 +43,7 @@ def test_value_is_cached_until_a_node_invalidates_it() -> None:
     settle(net)
     assert client.run("GET", key) == bulk(b"new")
     assert proxy.sent() == 1
-    figures = proxy.near.figures()
+    figures = proxy.near.stats()
     assert (figures["near_keys"], figures["near_hits"], figures["near_invalidated"]) == (1, 1, 1)
 
 
@@ -226,7 +226,7 @@ def test_link_loss_drops_all_entries_from_that_node() -> None:
     proxy.mend(2)
     assert client.run("GET", key) == bulk(b"new")
     assert client.run("GET", key) == bulk(b"new")
-    assert proxy.pushers[2].figures()["near_caches"] == 1
+    assert proxy.pushers[2].stats()["near_caches"] == 1
 
 
 def test_response_over_a_replaced_link_is_not_cached() -> None:
@@ -271,9 +271,9 @@ def test_ring_change_at_a_node_invalidates_its_entries() -> None:
     assert len(proxy.wires[2].back.pushed) == 0
     proxy.pushers[2].ring_changed(net.view(2), net.view(2, gone={1}))
     settle(net)
-    assert proxy.near.figures()["near_keys"] == 0
+    assert proxy.near.stats()["near_keys"] == 0
     client.run("GET", key)
-    assert proxy.near.figures()["near_keys"] == 1
+    assert proxy.near.stats()["near_keys"] == 1
 
 
 def test_node_limits_tracked_keys_and_invalidates_the_oldest() -> None:
@@ -284,8 +284,8 @@ def test_node_limits_tracked_keys_and_invalidates_the_oldest() -> None:
     for key in keys:
         client.run("GET", key)
     settle(net)
-    assert proxy.pushers[2].figures()["near_tracked_keys"] == 5
-    assert proxy.near.figures()["near_keys"] == 5
+    assert proxy.pushers[2].stats()["near_tracked_keys"] == 5
+    assert proxy.near.stats()["near_keys"] == 5
 
 
 def test_slow_proxy_gets_a_full_invalidation_after_overflow(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -304,7 +304,7 @@ def test_slow_proxy_gets_a_full_invalidation_after_overflow(monkeypatch: pytest.
     back.writable = True
     net.clock.advance(0.1)
     settle(net)
-    assert proxy.pushers[2].figures()["near_overflowed"] == 1
+    assert proxy.pushers[2].stats()["near_overflowed"] == 1
     assert [client.run("GET", key) for key in keys] == [bulk(b"new")] * 6
 
 
@@ -314,7 +314,7 @@ def test_memory_is_bounded_and_a_value_too_large_for_it_is_not_kept() -> None:
     for number in range(100):
         client.run("SET", f"key:{number}", "x" * 50)
         client.run("GET", f"key:{number}")
-    figures = proxy.near.figures()
+    figures = proxy.near.stats()
     assert 0 < figures["near_bytes"] <= 8192
     assert figures["near_evicted"] == 100 - figures["near_keys"]
     client.run("SET", "large", "x" * 2000)

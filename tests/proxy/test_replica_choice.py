@@ -32,7 +32,7 @@ def test_replica_policy_reads_replicas_round_robin() -> None:
     _, proxy, key = filled(policy="replica")
     client = proxy.client()
     assert {client.run("GET", key) for _ in range(6)} == {bulk(b"1"), bulk(b"3")}
-    assert proxy.router.figures()["reads_of_copies"] == 6
+    assert proxy.router.stats()["reads_of_copies"] == 6
 
 
 def test_primary_is_read_if_no_replica_is_reachable() -> None:
@@ -86,7 +86,7 @@ def test_slow_read_is_hedged_and_the_first_response_wins() -> None:
     assert net.clock.seconds() - began < 10 * LATENCY_SECONDS
     hedged: list[Any] = [frame for node in (1, 3) for frame in proxy.wires[node].frames]
     assert [frame.flags for frame in hedged] == [CommandFlag.READ_REPLICA]
-    figures = proxy.router.figures()
+    figures = proxy.router.stats()
     assert (figures["hedges"], figures["hedge_wins"]) == (1, 1)
     # The late response is ignored.
     net.clock.advance(2)
@@ -99,7 +99,7 @@ def test_fast_read_is_not_hedged() -> None:
     for _ in range(100):
         client.run("GET", key)
     assert proxy.sent() == 100
-    assert proxy.router.figures()["hedges"] == 0
+    assert proxy.router.stats()["hedges"] == 0
 
 
 def test_at_most_one_read_in_twenty_is_hedged() -> None:
@@ -114,7 +114,7 @@ def test_at_most_one_read_in_twenty_is_hedged() -> None:
     proxy.speeds.record = lambda node, seconds: None  # type: ignore[method-assign]
     for _ in range(200):
         assert client.run("GET", key) != NIL2
-    figures = proxy.router.figures()
+    figures = proxy.router.stats()
     assert 5 <= figures["hedges"] <= (200 + HEDGE_SAMPLES_MIN_COUNT) / 20 + 1
     assert figures["hedges_denied"] > 100
 
@@ -127,7 +127,7 @@ def test_read_of_a_recently_written_key_is_not_hedged() -> None:
     assert client.run("SET", key, "new") == OK
     proxy.wires[2].hold_requests = 0.1
     assert client.run("GET", key) == bulk(b"new")
-    assert proxy.router.figures()["hedges"] == 0
+    assert proxy.router.stats()["hedges"] == 0
 
 
 def test_replica_reads_are_coalesced() -> None:

@@ -80,7 +80,7 @@ def test_reads_of_one_key_by_many_clients_are_one_request(options: dict[str, Any
         client.send(request("GET", key))
     assert proxy.sent() == 1
     assert [client.raw(b"") for client in clients] == [NIL2] * 20
-    assert proxy.router.figures()["reads_joined"] == 19
+    assert proxy.router.stats()["reads_joined"] == 19
     assert clients[0].run("GET", key) == NIL2
     assert proxy.sent() == 1
 
@@ -101,7 +101,7 @@ def test_read_batch_is_coalesced_entirely_or_sent_entirely() -> None:
     assert joining.raw(b"") == bulk(keys[2]) + bulk(keys[0]) + bulk(keys[2])
     assert first.raw(b"") == b"".join(map(bulk, keys[:3]))
     assert sending.raw(b"") == bulk(keys[0]) + bulk(keys[3])
-    assert proxy.router.figures()["reads_joined"] == 3
+    assert proxy.router.stats()["reads_joined"] == 3
 
 
 @both
@@ -334,4 +334,4 @@ def test_a_short_outage_opens_no_breaker() -> None:
     net.clock.advance(1.0)
     proxy.mend(2)
     assert client.raw(b"") == OK
-    assert proxy.breakers.figures()["breakers_opened"] == 0
+    assert proxy.breakers.stats()["breakers_opened"] == 0

@@ -31,7 +31,7 @@ class Connection:
     def kill(self) -> None:
         self.killed = True
 
-    def look_again(self) -> None:
+    def refresh_session(self) -> None:
         """Do nothing: the engine reloads its state at each feed."""
 
 

@@ -145,7 +145,7 @@ def test_late_replication_to_a_dropped_async_store_is_freed() -> None:
     store = node.store("things")
     node.run(STORE, "drop", "things")
     assert store.apply_put(b"late", b"x", 0, store.next_stamp())
-    node.client.keyspace.tend(lambda: False)
+    node.client.keyspace.maintain(lambda: False)
     assert len(store) == 0
 
 

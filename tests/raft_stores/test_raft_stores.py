@@ -87,8 +87,8 @@ def test_batched_sets_equal_individual_sets(monkeypatch: pytest.MonkeyPatch, ttl
     for compiled in (applier.COMPILED, False):
         monkeypatch.setattr(applier, "COMPILED", compiled)
         replicas = Replicas(1, ttl_ms=ttl_ms)
-        replicas.store().lapsed = {} if is_tracked else None
-        found.append((replicas.run(*commands), replicas.digests(), replicas.store().lapsed, replicas.store().used_bytes()))
+        replicas.store().invalidated = {} if is_tracked else None
+        found.append((replicas.run(*commands), replicas.digests(), replicas.store().invalidated, replicas.store().used_bytes()))
     assert found[0] == found[1]
 
 
@@ -538,7 +538,7 @@ def test_a_transaction_is_applied_as_one_everywhere() -> None:
 def test_field_expiry_invalidates_a_tracked_hash() -> None:
     replicas = Replicas()
     replicas.run(("hset", "h", "f", 1, "g", 1), ("hpexpire", "h", 5, "FIELDS", 1, "f"))
-    replicas.store().lapsed = {}
+    replicas.store().invalidated = {}
     replicas.now_ms += 10
     replicas.tick()
-    assert replicas.store().lapsed == {b"h": 0}
+    assert replicas.store().invalidated == {b"h": 0}

@@ -251,7 +251,7 @@ def test_tombstones_outlive_their_ttl_while_a_member_is_offline(net: Network) ->
 
     def tend():
         for node in cluster.nodes:
-            node.store().tend(lambda: False)
+            node.store().maintain(lambda: False)
 
     for node in cluster.nodes:
         node.store()._tombstones.ttl_ms = 1000
@@ -352,7 +352,7 @@ def test_background_repair_fixes_a_differing_record(net: Network) -> None:
     other = next(node for node in cluster.holders(lone) if node is not primary)
     other.store().apply_put(lone, b"planted", 0, other.store().next_stamp())
     net.until(lambda: replica.store().get(key) == b"v" and primary.store().get(lone) == b"planted", 8)
-    net.until(lambda: primary.replication.repair.mended == 2)
+    net.until(lambda: primary.replication.repair.repaired == 2)
 
 
 def test_slow_member_is_not_sent_more_repair_requests(net: Network) -> None:

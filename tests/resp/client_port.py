@@ -31,7 +31,7 @@ class DoorClient:
     def finish(self) -> None:
         self.killed = True
 
-    def look_again(self) -> None:
+    def refresh_session(self) -> None:
         """Do nothing: this client caches no state between requests."""
 
     def run(self, *args: bytes | str | int) -> bytes:

@@ -11,7 +11,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from hypercache.ring import NOBODY, RingMember, SlotTable, View, changed_slots, difference, moved_slots
+from hypercache.ring import NO_NODE, RingMember, SlotTable, View, changed_slots, difference, moved_slots
 from hypercache.slots import SLOTS, flags_of, slots_in
 
 NODES = (1, 2, 3, 4, 5)
@@ -48,7 +48,7 @@ def test_primary_is_the_first_eligible_replica(view: View, count: int) -> None:
     owned = view.owned_by(count)
     for slot in SOME_SLOTS:
         order = view.table.lists[slot][:count]
-        able = [node for node in order if node in view.live] or [node for node in order if node in view.syncing] or [NOBODY]
+        able = [node for node in order if node in view.live] or [node for node in order if node in view.syncing] or [NO_NODE]
         assert view.primaries_by(count)[slot] == able[0]
         assert owned[slot] == (able[0] == view.own_id)
     unserved = [slot for slot, primary in enumerate(view.primaries_by(count)) if not primary]
@@ -127,7 +127,7 @@ def test_syncing_node_serves_only_if_no_other_replica_is_live() -> None:
     for slot in range(SLOTS):
         order = table.lists[slot]
         others = [node for node in order if node in (2, 3)]
-        assert view.primaries[slot] == (others[0] if others else 1 if 1 in order else NOBODY)
+        assert view.primaries[slot] == (others[0] if others else 1 if 1 in order else NO_NODE)
 
 
 def test_a_slot_whose_replicas_are_all_gone_has_no_primary() -> None:
@@ -144,7 +144,7 @@ def test_a_store_with_fewer_replicas_has_no_primary_that_lacks_its_data() -> Non
     view = View(table, 1, {4, 5})
     for slot in range(SLOTS):
         order = table.lists[slot][:2]
-        assert view.primaries_by(2)[slot] in (*order, NOBODY)
+        assert view.primaries_by(2)[slot] in (*order, NO_NODE)
 
 
 def test_view_is_uniform_if_every_node_holds_every_slot() -> None:
@@ -185,7 +185,7 @@ def test_slot_sets_match_per_slot_lookups(view: View, count: int, other: int) ->
         (view.has(count), lambda slot: view.own_id in view.holders(slot, count)),
         (view.held_by(count), lambda slot: view.holds(slot, count)),
         (view.shared_with(other, count), lambda slot: has(other, slot) and has(view.own_id, slot)),
-        (view.served_by((other, NOBODY), count), lambda slot: view.primaries_by(count)[slot] in (other, NOBODY)),
+        (view.served_by((other, NO_NODE), count), lambda slot: view.primaries_by(count)[slot] in (other, NO_NODE)),
     ):
         assert differing(list(slots_in(found)), list(filter(holds, range(SLOTS)))) == []
 

@@ -45,7 +45,7 @@ def cluster_clients(*overrides: str, reactor: Any = None) -> tuple[int, str]:
     ports = Ports(settings, ["resp", "cluster", "admin", CLUSTER_CLIENTS], reactor or MemoryReactorClock())
     ensureDeferred(ports.listen("resp", Factory()))
     ensureDeferred(ports.listen_for_cluster_clients(Factory()))
-    return ports.port_of(CLUSTER_CLIENTS), ports.told_to_clients()[1]
+    return ports.port_of(CLUSTER_CLIENTS), ports.advertised_addresses()[1]
 
 
 @pytest.mark.parametrize(

@@ -67,7 +67,7 @@ class Wire:
         # There is no replication here, so nothing needs buffering.
         self.kept = self
         self.line = None
-        self.last_heard = float("inf")
+        self.last_received = float("inf")
 
     def ask(self, message: Message, sink: Callable[[int, Any], None], *, timeout: float, extension: object = None) -> int:
         """Send a request, as `hypercache.net.peers.protocol.PeerLink.ask` does."""

@@ -35,7 +35,7 @@ class Caller:
         self.near.setblocking(False)
         self.far.setblocking(False)
         self.far.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1 << 20)
-        self.door = door
+        self.event_loop = door
         self.session = Session(self.near.fileno(), door.node.keyspace, door.node.server, NOW_MS)
         self.engine = engine_for(self.session, door.node.server.table, RequestParser(), self.go_on)
         self.engine.in_pieces = True
@@ -44,7 +44,7 @@ class Caller:
         self.handed_back = 0
         self.rest = b""
         door.epoll.register(self.near.fileno(), select.EPOLLIN)
-        door.door.open(self.near.fileno(), self.line)
+        door.event_loop.open(self.near.fileno(), self.line)
 
     def send(self, data: bytes) -> None:
         self.far.sendall(data)
@@ -64,7 +64,7 @@ class Caller:
         if self.engine.stalled and not self.engine.waiting:
             self.go_on()
         elif not self.engine.stalled:
-            self.door.door.open(self.near.fileno(), self.line)
+            self.event_loop.event_loop.open(self.near.fileno(), self.line)
 
     def go_on(self) -> None:
         self.served(self.engine.feed(b"", NOW_MS))
@@ -85,7 +85,7 @@ class Caller:
         return found
 
     def leave(self) -> None:
-        self.door.door.close(self.near.fileno())
+        self.event_loop.event_loop.close(self.near.fileno())
         self.engine.close()
 
 
@@ -98,7 +98,7 @@ class Doorway:
         self.net = Net(count, replicas=2)
         self.node = self.net.nodes[1]
         self.epoll = select.epoll()
-        self.door = EventLoop(self.epoll.fileno())
+        self.event_loop = EventLoop(self.epoll.fileno())
         self.callers: list[Caller] = []
 
     def call(self) -> Caller:
@@ -110,7 +110,7 @@ class Doorway:
 
     def turn(self, seconds: float = 4 * LATENCY_SECONDS) -> None:
         """Run one iteration and give the other nodes time to respond."""
-        self.door.serve()
+        self.event_loop.serve()
         self.net.clock.pump([LATENCY_SECONDS] * round(seconds / LATENCY_SECONDS))
 
     def close(self) -> None:
@@ -211,7 +211,7 @@ def test_requests_sent_while_forwarding_are_answered_in_order(doorway: Doorway) 
     caller = doorway.call()
     key = doorway.net.key_of(2)
     caller.send(request("SET", key, "1"))
-    doorway.door.serve()
+    doorway.event_loop.serve()
     caller.send(request("INCR", key) + request("PING"))
     doorway.turn()
     doorway.turn()
@@ -223,7 +223,7 @@ def test_disconnected_client_does_not_block_the_batch(doorway: Doorway) -> None:
     key = doorway.net.key_of(2)
     for caller in callers:
         caller.send(request("INCR", key))
-    doorway.door.serve()
+    doorway.event_loop.serve()
     callers[1].leave()
     doorway.turn()
     assert [caller.received() for caller in callers] == [integer(1), b"", integer(3)]
@@ -234,9 +234,9 @@ def test_lost_response_retries_reads_but_not_writes(doorway: Doorway) -> None:
     key = doorway.net.key_of(2)
     doorway.node.wires[2].fault = "unanswered"
     writer.send(request("INCR", key))
-    doorway.door.serve()
+    doorway.event_loop.serve()
     reader.send(request("GET", key))
-    doorway.door.serve()
+    doorway.event_loop.serve()
     doorway.net.clock.pump([LATENCY_SECONDS] * 3)
     doorway.node.wires[2].fault = ""
     doorway.turn(FORWARD_TIMEOUT_SECONDS)
@@ -287,7 +287,7 @@ def test_large_request_takes_one_read_once_it_is_expected(doorway: Doorway) -> N
         caller.send(data)
         received, reads = core.received, [*reads, 0]
         while core.received < received + len(data):
-            doorway.door.serve(0)
+            doorway.event_loop.serve(0)
             reads[-1] += 1
     assert (caller.received(), reads) == (OK * 2, [2, 1])
 
@@ -301,6 +301,6 @@ def test_large_requests_may_be_split_anywhere(doorway: Doorway, seed: int) -> No
     while pos < len(data) or select.select([caller.near], [], [], 0)[0]:
         with suppress(BlockingIOError):
             pos += caller.far.send(data[pos : pos + rng.choice((1, 2, 1000, 32_768, 150_000))])
-        doorway.door.serve(0)
+        doorway.event_loop.serve(0)
         received += caller.received()
     assert received == b"".join(OK + bulk(value) for value in values)

@@ -60,7 +60,7 @@ def door() -> Iterator[Linked]:
 
 
 def test_batch_bypasses_python_and_is_fully_counted(door: Linked, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(door.forwarding, "way_to", None)
+    monkeypatch.setattr(door.forwarding, "usable_link", None)
     (number,) = door.ask("SET", door.key, 1)
     forwarding, meter = door.forwarding, door.factory.metrics.meter(Command.TYPE)
     assert (forwarding.waiting, forwarding.waiting_bytes) == (1, len(request("SET", door.key, 1)))
@@ -102,8 +102,8 @@ def test_pending_forwards_are_limited(door: Linked, name: str, most: int) -> Non
 
 def test_python_handles_forwarding_to_a_failing_node(door: Linked, monkeypatch: pytest.MonkeyPatch) -> None:
     heard: list[Any] = []
-    door.forwarding.troubles[2] = None  # type: ignore[index]
-    monkeypatch.setattr(door.forwarding, "way_to", lambda node: heard.append(node) or door.link)
+    door.forwarding.failing_nodes[2] = None  # type: ignore[index]
+    monkeypatch.setattr(door.forwarding, "usable_link", lambda node: heard.append(node) or door.link)
     monkeypatch.setattr(door.forwarding, "delivered", lambda node, *_: heard.append(node))
     door.answer(*door.ask("GET", door.key))
     assert heard == [2, 2]

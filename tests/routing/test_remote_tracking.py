@@ -123,7 +123,7 @@ def test_client_gets_invalidations_for_a_remote_key(options: tuple[str, ...], wr
     client.run("GET", key)
     node = cluster.net.nodes[2]
     node.keyspace.advance(cluster.net.now_ms() + 1000)
-    node.keyspace.tend(lambda: False)
+    node.keyspace.maintain(lambda: False)
     assert told() == invalid(key)
 
 

@@ -123,13 +123,13 @@ def test_barrier_error_affects_only_local_commands(three: Doorway) -> None:
 def test_slot_lost_during_the_poll_batch_is_not_acknowledged(three: Doorway, monkeypatch: pytest.MonkeyPatch, command: str) -> None:
     Guard(three.node.store).holds = False
     own, caller, forwarding = three.net.key_of(1, 0), three.call(), three.node.router.forwarding
-    way_to = forwarding.way_to
+    way_to = forwarding.usable_link
 
     def given_up(node: int) -> Any:
         three.node.router.owned(three.node.store)[slot_of(own)] = 0
         return way_to(node)
 
-    monkeypatch.setattr(forwarding, "way_to", given_up)
+    monkeypatch.setattr(forwarding, "usable_link", given_up)
     caller.send(request(command, own) + request(command, three.net.key_of(2, 0)))
     three.turn()
     assert (caller.received(), caller.session.closing) == (b"", command == "INCR")

@@ -167,7 +167,7 @@ class Link:
         self.numbers = RequestNumbers()
         self._open: dict[int, Any] = {}
 
-    def ask_run(self, kind: int, answer: int, first: int, payloads: list[bytes], sink: Any, stream: Any = None) -> None:
+    def request_batch(self, kind: int, answer: int, first: int, payloads: list[bytes], sink: Any, stream: Any = None) -> None:
         if not self.usable:
             raise LinkLostError("no link")
         for number in range(first, first + len(payloads)):

@@ -45,7 +45,7 @@ def test_handlers_provide_their_interfaces(storage: StorageNode) -> None:
 
 
 def test_fast_path_gets_no_store_for_base_peer_sets(storage: StorageNode) -> None:
-    assert ReplicateHandler(storage.intake).store_of_stranger(SimpleNamespace(member=False), b"default", NOW_MS) is None
+    assert ReplicateHandler(storage.intake).store_of_non_member(SimpleNamespace(member=False), b"default", NOW_MS) is None
 
 
 def test_changes_of_one_read_are_written_together_and_acked_once_stored(storage: StorageNode) -> None:

@@ -98,9 +98,9 @@ def test_background_work_evicts_down_to_the_limit() -> None:
     for number in range(5000):
         store.put(b"%d" % number, bytes(100))
     keyspace.maxmemory = keyspace.used_bytes() // 2
-    keyspace.tend(after(100))
+    keyspace.maintain(after(100))
     assert 50 < store.evicted < 150
-    keyspace.tend(never)
+    keyspace.maintain(never)
     assert keyspace.used_bytes() <= keyspace.maxmemory
 
 

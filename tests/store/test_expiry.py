@@ -67,7 +67,7 @@ def test_active_expiry_finds_every_expired_key_in_bounded_steps() -> None:
     steps = 0
     while len(store) > 2500:
         before = store.expired
-        store.tend(after(3))
+        store.maintain(after(3))
         assert store.expired - before < 1000
         steps += 1
         assert steps < 1000
@@ -81,9 +81,9 @@ def test_active_expiry_checks_its_time_budget_within_a_large_shard() -> None:
     for key in keys:
         store.put(key, b"v", NOW + 1)
     store.advance(NOW + 1)
-    store.tend(after(1))
+    store.maintain(after(1))
     assert 0 < store.expired < len(keys)
-    store.tend(never)
+    store.maintain(never)
     assert store.expired == len(keys)
 
 
@@ -99,10 +99,10 @@ def test_active_expiry_does_no_work_while_nothing_is_due() -> None:
         return False
 
     store.advance(NOW + 999)
-    store.tend(count)
+    store.maintain(count)
     assert calls == 0
     store.advance(NOW + 1000)
-    store.tend(count)
+    store.maintain(count)
     assert len(store) == 0
 
 
@@ -113,12 +113,12 @@ def test_active_expiry_stops_early_if_few_keys_expired_but_eventually_finds_all(
         # About 1,000 keys per slot: smaller slots are skipped entirely if nothing in them is due.
         store.put(b"%d{%d}" % (number, number % 97), b"v", NOW + (1 if number % 20 == 0 else 10**9))
     store.advance(NOW + 1)
-    store.tend(never)
+    store.maintain(never)
     # 5% expired keys do not justify a full pass.
     assert 0 < store.expired < 1000
     rounds = 1
     while store.expired < 5000:
-        store.tend(never)
+        store.maintain(never)
         rounds += 1
         assert rounds < 50
 
@@ -128,12 +128,12 @@ def test_active_expiry_notices_a_shortened_ttl() -> None:
     store.put(b"k", b"v", NOW + 1000)
     store.set_deadline(b"k", NOW + 10)
     store.advance(NOW + 10)
-    store.tend(never)
+    store.maintain(never)
     assert store.expired == 1
     store.put(b"k", b"v", NOW + 1000)
     store.put(b"k", b"v", NOW + 20)
     store.advance(NOW + 20)
-    store.tend(never)
+    store.maintain(never)
     assert store.expired == 2
 
 
@@ -146,7 +146,7 @@ def test_no_store_starves_while_another_has_much_to_expire() -> None:
         other.put(b"%d" % number, b"v", NOW + 5)
     keyspace.advance(NOW + 5)
     for _ in range(20):
-        keyspace.tend(after(2))
+        keyspace.maintain(after(2))
     assert len(busy)
     assert not len(other)
 

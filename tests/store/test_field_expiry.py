@@ -50,7 +50,7 @@ def test_quorum_store_expires_fields_with_a_write() -> None:
     store = holding(level="quorum")
     stamp = stamp_of(store, b"k")
     store.advance(NOW + 10)
-    store.tend(never)
+    store.maintain(never)
     assert store.dirty == {}
     assert store.expire_fields() == 1
     assert stamp_of(store, b"k") >= stamp + STAMP_STEP
@@ -65,7 +65,7 @@ def test_replica_hides_expired_fields_without_removing_them(level: str) -> None:
     assert seen(store) == {b"b": b"2"}
     store.advance(NOW + 20)
     assert seen(store) is None
-    store.tend(never)
+    store.maintain(never)
     assert store.expire_fields() == 0
     assert (store.dirty, stamp_of(store, b"k"), len(store)) == ({}, stamp, 1)
 
@@ -75,7 +75,7 @@ def test_key_expires_with_its_last_field_and_is_not_resurrected() -> None:
     record = store.record(b"k")
     assert record is not None
     store.advance(NOW + 20)
-    store.tend(never)
+    store.maintain(never)
     assert (len(store), store.tombstone(b"k"), store.dirty) == (0, record.stamp + 1, {b"k": 0})
     assert not store.apply_put(b"k", record.value, 0, record.stamp)
 
@@ -85,7 +85,7 @@ def test_field_expiry_keeps_the_key_deadline() -> None:
     store.put(b"k", ExpiringHash(PAIRS, {b"a": NOW + 10}))
     store.set_deadline(b"k", 0)
     store.advance(NOW + 10)
-    store.tend(never)
+    store.maintain(never)
     assert (seen(store), store.deadline(b"k")) == ({b"b": b"2", b"c": b"3"}, 0)
 
 
@@ -142,7 +142,7 @@ def test_large_hash_tracks_its_field_deadlines() -> None:
     expire_at(value, b"0", NOW + 5000)
     value.put(b"1", b"w")
     value.discard(b"2")
-    value.amend(b"3", b"w")
+    value.put_keeping_ttl(b"3", b"w")
     assert value.soonest == NOW + 3
     copy = decoded(encoded(value))
     assert (dict(copy), copy.deadlines, copy.size) == (dict(value), value.deadlines, value.size)

@@ -6,7 +6,7 @@ import pytest
 
 from hypercache.core import COMPILED, REASON
 from hypercache.store.store import Store
-from hypercache.values import dwindles, type_of
+from hypercache.values import free_step, type_of
 from hypercache.values.hashes import Hash
 from hypercache.values.lists import List
 from hypercache.values.sets import Set
@@ -104,7 +104,7 @@ def members(count: int) -> list[bytes]:
 )
 def test_large_collection_is_freed_incrementally(value: Set | List | Hash | SortedSet) -> None:
     steps = 0
-    while dwindles(value):
+    while free_step(value):
         steps += 1
         assert steps < 1000
     assert steps >= 5

@@ -95,9 +95,9 @@ def test_flushed_memory_is_accounted_until_it_is_freed() -> None:
     full = store.used_bytes()
     store.flush()
     assert store.used_bytes() > full * 0.9
-    store.tend(after(5))
+    store.maintain(after(5))
     assert full * 0.4 < store.used_bytes() < full * 0.7
-    store.tend(never)
+    store.maintain(never)
     assert store.used_bytes() == empty
 
 

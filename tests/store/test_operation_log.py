@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 
 from hypercache.limits import (
-    AMENDED_VALUE_MIN_BYTES,
+    DELTA_VALUE_MIN_BYTES,
     OPERATION_LOG_KEY_MAX_BYTES,
     OPERATION_LOG_KEY_MAX_COUNT,
     OPERATION_LOG_MAX_BYTES,
@@ -45,7 +45,7 @@ def test_log_is_limited_and_drops_the_oldest_first() -> None:
 
 def test_only_replicated_changes_to_existing_large_values_are_logged() -> None:
     store = Store("s", origin=1, rng=random.Random(1))
-    value = bytes(AMENDED_VALUE_MIN_BYTES)
+    value = bytes(DELTA_VALUE_MIN_BYTES)
     store.put(b"k", value)
     store.replace(b"k", value, (b"c",))
     assert not store.operation_log, "there are no other nodes"

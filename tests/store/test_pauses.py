@@ -53,11 +53,11 @@ class Stopwatch:
         bound = self._writing_seconds / self._written_count * PAUSE_MAX_WRITES
         return {what: seconds for what, seconds in self.longest.items() if seconds >= bound}
 
-    def tend(self, what: str, store: Store, done: Callable[[], bool]) -> None:
+    def maintain(self, what: str, store: Store, done: Callable[[], bool]) -> None:
         for _ in range(5000):
             if done():
                 return
-            self.time(what, store.tend, past(time.thread_time() + TEND_SECONDS))
+            self.time(what, store.maintain, past(time.thread_time() + TEND_SECONDS))
         pytest.fail(f"{what} does not end")
 
 
@@ -92,7 +92,7 @@ def life_of_a_million_keys() -> dict[str, float]:
         watch.write(store, b"k", first, NOW + 500 + first % 1000)
         journal.clear()
     store.advance(NOW + 5000)
-    watch.tend("expire", store, lambda: not len(store))
+    watch.maintain("expire", store, lambda: not len(store))
     # The store now has a million tombstones.
     for first in range(0, KEYS // 4, BATCH):
         watch.write(store, b"k", first)
@@ -100,10 +100,10 @@ def life_of_a_million_keys() -> dict[str, float]:
     flushed = store.next_stamp()
     write(store, b"late", 0)
     watch.time("flush from elsewhere", store.apply_flush, flushed)
-    watch.tend("free", store, lambda: not store.release_one())
+    watch.maintain("free", store, lambda: not store.release_one())
     assert len(store) == BATCH
     watch.time("flush", store.flush)
-    watch.tend("free", store, lambda: not store.release_one())
+    watch.maintain("free", store, lambda: not store.release_one())
     return watch.too_long()
 
 
@@ -191,9 +191,9 @@ def test_flush_returns_immediately_and_frees_memory_incrementally() -> None:
         calls += 1
         return calls == 10
 
-    store.tend(at_the_tenth)
+    store.maintain(at_the_tenth)
     assert calls == 10
-    store.tend(never)
+    store.maintain(never)
     assert calls == 10
 
 

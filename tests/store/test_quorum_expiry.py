@@ -60,7 +60,7 @@ def test_a_read_on_a_replica_sees_the_key_until_the_primary_has_deleted_it(name:
 def test_background_work_does_not_drop_expired_keys(owned: bytearray) -> None:
     store = late(owned)
     store.advance(NOW + 10**6)
-    store.tend(never)
+    store.maintain(never)
     assert (len(store), store.dirty) == (1, {})
     assert store.record(b"k") is not None
     assert (list(store.keys()), store.scan(0, 9)[1], store.random_key() if owned is REPLICA else b"k") == ([b"k"], [b"k"], b"k")

@@ -71,11 +71,11 @@ def test_any_order_of_the_same_changes_gives_the_same_records(
             apply(store, change)
             apply(store, change)
             if number % 2:
-                store.tend(never)
+                store.maintain(never)
         if expected is None:
             expected = content(store)
         assert content(store) == expected
-        store.tend(never)
+        store.maintain(never)
         assert len(store) == len(expected)
 
 
@@ -85,7 +85,7 @@ def test_a_deletion_that_is_later_than_a_flush_survives_it(order: tuple[str, ...
     store = make(replicating=True)
     for action in order:
         apply(store, (action, b"k", steps[action], 0))
-        store.tend(never)
+        store.maintain(never)
     assert store.get(b"k") is None
     assert store.tombstone(b"k")
 
@@ -220,7 +220,7 @@ def test_keys_newer_than_a_remote_flush_are_immediately_visible(name: str) -> No
     store.apply_flush(flushed)
     assert SURVIVOR[name](store, b"late7")
     assert all(store.contains(b"late%d" % number) for number in range(300) if number != 7)
-    store.tend(never)
+    store.maintain(never)
     assert len(store) == 300 - (name == "delete")
     assert store.volatile == 300 - (name in ("delete", "put"))
     assert not store.contains(b"old7")
@@ -238,7 +238,7 @@ def test_two_remote_flushes_keep_only_keys_newer_than_both() -> None:
     store.apply_flush(stamps[1])
     assert store.get(b"1-3") is None
     assert sorted(store.keys()) == sorted(b"2-%d" % key for key in range(500))
-    store.tend(never)
+    store.maintain(never)
     assert len(store) == 500
 
 

@@ -291,7 +291,7 @@ def test_dropped_slot_leaves_no_state_and_is_not_replicated() -> None:
     # Later changes to the slot are accepted, however old their stamps.
     assert store.apply_put(b"{t}5", b"v", 0, stamp_at(0))
     store.advance(NOW + 100)
-    store.tend(never)
+    store.maintain(never)
     assert list(store.keys()) == [b"{t}5"]
 
 
@@ -305,9 +305,9 @@ def test_dropped_slot_is_freed_incrementally() -> None:
     store.drop_slot(SLOT)
     assert len(store) == 1
     assert store.used_bytes() >= full or not COMPILED
-    store.tend(after(5))
+    store.maintain(after(5))
     assert empty < store.used_bytes() < full * 0.95 or not COMPILED
-    store.tend(never)
+    store.maintain(never)
     assert store.used_bytes() == empty
 
 
@@ -323,7 +323,7 @@ def test_emptying_a_store_also_frees_a_dropped_slot(emptying: str) -> None:
         store.apply_flush(store.next_stamp())
     else:
         getattr(store, emptying)()
-    store.tend(never)
+    store.maintain(never)
     assert (store.used_bytes(), len(store)) == (empty, 0)
 
 
@@ -333,7 +333,7 @@ def test_snapshot_keeps_the_records_of_a_dropped_slot() -> None:
         store.put(b"{t}%d" % number, b"v", NOW + number)
     frozen = store.freeze()
     store.drop_slot(SLOT)
-    store.tend(never)
+    store.maintain(never)
     assert sorted(frozen.records()) == sorted((b"{t}%d" % number, b"v", NOW + number) for number in range(5000))
 
 
@@ -348,7 +348,7 @@ def test_snapshot_keeps_the_records_of_a_flushed_large_slot(emptying: str) -> No
     else:
         store.apply_flush(store.next_stamp())
         store.discard_all()
-    store.tend(never)
+    store.maintain(never)
     assert len(list(frozen.records())) == 5000
 
 
@@ -403,13 +403,13 @@ def test_a_store_is_a_dictionary_whose_slots_can_be_dropped(steps: list[tuple[st
         elif action == "freeze":
             assert {each: value for each, value, _ in store.freeze().records()} == model
         else:
-            store.tend(never)
+            store.maintain(never)
         assert {each: store.peek(each) for each in keys if store.contains(each)} == model
         assert store.slots_in_use() == sorted({slot_of(each) for each in model})
         assert set(slots_in(store.nonempty_slots())) == {*store.slots_in_use(), *store.tombstone_slots()}
         assert len(store) == len(model)
     store.discard_all()
-    store.tend(never)
+    store.maintain(never)
     store.advance(NOW + 10**12)
-    store.tend(never)
+    store.maintain(never)
     assert store.used_bytes() == make().used_bytes()

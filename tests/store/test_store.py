@@ -118,7 +118,7 @@ def test_extreme_deadlines() -> None:
     assert store.get(b"past") is None
     assert store.get(b"before time") is None
     assert store.get(b"far") == b"v"
-    store.tend(never)
+    store.maintain(never)
     assert (len(store), store.volatile) == (1, 1)
     store.put(b"k", b"v")
     assert store.set_deadline(b"k", -1)
@@ -183,7 +183,7 @@ def test_a_store_behaves_as_a_dictionary_with_deadlines(steps: list[tuple[str, i
         elif action in ("adv", "back"):
             # Expire keys now: one that was not yet removed would reappear when the clock goes back.
             assert {k for k in model if store.contains(k)} == set(model)
-            store.tend(never)
+            store.maintain(never)
             now += amount if action == "adv" else -amount
             store.advance(now)
         elif action == "flush":
@@ -195,7 +195,7 @@ def test_a_store_behaves_as_a_dictionary_with_deadlines(steps: list[tuple[str, i
             store.apply_flush(mark)
             model = {k: v for k, v in model.items() if stamps[k] > mark}
         elif action == "tend":
-            store.tend(after(amount + 1))
+            store.maintain(after(amount + 1))
         elif action == "scan":
             assert set(store.scan(0, 1 << 40)[1]) == set(model)
         elif action == "touch":
@@ -205,12 +205,12 @@ def test_a_store_behaves_as_a_dictionary_with_deadlines(steps: list[tuple[str, i
             assert store.deadline(key) == model.get(key, (None, None))[1]
     model = {k: v for k, v in model.items() if not v[1] or v[1] > now}
     assert set(store.keys()) == set(model)
-    store.tend(never)
+    store.maintain(never)
     assert len(store) == len(model)
     assert store.volatile == sum(1 for _, deadline in model.values() if deadline)
     for key in model:
         store.delete(key)
     store.flush()
     store.advance(now + 10**9)
-    store.tend(never)
+    store.maintain(never)
     assert store.used_bytes() == empty

@@ -40,7 +40,7 @@ def test_a_store_without_a_definition_gets_background_work() -> None:
     assert store is not None
     store.put(b"k", bytes(10_000))
     store.discard_all()
-    keyspace.tend(never)
+    keyspace.maintain(never)
     assert store.used_bytes() == 0
 
 

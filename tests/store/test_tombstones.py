@@ -43,11 +43,11 @@ def test_tombstones_expire_after_their_ttl() -> None:
         store.put(b"%d" % number, b"v")
         store.delete(b"%d" % number)
     store.advance(NOW + 1020)
-    store.tend(never)
+    store.maintain(never)
     left = [number for number in range(50) if store.tombstone(b"%d" % number)]
     assert left == list(range(20, 50))
     store.advance(NOW + 5000)
-    store.tend(never)
+    store.maintain(never)
     assert not any(store.tombstone(b"%d" % number) for number in range(50))
 
 
@@ -93,7 +93,7 @@ def test_tombstones_under_the_floor_are_forgotten() -> None:
     used = store.used_bytes()
     store.flush()
     assert not any(store.tombstone(b"%d" % number) for number in range(1000))
-    store.tend(never)
+    store.maintain(never)
     assert store.used_bytes() < used - 100_000
 
 
@@ -236,7 +236,7 @@ def test_background_work_frees_collected_tombstones() -> None:
     assert full > empty + 200_000
     for tag in range(7):
         store.collect_slot(slot_of(b"{%d}" % tag), stamp_at(1990))
-    store.tend(never)
+    store.maintain(never)
     assert store.used_bytes() < empty + (full - empty) // 10
 
 

@@ -17,7 +17,7 @@ def with_one_aside() -> tuple[Keyspace, Store]:
     store = keyspace.fill("books")
     assert store is not None
     keyspace.end_loading()
-    assert keyspace.aside == {"books": store}
+    assert keyspace.undefined == {"books": store}
     return keyspace, store
 
 

@@ -21,7 +21,7 @@ def tend(store: Store, now_ms: int) -> None:
     """Advance the clock and run a full pass of background work."""
     store.advance(now_ms)
     for _ in range(4):
-        store.tend(never)
+        store.maintain(never)
 
 
 def told(store: Store, key: bytes, value: bytes | None, steps: int, vector: dict[int, int]) -> int:

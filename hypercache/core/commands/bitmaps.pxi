@@ -35,7 +35,7 @@ cdef bint lookup_string(Engine engine, Argument* key, StringLookup* text) except
     if not lookup_key(engine, key, &text.found):
         return False
     if text.found.record != NULL:
-        if text.found.record.value_size >= AMENDED_VALUE_BYTES:
+        if text.found.record.value_size >= DELTA_VALUE_BYTES:
             return False
         text.ptr, text.size = <const uint8_t*>value_ptr(text.found.record), text.found.record.value_size
     return True
@@ -70,7 +70,7 @@ cdef bint run_on_bits(Engine engine, Request* request, Argument* a, OutputBuffer
         count_read(engine, &text.found)
         add_number(out, c":", hc_ones(text.ptr + first, last - first + 1) if first <= last else 0)
         return True
-    if count != (3 if op in (BITPOS, GETBIT) else 4) or not to_int64(a[2].ptr, a[2].size, &number) or not 0 <= number >> 3 < AMENDED_VALUE_BYTES:
+    if count != (3 if op in (BITPOS, GETBIT) else 4) or not to_int64(a[2].ptr, a[2].size, &number) or not 0 <= number >> 3 < DELTA_VALUE_BYTES:
         return False
     if op == BITPOS:
         if number > 1:
@@ -115,7 +115,7 @@ cdef bint patch(Engine engine, StringLookup* text, size_t place, Argument* piece
     cdef char* buffer = engine.core.scratch
     cdef Argument value
     value.ptr, value.size = buffer, max(text.size, place + piece.size)
-    if value.size >= AMENDED_VALUE_BYTES or value.size > <size_t>engine.reader.length_max:
+    if value.size >= DELTA_VALUE_BYTES or value.size > <size_t>engine.reader.length_max:
         return False
     if text.size:
         memcpy(buffer, text.ptr, text.size)
@@ -184,10 +184,10 @@ cdef bint read_field(Argument* kind, Argument* index, Field* field) noexcept nog
     if not 0 < number <= (64 if field.signed else 63):
         return False
     field.width = <int>number
-    if not to_int64(index.ptr + multiplied, index.size - multiplied, &number) or not 0 <= number < 8 * AMENDED_VALUE_BYTES:
+    if not to_int64(index.ptr + multiplied, index.size - multiplied, &number) or not 0 <= number < 8 * DELTA_VALUE_BYTES:
         return False
     field.offset = <size_t>number * (field.width if multiplied else 1)
-    return field.offset + 64 < 8 * AMENDED_VALUE_BYTES
+    return field.offset + 64 < 8 * DELTA_VALUE_BYTES
 
 
 cdef Wide integer_at(const uint8_t* text, size_t size, Field* field) noexcept nogil:

@@ -234,7 +234,7 @@ cdef bint run_hyperloglog(Engine engine, Request* request, Argument* a, OutputBu
                 changed = True
     if op != PFCOUNT and (changed or op == PFMERGE):
         text.ptr, text.size = <const char*>others, encode_hyperloglog(engine, registers, others, dense)
-        if op == PFADD and table.dirty is not None and text.size >= AMENDED_VALUE_BYTES:
+        if op == PFADD and table.dirty is not None and text.size >= DELTA_VALUE_BYTES:
             return False
     for i in range(count):
         engine.count_lookup(records[i])

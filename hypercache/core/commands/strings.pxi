@@ -128,7 +128,7 @@ cdef bint change_string(Engine engine, Request* request, Argument* a, OutputBuff
 cdef bint append_string(Engine engine, Request* request, Argument* a, Record* record, int64_t deadline, OutputBuffer* out) except -1:
     cdef size_t before = 0 if record == NULL else record.value_size
     cdef Argument value
-    if before + a[2].size > min(<size_t>SCRATCH_BYTES, <size_t>engine.reader.length_max) or (engine.table.dirty is not None and before + a[2].size >= AMENDED_VALUE_BYTES):
+    if before + a[2].size > min(<size_t>SCRATCH_BYTES, <size_t>engine.reader.length_max) or (engine.table.dirty is not None and before + a[2].size >= DELTA_VALUE_BYTES):
         return False
     if record != NULL:
         memcpy(engine.core.scratch, value_ptr(record), before)

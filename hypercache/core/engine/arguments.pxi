@@ -14,7 +14,7 @@ cdef enum:
     RELEASED_COUNT = 64
     # In a full store, tombstones may use 1 / TOMBSTONES_SHARE of the memory (`hypercache.store.maintenance`).
     TOMBSTONES_SHARE = 4
-    AMENDED_VALUE_BYTES = 8192
+    DELTA_VALUE_BYTES = 8192
 
 # Each name length, encoded in bit 5 of each byte, which no upper-case letter has.
 cdef uint64_t[NAME_MAX_BYTES + 1] SIZES

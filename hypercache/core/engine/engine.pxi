@@ -853,7 +853,7 @@ cdef class Engine:
         cdef Argument* key = &self.reader.arguments[request.first + 1]
         cdef Record* record = table.find_in(request.slot, request.hashed, key.ptr, key.size)
         if record != NULL and record.key_size & EXPIRES and deadline_of(record) <= table.now:
-            if table.lapsed is not None or table.guarded or table.readable or (table.dirty is not None and not table.alone):
+            if table.invalidated is not None or table.guarded or table.readable or (table.dirty is not None and not table.alone):
                 return False
             table.remove(key.ptr, key.size, request.slot, request.hashed)
             table.expired += 1
@@ -935,7 +935,7 @@ cdef class Engine:
                     return True
                 if (tries >= EVICTIONS_MIN_COUNT or gone > EVICTIONS_MIN_COUNT) and memory.used <= memory.minimum:
                     # The limit was lowered, and a write must not wait until it is met. Each write reduces usage, as does
-                    # `Keyspace.tend`. One sample of a large table frees enough that the next few writes need no eviction.
+                    # `Keyspace.maintain`. One sample of a large table frees enough that the next few writes need no eviction.
                     memory.minimum = memory.used
                     memory.ahead = memory.used + (before - memory.used) // 2 if gone > 2 * EVICTIONS_MIN_COUNT else 0
                     return True

@@ -689,7 +689,7 @@ cdef class EventLoop:
             if pending is not None:
                 # The batch resumes this connection when it completes.
                 pending.loop, pending.conn, pending.fd = self, line, fd
-            if engine.table.dirty or engine.table.lapsed:
+            if engine.table.dirty or engine.table.invalidated:
                 self.note_change(engine.table, line.protocol)
         except BaseException as error:
             self.clients[fd] = None

@@ -49,7 +49,7 @@ cdef class ForwardQueue:
     cdef object fallback, forwarding, reads
     cdef double timeout
     cdef public dict lines
-    cdef dict troubles
+    cdef dict failing_nodes
     # Cache of the in-flight reads that GETs may join, with the store, consistency level and RESP version it is for.
     cdef object lane, lane_store, lane_level
     cdef bint lane_resp3
@@ -67,7 +67,7 @@ cdef class ForwardQueue:
     cdef bint loop_will_flush, ends_round
 
     def __cinit__(self, other, forwarding, double timeout, reads=None):
-        self.fallback, self.forwarding, self.troubles, self.timeout, self.reads = other, forwarding, forwarding.troubles, timeout, reads
+        self.fallback, self.forwarding, self.failing_nodes, self.timeout, self.reads = other, forwarding, forwarding.failing_nodes, timeout, reads
         self.lines = {}
         self.bundles = {}
         self.barrier_batches = []
@@ -98,7 +98,7 @@ cdef class ForwardQueue:
         cdef uint8_t[3] head
         cdef uint32_t number
         cdef bytes store
-        if line is None or not line.peer.member or bundle.node in self.troubles:
+        if line is None or not line.peer.member or bundle.node in self.failing_nodes:
             return False
         waiting, waiting_bytes = self.forwarding.waiting + bundle.count, self.forwarding.waiting_bytes + size
         if size > SMALL_BATCH_BYTES or size >= bundle.count * KEPT_BYTES or waiting > IN_FLIGHT_MAX_COUNT or waiting_bytes > IN_FLIGHT_MAX_BYTES:
@@ -213,7 +213,7 @@ cdef class NodeBatch:
         if replies is None:
             self.post.fallback.take_failure(self, answer)
             return
-        if self.written or self.node in self.post.troubles:
+        if self.written or self.node in self.post.failing_nodes:
             forwarding.delivered(self.node, self.session, self.written)
         forwarding.answered += self.count
         self.distribute(replies)

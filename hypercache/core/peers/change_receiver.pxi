@@ -35,7 +35,7 @@ cdef class ApplyTarget:
             return False
         if not table.direct and (self.store.level != ASYNC_LEVEL or self.store.conflict_resolver is not None):
             return False
-        if self.has_room is not None or self.keyspace.aside or self.keyspace.stores.get(self.store.name) is not self.store:
+        if self.has_room is not None or self.keyspace.undefined or self.keyspace.stores.get(self.store.name) is not self.store:
             return False
         if table.now != now_ms:
             self.keyspace.advance(now_ms)
@@ -134,7 +134,7 @@ cdef bint handle_base_set(PeerConnection conn, Frame* frame) except -1:
     if conn.table is None:
         handler = conn.handler_for(REPLICATE_DATA)
         conn.store = bytes_of(&name)
-        store = handler.store_of_stranger(conn.peer, conn.store, conn.now_ms) if isinstance(handler, ReplicationFastPath) else None
+        store = handler.store_of_non_member(conn.peer, conn.store, conn.now_ms) if isinstance(handler, ReplicationFastPath) else None
         if store is None or type(store.table) is not Table or not (<Table>store.table).direct:
             return False
         conn.table = store.table

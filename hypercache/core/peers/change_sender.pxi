@@ -7,7 +7,7 @@
 from hypercache.limits import UNIT_DEADLINE_ONLY_MIN_BYTES, UNIT_MAX_BYTES
 
 cdef Py_ssize_t UNIT_BATCH_MAX_BYTES = UNIT_MAX_BYTES // 4
-cdef size_t BATCHED_VALUE_MAX_BYTES = AMENDED_VALUE_MIN_BYTES
+cdef size_t BATCHED_VALUE_MAX_BYTES = DELTA_VALUE_MIN_BYTES
 cdef size_t RETIMED_VALUE_MAX_BYTES = UNIT_DEADLINE_ONLY_MIN_BYTES
 
 
@@ -104,7 +104,7 @@ cdef class ChangeSender:
         """Send a table's whole journal and empty it, or leave all of it to Python."""
         cdef ReplicationPlan plan
         cdef dict dirty = table.dirty
-        if not dirty or table.received or table.lapsed or self.traced.held or self.changes.script_suspended():
+        if not dirty or table.received or table.invalidated or self.traced.held or self.changes.script_suspended():
             return
         for store in self.stores.values():
             # A transaction may have changed both stores.
@@ -121,7 +121,7 @@ cdef class ChangeSender:
 
     cpdef bint has_left(self, Table table) except -1:
         """Return whether changes remain for Python. A command may also have changed other stores."""
-        if table.received or table.lapsed or not self.plans or self.traced.held:
+        if table.received or table.invalidated or not self.plans or self.traced.held:
             return True
         for store in self.stores.values():
             if store.table.dirty:

@@ -114,7 +114,7 @@ cdef class PeerConnection(Sender):
 
     cdef bint hears(self) except -1:
         """Record that data was received. Return whether the fast path may handle its frames."""
-        self.now = self.peer.last_heard = self.seconds()
+        self.now = self.peer.last_received = self.seconds()
         if self.fast_path_enabled and self.peer.member and self.peer.usable and not self.peer.ended:
             return True
         hears = self.link.hears()
@@ -294,7 +294,7 @@ cdef class PeerConnection(Sender):
 
     cdef int note_change(self, Table table) except -1:
         """Schedule replication and notification of a table's changes, if it has any."""
-        if not (table.dirty or table.received or table.lapsed):
+        if not (table.dirty or table.received or table.invalidated):
             return 0
         if self.loop is not None:
             return self.loop.note_change(table, self.link)

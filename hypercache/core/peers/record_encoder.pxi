@@ -115,8 +115,8 @@ cdef bint encode_key(RecordBatch* run, store, Table table, bytes key, change, si
     return True
 
 
-def tell_keys(store, list keys not None, Py_ssize_t at, Py_ssize_t most, size_t longest, change, deletion_of):
-    """Encode one message with the full records of the next keys (`hypercache.changes.record_batches.tell_keys`)."""
+def encode_keys_batch(store, list keys not None, Py_ssize_t at, Py_ssize_t most, size_t longest, change, deletion_of):
+    """Encode one message with the full records of the next keys (`hypercache.changes.record_batches.encode_keys_batch`)."""
     cdef RecordBatch run
     cdef Table table = store.table
     cdef bytes key
@@ -139,8 +139,8 @@ def tell_keys(store, list keys not None, Py_ssize_t at, Py_ssize_t most, size_t 
         free_batch(&run)
 
 
-def tell_records(store, list keys not None, Py_ssize_t at, Py_ssize_t most, size_t longest, acknowledged, deletion_of):
-    """Encode one message for the next changed keys (`hypercache.changes.record_batches.tell_records`)."""
+def encode_records_batch(store, list keys not None, Py_ssize_t at, Py_ssize_t most, size_t longest, acknowledged, deletion_of):
+    """Encode one message for the next changed keys (`hypercache.changes.record_batches.encode_records_batch`)."""
     cdef RecordBatch run
     cdef Table table = store.table
     cdef str name = store.name

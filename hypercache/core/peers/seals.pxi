@@ -95,7 +95,7 @@ cdef int receive_sealed(PeerConnection conn, char* data, size_t size, int64_t no
     finally:
         free(held.ptr)
     if (was_held or pos < size) and not conn.peer.ended:
-        conn.peer.last_heard = conn.seconds()
+        conn.peer.last_received = conn.seconds()
         conn.peer.note_unfinished(size - pos + conn.partial.size + conn.peer.decoder.pending_bytes, conn.seal_size, progress=pos > 0)
     return 0
 

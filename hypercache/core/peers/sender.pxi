@@ -237,7 +237,7 @@ cdef class Sender:
                 return 0
             if self.write(&self.out):
                 return 0
-        self.outgoing.put_made(PyBytes_FromStringAndSize(self.out.ptr, self.out.size), at_once=at_once)
+        self.outgoing.put_encoded(PyBytes_FromStringAndSize(self.out.ptr, self.out.size), at_once=at_once)
         return 0
 
     cdef bint write(self, OutputBuffer* out) except -1:

@@ -152,8 +152,8 @@ cdef int evict_victim(Table table, Victim* found) except -1:
     cdef Py_ssize_t before
     table.expired += expired
     table.evicted += not expired
-    if expired and table.lapsed is not None:
-        table.lapsed[key_of(record)] = 0
+    if expired and table.invalidated is not None:
+        table.invalidated[key_of(record)] = 0
     if table.dirty is None:
         return unlink_victim(table, found)
     key = key_of(record)

@@ -271,7 +271,7 @@ cdef int lazy_free_step(list lazy_free) except -1:
             lazy_free.append(value)
         return 0
     if type(value) is not bytes:
-        if dwindles(value):
+        if free_step(value):
             lazy_free.append(value)
         return 0
     size = PyBytes_GET_SIZE(value) - LAZY_FREE_BYTES

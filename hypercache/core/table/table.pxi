@@ -78,7 +78,7 @@ cdef class Table:
     # Clock hand of eviction: the leaf and bucket after the last sample.
     cdef IndexCursor hand
     cdef uint32_t hand_bucket
-    cdef public object dirty, received, lapsed, owned
+    cdef public object dirty, received, invalidated, owned
     # Sends the keys in `dirty` to replicas (`peers/change_sender.pxi`), or None.
     cdef public ChangeSender change_sender
     cdef object deleted

@@ -64,9 +64,9 @@ class CostTable(msgspec.Struct, frozen=True):
     """
 
     member: Costs
-    stranger: Costs
+    non_member: Costs
     base_member: Costs
-    base_stranger: Costs
+    base_non_member: Costs
 
 
 def cost_table(entries: Iterable[str], schema: Schema, burst: int) -> CostTable:
@@ -96,9 +96,9 @@ def cost_table(entries: Iterable[str], schema: Schema, burst: int) -> CostTable:
 
     return CostTable(
         member=costs(_FREE_OVERTAKING | raft),
-        stranger=costs(_FREE_OVERTAKING),
+        non_member=costs(_FREE_OVERTAKING),
         base_member=costs(_FREE_OVERTAKING | responses | raft),
-        base_stranger=costs(_FREE_OVERTAKING | responses),
+        base_non_member=costs(_FREE_OVERTAKING | responses),
     )
 
 

@@ -95,7 +95,7 @@ class _RateLayer(FrameLayer):
         self._bucket = bucket
         self._reply = REPLY if link.extended else 0
         self._member, self._non_member = (
-            (table.member, table.stranger) if link.extended else (table.base_member, table.base_stranger)
+            (table.member, table.non_member) if link.extended else (table.base_member, table.base_non_member)
         )
         self._count = count
 

@@ -71,7 +71,7 @@ class PeerLink(SendingLink):
         machine: the life-cycle state machine.
         secure: the link uses TLS.
         secured: the TLS handshake is complete.
-        meant: the peer that was dialled; None for an incoming link.
+        expected_peer: the peer that was dialled; None for an incoming link.
         member: the peer is a member of the cluster.
         relay: the id of the node that relays the link; 0 for a direct link.
         node_id, boot: the peer's node id and boot number; 0 while unknown.
@@ -79,7 +79,7 @@ class PeerLink(SendingLink):
         said: this node's Hello or HelloReply; None for a base peer.
         key_id: the id of the key that authenticated the link; empty if keys are not used.
         expires: when the link's credentials expire, in Unix seconds.
-        last_heard: reactor time of the last read.
+        last_received: reactor time of the last read.
         unanswered_since: reactor time of the first heartbeat since the last response to one; None if there is none.
         layering: the pipeline of frame layers.
         shutdown: the graceful shutdown of the link.
@@ -95,14 +95,14 @@ class PeerLink(SendingLink):
         self.decoder = factory.decoder()
         self.machine = life_cycle(self)
         self.secure = self.secured = False
-        self.meant: ExpectedPeer | None = None
+        self.expected_peer: ExpectedPeer | None = None
         self.member = False
         self.node_id = self.boot = self.relay = 0
         self.greeting: Hello | HelloReply | None = None
         self.said: Hello | HelloReply | None = None
         self.key_id = ""
         self.expires = inf
-        self.last_heard = factory.clock.seconds()
+        self.last_received = factory.clock.seconds()
         self.unanswered_since: float | None = None
         self.ended = False
         self.ending = ""
@@ -335,7 +335,7 @@ class PeerLink(SendingLink):
 
     def _on_capacity_changed(self) -> None:
         self.update_reading()
-        self._tell_producers()
+        self._update_producers()
 
     def _on_overflow(self) -> None:
         self.factory.metrics.links_cut += 1
@@ -368,7 +368,7 @@ class PeerLink(SendingLink):
         if self.ended:
             return
         factory = self.factory
-        self.last_heard = self.exchanges.now = factory.clock.seconds()
+        self.last_received = self.exchanges.now = factory.clock.seconds()
         if self._first_read:
             self._first_read = False
             if not self.secure and looks_like_tls(data):
@@ -424,7 +424,7 @@ class PeerLink(SendingLink):
         """Charge the buffered partial frame to the receive budget, and close the link if the budget is exceeded."""
         if self.unsealer is not None and self.unsealer.held:
             buffered, awaited = buffered + len(self.unsealer.held), self.unsealer.awaited_bytes
-        self._partial_frame.note(self.last_heard, buffered, awaited, progress=progress)
+        self._partial_frame.note(self.last_received, buffered, awaited, progress=progress)
         if self._partial_frame.exceeds_budget():
             self._partial_frame.release()
             self.lose("the unfinished frames of all links exceed the receive budget")
@@ -471,12 +471,12 @@ class PeerLink(SendingLink):
         if not self.connected_now or self.ended:
             return
         limit = PENDING_ANSWERS_MAX_COUNT if self.reading else PENDING_ANSWERS_MAX_COUNT // 2
-        should_read = not self._pauses and self._dispatcher.pending < limit and not self.outgoing.crowded
+        should_read = not self._pauses and self._dispatcher.pending < limit and not self.outgoing.is_backlogged
         if should_read != self.reading:
             self.reading = should_read
             if should_read:
-                self.last_heard = self.factory.clock.seconds()
-                self._partial_frame.go_on(self.last_heard)
+                self.last_received = self.factory.clock.seconds()
+                self._partial_frame.go_on(self.last_received)
                 self.transport.resumeProducing()
             else:
                 self.transport.pauseProducing()
@@ -486,10 +486,10 @@ class PeerLink(SendingLink):
 
         ``now`` is in reactor time.
         """
-        if self._pauses or not (self.reading or self.ended or self.outgoing.crowded):
+        if self._pauses or not (self.reading or self.ended or self.outgoing.is_backlogged):
             # This side paused reading because its own responses are pending, so the peer is not at fault.
             return 0.0
-        silent: float = now - max(self.last_heard, self.outgoing.moved)
+        silent: float = now - max(self.last_received, self.outgoing.moved)
         return silent
 
     def stop_reading(self) -> None:

@@ -210,7 +210,7 @@ class SendingLink(Protocol):
                     raise
         return number
 
-    def ask_run(
+    def request_batch(
         self,
         message_type: int,
         response_type: int,
@@ -341,7 +341,7 @@ class SendingLink(Protocol):
 
     def _schedule_flush(self) -> None:
         if self.connected_now:
-            self.outgoing.stir()
+            self.outgoing.schedule_flush()
 
     def _expect(self, message_type: int, number: int, response_type: int, sink: Sink, timeout: float, count: int = 1) -> None:
         """Register ``sink`` for the responses, and count and time the requests."""
@@ -350,7 +350,7 @@ class SendingLink(Protocol):
         now = self.factory.clock.seconds()
         self.exchanges.expect(number, response_type, sink, now + timeout, count, round_trips=meter.round_trips, started=now)
 
-    def _tell_producers(self) -> None:
+    def _update_producers(self) -> None:
         """Pause or resume the producers if `writable` has changed."""
         writable = self.writable
         if writable != self._sending:

@@ -187,7 +187,7 @@ class WriteQueue:
         transport.registerProducer(self, True)
 
     @property
-    def crowded(self) -> bool:
+    def is_backlogged(self) -> bool:
         """Whether the backlog is so large that the link should stop reading."""
         return self.waiting_bytes > PEER_OUTPUT_PAUSE_BYTES
 
@@ -205,7 +205,7 @@ class WriteQueue:
         elif self._scheduled is None:
             self._scheduled = self._clock.callLater(self._limits.delay, self._on_flush_timer)
 
-    def put_made(self, frames: bytes, *, at_once: bool) -> None:
+    def put_encoded(self, frames: bytes, *, at_once: bool) -> None:
         """Queue encoded version 0x02 frames, usually from the compiled core.
 
         Args:
@@ -222,7 +222,7 @@ class WriteQueue:
         if at_once:
             self.settle()
         else:
-            self.stir()
+            self.schedule_flush()
 
     def put_urgent(self, frame: Any) -> None:
         """Queue a frame ahead of all others. It is written at the end of this reactor iteration."""
@@ -232,9 +232,9 @@ class WriteQueue:
         self._urgent.append(frame)
         self._urgent_bytes += size
         self.waiting_bytes += size
-        self.stir()
+        self.schedule_flush()
 
-    def stir(self) -> None:
+    def schedule_flush(self) -> None:
         """Schedule a flush, including the streams' quota, for the end of this reactor iteration."""
         if self.batching or not self._open:
             return
@@ -249,7 +249,7 @@ class WriteQueue:
         if not self._has_iteration_end:
             self.settle()
         elif len(frames) > self.patient or self._urgent or self._backlog or (streams is not None and streams.ready):
-            self.stir()
+            self.schedule_flush()
         elif frames and self._ack_timer is None and self._open:
             self._ack_timer = self._clock.callLater(ANSWERS_DELAY_SECONDS, self._on_ack_timer)
 
@@ -391,7 +391,7 @@ class WriteQueue:
                 self._write(batch)
                 if streams is not None and streams.ready and not everything:
                     # Send the next quota in the next iteration, so that other traffic can interleave.
-                    self.stir()
+                    self.schedule_flush()
                     break
         finally:
             self._writing = False

@@ -82,7 +82,7 @@ class DirectSend(tcp.Connection):
 
 def event_loop_of(transport: Any) -> Any:
     """Return the compiled event loop that can read and write a transport's socket; None if there is none."""
-    return getattr(transport.reactor, "door", None) if isinstance(transport, DirectSend) else None
+    return getattr(transport.reactor, "event_loop", None) if isinstance(transport, DirectSend) else None
 
 
 class DirectClient(DirectSend, tcp.Client):

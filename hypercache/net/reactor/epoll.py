@@ -103,7 +103,7 @@ class EpollReactor:
         alone: see the argument.
         began: the reactor time of construction.
         rest: the idle detector. Any read may end the idle state.
-        door: the compiled event loop, which serves the connections registered with it; None without the compiled core.
+        event_loop: the compiled event loop, which serves the connections registered with it; None without the compiled core.
         on_failure: called if the loop fails permanently, before it closes all its sockets.
     """
 
@@ -121,7 +121,7 @@ class EpollReactor:
         # The wrapped reactor's internal readers; None if the loop must never keep the thread for long.
         self._internal = internal_readers(reactor) if alone else None
         self._is_shared = self._internal is None
-        self.door = compiled_event_loop(self._epoll.fileno(), alone=not self._is_shared)
+        self.event_loop = compiled_event_loop(self._epoll.fileno(), alone=not self._is_shared)
         self.on_failure: Callable[[], object] = lambda: None
         # Consecutive iterations that ended with an exception.
         self._failures = 0
@@ -212,8 +212,8 @@ class EpollReactor:
 
     def callLater(self, delay: float, callable: Callable[..., Any], *args: object, **kw: object) -> IDelayedCall:  # noqa: A002
         """Schedule a call. During an iteration, a zero-delay call runs at the end of that iteration."""
-        if self._serving and delay < LONG_ITERATION_SECONDS and self.door is not None:
-            self.door.end_within(delay)
+        if self._serving and delay < LONG_ITERATION_SECONDS and self.event_loop is not None:
+            self.event_loop.end_within(delay)
         if delay or not self._serving:
             later: IDelayedCall = self._reactor.callLater(delay, callable, *args, **kw)
             return later
@@ -313,15 +313,15 @@ class EpollReactor:
             if self._failures >= LOOP_FAILURES_MAX_COUNT:
                 raise
             _log.failure("an iteration of the event loop failed; continuing")
-            if self.door is not None:
-                self.door.recover(error)
+            if self.event_loop is not None:
+                self.event_loop.recover(error)
             self._has_failed = False
         else:
             self._failures = 0
 
     def _iterate(self) -> None:
         """Run one iteration, and more while requests keep coming and the wrapped reactor has no work."""
-        event_loop = self.door
+        event_loop = self.event_loop
         self._run_iteration()
         if event_loop is None or self._internal is None:
             return
@@ -366,21 +366,21 @@ class EpollReactor:
         sockets: dict[int, Any] = self._sockets
         closed = self._closed
         closed.clear()
-        if self.door is None:
+        if self.event_loop is None:
             events = self._epoll.poll(0, EVENTS_PER_ITERATION)
         elif seconds:
-            events = self.door.serve(seconds, waits=True)
+            events = self.event_loop.serve(seconds, waits=True)
         else:
-            events = self.door.serve(SHARED_ITERATION_SECONDS) if self._is_shared else self.door.serve()
+            events = self.event_loop.serve(SHARED_ITERATION_SECONDS) if self._is_shared else self.event_loop.serve()
         for fd, event in events:
             # The socket may have been closed since the poll, and its descriptor may even have been reused.
             selectable = sockets.get(fd)
             if selectable is None or (closed and fd in closed):
                 if fd == self._waker:
                     self._run_thread_calls()
-                elif selectable is None and self.door is not None:
+                elif selectable is None and self.event_loop is not None:
                     # This may be the wrapped reactor's waker, so return control to it.
-                    self.door.lively = False
+                    self.event_loop.lively = False
                 continue
             why: Any = None
             reading = False
@@ -460,9 +460,9 @@ class EpollReactor:
         fd = self._fds.get(selectable)
         if fd is None:
             return
-        if self.door is not None and bit & select.EPOLLIN:
+        if self.event_loop is not None and bit & select.EPOLLIN:
             # First, because flushing its buffered replies may register the socket for writing.
-            self.door.close(fd)
+            self.event_loop.close(fd)
         mask = self._masks[fd] & ~bit
         if mask == self._masks[fd]:
             return

@@ -8,7 +8,7 @@ from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from hypercache.limits import DUTY_REPORTS_SECONDS, REST_TICK_SECONDS
+from hypercache.limits import PERIODIC_TASK_REPORT_SECONDS, REST_TICK_SECONDS
 from hypercache.net.reactor.idle import idle_detector_of
 
 if TYPE_CHECKING:
@@ -117,10 +117,10 @@ class PeriodicTask:
             self._schedule_next()
 
     def _failed(self, failure: Failure) -> None:
-        """Log a failure. A repeat of the same error is logged at most every `DUTY_REPORTS_SECONDS`."""
+        """Log a failure. A repeat of the same error is logged at most every `PERIODIC_TASK_REPORT_SECONDS`."""
         now = self._clock.seconds()
         reason = repr(failure.value)
         if reason != self._reported or now >= self._quiet_until:
-            self._reported, self._quiet_until = reason, now + DUTY_REPORTS_SECONDS
+            self._reported, self._quiet_until = reason, now + PERIODIC_TASK_REPORT_SECONDS
             name = getattr(self._function, "__qualname__", repr(self._function))
             _log.failure("{name} failed and will run again at its next interval", failure, name=name)

@@ -86,7 +86,7 @@ class OutputBuffer:
         return len(self._waiting) + len(self._held or ())
 
     @property
-    def crowded(self) -> bool:
+    def is_backlogged(self) -> bool:
         """Whether so much is buffered that reading should pause."""
         return self.waiting_bytes > self._limits.output_pause
 

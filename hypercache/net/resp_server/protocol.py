@@ -207,7 +207,7 @@ class ClientProtocol(Protocol):
             self._close()
         elif self._engine.stalled:
             self._wait()
-        elif self._replies.waiting_bytes and self._replies.crowded:
+        elif self._replies.waiting_bytes and self._replies.is_backlogged:
             self._stop_reading()
         else:
             self._enter_fast_path()
@@ -233,7 +233,7 @@ class ClientProtocol(Protocol):
     def _hold_output(self) -> Callable[[], None]:
         """Hold back all further output, and return the function that releases it (`Session.hold_output`)."""
         # The compiled loop writes to the socket directly.
-        self.look_again()
+        self.refresh_session()
         self.session.holds += 1
         return partial(self._release_output, self._replies.hold())
 
@@ -309,7 +309,7 @@ class ClientProtocol(Protocol):
             self._enter_fast_path()
 
     def _may_run(self) -> bool:
-        return not (self._engine.stalled or self.session.closing or self._replies.crowded)
+        return not (self._engine.stalled or self.session.closing or self._replies.is_backlogged)
 
     def _run_backlog(self) -> None:
         """Run one read's worth of the backlog. The rest runs in later iterations, so that other clients are served in between."""
@@ -371,7 +371,7 @@ class ClientProtocol(Protocol):
         # Unregister now, so that the next command no longer sees this client.
         self.factory.forget(self)
 
-    def look_again(self) -> None:
+    def refresh_session(self) -> None:
         """Take the connection out of the compiled loop, so that it reloads session state that other code has changed."""
         if self._line is not None:
             self._event_loop.close(self._socket.fileno())

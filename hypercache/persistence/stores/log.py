@@ -16,7 +16,7 @@ from hypercache.changes.acked_stamps import AcknowledgedStamps
 from hypercache.changes.dispatcher import Changes, Sink
 from hypercache.changes.outbox import Change, Outbox
 from hypercache.errors import DiskFullError, NoFileError
-from hypercache.limits import AMENDED_VALUE_MIN_BYTES, PERSIST_BATCH_BYTES, PERSIST_RETRY_SECONDS, PERSIST_SYNC_SECONDS
+from hypercache.limits import DELTA_VALUE_MIN_BYTES, PERSIST_BATCH_BYTES, PERSIST_RETRY_SECONDS, PERSIST_SYNC_SECONDS
 from hypercache.persistence.stores.records import Batch
 from hypercache.persistence.stores.segments import ALWAYS, EVERYSEC, StoreSegments
 
@@ -411,7 +411,7 @@ def _add(batch: Batch, store: Store, name: bytes, key: bytes, change: Change, ac
     record = store.record(key)
     if record is not None:
         stamp = record.stamp
-        large = record.size >= AMENDED_VALUE_MIN_BYTES and store.conflict_resolver is None
+        large = record.size >= DELTA_VALUE_MIN_BYTES and store.conflict_resolver is None
         if change.follows and change.stamp == stamp and record.size > _TTL_ONLY_MIN_BYTES:
             batch.expire(name, key, record.deadline, stamp, change.follows)
         elif not large or not _add_deltas(batch, store, name, key, record, acknowledged.of(store.name, key)):
@@ -436,5 +436,5 @@ def _add_deltas(batch: Batch, store: Store, name: bytes, key: bytes, record: Rec
     if steps is None or sum([each.size for each in steps]) >= record.size:
         return False
     for each in steps:
-        batch.amend(name, key, record.deadline, each)
+        batch.add_delta(name, key, record.deadline, each)
     return True

@@ -133,7 +133,7 @@ class Batch:
         message = ReplicateData(_EXPIRE, ttl_of(deadline, stamp), store.decode(), key, b"")
         self._add_extended(message, stamp, More(follows=follows))
 
-    def amend(self, store: bytes, key: bytes, deadline: int, change: LoggedOperation) -> None:
+    def add_delta(self, store: bytes, key: bytes, deadline: int, change: LoggedOperation) -> None:
         """Add a delta: a command that changed a large value."""
         message = ReplicateData(_APPLY, ttl_of(deadline, change.stamp), store.decode(), key, bulks(change.command))
         self._add_extended(message, change.stamp, More(follows=change.follows))
@@ -197,7 +197,7 @@ def is_correction(value: bytes) -> bool:
     return value == _CORRECTED
 
 
-def levels_in(value: bytes) -> dict[int, int] | None:
+def epochs_in(value: bytes) -> dict[int, int] | None:
     """Return the synced epochs by slot if the value is such a marker (`Batch.levels`), otherwise None."""
     if not value.startswith(_LEVELS):
         return None

@@ -24,8 +24,8 @@ from hypercache.persistence.stores.records import (
     SNAPSHOT,
     StoreReader,
     begun_in,
+    epochs_in,
     is_correction,
-    levels_in,
 )
 from hypercache.persistence.stores.segments import ALWAYS, PART_NAME, snapshot_name, snapshot_numbers
 from hypercache.persistence.stores.synced_epochs import RecoveredEpochs
@@ -122,9 +122,9 @@ class StoreRecovery:
         self._last: StoreFile | None = None
         self._ended = False
         self._parts: _Parts | None = None
-        # `orphans`: changes whose base record was missing, so that the key was deleted. `homeless`: records of stores that could
+        # `orphans`: changes whose base record was missing, so that the key was deleted. `dropped`: records of stores that could
         # not be created.
-        self.records = self.orphans = self.homeless = 0
+        self.records = self.orphans = self.dropped = 0
         self.bytes_read = self.bytes_total = 0
         self.stamp = 0  # upper limit of all stamps and clock readings found
         # The snapshot's size, and its start time in Unix milliseconds; 0 if there is none.
@@ -397,7 +397,7 @@ class StoreRecovery:
             if store is None:
                 store = self._find(message.store)
                 if store is None:
-                    self.homeless += 1
+                    self.dropped += 1
                     continue
             operation = message.operation
             if operation == _SET and extension.more is None:
@@ -451,7 +451,7 @@ class StoreRecovery:
         if is_correction(value):
             store.correct(stamp, anew=False)
             return
-        created, levels = begun_in(value), levels_in(value)
+        created, levels = begun_in(value), epochs_in(value)
         if created is not None:
             if 0 < store.created < created:
                 store.discard_all()

@@ -49,7 +49,7 @@ class SyncedEpochs:
         self._found, self._log = found, log
         self.waits = log is not None
 
-    def levels_of(self, store: str, created: int) -> Mapping[int, int]:
+    def epochs_of(self, store: str, created: int) -> Mapping[int, int]:
         """Return a store's synced epochs as of the last shutdown, or none if acknowledged writes may be missing."""
         found = self._found.get(store)
         return found.slots if found is not None and found.created == created else {}

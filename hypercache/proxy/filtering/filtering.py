@@ -76,9 +76,9 @@ class Filtering:
         if self._filters is not None:
             self._filters.deactivate()
 
-    def figures(self) -> dict[str, int]:
+    def stats(self) -> dict[str, int]:
         """Return the counters for INFO and metrics."""
-        figures = self.view.figures()
+        figures = self.view.stats()
         if self.pusher is not None and self._filters is not None:
             figures["filters_own_bytes"] = self._filters.used_bytes()
             figures["filters_rebuilt"] = self._filters.rebuilt

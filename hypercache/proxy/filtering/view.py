@@ -114,7 +114,7 @@ class FilterView:
         """Return the filters' memory use in bytes."""
         return self._bytes
 
-    def figures(self) -> dict[str, int]:
+    def stats(self) -> dict[str, int]:
         """Return the counters for INFO and metrics."""
         now = self._seconds()
         return {

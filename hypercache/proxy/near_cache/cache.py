@@ -179,7 +179,7 @@ class NearCache:
         """Return the approximate memory use in bytes."""
         return sum(entries.used_bytes for entries in self._stores.values())
 
-    def figures(self) -> dict[str, int]:
+    def stats(self) -> dict[str, int]:
         """Return the counters for INFO and metrics."""
         return {
             "near_keys": sum(len(entries) for entries in self._stores.values()),

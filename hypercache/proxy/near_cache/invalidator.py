@@ -99,8 +99,8 @@ class Invalidator(Sink):
         if not self._tracking:
             # Near caches know each value's TTL, but tracking clients need invalidations on expiry.
             self._listening = self._tracking = True
-            self._changes.add(self, lapsed=True)
-        if store.lapsed is None or store.lapsed or store.dirty or store.received:
+            self._changes.add(self, invalidated=True)
+        if store.invalidated is None or store.invalidated or store.dirty or store.received:
             self._changes.drain()
         for key in keys:
             self._track_key(peer, store, key)
@@ -134,7 +134,7 @@ class Invalidator(Sink):
         """Invalidate keys replicated from other nodes."""
         self._invalidate(store.name, keys)
 
-    def lapsed(self, store: Store, keys: Collection[bytes]) -> None:
+    def invalidated(self, store: Store, keys: Collection[bytes]) -> None:
         """Invalidate keys that expired or were changed by a Raft log."""
         self._invalidate(store.name, keys)
 
@@ -167,7 +167,7 @@ class Invalidator(Sink):
         if self._push_timer is not None and self._push_timer.active():
             self._push_timer.cancel()
 
-    def figures(self) -> dict[str, int]:
+    def stats(self) -> dict[str, int]:
         """Return the counters for INFO and metrics."""
         return {
             "near_caches": len(self._subscribers),

@@ -29,7 +29,7 @@ class QuorumPersistence(Protocol):
         """
         ...
 
-    def levels_of(self, store: str, created: int) -> Mapping[int, int]:
+    def epochs_of(self, store: str, created: int) -> Mapping[int, int]:
         """Return a store's synced epochs by slot as of the last shutdown; empty if acknowledged writes may be missing.
 
         ``created`` is the index of the entry that created the store.
@@ -50,7 +50,7 @@ class NoPersistence:
         """Return False: there is no disk to wait for."""
         return False
 
-    def levels_of(self, store: str, created: int) -> Mapping[int, int]:
+    def epochs_of(self, store: str, created: int) -> Mapping[int, int]:
         """Return no epochs."""
         return {}
 

@@ -227,7 +227,7 @@ class QuorumStores(Sink):
             lease=self._lease_seconds,
             outbox_max=self._outbox_max,
         )
-        for slot, level in self.keeping.levels_of(name, definition.created_index).items():
+        for slot, level in self.keeping.epochs_of(name, definition.created_index).items():
             quorum_store.levels.reach(slot, level)
         self.keeping.keep(name, quorum_store.levels)
         return True
@@ -488,11 +488,11 @@ class QuorumStores(Sink):
         view = self._ring.committed
         return sum(store.unready(view, plan) for store in self.stores.values())
 
-    def figures(self) -> dict[str, Any]:
+    def stats(self) -> dict[str, Any]:
         """Return the statistics for INFO and the admin port."""
         totals = {"stores": len(self.stores), "slots": 0, "serving": 0, "pending": 0, "waiting": 0, "takeovers": 0}
         for store in self.stores.values():
-            for name, value in store.figures().items():
+            for name, value in store.stats().items():
                 totals[name] += value
         remaining = max(0.0, self.lease.until - self.seconds())
         return {f"quorum_{name}": value for name, value in totals.items()} | {"quorum_lease_ms": int(remaining * 1000)}

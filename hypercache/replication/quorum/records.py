@@ -9,7 +9,7 @@ from xxhash import xxh64_intdigest
 from hypercache.changes.record_codec import AMENDED, NOTHING, RECORD, RECORD_BYTES, TOMBSTONE, entry, stamp_in, value_in
 from hypercache.changes.stamps import halves, joined
 from hypercache.core import COMPILED
-from hypercache.limits import AMENDED_VALUE_MIN_BYTES, QUORUM_BATCH_BYTES, QUORUM_PULL_BYTES
+from hypercache.limits import DELTA_VALUE_MIN_BYTES, QUORUM_BATCH_BYTES, QUORUM_PULL_BYTES
 from hypercache.resp.replies import bulks
 from hypercache.slots import SLOTS, slot_of
 from hypercache.wire import Message, Status
@@ -59,7 +59,7 @@ class PackedWrite(Message, frozen=True, gc=False):
 
     def latest_ms(self) -> int:
         """Return the latest stamp time, in Unix milliseconds; -1 unless the compiled core can apply the records."""
-        return _compiled.latest_time_in(self.slot_records(), AMENDED_VALUE_MIN_BYTES) if COMPILED else -1
+        return _compiled.latest_time_in(self.slot_records(), DELTA_VALUE_MIN_BYTES) if COMPILED else -1
 
     def unpacked(self) -> QuorumWrite:
         """Decode the records."""
@@ -70,7 +70,7 @@ def packed_write(view: int, store: Store, keys: list[bytes]) -> PackedWrite | No
     """Return one message with the current state of changed keys, or None if a value is large or the message would be."""
     payload = None
     if COMPILED:
-        payload = _compiled.pack_changes(store, keys, _PACKED_MAX_BYTES, AMENDED_VALUE_MIN_BYTES, _deletion_of)
+        payload = _compiled.pack_changes(store, keys, _PACKED_MAX_BYTES, DELTA_VALUE_MIN_BYTES, _deletion_of)
     elif not any(map(store.is_large, keys)) and sum(map(store.table.size_of, keys)) < _PACKED_MAX_BYTES:
         for key in keys:
             stamp_of_change(store, key)

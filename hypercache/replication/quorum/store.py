@@ -12,7 +12,7 @@ from hypercache.replication.quorum.model.takeover import Phase
 from hypercache.replication.quorum.model.views import Acting, SlotViews
 from hypercache.replication.quorum.primary import QuorumPrimary
 from hypercache.replication.quorum.replica import QuorumReplica
-from hypercache.ring import NOBODY, moved_slots
+from hypercache.ring import NO_NODE, moved_slots
 from hypercache.slots import SLOTS, flags_of, slots_in
 
 if TYPE_CHECKING:
@@ -155,8 +155,8 @@ class QuorumStore:
         lists = _Lists(view, count)
         primaries = before.primaries_by(count) if before is not None else ()
         for slot in slots_in(mine & ~stays):
-            was = primaries[slot] if primaries else NOBODY
-            former = (was, former_since[slot]) if former_since is not None and was not in (NOBODY, view.own_id) else None
+            was = primaries[slot] if primaries else NO_NODE
+            former = (was, former_since[slot]) if former_since is not None and was not in (NO_NODE, view.own_id) else None
             until = now if made and slot not in unsettled else leases_end
             active, planned = lists.of(slot)
             begun.setdefault((Acting(version, version, view.own_id, active, planned), until, former), []).append(slot)
@@ -208,9 +208,9 @@ class QuorumStore:
             plan: the index of the entry that began the plan. If a loss was accepted since, unserved slots are not counted.
         """
         lost = self.accepted > plan
-        return self.primary.unready(lost=lost) + (0 if lost else view.served_by((NOBODY,), self.replicas).bit_count())
+        return self.primary.unready(lost=lost) + (0 if lost else view.served_by((NO_NODE,), self.replicas).bit_count())
 
-    def figures(self) -> dict[str, Any]:
+    def stats(self) -> dict[str, Any]:
         """Return the store's statistics."""
         primary = self.primary
         return {

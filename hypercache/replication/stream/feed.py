@@ -27,7 +27,7 @@ from hypercache.changes.message_builder import (
     records_request,
 )
 from hypercache.changes.outbox import COPIED, Change, KeyBatch, Outbox
-from hypercache.changes.record_batches import PROMPT, tell_records
+from hypercache.changes.record_batches import PROMPT, encode_records_batch
 from hypercache.changes.traced_keys import TracedKeys
 from hypercache.limits import (
     REPLICATION_OUTBOX_MAX_COUNT,
@@ -516,7 +516,7 @@ class Feed:
         start = 0
         while start < len(keys):
             if store.conflict_resolver is None:
-                payload, batch, individual, start = tell_records(store, keys, start, self._acknowledged.held)
+                payload, batch, individual, start = encode_records_batch(store, keys, start, self._acknowledged.held)
             else:
                 # Version vectors can only be sent in single-record messages.
                 payload, batch, individual, start = b"", [], keys, len(keys)

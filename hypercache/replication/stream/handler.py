@@ -85,7 +85,7 @@ class ReplicateHandler(ReplicationFastPath):
             return None
         return None if isinstance(found, ReplicateResponse) else found
 
-    def store_of_stranger(self, link: PeerLink, name: bytes, now_ms: int) -> Any:
+    def store_of_non_member(self, link: PeerLink, name: bytes, now_ms: int) -> Any:
         """Return the compiled core's target for a non-member's SETs, like `Applier.open_unbounded`; None to use `handle`."""
         try:
             return None if link.member or self._applier is None else self._applier.open_unbounded(str(name, "utf-8"), now_ms)

@@ -145,7 +145,7 @@ class PeerFeed:
 
     def _send_requests(self, link: PeerLink, first: int, payloads: Sequence[Payload], stream: Stream | None = None) -> None:
         try:
-            link.ask_run(ReplicateData.TYPE, ReplicateResponse.TYPE, first, payloads, self.answered, stream)
+            link.request_batch(ReplicateData.TYPE, ReplicateResponse.TYPE, first, payloads, self.answered, stream)
         except RequestError as error:
             for number in range(first, first + len(payloads)):
                 self._failed(number)

@@ -339,7 +339,7 @@ class RingReplicator(Sink):
         for store, whole, deadlines in collected:
             name, count = store.name, self.replicas_of(store)
             view = self.ring.view.of(name)
-            common = view.alike(count)
+            common = view.common_targets(count)
             spread = _by_targets(view, count, whole) if common is None else {common: whole}
             spread_deadlines = _by_targets(view, count, deadlines) if common is None else {common: deadlines}
             for targets in {**spread, **spread_deadlines}:
@@ -374,7 +374,7 @@ class RingReplicator(Sink):
         if plan is not None and plan.replicas == store.replicas:
             return plan, True
         view, peers = self.ring.view.of(store.name), self._peers
-        common = view.alike(count)
+        common = view.common_targets(count)
         members = view.everyone() if common is None else common
         senders = {
             node_id: _compiled.ReplicaSender(peers[node_id], self._plans)

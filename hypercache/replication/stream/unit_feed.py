@@ -17,7 +17,7 @@ import msgspec
 
 from hypercache.changes.message_builder import EncodedRequest, records_request
 from hypercache.changes.outbox import COPIED, Change
-from hypercache.changes.record_batches import tell_records
+from hypercache.changes.record_batches import encode_records_batch
 from hypercache.changes.stamps import milliseconds_of
 from hypercache.changes.units import PART, UNIT, UnitHead, commit_request
 from hypercache.limits import UNIT_DEADLINE_ONLY_MIN_BYTES, UNIT_MAX_BYTES, UNIT_PARTS_MAX_COUNT, UNIT_REFUSALS_MAX_COUNT
@@ -243,7 +243,7 @@ class UnitFeed(Feed):
             keys = [(key, COPIED if change.follows and _is_small(store, key) else change) for key, change in keys]
             singles, start = [], 0
             while start < len(keys) and unit.size <= UNIT_MAX_BYTES:
-                batch, batched, individual, start = tell_records(store, keys, start, unbatched)
+                batch, batched, individual, start = encode_records_batch(store, keys, start, unbatched)
                 singles += individual
                 if batched:
                     batches.append((name, batch))

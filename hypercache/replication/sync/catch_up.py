@@ -15,7 +15,7 @@ from operator import or_
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from hypercache.limits import ANTI_ENTROPY_RETRY_FIRST_SECONDS
-from hypercache.ring import NOBODY, moved_slots
+from hypercache.ring import NO_NODE, moved_slots
 from hypercache.slots import flags_of, slots_in
 
 if TYPE_CHECKING:
@@ -79,7 +79,7 @@ class CatchUp:
         # By source: the slots still to compare with it, and those of them that are being compared.
         self._missing: dict[int, int] = {}
         self._in_flight: dict[int, int] = {}
-        # By node: the slots synced with it since this node got them. `NOBODY` has the slots without another replica.
+        # By node: the slots synced with it since this node got them. `NO_NODE` has the slots without another replica.
         self._in_sync: dict[int, int] = {}
         # The slots of which no replica is in sync.
         self._orphans = 0
@@ -151,7 +151,7 @@ class CatchUp:
         held, kept = view.has(length), view.held_by(length)
         gained = kept & ~held | view.slots_to_own(length)
         lost, self._kept = self._kept & ~kept, kept
-        orphans = agreed.served_by(agreed.syncing | {NOBODY})
+        orphans = agreed.served_by(agreed.syncing | {NO_NODE})
         # A replica that got in sync meanwhile may have received more since this node compared with it.
         self._forget_moved(before, inputs, lost | self._orphans & ~orphans & self._all_missing())
         self._orphans = orphans
@@ -170,7 +170,7 @@ class CatchUp:
             missing &= ~slots
         self._missing = self._by_source(view, missing)
         # No other replica is up, so no node has more data.
-        in_sync[NOBODY] = in_sync.get(NOBODY, 0) | self._missing.pop(NOBODY, 0)
+        in_sync[NO_NODE] = in_sync.get(NO_NODE, 0) | self._missing.pop(NO_NODE, 0)
         for node_id in sorted(unsynced) if wanted & orphans else ():
             if slots := wanted & orphans & view.shared_with(node_id, length) & ~in_sync.get(node_id, 0):
                 self._missing[node_id] = self._missing.get(node_id, 0) | slots
@@ -191,30 +191,30 @@ class CatchUp:
             invalid = slots & moved and slots & moved & ~now.view.served_by((node_id,))
             if invalid and now.agreed is now.view:
                 # If this node is the primary, or there is none, no other node has more data.
-                invalid &= ~now.view.served_by((NOBODY, now.view.own_id))
+                invalid &= ~now.view.served_by((NO_NODE, now.view.own_id))
             elif invalid:
-                invalid = flags_of(slot for slot in slots_in(invalid) if self._source(slot) not in (NOBODY, node_id))
+                invalid = flags_of(slot for slot in slots_in(invalid) if self._source(slot) not in (NO_NODE, node_id))
             self._in_sync[node_id] = slots & ~(invalid | lost)
 
     def _by_source(self, view: View, slots: int) -> dict[int, int]:
         """Group slots by the node that has their complete data."""
         found = view.by_primary(slots)
         # A node that only this node suspects may be up and have more data.
-        unclear = found.pop(NOBODY, 0) | found.pop(view.own_id, 0)
+        unclear = found.pop(NO_NODE, 0) | found.pop(view.own_id, 0)
         for node_id, some in self._ring.committed.by_primary(unclear).items():
-            source = NOBODY if node_id == view.own_id else node_id
+            source = NO_NODE if node_id == view.own_id else node_id
             found[source] = found.get(source, 0) | some
         return found
 
     def _source(self, slot: int) -> int:
-        """Return the node with a slot's complete data: its acting primary if that is another node, otherwise `NOBODY`."""
+        """Return the node with a slot's complete data: its acting primary if that is another node, otherwise `NO_NODE`."""
         own = self._ring.view.own_id
         # A node that only this node suspects may be up and have more data.
         for view in (self._ring.view, self._ring.committed):
             primary = view.primaries[slot]
-            if primary not in (NOBODY, own):
+            if primary not in (NO_NODE, own):
                 return primary
-        return NOBODY
+        return NO_NODE
 
     def _request_missing(self) -> None:
         """Start one sync job for the missing slots with each acting primary."""

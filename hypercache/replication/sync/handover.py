@@ -30,7 +30,7 @@ from twisted.logger import Logger
 
 from hypercache.errors import HyperCacheError
 from hypercache.limits import HANDOVER_MAX_SECONDS, HANDOVER_RETRY_SECONDS
-from hypercache.ring import NOBODY
+from hypercache.ring import NO_NODE
 from hypercache.slots import SLOTS, flags_of, slots_in
 from hypercache.wire import Extension, More
 from hypercache.wire.messages import HandoverRequest, HandoverResponse
@@ -98,7 +98,7 @@ class Handover:
         # Slots that this node takes back after `hold` (`slots_in`). Its copy lacks only the changes that are queued for it.
         self._reclaimed = 0
         # The old primary of an unsharded store, if both it and this node were in sync, so that no comparison is needed.
-        self._followed = NOBODY
+        self._followed = NO_NODE
         ring.changed.append(self._ring_changed)
 
     def inherit(self, other: Handover) -> None:
@@ -118,7 +118,7 @@ class Handover:
 
         A replica without contact to a majority may have served the slot on its own suspicion, which the log does not show.
         """
-        self.holding, self._followed = False, NOBODY
+        self.holding, self._followed = False, NO_NODE
         sources = self._reclaim() if reclaim else set()
         self._publish()
         for source in sources:
@@ -138,8 +138,8 @@ class Handover:
         linked = {node for node in view.live | view.syncing if node != view.own_id and link_to(node) is not None}
         reclaimed: dict[int, list[int]] = {}
         for slot in slots_in(int.from_bytes(view.owned) & ~self._awaited()):
-            source = next((node for node in view.holders(slot, view.table.length) if node in linked), NOBODY)
-            if source != NOBODY:
+            source = next((node for node in view.holders(slot, view.table.length) if node in linked), NO_NODE)
+            if source != NO_NODE:
                 reclaimed.setdefault(source, []).append(slot)
         for source, slots in reclaimed.items():
             flags = flags_of(slots)
@@ -155,7 +155,7 @@ class Handover:
         self._reclaimed &= ~gained
         added = old.by_primary(gained) if gained else {}
         if gained or own not in new.live:
-            self._followed = _followed_primary(old) if new.unsharded and own in new.live else NOBODY
+            self._followed = _followed_primary(old) if new.unsharded and own in new.live else NO_NODE
         known = _unsynced_replicas(old)
         for source, slots in _unsynced_replicas(new).items():
             added[source] = added.get(source, 0) | slots & ~known.get(source, 0)
@@ -275,10 +275,10 @@ class Handover:
 
 
 def _followed_primary(view: View) -> int:
-    """Return the primary of an unsharded store if it and this node are replicas that are in sync, otherwise `NOBODY`."""
+    """Return the primary of an unsharded store if it and this node are replicas that are in sync, otherwise `NO_NODE`."""
     primary = view.primaries[0]
     is_replica = view.unsharded and view.own_id in view.holders(0, view.table.length)
-    return primary if is_replica and {primary, view.own_id} <= view.live else NOBODY
+    return primary if is_replica and {primary, view.own_id} <= view.live else NO_NODE
 
 
 def _unsynced_replicas(view: View) -> dict[int, int]:

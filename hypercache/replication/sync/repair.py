@@ -21,19 +21,19 @@ from hypercache.limits import (
     ANTI_ENTROPY_DIGESTS_RECORDS_COUNT,
     ANTI_ENTROPY_SLICE_COUNT,
     REPAIR_DOUBT_SECONDS,
-    REPAIR_DOUBTS_MAX_COUNT,
     REPAIR_JOINT_SLOTS_COUNT,
     REPAIR_LOOK_SECONDS,
     REPAIR_RECORDS_COUNT,
     REPAIR_SINGLE_SLOTS_COUNT,
     REPAIR_STRIKES_COUNT,
+    REPAIR_SUSPECTS_MAX_COUNT,
     REPAIR_TICK_SECONDS,
     TOMBSTONE_SETTLE_SECONDS,
 )
 from hypercache.net.reactor.idle import idle_detector_of
 from hypercache.net.reactor.periodic import PeriodicTask
 from hypercache.replication.sync.anti_entropy import is_synced, settle
-from hypercache.ring import NOBODY
+from hypercache.ring import NO_NODE
 from hypercache.slots import SLOTS, numbered, slot_of, slots_in
 from hypercache.wire import Extension, More
 from hypercache.wire.messages import DigestRequest, DigestResponse, JointDigest, SlotDigest
@@ -66,7 +66,7 @@ class Repair:
 
     Attributes:
         rounds: number of rounds started.
-        mended: number of slots that differed and were repaired.
+        repaired: number of slots that differed and were repaired.
         dropped: number of slots dropped because this node no longer holds them.
         deletions_seen_until: returns the time in Unix milliseconds up to which every member that may have a copy has received all
             deletions, or None if no member is offline. Later tombstones are kept.
@@ -76,7 +76,7 @@ class Repair:
 
     def __init__(self, anti_entropy: AntiEntropy, *, wall: Callable[[], float], interval: float) -> None:
         self.rounds = 0
-        self.mended = 0
+        self.repaired = 0
         self.dropped = 0
         self.deletions_seen_until: Callable[[], int | None] = _none_offline
         self.stored_until: Callable[[Store], int | None] = _not_stored
@@ -130,7 +130,7 @@ class Repair:
         primary = view.primaries_by(count)[slot]
         others = view.targets(slot, count) if primary == view.own_id else (primary,)
         for node_id in others:
-            if node_id != NOBODY and self._replicator.link_to(node_id) is not None:
+            if node_id != NO_NODE and self._replicator.link_to(node_id) is not None:
                 self._anti_entropy.repair_slots(node_id, [(store.name, slot)], self._repaired)
 
     def _ring_changed(self, old: View, new: View) -> None:
@@ -328,7 +328,7 @@ class Repair:
         since, before, strikes = self._mismatches.pop(entry, (now, -1, 0))
         if strikes >= REPAIR_STRIKES_COUNT or (before == digest and now - since >= REPAIR_DOUBT_SECONDS):
             return True
-        if len(self._mismatches) < REPAIR_DOUBTS_MAX_COUNT:
+        if len(self._mismatches) < REPAIR_SUSPECTS_MAX_COUNT:
             self._mismatches[entry] = (now if before != digest else since, digest, strikes + 1)
         return False
 
@@ -352,7 +352,7 @@ class Repair:
                 self._compare((node_id,), name, slots)
 
     def _repaired(self, job: SyncJob, in_sync: bool) -> None:
-        self.mended += job.pulled
+        self.repaired += job.pulled
 
     # Tombstones
 
@@ -396,7 +396,7 @@ class Repair:
         for slot in slots:
             by_primary.setdefault(primaries[slot], []).append(slot)
         for node_id, moved in by_primary.items():
-            if node_id == NOBODY or self._replicator.link_to(node_id) is None or self._anti_entropy.is_syncing(node_id):
+            if node_id == NO_NODE or self._replicator.link_to(node_id) is None or self._anti_entropy.is_syncing(node_id):
                 continue
             self._anti_entropy.sync(node_id, moved, partial(self._handed_over, store), stores=[store.name])
 

@@ -248,7 +248,7 @@ _command = partial(command, group="server")
 )
 def change_users(session: Session, args: list[bytes]) -> None:
     """Commit a user change through Raft, unless a conflicting change was committed first."""
-    keeper = session.server.users.keeper
+    keeper = session.server.users.committer
     if keeper is None:
         raise CommandError("ERR this node is not in the Raft group, which stores the users")
     try:

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
 
     from hypercache.resp.context import ServerContext
-    from hypercache.resp.contracts import Client, UserKeeper, UsersFile
+    from hypercache.resp.contracts import Client, UserCommitter, UsersFile
     from hypercache.resp.session import Session
 
 _AS_SET: Final = b"as-set"
@@ -97,7 +97,7 @@ class Users:
         self._guests: dict[tuple[bytes, bytes], Account] = {}
         self.agreed: Mapping[str, bytes] = {}  # committed rules of every user that was ever changed
         self.file: UsersFile | None = None  # ``resp.users_file``, if set
-        self.keeper: UserKeeper | None = None  # commits changes through Raft; None on a standalone node
+        self.committer: UserCommitter | None = None  # commits changes through Raft; None on a standalone node
         self.settled = True  # whether the users are loaded. Until then, no client is authenticated implicitly.
         self.all_channels = False  # whether new selectors allow all channels (``acl-pubsub-default``)
         self.denials = DenialLog()
@@ -207,7 +207,7 @@ class Users:
         invalid change.
         """
         change = make()
-        keeper = self.keeper
+        keeper = self.committer
         self._changing.add(session)
         if keeper is None:
             users = {name: rules for name, rules in self.agreed.items() if name not in change.drop}
@@ -252,7 +252,7 @@ class Users:
                 continue
             if account is self.default and (self.is_open or not self.settled):
                 session.authenticated = self.is_open
-            client.look_again()
+            client.refresh_session()
             if account.permissions is not None and not _subscriptions_allowed(session, account.permissions):
                 self._disconnect(client)
 
@@ -261,7 +261,7 @@ class Users:
         for client in self._server.clients:
             if client.session.account is account:
                 client.session.account, client.session.authenticated = GONE, False
-                client.look_again()
+                client.refresh_session()
                 self._disconnect(client)
 
     def _disconnect(self, client: Client) -> None:

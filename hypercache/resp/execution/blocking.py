@@ -150,11 +150,11 @@ class BlockedClient(Waiter):
 class RemoteWaiter(Waiter):
     """The blocked clients of another node. It is `trying` from the notification until that node renews or releases the key."""
 
-    __slots__ = ("asker",)
+    __slots__ = ("origin_link",)
 
     def __init__(self, waiting: WaitQueues, asker: object, store_key: Place, kind: str, done: Callable[[bytes], None]) -> None:
         super().__init__(waiting, [store_key], kind, ONE if kind == NON_CONSUMING_TYPE else b"", done)
-        self.asker = asker  # the link to that node
+        self.origin_link = asker  # the link to that node
 
 
 class WaitQueues:
@@ -277,7 +277,7 @@ class WaitQueues:
     def release(self, asker: Any, store: StoreLike, key: bytes) -> None:
         """End the priority of another node's clients on a key."""
         for watcher in self._being_served((store, key)):
-            if isinstance(watcher, RemoteWaiter) and watcher.asker is asker:
+            if isinstance(watcher, RemoteWaiter) and watcher.origin_link is asker:
                 watcher.end(ZERO)
 
     def _add(self, waiter: Waiter) -> None:
@@ -340,7 +340,7 @@ class WaitQueues:
         blocks = entry.blocks is not None
         store_keys = [(session.store, request[i]) for i in key_places(entry, request)]
         claimed = next(
-            (store_key for store_key in store_keys if self._is_claimed(store_key, session.asker if blocks else None)), None
+            (store_key for store_key in store_keys if self._is_claimed(store_key, session.origin_link if blocks else None)), None
         )
 
         def start() -> None:
@@ -360,13 +360,13 @@ class WaitQueues:
             self.defer(claimed, resume)
 
     def _is_claimed(self, store_key: Place, asker: object = None) -> bool:
-        """Return True if waiters are about to get a key's data, unless they are those of the node ``asker``."""
+        """Return True if waiters are about to get a key's data, unless they are those of the node ``origin_link``."""
         if not self._is_local(store_key):
             return store_key in self._ready or any(waiter.trying for waiter in islice(self._queues.get(store_key, ()), 1))
         if kind_of(*store_key) == NOTHING:
             return False
         served = self._being_served(store_key)
-        if any(isinstance(waiter, RemoteWaiter) and waiter.asker is asker for waiter in served):
+        if any(isinstance(waiter, RemoteWaiter) and waiter.origin_link is asker for waiter in served):
             return False
         return bool(served) or store_key in self._ready
 
@@ -488,7 +488,7 @@ class WaitQueues:
         elif not waiter.trying:
             waiter.trying = True
             waiter.timer.reset(BLOCKED_PRIORITY_SECONDS)
-            self._server.channels.notify_node(waiter.asker, store_key[0].name, store_key[1], waiter.kind, waiter.kind)
+            self._server.channels.notify_node(waiter.origin_link, store_key[0].name, store_key[1], waiter.kind, waiter.kind)
 
     def _waiters_of(self, store_key: Place) -> Iterator[Waiter]:
         """Yield a key's waiters in FIFO order. The queue is copied only if more than the first is needed."""

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Final
 from greenlet import getcurrent, greenlet
 
 from hypercache.errors import CommandError
-from hypercache.limits import ASIDE_FIRST_SECONDS, ASIDE_SLICE_SECONDS
+from hypercache.limits import SCRIPT_FIRST_SLICE_SECONDS, SCRIPT_SLICE_SECONDS
 from hypercache.resp.execution.call import INTERNAL_ERROR
 from hypercache.resp.replies import error
 
@@ -125,10 +125,10 @@ class ScriptScheduler:
             return
         now = self._clock.seconds()
         if not self._slice_end:
-            self._slice_end = now + ASIDE_FIRST_SECONDS
+            self._slice_end = now + SCRIPT_FIRST_SLICE_SECONDS
         elif now >= self._slice_end:
             self._greenlet.parent.switch(LEFT)
-            self._slice_end = self._clock.seconds() + ASIDE_SLICE_SECONDS
+            self._slice_end = self._clock.seconds() + SCRIPT_SLICE_SECONDS
 
     @property
     def in_greenlet(self) -> bool:

@@ -122,7 +122,7 @@ class RemoteSubscriptions:
                 if store.log is None or self._server.router is None:
                     submit(internal, request, on_reply)
                 else:
-                    self._server.router.ask_others(internal, await_, request, partial(_for_each, on_reply))
+                    self._server.router.run_on_others(internal, await_, request, partial(_for_each, on_reply))
 
     def _on_reply(self, store: StoreLike, kind: str, keys: list[bytes], reply: bytes) -> None:
         if kind == NOTHING:
@@ -175,14 +175,14 @@ def await_(session: Session, args: list[bytes]) -> bytes:
     type ``none`` releases the keys, because the sender's clients no longer wait for them.
     """
     kind, store = args[1].decode(errors="replace"), session.store
-    waiting = None if session.asker is None else session.server.waiting
+    waiting = None if session.origin_link is None else session.server.waiting
     replies = []
     for key in args[2:]:
         has_data = kind_of(store, key) == kind
         if waiting is not None and kind == NOTHING:
-            waiting.release(session.asker, store, key)
+            waiting.release(session.origin_link, store, key)
         elif waiting is not None:
-            waiting.watch(session.asker, store, key, kind, notified=has_data and kind != NON_CONSUMING_TYPE)
+            waiting.watch(session.origin_link, store, key, kind, notified=has_data and kind != NON_CONSUMING_TYPE)
         replies.append(ZERO if not has_data else _MORE if waiting is not None and kind == NON_CONSUMING_TYPE else ONE)
     return array(replies)
 
@@ -204,11 +204,11 @@ def enqueue(session: Session, args: list[bytes]) -> bytes:
     """
     kind, store, waiting = args[1].decode(errors="replace"), session.store, session.server.waiting
     pairs = [(key, parse_int(waited)) for key, waited in zip(args[2::2], args[3::2], strict=False)]
-    if waiting is None or session.asker is None:
+    if waiting is None or session.origin_link is None:
         # The keys have moved to the sender itself.
         return array([ONE if kind_of(store, key) == kind else ZERO for key, _ in pairs])
     for key, waited in pairs:
-        waiting.watch(session.asker, store, key, kind, waited=max(waited, 0) / 1e6)
+        waiting.watch(session.origin_link, store, key, kind, waited=max(waited, 0) / 1e6)
         if kind_of(store, key) == kind:
             waiting.changed(store, key)
     return array([ZERO] * len(pairs))

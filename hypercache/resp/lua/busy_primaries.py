@@ -53,7 +53,7 @@ class BusyPrimaries:
             internal.trust()
             internal.store = stores[0]
             request = [_BUSY.encode(), error.encode(), *(store.name.encode() for store in stores)]
-            router.ask_others(internal, busy, request, lambda _: None)
+            router.run_on_others(internal, busy, request, lambda _: None)
 
     def receive(self, store: str, error: str) -> None:
         """Handle a notice about a store. An empty error withdraws it."""

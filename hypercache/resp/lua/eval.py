@@ -73,7 +73,7 @@ def forward_from_proxy(function: CommandFunction) -> CommandFunction:
         router = session.server.router
         if router is None or not router.relays or (entry := session.server.table.resolve(args)) is None:
             return function(session, args)
-        session.later = partial(router.ask_any, session, entry, args)
+        session.later = partial(router.run_on_any, session, entry, args)
         return None
 
     return run
@@ -133,7 +133,7 @@ def fetch_from_peers(session: Session, digests: Sequence[bytes], then: Callable[
             then()
             return
         digest = missing.pop()
-        router.ask_others(session, script_text, [_INTERNAL.encode(), b"text", digest], on_replies)
+        router.run_on_others(session, script_text, [_INTERNAL.encode(), b"text", digest], on_replies)
 
     def on_replies(replies: list[bytes]) -> None:
         for reply in replies:
@@ -222,7 +222,7 @@ def _run_on_peers(session: Session, entry: Command, *arguments: bytes, reply: by
     """Send an internal command to the other nodes, and reply once the live ones have run it."""
     router = session.server.router
     if router is not None:
-        router.ask_others(session, entry, [*entry.name.encode().split(b"|"), *arguments], lambda _: None)
+        router.run_on_others(session, entry, [*entry.name.encode().split(b"|"), *arguments], lambda _: None)
     return confirmed(session, reply)
 
 
@@ -310,7 +310,7 @@ def kill_anywhere(session: Session, kind: bytes) -> bytes | None:
     def on_replies(done: Callable[[bytes], None], replies: list[bytes]) -> None:
         done(next((reply for reply in replies if not reply.startswith((_IDLE, b"-CLUSTERDOWN"))), local))
 
-    session.later = lambda done: router.ask_others(session, kill_here, request, partial(on_replies, done))
+    session.later = lambda done: router.run_on_others(session, kill_here, request, partial(on_replies, done))
     return None
 
 

@@ -297,7 +297,7 @@ class Trackers:
 
     def catch_up_with(self, store: Any) -> None:
         """Process a store's pending changes before a read is recorded."""
-        if store.lapsed is None or store.lapsed or store.dirty or store.received:
+        if store.invalidated is None or store.invalidated or store.dirty or store.received:
             self.catch_up()
 
     def _enforce_limit(self) -> None:
@@ -416,7 +416,7 @@ class Trackers:
         elif target is not None and target.channels:
             messages.setdefault(recipient, []).append(array([bulk(b"message"), bulk(CHANNEL), payload]))
 
-    def figures(self) -> dict[str, int]:
+    def stats(self) -> dict[str, int]:
         """Return the fields for INFO stats."""
         return {
             "tracking_total_keys": self.here.count + self.elsewhere.count,

@@ -29,7 +29,7 @@ def fit_to_fd_limit(settings: Settings) -> Settings:
             files=_files_for(resp.max_clients, cluster.handshakes_max),
         )
         resp = replace(resp, max_clients=clients)
-    return replace(settings, resp=resp, cluster=replace(cluster, handshakes_max=_strangers_that_fit(cluster.handshakes_max)))
+    return replace(settings, resp=resp, cluster=replace(cluster, handshakes_max=_non_members_that_fit(cluster.handshakes_max)))
 
 
 def clients_that_fit(clients: int, handshakes: int) -> int:
@@ -39,14 +39,14 @@ def clients_that_fit(clients: int, handshakes: int) -> int:
     if limit >= wanted:
         return clients
     own = min(OWN_DESCRIPTORS_COUNT, limit // 4)
-    return max(1, min(clients, limit - own - OPERATORS_MAX_COUNT - 2 * _strangers_that_fit(handshakes)))
+    return max(1, min(clients, limit - own - OPERATORS_MAX_COUNT - 2 * _non_members_that_fit(handshakes)))
 
 
 def _files_for(clients: int, handshakes: int) -> int:
     return clients + 2 * handshakes + OPERATORS_MAX_COUNT + OWN_DESCRIPTORS_COUNT
 
 
-def _strangers_that_fit(handshakes: int) -> int:
+def _non_members_that_fit(handshakes: int) -> int:
     return max(1, min(handshakes, _allow_files(0) // 16))
 
 

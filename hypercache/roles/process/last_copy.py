@@ -49,7 +49,7 @@ class LastCopy:
         # A replica that is restarting has no link yet. Waiting for it is pointless if the keys survive on disk.
         self._absent_seconds = LAST_COPY_ABSENT_SECONDS if settings.persistence.mode == "none" else 0.0
         state = control.state
-        self._waits = control.vouches  # False if this node's own copy is not complete, or it has given up
+        self._waits = control.is_marked_in_sync  # False if this node's own copy is not complete, or it has given up
         self._were_in_sync = {node: state.members[node].boot for node in self._in_sync(state)}
 
     async def around(self, step_down: Callable[[], Awaitable[object]]) -> None:

@@ -60,7 +60,7 @@ class Launch(Service):
         self._forks = not twistd.get("nodaemon", True)
         # Descriptors to which the result of the start is reported: the terminal and twistd's status pipe.
         self._terminal = self._waiting = -1
-        self._patience: Any = None
+        self._timeout: Any = None
         self._role: Role | None = None
         self._fault: Failure | None = None
         self._owner: DataDirectoryOwner | None = None
@@ -102,7 +102,7 @@ class Launch(Service):
         if self._forks:
             # Take over the status pipe, or twistd would report success now.
             self._waiting, self._twistd["statusPipe"] = self._twistd.get("statusPipe") or -1, None
-            self._patience = self._reactor.callLater(START_WATCHED_SECONDS, self._tell, "")
+            self._timeout = self._reactor.callLater(START_WATCHED_SECONDS, self._tell, "")
         install_signal_handlers(self._reactor, self._reload)
         if self._role is not None:
             self._role.let_go = lambda: self._reactor.callLater(0, self._reactor.stop)
@@ -141,8 +141,8 @@ class Launch(Service):
         atexit.register(self._tell, error)
 
     def _is_over(self) -> None:
-        if self._patience is not None and self._patience.active():
-            self._patience.cancel()
+        if self._timeout is not None and self._timeout.active():
+            self._timeout.cancel()
 
     def _tell(self, error: str) -> None:
         terminal, waiting = self._terminal, self._waiting

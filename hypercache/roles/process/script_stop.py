@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 
-from hypercache.limits import ASIDE_SLICE_SECONDS
+from hypercache.limits import SCRIPT_SLICE_SECONDS
 
 if TYPE_CHECKING:
     from hypercache.changes.dispatcher import Changes
@@ -29,7 +29,7 @@ async def finish_script(server: ServerContext, changes: Changes, clock: Any, tim
     ended: Deferred[None] = Deferred()
     scheduler.after(lambda: ended.callback(None))
     # A script that was told to end needs one more time slice.
-    await ended.addTimeout(max(timeout, ASIDE_SLICE_SECONDS), clock, lambda *_: _abandon(server, changes))
+    await ended.addTimeout(max(timeout, SCRIPT_SLICE_SECONDS), clock, lambda *_: _abandon(server, changes))
 
 
 def _abandon(server: ServerContext, changes: Changes) -> None:

@@ -8,7 +8,7 @@ from twisted.internet.defer import Deferred, DeferredList
 from twisted.logger import Logger
 
 from hypercache.levels import ASYNC, QUORUM
-from hypercache.limits import PARTING_SECONDS
+from hypercache.limits import STEP_DOWN_SECONDS
 from hypercache.resp import RequestParser, ServerContext, Session, engine_for
 
 if TYPE_CHECKING:
@@ -20,7 +20,7 @@ _COUNT = b"*1\r\n$6\r\nDBSIZE\r\n"
 
 
 async def hand_over(server: ServerContext, control: ControlPlane, ring: RingView, clock: Any) -> None:
-    """Hand this node's slots to other nodes, and wait up to `PARTING_SECONDS` until they serve them.
+    """Hand this node's slots to other nodes, and wait up to `STEP_DOWN_SECONDS` until they serve them.
 
     DBSIZE is the probe: it is answered only when every slot of the store is served.
     """
@@ -32,7 +32,7 @@ async def hand_over(server: ServerContext, control: ControlPlane, ring: RingView
     names = [*sharded[:1], *separate, *(store.name for store in stores if store.level == QUORUM)]
     answers = [_served(server, name, clock) for name in names]
     for answer in answers:
-        answer.addTimeout(PARTING_SECONDS, clock).addErrback(lambda _: b"")
+        answer.addTimeout(STEP_DOWN_SECONDS, clock).addErrback(lambda _: b"")
     found = await DeferredList(answers)
     if all(reply.startswith(b":") for _, reply in found):
         _log.info("other nodes have taken over this node's slots")

@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any
 
-from hypercache.limits import MANAGER_PATIENCE_SECONDS
+from hypercache.limits import SERVICE_MANAGER_EXTEND_SECONDS
 from hypercache.net.reactor.periodic import PeriodicTask
 
 
@@ -28,7 +28,7 @@ class ServiceManager:
         watched = environment.get("WATCHDOG_PID", str(os.getpid())) == str(os.getpid())
         self._silence = int(environment.get("WATCHDOG_USEC", "0")) / 1e6 if watched else 0.0
         self._alive = PeriodicTask(lambda: self.tell("WATCHDOG=1"), clock)
-        self._busy = PeriodicTask(lambda: self.tell(f"EXTEND_TIMEOUT_USEC={int(2e6 * MANAGER_PATIENCE_SECONDS)}"), clock)
+        self._busy = PeriodicTask(lambda: self.tell(f"EXTEND_TIMEOUT_USEC={int(2e6 * SERVICE_MANAGER_EXTEND_SECONDS)}"), clock)
 
     def tell(self, *assignments: str) -> None:
         """Send a notification. Errors are ignored."""
@@ -39,7 +39,7 @@ class ServiceManager:
     def starting(self) -> None:
         """Begin to extend the start timeout periodically, and to ping the watchdog."""
         if self._socket is not None:
-            self._busy.start(MANAGER_PATIENCE_SECONDS)
+            self._busy.start(SERVICE_MANAGER_EXTEND_SECONDS)
             if self._silence:
                 self._alive.start(self._silence / 2)
 
@@ -52,4 +52,4 @@ class ServiceManager:
         """Report the stop, and begin to extend the stop timeout periodically."""
         self.tell("STOPPING=1")
         if self._socket is not None:
-            self._busy.start(MANAGER_PATIENCE_SECONDS)
+            self._busy.start(SERVICE_MANAGER_EXTEND_SECONDS)

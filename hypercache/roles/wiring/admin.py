@@ -44,7 +44,7 @@ class AdminWiring:
         status: Callable[[], dict[str, Any] | None],
         server: ServerContext | None = None,
     ) -> None:
-        self._basis = basis
+        self._context = basis
         self._peering = peering
         self._role_stats = stats
         self._status = status
@@ -59,7 +59,7 @@ class AdminWiring:
 
     def _stats(self) -> dict[str, Any]:
         """Return all statistics except those per message type."""
-        expiry = self._basis.ports.expiry_dates() | self._peering.expiry_dates()
+        expiry = self._context.ports.expiry_dates() | self._peering.expiry_dates()
         return self._role_stats() | {
             "cluster": self._cluster_stats(),
             "memory": self._memory_stats(),
@@ -88,14 +88,14 @@ class AdminWiring:
 
     def _report(self) -> dict[str, Any]:
         """Return this member's part of `/cluster` (docs/reference/metrics.md). It must contain no keys, values or secrets."""
-        stats, settings, server = self._stats(), self._basis.settings, self._server
+        stats, settings, server = self._stats(), self._context.settings, self._server
         clients: Any = server and server.clients
         return {
             "version": stats["node"]["version"],
             "compiled": COMPILED,
             "host": platform.node(),
             "pid": os.getpid(),
-            "uptime_seconds": int(self._basis.reactor.seconds() - self._started),
+            "uptime_seconds": int(self._context.reactor.seconds() - self._started),
             "cpu_seconds": round(time.process_time(), 3),
             "not_ready": self.resource.not_ready(),
             "limits": {"open_files": open_files_limit(), "max_clients": clients.limits.max_clients if server else 0},

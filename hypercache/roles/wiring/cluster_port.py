@@ -126,7 +126,7 @@ class Peering:
         self.peers.tracer = self._tracer = tracer
         self.port_factory = self.peers if self._tls is None else self._tls.server(self.peers)  # the factory to listen with
         # Called with a member's id and its clock (Unix milliseconds) from each heartbeat. Set before `join`.
-        self.clock_heard: Callable[[int, int], None] = lambda *_: None
+        self.on_peer_clock: Callable[[int, int], None] = lambda *_: None
         self.membership: Membership | None = None  # None until `join`
         self.barrier = ClusterBarrier(reactor, settings.cluster.heartbeat)  # used by the roles that have clients
         self._heartbeats: Heartbeats | None = None
@@ -193,7 +193,7 @@ class Peering:
         self.peers.terms = self.membership = membership
         for handler in (
             *membership_handlers(membership),
-            HeartbeatHandler(self.clock_heard),
+            HeartbeatHandler(self.on_peer_clock),
             *self._replication.handlers(self._applier),
             SchemaHandler(self._plugins.schema),
             *(self._control.handlers() if self._control is not None else ()),

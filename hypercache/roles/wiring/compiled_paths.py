@@ -90,7 +90,7 @@ def _sockets(ports: Ports, *sections: str) -> Iterator[str]:
                 yield f"TLS on {section}.listen: {factory.fallback_reason}"
         elif isinstance(factory, WrappingFactory):
             yield f"the endpoint of {section}.listen wraps its connections; for TLS, use a certificate setting instead"
-        if not issubclass(transport, DirectSend) or getattr(port.reactor, "door", None) is None:
+        if not issubclass(transport, DirectSend) or getattr(port.reactor, "event_loop", None) is None:
             yield f"the event loop does not own the sockets of {section}.listen"
 
 

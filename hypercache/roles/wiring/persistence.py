@@ -100,7 +100,7 @@ class LocalPersistence:
         self._journals: tuple[JournalThread | KernelJournal, ...] = ()
         self._check = PeriodicTask(self._save_if_due, reactor)
         self._started_ms = int(wall() * 1000)
-        self._load_began = self._load_told = 0.0
+        self._load_began = self._load_logged_at = 0.0
         self._load_seconds = 0.0
         self._save_at_stop: bool | None = None
         self._steps: Iterator[None] = iter(())
@@ -117,9 +117,9 @@ class LocalPersistence:
             if path.exists():
                 _log.warn("{path} is a file of Redis, and is not loaded. To load it, run: hypercache import {path}", path=path)
         if self.mode not in _KEPT:
-            return maybeDeferred(_as_storage_error, self._set_files_aside)
+            return maybeDeferred(_as_storage_error, self._move_unused_files)
         loaded: Deferred[None] = Deferred()
-        self._load_began = self._load_told = self._timer()
+        self._load_began = self._load_logged_at = self._timer()
         self._keyspace.begin_loading(RefusingLog(LOADING))
 
         def begin() -> None:
@@ -132,7 +132,7 @@ class LocalPersistence:
         maybeDeferred(_as_storage_error, begin).addErrback(loaded.errback)
         return loaded
 
-    def _set_files_aside(self) -> None:
+    def _move_unused_files(self) -> None:
         """Rename the files of an earlier run with persistence, so that their stale keys never return if it is turned on again."""
         # The manifest goes first: after a crash in between, it would name files that are missing.
         self._manifest.forget()
@@ -167,8 +167,8 @@ class LocalPersistence:
         end = self._timer() + PERSIST_LOAD_SLICE_SECONDS
         for _ in self._steps:
             now = self._timer()
-            if now >= self._load_told + _PROGRESS_SECONDS:
-                self._load_told = now
+            if now >= self._load_logged_at + _PROGRESS_SECONDS:
+                self._load_logged_at = now
                 recovery = self._recovery
                 assert recovery is not None, "it is being read"
                 _log.info(
@@ -243,14 +243,14 @@ class LocalPersistence:
         self.loading = False
         self._load_seconds = self._timer() - self._load_began
         self._check.start(PERSIST_CHECK_SECONDS, now=False)
-        self._tell_loaded(recovery)
+        self._log_loaded(recovery)
 
     def _guard(self, log: StoreLog, full: DiskFullPressure, store: Store) -> LogGuard:
         """Make a store's writes wait for fsync, and refuse them while the disk is full."""
         store.pressure = full
         return LogGuard(log, self._keyspace.kept, store)
 
-    def _tell_loaded(self, recovery: StoreRecovery) -> None:
+    def _log_loaded(self, recovery: StoreRecovery) -> None:
         _log.info(
             "loaded the stores: {records} records of {bytes} bytes in {seconds:.1f} seconds{cut}{orphans}{homeless}",
             records=recovery.records,
@@ -258,7 +258,7 @@ class LocalPersistence:
             seconds=self._load_seconds,
             cut=f"; {recovery.cut_bytes} incomplete bytes at the end were discarded" if recovery.cut_bytes else "",
             orphans=f"; {recovery.orphans} changes referred to missing records" if recovery.orphans else "",
-            homeless=f"; {recovery.homeless} records were dropped because there are too many stores" if recovery.homeless else "",
+            homeless=f"; {recovery.dropped} records were dropped because there are too many stores" if recovery.dropped else "",
         )
 
     # Stop
@@ -330,7 +330,7 @@ class LocalPersistence:
         self._save_at_stop = save
         self._reactor.callLater(0, self._stop)
 
-    def figures(self) -> Mapping[str, str | int | float]:
+    def stats(self) -> Mapping[str, str | int | float]:
         """Return the persistence section of INFO."""
         saver, log, segments = self._saver, self._log, self._segments
         figures: dict[str, str | int | float] = {
@@ -338,10 +338,10 @@ class LocalPersistence:
             "async_loading": 0,
             "hypercache_persistence_mode": self.mode,
             "hypercache_persistence_complete": int(self.complete),
-            "hypercache_stores_aside": len(self._keyspace.aside),
+            "hypercache_stores_aside": len(self._keyspace.undefined),
         }
         if self.loading:
-            return figures | self._load_figures()
+            return figures | self._load_stats()
         unflushed = sum(len(store.dirty or ()) for store in self._keyspace.stores.values())
         figures |= {
             "rdb_changes_since_last_save": saver.changes + unflushed if saver else 0,
@@ -374,7 +374,7 @@ class LocalPersistence:
             }
         return figures
 
-    def _load_figures(self) -> dict[str, str | int | float]:
+    def _load_stats(self) -> dict[str, str | int | float]:
         recovery = self._recovery
         done, total = (recovery.bytes_read, recovery.bytes_total) if recovery is not None else (0, 0)
         elapsed = self._timer() - self._load_began

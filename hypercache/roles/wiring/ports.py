@@ -15,7 +15,7 @@ from twisted.logger import Logger
 from hypercache.errors import ConfigurationError
 from hypercache.limits import CLUSTER_CLIENTS_PORT_STEP
 from hypercache.net.addresses import advertised_address, format_address, names_port
-from hypercache.net.endpoints import endpoint_string, make_endpoint, port_asked
+from hypercache.net.endpoints import endpoint_string, make_endpoint, requested_port
 from hypercache.net.optional_port import offer_port, request_port
 from hypercache.net.tls.plaintext_port import PlainPort
 from hypercache.net.tls.port import port_tls
@@ -94,9 +94,9 @@ class Ports:
             await self.listen(CLUSTER_CLIENTS, factory)
         elif self.port_of("resp"):
             try:
-                self._listens[CLUSTER_CLIENTS] = default = self._beside_resp()
+                self._listens[CLUSTER_CLIENTS] = default = self._default_cluster_client_address()
                 self._endpoints[CLUSTER_CLIENTS] = make_endpoint(default, f"{CLUSTER_CLIENTS}.listen", self._reactor)
-                port = port_asked(endpoint_string(default, CLUSTER_CLIENTS) or "")
+                port = requested_port(endpoint_string(default, CLUSTER_CLIENTS) or "")
                 if released is not None and port:
                     # First, so that a node that finds the port in use always finds the offer.
                     self._offer = offer_port(self._reactor, self.host_of("resp").host, port, partial(self._release, released))
@@ -120,10 +120,10 @@ class Ports:
         await self.close(CLUSTER_CLIENTS)
         released()
 
-    def _beside_resp(self) -> str:
+    def _default_cluster_client_address(self) -> str:
         """Return the default address for Redis Cluster clients. Raises ConfigurationError if another section uses that port."""
         configured = {
-            section: port_asked(endpoint_string(listen, section) or "") for section, listen in self._listens.items() if listen
+            section: requested_port(endpoint_string(listen, section) or "") for section, listen in self._listens.items() if listen
         }
         port = self.port_of("resp") + CLUSTER_CLIENTS_PORT_STEP if configured["resp"] else 0
         if port and port in configured.values():
@@ -167,7 +167,7 @@ class Ports:
         """Return a port's number, or 0 if it is off or has no number."""
         return getattr(self.host_of(section), "port", 0)
 
-    def told_to_clients(self) -> tuple[str, str]:
+    def advertised_addresses(self) -> tuple[str, str]:
         """Return `client_address` and `cluster_client_address`."""
         return self.client_address(), self.cluster_client_address()
 

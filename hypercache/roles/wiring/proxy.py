@@ -139,7 +139,7 @@ class ProxyWiring:
         self._follower.applied = self._agreed
         peering.barrier.catch_up = partial(self._catch_up, peering.barrier)
 
-    def figures(self) -> Mapping[str, int]:
+    def stats(self) -> Mapping[str, int]:
         """Return the proxy's statistics."""
         forwarding, anywhere = self.router.forwarding, self._anywhere.forwarding
         sent = (forwarding, anywhere)
@@ -151,13 +151,13 @@ class ProxyWiring:
             "commands_unknown": sum(each.unknown for each in sent),
             "commands_waiting": sum(each.waiting for each in sent),
             "commands_waiting_bytes": sum(each.waiting_bytes for each in sent),
-            **self.router.figures(),
-            **self.near.figures(),
-            **self.breakers.figures(),
-            **(self.filtering.figures() if self.filtering is not None else {}),
+            **self.router.stats(),
+            **self.near.stats(),
+            **self.breakers.stats(),
+            **(self.filtering.stats() if self.filtering is not None else {}),
         }
 
-    def hindrance(self) -> str:
+    def not_ready_reason(self) -> str:
         """Return why the proxy is not ready; empty if it is."""
         if not self._follower.state.version:
             return "it has not joined the cluster yet"

@@ -27,7 +27,7 @@ from hypercache.replication.service import Replication
 from hypercache.replication.tracking import TrackingSink
 from hypercache.replication.wait import ReplicaAcks
 from hypercache.resp.commands.cluster.wait import WaitService
-from hypercache.ring import NOBODY, View
+from hypercache.ring import NO_NODE, View
 from hypercache.roles.wiring.notifications import connect_notifications
 from hypercache.routing.command_handler import CommandHandler
 from hypercache.routing.router import Router
@@ -129,7 +129,7 @@ class ShardingWiring:
         self._state = lambda: control.state
         self._server = server
         peering.watch_links(self.clocks)
-        peering.clock_heard = self.clocks.heard
+        peering.on_peer_clock = self.clocks.heard
         topology = ClusterTopology(self.ring, lambda: control.state, peering.links, reached_at)
         self.router = router = Router(
             self.ring,
@@ -158,11 +158,11 @@ class ShardingWiring:
         self.ring.changed.append(lambda old, new: acks.ring_changed(old, new, int(self._wall() * 1000)))
         acks.is_fenced = lambda store: self.handover.of(store).handover.holding
         server.copies = WaitService(server, acks, self._reactor)
-        server.sections["quorum"] = self.quorum.figures
+        server.sections["quorum"] = self.quorum.stats
         server.near = near = Invalidator(self.replication.changes, clock=self._reactor, view_of=self.ring.latest_view_of)
-        server.sections["near"] = near.figures
+        server.sections["near"] = near.stats
         filtering = Filtering(self.ring, clock=self._reactor, keyspace=self._keyspace, changes=self.replication.changes)
-        server.sections["filters"] = filtering.figures
+        server.sections["filters"] = filtering.stats
         peering.watch_links(filtering)
         peering.handle_with(filtering.handler())
         publishing, remote_tracking = connect_notifications(server, peering, self._reactor)
@@ -186,7 +186,7 @@ class ShardingWiring:
         self._lease(peering, control)
         self.replication.groups.caught_up = control.report_progress
         self.replication.failover.on_behind = control.report_fitness
-        self.replication.repair.deletions_seen_until = self._heard_until
+        self.replication.repair.deletions_seen_until = self._deletions_seen_until
         self.handover.changed += (lambda: self._keyspace.own_slots(router.owned), router.wake)
         if server.waiting is not None:
             self.handover.changed.append(server.waiting.moved)
@@ -196,8 +196,8 @@ class ShardingWiring:
         )
         self._keyspace.before_advance = self.fence.check
         moved(self.ring.view, self.ring.view)
-        if self._identity.rival:
-            self._give_way()
+        if self._identity.duplicate:
+            self._yield_to_duplicate()
 
     def unshard_on_demand(self, stores: ClusterStores) -> None:
         """Let commands unshard the stores in mode ``auto``. Call after `serve`. Clients that are redirected never do."""
@@ -214,7 +214,7 @@ class ShardingWiring:
         own = self._state().members.get(self._identity.node_id)
         return own is not None and own.boot != self._identity.boot and not self.ring.suspects
 
-    def _heard_until(self) -> int | None:
+    def _deletions_seen_until(self) -> int | None:
         """Return the time (Unix milliseconds) up to which every member has seen all deletions; None if all members are up.
 
         A node that is down for long leaves the ring, and returns with all the data on its disk. The tombstones that it missed must
@@ -267,10 +267,10 @@ class ShardingWiring:
         if self._settings.cluster.on_partition == "serve":
             self.ring.suspect(suspects)
 
-    def tend(self, *, led: bool, level: bool) -> None:
+    def maintain(self, *, led: bool, level: bool) -> None:
         """Check often whether this node may serve. ``led``: it knows a leader. ``level``: the cluster knows that it is in sync."""
-        if self._identity.rival or self._identity.forked:
-            self._give_way()
+        if self._identity.duplicate or self._identity.forked:
+            self._yield_to_duplicate()
             return
         self.fence.tick()
         self._monitored.check()
@@ -284,15 +284,15 @@ class ShardingWiring:
         self.clocks.correct(latest=level)
         self._server.write_refusal = self.clocks.refusal()
 
-    def _give_way(self) -> None:
+    def _yield_to_duplicate(self) -> None:
         """Refuse writes, and in a cluster all requests: another process is running with this node id, or its history has forked."""
         self._server.write_refusal = self._identity.write_refusal
         if self._identity.forked or not self._alone:
             self.router.halted = f"CLUSTERDOWN {FORKED if self._identity.forked else REPLACED}"
             self.ring.refuse(refusing=True)
 
-    def plan_figures(self, plan: int) -> tuple[int, int, int, int] | None:
-        """Return this node's progress on a rebalancing plan (`ControlPlane.plan_figures`)."""
+    def plan_stats(self, plan: int) -> tuple[int, int, int, int] | None:
+        """Return this node's progress on a rebalancing plan (`ControlPlane.plan_stats`)."""
         done, total, records, size = self.replication.groups.progress()
         state = self._state()
         if target_of(state) == state.ring:
@@ -301,17 +301,17 @@ class ShardingWiring:
         # A slot whose primary is not ready for the plan keeps it from becoming active (consistency.md, rule 12).
         return done, total + self.quorum.unready(plan), records, size
 
-    def hindrance(self, *, led: bool) -> str:
+    def not_ready_reason(self, *, led: bool) -> str:
         """Return why this node is not ready; empty if it is.
 
         ``led`` says whether this node knows a leader. If it does, slots without a live replica do not count, because they are
         unavailable at every node.
         """
-        if self._identity.rival:
+        if self._identity.duplicate:
             return REPLACED
         if self._identity.forked:
             return FORKED
-        missing = self.ring.view.primaries.count(NOBODY)
+        missing = self.ring.view.primaries.count(NO_NODE)
         if missing == SLOTS and not self.ring.view.version:
             return _NOT_JOINED
         if missing == SLOTS or (missing and not led):

@@ -16,7 +16,7 @@ from hypercache.net.reactor.idle import idle_detector_of
 from hypercache.replication.lag import LagMonitor
 from hypercache.resp.commands.server.info import human
 from hypercache.resp.stats.histogram import Durations
-from hypercache.ring import NOBODY
+from hypercache.ring import NO_NODE
 from hypercache.roles.process.resources import system_memory
 from hypercache.version import __version__
 
@@ -60,12 +60,12 @@ class NodeStats:
 
     def replication(self) -> Mapping[str, str | int | float]:
         """Return the replication section of INFO."""
-        return {**membership_info(self._identity, self._peering), **self._replication.figures()}
+        return {**membership_info(self._identity, self._peering), **self._replication.stats()}
 
     def raft(self) -> Mapping[str, str | int | float]:
         """Return the raft section of INFO."""
         figures = {f"raft_{name}": value for name, value in raft_metrics(self._control.consensus).items()}
-        return figures | {"raft_log_fault": self._control.log_fault}
+        return figures | {"raft_log_fault": self._control.log_error}
 
     def all(self) -> dict[str, Any]:
         """Return all statistics except those per message type."""
@@ -96,7 +96,7 @@ class NodeStats:
                 str(node_id): {"member": self._control.state.name_of(node_id), "seconds": round(seconds, 3)}
                 for node_id, seconds in self.lag.lags().items()
             },
-            "slots": {"primary": view.primaries.count(view.own_id), "unserved": view.primaries.count(NOBODY)},
+            "slots": {"primary": view.primaries.count(view.own_id), "unserved": view.primaries.count(NO_NODE)},
             "persistence": persistence_stats(self.persistence()),
             "raft": raft_metrics(self._control.consensus) | {"has_leader": int(bool(self._control.leader))},
             "quorum": dict(self.quorum()),
@@ -193,7 +193,7 @@ def membership_info(identity: Identity, peering: Peering) -> Mapping[str, str | 
         "hypercache_node_id": identity.node_id,
         "hypercache_cluster_id": identity.cluster_id,
         "hypercache_members": len(members) + 1,
-        "hypercache_replaced": int(bool(identity.rival)),
+        "hypercache_replaced": int(bool(identity.duplicate)),
         "hypercache_linked_members": sum(member.link is not None for member in members),
     }
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from hypercache.limits import STORAGE_MEMBERS_SECONDS, STORAGE_PATIENCE_SECONDS
+from hypercache.limits import STORAGE_MEMBERS_SECONDS, STORAGE_SLOW_REQUEST_SECONDS
 from hypercache.net.reactor.periodic import PeriodicTask
 from hypercache.storage_tier.client import StorageClient
 from hypercache.storage_tier.read_through import ReadThrough
@@ -50,7 +50,7 @@ class StorageTier:
         # Changes that the storage tier has not acknowledged yet.
         self.queue = WriteBehind(file, keyspace, changes, settings.storage, link_to=link_to, clock=reactor)
         timeout = settings.storage.timeout
-        client, background_client = StorageClient(timeout), StorageClient(max(timeout, STORAGE_PATIENCE_SECONDS))
+        client, background_client = StorageClient(timeout), StorageClient(max(timeout, STORAGE_SLOW_REQUEST_SECONDS))
         self.reading = ReadThrough(self._links, self.queue, keyspace, client, background_client, clock=reactor)
         rate = settings.replication.rebalance_rate
         # Ensures that every storage node has all records.
@@ -95,7 +95,7 @@ class StorageTier:
         """Return the stamp up to which the storage tier has all of a store's deletions (`replication.sync.repair.Repair`)."""
         return self.queue.oldest_stamp() - 1 if self.filling.is_settled(store) else 0
 
-    def figures(self) -> Mapping[str, str | int | float]:
+    def stats(self) -> Mapping[str, str | int | float]:
         """Return the storage section of INFO."""
         senders = self.queue.senders.values()
         return {
@@ -128,7 +128,7 @@ class StorageTier:
             self.queue.members(wanted)
         self.queue.go()
         self.owned_changed()
-        self.filling.tend()
+        self.filling.maintain()
 
     def _members(self) -> dict[int, int]:
         """Return the storage nodes, each with the index of the log entry that added it."""

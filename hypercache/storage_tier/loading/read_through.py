@@ -191,7 +191,7 @@ class OriginSource:
                 self._end(load, "LOADERR the node is shutting down")
         self._loader.close()
 
-    def figures(self) -> dict[str, int]:
+    def stats(self) -> dict[str, int]:
         """Return the counters for INFO and metrics."""
         return {
             "loading_loads": self.loads,

@@ -174,7 +174,7 @@ class Backfill:
                 node.lacking = set(slots_in(served & ~int.from_bytes(node.filled)))
         return empty
 
-    def tend(self) -> None:
+    def maintain(self) -> None:
         """Track the set of storage nodes, and resume the backfill of each reachable one. Call this periodically."""
         members = self._members()
         for node_id in [each for each, node in self._nodes.items() if members.get(each) != node.since]:

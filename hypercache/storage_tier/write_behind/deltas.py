@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from hypercache.limits import (
-    AMENDED_VALUE_MIN_BYTES,
+    DELTA_VALUE_MIN_BYTES,
     STORAGE_LONG_MAX_SECONDS,
     STORAGE_LONG_MIN_SECONDS,
     STORAGE_LONG_PER_SECOND_BYTES,
@@ -52,7 +52,7 @@ class LargeValues:
     def change_for(self, store: Store, key: bytes, record: Record) -> QueuedChange | None:
         """Return the change to queue for a key, or None if this version is already queued."""
         name = (store.name, key, False)
-        if record.size < AMENDED_VALUE_MIN_BYTES or not store.operation_log.leads_to(key, record.stamp):
+        if record.size < DELTA_VALUE_MIN_BYTES or not store.operation_log.leads_to(key, record.stamp):
             self.forget(name)
             return QueuedChange(0, _full_record(store, key, record))
         state = self._tracked.get(name)

@@ -24,12 +24,12 @@ class RejectedChanges:
     """
 
     def __init__(self, bring_again: Callable[[list[int]], None], *, clock: Any) -> None:
-        self._bring_again = bring_again  # called with a batch of numbers, oldest first
+        self._retry = bring_again  # called with a batch of numbers, oldest first
         self._clock = clock
         self._stamps: dict[int, int] = {}
         self._timer: Any = None
         self._retries = 0
-        self._refused_at = self._brought_at = -math.inf
+        self._refused_at = self._retried_at = -math.inf
 
     def __len__(self) -> int:
         return len(self._stamps)
@@ -40,7 +40,7 @@ class RejectedChanges:
     def add(self, number: int, stamp: int) -> None:
         """Add a rejected change."""
         now = self._clock.seconds()
-        if not self._stamps and now - self._brought_at > STORAGE_REFUSED_SECONDS:
+        if not self._stamps and now - self._retried_at > STORAGE_REFUSED_SECONDS:
             self._retries = 0
         self._stamps[number], self._refused_at = stamp, now
         self._set_timer()
@@ -65,8 +65,8 @@ class RejectedChanges:
     def _again(self) -> None:
         if not self._stamps:
             return
-        refusing = self._refused_at >= self._brought_at
+        refusing = self._refused_at >= self._retried_at
         self._retries = self._retries + 1 if refusing else 0
-        self._brought_at = self._clock.seconds()
-        self._bring_again(list(islice(self._stamps, STORAGE_REFUSED_COUNT)))
+        self._retried_at = self._clock.seconds()
+        self._retry(list(islice(self._stamps, STORAGE_REFUSED_COUNT)))
         self._set_timer()

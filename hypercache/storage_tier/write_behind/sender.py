@@ -121,7 +121,7 @@ class Sender:
                 self._over(last)
 
         try:
-            link.ask_run(ReplicateData.TYPE, ReplicateResponse.TYPE, first, payloads, answered)
+            link.request_batch(ReplicateData.TYPE, ReplicateResponse.TYPE, first, payloads, answered)
         except RequestError as error:
             self._failed, self._open = str(error), 0
             self._over(last)

@@ -156,7 +156,7 @@ class SimulatedLog:
         self._clock = clock
         self._random = random  # source of delays
         self._vacant_since: float | None = None
-        self._patience = 0.0
+        self._timeout = 0.0
 
     @property
     def state(self) -> ControlState:
@@ -308,9 +308,9 @@ class SimulatedLog:
     def _elect(self) -> None:
         now = self._clock.seconds()
         if self._vacant_since is None:
-            self._vacant_since, self._patience = now, self._random.uniform(*_ELECTION_SECONDS)
+            self._vacant_since, self._timeout = now, self._random.uniform(*_ELECTION_SECONDS)
         able = [node for node in self.configuration.voters if node in self.members and self._holds(node)]
-        if able and now - self._vacant_since >= self._patience:
+        if able and now - self._vacant_since >= self._timeout:
             self.leader = self._random.choice(able)
             self.term += 1
             # The new leader's no-op entry.

@@ -27,7 +27,7 @@ class MemoryIdentity(msgspec.Struct):
     cluster_id: int = 0
     expected_cluster: int = 0
     clustered: bool = False
-    rival: str = ""
+    duplicate: str = ""
     forked: bool = False
 
     def adopt_cluster(self, cluster_id: int, *, joined: bool = False) -> None:
@@ -37,7 +37,7 @@ class MemoryIdentity(msgspec.Struct):
 
     def yield_to_duplicate(self, rival: str) -> None:
         """Record that another process is running with this node id."""
-        self.rival = rival
+        self.duplicate = rival
 
     def record_clustered(self) -> None:
         """Record that there are other members."""

@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from hypercache.testing.cluster.world import World
     from hypercache.testing.sim.clock import NodeClock
 
-_TEND_SECONDS: Final = 0.25
+_MAINTENANCE_SECONDS: Final = 0.25
 _POLL_SECONDS: Final = 0.01
 _PLUGINS: Final = Plugins()
 _TABLE: Final = built_in_commands()
@@ -80,7 +80,7 @@ class SimulatedNode:
         who: Any = identity
         self.sharing = ShardingWiring(settings, who, self.keyspace, reactor=clock, tracer=tracer, alone=False, wall=host.wall)
         self.control = control = SimulatedControl(settings, who, log, clock=clock, rng=rng, agreed=self._agreed, since=host.applied)
-        control.plan_figures, control.is_in_sync = self.sharing.plan_figures, self.sharing.is_in_sync
+        control.plan_stats, control.is_in_sync = self.sharing.plan_stats, self.sharing.is_in_sync
         control.is_fit = lambda: not self.sharing.replication.failover.is_behind
         control.slots_held, control.suspects_changed = self.sharing.slots_held, self.sharing.suspects_changed
         control.left = lambda: host.hand(world.shut_down_removed, host)
@@ -120,7 +120,7 @@ class SimulatedNode:
         server.members = MemberCommands(control, clock)
         self.sharing.serve(server, self.peering, control)
         self.sharing.unshard_on_demand(self._stores)
-        self._tending = PeriodicTask(self._tend, clock)
+        self._maintenance = PeriodicTask(self._maintain, clock)
 
     def now_ms(self) -> int:
         """Return its time in Unix milliseconds."""
@@ -141,7 +141,7 @@ class SimulatedNode:
         """Join or rejoin the cluster."""
         address: Any = _Address(self._host.address)
         self.peering.join(address, self._host.address)
-        self._tending.start(_TEND_SECONDS, now=False)
+        self._maintenance.start(_MAINTENANCE_SECONDS, now=False)
 
     def end(self) -> None:
         """Leave the Raft group because the process has died."""
@@ -160,10 +160,10 @@ class SimulatedNode:
         self.sharing.applied(before, state)
         self._stores.waiters.applied(state)
 
-    def _tend(self) -> None:
-        self.sharing.tend(led=bool(self.control.leader), level=self.control.vouches)
+    def _maintain(self) -> None:
+        self.sharing.maintain(led=bool(self.control.leader), level=self.control.is_marked_in_sync)
         self.keyspace.advance(self.now_ms())
-        self.keyspace.tend(lambda: False)
+        self.keyspace.maintain(lambda: False)
 
 
 class Connection:

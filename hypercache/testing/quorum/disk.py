@@ -69,7 +69,7 @@ class DataDisk:
             self._sync()
         return True
 
-    def levels_of(self, store: str, created: int) -> Mapping[int, int]:
+    def epochs_of(self, store: str, created: int) -> Mapping[int, int]:
         """Return the synced epochs of a store."""
         return self._found.levels if self._found.made == created else {}
 

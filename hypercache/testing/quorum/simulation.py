@@ -220,7 +220,7 @@ def _is_well(world: World) -> bool:
         if primary is None or not primary.serves(slot) or not primary.quorum.holds_lease():
             return False
         # The replicas may have a write whose acknowledgement was lost with a link that is still down.
-        if primary.quorum.figures()["quorum_pending"]:
+        if primary.quorum.stats()["quorum_pending"]:
             return False
         if len({world.nodes[node].digest(slot) for node in acting.nodes}) > 1:
             return False

@@ -58,7 +58,7 @@ class Nemesis:
 
     def start(self) -> None:
         """Start injecting faults."""
-        self._calm_network()
+        self._heal_network()
         self._scheduler.start()
 
     def stop(self) -> None:
@@ -186,9 +186,9 @@ class Nemesis:
         network.loss = self._random.choice((0.1, 0.2, 0.3))
         network.doubling = 0.2
         network.stray = 0.2
-        self._lasts(6.0, self._calm_network)
+        self._lasts(6.0, self._heal_network)
 
-    def _calm_network(self) -> None:
+    def _heal_network(self) -> None:
         network, faults = self._group.network, self._faults
         network.loss, network.doubling, network.stray = faults.loss, faults.doubling, faults.stray
 

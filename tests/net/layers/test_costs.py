@@ -34,7 +34,7 @@ def table(*entries: str, burst: int = 10_000) -> CostTable:
 
 
 def test_default_costs() -> None:
-    costs = table().stranger.tokens
+    costs = table().non_member.tokens
     assert [costs[each] for each in (0x32, 0x10, 0x11, 0x12, 0x20, 0x30, 0x41, 0x90)] == [1, 5, 5, 10, 3, 3, 3, 3]
     assert table().member.tokens[0x20] == 3
 
@@ -44,14 +44,14 @@ def test_raft_is_free_for_members_and_bypasses_the_queue() -> None:
         for message_type in range(0x10, 0x1D):
             assert costs.tokens[message_type] == 0
             assert message_type in costs.overtaking
-    for costs in (table().stranger, table().base_stranger):
+    for costs in (table().non_member, table().base_non_member):
         assert costs.tokens[0x12] == 10
         assert 0x12 not in costs.overtaking
 
 
 def test_link_control_frames_are_free_and_closing_frames_stay_ordered() -> None:
     tables = table()
-    for costs in (tables.member, tables.stranger, tables.base_member, tables.base_stranger):
+    for costs in (tables.member, tables.non_member, tables.base_member, tables.base_non_member):
         assert not any(costs.tokens[each] for each in (*range(8), 0xFF))
         assert {0x00, 0x06, 0xFF} <= costs.overtaking
         assert not costs.overtaking & {0x01, 0x02, 0x03, 0x04, 0x05, 0x07}
@@ -60,21 +60,21 @@ def test_link_control_frames_are_free_and_closing_frames_stay_ordered() -> None:
 def test_base_peer_responses_are_free_including_plugin_types() -> None:
     tables = table()
     for message_type in (0x21, 0x31, 0x33, 0x40, 0x91):
-        for costs in (tables.base_member, tables.base_stranger):
+        for costs in (tables.base_member, tables.base_non_member):
             assert costs.tokens[message_type] == 0
             assert message_type in costs.overtaking
         assert tables.member.tokens[message_type] == 3
 
 
 def test_entries_change_costs_by_name_or_type() -> None:
-    costs = table("Heartbeat=2", "0x20=7", "Ask=0", "0xEF=10000", "VoteRequest=6").stranger.tokens
+    costs = table("Heartbeat=2", "0x20=7", "Ask=0", "0xEF=10000", "VoteRequest=6").non_member.tokens
     assert [costs[each] for each in (0x32, 0x20, 0x90, 0xEF, 0x10, 0x30)] == [2, 7, 0, 10_000, 6, 3]
     assert 0x90 not in table("Ask=0").member.overtaking
 
 
 def test_cost_is_capped_at_the_burst() -> None:
-    assert table(burst=2).stranger.tokens[0x12] == 2
-    assert table(burst=2).stranger.tokens[0x32] == 1
+    assert table(burst=2).non_member.tokens[0x12] == 2
+    assert table(burst=2).non_member.tokens[0x32] == 1
 
 
 @pytest.mark.parametrize(

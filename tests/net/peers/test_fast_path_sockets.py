@@ -92,10 +92,10 @@ async def test_only_the_first_read_goes_through_python(doors: Doors, lean: Epoll
     both.remote.transport.write(encode_extended(Heartbeat(7, 9, 3), Extension(30)))
     await until(lambda: both.remote.events)
     assert both.reads == 1
-    heard = both.link.last_heard
+    heard = both.link.last_received
     both.remote.events.clear()
     assert await both.ask(31, "GET", "n") == bulk(b"19")
-    assert both.link.last_heard > heard
+    assert both.link.last_received > heard
 
 
 @plain_and_tls

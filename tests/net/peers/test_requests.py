@@ -22,7 +22,7 @@ def test_responses_and_errors_match_requests_in_order() -> None:
     got: list[Any] = []
     beating = link.request(Heartbeat(1, 2, 3))
     beating.addCallback(got.append)
-    link.ask_run(0x20, 0x21, 1, [write(b"v")] * 3, collect(got))
+    link.request_batch(0x20, 0x21, 1, [write(b"v")] * 3, collect(got))
     ring = link.request(HashRingQuery(1))
     ring.addCallback(got.append)
     refused = GenericError(7, 0, "no")
@@ -74,7 +74,7 @@ def test_link_loss_fails_pending_requests() -> None:
     got: list[Any] = []
     asked = link.request(Heartbeat(1, 2, 3))
     asked.addErrback(lambda failure: got.append(failure.check(LinkLostError)))
-    link.ask_run(0x20, 0x21, 5, [write(b"v")] * 2, lambda number, error: got.append((number, type(error))))
+    link.request_batch(0x20, 0x21, 5, [write(b"v")] * 2, lambda number, error: got.append((number, type(error))))
     link.when_lost().addCallback(got.append)
     link.connectionLost(GONE)
     assert got == [LinkLostError, (5, LinkLostError), (6, LinkLostError), None]

@@ -39,7 +39,7 @@ def test_messages_sent_outside_a_read_are_batched_per_iteration() -> None:
     link.become_base()
     for number in range(10):
         link.send(Heartbeat(1, number, 3))
-    link.ask_run(0x20, 0x21, 1, [write(b"a"), write(b"b")], lambda number, answer: None)
+    link.request_batch(0x20, 0x21, 1, [write(b"a"), write(b"b")], lambda number, answer: None)
     assert not wire.writes
     clock.advance(0)
     assert len(wire.writes) == 1

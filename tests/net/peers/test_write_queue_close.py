@@ -73,7 +73,7 @@ def test_a_connection_may_end_in_any_order(order: tuple[str, ...], paused: bool)
             getattr(written.out, name)()
         written.out.put(a(1))
         written.out.put_urgent(urgent(1))
-        written.out.stir()
+        written.out.schedule_flush()
         written.out.settle()
     assert written.transport.calls.count("lose") <= 1
     assert numbers(written.sent(), b"a").count(0) <= 1

@@ -86,7 +86,7 @@ def test_backlog_pauses_reading_and_disconnects_the_peer_at_the_limit(lane: str)
     for count in range(1, 1 + PEER_OUTPUT_MAX_BYTES // (1 << 20)):
         put(frame)
         written.turn()
-        assert out.crowded == (count > PEER_OUTPUT_PAUSE_BYTES >> 20)
+        assert out.is_backlogged == (count > PEER_OUTPUT_PAUSE_BYTES >> 20)
     assert written.cuts == 0
     put(frame)
     written.turn()

@@ -77,7 +77,9 @@ class Written:
             limits=limits or BatchLimits(),
         )
         self.metrics = MessageMetrics(SCHEMA)
-        self.streams = Streams(dialled=True, most=16, metrics=self.metrics, send_urgent=self._send_urgent, stir=self.out.stir)
+        self.streams = Streams(
+            dialled=True, most=16, metrics=self.metrics, send_urgent=self._send_urgent, stir=self.out.schedule_flush
+        )
         self.out.streams = self.streams
 
     def _cut(self) -> None:

@@ -295,7 +295,7 @@ class Descriptor:
 
 @pytest.fixture
 def scripted(monkeypatch: pytest.MonkeyPatch, lean: EpollReactor) -> Callable[..., Epoll]:
-    lean.door = None
+    lean.event_loop = None
 
     def script(*events: tuple[int, int]) -> Epoll:
         epoll = Epoll(*events)

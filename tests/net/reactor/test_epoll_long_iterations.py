@@ -37,7 +37,7 @@ class Alone(Served):
         self.real: Any = EPollReactor()
         self.lean = EpollReactor(self.real, alone=True)
         self.epoll.close()
-        self.epoll, self.door = self.lean._epoll, self.lean.door
+        self.epoll, self.event_loop = self.lean._epoll, self.lean.event_loop
         self.client = self.connect()
 
     def is_ended_by(self, act: Callable[[], object], asked: bytes = b"") -> bool:
@@ -47,7 +47,7 @@ class Alone(Served):
         # The first, short iteration has nothing to do.
         timeout = self.real.timeout
         self.real.timeout = lambda: (acts and self.client.sendall(ACT)) or timeout()
-        self.door.lively = True
+        self.event_loop.lively = True
         began = time.monotonic()
         self.lean.doRead()
         return not acts and time.monotonic() - began < LONG_SECONDS / 2
@@ -87,13 +87,13 @@ def waits_of(lean: EpollReactor) -> list[float]:
 
     def serve(seconds: float = 0.001, **_: object) -> tuple[()]:
         waits.append(seconds)
-        lean.door.lively = seconds < LONG_SECONDS
+        lean.event_loop.lively = seconds < LONG_SECONDS
         return ()
 
-    door, lean.door = lean.door, SimpleNamespace(serve=serve)
+    door, lean.event_loop = lean.event_loop, SimpleNamespace(serve=serve)
     lean.doRead()
     lean.doRead()
-    lean.door = door
+    lean.event_loop = door
     return waits
 
 
@@ -130,7 +130,7 @@ def test_idle_iteration_returns_to_the_real_reactor(alone: Alone, monkeypatch: p
     monkeypatch.setattr(lean_module, "LONG_ITERATION_SECONDS", 0.01)
     turns: list[None] = []
     alone.real.timeout = lambda: 0 if len(turns) > 9 else turns.append(None)
-    alone.door.lively = True
+    alone.event_loop.lively = True
     alone.lean.doRead()
     assert len(turns) == 1
 

@@ -33,7 +33,7 @@ class Served:
 
         self.node = EngineClient()
         self.epoll = select.epoll()
-        self.door = EventLoop(self.epoll.fileno())
+        self.event_loop = EventLoop(self.epoll.fileno())
         self.tellings = 0
         self.sockets: list[socket.socket] = []
         self.sessions: dict[socket.socket, Session] = {}
@@ -53,7 +53,7 @@ class Served:
         self.epoll.register(near.fileno(), select.EPOLLIN)
         line = ClientConnection(engine_for(session, self.node.server.table, RequestParser()), self)
         session.push = line.push
-        self.door.open(near.fileno(), line)
+        self.event_loop.open(near.fileno(), line)
         self.sockets += near, far
         self.sessions[far], self.numbers[far] = session, near.fileno()
         return far
@@ -97,20 +97,20 @@ def test_light_clients_are_served_first_and_heavy_clients_round_robin(served: Se
     for client in busy:
         client.sendall(REQUESTS)
     while (count := int(served.node.session.store.peek(b"n") or 0)) < BUSY_COUNT * 1000:
-        assert served.door.serve() == ()
+        assert served.event_loop.serve() == ()
     for client in busy:
         assert counted(client) == 1000
         client.sendall(REQUESTS)
     asking.sendall(request("get", "n"))
     answered = [0] * BUSY_COUNT
-    served.door.serve()
+    served.event_loop.serve()
     assert asking.recv(100) == b"$%d\r\n%d\r\n" % (len(str(count)), count)
     while sum(answered) < BUSY_COUNT * 1000:
         for place, client in enumerate(busy):
             if select.select([client], [], [], 0)[0]:
                 answered[place] += counted(client)
         assert max(answered) - min(answered) <= 1000
-        served.door.serve()
+        served.event_loop.serve()
 
 
 def test_each_client_in_a_poll_batch_gets_its_own_replies(served: Served) -> None:
@@ -119,11 +119,11 @@ def test_each_client_in_a_poll_batch_gets_its_own_replies(served: Served) -> Non
         # Exceed the event loop's request and reply buffers, and split some requests.
         asked = request("echo", b"%d" % number * (20 * number)) * 2
         client.sendall(asked[: -(number % 3) or None])
-    served.door.serve()
+    served.event_loop.serve()
     for number, client in enumerate(clients):
         client.sendall(b"\r\n"[2 - number % 3 :])
     while served.epoll.poll(0):
-        served.door.serve()
+        served.event_loop.serve()
     for number, client in enumerate(clients):
         echoed = b"%d" % number * (20 * number)
         assert client.recv(ANSWERED_MAX_BYTES) == b"$%d\r\n%b\r\n" % (len(echoed), echoed) * 2
@@ -134,7 +134,7 @@ def test_push_message_follows_earlier_replies(served: Served) -> None:
     served.when_published(lambda: served.sessions[first].push(b"+message\r\n"))
     first.sendall(request("ping"))
     second.sendall(ACT)
-    served.door.serve()
+    served.event_loop.serve()
     assert first.recv(100) == b"+PONG\r\n+message\r\n"
 
 
@@ -143,15 +143,15 @@ def test_connection_removed_mid_batch_loses_no_replies_or_requests(served: Serve
     answered = []
 
     def close_both() -> None:
-        served.door.close(served.numbers[before])
-        served.door.close(served.numbers[behind])
+        served.event_loop.close(served.numbers[before])
+        served.event_loop.close(served.numbers[behind])
         answered.append(before.recv(100))
 
     served.when_published(close_both)
     before.sendall(request("ping"))
     acting.sendall(ACT)
     behind.sendall(request("incr", "n"))
-    served.door.serve()
+    served.event_loop.serve()
     assert answered == [b"+PONG\r\n"]
     assert served.unrun == [request("incr", "n")]
     assert served.node.session.store.peek(b"n") is None
@@ -164,10 +164,10 @@ def test_unsent_replies_are_handed_to_the_protocol(served: Served) -> None:
     while not served.unsent:
         client.sendall(request("echo", b"x" * 1000))
         asked += 1
-        served.door.serve()
+        served.event_loop.serve()
     assert client.recv(ANSWERED_MAX_BYTES) + b"".join(served.unsent) == reply * asked
     client.sendall(request("ping"))
-    assert served.door.serve() == [(served.numbers[client], select.EPOLLIN)]
+    assert served.event_loop.serve() == [(served.numbers[client], select.EPOLLIN)]
 
 
 def ask_for_ever(served: Served, asked: bytes, act: Callable[[], object] = tuple) -> socket.socket:
@@ -187,14 +187,14 @@ def ask_for_ever(served: Served, asked: bytes, act: Callable[[], object] = tuple
 def test_iteration_lasts_until_its_time_limit(served: Served) -> None:
     client = ask_for_ever(served, b"")
     began = time.monotonic()
-    served.door.serve(0.05)
+    served.event_loop.serve(0.05)
     assert time.monotonic() - began >= 0.05
     assert counted(client) <= 26
 
 
 def test_deferred_call_shortens_the_iteration(served: Served) -> None:
-    client = ask_for_ever(served, b"", lambda: served.door.end_within(0))
-    served.door.serve(60)
+    client = ask_for_ever(served, b"", lambda: served.event_loop.end_within(0))
+    served.event_loop.serve(60)
     assert counted(client) == 1
 
 
@@ -203,5 +203,5 @@ def test_changes_shorten_the_iteration_and_are_reported_once_at_its_end(served: 
     client = ask_for_ever(served, request("set", "a", 1))
     served.connect().sendall(request("set", "b", 1))
     for turns in (1, 2):
-        served.door.serve(60)
+        served.event_loop.serve(60)
         assert (counted(client), served.tellings) == (1, turns)

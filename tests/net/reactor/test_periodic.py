@@ -10,7 +10,7 @@ from twisted.internet.defer import Deferred, fail
 from twisted.internet.task import Clock
 
 import hypercache
-from hypercache.limits import DUTY_REPORTS_SECONDS
+from hypercache.limits import PERIODIC_TASK_REPORT_SECONDS
 from hypercache.net.reactor.periodic import PeriodicTask
 
 if TYPE_CHECKING:
@@ -43,7 +43,7 @@ def test_persistent_error_is_logged_at_a_limited_rate(logged: Sequence[dict[str,
     clock = Clock()
     duty = PeriodicTask(lambda: 1 / 0, clock)
     duty.start(0.5)
-    clock.pump([0.5] * int(2 * DUTY_REPORTS_SECONDS))
+    clock.pump([0.5] * int(2 * PERIODIC_TASK_REPORT_SECONDS))
     assert len(logged) == 2
 
 

@@ -249,7 +249,7 @@ def test_full_disk_rejects_writes_serves_reads_and_recovers() -> None:
     node.settle()
     # The write was applied, but may or may not become durable.
     assert waiting.take() == error(NOT_KEPT)
-    assert node.kept.figures()["aof_last_write_status"] == "err"
+    assert node.kept.stats()["aof_last_write_status"] == "err"
     later.send("set", "b", "2")
     node.settle()
     assert later.take() == error(MISCONF)
@@ -263,7 +263,7 @@ def test_full_disk_rejects_writes_serves_reads_and_recovers() -> None:
     assert node.failures == []
     disk.full = False
     node.pass_time(1.5)
-    assert node.kept.figures()["aof_last_write_status"] == "ok"
+    assert node.kept.stats()["aof_last_write_status"] == "ok"
     later.send("set", "c", "3")
     node.settle()
     assert later.take() == b"+OK\r\n"
@@ -279,7 +279,7 @@ def test_log_recovers_from_a_full_disk_at_segment_rollover() -> None:
     disk.full = True
     node.store.put(b"b", b"v" * 3000)
     node.settle()
-    assert node.kept.figures()["aof_last_write_status"] == "err"
+    assert node.kept.stats()["aof_last_write_status"] == "err"
     disk.full = False
     node.pass_time(1.5)
     assert node.again("mode=log").held() == node.held()
@@ -300,7 +300,7 @@ def test_snapshot_request_on_a_full_disk_reports_the_error(settings: tuple[str, 
     door = Door(node)
     door.send(command)
     assert door.take() == error(f"ERR simulated/{log_files(disk)[-1]} cannot grow: the disk is full")
-    assert node.kept.figures()["rdb_bgsave_in_progress"] == 0
+    assert node.kept.stats()["rdb_bgsave_in_progress"] == 0
     disk.full = False
     node.pass_time(1.5)
     assert node.save() is None
@@ -332,7 +332,7 @@ def test_log_continues_in_the_current_segment_if_a_new_file_is_denied(
         assert door.take() == b"+OK\r\n"
         node.pass_time(0.3)
     assert len(log_files(disk)) == 1
-    figures = node.kept.figures()
+    figures = node.kept.stats()
     reason = f"simulated/log-0000000002.hc cannot be made: {os.strerror(number)}"
     assert (figures["aof_last_write_status"], figures["hypercache_log_fault"]) == ("err", reason)
     door.send("save")
@@ -346,7 +346,7 @@ def test_log_continues_in_the_current_segment_if_a_new_file_is_denied(
     door.send("set", "last", "v")
     node.settle()
     assert len(log_files(disk)) == 2
-    figures = node.kept.figures()
+    figures = node.kept.stats()
     assert (figures["aof_last_write_status"], figures["hypercache_log_fault"]) == ("ok", "")
     assert node.failures == []
     assert node.again(*settings).held() == node.held()
@@ -362,12 +362,12 @@ def test_log_resumes_after_a_full_disk_even_if_new_files_are_denied() -> None:
     node.settle()
     disk.full, disk.denied = False, errno.EMFILE
     node.pass_time(3)
-    assert not node.kept.figures()["hypercache_log_pending_keys"]
+    assert not node.kept.stats()["hypercache_log_pending_keys"]
     disk.denied = 0
     assert node.again("mode=log", disk=copied(disk)).held() == node.held()
     # A snapshot request retries the new segment.
     assert node.save() is None
-    assert node.kept.figures()["aof_last_write_status"] == "ok"
+    assert node.kept.stats()["aof_last_write_status"] == "ok"
 
 
 @pytest.mark.parametrize("settings", [ALWAYS, EVERYSEC])

@@ -130,7 +130,7 @@ def test_undefined_stores_are_retained_until_they_are_defined() -> None:
     node.save()
     again = node.again(*LOG)
     assert again.keyspace.named("orders") is None
-    assert again.keyspace.aside.keys() == {"orders", "carts"}
+    assert again.keyspace.undefined.keys() == {"orders", "carts"}
     assert again.save() is None
     third = again.again(*LOG, boot=3)
     assert third.keyspace.define("orders", maxmemory=0, policy=policy, ttl_ms=0)
@@ -139,7 +139,7 @@ def test_undefined_stores_are_retained_until_they_are_defined() -> None:
     floor = third.store.next_stamp()
     assert third.keyspace.define("carts", maxmemory=0, policy=policy, ttl_ms=0, floor=floor)
     assert third.held("carts") == {}
-    assert not third.keyspace.aside
+    assert not third.keyspace.undefined
 
 
 @pytest.mark.parametrize("settings", [LOG, ("mode=log", "fsync=everysec"), ("mode=log", "fsync=no"), ("mode=snapshot",)])
@@ -166,7 +166,7 @@ def test_a_store_that_was_dropped_meanwhile_does_not_come_back() -> None:
     again = node.again(*LOG)
     again.keyspace.drop("orders", None)
     again.save()
-    assert not again.again(*LOG, boot=3).keyspace.aside
+    assert not again.again(*LOG, boot=3).keyspace.undefined
 
 
 def test_large_value_is_persisted_in_chunks() -> None:
@@ -440,22 +440,22 @@ def test_data_commands_get_loading_errors_during_recovery_and_ping_works() -> No
             replies.add(client.run(*words))
         assert client.run("select", 0) == b"+OK\r\n"
         replies.add(client.run("set", "0:1", "new"))
-        assert again.kept.figures()["loading"] == 1
+        assert again.kept.stats()["loading"] == 1
         again.clock.advance(0)
     assert len(replies) == 1
     assert replies.pop().startswith(b"-LOADING ")
     assert client.run("get", "0:1") == b"$10\r\nvalue of 1\r\n"
     assert again.held() == node.held()
     assert again.keyspace.by_name("db1") is not None
-    assert again.kept.figures()["loading"] == 0
+    assert again.kept.stats()["loading"] == 0
 
 
 def test_recovered_records_do_not_count_as_changes() -> None:
     node = written()
     again = node.again(*LOG)
     again.settle()
-    assert again.kept.figures()["rdb_changes_since_last_save"] == 0
-    assert again.kept.figures()["hypercache_log_batches"] == 0
+    assert again.kept.stats()["rdb_changes_since_last_save"] == 0
+    assert again.kept.stats()["hypercache_log_batches"] == 0
     assert snapshot_name(1) not in again.disk.names()
 
 

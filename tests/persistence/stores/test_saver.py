@@ -35,7 +35,7 @@ def test_snapshot_captures_the_state_at_its_start() -> None:
     again = node.again(*SNAPSHOT)
     assert again.held() == before
     assert tombstone
-    assert node.kept.figures()["rdb_last_bgsave_status"] == "ok"
+    assert node.kept.stats()["rdb_last_bgsave_status"] == "ok"
 
 
 @pytest.mark.parametrize("ends", [True, False])
@@ -115,7 +115,7 @@ def test_the_log_is_replaced_when_it_has_outgrown_the_snapshot() -> None:
     node = StoreNode(SimulatedDisk(), "mode=log", "fsync=always", "segment=65536", "rewrite_after=20000", "rewrite_growth=100")
 
     def saves() -> object:
-        return node.kept.figures()["aof_rewrites"]
+        return node.kept.stats()["aof_rewrites"]
 
     for _ in range(15):
         node.store.put(b"key", b"x" * 1000)
@@ -127,7 +127,7 @@ def test_the_log_is_replaced_when_it_has_outgrown_the_snapshot() -> None:
         node.settle()
     node.pass_time(3)
     assert saves() == 1
-    assert int(node.kept.figures()["aof_current_size"]) < 3000
+    assert int(node.kept.stats()["aof_current_size"]) < 3000
     # After a 40 KB snapshot, the log must grow by as much before the next rewrite.
     for number in range(40):
         node.store.put(b"%d" % number, b"x" * 1000)
@@ -145,7 +145,7 @@ def test_snapshots_are_due_by_time_and_changes() -> None:
     node = StoreNode(SimulatedDisk(), "mode=snapshot", "snapshot_after=60 1,10 100")
 
     def saves() -> object:
-        return node.kept.figures()["rdb_saves"]
+        return node.kept.stats()["rdb_saves"]
 
     node.pass_time(100)
     assert saves() == 0
@@ -155,14 +155,14 @@ def test_snapshots_are_due_by_time_and_changes() -> None:
     assert saves() == 1
     for number in range(150):
         node.store.put(b"%d" % number, b"value")
-    assert node.kept.figures()["rdb_changes_since_last_save"] == 150
+    assert node.kept.stats()["rdb_changes_since_last_save"] == 150
     node.settle()
-    assert node.kept.figures()["rdb_changes_since_last_save"] == 150
+    assert node.kept.stats()["rdb_changes_since_last_save"] == 150
     node.pass_time(5)
     assert saves() == 1
     node.pass_time(8)
     assert saves() == 2
-    assert node.kept.figures()["rdb_changes_since_last_save"] == 0
+    assert node.kept.stats()["rdb_changes_since_last_save"] == 0
     node.store.put(b"key", b"value")
     node.pass_time(50)
     assert saves() == 2
@@ -182,13 +182,13 @@ def test_a_snapshot_that_does_not_fit_leaves_the_one_before_and_is_tried_again()
     fault = node.save()
     assert fault is not None
     assert "full" in fault
-    assert node.kept.figures()["rdb_last_bgsave_status"] == "err"
+    assert node.kept.stats()["rdb_last_bgsave_status"] == "err"
     assert "snapshot.part" not in disk.names()
     assert node.again("mode=snapshot", disk=copied(disk)).held() == before
     node.pass_time(3)
     disk.full = False
     node.pass_time(8)
-    assert node.kept.figures()["rdb_last_bgsave_status"] == "ok"
+    assert node.kept.stats()["rdb_last_bgsave_status"] == "ok"
     assert node.again("mode=snapshot").held() == node.held()
     assert node.failures == []
 
@@ -211,7 +211,7 @@ def test_snapshot_requested_during_another_is_scheduled_after_it() -> None:
     node.kept.save(lambda _: told.append("first"))
     node.store.put(b"key", b"second")
     node.kept.save(lambda _: told.append("second"))
-    assert node.kept.figures()["aof_rewrite_scheduled"] == 1
+    assert node.kept.stats()["aof_rewrite_scheduled"] == 1
     node.settle()
     node.pass_time(1)
     assert told == ["first", "second"]

@@ -31,14 +31,14 @@ def defined(node: StoreNode, created: int = CREATED) -> Store:
 def synced(node: StoreNode, created: int = CREATED) -> tuple[Store, SlotViews]:
     """Return a persistent quorum store and its recovered synced epochs."""
     store, views = defined(node, created), SlotViews()
-    for slot, level in node.kept.levels.levels_of(NAME, created).items():
+    for slot, level in node.kept.levels.epochs_of(NAME, created).items():
         views.reach(slot, level)
     node.kept.levels.keep(NAME, views)
     return store, views
 
 
 def found(node: StoreNode, created: int = CREATED) -> dict[int, int]:
-    return {slot: level for slot, level in node.kept.levels.levels_of(NAME, created).items() if level}
+    return {slot: level for slot, level in node.kept.levels.epochs_of(NAME, created).items() if level}
 
 
 def test_synced_epochs_survive_a_crash_with_fsync_always() -> None:

@@ -64,10 +64,10 @@ class Pair:
             self._end(HOLDER, holder.handle, dialled=True, capabilities=CAPABILITIES),
             self._end(ASKER, self._watched(asker.handle), dialled=False, capabilities=capabilities),
         ]
-        self.holder, self.asker = self.ends[0][0], self.ends[1][0]
+        self.holder, self.origin_link = self.ends[0][0], self.ends[1][0]
         self.holder.negotiate()
         self.carry()
-        self.holder.member = self.asker.member = True
+        self.holder.member = self.origin_link.member = True
         self.pusher.link_up(self.holder)
 
     def _end(self, node_id: int, handle: Any, *, dialled: bool, capabilities: int) -> tuple[Any, Wire]:
@@ -380,7 +380,7 @@ def test_no_filters_are_built_or_sent_for_peers_without_support() -> None:
 def test_filters_are_freed_when_the_last_peer_disconnects() -> None:
     pair = with_keys(100)
     pair.pusher.link_down(pair.holder)
-    pair.view.link_down(pair.asker)
+    pair.view.link_down(pair.origin_link)
     assert pair.filters.used_bytes() == pair.view.used_bytes() == 0
     pair.settle()
     assert pair.filters.all == {}
@@ -417,7 +417,7 @@ def test_malformed_filter_is_dropped_and_requested_again_without_closing_the_lin
         assert not pair.trusts()
         pair.advance(2.5)
         assert pair.trusts()
-    assert pair.asker.connected_now
+    assert pair.origin_link.connected_now
     assert pair.wrong == []
 
 
@@ -467,7 +467,7 @@ def test_false_positives_are_counted() -> None:
     pair.may_contain(b"never")
     pair.view.missed(HOLDER, "default")
     pair.view.missed(77, "default")
-    figures = pair.view.figures()
+    figures = pair.view.stats()
     assert figures["filters_false_positives"] == 1
     assert figures["filters_spared"] == 1
     assert figures["filters_trusted"] == figures["filters_held"] == 1
@@ -520,7 +520,7 @@ def test_only_proxies_get_filters_and_only_of_async_stores_without_a_source() ->
         clock.advance(0.01)
     assert {update.store for update in proxy.told} == {"default", "plain"}
     assert node.told == []
-    assert filtering.figures()["filters_rebuilt"] == 2
+    assert filtering.stats()["filters_rebuilt"] == 2
     told = len(proxy.told)
     filtering.stop()
     clock.advance(5)

@@ -126,7 +126,7 @@ class QuorumNode(Node):
         self.machine.on_control = self._agreed
         control.is_in_sync, control.is_fit = self.quorum.is_in_sync, self.quorum.can_reach_majority
         control.hand_over = self.quorum.hand_over
-        control.plan_figures = lambda plan: (0, self.quorum.unready(plan), 0, 0)
+        control.plan_stats = lambda plan: (0, self.quorum.unready(plan), 0, 0)
         # Advance the stores' time even without traffic, as a real node does.
         clock: Any = self.clock
         ticking = LoopingCall(lambda: self.keyspace.advance(self.now_ms()))

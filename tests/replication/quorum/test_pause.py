@@ -57,7 +57,7 @@ def test_the_end_of_a_plan_leaves_no_write_unknown(cluster: Cluster) -> None:
 def test_the_return_of_a_primary_leaves_no_write_unknown(cluster: Cluster) -> None:
     node = cluster.primary_of(b"k0")
     node.control.is_fit = lambda: False
-    cluster.net.until(lambda: not node.control.vouches)
+    cluster.net.until(lambda: not node.control.is_marked_in_sync)
     cluster.served()
     node.control.is_fit = lambda: True
     assert errors_until(cluster, lambda: any(node.part.primary.owned)) == []
@@ -85,7 +85,7 @@ def test_a_store_that_needs_accept_loss_keeps_no_node_out_of_sync(cluster: Clust
         node.kill()
     for number in (1, 2):
         cluster.add(number)
-    cluster.net.until(lambda: any(node.control.vouches for node in cluster.nodes[:2]))
+    cluster.net.until(lambda: any(node.control.is_marked_in_sync for node in cluster.nodes[:2]))
     late = cluster.add(3)
-    cluster.net.until(lambda: late.control.vouches, QUORUM_STUCK_LEASES_COUNT * LEASE_SECONDS + 5)
+    cluster.net.until(lambda: late.control.is_marked_in_sync, QUORUM_STUCK_LEASES_COUNT * LEASE_SECONDS + 5)
     assert b"ACCEPT-LOSS" in late.client().run("get", "k")

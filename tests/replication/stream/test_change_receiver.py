@@ -151,7 +151,7 @@ def test_acks_reach_their_pending_requests(replica: Replica) -> None:
 def test_store_state_is_rechecked_for_each_batch(replica: Replica, change: str) -> None:
     assert replica.read(run(1, record(b"a", 1))) == {1: TOGETHER}
     if change == "aside":
-        replica.keyspace.aside["default"] = replica.store
+        replica.keyspace.undefined["default"] = replica.store
     elif change == "arbiter":
         replica.store.conflict_resolver = object()
     elif change == "replaced":

@@ -9,7 +9,7 @@ import pytest
 
 from hypercache.changes.dispatcher import Sink
 from hypercache.core import COMPILED, REASON
-from hypercache.limits import AMENDED_VALUE_MIN_BYTES, KEPT_VALUE_MIN_BYTES, REPLICATION_RUN_BYTES
+from hypercache.limits import DELTA_VALUE_MIN_BYTES, KEPT_VALUE_MIN_BYTES, REPLICATION_RUN_BYTES
 from hypercache.wire.extension import Trace
 from hypercache.wire.messages import ReplicateData
 from tests.replication.test_ring import KEYS, Cluster
@@ -99,7 +99,7 @@ def test_new_deadline_of_a_small_value_is_sent_by_the_core(net: Network) -> None
 @pytest.mark.parametrize("replicas", [2, 3])
 def test_large_strings_are_sent_by_the_core(net: Network, replicas: int) -> None:
     cluster = Steady(net, 3, replicas)
-    for key, size in zip(cluster.keys, (1, AMENDED_VALUE_MIN_BYTES, 100_000, KEPT_VALUE_MIN_BYTES - 1), strict=False):
+    for key, size in zip(cluster.keys, (1, DELTA_VALUE_MIN_BYTES, 100_000, KEPT_VALUE_MIN_BYTES - 1), strict=False):
         cluster.store.put(key, b"v" * size)
     assert cluster.told()
     cluster.assert_alike()
@@ -109,11 +109,11 @@ def test_large_strings_are_sent_by_the_core(net: Network, replicas: int) -> None
 def test_one_large_value_leaves_the_whole_journal_to_the_feed(net: Network, change: str) -> None:
     cluster = Steady(net)
     long, short = cluster.keys[:2]
-    cluster.store.put(long, bytes(KEPT_VALUE_MIN_BYTES if change == "value" else AMENDED_VALUE_MIN_BYTES))
+    cluster.store.put(long, bytes(KEPT_VALUE_MIN_BYTES if change == "value" else DELTA_VALUE_MIN_BYTES))
     if change == "delta":
         cluster.assert_alike()
         before_append = cluster.store.table.stamp_of(long)
-        cluster.store.put(long, bytes(AMENDED_VALUE_MIN_BYTES) + b"!")
+        cluster.store.put(long, bytes(DELTA_VALUE_MIN_BYTES) + b"!")
         cluster.store.operation_log.note(long, before_append, cluster.store.table.stamp_of(long), (b"APPEND", long, b"!"))
     if change == "deadline":
         cluster.assert_alike()
@@ -184,7 +184,7 @@ def test_other_sink_receives_all_changes_it_subscribes_to(net: Network, minding:
 def test_the_core_sends_whatever_else_needs_the_changes(net: Network, condition: str, monkeypatch: pytest.MonkeyPatch) -> None:
     cluster, sink = Steady(net), Listening(minding=True)
     changes = cluster.writer.replication.changes
-    changes.add(sink, lapsed=True)
+    changes.add(sink, invalidated=True)
     if condition == "guard":
         cluster.store.guard = object()
     elif condition == "storage tier":
@@ -246,10 +246,10 @@ def test_sender_uses_the_current_ring_and_replica_count(net: Network) -> None:
 
 def test_backoff_resets_once_the_replica_accepts_everything(net: Network) -> None:
     cluster = Steady(net)
-    cluster.reader.keyspace.aside["default"] = cluster.reader.store()
+    cluster.reader.keyspace.undefined["default"] = cluster.reader.store()
     assert cluster.tell()
     net.until(lambda: cluster.feed.backs_off)
-    del cluster.reader.keyspace.aside["default"]
+    del cluster.reader.keyspace.undefined["default"]
     net.until(lambda: cluster.feed.unanswered and cluster.feed.is_idle)
     assert cluster.tell(b"later")
     cluster.quiet()

@@ -10,7 +10,7 @@ from hypercache.changes.journal import take_changes
 from hypercache.changes.outbox import Change
 from hypercache.changes.record_codec import RECORD, TOMBSTONE
 from hypercache.limits import (
-    AMENDED_VALUE_MIN_BYTES,
+    DELTA_VALUE_MIN_BYTES,
     REPLICATION_PUT_OFF_MAX_COUNT,
     REPLICATION_SLICE_COUNT,
     TRANSFER_PART_BYTES,
@@ -28,7 +28,7 @@ from tests.changes.pipes import commands, opened, replay
 from tests.store.large_values import CHANGES
 
 NOW_MS = 1_800_000_000_000
-LONG = 2 * AMENDED_VALUE_MIN_BYTES
+LONG = 2 * DELTA_VALUE_MIN_BYTES
 DONE = ReplicateResponse(Status.SUCCESS, 0)
 LATER = ReplicateResponse(Status.RETRY_LATER, 0)
 FULL = ReplicateResponse(Status.RETRY_LATER, ErrorCode.CLUSTER_FULL)

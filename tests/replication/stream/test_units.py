@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from hypercache.cluster.members import CAPABILITIES, NodeFacts
-from hypercache.limits import AMENDED_VALUE_MIN_BYTES
+from hypercache.limits import DELTA_VALUE_MIN_BYTES
 from hypercache.net.peers import fast_path
 from hypercache.raft_stores.command_replay import Replayer
 from hypercache.wire import Capability
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from hypercache.store import Store
     from tests.cluster.network import Network
 
-LARGE = bytes(2 * AMENDED_VALUE_MIN_BYTES)
+LARGE = bytes(2 * DELTA_VALUE_MIN_BYTES)
 
 
 class Pair(Cluster):
@@ -151,12 +151,12 @@ def test_a_full_replica_applies_nothing_until_all_of_it_fits(net: Network) -> No
 
 def test_a_store_that_the_replica_refuses_does_not_block_the_others_for_long(net: Network) -> None:
     pair = Pair(net)
-    pair.reader.keyspace.aside["db1"] = pair.reader.store("db1")
+    pair.reader.keyspace.undefined["db1"] = pair.reader.store("db1")
     pair.store("db1").put(b"refused", b"v")
     pair.store().put(b"k", b"v")
     net.until(lambda: pair.reader.contents(), 5)
     assert pair.is_torn
-    del pair.reader.keyspace.aside["db1"]
+    del pair.reader.keyspace.undefined["db1"]
     net.until(lambda: not pair.is_torn)
     assert pair.reader.contents("db1")
 

@@ -87,7 +87,7 @@ def test_keys_expire_only_on_access_with_active_expiry_off(client: EngineClient)
     client.run("DEBUG", "SET-ACTIVE-EXPIRE", 0)
     client.now_ms += 10
     client.keyspace.advance(client.now_ms)
-    client.keyspace.tend(lambda: False)
+    client.keyspace.maintain(lambda: False)
     assert client.run("DBSIZE") == b":1\r\n"
     assert b"encoding:int" in client.run("DEBUG", "OBJECT", "k")
     assert client.run("GET", "k") == NIL2
@@ -95,7 +95,7 @@ def test_keys_expire_only_on_access_with_active_expiry_off(client: EngineClient)
     client.run("SET", "k", 1, "PX", 5)
     client.run("DEBUG", "SET-ACTIVE-EXPIRE", 1)
     client.keyspace.advance(client.now_ms + 10)
-    client.keyspace.tend(lambda: False)
+    client.keyspace.maintain(lambda: False)
     assert len(client.keyspace.by_index(0) or ()) == 0
 
 

@@ -59,7 +59,7 @@ def test_lazy_and_active_expiry_both_publish_an_event():
         listener.run("set", key, 1, "px", 5)
     listener.now_ms += 10
     listener.run("get", "a")
-    listener.session.store.tend(lambda: False)
+    listener.session.store.maintain(lambda: False)
     assert sorted(key for _, key in listener.heard) == ["a", "b", "c"]
 
 

@@ -69,7 +69,7 @@ class Node:
         """Advance the clock by a second and run active expiry."""
         self.door.now_ms += 1000
         self.door.keyspace.advance(self.door.now_ms)
-        self.door.keyspace.tend(lambda: False)
+        self.door.keyspace.maintain(lambda: False)
         self.changes.poke()
 
 
@@ -148,7 +148,7 @@ def test_flush_invalidates_all_keys(command: str) -> None:
     reader.run("GET", "k")
     writer.run(command)
     assert reader.told() == lister.told() == b">2\r\n" + bulk(b"invalidate") + NIL3
-    assert node.trackers.figures()["tracking_total_keys"] == 0
+    assert node.trackers.stats()["tracking_total_keys"] == 0
 
 
 def test_bcast_sends_one_invalidation_per_prefix_and_iteration() -> None:
@@ -157,7 +157,7 @@ def test_bcast_sends_one_invalidation_per_prefix_and_iteration() -> None:
     writer.run("MSET", "a:1", 1, "b:1", 1, "c:1", 1, "a:2", 1)
     writer.run("SET", "a:1", 2)
     assert listener.told() == invalid("a:1", "a:2") + invalid("b:1")
-    assert node.trackers.figures() == {"tracking_total_keys": 0, "tracking_total_items": 0, "tracking_total_prefixes": 2}
+    assert node.trackers.stats() == {"tracking_total_keys": 0, "tracking_total_items": 0, "tracking_total_prefixes": 2}
 
 
 @pytest.mark.parametrize("mode", [(), ("BCAST",)])
@@ -237,7 +237,7 @@ def test_oldest_keys_are_invalidated_at_the_table_limit() -> None:
     for key in "abcd":
         client.run("GET", key)
     assert client.told() == invalid("a") + invalid("b")
-    assert node.trackers.figures()["tracking_total_keys"] == 2
+    assert node.trackers.stats()["tracking_total_keys"] == 2
     node.trackers.max_keys = 1
     assert client.told() == invalid("c")
 
@@ -245,13 +245,13 @@ def test_oldest_keys_are_invalidated_at_the_table_limit() -> None:
 def test_writes_are_not_journalled_without_tracking_clients() -> None:
     node = Node()
     table = node.door.keyspace.by_name("default").table  # type: ignore[union-attr]
-    assert (table.dirty, table.lapsed) == (None, None)
+    assert (table.dirty, table.invalidated) == (None, None)
     client = node.client("ON")
-    assert (table.dirty, table.lapsed) == ({}, {})
+    assert (table.dirty, table.invalidated) == ({}, {})
     client.run("GET", "k")
     client.engine.close()
-    assert (table.dirty, table.received, table.lapsed) == (None, None, None)
-    assert node.trackers.figures()["tracking_total_keys"] == 0
+    assert (table.dirty, table.received, table.invalidated) == (None, None, None)
+    assert node.trackers.stats()["tracking_total_keys"] == 0
 
 
 @pytest.mark.parametrize(

@@ -161,7 +161,7 @@ def test_misses_are_cached_for_the_negative_ttl() -> None:
     cache.advance(4.9)
     assert cache.ask("get a") == [None]
     assert len(cache.origin.calls) == 1
-    assert cache.loading.figures()["loading_negative_hits"] == 2
+    assert cache.loading.stats()["loading_negative_hits"] == 2
     cache.advance(0.1)
     cache.ask("get a")
     assert len(cache.origin.calls) == 2
@@ -230,7 +230,7 @@ def test_slow_origin_times_out() -> None:
     cache.advance(0.1)
     assert outcome == ["LOADERR the origin did not respond within 2 seconds"]
     assert cache.origin.cancelled == [b"a"]
-    figures = cache.loading.figures()
+    figures = cache.loading.stats()
     assert (figures["loading_timeouts"], figures["loading_failures"], figures["loading_running"]) == (1, 0, 0)
     again = cache.ask("get a")
     cache.origin.open[b"a"].callback(b"value")
@@ -241,13 +241,13 @@ def test_concurrent_loads_are_limited_and_the_rest_are_queued() -> None:
     cache = Cache(concurrency=2, timeout=2.0)
     waiting = [cache.ask(f"get {key}") for key in "abcd"]
     assert cache.origin.keys == [b"a", b"b"]
-    assert cache.loading.figures()["loading_waiting"] == 2
+    assert cache.loading.stats()["loading_waiting"] == 2
     cache.origin.open[b"b"].callback(b"value")
     assert cache.origin.keys == [b"a", b"b", b"c"]
     cache.advance(2.0)
     assert [outcome[0] is None for outcome in waiting] == [False, True, False, False]
     assert cache.origin.keys == [b"a", b"b", b"c"], "who has waited for too long is not asked for any more"
-    assert cache.loading.figures()["loading_running"] == 0
+    assert cache.loading.stats()["loading_running"] == 0
 
 
 def test_long_queue_drains_through_a_synchronous_loader(monkeypatch: pytest.MonkeyPatch) -> None:

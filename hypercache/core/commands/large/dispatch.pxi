@@ -8,7 +8,7 @@ cdef enum:
     # and forth.
     PACKED_AGAIN_MAX_COUNT = 64
 
-cdef int64_t _DELTA_MIN_BYTES = AMENDED_VALUE_MIN_BYTES
+cdef int64_t _DELTA_MIN_BYTES = DELTA_VALUE_MIN_BYTES
 
 
 cdef object to_large(object value):

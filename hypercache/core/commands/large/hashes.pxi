@@ -83,7 +83,7 @@ cdef class LargeHash:
         view_bytes(value, &text)
         return hash_set(&self.entries, &name, &text) == 1
 
-    def amend(self, bytes field not None, bytes value not None):
+    def put_keeping_ttl(self, bytes field not None, bytes value not None):
         """Set a field's value, adding the field if needed."""
         self.put(field, value)
 

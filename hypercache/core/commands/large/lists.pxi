@@ -84,7 +84,7 @@ cdef class LargeList:
         view_bytes(element, &text)
         replace_element(&self.chunks, place + self.chunks.total if place < 0 else place, &text)
 
-    def put_beside(self, bytes pivot not None, bytes element not None, *, bint before):
+    def insert_next_to(self, bytes pivot not None, bytes element not None, *, bint before):
         """Insert an element next to the first occurrence of `pivot`. Return False if there is none."""
         cdef Argument text, other
         view_bytes(pivot, &other)

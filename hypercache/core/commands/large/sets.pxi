@@ -57,7 +57,7 @@ cdef class LargeSet:
         return member_view(self, &self.entries).scan(cursor, count)
 
     @property
-    def says_its_encoding(self):
+    def has_canonical_encoding(self):
         """Whether the members alone determine the encoding. A set that once had non-integers never becomes an intset again."""
         return not self.has_non_integers or any(not is_integer(member) for member in self)
 

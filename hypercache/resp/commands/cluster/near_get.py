@@ -16,7 +16,7 @@ if TYPE_CHECKING:
         """Sends invalidations to near caches. Implemented by `hypercache.proxy.near_cache.invalidator.NearPusher`."""
 
         def reads(self, asker: Any, store: Any, key: bytes) -> tuple[int, int]:
-            """Subscribe ``asker`` to a key's changes. Return the slot's view and the sequence number of its next change."""
+            """Subscribe ``origin_link`` to a key's changes. Return the slot's view and the sequence number of its next change."""
 
         def reader(self, asker: Any, *, tells_own: bool) -> Any:
             """Return a `Session.tracking` object that records the reads of another node's tracking clients.
@@ -39,7 +39,7 @@ def near_get(session: Session, args: list[bytes]) -> bytes:
     """
     key, store = args[2], session.store
     near = session.server.near
-    view, sequence = (0, -1) if near is None or session.asker is None else near.reads(session.asker, store, key)
+    view, sequence = (0, -1) if near is None or session.origin_link is None else near.reads(session.origin_link, store, key)
     value = store.get(key)
     if type(value) is not bytes:
         missing_string(value)

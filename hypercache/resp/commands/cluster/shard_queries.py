@@ -149,7 +149,7 @@ def share_flush(session: Session, args: list[bytes]) -> bytes:
     for store in stores_to_flush(session, args[2]):
         store.apply_flush(int(stamp))
     if args[2] == b"all":
-        session.keyspace.empty_aside(int(stamp))
+        session.keyspace.flush_undefined(int(stamp))
     return OK
 
 

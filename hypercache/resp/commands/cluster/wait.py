@@ -127,7 +127,7 @@ class WaitService:
         internal.store = store
         self.written.count(store, wanted, _RESPONSE_SECONDS, on_count)
         request = [_COPIED.encode(), b"%d" % wanted]
-        router.ask_others(internal, copied, request, lambda replies: on_count(_min_count(replies)), writer)
+        router.run_on_others(internal, copied, request, lambda replies: on_count(_min_count(replies)), writer)
 
     def _on_result(self, store: StoreLike, writer: int, waiters: list[_Waiter], reached: int) -> None:
         for waiter in waiters:

@@ -256,7 +256,7 @@ def flushall(session: Session, args: list[bytes]) -> bytes | None:
     for store in session.keyspace.all_stores():
         if (store.log is None or store is session.store) and store.level != QUORUM:
             store.flush()
-    session.keyspace.empty_aside()
+    session.keyspace.flush_undefined()
     return OK
 
 

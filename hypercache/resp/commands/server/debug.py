@@ -180,12 +180,12 @@ def _protocol(session: Session, args: list[bytes]) -> bytes:
 
 
 def _set_active_expire(session: Session, args: list[bytes]) -> bytes:
-    session.keyspace.expires_unasked = bool(parse_int(args[0]))
+    session.keyspace.expires_actively = bool(parse_int(args[0]))
     return OK
 
 
 def _pause_cron(session: Session, args: list[bytes]) -> bytes:
-    session.keyspace.expires_unasked = not parse_int(args[0])
+    session.keyspace.expires_actively = not parse_int(args[0])
     return OK
 
 

@@ -121,7 +121,7 @@ def _stats(server: ServerContext) -> Mapping[str, str | int | float]:
         "latest_fork_usec": 0,
         "total_forks": 0,
         "migrate_cached_sockets": 0 if server.targets is None else len(server.targets),
-        **server.trackers.figures(),
+        **server.trackers.stats(),
         "total_error_replies": server.error_replies,
         **{f"acl_access_denied_{short}": server.users.denials.counts[reason] for short, reason in _DENIED.items()},
         "protocol_errors": server.protocol_errors,

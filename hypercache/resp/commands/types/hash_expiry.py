@@ -423,7 +423,7 @@ def hsetex(session: Session, args: list[bytes]) -> bytes:
         return ONE
     for field, data in zip(pairs[::2], pairs[1::2], strict=True):
         # Look the method up for each field: a hash changes its class when it loses its last deadline.
-        (value.amend if expiry == b"KEEPTTL" else value.put)(field, data)
+        (value.put_keeping_ttl if expiry == b"KEEPTTL" else value.put)(field, data)
     value = expiring(value) if moment else value
     for field in fields if moment else ():
         expire_at(value, field, moment)

@@ -13,7 +13,7 @@ from hypercache.resp.reply_limit import check_repeats, random_reply
 from hypercache.resp.table import command
 from hypercache.resp.typed import changed, look_up, own
 from hypercache.values.hashes import Hash
-from hypercache.values.members import DRAWN_MAX_COUNT, drawn
+from hypercache.values.members import RANDOM_SAMPLE_MAX_COUNT, drawn
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -151,7 +151,7 @@ def hincrby(session: Session, args: list[bytes]) -> bytes:
     total = parse_int(value.get(args[2], b"0"), "hash value is not an integer") + increment
     if not INT64_MIN <= total <= INT64_MAX:
         raise CommandError("ERR increment or decrement would overflow")
-    value.amend(args[2], b"%d" % total)
+    value.put_keeping_ttl(args[2], b"%d" % total)
     changed(session, args[1], value, "h", "hincrby", args)
     return integer(total)
 
@@ -177,7 +177,7 @@ def hincrbyfloat(session: Session, args: list[bytes]) -> bytes:
     except CommandError:
         raise CommandError("ERR hash value is not a float") from None
     total = add_floats(current, args[3])
-    value.amend(args[2], total)
+    value.put_keeping_ttl(args[2], total)
     changed(session, args[1], value, "h", "hincrbyfloat", args)
     return bulk(total)
 
@@ -219,7 +219,7 @@ def hrandfield(session: Session, args: list[bytes]) -> bytes:
     value = look_up(session, args[1], Hash)
     if value is None or not count:
         return EMPTY_ARRAY
-    if count < -DRAWN_MAX_COUNT:
+    if count < -RANDOM_SAMPLE_MAX_COUNT:
         raise CommandError("ERR value is out of range")
     if count < 0 and not with_values:
         return random_reply(session, value.fields, -count, bulk)

@@ -232,7 +232,7 @@ def linsert(session: Session, args: list[bytes]) -> bytes:
     value = own(session, args[1], List)
     if value is None:
         return ZERO
-    if not value.put_beside(args[3], args[4], before=where == b"BEFORE"):
+    if not value.insert_next_to(args[3], args[4], before=where == b"BEFORE"):
         return MINUS_ONE
     changed(session, args[1], value, "l", "linsert", args)
     return integer(len(value))

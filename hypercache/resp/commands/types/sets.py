@@ -13,7 +13,7 @@ from hypercache.resp.replies import EMPTY_ARRAY, ONE, ZERO, array, bulk, bulks, 
 from hypercache.resp.reply_limit import random_reply
 from hypercache.resp.table import Command, command
 from hypercache.resp.typed import changed, look_up, own, stored
-from hypercache.values.members import DRAWN_MAX_COUNT, drawn
+from hypercache.values.members import RANDOM_SAMPLE_MAX_COUNT, drawn
 from hypercache.values.sets import Set
 
 if TYPE_CHECKING:
@@ -116,7 +116,7 @@ def srandmember(session: Session, args: list[bytes]) -> bytes:
     value = look_up(session, args[1], Set)
     if value is None:
         return EMPTY_ARRAY
-    if count < -DRAWN_MAX_COUNT:
+    if count < -RANDOM_SAMPLE_MAX_COUNT:
         raise CommandError("ERR value is out of range")
     if count < 0:
         return random_reply(session, value, -count, bulk)

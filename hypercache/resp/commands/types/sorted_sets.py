@@ -15,7 +15,7 @@ from hypercache.resp.replies import EMPTY_ARRAY, ZERO, array, bulk, double, inte
 from hypercache.resp.reply_limit import random_reply
 from hypercache.resp.table import Command, command
 from hypercache.resp.typed import changed, look_up, own, stored
-from hypercache.values.members import DRAWN_MAX_COUNT, drawn
+from hypercache.values.members import RANDOM_SAMPLE_MAX_COUNT, drawn
 from hypercache.values.sorted_sets import SortedSet
 
 if TYPE_CHECKING:
@@ -219,7 +219,7 @@ def zrandmember(session: Session, args: list[bytes]) -> bytes:
     value = look_up(session, args[1], SortedSet)
     if value is None or not count:
         return EMPTY_ARRAY
-    if count < -DRAWN_MAX_COUNT:
+    if count < -RANDOM_SAMPLE_MAX_COUNT:
         raise CommandError("ERR value is out of range")
     if count < 0 and not with_scores:
         return random_reply(session, value.order, -count, lambda pair: bulk(pair[1]))

@@ -27,7 +27,7 @@ def copies(client: EngineClient) -> dict[bytes, tuple[bytes, int]]:
 
 @pytest.mark.parametrize(("name", "state"), STATES)
 def test_replayed_delta_reproduces_the_value(name: str, state: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(store, "AMENDED_VALUE_MIN_BYTES", 0)
+    monkeypatch.setattr(store, "DELTA_VALUE_MIN_BYTES", 0)
     family = ALL[name]
     differences, told = [], 0
     for args in family.requests():

@@ -174,7 +174,7 @@ def test_key_is_deleted_with_its_last_field_lazily_and_actively() -> None:
     client.now_ms += 9000
     assert run(client, "hget seen a") == "nil"
     assert run(client, "exists seen") == "0"
-    client.keyspace.tend(lambda: False)
+    client.keyspace.maintain(lambda: False)
     assert run(client, "keys *") == "later"
 
 
@@ -231,7 +231,7 @@ def test_keyspace_events_match_redis(commands: str, events: str) -> None:
             listener.now_ms += 9000
             listener.keyspace.advance(listener.now_ms)
         elif line == "tend":
-            listener.keyspace.tend(lambda: False)
+            listener.keyspace.maintain(lambda: False)
         else:
             listener.run(*line.split())
     assert [event for _, event in listener.heard] == events.split()
