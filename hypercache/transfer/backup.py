@@ -88,7 +88,8 @@ def export(source: Connection, path: Path, report: Report) -> None:
     for name in named:
         if counts[name] and name not in aliased:
             numbers[name] = min(set(range(len(numbers) + 1)) - set(numbers.values()))
-            report.notes.append(f"store {name} is database {numbers[name]}")
+            advice = f"; set databases to at least {numbers[name] + 1}" if numbers[name] >= DATABASES_COUNT else ""
+            report.notes.append(f"store {name} is database {numbers[name]}{advice}")
     with _new_file(path) as file:
         writer = RdbWriter(file, RDB_HEADER)
         _write_libraries(source, writer, report)

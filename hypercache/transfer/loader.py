@@ -45,7 +45,7 @@ def check_fatal(target: Connection, error: ReplyError) -> None:
     """Raise TransferError if an error reply means that further writes would fail too."""
     advice = _FATAL.get(str(error).partition(" ")[0])
     if advice is not None:
-        raise TransferError(f"{target.name} refused a write: {error}; {advice}, then run the command again with --merge")
+        raise TransferError(f"{target.name} refused a write: {error}; {advice}, then flush the cluster and run the command again")
 
 
 class Loader:
