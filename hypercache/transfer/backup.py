@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, BinaryIO, Final
 
 from hypercache.errors import TransferError
+from hypercache.limits import DATABASES_COUNT
 from hypercache.store.keyspace import store_name as numbered_store
 from hypercache.transfer.connection import CommandParser, ReplyError, pack
 from hypercache.transfer.loader import Loader, databases_of, now_ms
