@@ -17,7 +17,7 @@ class Confirmation(NamedTuple):
     barrier: Barrier
     reply: bytes
 
-    def __call__(self, done: Callable[[bytes], None]) -> None:
+    def __call__(self, done: Callable[[bytes], None], /) -> None:
         """Pass the reply to ``done`` after the barrier."""
         self.barrier.wait(lambda: done(self.reply))
 
