@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import re
+import time
 
 import pytest
 from twisted.internet.defer import ensureDeferred
 
 from hypercache.changes.dispatcher import Changes, Sink
+from hypercache.core import COMPILED
 from hypercache.resp.execution.internal_request import submit
 from hypercache.resp.replies import NIL2, OK, bulk, integer
 from hypercache.resp.reply_scanner import elements
@@ -175,8 +177,11 @@ def test_a_long_script_is_logged_and_counted_once_with_its_whole_duration(way: s
     observed.latency_threshold = 100
     asked = request("EVAL", LONG, 1, net.key_of(1), *["x"] * (300 if way == "many arguments" else 0))
     client.send(request("MULTI") + asked + request("EXEC") if way == "transaction" else asked)
+    sent_ns = time.perf_counter_ns()
     turn(node, 2)
     assert node.server.scheduler.suspended
+    # The core times the commands that it forwards by the real clock.
+    waited_us = (time.perf_counter_ns() - sent_ns) // 1000 if way == "forwarded" and COMPILED else 500_000
     net.clock.advance(0.5)
     finish(node, client)
     reader = node.client()
@@ -187,7 +192,7 @@ def test_a_long_script_is_logged_and_counted_once_with_its_whole_duration(way: s
     stats = re.search(rb"cmdstat_eval:calls=(\d+),usec=(\d+)", client.run("INFO", "commandstats"))
     assert stats is not None
     assert int(stats[1]) == 1
-    assert int(stats[2]) >= 500_000
+    assert int(stats[2]) >= waited_us
 
 
 def test_transaction_with_a_long_script_stays_atomic() -> None:

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING
+
+import msgspec
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -11,13 +13,13 @@ if TYPE_CHECKING:
     from hypercache.resp.session import Session
 
 
-class Confirmation(NamedTuple):
+class Confirmation(msgspec.Struct, frozen=True):
     """The `Session.later` of a forwarded command that has run, and whose reply only waits for a barrier."""
 
     barrier: Barrier
     reply: bytes
 
-    def __call__(self, done: Callable[[bytes], None], /) -> None:
+    def __call__(self, done: Callable[[bytes], None]) -> None:
         """Pass the reply to ``done`` after the barrier."""
         self.barrier.wait(lambda: done(self.reply))
 

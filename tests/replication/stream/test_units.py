@@ -69,6 +69,16 @@ def append(store: Store, key: bytes) -> None:
     store.replace(key, (store.peek(key) or LARGE) + b"x", (b"APPEND", key, b"x"))
 
 
+def pair_with_a_delta_base(net: Network) -> Pair:
+    """The core sends a new string without recording it as a base, so the first change to it is sent in full too."""
+    pair = Pair(net)
+    for _ in range(2):
+        append(pair.store(), b"list")
+        pair.commit()
+        pair.quiet()
+    return pair
+
+
 @pytest.mark.parametrize("compiled", [True, False])
 @pytest.mark.parametrize("options", [{}, {"max_frame": 2048}, {"replication": {"window_bytes": 20_000}}], ids=str)
 def test_a_replica_shows_only_states_that_the_primary_had(
@@ -102,10 +112,7 @@ def test_a_replica_shows_only_states_that_the_primary_had(
 
 
 def test_a_missing_base_fails_the_whole_unit_and_those_after_it(net: Network) -> None:
-    pair = Pair(net)
-    append(pair.store(), b"list")
-    pair.commit()
-    pair.quiet()
+    pair = pair_with_a_delta_base(net)
     pair.reader.applier.replay = None
     append(pair.store(), b"list")
     pair.store().put(b"count", b"1")
@@ -117,10 +124,7 @@ def test_a_missing_base_fails_the_whole_unit_and_those_after_it(net: Network) ->
 
 
 def test_a_small_change_to_a_large_value_stays_a_delta(net: Network) -> None:
-    pair = Pair(net)
-    append(pair.store(), b"list")
-    pair.commit()
-    pair.quiet()
+    pair = pair_with_a_delta_base(net)
     transport = pair.writer.membership.links()[0].transport
     before = transport.written
     for number in range(5):
