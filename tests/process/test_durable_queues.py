@@ -12,7 +12,7 @@ import pytest
 import redis
 
 from tests.conftest import PATIENCE_SECONDS, wait_until
-from tests.frameworks.test_frameworks import HERE, INSTALLED, PACKAGES, PYTHON
+from tests.frameworks.installed import HERE, INSTALLED, PACKAGES, PYTHON
 from tests.process.test_planned_events import Cluster, Node, cluster
 
 if TYPE_CHECKING:

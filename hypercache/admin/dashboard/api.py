@@ -5,13 +5,15 @@ from __future__ import annotations
 import time
 from base64 import urlsafe_b64decode
 from collections import defaultdict
+from collections.abc import Awaitable, Callable
 from functools import partial
 from itertools import zip_longest
 from typing import TYPE_CHECKING, Annotated, Any, Final
 
 import msgspec
 
-from hypercache.admin.dashboard.access import ApiError
+from hypercache.admin.dashboard.access import AccessPolicy, ApiError, Logins
+from hypercache.admin.dashboard.commands import UserCommands
 from hypercache.admin.dashboard.display import key_fields
 from hypercache.admin.dashboard.events import merge_events
 from hypercache.admin.responses import json_body
@@ -29,13 +31,9 @@ from hypercache.limits import (
 from hypercache.slots import SLOTS, slot_of
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
-
     from twisted.web.server import Request
 
     from hypercache.admin.cluster_report import ClusterReport
-    from hypercache.admin.dashboard.access import AccessPolicy, Logins
-    from hypercache.admin.dashboard.commands import UserCommands
     from hypercache.admin.inspection import Inspector
 
 _WITH_CLIENTS: Final = ("cache", "proxy")

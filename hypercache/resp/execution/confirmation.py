@@ -6,10 +6,11 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
+from hypercache.resp.contracts import Barrier
+
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from hypercache.resp.contracts import Barrier
     from hypercache.resp.session import Session
 
 

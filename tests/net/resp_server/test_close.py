@@ -56,7 +56,8 @@ async def test_idle_client_reads_eof(doors: Doors, lean: EpollReactor, end: Call
     end(factory, next(iter(factory)))
     await until(lambda: remote.lost)
     assert remote.reason.check(ConnectionDone)
-    assert not len(factory)
+    # With TLS, the server's side closes after the client's.
+    await until(lambda: not len(factory))
 
 
 @pytest.mark.parametrize("end", WAYS)

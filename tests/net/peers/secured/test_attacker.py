@@ -11,6 +11,7 @@ from twisted.internet import reactor
 from twisted.internet.task import LoopingCall
 
 from hypercache.errors import RequestError
+from hypercache.wire import Operation
 from hypercache.wire.messages import AuthResult, Heartbeat, HeartbeatResponse, ReplicateData
 from tests.net.peers.secured.messages import Probe, ProbeReply, reply
 from tests.net.peers.secured.nodes import NOWHERE, LinkedNode, Nodes, credential, hmac, joining, linked
@@ -94,7 +95,9 @@ class Talk:
             others = {each.node_id for each in self.nodes} - {node.node_id}
             for each in node.handled:
                 message = each.message
-                assert not isinstance(message, ReplicateData), "nobody has written anything"
+                if isinstance(message, ReplicateData):
+                    # Members announce their stream's position with empty units.
+                    assert (message.operation, message.value) == (Operation.UNIT, b""), "nobody has written anything"
                 if isinstance(message, Probe):
                     came.setdefault(each.link, []).append(message)
                 elif isinstance(message, Heartbeat):

@@ -20,7 +20,7 @@ from twisted.internet.endpoints import TCP4ClientEndpoint, connectProtocol
 from twisted.internet.task import deferLater
 
 from hypercache.limits import KIB, MIB, STREAM_OUTBOX_MAX_COUNT, STREAM_WINDOW_COUNT
-from hypercache.wire import Extension
+from hypercache.wire import Extension, Operation
 from hypercache.wire.compression import Codec
 from hypercache.wire.extension import COMPRESSED, CORRELATED, Trace
 from hypercache.wire.header import HEADER, MAGIC_NUMBER
@@ -198,7 +198,8 @@ async def test_frame_embedded_in_a_value_is_not_executed(siege: Siege) -> None:
     damaged[-1] ^= 1
     stranger.transport.write(bytes(damaged))
     await siege.ended(stranger)
-    assert not siege.node.of(ReplicateData)
+    # Members announce their stream's position with empty units.
+    assert all(each.operation == Operation.UNIT and not each.value for each in siege.node.of(ReplicateData))
 
 
 @pytest_twisted.ensureDeferred
