@@ -11,7 +11,7 @@ from typing import Any
 import click
 import msgspec
 
-from benchmarks.report import MetricSpec, Row, machine, print_figures, print_table
+from benchmarks.report import Measurement, Row, machine, print_figures, print_table
 
 NAMES = (
     "deployments",
@@ -26,6 +26,7 @@ NAMES = (
     "filters",
     "persistence",
     "storage",
+    "transfer",
     "cluster",
     "cluster_clients",
     "rebalance",
@@ -69,11 +70,11 @@ def main(
     }
     # Exit normally on SIGTERM, so that the servers are stopped too.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit("ended"))
-    rows: list[Row | MetricSpec] = []
+    rows: list[Row | Measurement] = []
     for name in chosen or NAMES:
         module = importlib.import_module(f"benchmarks.{name}")
         rows += module.run(rounds or (1 if quick else getattr(module, "ROUNDS_COUNT", 5)), quick, **options.get(name, {}))
-    if figures := [row for row in rows if isinstance(row, MetricSpec)]:
+    if figures := [row for row in rows if isinstance(row, Measurement)]:
         print_figures(figures, markdown)
         print(f"Measured on {machine(figures)}.")
     if others := [row for row in rows if isinstance(row, Row)]:

@@ -8,13 +8,13 @@ from statistics import median
 from typing import Final
 
 from benchmarks.processes import CLIENT_CORE, pinned, redis_server
-from benchmarks.report import MetricSpec
+from benchmarks.report import Measurement
 
 _REQUESTS: Final = {1: 5_000, 16: 20_000, 100: 40_000}
 _CLIENTS: Final = ("hypercache", "redis-py")
 
 
-def run(rounds: int, quick: bool) -> list[MetricSpec]:
+def run(rounds: int, quick: bool) -> list[Measurement]:
     """Return the medians of ``rounds`` runs. ``quick`` sends 10 % of the requests."""
     figures = []
     with redis_server() as server:
@@ -25,7 +25,7 @@ def run(rounds: int, quick: bool) -> list[MetricSpec]:
                 for name in _CLIENTS:
                     took[name].append(_ask(name, server.port, count, depth) / count * 1e6)
             values = {name: median(each) for name, each in took.items()}
-            figures.append(MetricSpec("GET, µs of the asking program", values, f"{depth} at a time"))
+            figures.append(Measurement("GET, µs of the asking program", values, f"{depth} at a time"))
     return figures
 
 

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final
 
 from benchmarks.clusters import cluster
 from benchmarks.processes import cpu_seconds, free_port, redis_server, wait_for, wait_until_idle
-from benchmarks.report import MetricSpec
+from benchmarks.report import Measurement
 from benchmarks.setups import Setup, primary_with_replicas
 
 if TYPE_CHECKING:
@@ -30,7 +30,7 @@ _THREE: Final = Setup(3)
 _IDLE_SECONDS: Final = 10.0
 
 
-def run(rounds: int, quick: bool) -> list[MetricSpec]:
+def run(rounds: int, quick: bool) -> list[Measurement]:
     """Return the medians of ``rounds`` runs. ``quick`` sends 10 % of the requests."""
     share = 10 if quick else 1
     figures = []
@@ -48,7 +48,7 @@ def run(rounds: int, quick: bool) -> list[MetricSpec]:
                     for _ in range(rounds)
                 ]
                 own, other = (median(each) for each in zip(*costs, strict=True))
-                figures.append(MetricSpec(f"{command}, cluster clients", {"hypercache": own, "peer": other}, f"-P {depth}"))
+                figures.append(Measurement(f"{command}, cluster clients", {"hypercache": own, "peer": other}, f"-P {depth}"))
         figures.append(_idle(ours.nodes, redis_cluster, _IDLE_SECONDS / share))
     return figures
 
@@ -63,13 +63,13 @@ def _cost(servers: Sequence[Server], command: str, depth: int, count: int, *, is
     return (cpu_seconds(servers) - before) / count * 1e6
 
 
-def _idle(nodes: Sequence[Server], peers: Sequence[Server], seconds: float) -> MetricSpec:
+def _idle(nodes: Sequence[Server], peers: Sequence[Server], seconds: float) -> Measurement:
     # Let the first anti-entropy round after the writes pass, because it recomputes all digests.
     time.sleep(1.5 * seconds)
     before = cpu_seconds(nodes), cpu_seconds(peers)
     time.sleep(seconds)
     own, other = ((cpu_seconds(each) - used) / seconds / len(each) * 100 for each, used in zip((nodes, peers), before, strict=True))
-    return MetricSpec("an idle node, % of a core", {"hypercache": own, "peer": other})
+    return Measurement("an idle node, % of a core", {"hypercache": own, "peer": other})
 
 
 @contextmanager

@@ -18,7 +18,7 @@ import msgspec
 
 from benchmarks import load
 from benchmarks.processes import CLIENT_CORE, cpu_seconds, pinned, proxy, wait_until_idle
-from benchmarks.report import MetricSpec
+from benchmarks.report import Measurement
 from benchmarks.setups import LEVEL_DATABASES, OURS, PASSWORD, USER, Setup, installed_peers, primary_first, running
 
 if TYPE_CHECKING:
@@ -92,7 +92,7 @@ SCENARIOS: Final = {
 }
 
 
-def run(rounds: int, quick: bool, only: Sequence[str] = (), depth: int = 0, seconds: float | None = None) -> list[MetricSpec]:
+def run(rounds: int, quick: bool, only: Sequence[str] = (), depth: int = 0, seconds: float | None = None) -> list[Measurement]:
     """Return the medians of ``rounds`` interleaved runs of ``seconds`` each, for all default scenarios or ``only`` some."""
     unknown = [name for name in only if name not in SCENARIOS]
     if unknown:
@@ -132,7 +132,7 @@ class _Runs:
         self._seconds = seconds
         self._depth = depth
 
-    def measure(self, scenario: Scenario, systems: Systems) -> Iterator[MetricSpec]:
+    def measure(self, scenario: Scenario, systems: Systems) -> Iterator[Measurement]:
         """Yield the figures of a scenario."""
         kinds = {"requests": self._requests, "connections": self._connections, "jobs": self._jobs}
         return kinds[scenario.kind](scenario, systems)
@@ -156,7 +156,7 @@ class _Runs:
         )
         return [result.cpu_seconds / result.requests * 1e6]
 
-    def _requests(self, scenario: Scenario, systems: Systems) -> Iterator[MetricSpec]:
+    def _requests(self, scenario: Scenario, systems: Systems) -> Iterator[Measurement]:
         accesses = {name: _prepare(scenario, name, servers) for name, servers in systems.items()}
         for command, request in scenario.requests.items():
             for depth in (self._depth,) if self._depth and len(scenario.depths) > 1 else scenario.depths:
@@ -166,23 +166,23 @@ class _Runs:
                         systems[name], request, accesses[name], keys=scenario.keys, depth=depth
                     ),
                 )
-                yield MetricSpec(f"{scenario.label}: {command}", costs, f"-P {depth}", against_best=True)
+                yield Measurement(f"{scenario.label}: {command}", costs, f"-P {depth}", against_best=True)
 
-    def _connections(self, scenario: Scenario, systems: Systems) -> Iterator[MetricSpec]:
+    def _connections(self, scenario: Scenario, systems: Systems) -> Iterator[Measurement]:
         for how, label in (("new", "full handshake"), ("resumed", "resumed session")):
             access = load.Access(tls=True, reconnect=how)
             (costs,) = self._medians(
                 systems, lambda name, access=access: self._cost(systems[name], "PING", access, depth=1, connections=1)
             )
-            yield MetricSpec(f"{scenario.label}: {label}", costs, against_best=True)
+            yield Measurement(f"{scenario.label}: {label}", costs, against_best=True)
 
-    def _jobs(self, scenario: Scenario, systems: Systems) -> Iterator[MetricSpec]:
+    def _jobs(self, scenario: Scenario, systems: Systems) -> Iterator[Measurement]:
         if not _FRAMEWORKS_PYTHON.exists():
             click.echo("Skipping the jobs: RQ is not installed (make frameworks).", err=True)
             return
         rates, costs = self._medians(systems, lambda name: _run_jobs(systems[name], 2 * self._seconds))
-        yield MetricSpec(f"{scenario.label}: jobs/s with one worker", rates, more_is_better=True, against_best=True)
-        yield MetricSpec(f"{scenario.label}: per job", costs, against_best=True)
+        yield Measurement(f"{scenario.label}: jobs/s with one worker", rates, more_is_better=True, against_best=True)
+        yield Measurement(f"{scenario.label}: per job", costs, against_best=True)
 
 
 def _prepare(scenario: Scenario, name: str, servers: list[Server]) -> load.Access:

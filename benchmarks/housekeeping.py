@@ -15,7 +15,7 @@ import redis
 
 from benchmarks import load
 from benchmarks.processes import Server, memcached, node, redis_server, wait_for
-from benchmarks.report import MetricSpec
+from benchmarks.report import Measurement
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -32,7 +32,7 @@ _MEMCACHED_MEGABYTES: Final = 4096
 _Measured = dict[str, dict[str, list[float]]]
 
 
-def memory(rounds: int, quick: bool) -> list[MetricSpec]:
+def memory(rounds: int, quick: bool) -> list[Measurement]:
     """Return the memory per 16-byte key with a 100-byte value, by RSS and by INFO, and the CPU time to write the keys."""
     keys = _KEYS // (_QUICK if quick else 1)
     measured: _Measured = {}
@@ -48,7 +48,7 @@ def memory(rounds: int, quick: bool) -> list[MetricSpec]:
     return _medians(measured)
 
 
-def pauses(rounds: int, quick: bool) -> list[MetricSpec]:
+def pauses(rounds: int, quick: bool) -> list[Measurement]:
     """Return the maximum PING latency when idle and during heavy work."""
     keys = _MANY_KEYS // (_QUICK if quick else 1)
     measured: _Measured = {}
@@ -91,7 +91,7 @@ def _work(server: Server, client: Any, keys: int) -> dict[str, Callable[[], obje
     }
 
 
-def start(rounds: int, quick: bool) -> list[MetricSpec]:
+def start(rounds: int, quick: bool) -> list[Measurement]:
     """Return the time to start and replay the log."""
     keys = _KEYS // (_QUICK if quick else 1)
     ours: tuple[str, ...] = ("--set", "persistence.mode=log", "--set", "persistence.rewrite_after=0", "--data-dir")
@@ -139,8 +139,8 @@ def _note(measured: _Measured, server: Server, figures: dict[str, float]) -> Non
         measured.setdefault(what, {}).setdefault(server.name, []).append(figure)
 
 
-def _medians(measured: _Measured) -> list[MetricSpec]:
-    return [MetricSpec(what, {name: median(each) for name, each in by_server.items()}) for what, by_server in measured.items()]
+def _medians(measured: _Measured) -> list[Measurement]:
+    return [Measurement(what, {name: median(each) for name, each in by_server.items()}) for what, by_server in measured.items()]
 
 
 PARTS: Final = {"memory": memory, "pauses": pauses, "start": start}

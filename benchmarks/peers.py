@@ -15,7 +15,7 @@ from benchmarks.family_requests import CASES as FAMILY_CASES
 from benchmarks.large_requests import LARGE
 from benchmarks.operator_requests import CASES as OPERATOR_CASES
 from benchmarks.processes import Server, memcached, node, redis_server
-from benchmarks.report import MetricSpec
+from benchmarks.report import Measurement
 from benchmarks.requests import CASES, Case, encoded
 
 if TYPE_CHECKING:
@@ -36,7 +36,7 @@ _MEASURES: Final[dict[str, Callable[[load.Result], float]]] = {
 }
 
 
-def run(rounds: int, quick: bool, only: Sequence[str] = (), depth: int = 0) -> list[MetricSpec]:
+def run(rounds: int, quick: bool, only: Sequence[str] = (), depth: int = 0) -> list[Measurement]:
     """Run the benchmark.
 
     Args:
@@ -56,7 +56,7 @@ def run(rounds: int, quick: bool, only: Sequence[str] = (), depth: int = 0) -> l
     chosen = [parts[name.lower()] for name in only] or [*parts.values()]
     # Some cases are in several parts.
     cases = dict.fromkeys(case for name in chosen for case in _CASES.get(name, ()))
-    figures: list[MetricSpec] = []
+    figures: list[Measurement] = []
     for megabytes in dict.fromkeys(case.megabytes for case in cases):
         with ExitStack() as stack:
             peers = _start(stack, megabytes)
@@ -103,7 +103,7 @@ def _start(stack: ExitStack, megabytes: int) -> list[_Peer]:
     return [_Peer(stack.enter_context(server)) for server in servers]
 
 
-def _compare(case: Case, depth: int, peers: list[_Peer], rounds: int, quick: bool) -> list[MetricSpec]:
+def _compare(case: Case, depth: int, peers: list[_Peer], rounds: int, quick: bool) -> list[Measurement]:
     result: dict[str, list[load.Result]] = {peer.name: [] for peer in peers if encoded(case.request, peer.name)}
     for _ in range(rounds):
         for peer in peers:
@@ -113,6 +113,6 @@ def _compare(case: Case, depth: int, peers: list[_Peer], rounds: int, quick: boo
     for measure, of in _MEASURES.items():
         what = ", ".join(filter(None, (case.command, case.where, measure)))
         values = {name: median(map(of, each)) for name, each in result.items()}
-        figures.append(MetricSpec(what, values, f"-P {depth}", more_is_better=measure == "requests/s"))
+        figures.append(Measurement(what, values, f"-P {depth}", more_is_better=measure == "requests/s"))
     click.echo(f"{figures[0].what} -P {depth}: {figures[0]}", err=True)
     return figures

@@ -15,7 +15,7 @@ import click
 
 from benchmarks import load
 from benchmarks.processes import CLIENT_CORE, Server, node, redis_server
-from benchmarks.report import MetricSpec
+from benchmarks.report import Measurement
 from benchmarks.requests import encoded
 
 if TYPE_CHECKING:
@@ -87,7 +87,7 @@ class _Subscribers:
                 self._heard_bytes += came
 
 
-def publish(rounds: int, quick: bool) -> list[MetricSpec]:
+def publish(rounds: int, quick: bool) -> list[Measurement]:
     """Return the server's CPU time per PUBLISH, including delivery to all subscribers."""
     figures = []
     with ExitStack() as stack:
@@ -100,7 +100,7 @@ def publish(rounds: int, quick: bool) -> list[MetricSpec]:
                     for server in servers:
                         took[server.name].append(_seconds(server, said, messages, depth) / messages * 1e6)
                 values = {name: median(each) for name, each in took.items()}
-                figures.append(MetricSpec(f"PUBLISH, {who}", values, f"-P {depth}"))
+                figures.append(Measurement(f"PUBLISH, {who}", values, f"-P {depth}"))
                 click.echo(f"{figures[-1].what} -P {depth}: {figures[-1]}", err=True)
     return figures
 

@@ -34,7 +34,7 @@ class Row(msgspec.Struct):
         return "met" if met else "missed"
 
 
-class MetricSpec(msgspec.Struct):
+class Measurement(msgspec.Struct):
     """One measurement of several servers: ours first, then the reference.
 
     Attributes:
@@ -64,7 +64,7 @@ class MetricSpec(msgspec.Struct):
         return f"{self.ratio:.2f} ({' / '.join(values)})"
 
 
-def machine(figures: list[MetricSpec]) -> str:
+def machine(figures: list[Measurement]) -> str:
     """Describe the machine, and the versions of the servers in the figures."""
     model = re.search(r"model name\s*: (.*)", Path("/proc/cpuinfo").read_text())
     parts = [f"{os.cpu_count()} cores of {model[1] if model else platform.machine()}", f"Linux {platform.release()}"]
@@ -77,7 +77,7 @@ def machine(figures: list[MetricSpec]) -> str:
     return ", ".join(parts)
 
 
-def print_figures(figures: list[MetricSpec], markdown: bool) -> None:
+def print_figures(figures: list[Measurement], markdown: bool) -> None:
     """Print one row per label, optionally as Markdown."""
     for group in ([each for each in figures if each.at], [each for each in figures if not each.at]):
         columns = dict.fromkeys(figure.at for figure in group)
