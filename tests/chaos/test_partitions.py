@@ -118,7 +118,8 @@ def test_every_node_serves_every_slot_of_every_level_over_one_dead_link(tmp_path
                     assert replies == [expected] * len(replies)
 
             async def dead_links() -> list[Any]:
-                return [(await node.status() or {})["dead_links"] for node in nodes]
+                reports = [await node.status() or {} for node in nodes]
+                return [[{key: link[key] for key in ("between", "relay")} for link in each["dead_links"]] for each in reports]
 
             async def is_direct() -> bool:
                 return await dead_links() == [[], [], []]
