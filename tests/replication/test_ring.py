@@ -388,6 +388,7 @@ def test_members_of_older_releases_are_compared_slot_by_slot(net: Network, monke
 def test_slot_by_slot_comparisons_are_spread_over_the_round(net: Network, monkeypatch: pytest.MonkeyPatch) -> None:
     # As under heavy writes: too many records have changed for a joint digest.
     monkeypatch.setattr("hypercache.store.Store.joint_digest", lambda *_: None)
+    monkeypatch.setattr("hypercache.replication.sync.repair.REPAIR_JOINT_SLOTS_COUNT", SLOTS // 16)
     node = Cluster(net, 2, 2, repair=4.0).nodes[0]
     repair, requests = node.replication.repair, node.metrics.meter(DigestRequest.TYPE)
     rounds = repair.rounds

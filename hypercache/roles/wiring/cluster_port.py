@@ -86,7 +86,9 @@ class Peering:
         node_type: int = NodeType.CACHE,
         capabilities: int = 0,  # role-specific, in addition to the common ones
         endpoint_for: Callable[[str, int], Any] | None = None,
+        default_zone: Callable[[], str] = platform.node,
     ) -> None:
+        self._zone = settings.node.zone or default_zone()
         self._settings = settings
         self._identity = identity
         self._name = name
@@ -170,7 +172,7 @@ class Peering:
             capabilities=self._capabilities(),
             node_type=self._node_type,
             cluster_client_address=cluster_client_address,
-            zone=settings.node.zone or platform.node(),
+            zone=self._zone,
         )
         bootstraps = bool(cluster.bootstrap_expect and cluster.join) and self._node_type == NodeType.CACHE
         membership = Membership(

@@ -101,6 +101,8 @@ class SimulatedNode:
             wall=host.wall,
             tracer=tracer,
             control=control,
+            # A simulation must not depend on the name of the machine.
+            default_zone=str,
             endpoint_for=lambda address, _port: Endpoint(world.wires, host, lambda: world.host_at(address)),
         )
         self.server = server = ServerContext(
