@@ -56,7 +56,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     cluster = Cluster(tmp_path_factory.mktemp("cluster"))
     try:
         for _ in range(3):
-            first = cluster.add()
+            first = cluster.add(NodeProcess, "--set", "cluster.sharding=on")
         wait_until(lambda: b"cluster_size:3" in first.execute_command("CLUSTER", "INFO"), what="slots for all nodes")
         cluster.add(ProxyProcess)
         cluster.add(ProxyProcess, "--set", "proxy.near_cache=1mb")
