@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 import pytest_twisted
 
-from hypercache.wire import Extension
+from hypercache.wire import Extension, Operation
 from hypercache.wire.messages import Heartbeat, HeartbeatResponse, ReplicateData, ReplicateResponse
 from hypercache.wire.tracing import root
 from tests.certificates import TestAuthority
@@ -116,7 +116,9 @@ async def exchange(made: list[LinkedNode], count: int, *, traced: bool) -> None:
     assert not [wrong for each in running.values() for wrong in each.wrong]
     assert sum(each.answered for each in running.values()) == count // len(pairs) * len(pairs)
     for node, start in zip(made, before, strict=True):
-        handled = Counter((each.link.node_id, type(each.message).__name__) for each in node.handled[start:])
+        # Nodes also send empty units of their own, for example after a repair.
+        received = [each for each in node.handled[start:] if getattr(each.message, "operation", None) != Operation.UNIT]
+        handled = Counter((each.link.node_id, type(each.message).__name__) for each in received)
         for (source, target), each in running.items():
             if target == node.node_id:
                 # Nodes also send their own heartbeats.
