@@ -61,6 +61,8 @@ def test_connections_follow_their_number_to_the_store_and_back(number: int) -> N
     node.run("SET", "k", "durable")
     assert node.store().peek(b"k") == b"durable"
     assert node.client.keyspace.index_of(node.store()) == number
+    assert b"db%d:keys=1," % number in node.run("INFO", "keyspace")
+    assert b"store_accounts:keys=1," in node.run("INFO", "keyspace")
     assert decode_state(encode_state(node.machine.control.state)).databases == {number: "accounts"}
     assert node.run("HYPERCACHE.STORE", "UNMAP", number) == OK
     assert node.run("GET", "k") == bulk(b"before")

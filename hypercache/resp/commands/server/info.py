@@ -166,8 +166,12 @@ def _keyspace(session: Session) -> Mapping[str, str | int | float]:
             keys, expires = sum(map(store.count_in_slot, slots)), sum(map(store.volatile_in_slot, slots))
         if keys:
             index = keyspace.index_of(store)
-            name = f"db{index}" if index >= 0 else f"store_{store.name}"
-            fields[name] = f"keys={keys},expires={expires},avg_ttl={store.average_ttl_ms()}"
+            counts = f"keys={keys},expires={expires},avg_ttl={store.average_ttl_ms()}"
+            if index >= 0:
+                fields[f"db{index}"] = counts
+            # A named store that a number is mapped to is listed under both.
+            if index < 0 or index in keyspace.mapped:
+                fields[f"store_{store.name}"] = counts
     return fields
 
 
