@@ -49,14 +49,20 @@ class _Demand(NamedTuple):
 
 
 class AutoSharding:
-    """The automatic sharding of a node or proxy (`hypercache.resp.contracts.AutoSharding`)."""
+    """The automatic sharding of a node or proxy (`hypercache.resp.contracts.AutoSharding`).
 
-    def __init__(self, stores: NamedStores, waiters: StateWaiters, ring: RingView, router: Router, *, clock: Any) -> None:
+    If ``eager`` is False, a script that works on the sharded store does not start a switch.
+    """
+
+    def __init__(
+        self, stores: NamedStores, waiters: StateWaiters, ring: RingView, router: Router, *, clock: Any, eager: bool = True
+    ) -> None:
         self._stores = stores
         self._waiters = waiters
         self._ring = ring
         self._router = router
         self._clock = clock
+        self._eager = eager
         self._state: ControlState | None = None  # the state that `_statuses` describes
         self._statuses: dict[str, _Status] = {}
         # The uses that this node is getting recorded, and those that it has given up on, with the time of the next attempt.
@@ -112,7 +118,7 @@ class AutoSharding:
             self._state, self._statuses = state, {}
         status = self._statuses.get(name)
         if status is None:
-            status = self._statuses[name] = _status_in(state, name)
+            status = self._statuses[name] = _status_in(state, name, eager=self._eager)
         return status
 
     def _is_local(self, store: StoreLike) -> bool:
@@ -201,11 +207,11 @@ class AutoSharding:
         self._stores.record_use(name, cross_slot=use is Use.CROSS_SLOT, done=on_reply)
 
 
-def _status_in(state: ControlState, name: str) -> _Status:
+def _status_in(state: ControlState, name: str, *, eager: bool) -> _Status:
     known, unsharded = sharding_of(state, name), name in state.layout.unsharded
     records = awaited_by = Use.NONE
     if state.ring and known.use is not Use.CROSS_SLOT and may_record_use(state, name):
-        records = Use.SCRIPT if known.eager and known.use is Use.NONE else Use.CROSS_SLOT
+        records = Use.SCRIPT if eager and known.eager and known.use is Use.NONE else Use.CROSS_SLOT
     if not unsharded and should_be_unsharded(state, name, state.ring):
         # Scripts work on a sharded store too, so they do not wait while data moves.
         awaited_by = Use.SCRIPT if is_held_by_all(state, name, state.ring) else Use.CROSS_SLOT

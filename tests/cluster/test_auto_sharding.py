@@ -122,6 +122,15 @@ def test_a_script_that_fails_on_a_store_of_an_earlier_release_causes_the_switch(
     assert client.ask(*UNDECLARED) == 1
 
 
+@pytest.mark.parametrize(("port", "unsharded"), [("9379", ()), ("OFF", ("default",))])
+def test_a_working_script_keeps_the_store_sharded_if_the_cluster_port_is_configured(port: str, unsharded: tuple[str, ...]) -> None:
+    cluster = Cluster(3, f"resp_cluster.listen={port}")
+    assert [cluster.ask(number, *ONE_KEY) for number in (1, 2, 3)] == [1, 2, 3]
+    cluster.run(0.3)
+    assert cluster.state.layout.unsharded == unsharded
+    assert cluster.ask(1, "MSETNX", "x", 1, "y", 2) == 1
+
+
 def test_a_node_that_has_not_applied_the_switch_does_not_refuse_a_forwarded_command() -> None:
     cluster = Cluster(3)
     primary = cluster.primary()

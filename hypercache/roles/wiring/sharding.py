@@ -14,6 +14,7 @@ from hypercache.cluster_state.plans import target_of
 from hypercache.cluster_state.sharding import affects_sharding
 from hypercache.cluster_state.state import ControlState
 from hypercache.limits import CLOCK_SKEW_MAX_SECONDS, SUSPICION_PAUSE_SECONDS, TOMBSTONE_SETTLE_SECONDS
+from hypercache.net.endpoints import OFF
 from hypercache.net.peers.handlers import OneWayHandler
 from hypercache.persistence.identity import FORKED, REPLACED, Identity
 from hypercache.proxy.filtering.filtering import Filtering
@@ -202,7 +203,11 @@ class ShardingWiring:
     def unshard_on_demand(self, stores: ClusterStores) -> None:
         """Let commands unshard the stores in mode ``auto``. Call after `serve`. Clients that are redirected never do."""
         if self._settings.cluster.routing != "redirect":
-            self._server.auto_sharding = AutoSharding(stores, stores.waiters, self.ring, self.router, clock=self._reactor)
+            # A configured Redis Cluster port means that the operator relies on sharding.
+            eager = self._settings.resp_cluster.listen.strip().lower() in ("", OFF)
+            self._server.auto_sharding = AutoSharding(
+                stores, stores.waiters, self.ring, self.router, clock=self._reactor, eager=eager
+            )
 
     def applied(self, before: ControlState, after: ControlState) -> None:
         """Follow a change of the cluster state, after the ring has."""
