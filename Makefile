@@ -166,7 +166,7 @@ browser: $(VENV)/.installed-dev
 		&& npm install --prefix $(BROWSER_TOOLS) --ignore-scripts --no-package-lock --no-audit --no-fund --loglevel error >/dev/null \
 		&& touch $(BROWSER_TOOLS)/.installed; } || true
 
-# Runs the test suites of Redis and redis-py against nodes: `make suites ARGS="redis unit/type/list"` (docs/internals/testing.md).
+# Runs the test suites of Redis, Valkey and redis-py against nodes: `make suites ARGS="redis unit/type/list"` (docs/internals/testing.md).
 suites: $(VENV)/.installed-dev build servers
 	$(BIN)/python tools/suites.py $(ARGS)
 

@@ -1,9 +1,11 @@
 #!/usr/bin/env python3
-"""Runs the Redis and redis-py test suites against a node, and reports unexpected failures (docs/internals/testing.md).
+"""Runs the Redis, Valkey and redis-py test suites against a node, and reports unexpected failures (docs/internals/testing.md).
 
 tools/suites.py                              all
 tools/suites.py redis unit/type/list ...     some units of Redis' tests
-tools/suites.py redis-three unit/multi ...   the same on three nodes, at one that is not the primary
+tools/suites.py valkey unit/type/list ...    some units of Valkey's tests
+tools/suites.py redis --known ...            also the tests that are expected to fail
+tools/suites.py redis-three unit/multi ...   Redis' tests on three nodes, at one that is not the primary
 tools/suites.py redis-py tests/test_lock.py  some files of redis-py's
 """
 
@@ -21,7 +23,7 @@ import tomllib
 from contextlib import ExitStack, contextmanager
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterator, Sequence
@@ -33,6 +35,21 @@ ROOT: Final = Path(__file__).parents[1]
 WORK: Final = ROOT / "build" / "suites"
 BIN: Final = ROOT / ".venv" / "bin"
 KNOWN: Final = Path(__file__).with_name("differences.toml")
+
+
+class Suite(NamedTuple):
+    """The Tcl tests in a source package of Debian."""
+
+    package: str
+    version: str
+    release: str  # the Debian release that has this version
+    server_variable: str  # the environment variable that may name a server; the client programs next to it are preferred
+
+
+REDIS: Final = Suite("redis", "8.0", "trixie", "REDIS8_SERVER")
+VALKEY: Final = Suite("valkey", "9", "forky", "VALKEY9_SERVER")
+DEBIAN: Final = "http://deb.debian.org/debian"
+DEBIAN_KEYS: Final = "/usr/share/keyrings/debian-archive-keyring.gpg"
 
 REDIS_PY: Final = "redis==8.2.1"
 REDIS_PY_NEEDS: Final = ("pytest", "pytest-asyncio", "pytest-timeout", "numpy", "PyJWT", "xxhash", "opentelemetry-sdk")
@@ -83,10 +100,10 @@ TAGS: Final = "-slow -needs:repl"
 UNIT_SECONDS: Final = 1200
 JOIN_SECONDS: Final = 120
 OPENED: Final = ("acl", "acl-v2", "auth", "info", "limits", "pubsubshard")
-"""Units whose first tests ask no more of a server than others do, and say all the same that they want one of their own start."""
+"""Units whose first block is tagged ``external:skip``, although it works with an external server."""
 
 ALWAYS_SYNCED: Final = ("unit/type/stream-cgroups",)
-"""Units that set ``appendfsync always``, which a node takes where it is so already."""
+"""Units that set ``appendfsync always``, which a node accepts only if it was started with it."""
 
 ON_THREE_NODES: Final = ("Circular BRPOPLPUSH",)
 """Tests that fail only at a node that is not the primary. There, each hop of a chain of blocked moves takes a round trip."""
@@ -182,77 +199,90 @@ def redis_server(port: int) -> list[str]:
     ]
 
 
-# Redis' tests
+# The tests of Redis and Valkey
 
 
-def redis_source() -> Path:
-    """Return the sources of the Redis that Debian has, from its archive."""
-    found = sorted(WORK.glob("redis-7.*/runtest"))
-    if not found:
-        program = shutil.which("apt-get") or sys.exit("the sources of Redis come from Debian's archive: there is no apt-get here")
-        apt = WORK / "apt"
+def download(suite: Suite, target: Path) -> None:
+    """Unpack a suite's source package from Debian's archive. The system's package lists are not changed."""
+    program = shutil.which("apt-get") or sys.exit(f"the tests of {suite.package} come from Debian's archive, which needs apt-get")
+    with tempfile.TemporaryDirectory(dir=WORK) as directory:
+        apt = Path(directory)
         for each in ("lists/partial", "cache/archives/partial", "sources"):
-            (apt / each).mkdir(parents=True, exist_ok=True)
-        for path in (Path("/etc/apt/sources.list"), *Path("/etc/apt/sources.list.d").glob("*")):
-            if path.exists():
-                text = re.sub(r"(?m)^(Types:\s*|)deb(?=\s)", r"\1deb-src", path.read_text())
-                (apt / "sources" / path.name).write_text(text)
-        options = {"State::Lists": "lists", "Cache": "cache", "Etc::SourceParts": "sources"}
-        given = [
-            "-o",
-            "Dir::Etc::SourceList=/dev/null",
-            "-oAPT::Sandbox::User=root",
-            *(f"-oDir::{name}={apt / each}" for name, each in options.items()),
-        ]
-        subprocess.run([program, "-qq", *given, "update"], check=False)
-        subprocess.run([program, "-qq", *given, "source", "--download-only", "redis"], cwd=WORK, check=True)
-        (archive,) = WORK.glob("redis_*.orig.tar.gz")
-        shutil.unpack_archive(archive, WORK, filter="data")
-        found = sorted(WORK.glob("redis-7.*/runtest"))
-    for name in ("redis-cli", "redis-benchmark"):
-        link, tool = found[0].parent / "src" / name, shutil.which(name)
-        if tool and not link.exists():
+            (apt / each).mkdir(parents=True)
+        (apt / "sources.list").write_text(f"deb-src [signed-by={DEBIAN_KEYS}] {DEBIAN} {suite.release} main\n")
+        paths = {"State::Lists": "lists", "Cache": "cache", "Etc::SourceList": "sources.list", "Etc::SourceParts": "sources"}
+        command = [program, "-qq", "-oAPT::Sandbox::User=root", *(f"-oDir::{name}={apt / each}" for name, each in paths.items())]
+        subprocess.run([*command, "update"], check=True)
+        subprocess.run([*command, "source", "--download-only", "--tar-only", suite.package], cwd=apt, check=True)
+        archive = next(apt.glob(f"{suite.package}_{suite.version}.*.orig.tar.*"), None)
+        if archive is None:
+            sys.exit(f"Debian {suite.release} no longer has {suite.package} {suite.version}")
+        shutil.unpack_archive(archive, apt / "unpacked", filter="data")
+        (source,) = (apt / "unpacked").iterdir()
+        source.rename(target)
+
+
+def prepared_source(suite: Suite) -> Path:
+    """Return the directory of a suite, with the programs that its tests call."""
+    source = WORK / f"{suite.package}-{suite.version}"
+    if not source.exists():
+        download(suite, source)
+    newer = os.environ.get(suite.server_variable)
+    path = os.pathsep.join([str(Path(newer).parent), os.environ["PATH"]]) if newer else None
+    # Valkey's suite checks that the server program exists, but does not start it.
+    for name in ("cli", "benchmark", "server"):
+        link = source / "src" / f"{suite.package}-{name}"
+        link.unlink(missing_ok=True)
+        if tool := shutil.which(link.name, path=path) or shutil.which(f"redis-{name}", path=path):
             link.symlink_to(tool)
     for name in OPENED:
-        unit = found[0].parent / "tests" / "unit" / f"{name}.tcl"
+        unit = source / "tests" / "unit" / f"{name}.tcl"
         text = unit.read_text()
         if "external:run" not in text:
             unit.write_text(text.replace("external:skip", "external:run", 1))
-    return found[0].parent
+    return source
 
 
-def run_redis(wanted: Sequence[str], known: Collection[str], start: Start = one_node) -> dict[str, str]:
-    """Run Redis' units, each on fresh nodes, and return the failures. Known failures are skipped: they would spoil later tests."""
+def units_of(suite: Suite, source: Path) -> list[str]:
+    """Return the units that can run against an external server. The others test replication, persistence and Redis Cluster."""
+    found = sorted(path for folder in ("unit", "unit/type") for path in (source / "tests" / folder).glob("*.tcl"))
+    return [*(str(path.relative_to(source / "tests").with_suffix("")) for path in found), f"integration/{suite.package}-cli"]
+
+
+def run_tcl(suite: Suite, wanted: Sequence[str], known: Collection[str], start: Start = one_node) -> dict[str, str]:
+    """Run a suite's units, each on fresh nodes, and return the failures. Skips known failures, which can spoil later tests."""
     left_out = [*known, *(ON_THREE_NODES if start is three_nodes else ())]
     skipped = [part for name in left_out for part in ("--skiptest", name)]
-    source = redis_source()
-    listed = re.search(r"set ::all_tests \{(.*?)\}", (source / "tests" / "test_helper.tcl").read_text(), re.DOTALL)
-    assert listed is not None, "the suite lists its units"
+    source = prepared_source(suite)
     failures: dict[str, str] = {}
-    for unit in wanted or listed[1].split():
+    total_passed = total_skipped = 0
+    for unit in wanted or units_of(suite, source):
         with start("always" if unit in ALWAYS_SYNCED else "everysec") as port:
             command = ["./runtest", "--host", "127.0.0.1", "--port", str(port), "--baseport", str(free_port()), "--durable"]
-            written = WORK / f"{unit.replace('/', '-')}.txt"
+            written = WORK / f"{suite.package}-{unit.replace('/', '-')}.txt"
             with written.open("w") as output:
                 limited = ["timeout", "--foreground", str(UNIT_SECONDS), *command, "--tags", TAGS, *skipped, "--single", unit]
                 ended = subprocess.run(limited, cwd=source, stdout=output, stderr=output, check=False)
         lines = COLOURS.sub("", written.read_text(errors="replace")).splitlines()
         passed = sum(line.startswith("[ok]") for line in lines)
+        total_passed += passed
+        total_skipped += sum(line.startswith("[skip]") for line in lines)
         failed = _failures_in(unit, lines)
         if ended.returncode and not failed:
             failed = {f"{unit} as a whole": f"ended with {ended.returncode}: see {written}"}
-        failures |= failed
+        failures |= {f"{name} ({suite.package})": text for name, text in failed.items()}
         why = set() if passed else {line.rpartition(": ")[2] for line in lines if line.startswith("[ignore]")}
         say(f"{unit}: {passed} passed{''.join(f'; {name}' for name in (*failed, *sorted(why)))}")
+    say(f"{suite.package} {suite.version}: {total_passed} passed, {len(failures)} failed, {total_skipped} skipped as known")
     return failures
 
 
 def _failures_in(unit: str, lines: Sequence[str]) -> dict[str, str]:
     failed: dict[str, str] = {}
-    for place, line in enumerate(lines):
+    for i, line in enumerate(lines):
         if line.startswith(("[err]: ", "[exception]: ", "[TIMEOUT]: ")):
             name = line.partition(": ")[2].rpartition(" in tests/")[0] or f"{unit} as a whole"
-            failed[name] = " ".join([line, *lines[place + 1 : place + 4]])[:1000]
+            failed[name] = " ".join([line, *lines[i + 1 : i + 4]])[:1000]
     return failed
 
 
@@ -300,18 +330,28 @@ def run_redis_py(wanted: Sequence[str], known: Collection[str]) -> dict[str, str
     return failures
 
 
+def known_failures(suite: str) -> set[str]:
+    """Return the tests of a suite that are expected to fail."""
+    differences = tomllib.loads(KNOWN.read_text())["difference"]
+    return {name for each in differences for key in ("tests", suite.removesuffix("-three")) for name in each.get(key, ())}
+
+
 def main() -> None:
     """Run what the command line names."""
-    suites: dict[str, Callable[[Sequence[str], Collection[str]], dict[str, str]]]
-    suites = {"redis": run_redis, "redis-three": partial(run_redis, start=three_nodes), "redis-py": run_redis_py}
-    named, wanted = (sys.argv[1:2], sys.argv[2:]) if sys.argv[1:] else (list(suites), [])
+    suites: dict[str, Callable[[Sequence[str], Collection[str]], dict[str, str]]] = {
+        "redis": partial(run_tcl, REDIS),
+        "valkey": partial(run_tcl, VALKEY),
+        "redis-three": partial(run_tcl, REDIS, start=three_nodes),
+        "redis-py": run_redis_py,
+    }
+    arguments = [each for each in sys.argv[1:] if each != "--known"]
+    named, wanted = (arguments[:1], arguments[1:]) if arguments else (list(suites), [])
     if not set(named) <= suites.keys():
         sys.exit(__doc__)
     WORK.mkdir(parents=True, exist_ok=True)
-    known = {name for each in tomllib.loads(KNOWN.read_text())["difference"] for name in each["tests"]}
     failures: dict[str, str] = {}
     for suite in named:
-        failures |= suites[suite](wanted, known)
+        failures |= suites[suite](wanted, () if "--known" in sys.argv else known_failures(suite))
     for name, text in failures.items():
         say(f"\n{name}\n    {text}")
     say(f"\n{len(failures)} differences that are not known")
