@@ -19,7 +19,7 @@ from hypercache.wire.messages import ReplicateData, ReplicateResponse, SlotRecor
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
-    from hypercache.store.store import Replay
+    from hypercache.store.replica import Replay
     from hypercache.wire import Extension
 
 _NS_PER_MS: Final = 1_000_000

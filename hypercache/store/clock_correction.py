@@ -10,65 +10,58 @@ from typing import TYPE_CHECKING, Final
 
 from hypercache.slots import slots_in
 from hypercache.store.replica import MS_SHIFT
-from hypercache.store.slot_ops import SlotOperations
 
 if TYPE_CHECKING:
-    from hypercache.store.operation_log import OperationLog
+    from hypercache.store.store import Store
 
 _BACKDATE_STEP: Final = 40 * 366 * 24 * 3_600_000 << MS_SHIFT
 """Forty years. Stamps moved back by this precede all current stamps and keep their relative order."""
 
 
-class ClockCorrection(SlotOperations):
-    """Base class of `hypercache.store.Store` that adds clock correction."""
+def correct(store: Store, limit: int, *, anew: bool) -> int:
+    """Remove all stamps above ``limit``, so that new stamps follow the clock again. Returns the number of affected keys.
 
-    __slots__ = ()
+    No other node has accepted a stamp above ``limit``. With ``anew``, the records and deletions in this node's primary slots
+    get new stamps and are replicated, because a primary has the latest state. All others are backdated and lose against the
+    primary's copy.
+    """
+    table, tombstones, owned = store.table, store._tombstones, store.owned
+    # This call completes a pending lazy flush while its floor is still unchanged.
+    store.slots_in_use()
+    slots = list(slots_in(store.nonempty_slots()))
+    table.turn_back(table.now_ms << MS_SHIFT)
+    store.floor = _backdate(store.floor, limit)
+    tombstones.forget_marks_above(limit)
+    store.operation_log.clear()
+    if store._histories is not None:
+        store._histories.clear()
+    future: list[tuple[int, bytes]] = []
+    for slot in slots:
+        latest = max([stamp for _, stamp in store.slot_summary(slot)], default=0)
+        if latest <= limit:
+            table.observe(latest)
+            continue
+        for key in store.slot_keys(slot):
+            stamp = table.stamp_of(key) or tombstones.get(slot, key)
+            if stamp > limit:
+                future.append((slot, key))
+            else:
+                table.observe(stamp)
+    for slot, key in future:
+        _restamp(store, slot, key, limit, anew=anew and (owned is None or bool(owned[slot])))
+    return len(future)
 
-    operation_log: OperationLog
 
-    def correct(self, limit: int, *, anew: bool) -> int:
-        """Remove all stamps above ``limit``, so that new stamps follow the clock again. Returns the number of affected keys.
-
-        No other node has accepted a stamp above ``limit``. With ``anew``, the records and deletions in this node's primary slots
-        get new stamps and are replicated, because a primary has the latest state. All others are backdated and lose against the
-        primary's copy.
-        """
-        table, tombstones, owned = self.table, self._tombstones, self.owned
-        # This call completes a pending lazy flush while its floor is still unchanged.
-        self.slots_in_use()
-        slots = list(slots_in(self.nonempty_slots()))
-        table.turn_back(table.now_ms << MS_SHIFT)
-        self.floor = _backdate(self.floor, limit)
-        tombstones.forget_marks_above(limit)
-        self.operation_log.clear()
-        if self._histories is not None:
-            self._histories.clear()
-        future: list[tuple[int, bytes]] = []
-        for slot in slots:
-            latest = max([stamp for _, stamp in self.slot_summary(slot)], default=0)
-            if latest <= limit:
-                table.observe(latest)
-                continue
-            for key in self.slot_keys(slot):
-                stamp = table.stamp_of(key) or tombstones.get(slot, key)
-                if stamp > limit:
-                    future.append((slot, key))
-                else:
-                    table.observe(stamp)
-        for slot, key in future:
-            self._restamp(slot, key, limit, anew=anew and (owned is None or bool(owned[slot])))
-        return len(future)
-
-    def _restamp(self, slot: int, key: bytes, limit: int, *, anew: bool) -> None:
-        table, tombstones = self.table, self._tombstones
-        current = table.stamp_of(key)
-        stamp = table.next_stamp() if anew else _backdate(current or tombstones.get(slot, key), limit)
-        if current:
-            table.retime(key, table.deadline(key) or 0, stamp)
-        else:
-            tombstones.bury(slot, key, stamp, evicted=key in tombstones.evicted)
-        if anew and self.dirty is not None:
-            self.dirty[key] = 0
+def _restamp(store: Store, slot: int, key: bytes, limit: int, *, anew: bool) -> None:
+    table, tombstones = store.table, store._tombstones
+    current = table.stamp_of(key)
+    stamp = table.next_stamp() if anew else _backdate(current or tombstones.get(slot, key), limit)
+    if current:
+        table.retime(key, table.deadline(key) or 0, stamp)
+    else:
+        tombstones.bury(slot, key, stamp, evicted=key in tombstones.evicted)
+    if anew and store.dirty is not None:
+        store.dirty[key] = 0
 
 
 def _backdate(stamp: int, limit: int) -> int:

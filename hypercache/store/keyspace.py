@@ -14,8 +14,8 @@ from hypercache.limits import (
 )
 from hypercache.store.eviction import NO_EVICTION, EvictionPolicy
 from hypercache.store.guards import guarded_by
-from hypercache.store.replica import new_memory
 from hypercache.store.store import Events, Store
+from hypercache.store.table import new_memory
 
 if TYPE_CHECKING:
     import random

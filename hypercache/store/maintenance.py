@@ -6,20 +6,18 @@ Each step does a limited amount of work, independent of the number of keys.
 from __future__ import annotations
 
 from operator import itemgetter
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 from hypercache.slots import slot_of
-from hypercache.store.eviction import Candidate, code_of
-from hypercache.store.replica import MS_SHIFT, table_property
-from hypercache.store.versioned import Versioned
+from hypercache.store import field_expiry
+from hypercache.store.eviction import Candidate
+from hypercache.store.replica import MS_SHIFT
 
 if TYPE_CHECKING:
-    import random
     from collections.abc import Callable, Iterable
 
-    from hypercache.store.eviction import EvictionPolicy
     from hypercache.store.replica import Backing
-    from hypercache.store.tombstones import Tombstones
+    from hypercache.store.store import Store
 
 _TOMBSTONES_SHARE: Final = 4
 """A full store drops its oldest tombstones while they use more than 1/N of its memory, rather than refusing writes."""
@@ -46,230 +44,242 @@ _RELEASE_STEP_COUNT: Final = 512
 """Records expired or freed per step."""
 
 
-class MaintainedStore(Versioned):
-    """Base class of `hypercache.store.Store` that adds eviction and background maintenance."""
+def evict_one(store: Store) -> bool:
+    """Evict the highest-scoring key of a sample, or drop an expired key or some excess tombstones.
 
-    __slots__ = ("_checks_left", "_own_count", "_pinned", "_policy", "_runners_up")
-
-    evicted = table_property("evicted", "How many keys were evicted.")
-    samples = table_property("samples", "How many keys an eviction samples.")
-
-    def __init__(
-        self, origin: int, rng: random.Random, tombstones: Tombstones, policy: EvictionPolicy, samples: int, memory: Any = None
-    ) -> None:
-        super().__init__(origin, rng, tombstones, memory)
-        self.samples = samples
-        # Number of records in this node's primary slots, and checks left until the next recount.
-        self._own_count = self._checks_left = 0
-        # Pin count per key.
-        self._pinned: dict[bytes, int] = {}
-        self.table.pinned = self._pinned
-        self.policy = policy
-
-    @property
-    def policy(self) -> EvictionPolicy:
-        """The eviction policy. Setting an LFU policy starts frequency counting."""
-        return self._policy
-
-    @policy.setter
-    def policy(self, policy: EvictionPolicy) -> None:
-        self._policy = policy
-        self._runners_up: list[bytes] = []
-        self.table.counts_uses = policy.counts_uses
-        self.table.policy = code_of(policy)
-
-    def used_bytes(self) -> int:
-        """Return the store's approximate memory use, in bytes."""
-        return self.table.used_bytes + self.overhead_bytes()
-
-    def overhead_bytes(self) -> int:
-        """Return the approximate memory used in addition to the records, in bytes."""
-        return self._tombstones.used_bytes + (self._histories.used_bytes if self._histories is not None else 0)
-
-    def evict_one(self) -> bool:
-        """Evict the highest-scoring key of a sample, or drop an expired key or some excess tombstones.
-
-        Only keys in this node's primary slots are evicted (consistency.md, rule 10). Returns False if nothing can be evicted.
-        """
-        if self.shed_tombstones():
-            return True
-        policy = self._policy
-        if not policy.evicts:
-            return False
-        for _ in range(_SAMPLE_TRIES_COUNT if self._pinned or self._backing is not None else 1):
-            sample = self._sample(self.samples, volatile_only=policy.volatile_only)
-            if self._evict_best(sample + [key for key in self._runners_up if self._is_evictable(key)]):
-                return True
-        return self._backing is not None and self._tombstones.drop_some(self.dirty or (), evicted=True)
-
-    def shed_tombstones(self) -> bool:
-        """Drop some tombstones if they use too much memory. Returns False if none were dropped."""
-        return self._tombstones.used_bytes * _TOMBSTONES_SHARE > self.used_bytes() and self._tombstones.drop_some(self.dirty or ())
-
-    def has_own_share(self) -> bool:
-        """Return True if the primary slots hold their minimum share of the records, so some may be evicted for replica records."""
-        owned = self.owned
-        if owned is None:
-            return True
-        self._checks_left -= 1
-        if self._checks_left <= 0:
-            self._own_count = self.table.count_among(owned)
-            self._checks_left = max(_RECOUNT_MIN_CHECKS, self.count // _RECOUNT_SHARE)
-        return self._own_count * _OWN_SHARE >= self.count
-
-    def evict_among(self, slots: bytes, count: int) -> int:
-        """Evict up to ``count`` keys of the slots marked 1, because another node is out of memory. Returns the number evicted."""
-        policy = self._policy
-        tries = count + _SAMPLE_TRIES_COUNT if policy.evicts else 0
-        evicted = 0
-        while evicted < count and tries > 0:
-            tries -= 1
-            sample = self.table.sample(self.samples, policy.volatile_only, slots)
-            if not sample:
-                break
-            evicted += self._evict_best(sample)
-        return evicted
-
-    def pin(self, keys: Iterable[bytes]) -> None:
-        """Protect keys from eviction until a matching `unpin`, because pending commands need them."""
-        pinned = self._pinned
-        for key in keys:
-            pinned[key] = pinned.get(key, 0) + 1
-
-    def unpin(self, keys: Iterable[bytes]) -> None:
-        """Undo one `pin` of each key."""
-        pinned = self._pinned
-        for key in keys:
-            left = pinned[key] - 1
-            if left:
-                pinned[key] = left
-            else:
-                del pinned[key]
-
-    @property
-    def has_victims(self) -> bool:
-        """Whether the policy can evict any key."""
-        policy = self._policy
-        return policy.evicts and bool(self.table.volatile if policy.volatile_only else self.table.count)
-
-    def victims(self, count: int) -> list[bytes]:
-        """Return up to ``count`` keys that the policy would evict, without removing them."""
-        policy = self._policy
-        chosen: dict[bytes, None] = {}
-        for _ in range(count if policy.evicts else 0):
-            sampled = self._sample(self.samples, volatile_only=policy.volatile_only)
-            if not sampled:
-                break
-            sample = [key for key in sampled if key not in chosen]
-            if sample:
-                chosen[max(sample, key=lambda key: policy.score(self._candidate(key)))] = None
-        return list(chosen)
-
-    def expire_due(self) -> None:
-        """Remove all expired keys now, so that they no longer appear in any count."""
-        while self.soonest <= self.now_ms and self._expire_some()[0]:
-            pass
-
-    def due_keys(self, limit: int) -> list[bytes]:
-        """Return up to ``limit`` expired keys of this node's primary slots.
-
-        For stores whose keys expire only by a write (see `expires_alone`). The primary calls `delete_expired` with each key.
-        """
-        # Records that survive a lazy flush are checked once they are restored.
-        return [] if self.table.settles else self.table.due(limit, self.owned)
-
-    def delete_expired(self, key: bytes) -> bool:
-        """Delete an expired key as a write. Returns False if it has not expired or this node is not its primary."""
-        deadline = self.table.deadline(key)
-        return bool(deadline) and deadline <= self.now_ms and self._drop_expired(key)
-
-    @property
-    def settles(self) -> bool:
-        """Whether a lazy flush has surviving records still to restore. `release_one` restores them."""
-        return self.table.settles
-
-    def release_one(self) -> bool:
-        """Free some memory of flushed or dropped records. Returns False if there is none left."""
-        return self.table.release(_RELEASE_STEP_COUNT)
-
-    def release_all(self) -> None:
-        """Free everything that was removed. The owner of a store that gets no `maintain` calls must call this."""
-        while self.release_one():
-            pass
-
-    def maintain(self, out_of_time: Callable[[], bool], *, expires: bool = True) -> None:
-        """Free memory, collect tombstones and expire keys, until the work is done or ``out_of_time()`` returns True."""
-        while self.release_one():
-            if out_of_time():
-                return
-        if self._tombstones.used_bytes and self.forgets:
-            self._tombstones.collect(max(self.floor, (self.now_ms - self._tombstones.ttl_ms) << MS_SHIFT), out_of_time)
-        if expires and self.soonest <= self.now_ms and self._expires_alone and not self.keeps_expired:
-            self._expire_cycle(out_of_time)
-        if self._histories is not None:
-            self._histories.sweep(self._stamp_of, self.now_ms)
-
-    # Internals
-
-    def _expire_some(self) -> tuple[int, int]:
-        """Remove some expired keys. Returns the numbers of records checked and removed."""
-        has_listener = self._events is not None or self.table.invalidated is not None
-        need_keys = has_listener or (self.dirty is not None and not self.alone)
-        checked, dropped, expired = self.table.expire(_EXPIRY_STEP_COUNT, need_keys)
-        for key, stamp in expired or ():
-            self._remember_expired(key, stamp)
-            self._notify_expired(key)
-        self.expired += dropped
-        return checked, dropped
-
-    def _expire_cycle(self, out_of_time: Callable[[], bool]) -> None:
-        """Run one active expiry cycle, until it runs out of time or finds too few expired keys."""
-        checked = dropped = 0
-        while self.soonest <= self.now_ms:
-            some = self._expire_some()
-            checked += some[0]
-            dropped += some[1]
-            if not some[0] or out_of_time() or (checked > _EXPIRY_SCAN_COUNT and dropped * _EXPIRY_YIELD < checked):
-                return
-
-    def _sample(self, count: int, *, volatile_only: bool) -> list[bytes]:
-        """Return up to ``count`` random keys that this node may evict."""
-        return self.table.sample(count, volatile_only, self.owned)
-
-    def _is_evictable(self, key: bytes) -> bool:
-        deadline = self.table.deadline(key)
-        if deadline is None or (self._policy.volatile_only and not deadline):
-            return False
-        return self.owned is None or bool(self.owned[slot_of(key)])
-
-    def _evict_best(self, sample: list[bytes]) -> bool:
-        policy, backing, pinned = self._policy, self._backing, self._pinned
-        ranked: list[tuple[float, bytes]] = []
-        for key in sample:
-            if (pinned and key in pinned) or (backing is not None and self._is_unpersisted(backing, key)):
-                continue
-            candidate = self._candidate(key)
-            if candidate.deadline and candidate.deadline <= self.now_ms:
-                self._drop_expired(key)
-                return True
-            ranked.append((policy.score(candidate), key))
-        if not ranked:
-            return False
-        ranked.sort(key=itemgetter(0), reverse=True)
-        self._runners_up = [key for _, key in ranked[1 : 1 + _RUNNERS_UP]]
-        key = ranked[0][1]
-        self._evict(key)
-        self.evicted += 1
-        if self._events is not None:
-            self._events.happened(self, "e", "evicted", key)
+    Only keys in this node's primary slots are evicted (consistency.md, rule 10). Returns False if nothing can be evicted.
+    """
+    if store.shed_tombstones():
         return True
+    policy = store._policy
+    if not policy.evicts:
+        return False
+    for _ in range(_SAMPLE_TRIES_COUNT if store._pinned or store._backing is not None else 1):
+        sample = sample_keys(store, store.samples, volatile_only=policy.volatile_only)
+        if _evict_best(store, sample + [key for key in store._runners_up if _is_evictable(store, key)]):
+            return True
+    return store._backing is not None and store._tombstones.drop_some(store.dirty or (), evicted=True)
 
-    def _is_unpersisted(self, backing: Backing, key: bytes) -> bool:
-        """Return True if the storage tier has not acknowledged the record yet (consistency.md, rule 11)."""
-        dirty = self.dirty
-        return (dirty is not None and key in dirty) or backing.keeps(slot_of(key), key)
 
-    def _candidate(self, key: bytes) -> Candidate:
-        table = self.table
-        frequency = table.frequency(key) if table.counts_uses else 0
-        return Candidate(key, table.idle_ticks(key), frequency, table.deadline(key) or 0, self._rng.random())
+def shed_tombstones(store: Store) -> bool:
+    """Drop some tombstones if they use too much memory. Returns False if none were dropped."""
+    return store._tombstones.used_bytes * _TOMBSTONES_SHARE > store.used_bytes() and store._tombstones.drop_some(store.dirty or ())
+
+
+def has_own_share(store: Store) -> bool:
+    """Return True if the primary slots hold their minimum share of the records, so some may be evicted for replica records."""
+    owned = store.owned
+    if owned is None:
+        return True
+    store._checks_left -= 1
+    if store._checks_left <= 0:
+        store._own_count = store.table.count_among(owned)
+        store._checks_left = max(_RECOUNT_MIN_CHECKS, store.count // _RECOUNT_SHARE)
+    return store._own_count * _OWN_SHARE >= store.count
+
+
+def evict_among(store: Store, slots: bytes, count: int) -> int:
+    """Evict up to ``count`` keys of the slots marked 1, because another node is out of memory. Returns the number evicted."""
+    policy = store._policy
+    tries = count + _SAMPLE_TRIES_COUNT if policy.evicts else 0
+    evicted = 0
+    while evicted < count and tries > 0:
+        tries -= 1
+        sample = store.table.sample(store.samples, policy.volatile_only, slots)
+        if not sample:
+            break
+        evicted += _evict_best(store, sample)
+    return evicted
+
+
+def pin(store: Store, keys: Iterable[bytes]) -> None:
+    """Protect keys from eviction until a matching `unpin`, because pending commands need them."""
+    pinned = store._pinned
+    for key in keys:
+        pinned[key] = pinned.get(key, 0) + 1
+
+
+def unpin(store: Store, keys: Iterable[bytes]) -> None:
+    """Undo one `pin` of each key."""
+    pinned = store._pinned
+    for key in keys:
+        left = pinned[key] - 1
+        if left:
+            pinned[key] = left
+        else:
+            del pinned[key]
+
+
+def victims(store: Store, count: int) -> list[bytes]:
+    """Return up to ``count`` keys that the policy would evict, without removing them."""
+    policy = store._policy
+    chosen: dict[bytes, None] = {}
+    for _ in range(count if policy.evicts else 0):
+        sampled = sample_keys(store, store.samples, volatile_only=policy.volatile_only)
+        if not sampled:
+            break
+        sample = [key for key in sampled if key not in chosen]
+        if sample:
+            chosen[max(sample, key=lambda key: policy.score(_candidate(store, key)))] = None
+    return list(chosen)
+
+
+def expire_due(store: Store) -> None:
+    """Remove all expired keys now, so that they no longer appear in any count."""
+    while store.soonest <= store.now_ms and _expire_some(store)[0]:
+        pass
+
+
+def due_keys(store: Store, limit: int) -> list[bytes]:
+    """Return up to ``limit`` expired keys of this node's primary slots.
+
+    For stores whose keys expire only by a write (see `expires_alone`). The primary calls `delete_expired` with each key.
+    """
+    # Records that survive a lazy flush are checked once they are restored.
+    return [] if store.table.settles else store.table.due(limit, store.owned)
+
+
+def delete_expired(store: Store, key: bytes) -> bool:
+    """Delete an expired key as a write. Returns False if it has not expired or this node is not its primary."""
+    deadline = store.table.deadline(key)
+    return bool(deadline) and deadline <= store.now_ms and drop_expired(store, key)
+
+
+def release_one(store: Store) -> bool:
+    """Free some memory of flushed or dropped records. Returns False if there is none left."""
+    return store.table.release(_RELEASE_STEP_COUNT) or (store._due is not None and store._due.release(field_expiry.STEP_COUNT))
+
+
+def release_all(store: Store) -> None:
+    """Free everything that was removed. The owner of a store that gets no `maintain` calls must call this."""
+    while store.release_one():
+        pass
+
+
+def maintain(store: Store, out_of_time: Callable[[], bool], *, expires: bool = True) -> None:
+    """Free memory, collect tombstones and expire keys, until the work is done or ``out_of_time()`` returns True."""
+    while store.release_one():
+        if out_of_time():
+            return
+    if store._tombstones.used_bytes and store.forgets:
+        store._tombstones.collect(max(store.floor, (store.now_ms - store._tombstones.ttl_ms) << MS_SHIFT), out_of_time)
+    if expires and store.soonest <= store.now_ms and store._expires_alone and not store.keeps_expired:
+        _expire_cycle(store, out_of_time)
+    if store._histories is not None:
+        store._histories.sweep(store._stamp_of, store.now_ms)
+
+
+def drop_expired(store: Store, key: bytes) -> bool:
+    """Remove an expired key. Returns False if only its primary may do that."""
+    if store.keeps_expired:
+        return True
+    if not store._expires_alone:
+        if store.owned is not None and not store.owned[slot_of(key)]:
+            return False
+        store._delete(key)
+    else:
+        stamp = store.table.stamp_of(key)
+        store.table.delete(key)
+        _remember_expired(store, key, stamp)
+    store.expired += 1
+    _notify_expired(store, key)
+    return True
+
+
+def _notify_expired(store: Store, key: bytes) -> None:
+    """Report an expired key. Of all its replicas, only the primary publishes the keyspace event."""
+    if store.table.invalidated is not None:
+        store.table.invalidated[key] = 0
+    if store._events is not None and (store.owned is None or store.owned[slot_of(key)]):
+        store._events.happened(store, "x", "expired", key)
+
+
+def _remember_expired(store: Store, key: bytes, stamp: int) -> None:
+    """Keep the record's stamp as a tombstone, so that an older copy on another node cannot resurrect the key."""
+    if store.dirty is not None and not store.alone:
+        store._tombstones.bury(slot_of(key), key, stamp)
+
+
+def _evict(store: Store, key: bytes) -> None:
+    """Evict an existing key. With a storage tier, this does not count as a deletion."""
+    backing = store._backing
+    if backing is None:
+        store._delete(key)
+        return
+    mark = store.table.stamp_of(key) + 1
+    store.table.delete(key)
+    if store.dirty is not None and not backing.solo:
+        store._tombstones.bury(slot_of(key), key, mark, evicted=True)
+        store.dirty[key] = 0
+
+
+def _expire_some(store: Store) -> tuple[int, int]:
+    """Remove some expired fields, or else some expired keys. Returns the numbers of records checked and removed."""
+    if checked := store.expire_fields():
+        return checked, checked
+    has_listener = store._events is not None or store.table.invalidated is not None
+    need_keys = has_listener or (store.dirty is not None and not store.alone)
+    checked, dropped, expired = store.table.expire(_EXPIRY_STEP_COUNT, need_keys)
+    for key, stamp in expired or ():
+        _remember_expired(store, key, stamp)
+        _notify_expired(store, key)
+    store.expired += dropped
+    return checked, dropped
+
+
+def _expire_cycle(store: Store, out_of_time: Callable[[], bool]) -> None:
+    """Run one active expiry cycle, until it runs out of time or finds too few expired keys."""
+    checked = dropped = 0
+    while store.soonest <= store.now_ms:
+        some = _expire_some(store)
+        checked += some[0]
+        dropped += some[1]
+        if not some[0] or out_of_time() or (checked > _EXPIRY_SCAN_COUNT and dropped * _EXPIRY_YIELD < checked):
+            return
+
+
+def sample_keys(store: Store, count: int, *, volatile_only: bool) -> list[bytes]:
+    """Return up to ``count`` random keys that this node may evict."""
+    return store.table.sample(count, volatile_only, store.owned)
+
+
+def _is_evictable(store: Store, key: bytes) -> bool:
+    deadline = store.table.deadline(key)
+    if deadline is None or (store._policy.volatile_only and not deadline):
+        return False
+    return store.owned is None or bool(store.owned[slot_of(key)])
+
+
+def _evict_best(store: Store, sample: list[bytes]) -> bool:
+    policy, backing, pinned = store._policy, store._backing, store._pinned
+    ranked: list[tuple[float, bytes]] = []
+    for key in sample:
+        if (pinned and key in pinned) or (backing is not None and _is_unpersisted(store, backing, key)):
+            continue
+        candidate = _candidate(store, key)
+        if candidate.deadline and candidate.deadline <= store.now_ms:
+            drop_expired(store, key)
+            return True
+        ranked.append((policy.score(candidate), key))
+    if not ranked:
+        return False
+    ranked.sort(key=itemgetter(0), reverse=True)
+    store._runners_up = [key for _, key in ranked[1 : 1 + _RUNNERS_UP]]
+    key = ranked[0][1]
+    _evict(store, key)
+    store.evicted += 1
+    if store._events is not None:
+        store._events.happened(store, "e", "evicted", key)
+    return True
+
+
+def _is_unpersisted(store: Store, backing: Backing, key: bytes) -> bool:
+    """Return True if the storage tier has not acknowledged the record yet (consistency.md, rule 11)."""
+    dirty = store.dirty
+    return (dirty is not None and key in dirty) or backing.keeps(slot_of(key), key)
+
+
+def _candidate(store: Store, key: bytes) -> Candidate:
+    table = store.table
+    frequency = table.frequency(key) if table.counts_uses else 0
+    return Candidate(key, table.idle_ticks(key), frequency, table.deadline(key) or 0, store._rng.random())

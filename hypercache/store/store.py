@@ -1,8 +1,9 @@
 """A named key-value store with expiry, memory accounting and eviction.
 
-`hypercache.store.table` holds the records. `hypercache.store.replica` applies changes from other nodes,
-`hypercache.store.versioned` adds version vectors, `hypercache.store.maintenance` adds background work and eviction, and
-`hypercache.store.field_expiry` adds per-field expiry.
+`Store` holds all state and implements reads and writes; its records are in `hypercache.store.table`. The remaining operations are
+functions that take a store, one module per subject: `replica` (changes from other nodes), `versioned` (version vectors),
+`maintenance` (expiry and eviction), `slot_ops`, `clock_correction` and `field_expiry`. Only this package uses a store's private
+attributes.
 """
 
 from __future__ import annotations
@@ -19,19 +20,18 @@ from hypercache.levels import ASYNC
 from hypercache.limits import (
     DELTA_VALUE_MIN_BYTES,
     EVICTION_SAMPLES_COUNT,
-    PATCHED_STRING_MIN_BYTES,
     TOMBSTONE_TTL_SECONDS,
     TOMBSTONES_MAX_COUNT,
     WATCH_HANDOVER_SECONDS,
 )
 from hypercache.slots import SLOTS, slot_of
-from hypercache.store.eviction import NO_EVICTION, EvictionPolicy
-from hypercache.store.field_expiry import FieldExpiry
+from hypercache.store import clock_correction, field_expiry, maintenance, replica, slot_ops, versioned
+from hypercache.store.eviction import NO_EVICTION, EvictionPolicy, code_of
 from hypercache.store.histories import Histories
 from hypercache.store.missing_keys import MissingKeys, parse_token
 from hypercache.store.operation_log import OperationLog
-from hypercache.store.replica import table_property
-from hypercache.store.table import NEVER, TICK_MS
+from hypercache.store.replica import Record
+from hypercache.store.table import NEVER, STAMP_STEP, TICK_MS, new_table
 from hypercache.store.tombstones import Tombstones
 from hypercache.values import encoded, measured
 from hypercache.values.overlays import StringOverlay
@@ -41,17 +41,13 @@ if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
     from hypercache.store.replica import Backing
-    from hypercache.store.table import Frozen
+    from hypercache.store.table import Frozen, Table
 
 _IDLE_MAX_TICKS: Final = (1 << 30) - 1
 _GAP_BYTES: Final = 1 << 20
 _RANDOM_KEY_TRIES: Final = 100
 _PATTERN_MAX_BYTES: Final = 256
 """The longest pattern that the compiled table accepts."""
-
-
-Replay = Callable[[bytes, Any, bytes], Any]
-"""Runs commands on a key's value, possibly in place. Returns the result, or None if they cannot run."""
 
 
 class Awaited(Protocol):
@@ -85,6 +81,15 @@ class Pattern(Protocol):
     matches: Callable[[bytes], object]
 
 
+def table_property(name: str, doc: str) -> Any:
+    """Return a store property that is stored on the table, because compiled commands need it."""
+
+    def write(store: Any, value: Any) -> None:
+        setattr(store.table, name, value)
+
+    return property(attrgetter(f"table.{name}"), write, doc=doc)
+
+
 class Condition(property):
     """A store property that affects whether commands may access the table directly (`Table.direct`)."""
 
@@ -97,7 +102,7 @@ class Condition(property):
         super().__init__(attrgetter(f"_{name}"), change)
 
 
-class Store(FieldExpiry):
+class Store:
     """One named store.
 
     Args:
@@ -125,6 +130,7 @@ class Store(FieldExpiry):
             compared like any other until its primary deletes it by a write: on access there, or through `due_keys` and
             `delete_expired`.
         forgets: whether old tombstones are collected. False while a node that may lack them is offline.
+        keeps_expired: set while clients are paused. Expired keys are then reported as missing, but not removed.
         received: the journal of keys changed by other nodes, like `dirty`; None if it has no consumer.
         invalidated: the journal of keys that expired or were changed by a Raft log, for client-side caching. None if it has no
             consumer, or if the whole content has changed.
@@ -149,21 +155,41 @@ class Store(FieldExpiry):
     """
 
     __slots__ = (
+        "_backing",
+        "_checks_left",
         "_conflict_resolver",
+        "_digests",
+        "_due",
+        "_events",
+        "_expires_alone",
         "_guard",
+        "_histories",
+        "_joint_digests",
         "_log",
+        "_missing",
+        "_own_count",
+        "_pinned",
+        "_policy",
         "_pressure",
+        "_renewed",
+        "_rng",
+        "_runners_up",
         "_source",
+        "_tombstones",
         "_ttl_ms",
         "awaited",
         "before_flush",
         "created",
         "exchanges",
+        "floor",
+        "forgets",
         "instance",
+        "keeps_expired",
         "level",
         "name",
         "operation_log",
         "replicas",
+        "table",
     )
 
     events = Condition()
@@ -172,6 +198,15 @@ class Store(FieldExpiry):
     source = Condition()
     pressure = Condition()
     ttl_ms = Condition()
+    now_ms = table_property("now_ms", "The time of the current batch, Unix milliseconds; `advance` sets it.")
+    dirty = table_property("dirty", "The journal of keys to replicate.")
+    received = table_property("received", "The keys that changes from other nodes changed.")
+    invalidated = table_property("invalidated", "The keys that have expired, or that a log has changed.")
+    owned = table_property("owned", "1 for each slot whose primary this node is; None for all.")
+    alone = table_property("alone", "Whether the store has no replicas, and so keeps no tombstones.")
+    expired = table_property("expired", "How many keys have expired.")
+    evicted = table_property("evicted", "How many keys were evicted.")
+    samples = table_property("samples", "How many keys an eviction samples.")
     maxmemory = table_property("limit", "The store's memory limit in bytes; 0 if only the node's limit applies.")
     hits = table_property("hits", "How many keys were found.")
     misses = table_property("misses", "How many were not.")
@@ -190,10 +225,29 @@ class Store(FieldExpiry):
         tombstone_ttl_ms: int = int(TOMBSTONE_TTL_SECONDS * 1000),
         memory: Any = None,
     ) -> None:
-        super().__init__(origin, rng, Tombstones(tombstones_max, tombstone_ttl_ms), policy, samples, memory)
+        self.table: Table = new_table(origin, rng, memory)
+        self.table.tombstones = self._tombstones = Tombstones(tombstones_max, tombstone_ttl_ms)
+        self._rng = rng
+        self._expires_alone = True
+        self._backing: Backing | None = None
+        self._events: Any = None
+        self._histories: Histories | None = None  # version vectors; None in a last-writer-wins store
+        self._missing: MissingKeys | None = None  # None until a missing key is watched
+        self._due: Table | None = None  # field expiry index: each key with its earliest field deadline; created on first use
+        self._renewed: dict[bytes, Any] = {}  # values copied since the last snapshot, which are safe to modify in place
+        self._digests: dict[int, slot_ops.CachedDigest] = {}  # by slot
+        self._joint_digests: dict[bytes, slot_ops.CachedDigest] = {}  # by slot set
+        self._pinned: dict[bytes, int] = {}  # pin count per key
+        self.table.pinned = self._pinned
+        self._own_count = self._checks_left = 0  # records in this node's primary slots, and checks until the next recount
+        self.samples = samples
+        self.policy = policy
+        self.floor = 0
+        self.forgets = True
+        self.keeps_expired = False
         self._conflict_resolver: Any = None
         self._ttl_ms = 0
-        self._log = self._guard = self._source = self._pressure = self._events = None
+        self._log = self._guard = self._source = self._pressure = None
         self.operation_log = OperationLog()
         self.name = name
         self.maxmemory = maxmemory
@@ -260,11 +314,88 @@ class Store(FieldExpiry):
             self._histories = Histories(self._tombstones.ttl_ms)
         self.update_fast_path()
 
-    # Time
+    @property
+    def policy(self) -> EvictionPolicy:
+        """The eviction policy. Setting an LFU policy starts frequency counting."""
+        return self._policy
+
+    @policy.setter
+    def policy(self, policy: EvictionPolicy) -> None:
+        self._policy = policy
+        self._runners_up: list[bytes] = []
+        self.table.counts_uses = policy.counts_uses
+        self.table.policy = code_of(policy)
+
+    # Counters and memory
+
+    @property
+    def count(self) -> int:
+        """Number of records, including expired ones that have not been removed yet."""
+        return self.table.count
+
+    @property
+    def volatile(self) -> int:
+        """Number of records with a deadline."""
+        return self.table.volatile
+
+    @property
+    def tombstones(self) -> int:
+        """Number of tombstones."""
+        return self._tombstones.count
+
+    @property
+    def tombstones_lost(self) -> int:
+        """Number of tombstones dropped before all replicas were known to have them. Their keys may be resurrected."""
+        return self._tombstones.lost
+
+    @property
+    def has_victims(self) -> bool:
+        """Whether the policy can evict any key."""
+        policy = self._policy
+        return policy.evicts and bool(self.table.volatile if policy.volatile_only else self.table.count)
+
+    @property
+    def settles(self) -> bool:
+        """Whether a lazy flush has surviving records still to restore. `release_one` restores them."""
+        return self.table.settles
+
+    @property
+    def has_vectors(self) -> bool:
+        """Whether the store keeps version vectors."""
+        return self._histories is not None
+
+    def used_bytes(self) -> int:
+        """Return the store's approximate memory use, in bytes."""
+        return self.table.used_bytes + self.overhead_bytes()
+
+    def overhead_bytes(self) -> int:
+        """Return the approximate memory used in addition to the records, in bytes."""
+        histories = 0 if self._histories is None else self._histories.used_bytes
+        return self._tombstones.used_bytes + histories + (0 if self._due is None else self._due.used_bytes)
+
+    # Time and stamps
 
     def advance(self, now_ms: int) -> None:
         """Set the current time in Unix milliseconds. Stamps follow the wall clock but never decrease."""
         self.table.advance(now_ms)
+
+    @property
+    def soonest(self) -> int:
+        """Lower bound of all key and field deadlines, in Unix milliseconds."""
+        return self.table.soonest if self._due is None else min(self.table.soonest, self._due.soonest)
+
+    @property
+    def stamp(self) -> int:
+        """The latest stamp that this node has issued or seen."""
+        return self.table.stamp
+
+    def observe(self, stamp: int) -> None:
+        """Make all future stamps exceed ``stamp``."""
+        self.table.observe(stamp)
+
+    def next_stamp(self) -> int:
+        """Return a new local stamp, later than all stamps seen so far."""
+        return self.table.next_stamp()
 
     # Reading
 
@@ -280,6 +411,43 @@ class Store(FieldExpiry):
             table.hits += 1
             table.use(key)
         return value
+
+    def peek(self, key: bytes) -> Any:
+        """Return the value of a live key, or None, without counting an access."""
+        return None if self._expires_now(key) else self.table.get(key)
+
+    def record(self, key: bytes) -> Record | None:
+        """Return the live record of a key, or None.
+
+        If keys expire only by a write (see `expires_alone`), an expired record is returned unchanged until that write.
+        """
+        if self._expires_alone and self._expires_now(key):
+            return None
+        found = self.table.record(key)
+        if found is None:
+            return None
+        value, deadline, stamp = found
+        return Record(value, deadline, stamp)
+
+    def tombstone(self, key: bytes) -> int:
+        """Return the stamp of a key's deletion, or of its slot's floor if that covers it; 0 if none is known."""
+        tombstones = self._tombstones
+        if not tombstones.count and not tombstones.floors:
+            return 0
+        slot = slot_of(key)
+        stamp = tombstones.get(slot, key)
+        if not stamp and slot in tombstones.floors and self.table.deadline(key) is None:
+            stamp = tombstones.floors[slot]
+        return stamp if stamp > self.floor else 0
+
+    def is_evicted(self, key: bytes) -> bool:
+        """Return True if the key's tombstone marks an eviction: the storage tier still has the record."""
+        return key in self._tombstones.evicted
+
+    def buried(self) -> Iterator[tuple[bytes, int]]:
+        """Yield each tombstone as (key, stamp). If the store changes during iteration, some changes are missed."""
+        for slot in self._tombstones.slots():
+            yield from [(key, stamp) for key, stamp in self._tombstones.of_slot(slot).items() if stamp > self.floor]
 
     def contains(self, key: bytes) -> bool:
         """Return True if the key is live."""
@@ -369,13 +537,13 @@ class Store(FieldExpiry):
 
     def average_ttl_ms(self) -> int:
         """Return the mean remaining TTL of a sample of the keys with a deadline, in milliseconds."""
-        sample = [d for key in self._sample(20, volatile_only=True) if (d := self.deadline(key))]
+        sample = [d for key in maintenance.sample_keys(self, 20, volatile_only=True) if (d := self.deadline(key))]
         return sum(d - self.now_ms for d in sample) // len(sample) if sample else 0
 
     def keys(self) -> Iterator[bytes]:
         """Yield the live keys; the store must not change meanwhile."""
         for slot in self.slots_in_use():
-            yield from self._live_keys(slot)
+            yield from slot_ops.live_keys(self, slot)
 
     def scan(self, cursor: int, count: int, pattern: Pattern | None = None) -> tuple[int, list[bytes]]:
         """Return the next cursor (0 at the end) and the live keys of the next slots that match the pattern, if one is given.
@@ -393,7 +561,7 @@ class Store(FieldExpiry):
             return cursor, found
         seen = 0
         for slot in compress(range(cursor, SLOTS), self.table.slots(False)[cursor:]):
-            keys = self._live_keys(slot)
+            keys = slot_ops.live_keys(self, slot)
             found += keys if pattern is None or pattern.matches_all else filter(pattern.matches, keys)
             seen += len(keys)
             if seen >= count:
@@ -413,7 +581,7 @@ class Store(FieldExpiry):
                 return sample[0]
         # Nearly all keys have expired, or have not been restored yet after a lazy flush.
         slots = self.slots_in_use()
-        return next((key for slot in slots if owned is None or owned[slot] for key in self._live_keys(slot)), None)
+        return next((key for slot in slots if owned is None or owned[slot] for key in slot_ops.live_keys(self, slot)), None)
 
     # Writing
 
@@ -423,7 +591,7 @@ class Store(FieldExpiry):
         if self._ttl_ms and not deadline:
             deadline = table.now_ms + self._ttl_ms
         if self._conflict_resolver is not None:
-            self._succeed(key)
+            self._advance_vector(key)
         new = table.put(key, value, deadline, table.next_stamp())
         if new and self._tombstones.count:
             self._tombstones.discard(slot_of(key), key)
@@ -432,7 +600,7 @@ class Store(FieldExpiry):
         if new and self._events is not None:
             self._events.happened(self, "n", "new", key)
         if type(value) is not bytes:
-            self._watch_fields(key, value)
+            field_expiry.watch_fields(self, key, value)
             if self.awaited is not None:
                 self.awaited.changed(self, key)
 
@@ -442,7 +610,7 @@ class Store(FieldExpiry):
         A non-string value may be modified in place and must then be passed to `replace`. It is copied first if a snapshot shares
         it.
         """
-        return self._copy_on_write(key, self.get(key))
+        return field_expiry.copy_on_write(self, key, self.get(key))
 
     def replace(self, key: bytes, value: Any, by: Sequence[bytes] | None = None) -> None:
         """Set a value and keep the key's deadline, if it has one.
@@ -455,7 +623,7 @@ class Store(FieldExpiry):
         """
         deadline = self.deadline(key) or 0
         if self._due is not None:
-            self._linger(key, value)
+            field_expiry.linger(self, key, value)
         logs_deltas = self.dirty is not None and self._conflict_resolver is None
         if by is None or not logs_deltas or (len(value) if type(value) is bytes else measured(value)) < DELTA_VALUE_MIN_BYTES:
             self.put(key, value, deadline)
@@ -491,48 +659,6 @@ class Store(FieldExpiry):
         self.replace(key, value, by)
         return len(value)
 
-    def apply_commands(self, key: bytes, commands: bytes, deadline: int, stamp: int, follows: int, replay: Replay) -> bool | None:
-        """Apply a delta from another node.
-
-        Args:
-            key: the key.
-            commands: concatenated RESP commands; empty if only the deadline changed.
-            deadline: Unix milliseconds; 0 for none.
-            stamp: the change's stamp.
-            follows: the stamp of the base record.
-            replay: runs the commands on a value (`hypercache.raft_stores.command_replay.Replayer.replay`).
-
-        Returns:
-            True if it was applied, False if the local state is newer, or None if the full value is needed because the local record
-            is not the base or the commands cannot run.
-        """
-        if not self.is_later(key, stamp):
-            return False
-        if self.table.stamp_of(key) != follows:
-            return None
-        value = self.table.get(key)
-        if commands and type(value) is bytes and len(value) >= PATCHED_STRING_MIN_BYTES:
-            value = replay(key, StringOverlay(value), commands)
-            if value is not None:
-                value = self._patched(key, value.detach())
-        elif commands:
-            value = replay(key, self._copy_on_write(key, value), commands)
-        if value is None:
-            return None
-        if type(value) is not bytes:
-            self._watch_fields(key, value)
-        return self.apply_put(key, value, deadline, stamp)
-
-    def _patched(self, key: bytes, patches: Sequence[tuple[int, bytes]]) -> bytes:
-        """Apply (offset, data) pairs to a string, in place unless it is shared. Returns the result, which must be stored."""
-        if all(self.table.patch(key, *each) >= 0 for each in patches):
-            value: bytes = self.table.get(key)
-            return value
-        overlay = StringOverlay(self.table.get(key))
-        for each in patches:
-            overlay.patch(*each)
-        return overlay.copied()
-
     def delete(self, key: bytes) -> bool:
         """Delete a live key. Returns False if there is none."""
         if self._expires_now(key) or self.table.deadline(key) is None:
@@ -553,7 +679,7 @@ class Store(FieldExpiry):
         if deadline and deadline <= self.now_ms:
             return self.delete(key)
         if self._conflict_resolver is not None:
-            self._succeed(key)
+            self._advance_vector(key)
         # A version vector is sent only with the full record.
         followed = self.table.stamp_of(key) if self._conflict_resolver is None else 0
         stamp = self.table.next_stamp()
@@ -572,7 +698,7 @@ class Store(FieldExpiry):
         self.observe(stamp)
         deadline = self.deadline(key)
         if deadline is None:
-            self._bury(key, self.next_stamp())
+            replica.bury(self, key, self.next_stamp())
         else:
             self.table.retime(key, deadline, self.next_stamp())
         if self.dirty is not None:
@@ -647,9 +773,94 @@ class Store(FieldExpiry):
         """Insert a record from a snapshot, without a stamp, into a store that is being loaded."""
         self.table.put(key, value, deadline, 0)
         if type(value) is not bytes:
-            self._watch_fields(key, value)
+            field_expiry.watch_fields(self, key, value)
+
+    # Operations that other modules implement
+
+    is_later = replica.is_later
+    apply_put = replica.apply_put
+    apply_reload = replica.apply_reload
+    apply_delete = replica.apply_delete
+    add_tombstone = replica.add_tombstone
+    apply_deadline = replica.apply_deadline
+    apply_commands = replica.apply_commands
+    apply_flush = replica.apply_flush
+
+    version = versioned.version
+    vector_of = versioned.vector_of
+    vectors = versioned.vectors
+    apply_version = versioned.apply_version
+    restore_vector = versioned.restore_vector
+
+    evict_one = maintenance.evict_one
+    shed_tombstones = maintenance.shed_tombstones
+    has_own_share = maintenance.has_own_share
+    evict_among = maintenance.evict_among
+    pin = maintenance.pin
+    unpin = maintenance.unpin
+    victims = maintenance.victims
+    expire_due = maintenance.expire_due
+    due_keys = maintenance.due_keys
+    delete_expired = maintenance.delete_expired
+    release_one = maintenance.release_one
+    release_all = maintenance.release_all
+    maintain = maintenance.maintain
+
+    slots_in_use = slot_ops.slots_in_use
+    nonempty_slots = slot_ops.nonempty_slots
+    count_in_slot = slot_ops.count_in_slot
+    volatile_in_slot = slot_ops.volatile_in_slot
+    count_among = slot_ops.count_among
+    keys_in_slot = slot_ops.keys_in_slot
+    dump_slot = slot_ops.dump_slot
+    slot_summary = slot_ops.slot_summary
+    slot_digest = slot_ops.slot_digest
+    joint_digest = slot_ops.joint_digest
+    drop_slot = slot_ops.drop_slot
+    collect_slot = slot_ops.collect_slot
+    slot_in_sync = slot_ops.slot_in_sync
+    slot_floor = slot_ops.slot_floor
+    tombstone_slots = slot_ops.tombstone_slots
+    slot_keys = slot_ops.slot_keys
+
+    correct = clock_correction.correct
+
+    current = field_expiry.current
+    expire_fields = field_expiry.expire_fields
+    unwatch_fields = field_expiry.unwatch_fields
 
     # Internals
+
+    def _advance_vector(self, key: bytes) -> None:
+        """Record the version vector of the local write that is about to replace the key with the next stamp."""
+        histories = self._histories
+        assert histories is not None, "only stores that keep vectors ask for it"
+        slot = slot_of(key)
+        current = self.table.stamp_of(key) or self._tombstones.get(slot, key)
+        histories.succeed(slot, key, current, self.table.stamp + STAMP_STEP, self.now_ms)
+
+    def _expires_now(self, key: bytes) -> bool:
+        """Return True if the key has expired and this node may expire it, removing it as a side effect."""
+        table = self.table
+        if table.soonest > table.now_ms:
+            return False
+        deadline = table.deadline(key)
+        return deadline is not None and deadline != 0 and deadline <= table.now_ms and maintenance.drop_expired(self, key)
+
+    def _delete(self, key: bytes) -> None:
+        """Delete an existing key with a new stamp, and journal the deletion."""
+        if self._histories is not None and self.dirty is not None:
+            self._advance_vector(key)
+        self.table.delete(key)
+        if self.dirty is not None:
+            stamp = self.table.next_stamp()
+            if not self.alone:
+                self._tombstones.bury(slot_of(key), key, stamp)
+            self.dirty[key] = 0
+
+    def _stamp_of(self, slot: int, key: bytes) -> int:
+        """Return the stamp of the key's record or tombstone, or 0."""
+        return self.table.stamp_of(key) or self._tombstones.get(slot, key)
 
     def _invalidate_marks(self) -> None:
         """Change the mark of every key: writes may have happened that this store has not seen."""

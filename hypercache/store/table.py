@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from xxhash import xxh64_intdigest
 
+from hypercache.core import COMPILED
 from hypercache.slots import SLOTS, slot_of
 from hypercache.values import decoded, measured, type_of
 
@@ -447,3 +448,21 @@ class Table:
     def release(self, limit: int) -> bool:
         """Free some memory of removed records. Always returns False here, because Python frees them at once."""
         return False
+
+
+def new_table(origin: int, rng: random.Random, memory: Any = None) -> Any:
+    """Return an empty table, compiled if the core is available."""
+    if COMPILED:
+        from hypercache.core._compiled import Table as CompiledTable
+
+        return CompiledTable(origin, rng, memory)
+    return Table(origin, rng, memory)
+
+
+def new_memory() -> Any:
+    """Return the memory counter shared by a node's tables, or None without the compiled core."""
+    if not COMPILED:
+        return None
+    from hypercache.core._compiled import Memory
+
+    return Memory()

@@ -10,13 +10,15 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from hypercache.slots import slot_of
+from hypercache.store import replica
 from hypercache.store.histories import Histories
-from hypercache.store.replica import ORIGIN_BITS, ORIGIN_MASK, Replica
+from hypercache.store.table import ORIGIN_BITS, ORIGIN_MASK
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
     from hypercache.store.histories import FrozenVectors
+    from hypercache.store.store import Store
 
 
 class Version(msgspec.Struct, frozen=True):
@@ -28,66 +30,55 @@ class Version(msgspec.Struct, frozen=True):
     vector: dict[int, int]  # node id to the clock of its last write that this version has seen
 
 
-class Versioned(Replica):
-    """Base class of `hypercache.store.Store` that adds version vectors."""
+def version(store: Store, key: bytes) -> Version | None:
+    """Return the key's version, or None if it has neither a record nor a tombstone."""
+    slot = slot_of(key)
+    record = store.record(key)
+    if record is not None:
+        return Version(record.value, record.deadline, record.stamp, _full_vector(store, slot, key, record.stamp))
+    stamp = store._tombstones.get(slot, key)
+    return Version(None, 0, stamp, _full_vector(store, slot, key, stamp)) if stamp > store.floor else None
 
-    __slots__ = ()
 
-    def version(self, key: bytes) -> Version | None:
-        """Return the key's version, or None if it has neither a record nor a tombstone."""
-        slot = slot_of(key)
-        record = self.record(key)
-        if record is not None:
-            return Version(record.value, record.deadline, record.stamp, self._seen_by(slot, key, record.stamp))
-        stamp = self._tombstones.get(slot, key)
-        return Version(None, 0, stamp, self._seen_by(slot, key, stamp)) if stamp > self.floor else None
+def vector_of(store: Store, key: bytes, stamp: int) -> dict[int, int] | None:
+    """Return the version vector of a record or deletion, or None if the stamp implies it."""
+    histories = store._histories
+    return histories.get(slot_of(key), key, stamp, store.now_ms) if histories is not None else None
 
-    def vector_of(self, key: bytes, stamp: int) -> dict[int, int] | None:
-        """Return the version vector of a record or deletion, or None if the stamp implies it."""
-        histories = self._histories
-        return histories.get(slot_of(key), key, stamp, self.now_ms) if histories is not None else None
 
-    @property
-    def has_vectors(self) -> bool:
-        """Whether the store keeps version vectors."""
-        return self._histories is not None
+def vectors(store: Store) -> FrozenVectors | None:
+    """Return a snapshot of the version vectors, or None if the store keeps none."""
+    return store._histories.freeze() if store._histories is not None else None
 
-    def vectors(self) -> FrozenVectors | None:
-        """Return a snapshot of the version vectors, or None if the store keeps none."""
-        return self._histories.freeze() if self._histories is not None else None
 
-    def apply_version(
-        self, key: bytes, value: bytes | None, deadline: int, stamp: int, vector: Mapping[int, int], *, relay: bool = False
-    ) -> None:
-        """Replace the key's local version with the result of a merge (`hypercache.changes.merge`).
+def apply_version(
+    store: Store, key: bytes, value: bytes | None, deadline: int, stamp: int, vector: Mapping[int, int], *, relay: bool = False
+) -> None:
+    """Replace the key's local version with the result of a merge (`hypercache.changes.merge`).
 
-        ``value`` is None for a deletion. An expired version leaves a tombstone. ``relay`` replicates the version to the slot's
-        other replicas.
-        """
-        if value is None:
-            self.observe(stamp)
-            self._bury(key, stamp)
-        else:
-            self._take(key, value, deadline, stamp)
-        self.restore_vector(key, stamp, vector)
-        if self.received is not None:
-            self.received[key] = 0
-        if relay and self.dirty is not None:
-            self.dirty[key] = 0
+    ``value`` is None for a deletion. An expired version leaves a tombstone. ``relay`` replicates the version to the slot's
+    other replicas.
+    """
+    if value is None:
+        store.observe(stamp)
+        replica.bury(store, key, stamp)
+    else:
+        replica.put_received(store, key, value, deadline, stamp)
+    store.restore_vector(key, stamp, vector)
+    if store.received is not None:
+        store.received[key] = 0
+    if relay and store.dirty is not None:
+        store.dirty[key] = 0
 
-    def restore_vector(self, key: bytes, stamp: int, vector: Mapping[int, int]) -> None:
-        """Store the version vector of the record or deletion with this stamp."""
-        if self._histories is None:
-            self._histories = Histories(self._tombstones.ttl_ms)
-        self._histories.note(slot_of(key), key, stamp, vector, self.now_ms)
 
-    # Internals
+def restore_vector(store: Store, key: bytes, stamp: int, vector: Mapping[int, int]) -> None:
+    """Store the version vector of the record or deletion with this stamp."""
+    if store._histories is None:
+        store._histories = Histories(store._tombstones.ttl_ms)
+    store._histories.note(slot_of(key), key, stamp, vector, store.now_ms)
 
-    def _seen_by(self, slot: int, key: bytes, stamp: int) -> dict[int, int]:
-        """Return the full version vector of a record or deletion, including its own write."""
-        seen = self._histories.get(slot, key, stamp, self.now_ms) if self._histories is not None else None
-        return {stamp & ORIGIN_MASK: stamp >> ORIGIN_BITS} if seen is None else seen
 
-    def _stamp_of(self, slot: int, key: bytes) -> int:
-        """Return the stamp of the key's record or tombstone, or 0."""
-        return self.table.stamp_of(key) or self._tombstones.get(slot, key)
+def _full_vector(store: Store, slot: int, key: bytes, stamp: int) -> dict[int, int]:
+    """Return the full version vector of a record or deletion, including its own write."""
+    seen = store._histories.get(slot, key, stamp, store.now_ms) if store._histories is not None else None
+    return {stamp & ORIGIN_MASK: stamp >> ORIGIN_BITS} if seen is None else seen

@@ -13,7 +13,7 @@ from hypercache.changes.apply import Applier
 from hypercache.changes.message_builder import RequestBuilder
 from hypercache.changes.outbox import Change
 from hypercache.slots import slot_of
-from hypercache.store import Keyspace, Store
+from hypercache.store import Keyspace, Store, maintenance
 from hypercache.store.replica import REVISIONS_COUNT, is_same_write
 from hypercache.store.tombstones import Tombstones
 from hypercache.wire.extension import decode_extended
@@ -261,7 +261,7 @@ class Cluster:
         elif action == "evict" and store.record(key) is not None:
             store.dirty = store.dirty or {}
             self.tell()
-            store._evict(key)
+            maintenance._evict(store, key)
         elif action == "reload":
             assert self.read(key) == self.expected[key]
         elif action == "take over":

@@ -48,5 +48,5 @@ def test_joint_digest_is_the_sum_of_slot_digests_after_any_change(change: str) -
 def test_joint_digest_is_cached_while_the_store_is_unchanged(monkeypatch: pytest.MonkeyPatch) -> None:
     store = filled()
     before = store.joint_digest(SLOTS, 100)
-    monkeypatch.delattr("hypercache.store.slot_ops.SlotOperations.slot_digest")
+    monkeypatch.delattr("hypercache.store.Store.slot_digest")
     assert store.joint_digest(SLOTS, 100) == before

@@ -12,6 +12,7 @@ from hypercache.errors import ConfigurationError
 from hypercache.limits import EVICTION_STEPS_PER_MS_COUNT
 from hypercache.slots import SLOTS, slot_of
 from hypercache.store import Candidate, Store, policy_named
+from hypercache.store.maintenance import sample_keys
 from tests.store.stores import NOW, POLICIES, after, make, make_keyspace, never, stamp_of, store_of
 
 MIB = 1 << 20
@@ -395,7 +396,7 @@ def test_sampling_reaches_every_key_of_a_large_shard() -> None:
         store.put(key, b"v")
     seen: set[bytes] = set()
     for _ in range(4000):
-        seen.update(store._sample(5, volatile_only=False))
+        seen.update(sample_keys(store, 5, volatile_only=False))
     assert seen == set(keys)
 
 

@@ -16,7 +16,7 @@ from hypercache.replication.sync.repair import Repair
 from hypercache.replication.sync.stale_writes import StaleWrites
 from hypercache.resp.commands.cluster import shard_queries
 from hypercache.slots import SLOTS
-from hypercache.store.replica import Replica
+from hypercache.store import Store
 from hypercache.store.tombstones import Tombstones
 
 from .planting import Mutants
@@ -42,7 +42,7 @@ def a_plan_is_carried_out_before_its_nodes_have_all() -> list[Any]:
 
 @mutant
 def stamps_do_not_grow_with_those_that_are_seen() -> list[Any]:
-    return [patch.object(Replica, "observe", lambda self, stamp: None)]
+    return [patch.object(Store, "observe", lambda self, stamp: None)]
 
 
 @mutant

@@ -38,7 +38,7 @@ if TYPE_CHECKING:
 
     from hypercache.persistence.disk import Disk
     from hypercache.persistence.manifest import Manifest
-    from hypercache.store.store import Replay
+    from hypercache.store.replica import Replay
     from hypercache.wire.events import Extended
     from hypercache.wire.extension import More, Part
 

@@ -8,7 +8,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
     from hypercache.replication.quorum.model.views import SlotViews
-    from hypercache.store.store import Replay
+    from hypercache.store.replica import Replay
     from hypercache.wire import Message
 
 

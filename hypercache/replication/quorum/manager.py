@@ -47,7 +47,7 @@ if TYPE_CHECKING:
     from hypercache.replication.quorum.primary import QuorumPrimary
     from hypercache.replication.ring_view import RingView
     from hypercache.store import Keyspace, Store
-    from hypercache.store.store import Replay
+    from hypercache.store.replica import Replay
     from hypercache.wire import Message
 
 _log = Logger()

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
     from hypercache.changes.outbox import Change
     from hypercache.store import Store
-    from hypercache.store.store import Replay
+    from hypercache.store.replica import Replay
     from hypercache.wire.messages import LevelSlot, QuorumPull
 
 if COMPILED:
