@@ -140,6 +140,7 @@ class Command(msgspec.Struct):
         sees_queues: whether it may show or remove the elements that blocked clients wait for, so that it must run after them.
         between_nodes: whether it is an internal node-to-node command, which restricted users may not run.
         syntax: its arguments for COMMAND DOCS, in the notation of `hypercache.resp.metadata.syntax`.
+        complexity: the time complexity of this implementation for COMMAND DOCS, such as ``O(N) for N keys``.
         tips: its tips for COMMAND INFO, separated by spaces (`hypercache.resp.metadata.tips`).
         key_specs: key specifications for movable keys, in the notation of `hypercache.resp.metadata.key_specs`.
         direct: whether the compiled engine may call the function of this keyless command directly: ``quiet`` if it does not change
@@ -203,6 +204,7 @@ class Command(msgspec.Struct):
     databases: Callable[[Sequence[bytes]], Sequence[bytes]] | None = None
     may_span: bool = False
     sees_queues: bool = False
+    complexity: str = ""
 
     def __post_init__(self) -> None:
         # A plug-in may pass malformed keys; the plug-in loader reports that.
@@ -295,6 +297,7 @@ def command(
     reaches: Callable[[Sequence[bytes]], str] | None = None,
     between_nodes: bool = False,
     syntax: str = "",
+    complexity: str = "",
     tips: str = "",
     key_specs: str = "",
     direct: Literal["", "quiet", "reload"] = "",
@@ -335,6 +338,7 @@ def command(
             reaches=reaches,
             between_nodes=between_nodes,
             syntax=syntax,
+            complexity=complexity,
             tips=tips,
             key_specs=key_specs,
             direct=direct,
@@ -365,6 +369,7 @@ def container(
 
     if usage:
         subcommands = (*subcommands, help_command(name, usage, flags=usage_flags, group=group, since=usage_since or since))
+    more.setdefault("complexity", "That of the subcommand")
     return command(name, arity, flags, summary, subcommands=tuple(subcommands), group=group, since=since, **more)(refuse)
 
 
@@ -372,7 +377,7 @@ def help_command(of: str, lines: Iterable[str], *, flags: str = "loading stale",
     """Declare the HELP subcommand of a container. ``more`` is passed to `command`."""
     reply = help_lines(of.upper(), lines)
     summary = "Returns helpful text about the different subcommands."
-    return command(f"{of}|help", 2, flags, summary, **more)(lambda session, args: reply)
+    return command(f"{of}|help", 2, flags, summary, complexity="O(1)", **more)(lambda session, args: reply)
 
 
 def _wants_types(request: Sequence[bytes]) -> str:

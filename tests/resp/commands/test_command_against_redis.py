@@ -121,6 +121,11 @@ def test_every_command_with_arguments_documents_its_syntax() -> None:
     assert silent == set()
 
 
+def test_command_docs_reports_the_complexity() -> None:
+    _, docs = answers(EngineClient(), "COMMAND", "DOCS", "client|help")
+    assert named(docs)["complexity"] == "O(1)"
+
+
 @pytest.mark.parametrize(
     ("command", "answer"),
     [

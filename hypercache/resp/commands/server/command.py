@@ -73,6 +73,8 @@ def _arguments(resp: int, syntax: str) -> bytes:
 
 def _docs(resp: int, entry: Command) -> bytes:
     docs: dict[str, int | str | bytes] = {"summary": entry.summary, "since": entry.since, "group": entry.group}
+    if entry.complexity:
+        docs["complexity"] = entry.complexity
     arguments = _arguments(resp, entry.syntax)
     if arguments:
         docs["arguments"] = arguments
