@@ -16,7 +16,7 @@ PURE = {
     *("wire", "raft", "ring", "cluster_state", "store", "changes", "resp"),
     *("replication.quorum.model", "replication.stream.feed", "replication.stream.backfill", "replication.stream.full_copy"),
     *("replication.sync.pulls", "replication.sync.diff", "replication.sync.record_packer", "replication.sync.rate_limit"),
-    "proxy.near_cache.entries",
+    *("replication.send_window", "proxy.near_cache.entries"),
 }
 """Packages and modules without I/O, clocks or randomness of their own."""
 IMPURE_MODULES = {"twisted", "zope", "time", "random", "socket", "os", "OpenSSL", "pathlib", "threading", "asyncio"}

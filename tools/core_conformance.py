@@ -157,6 +157,7 @@ if TYPE_CHECKING:
     change: list[contracts.ChangeLike] = [instance(Change)]
     changes: list[contracts.ChangesLike] = [instance(Changes)]
     traced_keys: list[contracts.TracedKeysLike] = [instance(TracedKeys)]
+    send_window: list[contracts.SendWindowLike] = [instance(UnitFeed).window]
     feed: list[contracts.FeedLike] = [instance(UnitFeed)]
     inbound_stream: list[contracts.InboundStreamLike] = [instance(InboundStream)]
     replicator: list[contracts.ReplicatorLike] = [instance(RingReplicator)]

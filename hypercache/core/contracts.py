@@ -919,21 +919,23 @@ class TracedKeysLike(Protocol):
     def held(self) -> dict[tuple[str, bytes], Any]: ...
 
 
-class FeedLike(Protocol):
-    """The send window of the replication stream to one member."""
+class SendWindowLike(Protocol):
+    """The requests in flight to one member."""
 
-    unanswered_bytes: int
-    previous: int
-    confirmed: int
+    @property
+    def last_sent(self) -> int: ...
+    def stays_open(self, size: int) -> bool: ...
+    def add_unit(self, number: int, unit: Any) -> None: ...
+    def confirm_unit(self, number: int) -> None: ...
+
+
+class FeedLike(Protocol):
+    """The replication stream to one member."""
 
     @property
     def backs_off(self) -> bool: ...
     @property
-    def window(self) -> dict[int, Any]: ...
-    @property
-    def window_bytes(self) -> int: ...
-    @property
-    def window_count(self) -> int: ...
+    def window(self) -> SendWindowLike: ...
 
 
 class PeerFeedLike(Protocol):

@@ -37,10 +37,10 @@ class LagMonitor:
             if peer.link is None:
                 # Requests in flight were queued again.
                 checkpoint.requests = None
-            elif checkpoint.requests is not None and checkpoint.requests.isdisjoint(feed.window):
+            elif checkpoint.requests is not None and checkpoint.requests.isdisjoint(feed.window.requests):
                 checkpoint = _Checkpoint(now)
             if checkpoint.requests is None and not has_unsent:
-                checkpoint.requests = frozenset(feed.window)
+                checkpoint.requests = frozenset(feed.window.requests)
             if has_unsent or feed.window:
                 self._checkpoints[node_id] = checkpoint
 

@@ -157,7 +157,7 @@ class Replication:
             pulls = len(self.anti_entropy.jobs.get(peer.node_id, ()))
             stats[f"hypercache_peer_{peer.node_id}"] = (
                 f"linked={int(peer.link is not None)},level={int(feed.is_in_sync)},waiting={feed.waiting},"
-                f"unanswered={feed.unanswered},levelling={pulls},refused={feed.refused}"
+                f"unanswered={len(feed.window)},levelling={pulls},refused={feed.refused}"
             )
         return stats
 

@@ -23,6 +23,7 @@ from hypercache.net.auth.credentials import Keyring, NodeCredential
 from hypercache.net.auth.hmac import SharedKeyProvider
 from hypercache.net.tls.port import port_tls
 from hypercache.replication.lag import LagMonitor
+from hypercache.replication.send_window import SendWindow
 from hypercache.roles.process.resources import cgroup_memory_limit
 from hypercache.version import __version__
 from hypercache.wire import Capability
@@ -125,13 +126,13 @@ def test_each_fault_has_a_verdict_and_a_reason(path, value, verdict, reason):
 
 
 def test_lag_grows_only_while_earlier_changes_are_unacknowledged():
-    feed = SimpleNamespace(waiting=0, overflowed=False, window={})
+    feed = SimpleNamespace(waiting=0, overflowed=False, window=SendWindow(10))
     peer = SimpleNamespace(feed=feed, link=object())
     clock = iter(number // 2 for number in range(100))
     monitor = LagMonitor({7: peer}, lambda: next(clock))
 
     def lag(*in_flight, waiting=0):
-        feed.window, feed.waiting = dict.fromkeys(in_flight), waiting
+        feed.window.requests, feed.waiting = dict.fromkeys(in_flight), waiting
         return monitor.lags()[7]
 
     assert [lag(), lag(1), lag(2, 3), lag(4)] == [0, 0, 0, 0]

@@ -112,7 +112,7 @@ def test_concurrent_writes_are_counted_and_merged_once_and_cause_no_endless_exch
     assert [node.store().get(b"k") for node in nodes] == [b"1,2"] * 2
     assert [resolver.asked for resolver in resolvers] == [1, 1]
     assert [node.store().conflict_resolver.conflicts for node in nodes] == [1, 1]
-    sent = [pipe.source.feeds[pipe.target.origin].unanswered for pipe in pipes]
+    sent = [len(pipe.source.feeds[pipe.target.origin].window) for pipe in pipes]
     for pipe in pipes:
         pipe.produce()
     assert sent == [0, 0]

@@ -135,8 +135,8 @@ def test_reachable_replica_gets_changes_immediately_while_another_is_offline(net
         writer.store().put(b"%d" % number, b"v")
     net.clock.advance(0)
     told, hints = (feeds[node.identity.node_id] for node in (there, away))
-    assert (told.waiting, told.unanswered) == (0, 1)
-    assert (hints.waiting, hints.unanswered) == (5, 0)
+    assert (told.waiting, len(told.window)) == (0, 1)
+    assert (hints.waiting, len(hints.window)) == (5, 0)
     cluster.back()
     net.until(lambda: len(cluster.held(away)) == 5)
 

@@ -21,9 +21,10 @@ cdef class ReplicaSender:
     """
 
     cdef Sender conn
-    cdef object feed, answered
-    cdef dict window, plans
-    cdef Py_ssize_t window_count, window_bytes
+    cdef object window, answered
+    # Methods of the window, looked up once.
+    cdef object stays_open, add_unit, confirm_unit
+    cdef dict plans
     cdef double timeout
     cdef bint backs_off
     # The message being built for it, and the keys in that message.
@@ -31,9 +32,9 @@ cdef class ReplicaSender:
     cdef list keys
 
     def __cinit__(self, peer, dict plans not None):
-        self.conn, self.feed, self.answered = peer.link.line, peer.feed, peer.answered
-        self.window, self.window_count, self.window_bytes = self.feed.window, self.feed.window_count, self.feed.window_bytes
-        self.plans, self.timeout, self.backs_off = plans, peer.link.factory.settings.bulk_timeout, self.feed.backs_off
+        self.conn, self.window, self.answered = peer.link.line, peer.feed.window, peer.answered
+        self.stays_open, self.add_unit, self.confirm_unit = self.window.stays_open, self.window.add_unit, self.window.confirm_unit
+        self.plans, self.timeout, self.backs_off = plans, peer.link.factory.settings.bulk_timeout, peer.feed.backs_off
 
     def __call__(self, number, answer):
         self.answered(number, answer)
@@ -42,14 +43,12 @@ cdef class ReplicaSender:
         """Remove an acknowledged unit from the window. Return False if Python must do more than that."""
         if not self.plans or self.backs_off:
             return False
-        sent = self.window.pop(number)
-        self.feed.unanswered_bytes -= sent.size
-        self.feed.confirmed = sent.stamp
+        self.confirm_unit(number)
         return True
 
     cdef bint can_send(self, size_t size) except -1:
         """Return True if `size` bytes fit without filling the window. Otherwise the Python path must request acks."""
-        if len(self.window) + 1 >= self.window_count or self.feed.unanswered_bytes + size >= self.window_bytes:
+        if not self.stays_open(size):
             return False
         return size <= self.conn.max_payload[REPLICATE_DATA] and self.conn.can_request() and self.conn.outgoing.writable
 
@@ -194,7 +193,7 @@ cdef class ChangeSender:
             builder = plan.builders[0] if plan.targets is None else sender
             if not builder.batch.count:
                 continue
-            size, previous = unit_bytes(&builder.batch), sender.feed.previous
+            size, previous = unit_bytes(&builder.batch), sender.window.last_sent
             is_shared = plan.targets is None and builder.batch.records.size < LARGE_DATA_BYTES
             if is_shared and source is not None and previous == source_previous:
                 # The frame is the same, including its checksum.
@@ -208,9 +207,7 @@ cdef class ChangeSender:
                 sender.conn.end_with(builder.batch.records.ptr, builder.batch.records.size)
                 keys = self.make_keys(builder.keys, change)
                 sent = self.make_sent(plan.store.name, b"", UNIT_OPERATION, size, boxed_position, change, None, keys)
-            sender.window[number] = sent
-            sender.feed.unanswered_bytes += size
-            sender.feed.previous = boxed_position
+            sender.add_unit(number, sent)
             sender.conn.expect(number, REPLICATE_DATA, REPLICATE_RESPONSE, sender, sender.timeout)
         for sender in plan.recipients:
             sender.conn.send(True)

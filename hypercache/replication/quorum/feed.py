@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from functools import partial
+from itertools import count
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 import msgspec
@@ -20,6 +22,7 @@ from hypercache.limits import (
 )
 from hypercache.replication.quorum.model.takeover import SETTLED, Epoch
 from hypercache.replication.quorum.records import WRITTEN, PackedWrite, logged_operation
+from hypercache.replication.send_window import SendWindow
 from hypercache.slots import slot_of
 from hypercache.wire import Status
 from hypercache.wire.messages import QuorumRecord, QuorumWrite, QuorumWritten
@@ -41,6 +44,13 @@ class SentChange(msgspec.Struct, frozen=True, gc=False):
     key: bytes
     stamp: int
     epoch: Epoch
+
+
+class _Request(msgspec.Struct, frozen=True):
+    """A message in flight."""
+
+    on_response: Callable[[Message | None], None]
+    size: int = 0  # only the number of messages is limited
 
 
 class Primary(Protocol):
@@ -94,7 +104,8 @@ class QuorumFeed:
         self.retry_at = 0.0
         self._node_id = node_id
         self._primary = primary
-        self._unanswered = 0
+        self._window: SendWindow[_Request] = SendWindow(QUORUM_WINDOW_COUNT)
+        self._numbers = count()
         # The replica refused the last message, possibly because it is full.
         self._refused = False
         self._acknowledged = AcknowledgedStamps()
@@ -106,12 +117,12 @@ class QuorumFeed:
 
     def send(self, now: float) -> None:
         """Send as much as the window and the retry delay allow."""
-        while self.outbox and self._unanswered < QUORUM_WINDOW_COUNT and now >= self.retry_at:
+        while self.outbox and self._window.is_open and now >= self.retry_at:
             self._send_next(now)
 
     def is_ready(self, now: float) -> bool:
         """Return True if a message can be sent now, without overtaking queued keys."""
-        return not (self.outbox or self._refused) and self._unanswered < QUORUM_WINDOW_COUNT and now >= self.retry_at
+        return not (self.outbox or self._refused) and self._window.is_open and now >= self.retry_at
 
     def send_packed(self, message: PackedWrite, epochs: Callable[[], Mapping[int, Epoch]], done: Callable[[bool], None]) -> None:
         """Send records that bypass the outbox. ``done`` gets whether the replica has stored them all.
@@ -119,19 +130,26 @@ class QuorumFeed:
         Any other outcome is then handled key by key, with the epochs by slot that ``epochs`` returns.
         """
 
-        def answered(response: Message | None) -> None:
-            self._unanswered -= 1
+        def on_response(response: Message | None) -> None:
             done(response == WRITTEN)
             if response != WRITTEN:
                 by_slot, records = epochs(), message.unpacked().records
                 changes = [SentChange(slot := slot_of(each.key), each.key, stamp_in(each), by_slot[slot]) for each in records]
                 self._on_response(changes, response)
 
-        self._unanswered += 1
-        if not self._primary.ask(self._node_id, message, answered):
-            answered(None)
+        if not self._request(message, on_response):
+            on_response(None)
 
     # Internals
+
+    def _request(self, message: Message, on_response: Callable[[Message | None], None]) -> bool:
+        """Send a message within the window. Returns False if the replica is unreachable."""
+        number = next(self._numbers)
+        self._window.add(number, _Request(on_response))
+        is_sent = self._primary.ask(self._node_id, message, lambda response: self._window.pop(number).on_response(response))
+        if not is_sent:
+            self._window.pop(number)
+        return is_sent
 
     def _send_next(self, now: float) -> None:
         """Send the current state of the next slots' queued keys, in one message unless large values require more."""
@@ -198,15 +216,8 @@ class QuorumFeed:
         return change, record
 
     def _send(self, changes: list[SentChange], records: list[QuorumRecord], now: float) -> None:
-        primary = self._primary
-
-        def answered(response: Message | None) -> None:
-            self._unanswered -= 1
-            self._on_response(changes, response)
-
-        self._unanswered += 1
-        if not primary.ask(self._node_id, QuorumWrite(primary.view, primary.store.name, tuple(records)), answered):
-            self._unanswered -= 1
+        message = QuorumWrite(self._primary.view, self._primary.store.name, tuple(records))
+        if not self._request(message, partial(self._on_response, changes)):
             self.retry_at = now + QUORUM_RETRY_SECONDS
             self._requeue(changes)
 

@@ -41,6 +41,7 @@ from hypercache.limits import (
     REPLICATION_WINDOW_BYTES,
     REPLICATION_WINDOW_COUNT,
 )
+from hypercache.replication.send_window import SendWindow
 from hypercache.replication.stream.backfill import Backfill
 from hypercache.replication.stream.full_copy import FullCopy
 from hypercache.wire import ErrorCode, Message, Operation, Status
@@ -95,7 +96,7 @@ class Feed:
     Attributes:
         outbox: the queued keys.
         framer: builds the requests.
-        window, unanswered_bytes: the requests in flight by number, and their total size.
+        window: the requests in flight.
         overflowed: the outbox overflowed, so an extended peer needs a sync. Anti-entropy resets it.
         wants_acks: whether a caller is waiting for acks.
         refused: number of messages that the peer answered with an error.
@@ -122,10 +123,7 @@ class Feed:
         self.incomplete_flushes = 0
         self.holds: Callable[[str, bytes], bool] | None = None
         self.full: Callable[[str, int], None] = _noop
-        self.window_count = window_count
-        self.window_bytes = window_bytes
-        self.window: dict[int, Sent] = {}
-        self.unanswered_bytes = 0
+        self.window: SendWindow[Sent] = SendWindow(window_count, window_bytes)
         # The next request number.
         self._next = 1
         self.wants_acks = False
@@ -147,7 +145,7 @@ class Feed:
     @property
     def is_in_sync(self) -> bool:
         """Whether everything has been sent and acknowledged."""
-        return not (self.window or self._has_changes or self.has_background or self.retry_at_ms or self.overflowed)
+        return not (self.window.requests or self._has_changes or self.has_background or self.retry_at_ms or self.overflowed)
 
     @property
     def is_idle(self) -> bool:
@@ -177,27 +175,18 @@ class Feed:
     @property
     def can_send_changes(self) -> bool:
         """Whether changes are queued and the window is open."""
-        return self._is_open and self._has_changes
+        return self.window.is_open and self._has_changes
 
     @property
     def can_send_background(self) -> bool:
         """Whether background traffic can make progress."""
         # Pause it while many records wait for a retry (the peer is full, for example), since it would be refused too.
-        return self._is_open and self.has_background and len(self._to_retry) < REPLICATION_PUT_OFF_MAX_COUNT
+        return self.window.is_open and self.has_background and len(self._to_retry) < REPLICATION_PUT_OFF_MAX_COUNT
 
     @property
     def has_background(self) -> bool:
         """Whether there is background traffic: a backfill, or a base peer's full copy."""
         return bool(self._backfills or self._copy)
-
-    @property
-    def unanswered(self) -> int:
-        """Number of messages in flight."""
-        return len(self.window)
-
-    def asked(self) -> frozenset[int]:
-        """Return the numbers of the requests in flight."""
-        return frozenset(self.window)
 
     @property
     def waiting(self) -> int:
@@ -318,7 +307,7 @@ class Feed:
         # Limit the keys to what one call would send individually, and the requests to the reserved numbers.
         remaining = REPLICATION_SLICE_COUNT
         for step in range(REPLICATION_SLICE_COUNT):
-            if not self._is_open or remaining <= 0 or len(frames) >= REPLICATION_SLICE_COUNT:
+            if not self.window.is_open or remaining <= 0 or len(frames) >= REPLICATION_SLICE_COUNT:
                 break
             # Changes have priority, but background traffic gets a fixed share so that it cannot starve.
             if beside and step % _BACKGROUND_PERIOD == _BACKGROUND_PERIOD - 1 and self._add_background(stores, now_ms, frames):
@@ -348,8 +337,8 @@ class Feed:
             A list of at most one payload.
         """
         frames: list[Payload] = []
-        if self.extended and self.window and (self.wants_acks or not self._is_open):
-            store = stores.get(next(reversed(self.window.values())).store)
+        if self.extended and self.window.requests and (self.wants_acks or not self.window.is_open):
+            store = stores.get(next(reversed(self.window.requests.values())).store)
             if store is not None:
                 self._next = number
                 self._send(store.name, b"", records_request(store.name, PROMPT, number), COPIED, None, frames)
@@ -364,7 +353,7 @@ class Feed:
         """
         self._next, self._stream = number, stream
         frames: list[Payload] = []
-        while not frames and self._is_open and self._add_background(stores, now_ms, frames):
+        while not frames and self.window.is_open and self._add_background(stores, now_ms, frames):
             # A key that no longer exists produces no request.
             pass
         self._stream = 0
@@ -375,8 +364,7 @@ class Feed:
     def acknowledged(self, number: int) -> None:
         """Handle a success response."""
         sent = self.window.pop(number)
-        self.unanswered_bytes -= sent.size
-        if not (self.window or self._to_retry):
+        if not (self.window.requests or self._to_retry):
             self._retries = 0
         if sent.owed is not None:
             sent.owed.answered(taken=True)
@@ -389,7 +377,6 @@ class Feed:
             self.acknowledged(number)
             return
         sent = self.window.pop(number)
-        self.unanswered_bytes -= sent.size
         if sent.operation == _RECORDS and not sent.run:
             # It was an ack request, which needs no retry.
             return
@@ -421,10 +408,6 @@ class Feed:
             self._retries = 0
 
     # Queue state and retries
-
-    @property
-    def _is_open(self) -> bool:
-        return len(self.window) < self.window_count and self.unanswered_bytes < self.window_bytes
 
     @property
     def _batches_fit(self) -> bool:
@@ -538,10 +521,9 @@ class Feed:
     ) -> None:
         operation, stamp, payload = framed
         # Count a huge message as half the window, so that others can still be sent.
-        size = min(len(payload), self.window_bytes // 2)
-        self.window[self._next] = Sent(store, key, operation, size, stamp, change, backfill, run)
+        size = min(len(payload), self.window.max_bytes // 2)
+        self.window.add(self._next, Sent(store, key, operation, size, stamp, change, backfill, run))
         self._next += 1
-        self.unanswered_bytes += size
         if backfill is not None:
             backfill.sent(len(payload))
         frames.append(payload)

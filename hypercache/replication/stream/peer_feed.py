@@ -236,6 +236,6 @@ class AckWatch:
             if feed.is_behind:
                 return False
             # Everything queued is now in flight.
-            self._in_flight, self._setbacks = feed.asked(), feed.setbacks
-        self._in_flight &= feed.asked()
+            self._in_flight, self._setbacks = frozenset(feed.window.requests), feed.setbacks
+        self._in_flight = self._in_flight.intersection(feed.window.requests)
         return not self._in_flight

@@ -420,7 +420,7 @@ class RingReplicator(Sink):
         if not (self._plans and position % _SETTLE_PERIOD):
             live = self.ring.committed.live
             lagging = [
-                feed.confirmed
+                feed.window.last_confirmed
                 for node_id, peer in self._peers.items()
                 if node_id in live and isinstance(feed := peer.feed, UnitFeed) and feed.supported and not feed.is_confirmed
             ]

@@ -72,8 +72,6 @@ class UnitFeed(Feed):
     Attributes:
         supported: whether the member's release accepts units.
         frame_bytes: the largest payload that the link does not fragment.
-        previous: the position of the last unit sent; 0 if the next one must not build on it.
-        confirmed: the position of the last unit acknowledged.
         is_resyncing: returns True while anti-entropy sends the member the changes that an overflow dropped.
         fallbacks: how often a unit was impossible.
     """
@@ -82,7 +80,7 @@ class UnitFeed(Feed):
         super().__init__(extended=True, **options)
         self.supported = False
         self.frame_bytes = self.framer.max_frame
-        self.previous = self.confirmed = self.fallbacks = 0
+        self.fallbacks = 0
         self.is_resyncing: Callable[[], bool] = bool
         self._stores = stores
         self._mode = _Mode.UNITS
@@ -114,7 +112,8 @@ class UnitFeed(Feed):
     @property
     def is_confirmed(self) -> bool:
         """Whether the member has acknowledged every change that was queued for it."""
-        return self.previous in (0, self.confirmed) and self._mode is _Mode.UNITS and not (self.outbox.count or self._floors)
+        is_acknowledged = self.window.last_sent in (0, self.window.last_confirmed)
+        return is_acknowledged and self._mode is _Mode.UNITS and not (self.outbox.count or self._floors)
 
     @property
     def retry_at_ms(self) -> int:
@@ -178,8 +177,8 @@ class UnitFeed(Feed):
         first = self._next = unit.first
         # An ack request names the store of the last request.
         name = next(iter(unit.keys or self._stores))
-        unit.fragmented = {number for number in unit.fragmented if number in self.window}
-        while unit.requests and self._is_open:
+        unit.fragmented = {number for number in unit.fragmented if number in self.window.requests}
+        while unit.requests and self.window.is_open:
             operation, _, payload = unit.requests[0]
             is_fragmented = len(payload) > self.frame_bytes
             # Other frames overtake fragments, so the commit waits for them. The member reassembles only a few messages at a time.
@@ -196,13 +195,13 @@ class UnitFeed(Feed):
 
     def _may_begin(self, now_ms: int) -> bool:
         if self._mode is _Mode.DRAINING:
-            if any(map(_is_single_change, self.window.values())):
+            if any(map(_is_single_change, self.window.requests.values())):
                 return False
             self._mode = _Mode.SINGLE if self._to_retry or self._floors_to_retry else _Mode.UNITS
         if self._resume_ms <= now_ms:
             self._resume_ms = 0
         is_due = bool(self.outbox.count or self._floors or self._wants_unit)
-        return is_due and self._mode is _Mode.UNITS and not self._resume_ms and self._is_open
+        return is_due and self._mode is _Mode.UNITS and not self._resume_ms and self.window.is_open
 
     def _begin(self, now_ms: int, position: int, settled: int, take: Callable[[int], int]) -> None:
         """Turn everything that is queued into a unit, or fall back to single changes if that is too large."""
@@ -227,12 +226,12 @@ class UnitFeed(Feed):
         for name, batch in batches:
             unit.add(records_request(name, batch, unit.next_number, PART))
         latest = max([stores[name].stamp for name in (*unit.keys, *unit.floors)], default=0)
-        head = UnitHead(position, self.previous, settled, len(unit.requests))
+        head = UnitHead(position, self.window.last_sent, settled, len(unit.requests))
         unit.add(commit_request(head, milliseconds_of(latest), last_store, last_batch, unit.next_number))
         while unit.singles:
             self._note_version(*unit.singles.pop())
         self._traced.held.clear()
-        self._sending, self.previous, self._wants_unit = unit, position, False
+        self._sending, self.window.last_sent, self._wants_unit = unit, position, False
 
     def _encode(self, unit: _Unit, store: Store, keys: Keys, now_ms: int, batches: list[tuple[str, bytes]]) -> bool:
         """Add a store's keys to a unit as parts and ``batches``. Returns False if the unit gets too large."""
@@ -277,17 +276,16 @@ class UnitFeed(Feed):
 
     def acknowledged(self, number: int) -> None:
         """Handle a success response."""
-        sent = self.window[number]
+        sent = self.window.requests[number]
         if sent.operation not in (UNIT, PART):
             retries = self._retries
             super().acknowledged(number)
             if self.sends_units:
                 self._retries = retries
             return
-        del self.window[number]
-        self.unanswered_bytes -= sent.size
+        self.window.pop(number)
         if sent.operation == UNIT and sent.stamp > self._void:
-            self.confirmed = max(self.confirmed, sent.stamp)
+            self.window.last_confirmed = max(self.window.last_confirmed, sent.stamp)
             self._retries = 0
             unit = self._units.pop(sent.stamp, None)
             if unit is not None:
@@ -295,7 +293,7 @@ class UnitFeed(Feed):
 
     def answered(self, number: int, answer: Message | None, now_ms: int) -> None:
         """Handle the response to a request. ``answer`` is None if none arrived and the outcome is unknown."""
-        sent = self.window[number]
+        sent = self.window.requests[number]
         if sent.operation not in (UNIT, PART) or is_success(answer):
             super().answered(number, answer, now_ms)
             return
@@ -304,8 +302,7 @@ class UnitFeed(Feed):
             keys: Mapping[str, Run] = {sent.store: sent.run} if unit is None else unit.keys
             self._requeue()
             self._refused(answer, keys, now_ms)
-        del self.window[number]
-        self.unanswered_bytes -= sent.size
+        self.window.pop(number)
 
     def _refused(self, answer: Message | None, keys: Mapping[str, Run], now_ms: int) -> None:
         """Decide how and when to send the changes of a failed unit again."""
@@ -330,8 +327,9 @@ class UnitFeed(Feed):
     def _requeue(self) -> None:
         """Queue the keys of all unacknowledged units again."""
         units, self._units, self._sending = self._units, {}, None
-        compiled = [each for each in self.window.values() if each.operation == UNIT and each.run and each.stamp > self._void]
-        self._void, self.previous = max(self._void, self.previous), 0
+        in_flight = self.window.requests.values()
+        compiled = [each for each in in_flight if each.operation == UNIT and each.run and each.stamp > self._void]
+        self._void, self.window.last_sent = max(self._void, self.window.last_sent), 0
         if units or compiled:
             self.setbacks += 1
             self._wants_unit = True

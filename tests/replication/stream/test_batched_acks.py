@@ -39,7 +39,7 @@ def test_requests_within_a_few_milliseconds_share_one_ack(pair: Cluster) -> None
     before = answers(reader)
     tell(writer, 20)
     feed = writer.replicator.feeds[reader.identity.node_id]
-    assert feed.unanswered == 20
+    assert len(feed.window) == 20
     # The ack is delayed only briefly, because no further request may follow.
     pair.net.until(lambda: feed.is_in_sync)
     assert answers(reader) - before == 1
@@ -70,7 +70,7 @@ def test_flush_gets_its_acks_immediately(pair: Cluster, monkeypatch: pytest.Monk
 
 def test_ack_batch_size_is_limited(pair: Cluster) -> None:
     writer, reader = pair.nodes
-    writer.replicator.feeds[reader.identity.node_id].window_count = 4 * JOINT_ANSWERS_COUNT
+    writer.replicator.feeds[reader.identity.node_id].window.max_count = 4 * JOINT_ANSWERS_COUNT
     before = answers(reader)
     tell(writer, 3 * JOINT_ANSWERS_COUNT)
     pair.quiet()
@@ -80,8 +80,8 @@ def test_ack_batch_size_is_limited(pair: Cluster) -> None:
 def test_a_full_window_asks_for_acks_once(pair: Cluster) -> None:
     writer, reader = pair.nodes
     feed = writer.replicator.feeds[reader.identity.node_id]
-    tell(writer, 2 * feed.window_count)
-    assert feed.unanswered == feed.window_count + 1
+    tell(writer, 2 * feed.window.max_count)
+    assert len(feed.window) == feed.window.max_count + 1
 
 
 def test_truncated_request_number_is_ignored(pair: Cluster) -> None:

@@ -68,7 +68,7 @@ def test_each_member_gets_one_message_with_the_keys_of_its_slots(net: Network, c
     assert cluster.told()
     assert not cluster.store.dirty
     cluster.assert_alike()
-    assert (cluster.feed.window, cluster.feed.unanswered_bytes) == ({}, 0)
+    assert (cluster.feed.window.requests, cluster.feed.window.size) == ({}, 0)
     assert cluster.writer.metrics.meter(ReplicateData.TYPE).round_trips.count == cluster.sent()
 
 
@@ -132,8 +132,8 @@ def test_one_large_value_leaves_the_whole_journal_to_the_feed(net: Network, chan
 def test_nearly_full_window_is_left_to_the_feed_to_request_acks(net: Network, options: dict[str, Any]) -> None:
     cluster = Steady(net, **options)
     tellings = next(number for number in range(1000) if not cluster.tell(b"%d" % number))
-    assert 0 < tellings == cluster.feed.unanswered < cluster.feed.window_count
-    assert cluster.feed.unanswered_bytes < cluster.feed.window_bytes
+    assert 0 < tellings == len(cluster.feed.window) < cluster.feed.window.max_count
+    assert cluster.feed.window.size < cluster.feed.window.max_bytes
     assert set(cluster.store.dirty) == set(cluster.keys)
     cluster.assert_alike()
 
@@ -250,7 +250,7 @@ def test_backoff_resets_once_the_replica_accepts_everything(net: Network) -> Non
     assert cluster.tell()
     net.until(lambda: cluster.feed.backs_off)
     del cluster.reader.keyspace.undefined["default"]
-    net.until(lambda: cluster.feed.unanswered and cluster.feed.is_idle)
+    net.until(lambda: len(cluster.feed.window) and cluster.feed.is_idle)
     assert cluster.tell(b"later")
     cluster.quiet()
     assert not cluster.feed.backs_off

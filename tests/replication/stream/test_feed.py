@@ -303,7 +303,7 @@ def test_changes_take_priority_over_backfill_without_starving_it() -> None:
     source.feed = Feed(extended=True, max_frame=1 << 20, window_count=1000)
     owe(source, [b"old%d" % number for number in range(6000)])
     while not any(each[1].startswith(b"old") for each in source.produce()):
-        source.answer(source.feed.unanswered)
+        source.answer(len(source.feed.window))
     for number in range(200):
         source.store.put(b"new%d" % number, b"v")
     sent = [each[1][:3] for each in source.produce()]
@@ -393,7 +393,7 @@ def test_many_deferred_changes_pause_backfill_but_not_deletions() -> None:
     for number in range(REPLICATION_PUT_OFF_MAX_COUNT + 1000):
         source.store.put(b"%d" % number, b"v")
     while source.produce():
-        source.answer(source.feed.unanswered, LATER)
+        source.answer(len(source.feed.window), LATER)
     owe(source, [b"%d" % number for number in range(10)])
     assert not source.feed.can_produce
     assert source.produce() == []

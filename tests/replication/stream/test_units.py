@@ -204,5 +204,5 @@ def test_an_older_release_gets_single_changes(net: Network, monkeypatch: pytest.
     append(pair.store(), b"large")
     pair.quiet()
     assert pair.reader.contents() == pair.writer.contents()
-    assert not pair.feed.previous
+    assert not pair.feed.window.last_sent
     assert not pair.is_torn

@@ -41,7 +41,7 @@ class Bank(Cluster):
         """Keep the primary's changes from some replicas, without any node noticing."""
         for number in replicas:
             feed: Any = self.node(self.first).sharing.replication.replicator.feeds[number]
-            feed.window_count = 0
+            feed.window.max_count = 0
         self.node(self.first).sharing.replication.replicator.poke()
 
     def successor(self) -> int:
