@@ -43,6 +43,7 @@ FEATURES: Final[Mapping[str, Feature]] = {
     "FIELDS": Feature("hash fields with a TTL", Capability.FIELDS, _DATA_ROLES),
     "FIELD_OPTIONS": Feature("repeated options and options after FIELDS", Capability.FIELD_OPTIONS, _DATA_ROLES),
     "RECENT_DUMPS": Feature("dumps of Redis 8.6 or Valkey 9 and later", Capability.FIELD_OPTIONS, _DATA_ROLES),
+    "NEWER_COMMANDS": Feature("newer commands and options of Redis and Valkey", Capability.NEWER_COMMANDS, (NodeType.CACHE,)),
     "FUNCTIONS": Feature("function libraries", Capability.TYPES, (NodeType.CACHE,)),
     "RAFT_COMMANDS": Feature("newer commands in raft stores", Capability.TYPES, (NodeType.CACHE,)),
     "UNSHARDED": Feature("unsharded stores", Capability.UNSHARDED, (NodeType.CACHE, NodeType.PROXY)),

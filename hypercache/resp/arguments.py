@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Iterator, Sequence
 from decimal import Decimal
 from typing import Final
+
+import msgspec
 
 from hypercache.errors import CommandError
 
@@ -185,42 +188,65 @@ def option_deadline(option: bytes, argument: bytes, now_ms: int, name: str) -> i
     return absolute_deadline(parse_int(argument), seconds=seconds, base_ms=now_ms if relative else 0, name=name)
 
 
-SET_OPTIONS: Final = frozenset((b"NX", b"XX", b"GET", b"KEEPTTL", *EXPIRY_UNITS))
+COMPARISONS: Final = frozenset((b"IFEQ", b"IFNE", b"IFDEQ", b"IFDNE"))
+"""The conditions that compare a key's value, or its digest, with an operand."""
+
 GETEX_OPTIONS: Final = frozenset((b"PERSIST", *EXPIRY_UNITS))
+MSETEX_OPTIONS: Final = frozenset((b"NX", b"XX", b"KEEPTTL", *EXPIRY_UNITS))
+SET_OPTIONS: Final = MSETEX_OPTIONS | COMPARISONS | {b"GET"}
 
 
-def set_options(args: list[bytes], at: int, allowed: frozenset[bytes]) -> tuple[bytes, bool, bytes, bytes]:
-    """Parse the options of SET or GETEX.
+class SetOptions(msgspec.Struct, gc=False):
+    """The options of SET, MSETEX or GETEX. Option names are in upper case, and empty if the option is not given."""
 
-    ``allowed`` is `SET_OPTIONS` or `GETEX_OPTIONS`. If an option is repeated, the last one wins. Raises CommandError if an option
-    is unknown, lacks its argument or conflicts with another.
+    condition: bytes = b""  # NX, XX or one of `COMPARISONS`
+    operand: bytes = b""  # the argument of a comparison
+    returns_old: bool = False  # whether GET is given
+    expiry: bytes = b""  # KEEPTTL, PERSIST or one of `EXPIRY_UNITS`
+    time: bytes = b""  # the argument of the expiry option
 
-    Returns the condition (NX, XX or empty), whether GET is given, the expiry option (EX, PX, EXAT, PXAT, KEEPTTL, PERSIST or
-    empty), and that option's argument.
+    def deadline(self, now_ms: int, name: str) -> int:
+        """Return the deadline, or 0 if none is given. Raises CommandError, naming the command ``name``, if the time is invalid."""
+        return option_deadline(self.expiry, self.time, now_ms, name) if self.expiry in EXPIRY_UNITS else 0
+
+
+def set_options(args: Sequence[bytes], at: int, allowed: frozenset[bytes]) -> SetOptions:
+    """Parse the options from index ``at`` on. If an option is repeated, the last one wins.
+
+    Raises CommandError if an option is not in ``allowed``, lacks its argument or conflicts with another.
     """
-    condition = expiry = argument = b""
-    returns_old = False
-    while at < len(args):
-        option = args[at].upper()
-        at += 1
+    options = SetOptions()
+    words = iter(args[at:])
+    for word in words:
+        option = word.upper()
         if option not in allowed:
             raise CommandError(SYNTAX_ERROR)
         if option == b"GET":
-            returns_old = True
-        elif option in (b"NX", b"XX"):
-            if condition not in (b"", option):
-                raise CommandError(SYNTAX_ERROR)
-            condition = option
+            options.returns_old = True
+        elif option in (b"NX", b"XX") or option in COMPARISONS:
+            options.condition = _exclusive(options.condition, option)
+            if option in COMPARISONS:
+                options.operand = _argument(words)
         else:
-            if expiry not in (b"", option):
-                raise CommandError(SYNTAX_ERROR)
-            expiry = option
+            options.expiry = _exclusive(options.expiry, option)
             if option in EXPIRY_UNITS:
-                if at == len(args):
-                    raise CommandError(SYNTAX_ERROR)
-                argument = args[at]
-                at += 1
-    return condition, returns_old, expiry, argument
+                options.time = _argument(words)
+    return options
+
+
+def _exclusive(earlier: bytes, option: bytes) -> bytes:
+    """Return an option of a mutually exclusive group. Raises CommandError if another one of the group came earlier."""
+    if earlier and earlier != option:
+        raise CommandError(SYNTAX_ERROR)
+    return option
+
+
+def _argument(words: Iterator[bytes]) -> bytes:
+    """Consume an option's argument. Raises CommandError if it is missing."""
+    word = next(words, None)
+    if word is None:
+        raise CommandError(SYNTAX_ERROR)
+    return word
 
 
 def slice_bounds(start: int, end: int, length: int) -> tuple[int, int]:

@@ -384,6 +384,11 @@ def _wants_types(request: Sequence[bytes]) -> str:
     return "TYPES"
 
 
+def newer_command(request: Sequence[bytes]) -> str:
+    """`Command.wants` of a data command that earlier releases lack."""
+    return "NEWER_COMMANDS"
+
+
 def _gated(function: CommandFunction, wants: Callable[[Sequence[bytes]], str]) -> CommandFunction:
     """Wrap a command function so that it refuses requests that need a feature the cluster does not support."""
 

@@ -98,6 +98,8 @@ class Capability(IntFlag):
     """Replicates atomically, in units, and answers FailoverRequest."""
     FIELD_OPTIONS = DRAINING
     """Accepts the options of HEXPIRE, HGETEX and HSETEX in any order."""
+    NEWER_COMMANDS = DRAINING
+    """Runs conditional SET, DELEX, MSETEX, XDELEX and the other small data commands of Redis 8 and Valkey 9."""
     UNSHARDED = DRAINING
     """Supports unsharded stores."""
     ZONES = DRAINING

@@ -14,6 +14,7 @@ from hypercache.resp.arguments import (
     INT64_MAX,
     INT64_MIN,
     SET_OPTIONS,
+    SetOptions,
     absolute_deadline,
     add_floats,
     is_integer,
@@ -123,15 +124,16 @@ def test_a_lifetime_that_is_not_positive_or_overflows_is_refused(amount: int) ->
 @pytest.mark.parametrize(
     ("words", "read"),
     [
-        ("", (b"", False, b"", b"")),
-        ("nx get ex 10", (b"NX", True, b"EX", b"10")),
-        ("PXAT 5 xx", (b"XX", False, b"PXAT", b"5")),
-        ("keepttl", (b"", False, b"KEEPTTL", b"")),
-        ("ex 1 ex 2", (b"", False, b"EX", b"2")),
-        ("get get nx nx", (b"NX", True, b"", b"")),
+        ("", SetOptions()),
+        ("nx get ex 10", SetOptions(condition=b"NX", returns_old=True, expiry=b"EX", time=b"10")),
+        ("PXAT 5 xx", SetOptions(condition=b"XX", expiry=b"PXAT", time=b"5")),
+        ("keepttl", SetOptions(expiry=b"KEEPTTL")),
+        ("ex 1 ex 2", SetOptions(expiry=b"EX", time=b"2")),
+        ("get get nx nx", SetOptions(condition=b"NX", returns_old=True)),
+        ("ifeq a ifeq get", SetOptions(condition=b"IFEQ", operand=b"get")),
     ],
 )
-def test_options_come_in_any_order_and_the_last_of_a_kind_counts(words: str, read: tuple[bytes, bool, bytes, bytes]) -> None:
+def test_options_come_in_any_order_and_the_last_of_a_kind_counts(words: str, read: SetOptions) -> None:
     assert set_options([b"SET", b"k", b"v", *words.encode().split()], 3, SET_OPTIONS) == read
 
 

@@ -5,17 +5,19 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, cast
 
+from xxhash import xxh3_64_hexdigest
+
 from hypercache.errors import CommandError
 from hypercache.limits import WORK_AT_ONCE_BYTES
 from hypercache.resp.arguments import (
-    EXPIRY_UNITS,
+    COMPARISONS,
     GETEX_OPTIONS,
     INT64_MAX,
     INT64_MIN,
     SET_OPTIONS,
+    SetOptions,
     absolute_deadline,
     add_floats,
-    option_deadline,
     parse_int,
     set_options,
     slice_bounds,
@@ -25,7 +27,7 @@ from hypercache.resp.placement import all_ok, in_their_places
 from hypercache.resp.pubsub.keyspace_events import notify
 from hypercache.resp.replies import EMPTY_BULK, OK, ONE, ZERO, Pieces, bulk, bulk_or_nil, integer, nil
 from hypercache.resp.reply_limit import check_repeats
-from hypercache.resp.table import Command, Needs, Walk, command
+from hypercache.resp.table import Command, Needs, Walk, command, newer_command
 from hypercache.values.overlays import StringOverlay
 
 if TYPE_CHECKING:
@@ -35,8 +37,15 @@ if TYPE_CHECKING:
 
 _GROUP: Final = "string"
 _KEY: Final = (1, 1, 1)
-_READING_OPTIONS: Final = {b"NX": Needs.KEY, b"XX": Needs.KEY, b"KEEPTTL": Needs.KEY, b"GET": Needs.VALUE}
+_READING_OPTIONS: Final = {
+    **dict.fromkeys((b"NX", b"XX", b"KEEPTTL"), Needs.KEY),
+    **dict.fromkeys((b"GET", *sorted(COMPARISONS)), Needs.VALUE),
+}
 """The SET options that depend on the key's previous state."""
+
+_DIGEST_LENGTH: Final = 16
+_COMPARISON_SYNTAX: Final = "IFEQ:ifeq-value|IFNE:ifne-value|IFDEQ:ifdeq-digest|IFDNE:ifdne-digest"
+_EXPIRY_SYNTAX: Final = "[expiration=(EX:#seconds|PX:#milliseconds|EXAT:@unix-time-seconds|PXAT:@unix-time-milliseconds|KEEPTTL)]"
 
 WRONG_TYPE: Final = "WRONGTYPE Operation against a key holding the wrong kind of value"
 _TOO_LONG: Final = "ERR string exceeds maximum allowed size (proto-max-bulk-len)"
@@ -79,8 +88,46 @@ def get(session: Session, args: list[bytes]) -> bytes:
     return bulk_or_nil(session.resp, read(session, args[1]))
 
 
+def _digest(value: bytes) -> bytes:
+    """Return the 64-bit XXH3 hash of a value in hexadecimal, as Redis does."""
+    return xxh3_64_hexdigest(value).encode()
+
+
+def _satisfies(value: bytes, comparison: bytes, operand: bytes) -> bool:
+    """Return True if a value satisfies one of `COMPARISONS`. Raises CommandError if a digest has the wrong length."""
+    if comparison in (b"IFDEQ", b"IFDNE"):
+        if len(operand) != _DIGEST_LENGTH:
+            raise CommandError(f"ERR must be exactly {_DIGEST_LENGTH} hexadecimal characters")
+        value, operand = _digest(value), operand.lower()
+    return (value == operand) == comparison.endswith(b"EQ")
+
+
+def _condition_holds(session: Session, key: bytes, options: SetOptions) -> bool:
+    """Return True if the condition of a SET or MSETEX allows writing a key. A missing key differs from every value."""
+    if options.condition not in COMPARISONS:
+        return session.store.contains(key) == (options.condition == b"XX")
+    value = session.store.peek(key)
+    if type(value) is bytes:
+        return _satisfies(value, options.condition, options.operand)
+    missing_string(value)
+    return options.condition.endswith(b"NE")
+
+
+def _options_of_set(request: Sequence[bytes]) -> SetOptions:
+    """Return the options of a SET that has not been validated yet. An invalid request has none, because it fails anyway."""
+    try:
+        return set_options(request, 3, SET_OPTIONS)
+    except CommandError:
+        return SetOptions()
+
+
 def _access_of_set(request: Sequence[bytes]) -> str:
-    return "RW access update" if any(option.upper() == b"GET" for option in request[3:]) else "OW update"
+    options = _options_of_set(request)
+    return "RW access update" if options.returns_old else "RW update" if options.condition in COMPARISONS else "OW update"
+
+
+def _feature_of_set(request: Sequence[bytes]) -> str:
+    return "NEWER_COMMANDS" if _options_of_set(request).condition in COMPARISONS else ""
 
 
 @_command(
@@ -92,13 +139,11 @@ def _access_of_set(request: Sequence[bytes]) -> str:
     find_access=_access_of_set,
     needs=Needs.NOTHING,
     options=_READING_OPTIONS,
-    syntax=(
-        "&key value [condition=(NX|XX)] [GET] "
-        "[expiration=(EX:#seconds|PX:#milliseconds|EXAT:@unix-time-seconds|PXAT:@unix-time-milliseconds|KEEPTTL)]"
-    ),
+    wants=_feature_of_set,
+    syntax=f"&key value [condition=(NX|XX|{_COMPARISON_SYNTAX})] [GET] {_EXPIRY_SYNTAX}",
 )
 def set_(session: Session, args: list[bytes]) -> bytes:
-    """Set a value: ``SET key value [NX|XX] [GET] [EX s|PX ms|EXAT s|PXAT ms|KEEPTTL]``."""
+    """Set a value: ``SET key value [NX|XX|IFEQ v|IFNE v|IFDEQ d|IFDNE d] [GET] [EX s|PX ms|EXAT s|PXAT ms|KEEPTTL]``."""
     store = session.store
     key, value = args[1], args[2]
     if len(args) == 3:
@@ -106,23 +151,83 @@ def set_(session: Session, args: list[bytes]) -> bytes:
         if store.events is not None:
             notify(session, "$", "set", key)
         return OK
-    condition, returns_old, expiry, argument = set_options(args, 3, SET_OPTIONS)
-    deadline = option_deadline(expiry, argument, store.now_ms, "set") if expiry in EXPIRY_UNITS else 0
+    options = set_options(args, 3, SET_OPTIONS)
+    deadline = options.deadline(store.now_ms, "set")
     old = None
-    if returns_old:
+    if options.returns_old:
         old = store.get(key)
         if type(old) is not bytes:
             missing_string(old)
-    if condition and store.contains(key) == (condition == b"NX"):
+    if options.condition and not _condition_holds(session, key, options):
         return bulk_or_nil(session.resp, old)
-    if expiry == b"KEEPTTL":
+    if options.expiry == b"KEEPTTL":
         store.replace(key, value)
     else:
         store.put(key, value, deadline)
     notify(session, "$", "set", key)
     if deadline:
         notify(session, "g", "expire", key)
-    return bulk_or_nil(session.resp, old) if returns_old else OK
+    return bulk_or_nil(session.resp, old) if options.returns_old else OK
+
+
+@_command(
+    "digest", 2, "readonly fast", "Returns the XXH3 hash of a string value.", since="8.4.0", wants=newer_command, syntax="&key"
+)
+def digest(session: Session, args: list[bytes]) -> bytes:
+    value = read(session, args[1])
+    return nil(session.resp) if value is None else bulk(_digest(value))
+
+
+def _delete_if(session: Session, key: bytes, comparison: bytes | None, operand: bytes, wrong_type: str = WRONG_TYPE) -> bytes:
+    """Delete a key unless its value fails a comparison. ``wrong_type`` is the error text if the value is not a string."""
+    if comparison is not None and (value := session.store.peek(key)) is not None:
+        if type(value) is not bytes:
+            raise CommandError(wrong_type)
+        if comparison not in COMPARISONS:
+            raise CommandError("ERR Invalid condition. Use IFEQ, IFNE, IFDEQ, or IFDNE")
+        if not _satisfies(value, comparison, operand):
+            return ZERO
+    if not session.store.delete(key):
+        return ZERO
+    notify(session, "g", "del", key)
+    return ONE
+
+
+@_command(
+    "delex",
+    -2,
+    "write fast",
+    "Deletes a key, optionally only if its value or digest satisfies a condition.",
+    since="8.4.0",
+    access="RW delete",
+    find_access=lambda request: "RW delete" if len(request) > 2 else "RM delete",
+    needs=Needs.KEY,
+    options=dict.fromkeys(sorted(COMPARISONS), Needs.VALUE),
+    wants=newer_command,
+    syntax=f"&key [condition=({_COMPARISON_SYNTAX})]",
+)
+def delex(session: Session, args: list[bytes]) -> bytes:
+    """Delete a key: ``DELEX key [IFEQ value|IFNE value|IFDEQ digest|IFDNE digest]``."""
+    if len(args) == 2:
+        return _delete_if(session, args[1], None, b"")
+    if len(args) != 4:
+        raise CommandError("ERR wrong number of arguments for 'delex' command")
+    return _delete_if(session, args[1], args[2].upper(), args[3], "ERR Key should be of string type if conditions are specified")
+
+
+@_command(
+    "delifeq",
+    3,
+    "write fast",
+    "Deletes a key if it has the given value.",
+    since="9.0.0",
+    access="RM delete",
+    wants=newer_command,
+    syntax="&key value",
+)
+def delifeq(session: Session, args: list[bytes]) -> bytes:
+    """Valkey's form of ``DELEX key IFEQ value``."""
+    return _delete_if(session, args[1], b"IFEQ", args[2])
 
 
 @_command(
@@ -135,16 +240,15 @@ def set_(session: Session, args: list[bytes]) -> bytes:
 )
 def getex(session: Session, args: list[bytes]) -> bytes:
     """Get a value and change its expiry: ``GETEX key [EX s|PX ms|EXAT s|PXAT ms|PERSIST]``."""
-    _, _, expiry, argument = set_options(args, 2, GETEX_OPTIONS)
+    options = set_options(args, 2, GETEX_OPTIONS)
     store = session.store
     value = read(session, args[1])
     if value is None:
         return nil(session.resp)
-    if expiry in EXPIRY_UNITS:
-        deadline = option_deadline(expiry, argument, store.now_ms, "getex")
+    if deadline := options.deadline(store.now_ms, "getex"):
         store.set_deadline(args[1], deadline)
         notify(session, "g", "expire" if deadline > store.now_ms else "del", args[1])
-    elif expiry and store.deadline(args[1]):
+    elif options.expiry and store.deadline(args[1]):
         store.set_deadline(args[1], 0)
         notify(session, "g", "persist", args[1])
     return bulk(value)
