@@ -35,6 +35,15 @@ def test_unknown_outcome_closes_the_connection_after_the_earlier_replies(write: 
     assert len(net.nodes[1].wires[2].frames) == 1
 
 
+def test_unknown_outcome_is_an_error_reply_in_a_store_with_version_vectors() -> None:
+    net = Net(2)
+    net.nodes[1].store.conflict_resolver = object()
+    net.nodes[1].wires[2].fault = "unanswered"
+    client = net.nodes[1].client()
+    assert client.run("SET", net.key_of(2), 1).startswith(b"-UNKNOWN ")
+    assert client.run("PING") == b"+PONG\r\n"
+
+
 def test_error_of_a_script_does_not_close_the_connection() -> None:
     net = Net(2)
     client = net.nodes[1].client()

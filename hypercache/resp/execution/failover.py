@@ -2,6 +2,9 @@
 
 Inside the cluster, and on the Redis Cluster port, they are ordinary error replies. Other clients never get them: the command is
 retried, or the connection is closed after the earlier replies. That is how such a client learns that a Redis server has failed.
+
+Stores with version vectors keep the error replies: their applications are written to continue through a partition, and repeat the
+write on the same connection.
 """
 
 from __future__ import annotations
@@ -29,7 +32,7 @@ _MAYBE: Final = b"may or may not"
 
 def closes_connection(session: Session, reply: bytes) -> bool:
     """Return whether a client's connection is closed instead of sending it an error reply. If so, mark the session as closing."""
-    if session.forwarded or session.clustered:
+    if session.forwarded or session.clustered or session.store.has_vectors:
         return False
     if reply != _NO_PRIMARY and not (reply.startswith(_UNKNOWN) and _MAYBE in reply):
         return False
