@@ -30,7 +30,7 @@ from hypercache.persistence.identity import Identity
 from hypercache.plugin_loader import Plugins
 from hypercache.replication.service import Replication
 from hypercache.roles.process.tuning import tune_garbage_collection
-from hypercache.roles.wiring.cluster_port import Peering
+from hypercache.roles.wiring.cluster_port import ClusterPort
 from hypercache.store import Keyspace
 from hypercache.wire import SCHEMA, Message
 from hypercache.wire.extension import request_head
@@ -86,7 +86,7 @@ class Echoing:
         return EchoReply(message.data)
 
 
-def _peering(settings: Settings) -> Peering:
+def _cluster_port(settings: Settings) -> ClusterPort:
     rng = random.Random()
     identity = Identity(Path(settings.node.data_dir), rng, node_id=settings.node.id, expected_cluster=settings.cluster.id)
     keyspace = Keyspace(origin=identity.node_id, rng=rng)
@@ -100,7 +100,7 @@ def _peering(settings: Settings) -> Peering:
         wall=time.time,
     )
     echoing = Echoing()
-    return Peering(
+    return ClusterPort(
         settings,
         identity,
         f"n{identity.node_id}",
@@ -190,20 +190,20 @@ def main() -> None:
     """Run until killed."""
     directory, *overrides = sys.argv[1:]
     settings = load_settings(overrides=[f"node.data_dir={directory}", *overrides])
-    peering = _peering(settings)
-    listening = epoll_reactor(_loop).listenTCP(0, peering.port_factory, interface="127.0.0.1")
+    cluster_port = _cluster_port(settings)
+    listening = epoll_reactor(_loop).listenTCP(0, cluster_port.port_factory, interface="127.0.0.1")
     tune_garbage_collection()
 
     def begin() -> None:
-        peering.join(listening.getHost(), "")
+        cluster_port.join(listening.getHost(), "")
         if settings.cluster.join:
             wait()
         else:
             say(f"ready {listening.getHost().port}")
 
     def wait() -> None:
-        assert peering.membership is not None
-        links = [link for link in peering.membership.links() if link.usable]
+        assert cluster_port.membership is not None
+        links = [link for link in cluster_port.membership.links() if link.usable]
         if links:
             asker = _Asker(links[0])
             listen_to_orders(Asking(asker.ask, asker.sent_bytes), reactor)

@@ -78,7 +78,7 @@ def _report(survivor: Survivor) -> dict[str, Any]:
         "last_index": survivor.last_index,
         "last_change": last_change,
         "raft_keys": survivor.raft_keys(),
-        "slots": survivor.slots_held(),
+        "slots": survivor.slot_count(),
         "removes": [
             {"id": str(each.node_id), "name": state.name_of(each.node_id)} for each in others if each.node_type != NodeKind.STORAGE
         ],
@@ -97,7 +97,7 @@ def _losses(survivor: Survivor, last_change: str) -> list[str]:
     state = survivor.state
     fewest = min(state.replicas_of(name) for name in ("default", *state.stores))
     if fewest < len(state.ring) or not state.in_ring(survivor.node_id):
-        missing = SLOTS - survivor.slots_held()
+        missing = SLOTS - survivor.slot_count()
         share = f" ({missing:,} of {SLOTS:,} slots of a sharded store with {state.replicas} replicas)" if missing else ""
         losses.append(f"all keys of async and quorum stores of which this node was not a replica{share}")
     return losses

@@ -95,7 +95,7 @@ class Admission:
         def answered(response: bytes) -> None:
             outcome = decode_outcome(response)
             if outcome.code is not Code.OK:
-                _log.warn("cannot remove node {node}: {reason}", node=self._plane.state.shown(node_id), reason=outcome.text)
+                _log.warn("cannot remove node {node}: {reason}", node=self._plane.state.format_nodes(node_id), reason=outcome.text)
                 done.callback(NodeLeaveResponse(Status.ERROR, ErrorCode.NOT_AUTHORIZED))
             elif node_id in self._plane.state.members:
                 self._leaving.setdefault(node_id, []).append(done)

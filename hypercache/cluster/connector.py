@@ -121,8 +121,8 @@ class Connector:
         if response.status != Status.SUCCESS:
             peer_cluster_id = link.greeting.cluster_id if link.greeting is not None else 0
             expelled = response.error_code == ErrorCode.NOT_AUTHORIZED and 0 != peer_cluster_id == identity.cluster_id
-            if expelled and membership.agreement is not None:
-                membership.agreement.expelled()
+            if expelled and membership.authority is not None:
+                membership.authority.expelled()
             raise (PassingError if response.status == Status.RETRY_LATER else LinkLostError)(_refusal(response))
         peer_cluster_id = link.greeting.cluster_id if link.greeting is not None else 0
         if peer_cluster_id and response.cluster_id != peer_cluster_id:

@@ -97,7 +97,7 @@ class ControlPlane:
         self._draining = self._drained = False
         self._stepping_back: Deferred[bool] | None = None
         self.stepped_back_in: ControlState | None = None  # the state that the entry of `step_back` produced
-        self.slots_held: Callable[[], Mapping[int, int]] = dict  # returns the slot count per node in the active ring
+        self.slot_counts: Callable[[], Mapping[int, int]] = dict  # returns the slot count per node in the active ring
         # Called with the suspected members while this node is cut off from the majority, and with an empty set otherwise.
         self.suspects_changed: Callable[[frozenset[int]], None] = ignore_suspects
         self._settings = settings
@@ -120,7 +120,7 @@ class ControlPlane:
         self._links = Links(self._link_to, self._step, RAFT_ANSWER_SECONDS)
         self.admission = Admission(self, settings.cluster.max_nodes)
         self._state_pusher = StatePusher(lambda: self.state, self._member_links, clock)
-        self.starts = BootBarrier(identity, lambda: self.state, self._member_links, clock)
+        self.boot_barrier = BootBarrier(identity, lambda: self.state, self._member_links, clock)
         # Fires when this node has decided whether to found its cluster (`founding_wait`).
         self.founding_decided: Deferred[None] = Deferred()
         self._founding: Any = None
@@ -221,7 +221,7 @@ class ControlPlane:
         """Stop the Raft group and close its storage."""
         self._end_founding_wait()
         self._state_pusher.stop()
-        self.starts.stop()
+        self.boot_barrier.stop()
         if self._reconciler is not None:
             self._reconciler.stop()
         if self.consensus is not None:
@@ -264,13 +264,13 @@ class ControlPlane:
         )
         reconciler.plans.stats = lambda plan: self.plan_stats(plan)
         # Until a member's restart is committed it looks in sync, and this node may have compared with an empty copy.
-        reconciler.is_in_sync = lambda: self.starts.all_known() and self.is_in_sync()
+        reconciler.is_in_sync = lambda: self.boot_barrier.all_known() and self.is_in_sync()
         reconciler.is_fit = lambda: self._stepping_back is None and self.is_fit()
         reconciler.suspects_changed = self._suspects_changed
         reconciler.is_drained = lambda: self._drained
         reconciler.hand_over = lambda propose: self.hand_over(propose)
         consensus.changed = self._changed
-        membership.agreement = self.admission
+        membership.authority = self.admission
         consensus.start()
         if consensus.raft.configuration.members() == (self._identity.node_id,):
             # This node is the only possible leader.
@@ -437,7 +437,7 @@ class ControlPlane:
     def _member_links(self) -> list[PeerLink]:
         return [] if self._membership is None else self._membership.links()
 
-    def agreed(self, before: ControlState, state: ControlState) -> None:
+    def state_changed(self, before: ControlState, state: ControlState) -> None:
         """Handle a change of the cluster state (`ClusterMachine.on_control`)."""
         membership = self._membership
         if membership is None:
@@ -458,10 +458,10 @@ class ControlPlane:
             if self.stepped_back_in is None and not self.is_marked_in_sync:
                 self.stepped_back_in = state
             self._clock.callLater(0, self._stepped_back)
-        membership.agreed(state, before.members.keys() - state.members.keys())
+        membership.state_changed(state, before.members.keys() - state.members.keys())
         self._changed()
         self.admission.settle(state)
-        self.starts.changed()
+        self.boot_barrier.changed()
         own = self._identity.node_id
         if own in state.removed and own not in state.members:
             self.end_membership()
@@ -526,7 +526,7 @@ class ControlPlane:
 
     def status(self) -> dict[str, Any]:
         """Return the report for `hypercache status`."""
-        return status_report(self.state, self._group_status(self.slots_held()))
+        return status_report(self.state, self._group_status(self.slot_counts()))
 
     # Internals
 
@@ -542,7 +542,7 @@ class ControlPlane:
         status = self._group_status({})
         voters = sorted({*status.voters, *status.outgoing}.intersection(status.unreachable))
         leader = self._display_name(status.leader) if status.leader else ""
-        self._leader_log.update(leader, status.term, has_majority=status.has_majority, unreachable=self.state.shown(*voters))
+        self._leader_log.update(leader, status.term, has_majority=status.has_majority, unreachable=self.state.format_nodes(*voters))
 
     def _display_name(self, node_id: int) -> str:
         """Return a node's name and id. A node that has just joined knows the name only from the handshake."""
@@ -551,7 +551,7 @@ class ControlPlane:
             return format_node(node_id, link.greeting.name)
         if node_id == self._identity.node_id and self._membership is not None:
             return format_node(node_id, self._membership.facts.name)
-        return self.state.shown(node_id)
+        return self.state.format_nodes(node_id)
 
     def _suspects_changed(self, suspects: frozenset[int]) -> None:
         self._report_suspects()

@@ -64,7 +64,7 @@ def unsupported_features(state: ControlState, own_id: int) -> dict[str, str]:
     for name, feature in FEATURES.items():
         lacking = [each for each in members if each.node_type in feature.roles and not each.capabilities & feature.capability]
         if lacking:
-            nodes = state.shown(*sorted(each.node_id for each in lacking))
+            nodes = state.format_nodes(*sorted(each.node_id for each in lacking))
             backend = feature.roles == _DATA_ROLES and any(each.node_type == NodeType.STORAGE for each in lacking)
             advice = "upgrade the node or its storage backend plug-in" if backend else "finish the upgrade first"
             errors[name] = f"ERR {feature.description} are not supported by cluster member {nodes}; {advice}"

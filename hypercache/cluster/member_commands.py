@@ -36,7 +36,7 @@ class MemberCommands:
     def all(self) -> list[MemberFacts]:
         """Return the members, sorted by id."""
         plane = self._plane
-        own_id, slots = plane.identity.node_id, plane.slots_held()
+        own_id, slots = plane.identity.node_id, plane.slot_counts()
         return [
             member_facts(plane.state, member, slots.get(node_id, 0), own_id=own_id, leader=plane.leader)
             for node_id, member in sorted(plane.state.members.items())
@@ -92,7 +92,9 @@ class MemberCommands:
         remaining = len(state.ring) - 1
         if state.in_ring(node_id) and 0 < remaining < state.longest_list():
             _log.warn(
-                "without node {node}, the number of copies of each key falls to {count}", node=state.shown(node_id), count=remaining
+                "without node {node}, the number of copies of each key falls to {count}",
+                node=state.format_nodes(node_id),
+                count=remaining,
             )
 
 

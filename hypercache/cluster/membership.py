@@ -48,7 +48,7 @@ _log = Logger()
 class Membership:
     """The members of this node's cluster.
 
-    If ``agreement`` is set, it decides membership, and join requests wait for it. Base peers have no consensus: a node that joined
+    If ``authority`` is set, it decides membership, and join requests wait for it. Base peers have no consensus: a node that joined
     one learns of other members through HashRingUpdate. ``join`` lists the seed addresses, and ``wall`` returns Unix seconds. Raises
     ConfigurationError for an invalid address, or if a node other than a cache node would found a cluster.
     """
@@ -84,7 +84,7 @@ class Membership:
         self.found_member: Callable[[], None] = lambda: None  # called if the cluster that this node would found exists already
         self.greeted: Callable[[PeerLink, Hello | HelloReply], None] = lambda *_: None  # called with each authenticated Hello
         self.roster = 0  # sent in Hello while this node has no cluster (`hypercache.cluster.bootstrap`)
-        self.agreement: MembershipAuthority | None = None  # decides membership; None without consensus
+        self.authority: MembershipAuthority | None = None  # decides membership; None without consensus
         self.has_met_peer = False  # whether another node has completed a handshake since the start
         self._members: dict[int, Member] = {}
         # Weights in the active ring; None without consensus.
@@ -224,7 +224,7 @@ class Membership:
         refusal = self._compare_history(link)
         if refusal is not None:
             return refusal
-        if link.dialled and self.agreement is not None and self.agreement.has_left(link.node_id):
+        if link.dialled and self.authority is not None and self.authority.has_left(link.node_id):
             # After `hypercache recover` it would accept a join request, because its own state still lists this node.
             return "it was removed from the cluster"
         incumbent = self._members.get(link.node_id)
@@ -261,9 +261,9 @@ class Membership:
         host = _host_of(link) if request.host in ("", *ANYWHERE) else request.host
         address = _dialable(format_address(host, request.port)) if request.port else ""
         success = NodeJoinResponse(Status.SUCCESS, 0, self.identity.cluster_id)
-        if self.agreement is None or self.agreement.knows(link, node_id):
+        if self.authority is None or self.authority.knows(link, node_id):
             return self._admit_after_response(success, link, request, address)
-        return self.agreement.admit(link, request, address).addCallback(self._admit_after_response, link, request, address)
+        return self.authority.admit(link, request, address).addCallback(self._admit_after_response, link, request, address)
 
     def _admit_after_response(
         self, response: NodeJoinResponse, link: PeerLink, request: NodeJoinRequest, address: str
@@ -280,7 +280,7 @@ class Membership:
         if extended:
             self.adopted()
 
-    def agreed(self, state: ControlState, removed: Iterable[int]) -> None:
+    def state_changed(self, state: ControlState, removed: Iterable[int]) -> None:
         """Apply a committed cluster state. ``removed`` lists the members that it no longer has."""
         members, version = state.members, state.ring_version
         self._weights = {each.node_id: each.vnodes for each in state.ring}
@@ -318,7 +318,7 @@ class Membership:
 
     def ring_updated(self, link: PeerLink, update: HashRingUpdate) -> None:
         """Learn members from a peer's ring update. Addresses of linked nodes are not overwritten."""
-        if self.agreement is not None and update.version <= self.version:
+        if self.authority is not None and update.version <= self.version:
             # This node has already applied that version.
             return
         for node in update.nodes:
@@ -336,7 +336,7 @@ class Membership:
         """Make a link's peer a member. ``link.node_id`` must be set. The peer's Hello overrides the address and the role."""
         if not link.connected_now:
             return
-        if self.agreement is not None and self.agreement.has_left(link.node_id):
+        if self.authority is not None and self.authority.has_left(link.node_id):
             link.lose("it was removed from the cluster")
             return
         if link.greeting is not None:
@@ -382,7 +382,7 @@ class Membership:
     # Internals
 
     def _history(self) -> History:
-        return History(self.identity.clustered, self.agreement.state.history if self.agreement is not None else 0)
+        return History(self.identity.clustered, self.authority.state.history if self.authority is not None else 0)
 
     def _compare_history(self, link: PeerLink) -> str | None:
         """Return why an authenticated peer with this node's cluster id belongs to another cluster, or None."""
@@ -398,7 +398,7 @@ class Membership:
                 self._joining.seeds[address] = 0
                 self.found_member()
         # Every member of a cluster was admitted by it, so a founder that has admitted nobody shares its log with no cache node.
-        is_alone = self.agreement is not None and not own.clustered and self.facts.node_type == NodeType.CACHE
+        is_alone = self.authority is not None and not own.clustered and self.facts.node_type == NodeType.CACHE
         if not (own.differs_from(theirs) or (is_alone and is_cache)):
             return None
         if is_alone and is_cache and theirs.clustered:
@@ -409,7 +409,7 @@ class Membership:
         )
 
     def _changed(self) -> None:
-        if self.agreement is None:
+        if self.authority is None:
             self.version += 1
 
     def _remember_members(self) -> None:

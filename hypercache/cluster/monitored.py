@@ -180,6 +180,6 @@ class MonitoredCluster:
         """Describe the nodes that have a TCP port for clients."""
         members = self._control.state.members
         return [
-            Instance(node, *address, is_up=self._reaches(node) and (node not in members or members[node].lives))
+            Instance(node, *address, is_up=self._reaches(node) and (node not in members or members[node].is_alive))
             for node, address in self._topology.plain_addresses(nodes).items()
         ]

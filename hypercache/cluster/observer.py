@@ -42,7 +42,7 @@ class ClusterObserver:
     def attach(self, membership: Membership) -> None:
         """Attach to a membership, and keep its member table up to date."""
         self._membership = membership
-        membership.agreement = self
+        membership.authority = self
 
     def handlers(self) -> list[Any]:
         """Return the handler for ClusterState messages."""
@@ -55,16 +55,19 @@ class ClusterObserver:
         try:
             state = decode_state(message.state)
         except MalformedMessageError as error:
-            _log.warn("cannot decode the cluster state from node {node}: {reason}", node=self.state.shown(sender), reason=error)
+            _log.warn(
+                "cannot decode the cluster state from node {node}: {reason}", node=self.state.format_nodes(sender), reason=error
+            )
             return
         if state.cluster_id != self._identity.cluster_id or state.version != message.version:
             _log.warn(
-                "the cluster state from node {node} is inconsistent or belongs to another cluster", node=self.state.shown(sender)
+                "the cluster state from node {node} is inconsistent or belongs to another cluster",
+                node=self.state.format_nodes(sender),
             )
             return
         before, self.state = self.state, state
         if self._membership is not None:
-            self._membership.agreed(state, before.members.keys() - state.members.keys())
+            self._membership.state_changed(state, before.members.keys() - state.members.keys())
         self.applied(before, state)
         own = state.members.get(self._identity.node_id)
         # A proxy stops while it still has its links, so that its clients get their replies. The leader waits for that.

@@ -280,7 +280,7 @@ class Reconciler:
         if not self.is_fit():
             others = any(each.may_be_primary for each in state.members.values() if each is not known)
             return MemberLevel(own.node_id, own.boot, level=False) if known.is_in_sync and others else None
-        return MemberLevel(own.node_id, own.boot) if known.lives and not known.is_in_sync and self.is_in_sync() else None
+        return MemberLevel(own.node_id, own.boot) if known.is_alive and not known.is_in_sync and self.is_in_sync() else None
 
     # Tasks of the leader
 
@@ -303,7 +303,7 @@ class Reconciler:
             # The previous leader's timers are unknown, so each member's down time restarts from zero.
             self._term = term
             self._down_since.clear()
-        down = {node_id for node_id, member in state.members.items() if not member.lives}
+        down = {node_id for node_id, member in state.members.items() if not member.is_alive}
         self._down_since = {node_id: self._down_since.get(node_id, now) for node_id in down}
         draining = (node_id for node_id, member in state.members.items() if _is_draining(state, member))
         self._draining_since = {node_id: self._draining_since.get(node_id, now) for node_id in draining}
@@ -338,7 +338,7 @@ class Reconciler:
         except HyperCacheError as error:
             self._warn_once(f"cannot change the Raft group to {action}: {error}")
         else:
-            shown = self._state().shown
+            shown = self._state().format_nodes
             voters, learners = shown(*action.voters), shown(*action.learners) or "none"
             _log.info("changing the Raft group: voters {voters}; learners {learners}", voters=voters, learners=learners)
 
@@ -414,19 +414,19 @@ def _describe(command: Command, state: ControlState) -> str:
         node = format_node(command.node_id, command.name)
         return f"node {node} is at {command.address or 'no address'}, boot {command.boot}"
     if isinstance(command, SetMemberState):
-        return f"node {state.shown(command.node_id)} is {command.state} ({command.reason})"
+        return f"node {state.format_nodes(command.node_id)} is {command.state} ({command.reason})"
     if isinstance(command, RemoveMember):
-        return f"node {state.shown(command.node_id)} was removed"
+        return f"node {state.format_nodes(command.node_id)} was removed"
     if isinstance(command, MemberLevel):
-        return f"node {state.shown(command.node_id)} {'is in sync' if command.level else 'steps down'} (boot {command.boot})"
+        return f"node {state.format_nodes(command.node_id)} {'is in sync' if command.level else 'steps down'} (boot {command.boot})"
     if isinstance(command, UpdateMember):
         where = command.cluster_client_address or "its plain client port"
         zone = f"; its zone is {command.zone}" if command.zone else ""
-        return f"Redis Cluster clients reach node {state.shown(command.node_id)} at {where}{zone}"
+        return f"Redis Cluster clients reach node {state.format_nodes(command.node_id)} at {where}{zone}"
     if isinstance(command, SetWeight):
-        return f"node {state.shown(command.node_id)} has {command.vnodes} virtual nodes"
+        return f"node {state.format_nodes(command.node_id)} has {command.vnodes} virtual nodes"
     if isinstance(command, SetDefaultSharding):
-        return f"the default sharding of stores is {command.mode}, as node {state.shown(command.node_id)} is configured"
+        return f"the default sharding of stores is {command.mode}, as node {state.format_nodes(command.node_id)} is configured"
     if isinstance(command, BeginPlan):
         return f"rebalancing started: {command.reason}"
     if isinstance(command, EndPlan):

@@ -67,7 +67,7 @@ class Survivor:
         stores = self._machine.stores.stores
         return {name: len(stores[name]) for name, each in sorted(self.state.stores.items()) if each.level is Level.RAFT}
 
-    def slots_held(self) -> int:
+    def slot_count(self) -> int:
         """Return how many slots it has a copy of, in a sharded store with the default number of replicas."""
         state = self.state
         table = SlotTable.of(state.ring, state.replicas, state.placement)

@@ -61,7 +61,7 @@ class StatePusher:
             _log.warn(
                 "the cluster state has {size} bytes, which is too large for the release that node {node} runs; upgrade that node",
                 size=len(message.state),
-                node=self._state().shown(link.node_id),
+                node=self._state().format_nodes(link.node_id),
             )
 
     def _current(self) -> ClusterState:

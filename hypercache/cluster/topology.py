@@ -58,7 +58,7 @@ class ClusterTopology:
         return self._ring.view.of(self._store).primaries
 
     @property
-    def shown(self) -> MutableMapping[tuple[str, int], bytes]:
+    def reply_cache(self) -> MutableMapping[tuple[str, int], bytes]:
         """Cache of encoded replies, cleared when the view, the state or an address changes."""
         view, state, moved = self._ring.view, self._state(), self._moved()
         if self._shown_of[0] is not view or self._shown_of[1] is not state or self._shown_of[2] != moved:
@@ -137,7 +137,7 @@ class ClusterTopology:
             port,
             _parsed(member.address)[1],
             is_self=is_self,
-            is_down=not member.lives,
+            is_down=not member.is_alive,
             is_suspected=member.node_id in self._ring.suspects,
             is_linked=is_self or member.node_id in linked,
             plain_port=self._plain_port() if is_self else 0,

@@ -88,8 +88,8 @@ def _judge_members(state: ControlState, view: GroupView, policy: Policy) -> SetM
         if not leaves and member.state not in _BELONGS:
             continue
         suspected = node_id != view.node_id and _majority_suspects(state, view, node_id)
-        if suspected and member.lives:
-            reporters = state.shown(*sorted(view.suspects[node_id]))
+        if suspected and member.is_alive:
+            reporters = state.format_nodes(*sorted(view.suspects[node_id]))
             becomes = MemberState.LEAVING if leaves else MemberState.DOWN
             return SetMemberState(node_id, becomes, f"suspected by {reporters}", member.state, gone=leaves)
         if leaves:

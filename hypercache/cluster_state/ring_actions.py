@@ -135,11 +135,11 @@ def _is_lost(state: ControlState, view: RingView, target: Sequence[RingMember]) 
     members = state.members
     for each in target:
         member = members.get(each.node_id)
-        if member is None or not _should_hold(member) or not member.lives:
+        if member is None or not _should_hold(member) or not member.is_alive:
             return True
     kept = {each.node_id for each in target}
     # Each new leader restarts the down timers, so a node counts as back only if it is alive.
-    back = (each.node_id for each in desired_ring(state, view) if each.node_id in members and members[each.node_id].lives)
+    back = (each.node_id for each in desired_ring(state, view) if each.node_id in members and members[each.node_id].is_alive)
     return any(state.in_ring(node_id) and node_id not in kept for node_id in back)
 
 
@@ -166,7 +166,7 @@ def _end(state: ControlState, view: RingView, target: Sequence[RingMember]) -> E
 def _is_ready(state: ControlState, view: RingView, node_id: int) -> bool:
     """Return True if a node recently reported that its share of the plan is done. A dead node need not report."""
     member, plan = state.members.get(node_id), state.plan
-    if member is None or not member.lives:
+    if member is None or not member.is_alive:
         return True
     progress = view.progress.get(node_id)
     # A report from an earlier boot or another ring version does not count.

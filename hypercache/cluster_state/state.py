@@ -110,7 +110,7 @@ class Member(msgspec.Struct, frozen=True):
         return self.may_vote and self.state is not MemberState.LEAVING and bool(self.vnodes or not self.said_vnodes)
 
     @property
-    def lives(self) -> bool:
+    def is_alive(self) -> bool:
         """Whether the cluster considers it alive and not known to have lost its data."""
         return self.state not in (MemberState.DOWN, MemberState.REJOINING) and not self.gone
 
@@ -122,7 +122,7 @@ class Member(msgspec.Struct, frozen=True):
     @property
     def may_be_primary(self) -> bool:
         """Whether it may be a primary while other replicas are alive. A leaving member serves until a plan moves its slots."""
-        return self.state in (MemberState.UP, MemberState.LEAVING) and self.lives and self.is_in_sync
+        return self.state in (MemberState.UP, MemberState.LEAVING) and self.is_alive and self.is_in_sync
 
 
 class RingMember(msgspec.Struct, frozen=True, order=True, omit_defaults=True):
@@ -206,7 +206,7 @@ class ControlState(msgspec.Struct, frozen=True):
         member = self.members.get(node_id)
         return (member.name if member is not None else "") or f"node {node_id}"
 
-    def shown(self, *nodes: int) -> str:
+    def format_nodes(self, *nodes: int) -> str:
         """Format nodes for a log line, each with its name and id."""
         return ", ".join(format_node(node_id, self.members[node_id].name if node_id in self.members else "") for node_id in nodes)
 

@@ -18,7 +18,7 @@ class CommandFastPath(ABC):
     """Handler of Command messages whose commands the core may run."""
 
     @abstractmethod
-    def desk_for(self, link: Any, name: bytes, resp: int) -> Any:
+    def runner_for(self, link: Any, name: bytes, resp: int) -> Any:
         """Return the executor for a store name and RESP version, or None if the message must go to ``handle``."""
 
 

@@ -94,10 +94,10 @@ class GetBatch(ProxyBatch):
         except IndexError:
             return super().commands()
 
-    def pieces(self) -> list[CommandTask]:
+    def tasks(self) -> list[CommandTask]:
         """Return the individual commands. No further GETs can join."""
         self._close()
-        pieces = super().pieces()
+        pieces = super().tasks()
         for index, joined in self._joined.items():
             pieces[index].sink = _FanOutSink(self._pending, joined, self._batches)
         return pieces

@@ -62,7 +62,7 @@ class ProxyForwarding(Forwarding):
         if self._breakers.allows(node):
             super().send_forwarded_batch(node, forwarded_batch)
         else:
-            refuse(forwarded_batch.pieces(), self._open_error(node, forwarded_batch.session))
+            refuse(forwarded_batch.tasks(), self._open_error(node, forwarded_batch.session))
 
     def _open_error(self, node: int, session: Session) -> str:
         return NO_PRIMARY if self._is_unsharded(session.store) else _OPEN.format(node=node)

@@ -75,7 +75,7 @@ class ProxyRouter(Router):
         self._get = get
         # The batch fast path; None if reads need more than plain forwarding.
         self.batches = Batches(self.forwarding, get, coalesce=means.coalesce) if means.is_forward_only else None
-        self.post = Bundles(self.forwarding, clock, timeout, self.batches).post
+        self.forward_queue = Bundles(self.forwarding, clock, timeout, self.batches).queue
         self._followed = _Followed()
         self.reads = ProxyReads(means, clock=clock, primary_of=self._primary_of, get=get, send_hedge=self._send_hedge)
 
@@ -105,11 +105,11 @@ class ProxyRouter(Router):
         return replies
 
     @property
-    def decisive(self) -> tuple[Ring, Any]:
-        """The objects that determine the primaries of async stores (`Router.decisive`)."""
+    def ownership_inputs(self) -> tuple[Ring, Any]:
+        """The objects that determine the primaries of async stores (`Router.ownership_inputs`)."""
         return self._ring, self._followed
 
-    def passes_on(self, session: Session) -> tuple[int, ...]:
+    def fast_path_primaries(self, session: Session) -> tuple[int, ...]:
         """Return the primary of each slot if the compiled core may forward single-key commands, otherwise an empty tuple."""
         store: Any = session.store
         if store.level == RAFT or session.server.scheduler.suspended or session.tracking is not None:

@@ -46,12 +46,12 @@ class ClusterClient:
     """Sends cluster-wide commands to cache nodes. Waits up to ``timeout`` seconds for a change to reach the proxy."""
 
     def __init__(
-        self, anywhere: AnyNode, table: CommandTable, keyspace: Keyspace, follower: ClusterObserver, *, clock: Any, timeout: float
+        self, anywhere: AnyNode, table: CommandTable, keyspace: Keyspace, observer: ClusterObserver, *, clock: Any, timeout: float
     ) -> None:
         self._anywhere = anywhere
         self._table = table
         self._session = _InternalSession(keyspace.by_name(DEFAULT_STORE))
-        self._follower = follower
+        self._observer = observer
         self._clock = clock
         self._timeout = timeout
         self.waiters = StateWaiters(lambda: self.state, clock)
@@ -59,7 +59,7 @@ class ClusterClient:
     @property
     def state(self) -> ControlState:
         """The proxy's copy of the cluster state."""
-        return self._follower.state
+        return self._observer.state
 
     def ask(self, request: list[bytes], done: Done) -> None:
         """Forward a command to a cache node, and call ``done`` asynchronously with the reply."""

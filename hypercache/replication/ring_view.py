@@ -104,7 +104,7 @@ class RingView:
             for name in replicas
         }
         self._tables = tables
-        up = {member.node_id for member in state.members.values() if member.lives and member.extended}
+        up = {member.node_id for member in state.members.values() if member.is_alive and member.extended}
         live = {member.node_id for member in state.members.values() if member.may_be_primary}
         own = state.members.get(self.own_id)
         if own is not None and own.boot != self._boot:
@@ -153,7 +153,7 @@ class RingView:
         """Like `view_of`, but the number also increases if the slot gets another primary in a store with a view of its own."""
         return max(self.view_of(slot), self._stores_moved)
 
-    def slots_held(self) -> dict[int, int]:
+    def slot_counts(self) -> dict[int, int]:
         """Return how many slots each node holds in the active ring."""
         held: dict[int, int] = {}
         table = self.committed.table

@@ -92,11 +92,11 @@ class Router(Protocol):
     relays: bool  # True if data commands never run locally (a proxy)
 
     @property
-    def decisive(self) -> Any:
-        """The state that `owned` depends on (`hypercache.routing.router.Router.decisive`)."""
+    def ownership_inputs(self) -> Any:
+        """The state that `owned` depends on (`hypercache.routing.router.Router.ownership_inputs`)."""
 
-    def division(self, store: Any) -> int:
-        """Return a number that is equal on nodes with the same slot assignment (`hypercache.routing.router.Router.division`)."""
+    def assignment_fingerprint(self, store: Any) -> int:
+        """Return a number that is equal on nodes with the same slot assignment."""
 
     def is_unsharded(self, store: Any) -> bool:
         """Return whether all slots of a store have the same primary by design."""

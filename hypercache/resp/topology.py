@@ -56,7 +56,7 @@ class Topology(Protocol):
         """The primary of each slot; 0 if it has none."""
 
     @property
-    def shown(self) -> MutableMapping[tuple[str, int], bytes]:
+    def reply_cache(self) -> MutableMapping[tuple[str, int], bytes]:
         """Cache of encoded replies. It is replaced whenever anything except the links changes."""
 
     def of(self, store: str) -> Topology:
@@ -80,7 +80,7 @@ class StandaloneTopology:
         self.primaries: Sequence[int] = (self.own_id,) * SLOTS
 
     @property
-    def shown(self) -> MutableMapping[tuple[str, int], bytes]:
+    def reply_cache(self) -> MutableMapping[tuple[str, int], bytes]:
         """Cache nothing: the port may change, and a single slot range is cheap to encode."""
         return {}
 

@@ -157,7 +157,7 @@ class View:
             found = self._has[count] = _lists_with(self.table, self.own_id, count)
         return found
 
-    def held_by(self, count: int) -> int:
+    def slots_of(self, count: int) -> int:
         """Return the slots of which this node is a current or pending replica, as a mask (`slots_in`)."""
         found = self._held.get(count)
         if found is None:
@@ -168,7 +168,7 @@ class View:
     def shared_with(self, node_id: int, count: int) -> int:
         """Return the slots of which both this node and another are current or pending replicas (`slots_in`)."""
         pending_slots = 0 if self.pending is None else _lists_with(self.pending, node_id, count)
-        return self.held_by(count) & (_lists_with(self.table, node_id, count) | pending_slots)
+        return self.slots_of(count) & (_lists_with(self.table, node_id, count) | pending_slots)
 
     def slots_to_own(self, count: int) -> int:
         """Return the slots of which this node becomes the primary under the running plan (`slots_in`)."""

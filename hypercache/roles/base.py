@@ -19,7 +19,7 @@ from hypercache.plugin_loader import load_plugins
 from hypercache.plugin_loader.stopwatch import Stopwatch
 from hypercache.roles.process.fd_limits import fit_to_fd_limit
 from hypercache.roles.settings.exposure import enforce_exposure
-from hypercache.roles.wiring.cluster_port import Peering
+from hypercache.roles.wiring.cluster_port import ClusterPort
 from hypercache.roles.wiring.ports import Ports
 
 if TYPE_CHECKING:
@@ -62,9 +62,9 @@ class RoleContext:
         exporter = make_exporter(settings.tracing, reactor=reactor, node_id=node_id, name=self.name)
         self.tracer = Tracer(settings.tracing, rng=self.rng, wall=time.time, node_id=node_id, exporter=exporter)
 
-    def peering(self, keyspace: Keyspace, **parts: Any) -> Peering:
+    def cluster_port(self, keyspace: Keyspace, **parts: Any) -> ClusterPort:
         """Build the cluster port with the role-specific ``parts``. Raises ConfigurationError for bad keys or certificates."""
-        return Peering(
+        return ClusterPort(
             self.settings,
             self.identity,
             self.name,
@@ -77,10 +77,12 @@ class RoleContext:
             **parts,
         )
 
-    def status(self, follower: ClusterObserver, peering: Peering) -> dict[str, Any] | None:
+    def status(self, observer: ClusterObserver, cluster_port: ClusterPort) -> dict[str, Any] | None:
         """Return the cluster status as JSON data, for a role outside the Raft group; None until it has the cluster state."""
-        state = follower.state
+        state = observer.state
         # These roles have links to cache nodes only.
-        unreachable = {each.node_id for each in state.members.values() if each.may_vote and peering.link_to(each.node_id) is None}
+        unreachable = {
+            each.node_id for each in state.members.values() if each.may_vote and cluster_port.link_to(each.node_id) is None
+        }
         own = GroupStatus(self.identity.node_id, self.name, self._role, voters=state.voters, unreachable=unreachable)
         return status_report(state, own) if state.version else None

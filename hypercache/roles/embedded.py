@@ -94,7 +94,7 @@ class Node(Commands):
             raise ConfigurationError("\n".join(errors))
         use_monotonic_clock(self._reactor)
         self._service = service = NodeService(reading.settings, self._reactor)
-        service.let_go = self.stop
+        service.on_removed = self.stop
         service.startService()
         try:
             await service.started

@@ -62,7 +62,7 @@ if TYPE_CHECKING:
     from twisted.internet.interfaces import IDelayedCall
 
     from hypercache.config import Settings
-    from hypercache.roles.wiring.cluster_port import Peering
+    from hypercache.roles.wiring.cluster_port import ClusterPort
 
 _log = Logger()
 _SECTIONS = ("resp", "cluster", "admin")
@@ -75,59 +75,63 @@ class NodeService(Role):
 
     def __init__(self, settings: Settings, reactor: Any) -> None:
         super().__init__()
-        self._context = basis = RoleContext("node", settings, (*_SECTIONS, CLUSTER_CLIENTS), reactor)
-        self.settings = settings = basis.settings
-        self._reactor = reactor = basis.reactor
-        self.ports = basis.ports
-        self.identity = basis.identity
-        policies = {**built_in_policies(), **basis.plugins.policies}
+        self._context = context = RoleContext("node", settings, (*_SECTIONS, CLUSTER_CLIENTS), reactor)
+        self.settings = settings = context.settings
+        self._reactor = reactor = context.reactor
+        self.ports = context.ports
+        self.identity = context.identity
+        policies = {**built_in_policies(), **context.plugins.policies}
 
         # Data, replication and persistence.
         self.keyspace = self._make_keyspace(policies)
-        self.sharing = self._make_sharing()
-        self.replication = self.sharing.replication
+        self.sharding = self._make_sharing()
+        self.replication = self.sharding.replication
         self.replicator = self.replication.replicator
         self.persistence = self._make_persistence()
 
         # Consensus.
-        self.agreement = self._make_agreement(policies)
-        control = self.agreement.control
+        self.consensus = self._make_agreement(policies)
+        control = self.consensus.control
 
         # The client port and the cluster port.
-        self.clients = self.client_factory = make_client_factory(basis)
+        self.clients = self.client_factory = make_client_factory(context)
         self.clients.after_feed = self.replication.changes.look
-        self.peering = self._make_peering()
-        self.agreement.confirmed_log.attach(self.peering.barrier)
+        self.cluster_port = self._make_peering()
+        self.consensus.confirmed_log.attach(self.cluster_port.barrier)
 
         # Statistics, and the context that commands run in.
-        self.stats = NodeStats(basis.name, self.identity, self.keyspace, self.clients, self.replication, self.peering, control)
-        self.stats.quorum, self.stats.plugins = self.sharing.quorum.stats, basis.stopwatch.stats
+        self.stats = NodeStats(
+            context.name, self.identity, self.keyspace, self.clients, self.replication, self.cluster_port, control
+        )
+        self.stats.quorum, self.stats.plugins = self.sharding.quorum.stats, context.stopwatch.stats
         self.process = ProcessStats(self.keyspace, self.clients)
         server = self._make_server(policies)
         server.scheduler.on_idle = self.replication.changes.poke
         self.replication.changes.script_suspended = partial(getattr, server.scheduler, "suspended")
-        self.sharing.serve(server, self.peering, control, self.ports.advertised_addresses)
-        self.sharing.router.everywhere.empty = self.agreement.stores.empty
-        self.sharing.unshard_on_demand(self.agreement.stores)
+        self.sharding.serve(server, self.cluster_port, control, self.ports.advertised_addresses)
+        self.sharding.router.scatter_gather.empty = self.consensus.stores.empty
+        self.sharding.unshard_on_demand(self.consensus.stores)
 
         # Read-through sources for missing keys: the storage tier and the origin loader.
         self.tier = self._make_tier(server) if settings.persistence.mode == "storage" else None
         self.loading = self._make_loading(server)
 
         # The admin port.
-        self.paths = CompiledPaths(self.ports, self.peering.peers)
+        self.paths = CompiledPaths(self.ports, self.cluster_port.peers)
         self.paths.add_clients(server)
         self.paths.add_replication(self.keyspace, self.replicator)
         self.stats.paths = self.paths.stats
         self.stats.persistence = self.persistence.stats
-        self.monitoring = AdminWiring(basis, self.peering, self.stats.all, self._status, server)
-        self.admin = self.monitoring.resource
+        self.admin_port = AdminWiring(context, self.cluster_port, self.stats.all, self._status, server)
+        self.admin = self.admin_port.resource
         self._events = EventLog(self.identity.node_id, self.identity.boot, time.time)
-        self.agreement.observed = self._events.state_changed
-        self.monitoring.inspector.topics["events"] = self._events.recent
-        data = data_access(basis, self.monitoring, self.clients, self.sharing.ring, lambda: control.state, lambda: control.leader)
-        add_dashboard(basis, self.monitoring, self.peering, data)
-        self.admin.not_ready_reason = lambda: self.sharing.not_ready_reason(led=bool(control.leader))
+        self.consensus.observed = self._events.state_changed
+        self.admin_port.inspector.topics["events"] = self._events.recent
+        data = data_access(
+            context, self.admin_port, self.clients, self.sharding.ring, lambda: control.state, lambda: control.leader
+        )
+        add_dashboard(context, self.admin_port, self.cluster_port, data)
+        self.admin.not_ready_reason = lambda: self.sharding.not_ready_reason(led=bool(control.leader))
 
         self._maintenance = PeriodicTask(self._maintain, reactor, rests=True)
         self._rest = idle_detector_of(reactor)
@@ -169,13 +173,13 @@ class NodeService(Role):
             data_dir=Path(self.settings.node.data_dir),
             reactor=self._reactor,
             failed=self._exit_on_failure,
-            stop=self._let_go,
+            stop=self._request_stop,
         )
-        self.sharing.quorum.keeping = persistence.levels
+        self.sharding.quorum.keeping = persistence.levels
         return persistence
 
     def _make_agreement(self, policies: Mapping[str, EvictionPolicy]) -> ConsensusWiring:
-        sharing = self.sharing
+        sharing = self.sharding
         agreement = ConsensusWiring(
             self.settings,
             self.identity,
@@ -188,25 +192,25 @@ class NodeService(Role):
             failed=self._exit_on_failure,
         )
         control = agreement.control
-        control.left = self._let_go
+        control.left = self._request_stop
         control.drain_clients = lambda: ensureDeferred(self._drain_clients())
         control.plan_stats, control.is_in_sync = sharing.plan_stats, sharing.is_in_sync
         control.is_fit = sharing.is_fit
-        control.slots_held, control.suspects_changed = sharing.slots_held, sharing.suspects_changed
+        control.slot_counts, control.suspects_changed = sharing.slot_counts, sharing.suspects_changed
         agreement.applied = sharing.ring.applied
         agreement.settled = sharing.applied
         agreement.logged.touched = self.replication.changes.check_logged
         return agreement
 
-    def _make_peering(self) -> Peering:
+    def _make_peering(self) -> ClusterPort:
         applier = Applier(self.keyspace, int(self.settings.replication.clock_skew_max * 1000))
         applier.refuses_quorum = True
-        applier.replay = self.sharing.quorum.replay = Replayer(report_failure).replay
-        return self._context.peering(
+        applier.replay = self.sharding.quorum.replay = Replayer(report_failure).replay
+        return self._context.cluster_port(
             self.keyspace,
             replication=self.replication,
             applier=applier,
-            control=self.agreement.control,
+            control=self.consensus.control,
             capabilities=Capability.CUCKOO_FILTERS,
         )
 
@@ -215,12 +219,12 @@ class NodeService(Role):
             self.settings,
             self.keyspace,
             self.replication.changes,
-            state=lambda: self.agreement.control.state,
-            link_to=self.peering.link_to,
+            state=lambda: self.consensus.control.state,
+            link_to=self.cluster_port.link_to,
             reactor=self._reactor,
         )
         server.sections["storage"] = tier.stats
-        self.sharing.back(tier)
+        self.sharding.back(tier)
         return tier
 
     def _make_loading(self, server: ServerContext) -> OriginSource | None:
@@ -247,13 +251,13 @@ class NodeService(Role):
             "cluster": lambda: {"cluster_enabled": 1},
         }
         server = make_server(self._context, self.clients, self.keyspace, self.process, policies, sections)
-        share_parameters(self._context, server, self.peering)
-        server.stores = self.agreement.stores
-        self.agreement.databases_changed = server.database_map.update
-        server.database_map.update(self.agreement.databases)
-        server.members = self.agreement.members
-        server.libraries = self.agreement.libraries
-        self.agreement.features.changed = server.set_unsupported
+        share_parameters(self._context, server, self.cluster_port)
+        server.stores = self.consensus.stores
+        self.consensus.databases_changed = server.database_map.update
+        server.database_map.update(self.consensus.databases)
+        server.members = self.consensus.members
+        server.libraries = self.consensus.libraries
+        self.consensus.features.changed = server.set_unsupported
         server.wall = lambda: time.time_ns() // 1000
         server.scheduler.clock = self._reactor
         server.scripting.seconds = self._reactor.seconds
@@ -262,7 +266,7 @@ class NodeService(Role):
         server.saving = self.persistence
         if self.settings.resp.users_file:
             server.users.file = UsersFile(self.settings.resp.users_file)
-        self.agreement.users.serve(server.users)
+        self.consensus.users.serve(server.users)
         if server.users.file is not None and server.users.is_open and server.users.file.requires_login():
             # The cluster's default user overrides the file, which therefore protects no port.
             enforce_exposure(self.settings, ("resp", CLUSTER_CLIENTS))
@@ -279,23 +283,25 @@ class NodeService(Role):
             self.loading.attach()
         # Clients get LOADING while the stores are read. Peers see this node only after loading is complete.
         await self.ports.listen("resp", self.clients)
-        await self.ports.listen_for_cluster_clients(RedisClusterFactory(self.clients), self.peering.withdraw_cluster_client_address)
+        await self.ports.listen_for_cluster_clients(
+            RedisClusterFactory(self.clients), self.cluster_port.withdraw_cluster_client_address
+        )
         self.admin.waits_for = "its stores"
         await self.persistence.start()
         # Open the cluster port before joining, because the node advertises its address.
-        await self.ports.listen("cluster", self.peering.port_factory)
-        self.peering.join(self.ports.host_of("cluster"), *self.ports.advertised_addresses())
-        self.agreement.start()
+        await self.ports.listen("cluster", self.cluster_port.port_factory)
+        self.cluster_port.join(self.ports.host_of("cluster"), *self.ports.advertised_addresses())
+        self.consensus.start()
         if getattr(self._reactor, "alone", False):
             # Only if the node has the process to itself: an embedding program sends commands without a socket.
             self._rest.activity = self._activity
         self._maintenance.start(EXPIRY_TICK_SECONDS, now=False)
         self.process.begin()
         self.admin.waits_for = "members of its cluster"
-        await self.agreement.control.founding_decided
+        await self.consensus.control.founding_decided
 
     def _ready_timeout(self) -> float:
-        return READY_STALLED_SECONDS if self.agreement.control.leader else super()._ready_timeout()
+        return READY_STALLED_SECONDS if self.consensus.control.leader else super()._ready_timeout()
 
     def _log_ready(self) -> None:
         addresses = ", ".join(f"{section} {self.ports.address_of(section)}" for section in _SECTIONS)
@@ -314,9 +320,9 @@ class NodeService(Role):
     def stopService(self) -> Generator[Any, Any, None]:
         """Hand over the slots, drain the clients, flush replication, leave the cluster and close the files."""
         self._begin_stop()
-        control = self.agreement.control
+        control = self.consensus.control
         last_copy = LastCopy(
-            self.settings, control, self.sharing.ring, self.keyspace, link_to=self.peering.link_to, clock=self._reactor
+            self.settings, control, self.sharding.ring, self.keyspace, link_to=self.cluster_port.link_to, clock=self._reactor
         )
         yield ensureDeferred(self._finish_script())
         if self.clients.server.scheduler.abandoned:
@@ -325,11 +331,11 @@ class NodeService(Role):
         else:
             yield ensureDeferred(last_copy.around(self._step_down))
         yield ensureDeferred(self._drain_clients())
-        yield self.agreement.control.resign()
-        self.sharing.quorum.stop()
-        self.sharing.fence.stop()
-        self.agreement.stop()
-        yield self.peering.leave()
+        yield self.consensus.control.resign()
+        self.sharding.quorum.stop()
+        self.sharding.fence.stop()
+        self.consensus.stop()
+        yield self.cluster_port.leave()
         yield ensureDeferred(self.ports.close("cluster"))
         yield self._context.tracer.stop()
         self._maintenance.stop()
@@ -347,7 +353,7 @@ class NodeService(Role):
 
     async def _step_down(self) -> None:
         self.replication.groups.stop()
-        await hand_over(self.clients.server, self.agreement.control, self.sharing.ring, self._reactor)
+        await hand_over(self.clients.server, self.consensus.control, self.sharding.ring, self._reactor)
 
     async def _drain_clients(self) -> None:
         """Stop accepting clients, close each one after its last reply, and flush pending changes to the replicas."""
@@ -366,16 +372,16 @@ class NodeService(Role):
     # Running
 
     def _status(self) -> dict[str, Any]:
-        dead_links = [{"between": [one, other], "relay": relay} for one, other, relay in self.peering.dead_links()]
-        return self.agreement.control.status() | {"dead_links": dead_links}
+        dead_links = [{"between": [one, other], "relay": relay} for one, other, relay in self.cluster_port.dead_links()]
+        return self.consensus.control.status() | {"dead_links": dead_links}
 
     def _maintain(self) -> None:
         """Run periodic maintenance. Work on the stores is incremental, so that clients are served between steps."""
-        control = self.agreement.control
-        self.sharing.maintain(led=bool(control.leader), level=control.is_marked_in_sync)
+        control = self.consensus.control
+        self.sharding.maintain(led=bool(control.leader), level=control.is_marked_in_sync)
         self.clients.sample_rates()
         self.stats.lag.sample()
-        self.monitoring.history.sample()
+        self.admin_port.history.sample()
         if control.consensus is not None:
             self._events.leader_known(control.state, control.leader, control.consensus.raft.term)
         if self._next_step is None:
@@ -384,7 +390,7 @@ class NodeService(Role):
 
     def _activity(self) -> object:
         """Return a value that changes with every request and every key, link or log change; None if work is due soon."""
-        consensus, server = self.agreement.control.consensus, self.clients.server
+        consensus, server = self.consensus.control.consensus, self.clients.server
         if consensus is None or not consensus.raft.leader:
             return None
         if server.pause_until_ms or server.scheduler.suspended or self._next_step is not None:
@@ -397,7 +403,7 @@ class NodeService(Role):
             changes += store.table.changes
         raft = consensus.raft
         requests = self.clients.bytes_in, server.commands_processed
-        return requests, changes, raft.term, raft.log.last_index, raft.commit, *self.peering.peers.links
+        return requests, changes, raft.term, raft.log.last_index, raft.commit, *self.cluster_port.peers.links
 
     def _maintain_some(self) -> None:
         self._next_step = None

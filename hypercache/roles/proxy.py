@@ -52,31 +52,31 @@ class ProxyService(Role):
         super().__init__()
         if not settings.cluster.join:
             raise ConfigurationError("a proxy needs a cluster: pass --join HOST:PORT of a member")
-        self._context = basis = RoleContext("proxy", settings, _SECTIONS, reactor)
-        self.settings = settings = basis.settings
-        self._reactor = reactor = basis.reactor
-        self.ports = basis.ports
-        self.identity = basis.identity
+        self._context = context = RoleContext("proxy", settings, _SECTIONS, reactor)
+        self.settings = settings = context.settings
+        self._reactor = reactor = context.reactor
+        self.ports = context.ports
+        self.identity = context.identity
         # Empty stores, so that clients can select them by name.
-        self.keyspace = Keyspace(origin=self.identity.node_id, rng=basis.rng, databases=settings.resp.databases)
+        self.keyspace = Keyspace(origin=self.identity.node_id, rng=context.rng, databases=settings.resp.databases)
         self.keyspace.advance(int(time.time() * 1000))
 
         # Cluster state and routing.
-        self.follower = ClusterObserver(self.identity)
-        self.follower.left = self._let_go
-        self.proxying = ProxyWiring(
-            settings, self.identity, self.keyspace, self.follower, reactor=reactor, rng=basis.rng, tracer=basis.tracer
+        self.observer = ClusterObserver(self.identity)
+        self.observer.left = self._request_stop
+        self.data_path = ProxyWiring(
+            settings, self.identity, self.keyspace, self.observer, reactor=reactor, rng=context.rng, tracer=context.tracer
         )
 
         # The client port.
-        self.clients = self.client_factory = make_client_factory(basis)
+        self.clients = self.client_factory = make_client_factory(context)
 
         # The cluster port.
-        self.peering = basis.peering(
+        self.cluster_port = context.cluster_port(
             self.keyspace,
-            replication=self.proxying,
+            replication=self.data_path,
             applier=None,
-            control=self.follower,
+            control=self.observer,
             node_type=NodeType.PROXY,
             capabilities=Capability.CUCKOO_FILTERS if settings.proxy.filters else 0,
         )
@@ -84,27 +84,27 @@ class ProxyService(Role):
         # The context that commands run in.
         self.process = ProcessStats(self.keyspace, self.clients)
         sections = {
-            "replication": lambda: membership_info(self.identity, self.peering),
-            "proxy": self.proxying.stats,
+            "replication": lambda: membership_info(self.identity, self.cluster_port),
+            "proxy": self.data_path.stats,
             # Clients see a single server that has all keys.
             "cluster": lambda: {"cluster_enabled": 0},
         }
-        policies = {**built_in_policies(), **basis.plugins.policies}
-        server = make_server(basis, self.clients, self.keyspace, self.process, policies, sections)
-        share_parameters(basis, server, self.peering)
+        policies = {**built_in_policies(), **context.plugins.policies}
+        server = make_server(context, self.clients, self.keyspace, self.process, policies, sections)
+        share_parameters(context, server, self.cluster_port)
         if settings.resp.advertise:
             server.sentinel.advertised = lambda: parse_address(self.ports.client_address())
-        self.proxying.serve(server, self.peering)
+        self.data_path.serve(server, self.cluster_port)
 
         # The admin port.
-        self.paths = CompiledPaths(self.ports, self.peering.peers)
+        self.paths = CompiledPaths(self.ports, self.cluster_port.peers)
         self.paths.add_clients(server)
-        status = partial(basis.status, self.follower, self.peering)
-        self.monitoring = AdminWiring(basis, self.peering, self._stats, status, server)
-        self.admin = self.monitoring.resource
-        data = data_access(basis, self.monitoring, self.clients, self.proxying.ring, lambda: self.follower.state)
-        add_dashboard(basis, self.monitoring, self.peering, data)
-        self.admin.not_ready_reason = self.proxying.not_ready_reason
+        status = partial(context.status, self.observer, self.cluster_port)
+        self.admin_port = AdminWiring(context, self.cluster_port, self._stats, status, server)
+        self.admin = self.admin_port.resource
+        data = data_access(context, self.admin_port, self.clients, self.data_path.ring, lambda: self.observer.state)
+        add_dashboard(context, self.admin_port, self.cluster_port, data)
+        self.admin.not_ready_reason = self.data_path.not_ready_reason
 
         self._ticking = PeriodicTask(self._tick, reactor)
 
@@ -114,9 +114,9 @@ class ProxyService(Role):
         log_plugins(self._context.plugins)
         await self.ports.listen("admin", admin_site(self.admin))
         # Open the cluster port first, because the proxy advertises its address.
-        await self.ports.listen("cluster", self.peering.port_factory)
+        await self.ports.listen("cluster", self.cluster_port.port_factory)
         await self.ports.listen("resp", self.clients)
-        self.peering.join(self.ports.host_of("cluster"), self.ports.client_address())
+        self.cluster_port.join(self.ports.host_of("cluster"), self.ports.client_address())
         self._ticking.start(EXPIRY_TICK_SECONDS, now=False)
         self.process.begin()
 
@@ -132,7 +132,7 @@ class ProxyService(Role):
         self._begin_stop()
         yield ensureDeferred(self.ports.close("resp"))
         yield ensureDeferred(close_clients_gracefully(self.clients, self._reactor))
-        yield self.peering.leave()
+        yield self.cluster_port.leave()
         yield ensureDeferred(self.ports.close("cluster", "admin"))
         yield self._context.tracer.stop()
         self._ticking.stop()
@@ -144,7 +144,7 @@ class ProxyService(Role):
         """Advance the keyspace clock and sample the rates."""
         self.keyspace.advance(int(time.time() * 1000))
         self.clients.sample_rates()
-        self.monitoring.history.sample()
+        self.admin_port.history.sample()
 
     # Statistics
 
@@ -154,8 +154,8 @@ class ProxyService(Role):
             "node": identity_stats(self._context.name, self.identity),
             "clients": client_stats(self.clients),
             "commands": command_stats(self.clients.server),
-            "proxy": dict(self.proxying.stats()),
+            "proxy": dict(self.data_path.stats()),
             "plugins": self._context.stopwatch.stats(),
             "paths": self.paths.stats(),
-            "links": peer_link_stats(self.peering),
+            "links": peer_link_stats(self.cluster_port),
         }

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from hypercache.admin.http import AdminResource
     from hypercache.config import Settings
     from hypercache.net.resp_server.protocol import ClientFactory
-    from hypercache.roles.wiring.cluster_port import Peering
+    from hypercache.roles.wiring.cluster_port import ClusterPort
     from hypercache.roles.wiring.compiled_paths import CompiledPaths
     from hypercache.roles.wiring.ports import Ports
 
@@ -27,7 +27,7 @@ class Role(Service):
     """The service of a role."""
 
     admin: AdminResource
-    peering: Peering
+    cluster_port: ClusterPort
     client_factory: ClientFactory | None = None  # the client port's factory; None if the role has none
     ports: Ports
     paths: CompiledPaths
@@ -39,8 +39,8 @@ class Role(Service):
     ready: Deferred[None]
 
     def __init__(self) -> None:
-        self.let_go: Callable[[], object] = lambda: None  # called after removal from the cluster; the owner must stop the role
-        self.on_failure: Callable[[], object] = self._let_go  # called when its event loop has failed and its ports are closed
+        self.on_removed: Callable[[], object] = lambda: None  # called after removal from the cluster; the owner must stop the role
+        self.on_failure: Callable[[], object] = self._request_stop  # called when its event loop has failed and its ports are closed
 
     def startService(self) -> None:
         """Start the role."""
@@ -65,7 +65,7 @@ class Role(Service):
 
     def _ready_timeout(self) -> float:
         """Return how long the role waits for readiness without progress, in seconds."""
-        membership = self.peering.membership
+        membership = self.cluster_port.membership
         return READY_NO_LEADER_SECONDS if membership is not None and membership.has_met_peer else READY_ALONE_SECONDS
 
     def _log_ready(self) -> None:
@@ -78,8 +78,8 @@ class Role(Service):
         if self.running:
             self._readiness.stop()
 
-    def _let_go(self) -> None:
-        self.let_go()
+    def _request_stop(self) -> None:
+        self.on_removed()
 
     def release(self) -> None:
         """Release the role's reactor resources. The reactor keeps running after the role has stopped."""
@@ -90,4 +90,4 @@ class Role(Service):
         """Apply the settings, keys and certificates that can change at run time."""
         apply_settings(before, after, self.client_factory)
         self.ports.reread()
-        self.peering.reread()
+        self.cluster_port.reread()

@@ -50,15 +50,15 @@ class StorageService(Role):
         super().__init__()
         # A storage node has no client port.
         settings = replace(settings, resp=replace(settings.resp, listen="off", max_clients=1))
-        self._context = basis = RoleContext("storage", settings, ("cluster", "admin"), reactor)
-        self.settings = settings = basis.settings
-        self._reactor = reactor = basis.reactor
-        self.ports = basis.ports
-        self.identity = basis.identity
+        self._context = context = RoleContext("storage", settings, ("cluster", "admin"), reactor)
+        self.settings = settings = context.settings
+        self._reactor = reactor = context.reactor
+        self.ports = context.ports
+        self.identity = context.identity
 
         # The backend and its write and read handlers.
-        self.backend = backend_named(settings, basis.plugins.backends, reactor)
-        self.intake = WriteHandler(
+        self.backend = backend_named(settings, context.plugins.backends, reactor)
+        self.writes = WriteHandler(
             self.backend,
             node_id=self.identity.node_id,
             batch=settings.storage.batch,
@@ -66,27 +66,27 @@ class StorageService(Role):
             wall=time.time,
             clock=reactor,
         )
-        self.serving = ReadHandler(
+        self.reads = ReadHandler(
             self.backend, settings.cluster.max_frame, node_id=self.identity.node_id, wall=time.time, clock=reactor
         )
 
         # Cluster state.
-        self.following = ClusterObserver(self.identity)
-        self.following.left = self._let_go
+        self.observer = ClusterObserver(self.identity)
+        self.observer.left = self._request_stop
 
         # The cluster port.
-        self.peering = basis.peering(
-            Keyspace(origin=self.identity.node_id, rng=basis.rng),
-            replication=_ReceiveOnlyReplication(self.intake, self.serving),
-            applier=self.intake,
-            control=self.following,
+        self.cluster_port = context.cluster_port(
+            Keyspace(origin=self.identity.node_id, rng=context.rng),
+            replication=_ReceiveOnlyReplication(self.writes, self.reads),
+            applier=self.writes,
+            control=self.observer,
             node_type=NodeType.STORAGE,
         )
 
         # The admin port.
-        self.paths = CompiledPaths(self.ports, self.peering.peers)
-        monitoring = AdminWiring(basis, self.peering, self._stats, partial(basis.status, self.following, self.peering))
-        add_dashboard(basis, monitoring, self.peering)
+        self.paths = CompiledPaths(self.ports, self.cluster_port.peers)
+        monitoring = AdminWiring(context, self.cluster_port, self._stats, partial(context.status, self.observer, self.cluster_port))
+        add_dashboard(context, monitoring, self.cluster_port)
         self.admin = monitoring.resource
         self.admin.not_ready_reason = self._not_ready_reason
 
@@ -103,8 +103,8 @@ class StorageService(Role):
         self.admin.waits_for = "the backend"
         await self.ports.listen("admin", admin_site(self.admin))
         await self._open_backend()
-        await self.ports.listen("cluster", self.peering.port_factory)
-        self.peering.join(self.ports.host_of("cluster"), "")
+        await self.ports.listen("cluster", self.cluster_port.port_factory)
+        self.cluster_port.join(self.ports.host_of("cluster"), "")
         self._collecting.start(STORAGE_COLLECT_SECONDS, now=False)
 
     def _log_ready(self) -> None:
@@ -151,8 +151,8 @@ class StorageService(Role):
             "data types other than strings until the plug-in is upgraded",
             backend=self.backend.name,
         )
-        self.intake.strings_only = True
-        self.peering.withheld_capabilities = int(Capability.TYPES | Capability.FIELDS | Capability.FIELD_OPTIONS)
+        self.writes.strings_only = True
+        self.cluster_port.withheld_capabilities = int(Capability.TYPES | Capability.FIELDS | Capability.FIELD_OPTIONS)
 
     # Stop
 
@@ -161,10 +161,10 @@ class StorageService(Role):
         """Flush accepted writes, leave the cluster and close the backend."""
         self._begin_stop()
         self._collecting.stop()
-        flushed = self.intake.flush()
+        flushed = self.writes.flush()
         flushed.addTimeout(DRAIN_SECONDS, self._reactor).addErrback(log_shutdown_timeout)
         yield flushed
-        yield self.peering.leave()
+        yield self.cluster_port.leave()
         yield ensureDeferred(self.ports.close("cluster"))
         closed: Deferred[Any] = self.backend.close()
         closed.addTimeout(DRAIN_SECONDS, self._reactor).addErrback(log_shutdown_timeout)
@@ -205,7 +205,7 @@ class StorageService(Role):
 
     def _not_ready_reason(self) -> str:
         """Return why this node is not ready; empty if it is."""
-        if not self.following.state.version:
+        if not self.observer.state.version:
             return "it has not joined the cluster yet"
         return f"its backend fails: {self._health['error']}" if "error" in self._health else ""
 
@@ -215,28 +215,28 @@ class StorageService(Role):
             "node": identity_stats(self._context.name, self.identity),
             "storage": {
                 "backend": self.backend.name,
-                "written": self.intake.records,
-                "put_off": self.intake.put_off,
-                "refused": self.intake.refused,
-                "skewed": self.intake.skewed,
-                "fetched": self.serving.fetched,
-                "found": self.serving.found,
+                "written": self.writes.records,
+                "put_off": self.writes.put_off,
+                "refused": self.writes.refused,
+                "skewed": self.writes.skewed,
+                "fetched": self.reads.fetched,
+                "found": self.reads.found,
                 "health": self._health,
             },
             "paths": self.paths.stats(),
-            "links": peer_link_stats(self.peering),
+            "links": peer_link_stats(self.cluster_port),
         }
 
 
 class _ReceiveOnlyReplication:
-    """The replication interface that `Peering` requires. A storage node only receives changes."""
+    """The replication interface that `ClusterPort` requires. A storage node only receives changes."""
 
     def __init__(self, intake: WriteHandler, serving: ReadHandler) -> None:
         self.replicator = self.changes = intake
-        self._serving = serving
+        self._reads = serving
 
     def handlers(self, applier: Any) -> list[Any]:
-        return [ReplicateHandler(applier), self._serving]
+        return [ReplicateHandler(applier), self._reads]
 
     def start(self) -> None:
         """Do nothing: there are no background tasks."""

@@ -35,18 +35,18 @@ class Bundles:
         reads: a proxy's in-flight reads (`hypercache.proxy.batches.Batches`); None on a node.
 
     Attributes:
-        post: the compiled queue of commands to forward; None without the compiled core.
+        queue: the compiled queue of commands to forward; None without the compiled core.
     """
 
     def __init__(self, forwarding: Forwarding, clock: Any, timeout: float, reads: Any = None) -> None:
         self._forwarding = forwarding
         self._clock = clock
         self._timeout = timeout
-        self.post: Any = None
+        self.queue: Any = None
         if COMPILED:
             from hypercache.core._compiled import ForwardQueue
 
-            self.post = ForwardQueue(self, forwarding, timeout, reads)
+            self.queue = ForwardQueue(self, forwarding, timeout, reads)
 
     def send(self, bundle: Any) -> None:
         """Send a bundle. If that fails, forward its commands through the general path."""
@@ -55,7 +55,7 @@ class Bundles:
         link = forwarding.usable_link(bundle.node)
         if link is not None and not forwarding.is_full(count, size):
             self._remember(bundle.node, link.line)
-            retain = bundle.writes and forwarding.keeps(bundle.session, count, size)
+            retain = bundle.writes and forwarding.retains_values(bundle.session, count, size)
             try:
                 (link.kept if retain else link).ask(
                     Command(bundle.resp, 0, bundle.store, bundle.commands), bundle, timeout=self._timeout
@@ -71,15 +71,15 @@ class Bundles:
 
     def _remember(self, node: int, line: Any) -> None:
         """Cache the compiled connection for a node's next bundles, and drop those of closed links."""
-        if self.post.lines.get(node) is not line:
-            self.post.lines = {each: known for each, known in self.post.lines.items() if known and known.is_usable} | {node: line}
+        if self.queue.lines.get(node) is not line:
+            self.queue.lines = {each: known for each, known in self.queue.lines.items() if known and known.is_usable} | {node: line}
 
-    def take_failure(self, bundle: Any, response: Message | RequestError) -> None:
+    def handle_failure(self, bundle: Any, response: Message | RequestError) -> None:
         """Handle an error received instead of a bundle's replies."""
         for forwarded_batch in bundle.untaken():
             self._forwarding.take(bundle.node, forwarded_batch.session, _tasks(forwarded_batch, bundle.deadline), response)
 
-    def take_left(self, bundle: Any, remaining: list[tuple[Any, bytes | None]], *, valid: bool) -> None:
+    def handle_remaining(self, bundle: Any, remaining: list[tuple[Any, bytes | None]], *, valid: bool) -> None:
         """Handle the batches whose replies need inspection. ``valid`` is whether the response was well-formed."""
         forwarding, node = self._forwarding, bundle.node
         if not valid:

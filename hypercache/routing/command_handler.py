@@ -63,7 +63,7 @@ class CommandHandler(CommandFastPath):
         self._wall = wall
         self.changed = after  # called after commands have run
         self._idle: list[_CommandRunner] = []
-        self.room = ReplyBudget(clock)
+        self.reply_budget = ReplyBudget(clock)
 
     def handle(self, context: PeerContext, message: Command) -> CommandReply | GenericError | Deferred[Any]:
         """Run the commands and respond with their replies."""
@@ -75,14 +75,14 @@ class CommandHandler(CommandFastPath):
             return GenericError(ErrorCode.STALE_RING, 0, f"no such store: {message.store}")
         if message.flags & _KEPT and context.extension is not None and context.extension.exchange is not None:
             context.link.kept.received(context.extension.exchange, message.commands)
-        if self.room.has(context.link):
+        if self.reply_budget.has(context.link):
             return self._serve(context, message, store)
         answer: Deferred[CommandReply | Deferred[CommandReply]] = Deferred()
 
         def resume() -> None:
             maybeDeferred(self._serve, context, message, store).chainDeferred(answer)
 
-        self.room.hold(context.link, resume)
+        self.reply_budget.hold(context.link, resume)
         return answer
 
     def _serve(self, context: PeerContext, message: Command, store: StoreLike) -> CommandReply | Deferred[CommandReply]:
@@ -97,7 +97,7 @@ class CommandHandler(CommandFastPath):
         self.changed()
         return reply
 
-    def desk_for(self, link: PeerLink, name: bytes, resp: int) -> _CommandRunner | None:
+    def runner_for(self, link: PeerLink, name: bytes, resp: int) -> _CommandRunner | None:
         """Return the runner for a message without flags that the compiled core has decoded.
 
         Returns:
@@ -107,7 +107,7 @@ class CommandHandler(CommandFastPath):
             store = self._store_named(str(name, "utf-8"))
         except UnicodeDecodeError:
             return None
-        return self._acquire_runner(link, store, resp) if store is not None and self.room.has(link) else None
+        return self._acquire_runner(link, store, resp) if store is not None and self.reply_budget.has(link) else None
 
     def _acquire_runner(self, link: PeerLink, store: StoreLike, resp: int) -> _CommandRunner:
         runner = self._idle.pop() if self._idle else _CommandRunner(self)
@@ -179,7 +179,7 @@ class _CommandRunner:
     def served(self, size: int) -> None:
         """Release the runner after the compiled core has run all commands and sent ``size`` bytes of replies."""
         if size > LARGE_REPLY_BYTES:
-            self.handler.room.spent(size)
+            self.handler.reply_budget.spent(size)
         self.handler.release_runner(self)
 
     def answer(self, replies: bytes) -> CommandReply | Deferred[CommandReply]:
@@ -240,7 +240,7 @@ class _CommandRunner:
         reply = CommandReply(b"".join(self._replies))
         self._replies = []
         if self._size > LARGE_REPLY_BYTES:
-            self.handler.room.spent(self._size)
+            self.handler.reply_budget.spent(self._size)
         self.handler.release_runner(self)
         return reply
 

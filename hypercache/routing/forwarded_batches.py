@@ -85,7 +85,7 @@ class ForwardedBatch:
             parts += request_parts(requests[index])
         return b"".join(parts)
 
-    def pieces(self) -> list[CommandTask]:
+    def tasks(self) -> list[CommandTask]:
         """Return the commands as individual tasks."""
         return [CommandTask(self._entries[index], self._requests[index], self._pending, index) for index in self.places]
 

@@ -104,7 +104,7 @@ class CommandTask(msgspec.Struct, eq=False):
         """Deliver the reply to the sink."""
         self.sink.put(self.place, reply)
 
-    def answer_by(self, server: ServerContext, join: Callable[..., bytes], *replies: Any) -> None:
+    def reply_merged(self, server: ServerContext, join: Callable[..., bytes], *replies: Any) -> None:
         """Reply with the result of ``join``, the command's function that merges other replies."""
         try:
             reply = join(*replies)
@@ -203,7 +203,7 @@ class Forwarding:
                 flags |= CommandFlag.TELLS_OWN
         message = wire.Command(session.resp, flags, session.store.name, commands)
         try:
-            retain = self.keeps(session, count, size) and any("write" in each.entry.flags for each in tasks)
+            retain = self.retains_values(session, count, size) and any("write" in each.entry.flags for each in tasks)
             (link.kept if retain else link).ask(message, answered, timeout=self._timeout, extension=extension)
         except MessageTooLargeError as exc:
             refuse(tasks, f"ERR another node holds that key, and does not take so long a command: {exc}")
@@ -219,8 +219,8 @@ class Forwarding:
         commands = forwarded_batch.commands()
         size = len(commands)
         link = self._link_to(node)
-        if link is None or self.is_full(count, size) or self.keeps(session, count, size):
-            self.send(node, session, forwarded_batch.pieces())
+        if link is None or self.is_full(count, size) or self.retains_values(session, count, size):
+            self.send(node, session, forwarded_batch.tasks())
             return
 
         def answered(number: int, response: Message | RequestError) -> None:
@@ -228,17 +228,17 @@ class Forwarding:
             if forwarded_batch.answered(response):
                 self.answered += count
             else:
-                self.take(node, session, forwarded_batch.pieces(), response)
+                self.take(node, session, forwarded_batch.tasks(), response)
 
         try:
             link.ask(wire.Command(session.resp, 0, session.store.name, commands), answered, timeout=self._timeout)
         except (MessageTooLargeError, BusyError, LinkLostError):
-            self.send(node, session, forwarded_batch.pieces())
+            self.send(node, session, forwarded_batch.tasks())
         else:
             self.count(count, size)
             self.sent += count
 
-    def keeps(self, session: Session, count: int, size: int) -> bool:
+    def retains_values(self, session: Session, count: int, size: int) -> bool:
         """Return whether writes are large enough to retain for value references (`hypercache.net.peers.value_references`)."""
         return size >= count * KEPT_VALUE_MIN_BYTES and self._has_copies and session.store.level == ASYNC
 

@@ -85,7 +85,7 @@ class Router:
     Attributes:
         relays: this node holds no keys, so data commands never run locally.
         forwarding: sends commands to other nodes and tracks them.
-        post: the compiled queue that bundles commands of many clients; None without the compiled core.
+        forward_queue: the compiled queue that bundles commands of many clients; None without the compiled core.
         halted: the error for all data commands once this node has stopped serving; otherwise empty.
     """
 
@@ -124,9 +124,9 @@ class Router:
         self._client_address = client_address
         self._timeout = timeout
         self.forwarding = Forwarding(link_to, self._retry_later, timeout=timeout, tracer=tracer, has_copies=replicas != 1)
-        self.post = Bundles(self.forwarding, clock, timeout).post
-        self.everywhere = ScatterGather(self, link_to, clock)
-        self.run_on_others = self.everywhere.run_on_others
+        self.forward_queue = Bundles(self.forwarding, clock, timeout).queue
+        self.scatter_gather = ScatterGather(self, link_to, clock)
+        self.run_on_others = self.scatter_gather.run_on_others
         self._seen: View | None = None
         self._owned: dict[tuple[str, int], bytearray | None] = {}
         # Retry timers, in order, to fire early when the ring changes or this node starts to serve more slots.
@@ -142,7 +142,7 @@ class Router:
         """The version of this node's current ring."""
         return self._ring.view.version
 
-    def division(self, store: Store) -> int:
+    def assignment_fingerprint(self, store: Store) -> int:
         """Return a fingerprint of a store's slot assignment. It is equal on nodes with the same ring and the same suspects."""
         view, count = self._ring.view.of(store.name), self.count_of(store)
         acting = view.acting(count)
@@ -198,7 +198,7 @@ class Router:
             return found
 
     @property
-    def decisive(self) -> tuple[Ring, SyncGroups | None]:
+    def ownership_inputs(self) -> tuple[Ring, SyncGroups | None]:
         """The inputs of `owned` for `async` stores. Its result is unchanged while their ``view`` and ``waiting`` are."""
         return self._ring, self._handover
 
@@ -228,7 +228,7 @@ class Router:
     ) -> list[bytes] | bytes | None:
         """Route commands to the nodes that serve their keys. ``alone`` means that this node serves all slots."""
         if not alone and entries[0].everywhere and (entries[0].flushes == "all" or not self._sends_whole(session)):
-            self.everywhere.run(session, CommandTask(entries[0], requests[0], pending, 0))
+            self.scatter_gather.run(session, CommandTask(entries[0], requests[0], pending, 0))
         elif not self._route_single_key(session, entries, requests, pending):
             pairs = enumerate(zip(entries, requests, strict=True))
             self._dispatch(session, [CommandTask(entry, request, pending, index) for index, (entry, request) in pairs])
@@ -243,7 +243,7 @@ class Router:
         """Run FLUSHALL on all nodes, although this one serves the whole selected store. Other stores have other primaries."""
         pending = PendingBatch(1, call, lambda replies: done(b"".join(replies)), self._clock.seconds() + self._timeout)  # type: ignore[arg-type]
         pending.settle()
-        self.everywhere.run(session, CommandTask(session.server.table.commands["flushall"], request, pending, 0))
+        self.scatter_gather.run(session, CommandTask(session.server.table.commands["flushall"], request, pending, 0))
 
     @property
     def has_peers(self) -> bool:
@@ -264,7 +264,7 @@ class Router:
         self, session: Session, entries: Sequence[Command], requests: Sequence[list[bytes]], pending: PendingBatch
     ) -> bool:
         """Route a batch of single-key commands on the fast path. Return False, having done nothing, if it does not qualify."""
-        primaries = self.passes_on(session) if session.store.source is None else ()
+        primaries = self.fast_path_primaries(session) if session.store.source is None else ()
         nodes = spread(entries, requests, primaries) if primaries else None
         if nodes is None:
             return False
@@ -276,7 +276,7 @@ class Router:
             pending.put_some(here, [call(entries[index], requests[index]) for index in here])
         return True
 
-    def passes_on(self, session: Session) -> tuple[int, ...]:
+    def fast_path_primaries(self, session: Session) -> tuple[int, ...]:
         """Return the primary of each slot if the client's single-key commands need no special handling; otherwise ``()``."""
         store: Any = session.store
         if store.level != ASYNC or store.guard is not None:
@@ -287,8 +287,8 @@ class Router:
             return ()
         return () if session.server.scheduler.suspended or session.tracking is not None else self.primaries(store)
 
-    def passes_on_guarded(self, session: Session) -> tuple[int, ...]:
-        """Like `passes_on` for a store with a reply barrier, valid only now. All primaries are 0 if bundling is not safe."""
+    def guarded_fast_path_primaries(self, session: Session) -> tuple[int, ...]:
+        """Like `fast_path_primaries` for a store with a reply barrier, valid only now. All are 0 if bundling is unsafe."""
         store: Any = session.store
         if self.halted or session.readonly or session.tracking is not None:
             return ()
@@ -658,4 +658,4 @@ class _Join:
         self._replies[place] = reply
         self._missing -= 1
         if not self._missing:
-            self._piece.answer_by(self._server, join, self._piece.entry, self._parts, self._replies)
+            self._piece.reply_merged(self._server, join, self._piece.entry, self._parts, self._replies)

@@ -199,7 +199,7 @@ class ScatterGather:
         if 0 in nodes:
             task.refuse("CLUSTERDOWN some slots of the store are not served: no replica of them is there")
             return
-        request = shard_queries.share_request(entry, b"%d" % self._router.division(store), *arguments)
+        request = shard_queries.share_request(entry, b"%d" % self._router.assignment_fingerprint(store), *arguments)
 
         def retry(error_reply: bytes) -> None:
             if error_reply.startswith(_RETRIED) and self._clock.seconds() < task.sink.deadline:

@@ -48,7 +48,7 @@ async def test_one_admin_port_reports_on_all_members(cluster, tmp_path):
     assert "hypercache_raft_has_leader 1.0\n" in metrics and "hypercache_has_majority 1.0\n" in metrics
     assert f'hypercache_replication_lag_seconds{{member="n1",member_id="{first.service.identity.node_id}"}}' in metrics
 
-    collect = second.service.monitoring.cluster.collect
+    collect = second.service.admin_port.cluster.collect
     one, other = await gatherResults([collect(), collect()])
     assert one is other
 
@@ -61,7 +61,7 @@ async def test_one_admin_port_reports_on_all_members(cluster, tmp_path):
     assert (await run("top", "--count", "2", "--interval", "0.1")).count("20 keys") == 2
     assert json.loads(await run("top", "--count", "1", "--json"))["cluster_id"] == report["cluster_id"]
 
-    link = second.service.peering.link_to(first.service.identity.node_id)
+    link = second.service.cluster_port.link_to(first.service.identity.node_id)
     link.capabilities &= ~Capability.INSPECTION
     errors = {member["name"]: member["report_error"] for member in (await second.json("/cluster"))["members"]}
     assert errors == {"n1": "earlier release", "n2": ""}

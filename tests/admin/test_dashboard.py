@@ -225,7 +225,7 @@ async def check_members(first, second, call):
     assert ("n1", "ECHO slow") in [(row["member"], row["command"]) for row in (await call("slowlog"))["rows"]]
     (client,) = [row for row in (await call("clients"))["rows"] if row["name"] == "<b>"]
 
-    link = second.service.peering.link_to(first.service.identity.node_id)
+    link = second.service.cluster_port.link_to(first.service.identity.node_id)
     link.capabilities &= ~Capability.INSPECTION
     assert (await call("slowlog"))["missing"] == {"n1": "earlier release"}
     assert len((await call("keys"))["rows"]) == 6

@@ -377,7 +377,7 @@ class Node:
             except HyperCacheError:
                 self.identity.close()
                 raise
-        self.follower = ClusterObserver(self.identity) if follows else None
+        self.observer = ClusterObserver(self.identity) if follows else None
         self.membership = Membership(
             self.identity,
             facts,
@@ -400,16 +400,16 @@ class Node:
             HeartbeatHandler(),
             *self.replication.handlers(self.applier),
             *(self.control.handlers() if agrees else ()),
-            *(self.follower.handlers() if self.follower is not None else ()),
+            *(self.observer.handlers() if self.observer is not None else ()),
         ):
             router.add(handler)
         self.heartbeats = Heartbeats(self.membership, clock=self.clock, wall=self.wall, load=lambda: 1234)
         net.listeners[self.address] = lambda transport: self.peers.buildProtocol(None)
         if agrees:
             self.control.attach(self.membership)
-        if self.follower is not None:
-            self.follower.attach(self.membership)
-            self.follower.left = self._note_left
+        if self.observer is not None:
+            self.observer.attach(self.membership)
+            self.observer.left = self._note_left
         if bootstraps:
             Bootstrap(
                 loaded.cluster,
@@ -436,7 +436,7 @@ class Node:
             journals=(HeldJournal(self.clock), HeldJournal(self.clock)),
             failed=self.failures.append,
         )
-        self.machine.on_control = control.agreed
+        self.machine.on_control = control.state_changed
         control.left = self._note_left
         return control
 
@@ -455,7 +455,7 @@ class Node:
 
     @property
     def agreed(self) -> ControlState:
-        state: ControlState = self.control.state if self.follower is None else self.follower.state
+        state: ControlState = self.control.state if self.observer is None else self.observer.state
         return state
 
     @property

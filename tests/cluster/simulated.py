@@ -79,7 +79,7 @@ class Cluster:
 
     def primary(self, store: str = "default") -> int:
         """Return a store's primary in the committed state."""
-        ring = self.node(self.world.log.leader or self.running()[0]).sharing.ring
+        ring = self.node(self.world.log.leader or self.running()[0]).sharding.ring
         return ring.committed.of(store).primaries[ring.anchor_of(store)]
 
     def serving(self, store: str = "default") -> list[int]:

@@ -231,7 +231,7 @@ def test_swapdb_reaches_the_replicas() -> None:
     assert run(cluster.client(primary), [("MSET", "a", 0, "b", 0), ("SELECT", 1), ("SET", "a", 1), ("SWAPDB", 0, 1)]) == b"OK"
     cluster.run(0.3)
     cluster.world.hosts[primary].die()
-    cluster.until(lambda: not cluster.state.members[primary].lives, step=0.1)
+    cluster.until(lambda: not cluster.state.members[primary].is_alive, step=0.1)
     values = [cluster.client(primary % 3 + 1, index).ask("MGET", "a", "b") for index in (0, 1)]
     assert values == [[b"1", None], [b"0", b"0"]]
 

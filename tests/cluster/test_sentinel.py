@@ -28,7 +28,7 @@ class Client:
 
     def send(self, *command):
         self._reader.feed(self._engine.feed(request(*command), self._node.now_ms()))
-        self._node.sharing.replication.changes.poke()
+        self._node.sharding.replication.changes.poke()
 
     def run(self, *command):
         """Return the reply, or the text of an error."""
@@ -80,7 +80,7 @@ def cluster():
 def test_all_nodes_name_the_primary_of_the_default_store_under_any_name(cluster):
     cluster.set_sharding("off")
     (primary,) = {cluster.named(number, name) for number in NODES for name in ("mymaster", "default", "db3", "any", b"\xff ")}
-    assert set(cluster.node(1).sharing.ring.view.of("default").primaries) == {primary}
+    assert set(cluster.node(1).sharding.ring.view.of("default").primaries) == {primary}
 
 
 def test_a_node_describes_the_master_the_replicas_and_the_other_sentinels(cluster):
@@ -103,7 +103,7 @@ def test_a_store_name_selects_its_own_primary(cluster):
     for name in names:
         assert cluster.reply(1, "HYPERCACHE.STORE", "CREATE", name, "SHARDING", "off") == "OK"
     cluster.run(2)
-    view = cluster.node(1).sharing.ring.view
+    view = cluster.node(1).sharding.ring.view
     primaries = {name: view.of(name).primaries[0] for name in names}
     assert len(set(primaries.values())) > 1
     listed = {each["name"]: cluster.numbers[each["ip"], each["port"]] for each in cluster.reply(2, "SENTINEL", "masters")}
@@ -122,7 +122,7 @@ def test_the_successor_of_a_dead_primary_is_named_at_once_and_announced_once(clu
     successor = cluster.named(one)
     assert successor == cluster.named(other) != primary
     cluster.run(6)
-    assert cluster.node(one).sharing.ring.primary_of("default") == cluster.named(one) == successor
+    assert cluster.node(one).sharding.ring.primary_of("default") == cluster.named(one) == successor
     assert subscriber.messages == [cluster.event(name, primary, successor) for name in ("default", "mymaster")]
     assert cluster.flags(one, "replicas")[primary] == "s_down,slave,disconnected"
 
@@ -166,7 +166,7 @@ def test_failover_moves_the_primary_for_good_and_loses_no_write(nodes):
     assert operator.replies == [b"OK"]
     successor = cluster.named(other)
     cluster.run(5)
-    assert {host.node.sharing.ring.primary_of("default") for host in cluster.world.hosts.values()} == {successor} != {primary}
+    assert {host.node.sharding.ring.primary_of("default") for host in cluster.world.hosts.values()} == {successor} != {primary}
     assert cluster.reply(successor, "GET", "a") == str(count)
     assert cluster.event("mymaster", primary, successor) in subscriber.messages
 
@@ -239,7 +239,7 @@ def test_a_frozen_primary_is_replaced_as_soon_as_its_silence_is_too_long(phase):
     primary, other, _ = cluster.roles()
     cluster.world.hosts[primary].sleep()
     cluster.run(2.15)
-    assert cluster.node(other).sharing.ring.primary_of("default") not in (0, primary)
+    assert cluster.node(other).sharding.ring.primary_of("default") not in (0, primary)
 
 
 def test_clients_are_sent_to_the_successor_of_a_frozen_primary_before_the_failover():
@@ -248,7 +248,7 @@ def test_clients_are_sent_to_the_successor_of_a_frozen_primary_before_the_failov
     cluster.world.hosts[primary].sleep()
     cluster.run(1.55)
     assert cluster.named(other) not in (None, primary)
-    assert cluster.node(other).sharing.ring.primary_of("default") == primary
+    assert cluster.node(other).sharding.ring.primary_of("default") == primary
 
 
 def test_a_read_that_was_forwarded_to_a_frozen_primary_is_repeated_at_the_failover():

@@ -97,10 +97,10 @@ def test_address_from_a_greeting_overrides_the_committed_one() -> None:
 
 def test_address_change_invalidates_cached_replies() -> None:
     cluster = Cluster(member(1), reached_at=("10.0.0.1:6379", ""))
-    shown = cluster.topology.shown
-    assert cluster.topology.shown is shown
+    shown = cluster.topology.reply_cache
+    assert cluster.topology.reply_cache is shown
     cluster.reached_at = ("10.0.0.1:6379", "10.0.0.1:9379")
-    assert cluster.topology.shown is not shown
+    assert cluster.topology.reply_cache is not shown
 
 
 def test_base_peers_proxies_and_storage_nodes_are_omitted() -> None:
@@ -124,12 +124,12 @@ def test_links_are_reported_with_direction_and_queued_bytes() -> None:
 def test_every_change_invalidates_cached_replies() -> None:
     cluster = Cluster(member(1), member(2))
     topology = cluster.topology
-    topology.shown["slots", 2] = b"x"
-    assert topology.shown == {("slots", 2): b"x"}
+    topology.reply_cache["slots", 2] = b"x"
+    assert topology.reply_cache == {("slots", 2): b"x"}
     cluster.ring.suspect({2})
-    assert topology.shown == {}
-    topology.shown["slots", 2] = b"y"
+    assert topology.reply_cache == {}
+    topology.reply_cache["slots", 2] = b"y"
     cluster.state = ControlState(ring_version=4, members=cluster.state.members)
-    assert topology.shown == {}
+    assert topology.reply_cache == {}
     assert topology.version == 4
     assert set(topology.primaries) == {1}

@@ -61,7 +61,7 @@ def test_one_node_serves_all_slots_of_an_unsharded_store_and_other_stores_stay_s
 
 def test_numbered_stores_share_a_primary_and_named_stores_use_the_slot_of_their_name() -> None:
     cluster = Cluster(3, "cluster.sharding=off")
-    primaries = cluster.node(1).sharing.ring.view.primaries
+    primaries = cluster.node(1).sharding.ring.view.primaries
     name = next(name for name in (f"s{n}" for n in range(99)) if primaries[slot_of(name.encode())] != cluster.primary())
     assert cluster.ask(2, "HYPERCACHE.STORE", "CREATE", name) == b"OK"
     assert cluster.state.layout.unsharded == ("db1", "default", name)
@@ -134,7 +134,7 @@ def test_switching_both_ways_loses_no_write(size: int) -> None:
 def test_another_anchor_moves_the_primary_without_loss() -> None:
     cluster = Cluster(3, "cluster.sharding=off")
     before, counters = cluster.primary(), Counters(cluster, [1, 2, 3])
-    slot, after = next(each for each in enumerate(cluster.node(1).sharing.ring.view.primaries) if each[1] != before)
+    slot, after = next(each for each in enumerate(cluster.node(1).sharding.ring.view.primaries) if each[1] != before)
     cluster.node(2).control.propose(proposal(SetAnchor("db1", slot)))
     cluster.until(lambda: cluster.serving() == cluster.serving("db1") == [after])
     counters.check()
@@ -147,7 +147,7 @@ def test_a_primary_that_steps_down_hands_over_without_a_comparison() -> None:
     cluster.run(0.2)
     cluster.node(old).control.step_back()
     cluster.until(lambda: cluster.serving() not in ([], [old]))
-    handover = cluster.node(cluster.primary()).sharing.handover.of("default").handover
+    handover = cluster.node(cluster.primary()).sharding.handover.of("default").handover
     assert (handover.compared, handover.given_up) == (0, 0)
     counters.check()
 
@@ -158,7 +158,7 @@ def test_a_switch_that_moves_no_data_does_not_wait_for_a_dead_node() -> None:
     victim = cluster.primary()
     cluster.run(0.1)
     cluster.world.hosts[victim].die()
-    cluster.until(lambda: not cluster.state.members[victim].lives)
+    cluster.until(lambda: not cluster.state.members[victim].is_alive)
     cluster.set_sharding("off")
     assert cluster.serving() == [cluster.primary()]
     cluster.world.hosts[victim].start()
@@ -182,7 +182,7 @@ def test_a_switch_survives_the_death_of_each_node_in_each_phase(mode: str, phase
     cluster.client(1).send("HYPERCACHE.STORE", "SET", "default", "SHARDING", mode)
     cluster.until(lambda: cluster.state.plan if phase == "plan" else cluster.state.layout != before, step=0.001)
     cluster.world.hosts[victim].die()
-    cluster.until(lambda: not cluster.state.members[victim].lives, step=0.1)
+    cluster.until(lambda: not cluster.state.members[victim].is_alive, step=0.1)
     assert cluster.is_filled(cluster.running()[0])
     cluster.world.hosts[victim].start()
     cluster.until(lambda: cluster.state.layout != before and cluster.state.members[victim].may_be_primary, step=0.1)
@@ -194,7 +194,7 @@ def test_a_switch_survives_the_death_of_each_node_in_each_phase(mode: str, phase
 def test_an_abandoned_switch_changes_nothing() -> None:
     cluster = Cluster(4)
     cluster.fill()
-    primaries = cluster.node(1).sharing.ring.view.primaries
+    primaries = cluster.node(1).sharding.ring.view.primaries
     cluster.world.log.lagging.update((2, 3, 4))
     cluster.client(1).send("HYPERCACHE.STORE", "SET", "default", "SHARDING", "off")
     cluster.until(lambda: cluster.state.plan)
@@ -202,7 +202,7 @@ def test_an_abandoned_switch_changes_nothing() -> None:
     cluster.world.log.lagging.clear()
     cluster.run(1.0)
     assert cluster.state.plan is None
-    assert all(cluster.node(number).sharing.ring.view.of("default").primaries == primaries for number in cluster.running())
+    assert all(cluster.node(number).sharding.ring.view.of("default").primaries == primaries for number in cluster.running())
     assert cluster.is_filled(2)
 
 
@@ -213,7 +213,7 @@ def test_the_new_primary_serves_no_slot_while_any_waits_for_its_handover() -> No
     cluster.client(1).send("HYPERCACHE.STORE", "SET", "default", "SHARDING", "off")
     cluster.until(lambda: cluster.node(slow).control.state.plan, step=0.001)
     cluster.world.log.lagging.add(slow)
-    cluster.until(lambda: cluster.node(primary).sharing.ring.view.of("default").unsharded)
+    cluster.until(lambda: cluster.node(primary).sharding.ring.view.of("default").unsharded)
     cluster.run(0.5)
     assert cluster.serving() == [slow]
     assert primary in cluster.serving("db1")
@@ -251,7 +251,7 @@ def test_an_unsharded_store_is_never_served_on_both_sides_of_a_partition(on_part
         cluster.run(0.05)
         assert len(cluster.serving()) <= 1
     assert cluster.serving() == [cluster.primary()] != [old]
-    assert cluster.node(old).sharing.ring.primary_of("default") == 0
+    assert cluster.node(old).sharding.ring.primary_of("default") == 0
     assert cluster.ask(others[0], "SET", "k", "majority") == b"OK"
     cluster.world.wires.heal()
     cluster.until(lambda: old in cluster.serving())

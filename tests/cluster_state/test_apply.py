@@ -215,18 +215,18 @@ def test_dead_member_stays_dead_when_marked_leaving() -> None:
     plane = founded(3)
     assert plane.code(SetMemberState(2, MemberState.DOWN)) is Code.OK
     assert plane.code(SetMemberState(2, MemberState.LEAVING, "asked to")) is Code.OK
-    assert not plane.state.members[2].lives
+    assert not plane.state.members[2].is_alive
     # A member that dies while leaving is also gone, and its slots get new primaries.
     assert plane.code(SetMemberState(3, MemberState.LEAVING, "asked to")) is Code.OK
-    assert plane.state.members[3].lives
+    assert plane.state.members[3].is_alive
     version = plane.state.ring_version
     assert plane.code(SetMemberState(3, MemberState.LEAVING, "silent", MemberState.LEAVING, gone=True)) is Code.OK
-    assert not plane.state.members[3].lives
+    assert not plane.state.members[3].is_alive
     assert plane.state.ring_version == version + 1
     # After a restart it is live again, and still leaving.
     known = plane.state.members[3]
     assert plane.code(AddMember(3, known.address, boot=known.boot + 1)) is Code.OK
-    assert (plane.state.members[3].lives, plane.state.members[3].state) == (True, MemberState.LEAVING)
+    assert (plane.state.members[3].is_alive, plane.state.members[3].state) == (True, MemberState.LEAVING)
 
 
 def test_state_change_based_on_a_stale_state_is_refused() -> None:

@@ -57,8 +57,8 @@ def cluster(
             level_boot=5 if level else 4,
         )
     given: dict[str, Any] = {
-        "heard": {each for each, member in members.items() if member.lives},
-        "away_seconds": {each: 0.0 for each, member in members.items() if not member.lives},
+        "heard": {each for each, member in members.items() if member.is_alive},
+        "away_seconds": {each: 0.0 for each, member in members.items() if not member.is_alive},
         "out_after_seconds": OUT,
         "progress": {int(each): PlanProgress(PLAN, 5, 7, 7) for each in done},
         **seen,
@@ -293,7 +293,7 @@ def test_the_joining_node_that_dies_and_returns_is_taken_in_by_the_next_plan() -
 
 
 def group_view(state: ControlState, **seen: Any) -> GroupView:
-    heard = {each for each, member in state.members.items() if member.lives}
+    heard = {each for each, member in state.members.items() if member.is_alive}
     given: dict[str, Any] = {"commit": 9, "match": dict.fromkeys(heard, 9), "heard": heard, **seen}
     return GroupView(1, state.voters, state.learners, **given)
 
@@ -384,17 +384,17 @@ class Story:
         """Take one action. Return False if there is none."""
         before = self.state
         for node_id, member in sorted(self.state.members.items()):
-            if member.lives and not member.is_in_sync and self.state.in_ring(node_id):
+            if member.is_alive and not member.is_in_sync and self.state.in_ring(node_id):
                 self.apply(MemberLevel(node_id, member.boot))
             elif member.state is MemberState.JOINING:
                 self.apply(SetMemberState(node_id, MemberState.UP))
         state = self.state
         plan = 0 if state.plan is None else state.plan.index
         view = RingView(
-            heard={each for each, member in state.members.items() if member.lives},
-            away_seconds={each: self.away.get(each, 1.0) for each, member in state.members.items() if not member.lives},
+            heard={each for each, member in state.members.items() if member.is_alive},
+            away_seconds={each: self.away.get(each, 1.0) for each, member in state.members.items() if not member.is_alive},
             out_after_seconds=OUT,
-            progress={each: PlanProgress(plan, member.boot) for each, member in state.members.items() if member.lives},
+            progress={each: PlanProgress(plan, member.boot) for each, member in state.members.items() if member.is_alive},
         )
         duty = next_ring_action(state, view)
         if duty is not None:

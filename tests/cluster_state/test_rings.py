@@ -120,7 +120,7 @@ def test_only_in_sync_members_that_are_up_or_leaving_may_be_primary(
     state: MemberState, level: bool, lives: bool, primary: bool
 ) -> None:
     member = Member(2, "a:1", state=state, boot=4, level_boot=4 if level else 3)
-    assert (member.lives, member.may_be_primary) == (lives, primary)
+    assert (member.is_alive, member.may_be_primary) == (lives, primary)
 
 
 def test_node_without_a_boot_is_never_in_sync() -> None:

@@ -101,17 +101,17 @@ class Whole:
         self.proxy = Proxy(net)
         self.link = Answering(net.clock, *answers)
         identity: Any = None
-        self.follower = ClusterObserver(identity)
+        self.observer = ClusterObserver(identity)
         anywhere = AnyNode(lambda: [1], lambda node: self.link, clock=net.clock)  # type: ignore[arg-type,return-value]
         self.questions = ClusterClient(
-            anywhere, self.proxy.server.table, self.proxy.keyspace, self.follower, clock=net.clock, timeout=5.0
+            anywhere, self.proxy.server.table, self.proxy.keyspace, self.observer, clock=net.clock, timeout=5.0
         )
         self.stores = self.proxy.server.stores = ProxyStores(self.questions, self.proxy.keyspace)
         self.members = self.proxy.server.members = ProxyMembers(self.questions, 99, lambda: {7: 16384})
 
     def hear(self, state: ControlState) -> None:
         """Apply a cluster state to the proxy."""
-        before, self.follower.state = self.follower.state, state
+        before, self.observer.state = self.observer.state, state
         self.stores.changed(before, state)
         self.questions.applied(state)
 

@@ -53,7 +53,7 @@ class Cluster:
 
     def is_ready(self, number: int) -> bool:
         node = self.node(number)
-        return not node.sharing.not_ready_reason(led=bool(node.control.leader))
+        return not node.sharding.not_ready_reason(led=bool(node.control.leader))
 
     def held(self, number: int) -> int:
         return sum(map(self.node(number).keyspace.stores["default"].contains, KEYS))
@@ -70,9 +70,9 @@ class Cluster:
         last_copy = LastCopy(
             self.world.settings,
             node.control,
-            node.sharing.ring,
+            node.sharding.ring,
             node.keyspace,
-            link_to=node.peering.link_to,
+            link_to=node.cluster_port.link_to,
             clock=self.world.clock,
         )
         return ensureDeferred(last_copy.around(node.control.step_back))
@@ -105,7 +105,7 @@ def test_a_drained_node_is_ready_without_slots() -> None:
 def test_the_last_complete_copy_waits_until_another_replica_has_caught_up(log_lines: list[str]) -> None:
     cluster = Cluster()
     cluster.restart(1, 2)
-    cluster.until(lambda: all(link.boot == 2 for link in cluster.node(3).peering.links()))
+    cluster.until(lambda: all(link.boot == 2 for link in cluster.node(3).cluster_port.links()))
     stopped = cluster.stop(3)
     cluster.until(lambda: stopped.called)
     assert max(cluster.held(1), cluster.held(2)) == len(KEYS)
@@ -142,7 +142,7 @@ def test_the_wait_of_the_last_complete_copy_is_limited(
     cluster = Cluster(setting)
     for number in (1, 2):
         cluster.hosts[number].die()
-    cluster.until(lambda: not cluster.node(3).peering.links())
+    cluster.until(lambda: not cluster.node(3).cluster_port.links())
     for number in (1, 2) if restart else ():
         cluster.hosts[number].start()
     cluster.stop(3)

@@ -25,7 +25,7 @@ class FixedTopology:
         self.own_id = own_id
         self.primaries = primaries
         self.version = version
-        self.shown: dict[tuple[str, int], bytes] = {}
+        self.reply_cache: dict[tuple[str, int], bytes] = {}
         self._nodes = list(nodes)
         self._links = list(links)
 

@@ -183,7 +183,7 @@ def test_slot_sets_match_per_slot_lookups(view: View, count: int, other: int) ->
 
     for found, holds in (
         (view.has(count), lambda slot: view.own_id in view.holders(slot, count)),
-        (view.held_by(count), lambda slot: view.holds(slot, count)),
+        (view.slots_of(count), lambda slot: view.holds(slot, count)),
         (view.shared_with(other, count), lambda slot: has(other, slot) and has(view.own_id, slot)),
         (view.served_by((other, NO_NODE), count), lambda slot: view.primaries_by(count)[slot] in (other, NO_NODE)),
     ):

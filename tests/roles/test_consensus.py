@@ -21,7 +21,7 @@ def test_stores_exist_before_ring_listeners_are_notified(tmp_path: Path) -> None
     rng = random.Random(1)
     identity = Identity(tmp_path, rng)
     keyspace = Keyspace(origin=identity.node_id, rng=rng)
-    agreement = ConsensusWiring(
+    consensus = ConsensusWiring(
         load_settings(overrides=[f"node.data_dir={tmp_path}"]),
         identity,
         keyspace,
@@ -33,9 +33,9 @@ def test_stores_exist_before_ring_listeners_are_notified(tmp_path: Path) -> None
         failed=lambda error: None,
     )
     found: list[bool] = []
-    agreement.applied = lambda state: found.append("books" in keyspace.stores)
+    consensus.applied = lambda state: found.append("books" in keyspace.stores)
     # A snapshot changes both at once.
-    agreement._agreed(ControlState(), ControlState(stores={"books": StoreDefinition("books", Level.ASYNC)}))
-    agreement.stop()
+    consensus._state_changed(ControlState(), ControlState(stores={"books": StoreDefinition("books", Level.ASYNC)}))
+    consensus.stop()
     identity.close()
     assert found == [True]

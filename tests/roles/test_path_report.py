@@ -53,7 +53,7 @@ async def fallbacks(node):
     fields = dict(line.removeprefix("compiled_").split(":", 1) for line in lines if line.startswith("compiled_"))
     reasons = {path: value.removeprefix("no (")[:-1] for path, value in fields.items() if value != "yes"}
     service = node._running
-    metrics = Exposition(service.peering.metrics, service.stats.all).render("")[0].decode()
+    metrics = Exposition(service.cluster_port.metrics, service.stats.all).render("")[0].decode()
     assert len(fields) >= 5
     for path in fields:
         assert f'hypercache_path_compiled{{path="{path}",reason="{reasons.get(path, "")}"}} {int(path not in reasons)}.0' in metrics

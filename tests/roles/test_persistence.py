@@ -98,7 +98,7 @@ class Started:
         rng = random.Random(1)
         self.identity = identity = Identity(directory, rng)
         try:
-            self.agreement = ConsensusWiring(
+            self.consensus = ConsensusWiring(
                 load_settings(overrides=[f"node.data_dir={directory}", *settings]),
                 identity,
                 Keyspace(origin=identity.node_id, rng=rng),
@@ -114,7 +114,7 @@ class Started:
             raise
 
     def stop(self) -> None:
-        self.agreement.stop()
+        self.consensus.stop()
         self.identity.close()
 
 

@@ -116,7 +116,7 @@ class TierNode:
         raise AssertionError("it did not come true")
 
     def is_in_sync(self) -> bool:
-        queue, filling = self.tier.queue, self.tier.filling
+        queue, filling = self.tier.queue, self.tier.backfill
         return not (queue.pending or queue._buffered or filling.unsettled or filling.unfilled or self.tier.warm_up.running)
 
     def level(self) -> None:

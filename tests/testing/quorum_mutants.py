@@ -343,7 +343,7 @@ def a_plan_becomes_active_by_the_word_of_a_former_view() -> list[Any]:
     def end_plan(self: Any) -> None:
         state = self.state
         said = [node for node, ready in self._ready.items() if ready.plan == state.plan]
-        if state.plan and all(node in said for node, member in state.members.items() if member.lives):
+        if state.plan and all(node in said for node, member in state.members.items() if member.is_alive):
             self._commit(active=True)
 
     return [patch.object(control.Control, "_end_plan", end_plan)]

@@ -178,7 +178,7 @@ def test_blocked_client_is_woken_at_once_by_the_new_primary() -> None:
     asked = Asked(3)
     world = asked.world
     assert world.hosts[2].node is not None
-    ring = world.hosts[2].node.sharing.ring
+    ring = world.hosts[2].node.sharding.ring
     key = next(key for number in range(1000) if ring.view.primaries[slot_of(key := b"%d" % number)] == 1)
     waits = [asked.begin(number, b"BLPOP", key, b"0") for number in (2, 3)]
     assert asked.ask(2, b"HYPERCACHE.NODE", b"DRAIN", b"1") == b"OK"

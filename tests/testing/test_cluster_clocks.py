@@ -45,7 +45,7 @@ class Clocked:
         """Return the primary of a key."""
         node = self.world.hosts[1].node
         assert node is not None
-        return int(node.sharing.ring.view.primaries[slot_of(key)])
+        return int(node.sharding.ring.view.primaries[slot_of(key)])
 
     def held(self, number: int) -> dict[bytes, bytes]:
         """Return a node's local keys and values."""

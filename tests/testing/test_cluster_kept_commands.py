@@ -30,14 +30,14 @@ class Counted(Asked):
             write(end, data)
 
         monkeypatch.setattr(ConnectionEnd, "write", counting)
-        primaries = self.node(ASKED).sharing.ring.view.primaries
+        primaries = self.node(ASKED).sharding.ring.view.primaries
         self.key = next(key for number in range(99) if primaries[slot_of(key := b"{%d}" % number)] == PRIMARY)
 
     def node(self, number):
         return self.world.hosts[number].node
 
     def kept(self, at, peer):
-        return self.node(at).peering.link_to(peer).kept
+        return self.node(at).cluster_port.link_to(peer).kept
 
     def copies(self, key):
         """Return a key's value, deadline and stamp, which must be equal on all nodes."""
@@ -75,7 +75,7 @@ def test_each_value_of_a_command_gets_to_its_key(cluster):
 
 def test_referenced_value_is_recorded_as_a_base_for_deltas(cluster):
     cluster.ask(ASKED, b"SET", cluster.key, VALUE)
-    feed = cluster.node(PRIMARY).sharing.replication.replicator.feeds[ASKED]
+    feed = cluster.node(PRIMARY).sharding.replication.replicator.feeds[ASKED]
     assert feed._acknowledged.of("default", cluster.key) == cluster.copies(cluster.key)[2]
 
 

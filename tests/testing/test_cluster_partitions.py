@@ -52,12 +52,12 @@ class Cluster:
 
     def key_of(self, number: int) -> bytes:
         """Return a key whose primary is the given node."""
-        primaries = self.node(1).sharing.ring.view.primaries
+        primaries = self.node(1).sharding.ring.view.primaries
         return next(key for each in count() if primaries[slot_of(key := b"key%d" % each)] == number)
 
     def owned_slots(self) -> list[int]:
         """Return the number of slots that each node believes it owns."""
-        return [sum(self.node(number).sharing.ring.view.owned) for number in self.world.hosts]
+        return [sum(self.node(number).sharding.ring.view.owned) for number in self.world.hosts]
 
     def cut(self, one: int, other: int, *, one_way: bool = False) -> None:
         self.world.wires.separate([one], [other], one_way=one_way)
@@ -123,12 +123,12 @@ def test_a_short_stall_costs_no_error_and_at_most_a_few_round_trips(seconds: flo
     cluster.world.hosts[3].wake()
     cluster.run(0.1)
     assert write == [b"OK"]
-    assert cluster.node(3).sharing.fence.stalls == stalls
+    assert cluster.node(3).sharding.fence.stalls == stalls
 
 
 def test_a_stalled_follower_does_not_wait_for_another_follower_that_is_busy() -> None:
     cluster = Cluster(3)
-    table = cluster.node(1).sharing.ring.view.table
+    table = cluster.node(1).sharding.ring.view.table
     key = next(key for each in count() if table.lists[slot_of(key := b"key%d" % each)][:2] == (3, 2))
     cluster.world.hosts[3].sleep()
     write = cluster.send(3, b"SET", key, b"v")
@@ -231,17 +231,17 @@ def test_a_third_node_relays_a_dead_link_until_it_works_again(ends: tuple[int, i
     cluster.run(3.5)
     for expected, number in enumerate((1, 2, 3), 1):
         assert [cluster.ask(number, b"INCR", key) for key in keys] == [expected] * 3
-        assert cluster.node(number).peering.dead_links() == [(*ends, relay)]
-    link = cluster.node(ends[0]).peering.link_to(ends[1])
+        assert cluster.node(number).cluster_port.dead_links() == [(*ends, relay)]
+    link = cluster.node(ends[0]).cluster_port.link_to(ends[1])
     cluster.run(8.0)
-    assert cluster.node(ends[0]).peering.link_to(ends[1]) is link
+    assert cluster.node(ends[0]).cluster_port.link_to(ends[1]) is link
     assert cluster.ask(ends[0], b"WAIT", b"2", b"1000") == 2
 
     cluster.world.wires.heal()
     for expected in range(4, 44):
         assert cluster.ask(ends[0], b"INCR", keys[ends[1] - 1]) == expected
         cluster.run(0.25)
-    assert [cluster.node(number).peering.dead_links() for number in (1, 2, 3)] == [[], [], []]
+    assert [cluster.node(number).cluster_port.dead_links() for number in (1, 2, 3)] == [[], [], []]
 
 
 def test_a_relayed_link_carries_values_longer_than_its_window_in_small_frames() -> None:
@@ -258,10 +258,10 @@ def test_another_node_takes_over_from_a_relay_that_dies() -> None:
     key = cluster.key_of(5)
     cluster.cut(4, 5)
     cluster.run(3.5)
-    ((_, _, relay),) = cluster.node(4).peering.dead_links()
+    ((_, _, relay),) = cluster.node(4).cluster_port.dead_links()
     cluster.world.hosts[relay].die()
     cluster.run(3.5)
-    ((_, _, successor),) = cluster.node(4).peering.dead_links()
+    ((_, _, successor),) = cluster.node(4).cluster_port.dead_links()
     assert successor != relay
     assert cluster.ask(4, b"SET", key, b"v") == b"OK"
 
@@ -275,4 +275,4 @@ def test_a_node_that_returns_is_linked_directly() -> None:
         start()
         for _ in range(30):
             cluster.run(0.1)
-            assert [cluster.node(number).peering.dead_links() for number in (1, 2, 3)] == [[], [], []]
+            assert [cluster.node(number).cluster_port.dead_links() for number in (1, 2, 3)] == [[], [], []]

@@ -208,11 +208,11 @@ cdef bint start_remote_exec(Engine engine, const char* base, size_t size, Reques
     if not (engine.plain or engine.relays) or engine.core.paused or engine.table.source_needs:
         return False
     if engine.primaries is None:
-        engine.primaries = engine.router.passes_on(engine.session)
+        engine.primaries = engine.router.fast_path_primaries(engine.session)
     node = node_for_exec(engine, &requests[pos]) if engine.primaries else 0
     if not node:
         return False
-    post = engine.router.post
+    post = engine.router.forward_queue
     if post.count > QUEUED_MAX_COUNT or post.size > QUEUED_MAX_BYTES:
         post.flush()
     pending = PendingBatch(engine)

@@ -175,7 +175,7 @@ cdef class Engine:
         while self.pending is not None:
             self.feeding = True
             try:
-                (<ForwardQueue>self.router.post).flush()
+                (<ForwardQueue>self.router.forward_queue).flush()
             finally:
                 self.feeding = False
             if self.pending is None or self.pending.missing:
@@ -523,8 +523,8 @@ cdef class Engine:
         if self.router is not None:
             self.relays = self.plain and self.router.relays
             self.plain = self.plain and not self.relays
-            self.relays_gets = self.relays and (<ForwardQueue>self.router.post).reads is not None
-            self.ring, self.handover = self.router.decisive
+            self.relays_gets = self.relays and (<ForwardQueue>self.router.forward_queue).reads is not None
+            self.ring, self.handover = self.router.ownership_inputs
         return self.refresh_store()
 
     cdef int refresh_store(self) except -1:

@@ -663,7 +663,7 @@ cdef class EventLoop:
             pending = engine.pending
             if pending is not None:
                 if self.serving:
-                    self.post = engine.router.post
+                    self.post = engine.router.forward_queue
                     self.post.loop_will_flush = True
             if engine.large_strings is not None and self.clients[fd] is line:
                 line.send_large_replies(&out)

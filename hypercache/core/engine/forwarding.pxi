@@ -1,7 +1,7 @@
 # Batched forwarding: all requests of one round for the same node, from all connections, share one message and one response.
 #
 # This applies to single-key commands, and to those of `atomic_forwarding.pxi`, in sessions without special state
-# (`hypercache.routing.router.Router.passes_on`). Other commands, and error replies, go through `hypercache.routing.forwarding`.
+# (`hypercache.routing.router.Router.fast_path_primaries`). Other commands, and error replies, go through `hypercache.routing.forwarding`.
 # A proxy forwards all single-key commands this way and
 # coalesces GETs of the same key, as `hypercache.proxy.batches` does. The ordering rules there apply: a connection has one pending
 # batch at a time, and its commands for one node travel in one message.
@@ -211,7 +211,7 @@ cdef class NodeBatch:
             forwarding.waiting_bytes -= self.out.size
         replies = answer if type(answer) is bytes else getattr(answer, "replies", None)
         if replies is None:
-            self.post.fallback.take_failure(self, answer)
+            self.post.fallback.handle_failure(self, answer)
             return
         if self.written or self.node in self.post.failing_nodes:
             forwarding.delivered(self.node, self.session, self.written)
@@ -256,7 +256,7 @@ cdef class NodeBatch:
             self.forwarded_batches = None
         self.post.flush()
         if left or not valid or end != size:
-            self.post.fallback.take_left(self, left, valid=valid and end == size)
+            self.post.fallback.handle_remaining(self, left, valid=valid and end == size)
         return 0
 
     def untaken(self):
@@ -451,11 +451,11 @@ cdef bint start_pending_batch(Engine engine, const char* base, size_t size, Requ
         if not is_on_one_key(engine, &requests[at]):
             return False
         engine.refresh_owned_slots()
-        engine.primaries = engine.router.passes_on_guarded(engine.session)
+        engine.primaries = engine.router.guarded_fast_path_primaries(engine.session)
     elif engine.clustered:
         return False
     elif engine.primaries is None:
-        engine.primaries = engine.router.passes_on(engine.session)
+        engine.primaries = engine.router.fast_path_primaries(engine.session)
     if not engine.primaries:
         return False
     for place in range(at, found):
@@ -468,7 +468,7 @@ cdef bint start_pending_batch(Engine engine, const char* base, size_t size, Requ
         writes = writes or engine.core.writes[requests[place].op]
         are_gets = are_gets and requests[place].op == GET
     engine.core.record_batch_time()
-    post = engine.router.post
+    post = engine.router.forward_queue
     reads = post.lane_for(engine) if are_gets else None
     if reads:
         pending = joined_reads(engine, post, reads, requests, at, found)
@@ -723,7 +723,7 @@ cdef bint finish_pending_batch(Engine engine, OutputBuffer* out) except -1:
     engine.pending = None
     engine.waits = len(<list>engine.python_engine.stalled_requests) > 0
     if engine.relays:
-        reads = (<ForwardQueue>engine.router.post).reads
+        reads = (<ForwardQueue>engine.router.forward_queue).reads
         engine.session.seen = (engine.router.reads if reads is None else reads).number
     if pending.reads is not None:
         run_cleared(engine, pending, out)

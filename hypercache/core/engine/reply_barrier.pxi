@@ -242,7 +242,7 @@ cdef bint start_log_batch(Engine engine, const char* base, size_t size, Request*
             core.record_batch_time()
             pending = PendingBatch(engine)
             pending.writes = writes
-            gated = BarrierBatch(pending, engine.router.post)
+            gated = BarrierBatch(pending, engine.router.forward_queue)
         gated.add(request, arguments)
         pending.add(-1, request.op)
         pending.end_at = request.end
@@ -260,7 +260,7 @@ cdef bint start_log_batch(Engine engine, const char* base, size_t size, Request*
 
 cdef bint is_admitted(Engine engine, log, Request* request, list arguments) except -1:
     """Return whether a log accepts a command. The result for one simple SET is reused for the whole round."""
-    cdef ForwardQueue post = engine.router.post
+    cdef ForwardQueue post = engine.router.forward_queue
     cdef bint is_plain = request.op == SET and request.count == 3
     if is_plain and post.admitting is log:
         return True

@@ -389,12 +389,12 @@ cdef CommandExecutor desk_for(PeerConnection conn, const uint8_t* head):
             return desk
         desk.desk.served(0)
     handler, store = conn.handler_for(COMMAND), PyBytes_FromStringAndSize(<const char*>head + 3, head[0])
-    found = handler.desk_for(conn.peer, store, head[1]) if isinstance(handler, CommandFastPath) else None
+    found = handler.runner_for(conn.peer, store, head[1]) if isinstance(handler, CommandFastPath) else None
     if found is None:
         return None
     desk = CommandExecutor()
     desk.desk, desk.engine, desk.store, desk.resp = found, found.engine, store, head[1]
-    desk.room, desk.departures = handler.room, conn.peer.departures
+    desk.room, desk.departures = handler.reply_budget, conn.peer.departures
     desk.engine.refresh_cached_state()
     return desk
 

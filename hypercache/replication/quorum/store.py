@@ -185,7 +185,7 @@ class QuorumStore:
 
         With ``planned``, the slots that it is about to hold count as held.
         """
-        held = view.held_by(self.replicas) if planned else view.has(self.replicas)
+        held = view.slots_of(self.replicas) if planned else view.has(self.replicas)
         for slot in slots_in(int.from_bytes(self.levels.proven) & ~held):
             self.levels.discard(slot)
 

@@ -148,7 +148,7 @@ class CatchUp:
             self._request_missing()
             return
         length = view.table.length
-        held, kept = view.has(length), view.held_by(length)
+        held, kept = view.has(length), view.slots_of(length)
         gained = kept & ~held | view.slots_to_own(length)
         lost, self._kept = self._kept & ~kept, kept
         orphans = agreed.served_by(agreed.syncing | {NO_NODE})

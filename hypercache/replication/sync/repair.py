@@ -221,7 +221,7 @@ class Repair:
                 parts = range(0, len(slots), REPAIR_JOINT_SLOTS_COUNT)
                 self._chunks += ((name, slots[i : i + REPAIR_JOINT_SLOTS_COUNT], members, True) for i in parts)
                 self._queued += len(slots)
-            moved = store.nonempty_slots() & ~view.held_by(count)
+            moved = store.nonempty_slots() & ~view.slots_of(count)
             if moved:
                 self._give_up(store, list(slots_in(moved)), view.primaries_by(count))
         self._total = self._queued

@@ -477,7 +477,7 @@ def _run_on_own_slots(session: Session, entry: Command, request: list[bytes]) ->
     except CommandError as refusal:
         return error(refusal.line)
     while isinstance(found, Shares):
-        request = share_request(found.entry, b"%d" % router.division(session.store), *found.arguments)
+        request = share_request(found.entry, b"%d" % router.assignment_fingerprint(session.store), *found.arguments)
         share = call(session, found.entry, request) or b""
         found = share if share.startswith(b"-") else found.join([share])
     return found if isinstance(found, bytes) else b"".join(found)

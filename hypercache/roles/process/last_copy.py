@@ -70,7 +70,7 @@ class LastCopy:
             "this node holds the last complete copy of {slots} slots: waiting up to {seconds:.0f} s for {nodes} to catch up",
             slots=slots,
             seconds=max(0.0, self._deadline - clock.seconds()),
-            nodes=control.state.shown(*sorted(awaited)),
+            nodes=control.state.format_nodes(*sorted(awaited)),
         )
         linked: set[int] = set()
         active_at = clock.seconds()

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
     from hypercache.resp import ServerContext
     from hypercache.roles.base import RoleContext
-    from hypercache.roles.wiring.cluster_port import Peering
+    from hypercache.roles.wiring.cluster_port import ClusterPort
 
 _REPORTED_SECTIONS = ("clients", "stores", "raft", "persistence", "lag", "slots", "memory", "expiry")
 
@@ -38,28 +38,28 @@ class AdminWiring:
 
     def __init__(
         self,
-        basis: RoleContext,
-        peering: Peering,
+        context: RoleContext,
+        cluster_port: ClusterPort,
         stats: Callable[[], dict[str, Any]],
         status: Callable[[], dict[str, Any] | None],
         server: ServerContext | None = None,
     ) -> None:
-        self._context = basis
-        self._peering = peering
+        self._context = context
+        self._cluster_port = cluster_port
         self._role_stats = stats
         self._status = status
         self._server = server
-        self._started = basis.reactor.seconds()
+        self._started = context.reactor.seconds()
         self.history = TrafficHistory(Traffic if server is None else lambda: traffic_counters(server), time.time)
-        self.inspector = Inspector(basis.identity.node_id, peering.link_to)
+        self.inspector = Inspector(context.identity.node_id, cluster_port.link_to)
         self.inspector.topics["report"] = self._report
-        peering.handle_with(self.inspector.handler())
+        cluster_port.add_handler(self.inspector.handler())
         self.cluster = ClusterReport(self.inspector, status, time.time)
-        self.resource = AdminResource(Exposition(peering.metrics, self._stats), status, self.cluster.collect)
+        self.resource = AdminResource(Exposition(cluster_port.metrics, self._stats), status, self.cluster.collect)
 
     def _stats(self) -> dict[str, Any]:
         """Return all statistics except those per message type."""
-        expiry = self._context.ports.expiry_dates() | self._peering.expiry_dates()
+        expiry = self._context.ports.expiry_dates() | self._cluster_port.expiry_dates()
         return self._role_stats() | {
             "cluster": self._cluster_stats(),
             "memory": self._memory_stats(),

@@ -40,24 +40,24 @@ if TYPE_CHECKING:
     from hypercache.config import RespSettings
     from hypercache.resp.table import Command
     from hypercache.roles.base import RoleContext
-    from hypercache.roles.wiring.cluster_port import Peering
+    from hypercache.roles.wiring.cluster_port import ClusterPort
     from hypercache.store import EvictionPolicy, Keyspace
 
 _log = Logger()
 
 
-def make_client_factory(basis: RoleContext) -> ClientFactory:
+def make_client_factory(context: RoleContext) -> ClientFactory:
     """Return the client port's factory. If configured, a client certificate determines the user."""
-    settings = basis.settings.resp
-    table = built_in_commands().extended([*debugging(settings), *map(checked_command, basis.plugins.commands)])
-    clients = ClientFactory(table, client_limits(settings), clock=basis.reactor)
+    settings = context.settings.resp
+    table = built_in_commands().extended([*debugging(settings), *map(checked_command, context.plugins.commands)])
+    clients = ClientFactory(table, client_limits(settings), clock=context.reactor)
     if settings.certificate_user != "none":
         clients.user_of = partial(user_in, by=settings.certificate_user)
     return clients
 
 
 def make_server(
-    basis: RoleContext,
+    context: RoleContext,
     clients: ClientFactory,
     keyspace: Keyspace,
     process: ProcessStats,
@@ -65,7 +65,7 @@ def make_server(
     sections: Mapping[str, Callable[[], Mapping[str, str | int | float]]],
 ) -> ServerContext:
     """Return the context that commands run in. ``sections`` has the role's own INFO sections."""
-    settings, reactor = basis.settings, basis.reactor
+    settings, reactor = context.settings, context.reactor
     clients.server = server = ServerContext(
         version=__version__,
         run_id=secrets.token_hex(20),
@@ -73,9 +73,9 @@ def make_server(
         password=settings.resp.password.encode(),
         clients=clients,
         keyspace=keyspace,
-        rng=basis.rng,
+        rng=context.rng,
         report_failure=report_failure,
-        tracer=basis.tracer,
+        tracer=context.tracer,
         sections={
             "cpu": cpu_info,
             "server": process.server,
@@ -103,22 +103,22 @@ def make_server(
     server.sentinel.shows_actual_role = settings.resp.role == "actual"
     server.database_map.configured = stores_by_number(settings.resp)
     server.database_map.update({})
-    server.parameters = node_parameters(settings, keyspace, server, clients.limits, policies, basis.ports.port_of)
+    server.parameters = node_parameters(settings, keyspace, server, clients.limits, policies, context.ports.port_of)
     return server
 
 
-def share_parameters(basis: RoleContext, server: ServerContext, peering: Peering) -> None:
+def share_parameters(context: RoleContext, server: ServerContext, cluster_port: ClusterPort) -> None:
     """Apply the saved cluster-wide values from CONFIG SET, and exchange them with the other members."""
-    settings = basis.settings
+    settings = context.settings
     server.overrides = overrides = ClusterOverrides(
         server.parameters,
         {parameter: configured_text(settings, name) for name, parameter in CLUSTER_WIDE.items()},
         OverridesFile(Path(settings.node.data_dir)),
-        own_id=basis.identity.node_id,
+        own_id=context.identity.node_id,
         wall=time.time,
     )
-    peering.watch_links(overrides)
-    peering.handle_with(overrides.handler())
+    cluster_port.watch_links(overrides)
+    cluster_port.add_handler(overrides.handler())
 
 
 async def close_clients_gracefully(clients: ClientFactory, clock: Any, *others: Deferred[Any]) -> None:

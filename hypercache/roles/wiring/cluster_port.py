@@ -61,7 +61,7 @@ def link_settings(settings: ClusterSettings) -> LinkSettings:
     return replace(convert(settings, LinkSettings, from_attributes=True), batch=batch)
 
 
-class Peering:
+class ClusterPort:
     """A node's cluster port and its links to peers.
 
     ``control`` is None in a cluster of base peers, which has no consensus. ``endpoint_for`` returns the endpoint for a host and
@@ -140,7 +140,7 @@ class Peering:
         """Register an observer with ``link_up``, ``link_down`` and ``link_moved`` methods. Call before `join`."""
         self._watchers.append(watcher)
 
-    def handle_with(self, handler: Any) -> None:
+    def add_handler(self, handler: Any) -> None:
         """Register a message handler. Call before `join`."""
         self._router.add(handler)
 

@@ -120,7 +120,7 @@ def _store_feature(store: Store) -> str:
 
 def _forwarding(server: ServerContext) -> Iterator[str]:
     """Yield why commands for other nodes are not bundled by the core. It bundles the writes too if it may run the reads."""
-    if server.router is not None and getattr(server.router, "post", None) is None:
+    if server.router is not None and getattr(server.router, "forward_queue", None) is None:
         yield "the router has no compiled queue"
     yield from _commands(server, reads_suffice=True)
 

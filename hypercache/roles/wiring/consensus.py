@@ -89,7 +89,7 @@ class ConsensusWiring:
         resolver_registry = ConflictResolvers(resolvers, reactor, tiered=settings.persistence.mode == "storage")
         self.confirmed_log = log = ConfirmedLog(self.control)
         self.stores = ClusterStores(log, machine, keyspace, policies, reactor, resolver_registry)
-        self.stores.starts_known = self.control.starts.known
+        self.stores.starts_known = self.control.boot_barrier.known
         self.members = MemberCommands(self.control, reactor, log)
         self.libraries = ClusterLibraries(log, machine, reactor)
         recovered = self.control.last_state()
@@ -98,7 +98,7 @@ class ConsensusWiring:
         self.databases: Mapping[int, str] = {} if recovered is None else recovered.databases
         self._identity = identity
         machine.read_sets = ReadSetCheck(self.control.proposals_after)
-        machine.on_control = self._agreed
+        machine.on_control = self._state_changed
         raft_stores.events = lambda: keyspace.events if self.control.leads else None
         self.features = FeatureGate(identity.node_id)
         gateway = Gateway(self.control, raft_stores, reactor)
@@ -118,7 +118,7 @@ class ConsensusWiring:
         self.stores.waiters.stop()
         self.control.stop()
 
-    def _agreed(self, before: ControlState, after: ControlState) -> None:
+    def _state_changed(self, before: ControlState, after: ControlState) -> None:
         if before.members is not after.members:
             self.features.update(after)
         # Stores first: the slot comparison that a ring change triggers skips stores that do not exist yet.
@@ -132,7 +132,7 @@ class ConsensusWiring:
         self.libraries.changed(before, after)
         self.users.changed(before, after)
         self.applied(after)
-        self.control.agreed(before, after)
+        self.control.state_changed(before, after)
         self.settled(before, after)
         self.observed(before, after)
         self.stores.waiters.applied(after)

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from hypercache.replication.ring_view import RingView
     from hypercache.roles.base import RoleContext
     from hypercache.roles.wiring.admin import AdminWiring
-    from hypercache.roles.wiring.cluster_port import Peering
+    from hypercache.roles.wiring.cluster_port import ClusterPort
 
 
 def access_policy(settings: Settings) -> AccessPolicy:
@@ -45,18 +45,18 @@ def _is_on_all_interfaces(endpoint: str) -> bool:
     return interface_of(endpoint) in ("", *ANYWHERE)
 
 
-def add_dashboard(basis: RoleContext, admin: AdminWiring, peering: Peering, data: DataAccess | None = None) -> None:
+def add_dashboard(context: RoleContext, admin: AdminWiring, cluster_port: ClusterPort, data: DataAccess | None = None) -> None:
     """Serve the dashboard on the admin port, and answer the queries that concern every role."""
     admin.inspector.topics |= {
         "history": lambda count: admin.history.latest(count),
-        "links": lambda: link_rows(peering.metrics, peering.links(), basis.reactor.seconds()),
+        "links": lambda: link_rows(cluster_port.metrics, cluster_port.links(), context.reactor.seconds()),
     }
-    api = Api(access_policy(basis.settings), admin.inspector, admin.cluster, data)
+    api = Api(access_policy(context.settings), admin.inspector, admin.cluster, data)
     admin.resource.dashboard = partial(serve_dashboard, api)
 
 
 def data_access(
-    basis: RoleContext,
+    context: RoleContext,
     admin: AdminWiring,
     clients: ClientFactory,
     ring: RingView,
@@ -75,8 +75,8 @@ def data_access(
         "keys": key_queries.describe,
         "key": key_queries.read,
         "key/change": key_queries.change,
-        "hotkeys": HotKeys(clients.server, commands, basis.reactor).sample,
-        "bigkeys": BigKeys(keyspace, commands, basis.reactor).scan,
+        "hotkeys": HotKeys(clients.server, commands, context.reactor).sample,
+        "bigkeys": BigKeys(keyspace, commands, context.reactor).scan,
     }
 
     def placement(store: str, slot: int) -> tuple[int, tuple[int, ...]]:
@@ -86,4 +86,4 @@ def data_access(
         view, count = ring.view.of(store), current.replicas_of(store)
         return view.primaries_by(count)[slot], tuple(view.holders(slot, count))
 
-    return DataAccess(Logins(clients.server, access_policy(basis.settings), basis.reactor.seconds), commands, placement)
+    return DataAccess(Logins(clients.server, access_policy(context.settings), context.reactor.seconds), commands, placement)

@@ -37,7 +37,7 @@ CLUSTER_CLIENTS: Final = "resp_cluster"
 class Ports:
     """The ports of one role.
 
-    Each has a settings section with ``listen``. TLS for ``cluster`` is set up by `Peering`. Raises ConfigurationError for a bad
+    Each has a settings section with ``listen``. TLS for ``cluster`` is set up by `ClusterPort`. Raises ConfigurationError for a bad
     endpoint or unusable certificates.
     """
 

@@ -37,12 +37,12 @@ if TYPE_CHECKING:
     from hypercache.persistence.identity import Identity
     from hypercache.resp import ServerContext
     from hypercache.ring import View
-    from hypercache.roles.wiring.cluster_port import Peering
+    from hypercache.roles.wiring.cluster_port import ClusterPort
     from hypercache.store import Keyspace
 
 
 class ProxyWiring:
-    """A proxy's data path. It also implements the replication interface that `Peering` requires. Raises ConfigurationError."""
+    """A proxy's data path. It also implements the replication interface that `ClusterPort` requires. Raises ConfigurationError."""
 
     router: ProxyRouter
     _tracked: RemoteTracking
@@ -52,7 +52,7 @@ class ProxyWiring:
         settings: Settings,
         identity: Identity,
         keyspace: Keyspace,
-        follower: ClusterObserver,
+        observer: ClusterObserver,
         *,
         reactor: Any,
         rng: random.Random,
@@ -61,10 +61,10 @@ class ProxyWiring:
         self._settings = settings
         self._own_id = identity.node_id
         self._keyspace = keyspace
-        self._follower = follower
+        self._observer = observer
         self._reactor = reactor
         self._tracer = tracer
-        self._peering: Peering | None = None
+        self._cluster_port: ClusterPort | None = None
         self._links_due = 0.0  # until then, the start waits for the links to all live members
         proxy = settings.proxy
         self.ring = RingView(identity.node_id, identity.boot)  # the primary of each slot
@@ -99,18 +99,18 @@ class ProxyWiring:
         self._anywhere = AnyNode(
             self._cache_nodes, self._link_to, clock=reactor, timeout=settings.cluster.forward_timeout, tracer=tracer
         )
-        # The replication interface that `Peering` requires.
+        # The replication interface that `ClusterPort` requires.
         self.replicator = self.changes = self
 
-    def serve(self, server: ServerContext, peering: Peering) -> None:
+    def serve(self, server: ServerContext, cluster_port: ClusterPort) -> None:
         """Route client commands to the nodes that hold their keys."""
-        self._peering = peering
-        _, self._tracked = connect_notifications(server, peering, self._reactor)
+        self._cluster_port = cluster_port
+        _, self._tracked = connect_notifications(server, cluster_port, self._reactor)
         self.ring.changed.append(self._tracked.ring_changed)
         timeout = self._settings.cluster.forward_timeout
         server.router = self.router = ProxyRouter(
             self.ring,
-            replicas=self._follower.state.replicas,
+            replicas=self._observer.state.replicas,
             link_to=self._link_to,
             clock=self._reactor,
             breakers=self.breakers,
@@ -128,16 +128,16 @@ class ProxyWiring:
 
         self.ring.changed.append(moved)
         self._questions = ClusterClient(
-            self._anywhere, server.table, self._keyspace, self._follower, clock=self._reactor, timeout=timeout
+            self._anywhere, server.table, self._keyspace, self._observer, clock=self._reactor, timeout=timeout
         )
         self._stores = ProxyStores(self._questions, self._keyspace)
         server.stores = self._stores
         self._database_map = server.database_map
         server.auto_sharding = AutoSharding(self._stores, self._questions.waiters, self.ring, self.router, clock=self._reactor)
-        server.members = ProxyMembers(self._questions, self._own_id, self.ring.slots_held)
+        server.members = ProxyMembers(self._questions, self._own_id, self.ring.slot_counts)
         self._users = ProxyUsers(self._questions, server.users)
-        self._follower.applied = self._agreed
-        peering.barrier.catch_up = partial(self._catch_up, peering.barrier)
+        self._observer.applied = self._state_changed
+        cluster_port.barrier.catch_up = partial(self._catch_up, cluster_port.barrier)
 
     def stats(self) -> Mapping[str, int]:
         """Return the proxy's statistics."""
@@ -159,20 +159,20 @@ class ProxyWiring:
 
     def not_ready_reason(self) -> str:
         """Return why the proxy is not ready; empty if it is."""
-        if not self._follower.state.version:
+        if not self._observer.state.version:
             return "it has not joined the cluster yet"
         if not any(self._link_to(node_id) is not None for node_id in self._cache_nodes()):
             return "it answers CLUSTERDOWN: no cache node can be reached"
         if self._reactor.seconds() < self._links_due:
-            members = self._follower.state.members.values()
-            if any(each.lives and each.node_id != self._own_id and self._link_to(each.node_id) is None for each in members):
+            members = self._observer.state.members.values()
+            if any(each.is_alive and each.node_id != self._own_id and self._link_to(each.node_id) is None for each in members):
                 return "it is connecting to the other members"
             self._links_due = 0.0
         return ""
 
     # Cluster state
 
-    def _agreed(self, before: ControlState, after: ControlState) -> None:
+    def _state_changed(self, before: ControlState, after: ControlState) -> None:
         if not before.version:
             self._links_due = self._reactor.seconds() + READY_LINKS_SECONDS
         for name in self._stores.changed(before, after):
@@ -196,20 +196,20 @@ class ProxyWiring:
 
     def _cache_nodes(self) -> list[int]:
         """Return the ids of the live cache nodes, sorted."""
-        members = self._follower.state.members
+        members = self._observer.state.members
         return sorted(
             node_id
             for node_id, member in members.items()
-            if member.node_type == NodeKind.CACHE and member.extended and member.lives
+            if member.node_type == NodeKind.CACHE and member.extended and member.is_alive
         )
 
     def _link_to(self, node_id: int) -> PeerLink | None:
-        return self._peering.link_to(node_id) if self._peering is not None else None
+        return self._cluster_port.link_to(node_id) if self._cluster_port is not None else None
 
     def _may_ask(self, node_id: int) -> bool:
         return self._link_to(node_id) is not None and not self.breakers.is_open(node_id)
 
-    # The replication interface that `Peering` requires
+    # The replication interface that `ClusterPort` requires
 
     def activate(self) -> None:
         """Do nothing: a proxy does not replicate."""

@@ -44,7 +44,7 @@ if TYPE_CHECKING:
     from hypercache.net.tracing import Tracer
     from hypercache.raft_stores.named_stores import ClusterStores
     from hypercache.resp import ServerContext
-    from hypercache.roles.wiring.cluster_port import Peering
+    from hypercache.roles.wiring.cluster_port import ClusterPort
     from hypercache.roles.wiring.storage_tier import StorageTier
     from hypercache.store import Keyspace
 
@@ -93,7 +93,7 @@ class ShardingWiring:
         self.replication.stale_writes.merges_partitions = settings.cluster.on_partition == "serve"
         self.handover = self.replication.groups  # slots still to be taken over from their previous primary
         # Measures clock skew against the other nodes.
-        self.clocks = ClockSkewMonitor(
+        self.clock_skew = ClockSkewMonitor(
             keyspace,
             self.replication.changes,
             wall=wall,
@@ -117,7 +117,7 @@ class ShardingWiring:
     def serve(
         self,
         server: ServerContext,
-        peering: Peering,
+        cluster_port: ClusterPort,
         control: ControlPlane,
         reached_at: Callable[[], tuple[str, str]] | None = None,
     ) -> None:
@@ -129,13 +129,13 @@ class ShardingWiring:
         cluster = self._settings.cluster
         self._state = lambda: control.state
         self._server = server
-        peering.watch_links(self.clocks)
-        peering.on_peer_clock = self.clocks.heard
-        topology = ClusterTopology(self.ring, lambda: control.state, peering.links, reached_at)
+        cluster_port.watch_links(self.clock_skew)
+        cluster_port.on_peer_clock = self.clock_skew.heard
+        topology = ClusterTopology(self.ring, lambda: control.state, cluster_port.links, reached_at)
         self.router = router = Router(
             self.ring,
             replicas=self._settings.replication.replicas,
-            link_to=peering.link_to,
+            link_to=cluster_port.link_to,
             clock=self._reactor,
             redirect=cluster.routing == "redirect",
             client_address=topology.client_address,
@@ -144,15 +144,21 @@ class ShardingWiring:
             handover=self.handover,
             quorum=self.quorum,
         )
-        router.everywhere.is_backlogged = self.replication.replicator.is_backlogged
-        router.everywhere.skew_max_ms = int(self._settings.replication.clock_skew_max * 1000)
+        router.scatter_gather.is_backlogged = self.replication.replicator.is_backlogged
+        router.scatter_gather.skew_max_ms = int(self._settings.replication.clock_skew_max * 1000)
         router.is_consistent_with = self.replication.is_consistent_with
         router.may_be_outdated = self._may_be_outdated
         server.router = router
         server.topology = topology
         silence = cluster.heartbeat + SUSPICION_PAUSE_SECONDS
         server.sentinel.cluster = self._monitored = MonitoredCluster(
-            control, self.ring, topology, peering.barrier, clock=self._reactor, silence=silence, changed=server.sentinel.announce
+            control,
+            self.ring,
+            topology,
+            cluster_port.barrier,
+            clock=self._reactor,
+            silence=silence,
+            changed=server.sentinel.announce,
         )
         replication = self.replication
         acks = ReplicaAcks(replication.changes, replication.anti_entropy, clock=self._reactor, voters=lambda: control.state.voters)
@@ -164,14 +170,14 @@ class ShardingWiring:
         server.sections["near"] = near.stats
         filtering = Filtering(self.ring, clock=self._reactor, keyspace=self._keyspace, changes=self.replication.changes)
         server.sections["filters"] = filtering.stats
-        peering.watch_links(filtering)
-        peering.handle_with(filtering.handler())
-        publishing, remote_tracking = connect_notifications(server, peering, self._reactor)
-        peering.handle_with(OneWayHandler(Invalidate, remote_tracking.take))
+        cluster_port.watch_links(filtering)
+        cluster_port.add_handler(filtering.handler())
+        publishing, remote_tracking = connect_notifications(server, cluster_port, self._reactor)
+        cluster_port.add_handler(OneWayHandler(Invalidate, remote_tracking.take))
         tracked = TrackingSink(server.trackers, self.replication.changes)
-        peering.watch_links(tracked)
+        cluster_port.watch_links(tracked)
         publishing.interested = tracked.interested
-        peering.handle_with(
+        cluster_port.add_handler(
             CommandHandler(server, server.table, clock=self._reactor, wall=self._wall, after=self.replication.changes.look)
         )
 
@@ -184,7 +190,7 @@ class ShardingWiring:
 
         self.ring.changed += (moved, near.ring_changed, remote_tracking.ring_changed)
         self.quorum.opened = lambda: self._keyspace.own_slots(router.owned)
-        self._lease(peering, control)
+        self._lease(cluster_port, control)
         self.replication.groups.caught_up = control.report_progress
         self.replication.failover.on_behind = control.report_fitness
         self.replication.repair.deletions_seen_until = self._deletions_seen_until
@@ -231,9 +237,9 @@ class ShardingWiring:
         for member in self._state().members.values():
             if not member.may_vote:
                 continue
-            if member.lives and now_ms - member.changed_ms < compared_ms:
+            if member.is_alive and now_ms - member.changed_ms < compared_ms:
                 return 0
-            if not member.lives:
+            if not member.is_alive:
                 missed = member.changed_ms - int(CLOCK_SKEW_MAX_SECONDS * 1000)
                 seen_until = missed if seen_until is None else min(seen_until, missed)
         return seen_until
@@ -244,16 +250,16 @@ class ShardingWiring:
             member.may_vote for node_id, member in self._state().members.items() if node_id != view.own_id
         )
 
-    def _lease(self, peering: Peering, control: ControlPlane) -> None:
+    def _lease(self, cluster_port: ClusterPort, control: ControlPlane) -> None:
         """Set up lease renewal, and the granting of leases while this node is the Raft leader."""
         seconds = self._settings.replication.lease
-        self._link_to = peering.link_to
+        self._link_to = cluster_port.link_to
         service = LeaseService(control, seconds=seconds, clock=self._reactor)
-        renewer = LeaseRenewer(self.quorum, self._identity.boot, control, service, link_to=peering.link_to, seconds=seconds)
+        renewer = LeaseRenewer(self.quorum, self._identity.boot, control, service, link_to=cluster_port.link_to, seconds=seconds)
         self.quorum.wants_lease = renewer.look
         control.hand_over = self.quorum.hand_over
         for handler in quorum_handlers(self.quorum, service):
-            peering.handle_with(handler)
+            cluster_port.add_handler(handler)
 
     def back(self, tier: StorageTier) -> None:
         """Notify the storage tier of the slots that this node serves. Call after `serve`."""
@@ -286,8 +292,8 @@ class ShardingWiring:
             if led or not self.handover.holding:
                 # After a stall the fence gives it time to find the leader.
                 self.ring.refuse(refusing=not led)
-        self.clocks.correct(latest=level)
-        self._server.write_refusal = self.clocks.refusal()
+        self.clock_skew.correct(latest=level)
+        self._server.write_refusal = self.clock_skew.refusal()
 
     def _yield_to_duplicate(self) -> None:
         """Refuse writes, and in a cluster all requests: another process is running with this node id, or its history has forked."""
@@ -347,6 +353,6 @@ class ShardingWiring:
         """Return whether this boot of the node holds all the data that the ring assigns to it."""
         return self.replication.groups.is_in_sync and self.quorum.is_in_sync()
 
-    def slots_held(self) -> Mapping[int, int]:
+    def slot_counts(self) -> Mapping[int, int]:
         """Return how many slots each node holds."""
-        return self.ring.slots_held()
+        return self.ring.slot_counts()

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from hypercache.persistence.identity import Identity
     from hypercache.replication.service import Replication
     from hypercache.resp import ServerContext
-    from hypercache.roles.wiring.cluster_port import Peering
+    from hypercache.roles.wiring.cluster_port import ClusterPort
     from hypercache.store import Keyspace, Store
 
 
@@ -42,7 +42,7 @@ class NodeStats:
         keyspace: Keyspace,
         clients: ClientFactory,
         replication: Replication,
-        peering: Peering,
+        cluster_port: ClusterPort,
         control: ControlPlane,
     ) -> None:
         self._name = name
@@ -50,7 +50,7 @@ class NodeStats:
         self._keyspace = keyspace
         self._clients = clients
         self._replication = replication
-        self._peering = peering
+        self._cluster_port = cluster_port
         self._control = control
         self.lag = LagMonitor(replication.replicator.peers, clients.clock.seconds)
         self.persistence: Callable[[], Mapping[str, Any]] = dict  # returns the persistence section of INFO
@@ -60,7 +60,7 @@ class NodeStats:
 
     def replication(self) -> Mapping[str, str | int | float]:
         """Return the replication section of INFO."""
-        return {**membership_info(self._identity, self._peering), **self._replication.stats()}
+        return {**membership_info(self._identity, self._cluster_port), **self._replication.stats()}
 
     def raft(self) -> Mapping[str, str | int | float]:
         """Return the raft section of INFO."""
@@ -102,7 +102,7 @@ class NodeStats:
             "quorum": dict(self.quorum()),
             "plugins": dict(self.plugins()),
             "paths": dict(self.paths()),
-            "links": peer_link_stats(self._peering),
+            "links": peer_link_stats(self._cluster_port),
         }
 
     def _primary_keys(self, store: Store) -> int:
@@ -171,15 +171,15 @@ def command_stats(server: ServerContext) -> Mapping[str, Mapping[str, Any]]:
     }
 
 
-def peer_link_stats(peering: Peering) -> Mapping[str, Any]:
+def peer_link_stats(cluster_port: ClusterPort) -> Mapping[str, Any]:
     """Return the statistics of the links to other nodes."""
-    peers = peering.peers
-    return {"states": links_by_state(peers.links), "unfinished_bytes": peers.budget.held, **peering.metrics.link_stats()}
+    peers = cluster_port.peers
+    return {"states": links_by_state(peers.links), "unfinished_bytes": peers.budget.held, **cluster_port.metrics.link_stats()}
 
 
-def membership_info(identity: Identity, peering: Peering) -> Mapping[str, str | int | float]:
+def membership_info(identity: Identity, cluster_port: ClusterPort) -> Mapping[str, str | int | float]:
     """Return the membership fields of INFO's replication section."""
-    members = peering.membership.members if peering.membership is not None else []
+    members = cluster_port.membership.members if cluster_port.membership is not None else []
     return {
         "role": "master",
         "connected_slaves": 0,

@@ -54,7 +54,7 @@ class StorageTier:
         self.reading = ReadThrough(self._links, self.queue, keyspace, client, background_client, clock=reactor)
         rate = settings.replication.rebalance_rate
         # Ensures that every storage node has all records.
-        self.filling = Backfill(
+        self.backfill = Backfill(
             keyspace,
             self.queue,
             self.reading,
@@ -82,18 +82,18 @@ class StorageTier:
     def stop(self) -> Deferred[None]:
         """Flush buffered changes to the queue and close it. The stores must not change after this call."""
         self.warm_up.stop()
-        self.filling.stop()
+        self.backfill.stop()
         self._watching.stop()
         return self.queue.stop()
 
     def owned_changed(self) -> None:
         """Handle a change in the slots that this node serves."""
         if self._started:
-            self.warm_up.add(self.filling.owned_changed())
+            self.warm_up.add(self.backfill.owned_changed())
 
     def stored_until(self, store: Store) -> int | None:
         """Return the stamp up to which the storage tier has all of a store's deletions (`replication.sync.repair.Repair`)."""
-        return self.queue.oldest_stamp() - 1 if self.filling.is_settled(store) else 0
+        return self.queue.oldest_stamp() - 1 if self.backfill.is_settled(store) else 0
 
     def stats(self) -> Mapping[str, str | int | float]:
         """Return the storage section of INFO."""
@@ -107,15 +107,15 @@ class StorageTier:
             "storage_keys_fetched": self.reading.fetched,
             "storage_keys_found": self.reading.found,
             "storage_writes_waiting": len(self.queue.room),
-            "storage_slots_unsettled": self.filling.unsettled,
-            "storage_slots_unfilled": self.filling.unfilled,
-            "storage_records_added": self.filling.added,
+            "storage_slots_unsettled": self.backfill.unsettled,
+            "storage_slots_unfilled": self.backfill.unfilled,
+            "storage_records_added": self.backfill.added,
             "storage_warming_up": int(self.warm_up.running),
         }
 
     def _adopt(self, store: Store) -> WriteBehind:
         """Enable read-through for a store, and return the barrier that its replies wait for."""
-        self.filling.back(store)
+        self.backfill.back(store)
         store.pressure = self.reading.pressure
         if store.source is None:
             store.source = self.reading
@@ -128,7 +128,7 @@ class StorageTier:
             self.queue.members(wanted)
         self.queue.go()
         self.owned_changed()
-        self.filling.maintain()
+        self.backfill.maintain()
 
     def _members(self) -> dict[int, int]:
         """Return the storage nodes, each with the index of the log entry that added it."""

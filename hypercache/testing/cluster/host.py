@@ -154,7 +154,7 @@ class Host:
 
     def accept(self) -> Any:
         """Return the protocol for an incoming connection, or None if the node is down."""
-        return self.node.peering.peers.buildProtocol(None) if self.node is not None else None
+        return self.node.cluster_port.peers.buildProtocol(None) if self.node is not None else None
 
 
 def _kept(store: Store) -> DiskContents:

@@ -17,7 +17,7 @@ from hypercache.raft_stores.named_stores import ClusterStores
 from hypercache.resp import RequestParser, ServerContext, Session, built_in_commands, engine_for
 from hypercache.resp.execution.blocking import WaitQueues
 from hypercache.resp.replies import bulks
-from hypercache.roles.wiring.cluster_port import Peering
+from hypercache.roles.wiring.cluster_port import ClusterPort
 from hypercache.roles.wiring.sharding import ShardingWiring
 from hypercache.store import Keyspace, built_in_policies, policy_named
 from hypercache.testing.cluster.control import SimulatedControl
@@ -78,23 +78,23 @@ class SimulatedNode:
         self.keyspace.advance(self.now_ms())
         tracer = Tracer(settings.tracing, rng=rng, wall=host.wall, node_id=identity.node_id)
         who: Any = identity
-        self.sharing = ShardingWiring(settings, who, self.keyspace, reactor=clock, tracer=tracer, alone=False, wall=host.wall)
+        self.sharding = ShardingWiring(settings, who, self.keyspace, reactor=clock, tracer=tracer, alone=False, wall=host.wall)
         self.control = control = SimulatedControl(settings, who, log, clock=clock, rng=rng, agreed=self._agreed, since=host.applied)
-        control.plan_stats, control.is_in_sync = self.sharing.plan_stats, self.sharing.is_in_sync
-        control.is_fit = lambda: not self.sharing.replication.failover.is_behind
-        control.slots_held, control.suspects_changed = self.sharing.slots_held, self.sharing.suspects_changed
+        control.plan_stats, control.is_in_sync = self.sharding.plan_stats, self.sharding.is_in_sync
+        control.is_fit = lambda: not self.sharding.replication.failover.is_behind
+        control.slot_counts, control.suspects_changed = self.sharding.slot_counts, self.sharding.suspects_changed
         control.left = lambda: host.hand(world.shut_down_removed, host)
         self._stores = ClusterStores(control, control.machine, self.keyspace, built_in_policies(), clock)
         applier = Applier(self.keyspace, int(replication.clock_skew_max * 1000))
         applier.refuses_quorum = True
         applier.replay = Replayer(world.command_failed).replay
-        self.peering = Peering(
+        self.cluster_port = ClusterPort(
             settings,
             who,
             f"n{host.number}",
             _PLUGINS,
             keyspace=self.keyspace,
-            replication=self.sharing.replication,
+            replication=self.sharding.replication,
             applier=applier,
             reactor=clock,
             rng=rng,
@@ -120,8 +120,8 @@ class SimulatedNode:
         server.waiting = WaitQueues(server, clock)
         server.stores = self._stores
         server.members = MemberCommands(control, clock)
-        self.sharing.serve(server, self.peering, control)
-        self.sharing.unshard_on_demand(self._stores)
+        self.sharding.serve(server, self.cluster_port, control)
+        self.sharding.unshard_on_demand(self._stores)
         self._maintenance = PeriodicTask(self._maintain, clock)
 
     def now_ms(self) -> int:
@@ -142,7 +142,7 @@ class SimulatedNode:
     def start(self) -> None:
         """Join or rejoin the cluster."""
         address: Any = _Address(self._host.address)
-        self.peering.join(address, self._host.address)
+        self.cluster_port.join(address, self._host.address)
         self._maintenance.start(_MAINTENANCE_SECONDS, now=False)
 
     def end(self) -> None:
@@ -157,13 +157,13 @@ class SimulatedNode:
     def _agreed(self, before: ControlState, state: ControlState) -> None:
         # In the order of `hypercache.roles.wiring.consensus`.
         self._stores.changed(before, state)
-        self.sharing.ring.applied(state)
-        self.control.agreed(before, state)
-        self.sharing.applied(before, state)
+        self.sharding.ring.applied(state)
+        self.control.state_changed(before, state)
+        self.sharding.applied(before, state)
         self._stores.waiters.applied(state)
 
     def _maintain(self) -> None:
-        self.sharing.maintain(led=bool(self.control.leader), level=self.control.is_marked_in_sync)
+        self.sharding.maintain(led=bool(self.control.leader), level=self.control.is_marked_in_sync)
         self.keyspace.advance(self.now_ms())
         self.keyspace.maintain(lambda: False)
 
@@ -193,7 +193,7 @@ class Connection:
         self._busy = True
         self._reader.feed(self._engine.feed(data, self._node.now_ms()))
         self._busy = False
-        self._node.sharing.replication.changes.poke()
+        self._node.sharding.replication.changes.poke()
         reply = self._reader.gets()
         if reply is not False:
             self._done(reply)

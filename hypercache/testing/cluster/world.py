@@ -90,7 +90,7 @@ class World:
         self.trace(f"node {host.number} has left")
         host.left = True
         assert host.node is not None
-        host.node.peering.leave()
+        host.node.cluster_port.leave()
         self.clock.schedule(_GOODBYE_SECONDS, host.die)
 
     def command_failed(self, command: str, failure: Exception) -> None:

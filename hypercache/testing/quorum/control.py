@@ -116,7 +116,7 @@ class Committed(msgspec.Struct, frozen=True):
     def view(self, own_id: int, before: View | None) -> View:
         """Return a node's `View` of this state, given its previous view."""
         live = {node for node, member in self.members.items() if member.may_be_primary}
-        there = {node for node, member in self.members.items() if member.lives}
+        there = {node for node, member in self.members.items() if member.is_alive}
         return View(self.table, own_id, live, syncing=there - live, pending=self.pending, version=self.index, before=before)
 
 
@@ -221,7 +221,7 @@ class Control:
     def mark_down(self, node: int) -> None:
         """Mark a node as down, even if it is not. It is marked up again once it is heard from."""
         member = self.state.members[node]
-        if member.lives:
+        if member.is_alive:
             self._commit(replace(member, state=MemberState.DOWN))
 
     def empty(self) -> None:
@@ -245,7 +245,7 @@ class Control:
         """Complete the plan once all live nodes are ready for it. Reports for another ring version do not count."""
         state = self.state
         ready = ReadyFor(state.plan, state.index)
-        living = [node for node, member in state.members.items() if member.lives]
+        living = [node for node, member in state.members.items() if member.is_alive]
         served = all(acting.primary for acting in state.acting.values())
         if state.plan and served and all(self._ready.get(node) == ready for node in living):
             self._commit(active=True)
@@ -263,7 +263,9 @@ class Control:
         before = self.state
         index = before.index + 1
         members = {**before.members, **{member.node_id: member for member in changed}}
-        died = any(member.node_id in before.members and before.members[member.node_id].lives > member.lives for member in changed)
+        died = any(
+            member.node_id in before.members and before.members[member.node_id].is_alive > member.is_alive for member in changed
+        )
         table, pending, plan = before.table, before.pending, before.plan
         if planned is not None:
             pending, plan = planned, index
@@ -305,7 +307,7 @@ class Control:
             if world.hears_control(number) and number not in self.misled:
                 self._silent.pop(number, None)
                 member = self.state.members[number]
-                if not member.lives and number not in world.marked_down and node.boot == member.boot:
+                if not member.is_alive and number not in world.marked_down and node.boot == member.boot:
                     self._commit(replace(member, state=MemberState.UP))
             elif now - self._silent.setdefault(number, now) > _SILENCE_SECONDS and world.random.random() < _DOWN_CHANCE:
                 self.mark_down(number)

@@ -75,7 +75,7 @@ class Linked:
 async def linked(doors: Doors, lean: EpollReactor, *, sealed: bool = False) -> Linked:
     node = Net(1).nodes[1]
     node.keyspace.advance(int(time.time() * 1000))
-    node.handler.room = ReplyBudget(lean)
+    node.handler.reply_budget = ReplyBudget(lean)
     factory = peer_factory(node.handler, clock=lean)  # type: ignore[arg-type]
     port = await doors.listen("tcp:0:interface=127.0.0.1", factory, lean)
     remote = await doors.connect(f"tcp:host=127.0.0.1:port={port.getHost().port}", RemotePeer())

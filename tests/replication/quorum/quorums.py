@@ -74,7 +74,7 @@ class QuorumNode(Node):
         control = super()._agree(kept, settings, rng)
         self.ring = RingView(self.identity.node_id, self.identity.boot)
         self.named = ClusterStores(control, self.machine, self.keyspace, built_in_policies(), self.clock)
-        self.named.starts_known = control.starts.known
+        self.named.starts_known = control.boot_barrier.known
         self.quorum = QuorumStores(
             self.identity.boot,
             self.keyspace,
@@ -115,7 +115,7 @@ class QuorumNode(Node):
             timeout=TIMEOUT_SECONDS,
             quorum=self.quorum,
         )
-        self.router.everywhere.empty = self.named.empty
+        self.router.scatter_gather.empty = self.named.empty
         self.quorum.opened = lambda: self.keyspace.own_slots(self.router.owned)
         poke = self.replication.changes.poke
         for handler in (
@@ -142,7 +142,7 @@ class QuorumNode(Node):
 
     def control_agreed(self, before: ControlState, behind: ControlState) -> None:
         if self.control is not None:
-            self.control.agreed(before, behind)
+            self.control.state_changed(before, behind)
 
     def link_to(self, node_id: int) -> Any:
         return self.membership.link_to(node_id)

@@ -475,8 +475,8 @@ def test_forwarded_commands_are_not_batched_while_a_slot_may_lack_a_majority(net
     cluster.make(replicas=2)
     node = cluster.nodes[0]
     session = node.client().session
-    net.until(lambda: any(node.router.passes_on_guarded(session)), 1)
+    net.until(lambda: any(node.router.guarded_fast_path_primaries(session)), 1)
     net.cut(node, cluster.nodes[2])
     net.reset(node, cluster.nodes[2])
-    net.until(lambda: not any(node.router.passes_on_guarded(session)), 0.5)
+    net.until(lambda: not any(node.router.guarded_fast_path_primaries(session)), 0.5)
     assert node.quorum.holds_lease()

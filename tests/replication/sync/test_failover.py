@@ -21,7 +21,7 @@ class Bank(Cluster):
         super().__init__(size, "replication.repair_interval=2", *settings)
         self.set_sharding(sharding)
         self.accounts = [f"{'{bank}' * (sharding == 'on')}{name}" for name in "abc"]
-        view = self.node(1).sharing.ring.view.of("default")
+        view = self.node(1).sharding.ring.view.of("default")
         self.replicas = view.holders(slot_of(self.accounts[0].encode()), 3)
         self.first, self.second, self.third = (*self.replicas, 0)[:3]
         assert self.ask(self.first, "MSET", *[word for key in self.accounts for word in (key, 100)]) == b"OK"
@@ -40,9 +40,9 @@ class Bank(Cluster):
     def stall(self, *replicas: int) -> None:
         """Keep the primary's changes from some replicas, without any node noticing."""
         for number in replicas:
-            feed: Any = self.node(self.first).sharing.replication.replicator.feeds[number]
+            feed: Any = self.node(self.first).sharding.replication.replicator.feeds[number]
             feed.window.max_count = 0
-        self.node(self.first).sharing.replication.replicator.poke()
+        self.node(self.first).sharding.replication.replicator.poke()
 
     def successor(self) -> int:
         """Wait until another node serves the accounts, and return it."""
@@ -61,7 +61,7 @@ class Bank(Cluster):
         def is_settled() -> bool:
             live = [number for number in self.replicas if self.state.members[number].may_be_primary]
             assert all(sum(self.balances(number)) == 300 for number in live if number != self.first)
-            return len(live) == len(self.replicas) and self.state.members[self.first].boot == self.world.hosts[self.first].lives
+            return len(live) == len(self.replicas) and self.state.members[self.first].boot == self.world.hosts[self.first].is_alive
 
         self.until(is_settled)
         assert self.balances(self.first) == expected
@@ -98,7 +98,7 @@ def test_a_restarted_primary_does_not_catch_up_before_its_failover() -> None:
     bank.world.hosts[bank.first].start()
     with patch.object(Reconciler, "_member_update", lambda self, state: None):
         bank.run(1.0)
-        assert not bank.node(bank.first).sharing.replication.groups.is_in_sync
+        assert not bank.node(bank.first).sharding.replication.groups.is_in_sync
     bank.settle([90, 110, 100])
 
 
@@ -120,7 +120,7 @@ def test_a_replica_that_is_not_in_sync_is_not_promoted(sharding: str, cause: str
     second = bank.node(bank.second)
     bank.stall(bank.second)
     if cause == "far behind":
-        bank.node(bank.third).sharing.replication.inbound.backlog_bytes = 0
+        bank.node(bank.third).sharding.replication.inbound.backlog_bytes = 0
     bank.transfer(bank.first, 0, 1, 10)
     assert bank.ask(bank.first, "APPEND", bank.accounts[0] + "-history", "x" * 5000) == 5000
     bank.run(0.05)
@@ -132,7 +132,7 @@ def test_a_replica_that_is_not_in_sync_is_not_promoted(sharding: str, cause: str
         bank.transfer(bank.first, 1, 2, 7)
         record: Any = bank.node(bank.first).keyspace.stores["default"].record(key := bank.accounts[2].encode())
         second.keyspace.stores["default"].apply_put(key, record.value, 0, record.stamp)
-        second.sharing.replication.inbound.by_node[bank.first].torn = True
+        second.sharding.replication.inbound.by_node[bank.first].torn = True
     bank.world.hosts[bank.first].die()
     bank.until(lambda: not bank.state.members[bank.first].may_be_primary)
     began = bank.world.clock.seconds()
@@ -161,7 +161,7 @@ def test_unreplicated_writes_of_a_returning_primary_are_discarded(sharding: str,
         bank.world.wires.heal()
         host.start()
     bank.transfer(bank.successor(), 1, 2, 5)
-    bank.node(bank.first if host.alive else bank.second).sharing.replication.anti_entropy.pace.spend(600_000)
+    bank.node(bank.first if host.alive else bank.second).sharding.replication.anti_entropy.pace.spend(600_000)
     bank.world.wires.heal()
     host.wake()
     if not host.alive:
@@ -221,7 +221,7 @@ def test_the_only_copy_of_a_key_is_not_discarded() -> None:
     bank.stall(bank.second, bank.third)
     bank.transfer(bank.first, 0, 1, 10)
     for number in (bank.second, bank.third):
-        bank.node(number).sharing.replication.inbound.by_node[bank.first].torn = True
+        bank.node(number).sharding.replication.inbound.by_node[bank.first].torn = True
     assert store.peek(bank.accounts[0].encode()) == b"90"
     bank.world.hosts[bank.first].die(keeps=True)
     bank.world.hosts[bank.first].start()
@@ -235,5 +235,5 @@ def test_a_readonly_client_is_served_by_the_primary_while_its_replica_is_torn() 
     client = bank.client(bank.second)
     assert client.ask("READONLY") == b"OK"
     assert client.ask("GET", bank.accounts[0]) == b"100"
-    bank.node(bank.second).sharing.replication.inbound.by_node[bank.first].torn = True
+    bank.node(bank.second).sharding.replication.inbound.by_node[bank.first].torn = True
     assert client.ask("GET", bank.accounts[0]) == b"90"

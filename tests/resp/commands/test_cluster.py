@@ -124,14 +124,14 @@ def test_large_replies_are_cached_per_topology_and_protocol(client: EngineClient
         client.run("hello", resp)
         for what in ("slots", "shards"):
             first = client.run("cluster", what)
-            assert topology.shown[what, resp] == first
-            topology.shown[what, resp] = b"+kept\r\n"
+            assert topology.reply_cache[what, resp] == first
+            topology.reply_cache[what, resp] = b"+kept\r\n"
             assert client.run("cluster", what) == b"+kept\r\n"
 
 
 def test_cluster_nodes_slot_ranges_are_cached_per_topology(client: EngineClient) -> None:
     client.run("cluster", "nodes")
-    client.server.topology.shown["ranges", 3] = b" kept"
+    client.server.topology.reply_cache["ranges", 3] = b" kept"
     assert b" kept\n" in client.run("cluster", "nodes")
 
 

@@ -74,16 +74,16 @@ def test_new_primary_backfills_changes_lost_with_the_old_primary_queue(
         node.store.apply_delete(key, stamp(-9) + 1, evicted=True)
     for _ in range(100):
         reactor.turn(0.01)
-    assert node.tier.filling.added == 0, "it serves nothing of that"
+    assert node.tier.backfill.added == 0, "it serves nothing of that"
     node.own(1)
-    assert node.tier.filling.unsettled > 0
+    assert node.tier.backfill.unsettled > 0
     assert not node.store.evict_one(), "nothing may go that perhaps nobody else has"
     node.level()
     expected: dict[bytes, bytes | None] = {b"%d" % number: b"old" for number in range(600)}
     del expected[b"3"]
     assert values(storage) == expected | {b"1": b"new", b"2": None}
     assert storage.backend.records["default", b"1"].stamp == stamp(-5)
-    assert node.tier.filling.added == 201
+    assert node.tier.backfill.added == 201
     assert node.store.evict_one()
 
 
@@ -130,11 +130,11 @@ def test_new_storage_node_gets_records_that_are_not_in_memory(start: Callable[..
     assert len(values(second)) == 320
     assert len(node.store) == 20
     # A reconnect does not repeat the backfill.
-    added = node.tier.filling.added
+    added = node.tier.backfill.added
     node.links[101] = second.link(101)
     for _ in range(300):
         reactor.turn(0.5)
-    assert node.tier.filling.added == added
+    assert node.tier.backfill.added == added
     # The new storage node can serve reads alone.
     node.links[100].usable = False
     assert node.get(b"{t}1") == b"cold"
@@ -169,7 +169,7 @@ def test_storage_node_on_a_complete_backend_needs_no_backfill(start: Callable[..
     node.level()
     node.know(101, storage, since=2)
     node.level()
-    assert node.tier.filling.added == 0
+    assert node.tier.backfill.added == 0
 
 
 def test_storage_node_being_backfilled_is_not_trusted_alone(start: Callable[..., TierNode], reactor: ThreadlessReactor) -> None:
@@ -185,7 +185,7 @@ def test_storage_node_being_backfilled_is_not_trusted_alone(start: Callable[...,
     assert node.get(b"k") == UNREADABLE
     for _ in range(200):
         reactor.turn(0.5)
-    assert node.tier.filling.unfilled > 0, "what the other one alone may have is not known"
+    assert node.tier.backfill.unfilled > 0, "what the other one alone may have is not known"
     assert node.get(b"k") == UNREADABLE
     # Slots that this node takes over are still written to it.
     node.own(0)
@@ -236,7 +236,7 @@ def test_backfill_pauses_on_a_long_queue_and_resumes_after_an_error(
         longest = max(longest, len(node.tier.queue.pending) + len(node.tier.queue._buffered))
         return node.is_in_sync()
 
-    node.until(lambda: node.tier.filling.added > 500)
+    node.until(lambda: node.tier.backfill.added > 500)
     storage.backend.fault = BackendUnavailableError("down")
     for _ in range(300):
         reactor.turn(0.01)
@@ -268,7 +268,7 @@ def test_backfill_completes_from_a_slow_and_flaky_source(
 
     monkeypatch.setattr(first.serving, "handle", poorly)
     node.know(101, second)
-    node.until(lambda: node.tier.filling.unfilled == 0 and len(values(second)) == 300, seconds=2000)
+    node.until(lambda: node.tier.backfill.unfilled == 0 and len(values(second)) == 300, seconds=2000)
 
 
 def test_copy_between_storage_nodes_leaves_queue_capacity_free(
@@ -314,7 +314,7 @@ def test_newly_owned_empty_slots_are_warmed_up_from_storage(start: Callable[...,
     node.tier.owned_changed()
     node.until(lambda: len(node.store) == 50)
     node.level()
-    assert node.tier.filling.added == 0
+    assert node.tier.backfill.added == 0
     assert node.tier.warm_up.keys == 50
 
 

@@ -33,7 +33,7 @@ def _topology(session: Session) -> Topology:
 
 def _cached_reply(session: Session, topology: Topology, name: str, build: Callable[[int, Topology], bytes]) -> bytes:
     """Return a reply that is cached per topology, because encoding thousands of ranges takes milliseconds."""
-    cache, key = topology.shown, (name, session.resp)
+    cache, key = topology.reply_cache, (name, session.resp)
     reply = cache.get(key)
     if reply is None:
         reply = cache[key] = build(session.resp, topology)
@@ -118,7 +118,7 @@ def shards(session: Session, args: list[bytes]) -> bytes:
 
 def _ranges_of(topology: Topology, node_id: int) -> str:
     """Format a node's slots for CLUSTER NODES. Cached per topology, unlike the rest of the line, which depends on the link."""
-    cache = topology.shown
+    cache = topology.reply_cache
     if ("ranges", node_id) not in cache:
         ranges = _by_primary(topology)
         for each in {node_id, *ranges}:

@@ -1,6 +1,6 @@
 """Internal scatter-gather commands that query a node's share of a store. Clients cannot call them.
 
-The first argument identifies the requester's slot assignment (`hypercache.routing.router.Router.division`). A node with a different
+The first argument identifies the requester's slot assignment (`Router.assignment_fingerprint`). A node with a different
 assignment refuses, because a slot would be counted twice or not at all.
 """
 
@@ -48,7 +48,7 @@ def _owned(session: Session, version: bytes, first: int = 0, end: int = SLOTS) -
     router = session.server.router
     if router is None:
         return None
-    if router.division(session.store) != parse_int(version):
+    if router.assignment_fingerprint(session.store) != parse_int(version):
         raise CommandError(OTHER_RING)
     unserved = router.unserved(session.store)
     slot = next((slot for slot in range(first, end) if unserved[slot]), -1) if unserved is not None else -1

@@ -16,7 +16,7 @@ from hypercache.net.auth.keyfile import add_key
 from hypercache.net.tracing import Tracer
 from hypercache.persistence.identity import Identity
 from hypercache.replication.service import Replication
-from hypercache.roles.wiring.cluster_port import Peering
+from hypercache.roles.wiring.cluster_port import ClusterPort
 from hypercache.store import Keyspace
 from tests.net.auth.handshakes import key
 from tests.net.peers.secured.messages import probe_plugins
@@ -100,7 +100,7 @@ class LinkedNode:
         )
         self.replicator = self.replication.replicator
         plugins, self.probes = probe_plugins(*layers)
-        self.peering = Peering(
+        self.cluster_port = ClusterPort(
             settings,
             self.identity,
             f"n{node_id}",
@@ -113,15 +113,15 @@ class LinkedNode:
             wall=wall,
             tracer=Tracer(settings.tracing, rng=rng, wall=wall, node_id=node_id),
         )
-        self.peers = self.peering.peers
-        self.metrics = self.peering.metrics
+        self.peers = self.cluster_port.peers
+        self.metrics = self.cluster_port.metrics
         self.handled: list[Handled] = []
         self._port: Any = None
 
     async def start(self, port: int = 0) -> LinkedNode:
         """Listen and join the configured nodes."""
-        self._port = await serverFromString(self._lean, f"tcp:{port}:interface=127.0.0.1").listen(self.peering.port_factory)
-        self.peering.join(self._port.getHost(), "")
+        self._port = await serverFromString(self._lean, f"tcp:{port}:interface=127.0.0.1").listen(self.cluster_port.port_factory)
+        self.cluster_port.join(self._port.getHost(), "")
         for message_type in range(256):
             handler = self.peers.router.handler_for(message_type)
             if handler is not None:
@@ -149,8 +149,8 @@ class LinkedNode:
 
     @property
     def membership(self) -> Membership:
-        assert self.peering.membership is not None
-        return self.peering.membership
+        assert self.cluster_port.membership is not None
+        return self.cluster_port.membership
 
     def member(self, other: LinkedNode) -> Member | None:
         return self.membership.member(other.node_id)
@@ -181,7 +181,7 @@ class LinkedNode:
             return
         port, self._port = self._port, None
         await port.stopListening()
-        self.peering.leave()
+        self.cluster_port.leave()
         for link in list(self.peers.links):
             if not link.member:
                 link.cut("the test is over")

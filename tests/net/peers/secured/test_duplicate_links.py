@@ -164,7 +164,7 @@ async def test_shutdown_completes_pending_requests_in_both_directions(nodes: Nod
     await until(lambda: len(one.of(Probe)) == len(two.of(Probe)) == 1)
     links = one.link_to(two), two.link_to(one)
     over: list[Any] = []
-    one.peering.leave().addCallback(over.append)
+    one.cluster_port.leave().addCallback(over.append)
     await until(lambda: all(link.state is LinkState.CLOSING for link in links))
     for link in links:
         with pytest.raises(LinkLostError):
@@ -201,7 +201,7 @@ async def test_shutdown_finishes_promptly_while_peers_keep_writing(nodes: Nodes)
     clock: Any = reactor
     began = clock.seconds()
     over: list[Any] = []
-    one.peering.leave().addCallback(over.append)
+    one.cluster_port.leave().addCallback(over.append)
     await until(lambda: over)
     writing.stop()
     assert clock.seconds() - began < LINK_LINGER_SECONDS
