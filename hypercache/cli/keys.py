@@ -15,7 +15,7 @@ from hypercache.cli.paths import HomePath
 from hypercache.errors import ConfigurationError
 from hypercache.limits import CREDENTIAL_LEAD_SECONDS, CREDENTIAL_LIFE_DAYS
 from hypercache.net.auth.credentials import ANY_NODE, Keyring, NodeCredential, instant
-from hypercache.net.auth.keyfile import add_key, held_keys
+from hypercache.net.auth.keyfile import add_key, read_keyring_or_empty
 from hypercache.wire.signing import KEY_BYTES
 
 _DAY_SECONDS: Final = 24 * 3600
@@ -75,7 +75,7 @@ def keygen(file: Path, node: int, days: int, begin: str | None, key_id: str | No
     FILE is created if it does not exist.
     """
     try:
-        keyring = held_keys(file)
+        keyring = read_keyring_or_empty(file)
         valid_from = _begin(keyring, node, time.time()) if begin is None else _seconds(begin)
         name = key_id if key_id is not None else f"{instant(valid_from)[:10]}-{secrets.token_hex(2)}"
         credential = NodeCredential(name, node, secrets.token_bytes(KEY_BYTES), valid_from, valid_from + days * _DAY_SECONDS)

@@ -151,7 +151,7 @@ class Connector:
         there is no response or the request must wait.
         """
         membership = self._membership
-        if membership.identity.cluster_id and link.said is not None and not link.said.cluster_id:
+        if membership.identity.cluster_id and link.own_greeting is not None and not link.own_greeting.cluster_id:
             raise PassingError("this node has joined the cluster since it sent Hello")
         if not membership.identity.cluster_id:
             if self._asked is not None:

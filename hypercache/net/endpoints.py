@@ -82,7 +82,7 @@ def requested_port(endpoint: str) -> int:
     return int(port) if kind in ("tcp", "tcp6", "ssl", "tls") and port.isdecimal() else 0
 
 
-def are_one_place(endpoint: str, other: str) -> bool:
+def is_same_address(endpoint: str, other: str) -> bool:
     """Return whether two endpoint strings conflict, so that only one of them can be bound."""
     port, hosts = requested_port(endpoint), {interface_of(endpoint), interface_of(other)}
     if not port:

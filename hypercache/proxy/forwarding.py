@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 from hypercache.errors import DeadlineError, LinkLostError, RequestError
 from hypercache.limits import FORWARD_TIMEOUT_SECONDS
 from hypercache.resp.execution.failover import NO_PRIMARY
-from hypercache.resp.placement import key_places
+from hypercache.resp.placement import key_positions
 from hypercache.routing.forwarding import CommandTask, Forwarding, refuse
 
 if TYPE_CHECKING:
@@ -103,5 +103,5 @@ def written_keys(pieces: Iterable[CommandTask]) -> set[bytes]:
     for piece in pieces:
         if "write" in piece.entry.flags:
             request = piece.request
-            written.update([request[index] for index in key_places(piece.entry, request)])
+            written.update([request[index] for index in key_positions(piece.entry, request)])
     return written

@@ -12,7 +12,7 @@ from hypercache.proxy.forwarding import ProxyForwarding, written_keys
 from hypercache.proxy.reads import InFlightRead, ProxyReads, ReadOptions
 from hypercache.resp.execution.batch import batch, parse_batch
 from hypercache.resp.execution.failover import NO_PRIMARY
-from hypercache.resp.placement import cross_slot_error, key_places, may_split, only_slot
+from hypercache.resp.placement import cross_slot_error, key_positions, may_split, only_slot
 from hypercache.resp.session import REPLY_ON, Session
 from hypercache.routing.bundles import Bundles
 from hypercache.routing.forwarding import CommandTask, Forwarding, refuse
@@ -168,7 +168,7 @@ class ProxyRouter(Router):
             if slot < 0:
                 if view.unsharded:
                     to_primaries.setdefault(primaries[0], []).append(piece)
-                elif entry.runs_script and not key_places(entry, request):
+                elif entry.runs_script and not key_positions(entry, request):
                     self._anywhere.send(session, [piece])
                 elif may_split(entry):
                     self._spread(session, piece, primaries, [], to_primaries)

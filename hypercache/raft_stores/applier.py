@@ -11,7 +11,7 @@ from hypercache.errors import CommandError
 from hypercache.limits import OUTPUT_BUFFER_MAX_BYTES, RAFT_ANSWER_MAX_BYTES, RAFT_VALUE_MAX_BYTES
 from hypercache.resp import CommandTable, ServerContext, built_in_commands
 from hypercache.resp.execution import run_at
-from hypercache.resp.placement import key_places
+from hypercache.resp.placement import key_positions
 from hypercache.resp.replies import OK, error
 from hypercache.resp.stats.slowlog_monitor import CommandMonitor
 from hypercache.values.encoding_limits import Packing
@@ -149,7 +149,7 @@ class Applier:
             return _REFUSED
         store = self._session.store
         if store.invalidated is not None:
-            key_indexes = key_places(entry, request)
+            key_indexes = key_positions(entry, request)
             store.invalidated.update(dict.fromkeys([request[i] for i in key_indexes], 0))
             if not key_indexes:
                 # The command affects all keys, or does not declare its keys.

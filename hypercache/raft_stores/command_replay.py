@@ -28,7 +28,7 @@ class Replayer:
         """
         parser = RequestParser(value_max_bytes=TRANSFER_MAX_BYTES)
         requests = parser.take(commands)
-        if parser.fault is not None or parser.buffered_bytes:
+        if parser.error is not None or parser.buffered_bytes:
             return None
         store = self._store
         store.put(key, value)

@@ -21,7 +21,7 @@ from hypercache.raft_stores.applier import logged_commands
 from hypercache.raft_stores.batches import Unit, batch_entry, decode_batch, encode_unit
 from hypercache.resp.execution.batch import batch, batch_request, parse_batch
 from hypercache.resp.execution.run_at import at
-from hypercache.resp.placement import key_places
+from hypercache.resp.placement import key_positions
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
@@ -115,7 +115,7 @@ def _log_marks(request: list[bytes]) -> dict[bytes, tuple[int, int]]:
 def _without_log_marks(request: list[bytes]) -> list[bytes]:
     marks, commands = parse_batch(request)
     digests = {key: mark for key, mark in marks.items() if not _LOG_MARK.fullmatch(mark)}
-    return batch_request(digests, [request[i] for i in key_places(batch, request)], commands)
+    return batch_request(digests, [request[i] for i in key_positions(batch, request)], commands)
 
 
 def _written_by(request: list[bytes], depth: int = 0) -> Iterator[bytes | None]:
@@ -133,4 +133,4 @@ def _written_by(request: list[bytes], depth: int = 0) -> Iterator[bytes | None]:
         for each in commands:
             yield from _written_by(each, depth + 1)
     elif "readonly" not in entry.flags:
-        yield from [request[i] for i in key_places(entry, request)] or (None,)
+        yield from [request[i] for i in key_positions(entry, request)] or (None,)

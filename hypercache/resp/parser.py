@@ -42,7 +42,7 @@ class RequestParser:
         "_position",
         "authenticated",
         "buffer_max_bytes",
-        "fault",
+        "error",
         "value_max_bytes",
     )
 
@@ -53,7 +53,7 @@ class RequestParser:
         self.value_max_bytes = value_max_bytes  # maximum argument size (``proto-max-bulk-len``)
         self.buffer_max_bytes = buffer_max_bytes  # maximum size of an incomplete request (``client-query-buffer-limit``)
         # Set by `take`: the protocol error that follows the returned requests, or None.
-        self.fault: str | None = None
+        self.error: str | None = None
         self._buffer = b""
         self._position = 0
         # The incomplete request: number of missing arguments, complete arguments, and their total size.
@@ -75,8 +75,8 @@ class RequestParser:
         self._arguments, self._missing, self._arguments_bytes = [], 0, 0
 
     def take(self, data: bytes) -> list[list[bytes]]:
-        """Return the requests that ``data`` completes. A protocol error ends the list and is stored in `fault`."""
-        self.fault = None
+        """Return the requests that ``data`` completes. A protocol error ends the list and is stored in `error`."""
+        self.error = None
         parsed: list[list[bytes]] = []
         self.feed(data)
         try:
@@ -84,7 +84,7 @@ class RequestParser:
             for request in self.requests():
                 parsed.append(request)  # noqa: PERF402
         except RequestError as error:
-            self.fault = str(error)
+            self.error = str(error)
         return parsed
 
     def first(self, data: bytes) -> tuple[list[bytes] | None, int, str | None]:

@@ -45,7 +45,7 @@ def cross_slot_error(session: Session) -> str:
     return f"{CROSS_SLOT}; to allow that, run HYPERCACHE.STORE SET {store.name} SHARDING off"
 
 
-def key_places(entry: Command, request: Sequence[bytes]) -> Sequence[int]:
+def key_positions(entry: Command, request: Sequence[bytes]) -> Sequence[int]:
     """Return the argument indexes of a command's keys."""
     if entry.find_keys is not None:
         return entry.find_keys(request)
@@ -59,7 +59,7 @@ def only_slot(entry: Command, request: Sequence[bytes]) -> int:
     """Return the slot that all of a command's keys share, or -1 if it has no keys or spans slots."""
     if entry.only_key:
         return slot_of(request[entry.only_key])
-    indexes = key_places(entry, request)
+    indexes = key_positions(entry, request)
     slot = slot_of(request[indexes[0]]) if indexes else -1
     for i in indexes[1:]:
         if slot_of(request[i]) != slot:
@@ -67,7 +67,7 @@ def only_slot(entry: Command, request: Sequence[bytes]) -> int:
     return slot
 
 
-def are_whole(entry: Command, count: int) -> bool:
+def has_complete_key_groups(entry: Command, count: int) -> bool:
     """Return True if ``count`` arguments form complete per-key groups, such as the key-value pairs of MSET."""
     first, last, step = entry.keys
     return not first or ((count + last if last < 0 else last) - first + 1) % step == 0
@@ -81,7 +81,7 @@ def may_split(entry: Command) -> bool:
 def split(entry: Command, request: list[bytes], primaries: Sequence[int]) -> dict[int, Part]:
     """Split a command by the primary of each key's slot. Node 0 stands for slots without a primary."""
     first, _, width = entry.keys
-    keys = key_places(entry, request)
+    keys = key_positions(entry, request)
     rest = request[keys[-1] + width :] if keys else []
     parts: dict[int, Part] = {}
     for key_index, i in enumerate(keys):
@@ -106,7 +106,7 @@ def join(entry: Command, parts: Sequence[Part], replies: Sequence[bytes]) -> byt
     return entry.joiner(parts, replies)
 
 
-def in_their_places(parts: Sequence[Part], replies: Sequence[bytes]) -> bytes:
+def merge_in_key_order(parts: Sequence[Part], replies: Sequence[bytes]) -> bytes:
     """Joiner for array replies with one element per key, such as MGET. Restores the original key order."""
     values = [b""] * sum(len(part.places) for part in parts)
     for part, reply in zip(parts, replies, strict=True):

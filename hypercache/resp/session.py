@@ -29,7 +29,6 @@ class Session:
     __slots__ = (
         "account",
         "address",
-        "asked",
         "asking",
         "authenticated",
         "blocked",
@@ -41,6 +40,7 @@ class Session:
         "commands",
         "connected_ms",
         "copied_ms",
+        "current_request",
         "draft",
         "foreign",
         "forwarded",
@@ -95,7 +95,7 @@ class Session:
         # `forwarded`: the commands come from a node that considers this one their primary, so they are never forwarded again.
         # `scripted`: the commands come from a script.
         self.clustered = self.forwarded = self.scripted = False
-        self.asked: list[bytes] | None = None  # the client's current top-level request; only its reply may be deferred
+        self.current_request: list[bytes] | None = None  # the client's current top-level request; only its reply may be deferred
         self.origin_link: object | None = None  # for a forwarded session, the link to the originating node
         # For scripts on a Raft store, the draft that receives their writes; None if commands change the store directly.
         self.draft: Draft | None = None

@@ -184,7 +184,7 @@ class Command(msgspec.Struct):
     logged: bool = False
     has_keys: bool = False
     only_key: int = 0
-    takes_time: bool = False
+    may_be_slow: bool = False
     everywhere: bool = False
     deletes: bool = False
     min_arguments: int = 0
@@ -213,7 +213,7 @@ class Command(msgspec.Struct):
         # The key's index if the command has exactly one key, otherwise 0.
         self.only_key = first if first == last and self.find_keys is None else 0
         # Whether the command may block or run incrementally.
-        self.takes_time = self.blocks is not None or self.steps is not None
+        self.may_be_slow = self.blocks is not None or self.steps is not None
         self.min_arguments = abs(self.arity)
         self.max_arguments = self.arity if self.arity > 0 else 1 << 62
         self.denies_oom = "denyoom" in self.flags

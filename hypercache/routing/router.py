@@ -19,7 +19,16 @@ from hypercache.limits import (
 from hypercache.replication.quorum.guard import bounded
 from hypercache.resp.execution.failover import NO_PRIMARY
 from hypercache.resp.execution.local_run import run_here
-from hypercache.resp.placement import CROSS_SLOT, are_whole, cross_slot_error, join, key_places, may_split, only_slot, split
+from hypercache.resp.placement import (
+    CROSS_SLOT,
+    cross_slot_error,
+    has_complete_key_groups,
+    join,
+    key_positions,
+    may_split,
+    only_slot,
+    split,
+)
 from hypercache.resp.replies import error
 from hypercache.resp.session import REPLY_ON
 from hypercache.resp.table import Part
@@ -334,7 +343,7 @@ class Router:
         def checked(entry: Command, request: list[bytes]) -> bytes:
             owned = self.owned(store)
             if owned is not None or passed:
-                slots = [slot_of(request[pos]) for pos in key_places(entry, request)]
+                slots = [slot_of(request[pos]) for pos in key_positions(entry, request)]
                 if not slots and self._sends_whole(session) and not _is_for_this_node(entry):
                     slots = [0]
                 for slot in slots:
@@ -418,7 +427,7 @@ class Router:
                     task.refuse(self._moved(slot, node))
                 else:
                     remote.setdefault(node, []).append(task)
-            elif not key_places(entry, request) or (not redirects and self.owned(store) is None):
+            elif not key_positions(entry, request) or (not redirects and self.owned(store) is None):
                 here.append(task)
             elif session.forwarded and not may_split(entry) and store.level == ASYNC:
                 # The sender already, or still, sees the store as unsharded. It retries until both nodes agree.
@@ -467,7 +476,7 @@ class Router:
 
     def elsewhere(self, session: Session, entry: Command, request: list[bytes]) -> str:
         """Return the MOVED or CROSSSLOT error for a Redis Cluster client; empty if the command is not redirected."""
-        if not key_places(entry, request):
+        if not key_positions(entry, request):
             return ""
         slot = only_slot(entry, request)
         if slot < 0:
@@ -541,18 +550,20 @@ class Router:
         remote: dict[int, list[CommandTask]],
     ) -> None:
         """Split a multi-key command across the nodes that serve its keys. If an argument is missing, no part is sent."""
-        if not are_whole(task.entry, len(task.request)):
+        if not has_complete_key_groups(task.entry, len(task.request)):
             task.refuse(f"ERR wrong number of arguments for '{task.entry.name}' command")
             return
         parts = split(task.entry, task.request, primaries)
         own = self._ring.view.own_id
         if 0 in parts:
-            slot = next(slot for pos in key_places(task.entry, task.request) if not primaries[slot := slot_of(task.request[pos])])
+            slot = next(
+                slot for pos in key_positions(task.entry, task.request) if not primaries[slot := slot_of(task.request[pos])]
+            )
             task.refuse(DOWN.format(slot=slot))
             return
         if session.forwarded and set(parts) != {own}:
             slot = next(
-                slot for pos in key_places(task.entry, task.request) if primaries[slot := slot_of(task.request[pos])] != own
+                slot for pos in key_positions(task.entry, task.request) if primaries[slot := slot_of(task.request[pos])] != own
             )
             task.refuse(self._moved(slot, primaries[slot]))
             return
@@ -623,18 +634,18 @@ def _is_for_this_node(entry: Command) -> bool:
 
 
 def _spans_slots(task: CommandTask) -> bool:
-    return only_slot(task.entry, task.request) < 0 and bool(key_places(task.entry, task.request))
+    return only_slot(task.entry, task.request) < 0 and bool(key_positions(task.entry, task.request))
 
 
 def _first_marked_slot(slots: Sequence[int], entry: Command, request: list[bytes]) -> int:
     """Return the first of a command's slots that is set in ``slots``, or -1."""
-    return next((slot for pos in key_places(entry, request) if slots[slot := slot_of(request[pos])]), -1)
+    return next((slot for pos in key_positions(entry, request) if slots[slot := slot_of(request[pos])]), -1)
 
 
 def _mark_slots(slots: Sequence[int] | None, entry: Command, request: list[bytes]) -> bytearray:
     """Return a copy of the slot map with the command's slots set to 1."""
     found = bytearray(slots or b"")
-    for pos in key_places(entry, request):
+    for pos in key_positions(entry, request):
         found[slot_of(request[pos])] = 1
     return found
 

@@ -29,7 +29,7 @@ def correct(store: Store, limit: int, *, anew: bool) -> int:
     # This call completes a pending lazy flush while its floor is still unchanged.
     store.slots_in_use()
     slots = list(slots_in(store.nonempty_slots()))
-    table.turn_back(table.now_ms << MS_SHIFT)
+    table.rewind_clock(table.now_ms << MS_SHIFT)
     store.floor = _backdate(store.floor, limit)
     tombstones.forget_marks_above(limit)
     store.operation_log.clear()

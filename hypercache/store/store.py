@@ -520,7 +520,7 @@ class Store:
         """Return the value, memory address and idle seconds of a stored key, even if it has expired."""
         table = self.table
         value = table.get(key)
-        return None if value is None else (value, table.place_of(key), table.idle_ticks(key) * TICK_MS // 1000)
+        return None if value is None else (value, table.address_of(key), table.idle_ticks(key) * TICK_MS // 1000)
 
     def set_use(self, key: bytes, *, idle_seconds: int | None, frequency: int | None) -> None:
         """Set the key's idle time or LFU counter, whichever the eviction policy uses."""

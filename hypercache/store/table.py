@@ -167,7 +167,7 @@ class Table:
         """Make all future stamps exceed this one."""
         self.stamp = max(self.stamp, stamp & ~ORIGIN_MASK | self._origin)
 
-    def turn_back(self, stamp: int) -> None:
+    def rewind_clock(self, stamp: int) -> None:
         """Continue from this stamp, even though higher ones were issued."""
         self.stamp = stamp & ~ORIGIN_MASK | self._origin
 
@@ -299,7 +299,7 @@ class Table:
             return 0
         return max(0, use.times - max(0, self.now_ms // MS_PER_MINUTE - use.last_ms // MS_PER_MINUTE))
 
-    def place_of(self, key: bytes) -> int:
+    def address_of(self, key: bytes) -> int:
         """Return the address of a record, or 0 if the key is missing."""
         return id(self._uses[key]) if key in self._uses else 0
 

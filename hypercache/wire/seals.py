@@ -94,17 +94,17 @@ class Unsealer(_Seals):
     Attributes:
         held: the buffered part of the next seal and its frames.
         awaited_bytes: their total size; 0 while unknown.
-        fault: the verification error after which nothing more is released, or None.
+        error: the verification error after which nothing more is released, or None.
     """
 
     def __init__(self, key: bytes, nonces: bytes, max_frame: int) -> None:
         super().__init__(key, nonces, max_frame)
         self.held = bytearray()
         self.awaited_bytes = 0
-        self.fault: SignatureError | None = None
+        self.error: SignatureError | None = None
 
     def open(self, data: bytes) -> bytes:
-        """Add input and return the newly verified frames, up to any `fault`."""
+        """Add input and return the newly verified frames, up to any `error`."""
         if self.held:
             self.held += data
             if len(self.held) < self.awaited_bytes:
@@ -112,11 +112,11 @@ class Unsealer(_Seals):
             data, self.held = bytes(self.held), bytearray()
         verified = []
         pos = self.awaited_bytes = 0
-        while len(data) - pos >= SEAL_BYTES and self.fault is None:
+        while len(data) - pos >= SEAL_BYTES and self.error is None:
             size, signature = _unpack_seal(data, pos)
             begin = pos + SEAL_BYTES
             if data[pos:begin] != _seal_frame(size, signature) or size > self.most:
-                self.fault = SignatureError(f"seal {self.sequence} is missing, or damaged")
+                self.error = SignatureError(f"seal {self.sequence} is missing, or damaged")
             elif begin + size > len(data):
                 self.awaited_bytes = SEAL_BYTES + size
                 break
@@ -124,8 +124,8 @@ class Unsealer(_Seals):
                 verified.append(frames)
                 pos = begin + size
             else:
-                self.fault = SignatureError(f"seal {self.sequence} does not match")
-        if pos < len(data) and self.fault is None:
+                self.error = SignatureError(f"seal {self.sequence} does not match")
+        if pos < len(data) and self.error is None:
             self.held += memoryview(data)[pos:]
         return b"".join(verified)
 

@@ -6,7 +6,7 @@ from hiredis import Reader
 from hypercache.client.command_info import CommandTable
 from hypercache.resp import built_in_commands
 from hypercache.resp.commands.server.command import command_info
-from hypercache.resp.placement import key_places, only_slot
+from hypercache.resp.placement import key_positions, only_slot
 from hypercache.resp.replies import array
 
 TABLE = built_in_commands()
@@ -60,7 +60,7 @@ def test_keys_are_found_where_the_server_finds_them(rules, line):
     rule = rules.find(request)
     assert rule.is_read == ("readonly" in entry.flags)
     if len(request) > 1:
-        assert rule.keys_of(request) == [request[place] for place in key_places(entry, request)]
+        assert rule.keys_of(request) == [request[place] for place in key_positions(entry, request)]
         assert rule.slot_of(request) == only_slot(entry, request)
 
 

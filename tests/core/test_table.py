@@ -244,8 +244,8 @@ def test_set_use_restores_idle_time_and_frequency(table: Table) -> None:
 def test_each_record_has_a_distinct_address(table: Table) -> None:
     table.put(b"k", b"v", 0, 1)
     table.put(b"other", b"v", 0, 2)
-    assert table.place_of(b"k") != table.place_of(b"other")
-    assert table.place_of(b"none") == 0
+    assert table.address_of(b"k") != table.address_of(b"other")
+    assert table.address_of(b"none") == 0
 
 
 # Slots

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 import msgspec
 
 from hypercache.resp import built_in_commands
-from hypercache.resp.placement import key_places
+from hypercache.resp.placement import key_positions
 from hypercache.resp.reply_scanner import elements
 from tests.resp.data_commands import COMMANDS, STATES, words
 from tests.resp.exchange import EngineClient
@@ -124,7 +124,7 @@ def outcome(client: Client, case: Case, mode: str, tag: bytes = b"") -> list[byt
     elif mode == "script":
         entry = TABLE.resolve(request)
         assert entry is not None
-        keys = [request[at] for at in key_places(entry, request)]
+        keys = [request[at] for at in key_positions(entry, request)]
         reply = client.run("eval", SCRIPT, len(keys), *keys, *request)
     else:
         reply = client.run(*request)

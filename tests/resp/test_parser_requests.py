@@ -33,15 +33,15 @@ def parse(parts: list[bytes], value_max_bytes: int = VALUE_MAX_BYTES) -> tuple[l
     found = []
     for part in parts:
         found += parser.take(part)
-        if parser.fault is not None:
+        if parser.error is not None:
             break
-    return found, parser.fault
+    return found, parser.error
 
 
 def strict(data: bytes) -> tuple[list[list[bytes]], str | None]:
     """Parse without hiredis, which is not used before authentication."""
     parser = RequestParser(authenticated=False)
-    return parser.take(data), parser.fault
+    return parser.take(data), parser.error
 
 
 @given(REQUESTS, st.lists(st.integers(0, 1 << 20), max_size=12))
@@ -99,7 +99,7 @@ def test_any_input_is_parsed_as_by_the_strict_parser(pieces: list[bytes], cuts: 
 
 
 @pytest.mark.parametrize(
-    ("data", "fault"),
+    ("data", "error"),
     [
         (b"*3\r\n$3\r\nSET\r\n$1\r\n$\r\n:5\r\n", "Protocol error: expected '$', got ':'"),
         (b"*2\r\n$3\r\nGET\r\n+a$\r\n", "Protocol error: expected '$', got '+'"),
@@ -109,8 +109,8 @@ def test_any_input_is_parsed_as_by_the_strict_parser(pieces: list[bytes], cuts: 
         (b"*2\r\n$3\r\nGET\r\n=7\r\n$xx:abc\r\n", "Protocol error: expected '$', got '='"),
     ],
 )
-def test_a_value_with_a_type_byte_does_not_smuggle_another_type_past_the_count(data: bytes, fault: str) -> None:
-    assert parse([data]) == ([], fault)
+def test_a_value_with_a_type_byte_does_not_smuggle_another_type_past_the_count(data: bytes, error: str) -> None:
+    assert parse([data]) == ([], error)
 
 
 @pytest.mark.parametrize("header", [b"~1", b"%1", b">1", b"|1", b"~0", b"%0"])
@@ -134,8 +134,8 @@ def test_huge_declared_element_count_costs_nothing(header: bytes) -> None:
 @pytest.mark.parametrize("step", [1, 1000, 1 << 20])
 def test_the_longest_inline_request_is_the_same_for_any_chunking(extra: int, step: int) -> None:
     data = b"ECHO " + b"a" * (INLINE_MAX_BYTES - 5 + extra) + b"\n"
-    found, fault = parse([data[start : start + step] for start in range(0, len(data), step)])
-    assert (len(found), fault) == ((1, None) if not extra else (0, "Protocol error: too big inline request"))
+    found, error = parse([data[start : start + step] for start in range(0, len(data), step)])
+    assert (len(found), error) == ((1, None) if not extra else (0, "Protocol error: too big inline request"))
 
 
 def test_count_line_without_its_line_feed_waits_for_more_data() -> None:
@@ -166,10 +166,10 @@ def test_incomplete_request_over_the_query_buffer_limit_is_an_error(size: int) -
     parser.take(b"*1000\r\n")
     for _ in range(100_000 // size):
         parser.take(b"$%d\r\n%b\r\n" % (size, b"x" * size))
-        assert parser.fault is None
+        assert parser.error is None
     parser.take(b"$%d\r\n%b\r\n" % (size, b"x" * size))
-    assert parser.fault is not None
-    assert "query buffer limit" in parser.fault
+    assert parser.error is not None
+    assert "query buffer limit" in parser.error
 
 
 @pytest.mark.trial

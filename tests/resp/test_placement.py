@@ -63,8 +63,8 @@ def test_a_command_with_keys_in_several_slots_or_none_has_no_slot() -> None:
 )
 def test_last_key_without_a_value_is_incomplete(keys: tuple[int, int, int], whole: int, lacking: int | None) -> None:
     entry = msgspec.structs.replace(TABLE.commands["mset"], keys=keys)
-    assert placement.are_whole(entry, whole)
-    assert lacking is None or not placement.are_whole(entry, lacking)
+    assert placement.has_complete_key_groups(entry, whole)
+    assert lacking is None or not placement.has_complete_key_groups(entry, lacking)
 
 
 def test_values_are_not_taken_for_keys() -> None:

@@ -38,7 +38,7 @@ class Caller:
         self.event_loop = door
         self.session = Session(self.near.fileno(), door.node.keyspace, door.node.server, NOW_MS)
         self.engine = engine_for(self.session, door.node.server.table, RequestParser(), self.go_on)
-        self.engine.in_pieces = True
+        self.engine.returns_chunks = True
         self.line = ClientConnection(self.engine, self)
         # Number of times the compiled core handed replies back to Python.
         self.handed_back = 0

@@ -20,7 +20,7 @@ from hypercache.limits import (
     HOT_KEYS_BURST_SECONDS,
     HOT_KEYS_BURSTS_COUNT,
 )
-from hypercache.resp.placement import key_places
+from hypercache.resp.placement import key_positions
 from hypercache.slots import SLOTS, slot_of
 from hypercache.values import type_of
 
@@ -80,7 +80,7 @@ class HotKeys:
         entry = self._server.table.resolve(request)
         if entry is None or not entry.has_keys or not entry.accepts(len(request)):
             return
-        for place in key_places(entry, request)[:_COMMAND_KEYS_MAX_COUNT]:
+        for place in key_positions(entry, request)[:_COMMAND_KEYS_MAX_COUNT]:
             if _is_primary(session.store, request[place]):
                 self._accesses[session.store.name, request[place]] += 1
 

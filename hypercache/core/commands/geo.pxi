@@ -468,7 +468,7 @@ cdef int steps_for(double radius, double latitude) noexcept nogil:
     return max(1, min(<int>GEOHASH_STEPS, steps))
 
 
-cdef inline Cell beside(Cell* cell, int east, int north) noexcept nogil:
+cdef inline Cell neighbor(Cell* cell, int east, int north) noexcept nogil:
     """Return the cell at an offset to the east and north, wrapping around the map."""
     cdef int64_t mask = (1 << cell.steps) - 1
     cdef Cell other
@@ -496,7 +496,7 @@ cdef int cells_around(Search* search, Cell* found) noexcept nogil:
     cdef int i, count = 1
     if steps > 1:
         for i in range(4):
-            sides[i] = beside(&middle, easts[i], norths[i])
+            sides[i] = neighbor(&middle, easts[i], norths[i])
             bounds_of(&sides[i], bounds[i])
         if bounds[0][3] < north or bounds[1][1] > south or bounds[2][2] < east or bounds[3][0] > west:
             steps -= 1
@@ -511,7 +511,7 @@ cdef int cells_around(Search* search, Cell* found) noexcept nogil:
             or (easts[i] > 0 and own[2] > east)
         ):
             continue
-        other = beside(&middle, easts[i], norths[i])
+        other = neighbor(&middle, easts[i], norths[i])
         if other.east != found[count - 1].east or other.north != found[count - 1].north:
             found[count] = other
             count += 1

@@ -17,7 +17,7 @@ cdef class Engine:
         replies_max: bytes of replies after which the engine stops so that they can be sent.
 
     Attributes:
-        stalled, waiting, behind, in_pieces: as in `hypercache.resp.execution.engine.Engine`.
+        stalled, waiting, behind, returns_chunks: as in `hypercache.resp.execution.engine.Engine`.
     """
 
     cdef SharedState core
@@ -66,7 +66,7 @@ cdef class Engine:
     cdef int64_t runs, last_ms
     cdef size_t replies_max
     cdef int last_op
-    cdef public bint in_pieces
+    cdef public bint returns_chunks
     # Large strings in the replies, as bytes or memoryviews, each with its offset in the reply buffer; or None.
     cdef list large_strings
     cdef size_t large_bytes
@@ -80,7 +80,7 @@ cdef class Engine:
         self.sampler = other.sampler
         self.reader = RequestParser()
         self.last_op = -1
-        other.in_pieces = True
+        other.returns_chunks = True
         self.refresh_cached_state()
 
     def __dealloc__(self):
@@ -141,7 +141,7 @@ cdef class Engine:
         session.last_ms = max(session.last_ms, self.last_ms)
 
     def feed(self, bytes data not None, int64_t now_ms):
-        """Run received data. Return the replies as bytes or, with `in_pieces` and large strings, as a list of chunks."""
+        """Run received data. Return the replies as bytes or, with `returns_chunks` and large strings, as a list of chunks."""
         cdef OutputBuffer out = self.core.acquire_buffer()
         try:
             # The caller may have changed the session.
@@ -150,7 +150,7 @@ cdef class Engine:
             if self.large_strings is None:
                 return PyBytes_FromStringAndSize(out.ptr, out.size)
             pieces = self.reply_chunks(&out)
-            return pieces if self.in_pieces else b"".join(pieces)
+            return pieces if self.returns_chunks else b"".join(pieces)
         finally:
             self.large_strings = None
             self.core.release_buffer(&out)
@@ -750,7 +750,7 @@ cdef class Engine:
         hits, misses = self.table.hits, self.table.misses
         session, arguments = self.session, self.list_of(request)
         core.has_called = True
-        session.asked = arguments
+        session.current_request = arguments
         session.last_ms = self.last_ms
         if core.changes_session[op]:
             self.note()
@@ -767,7 +767,7 @@ cdef class Engine:
         took = max(<int64_t>0, now - core.since_ns)
         core.since_ns = now
         if reply is None:
-            self.add_python_replies(self.python_engine.answer_later(arguments, took), out)
+            self.add_python_replies(self.python_engine.defer_reply(arguments, took), out)
             return True
         if core.blocks[op] and reply in _NIL_REPLIES and core.entries[op].blocks.seconds(arguments) is not None:
             # The Python engine retries the command and blocks.

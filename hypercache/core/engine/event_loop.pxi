@@ -205,11 +205,11 @@ cdef class EventLoop:
 
     Args:
         epoll: the epoll descriptor of the sockets.
-        patience: wait for the next request if the last two came within this many seconds.
-        longest: the longest such wait in seconds; 0 to use `patience`.
+        busy_wait: wait for the next request if the last two came within this many seconds.
+        longest: the longest such wait in seconds; 0 to use `busy_wait`.
 
     Attributes:
-        lively: whether requests arrive often enough to wait for the next one.
+        is_busy: whether requests arrive often enough to wait for the next one.
     """
 
     cdef int epoll
@@ -231,8 +231,8 @@ cdef class EventLoop:
     cdef bint serving
     cdef int64_t busy_reads
     # `end_ns`: when this iteration ends.
-    cdef int64_t patience_ns, longest_ns, served_ns, end_ns
-    cdef public bint lively
+    cdef int64_t busy_wait_ns, longest_ns, served_ns, end_ns
+    cdef public bint is_busy
     # The tables changed in this iteration, each with the object to notify, and the time of the last flush of changes.
     cdef dict changed
     cdef int64_t flushed_ns
@@ -244,7 +244,7 @@ cdef class EventLoop:
     # True if a callback waits for the end of this iteration; the loop then does not wait for requests.
     cdef bint has_pending_call
 
-    def __cinit__(self, int epoll, double patience=NEXT_REQUEST_WAIT_NS / 1e9, double longest=0):
+    def __cinit__(self, int epoll, double busy_wait=NEXT_REQUEST_WAIT_NS / 1e9, double longest=0):
         cdef epoll_event event
         self.epoll, self.timer = epoll, -1
         if longest:
@@ -253,7 +253,7 @@ cdef class EventLoop:
             event.events = EPOLLIN | EPOLLET
             if self.timer < 0 or epoll_ctl(epoll, EPOLL_CTL_ADD, self.timer, &event):
                 PyErr_SetFromErrno(OSError)
-        self.patience_ns, self.longest_ns = <int64_t>(patience * 1e9), <int64_t>((longest or patience) * 1e9)
+        self.busy_wait_ns, self.longest_ns = <int64_t>(busy_wait * 1e9), <int64_t>((longest or busy_wait) * 1e9)
         self.changed = {}
         self.readers = []
         self.replied = []
@@ -323,11 +323,11 @@ cdef class EventLoop:
         self.has_pending_call = False
         cdef int count = self.poll(events, end - began if waits else 0)
         if waits and not count:
-            self.lively = False
+            self.is_busy = False
         while count > 0:
             others = self.serve_round(events, count)
             now = monotonic_ns()
-            self.lively = now - self.served_ns < self.patience_ns
+            self.is_busy = now - self.served_ns < self.busy_wait_ns
             self.served_ns = now
             if self.changed and now >= self.flushed_ns + ITERATION_NS:
                 # One flush costs as much as many changes, so changes are batched for 1 ms.
@@ -336,7 +336,7 @@ cdef class EventLoop:
             # Return to the reactor for its timers, its socket events and deferred work.
             if others or not self.fast_path_only or now >= end:
                 break
-            if self.changed and self.lively and not self.has_pending_call:
+            if self.changed and self.is_busy and not self.has_pending_call:
                 self.arm_flush_timer()
             count = self.poll(events, end - now)
         if self.changed:
@@ -351,7 +351,7 @@ cdef class EventLoop:
         cdef ClientConnection line
         readers, self.readers = self.readers, []
         self.read_size = 0
-        self.lively = False
+        self.is_busy = False
         self.end_round()
         for line in readers:
             if line.is_open():
@@ -471,7 +471,7 @@ cdef class EventLoop:
         """Poll for ready sockets, waiting briefly if requests are frequent. Return their number."""
         cdef KernelTimespec pause
         cdef int count
-        if self.has_pending_call or not self.lively or most_ns <= 0:
+        if self.has_pending_call or not self.is_busy or most_ns <= 0:
             return epoll_wait(self.epoll, events, EVENTS_COUNT, 0)
         most_ns = min(most_ns, self.longest_ns)
         pause.seconds, pause.nanoseconds = most_ns // 1000000000, most_ns % 1000000000
@@ -479,7 +479,7 @@ cdef class EventLoop:
             count = syscall(EPOLL_PWAIT2, self.epoll, events, <int>EVENTS_COUNT, &pause, NULL, <size_t>0)
         if count < 0:
             # Interrupted by a signal, or the kernel lacks epoll_pwait2.
-            self.lively = False
+            self.is_busy = False
             return epoll_wait(self.epoll, events, EVENTS_COUNT, 0)
         return count
 

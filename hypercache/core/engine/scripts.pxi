@@ -509,7 +509,7 @@ cdef int run_scripts(Engine caller, Request* requests, int count, OutputBuffer* 
     if found is not None:
         # The script was suspended, so its reply is delivered as a deferred reply.
         aside.leave(caller.session)
-        caller.add_python_replies(caller.python_engine.answer_later(caller.list_of(&requests[count]), monotonic_ns() - core.since_ns), out)
+        caller.add_python_replies(caller.python_engine.defer_reply(caller.list_of(&requests[count]), monotonic_ns() - core.since_ns), out)
         return count + 1
     if programme.must_serve_blocked:
         core.server.waiting.serve()

@@ -75,7 +75,7 @@ cdef int handle_layer_output(PeerConnection conn, list frames) except -1:
     """Handle the frames that the highest layer passed up. Those without a fast path go to Python, in order."""
     cdef Frame frame
     cdef Py_ssize_t pos = 0, begin
-    cdef bint is_enabled = conn.hears()
+    cdef bint is_enabled = conn.is_receiving()
     conn.since_ns = monotonic_ns()
     while is_enabled and pos < len(frames) and not conn.peer.ended:
         # `frame` points into this item.
@@ -87,7 +87,7 @@ cdef int handle_layer_output(PeerConnection conn, list frames) except -1:
         while pos < len(frames) and not parse_layer_output(conn, frames[pos], &frame):
             pos += 1
         pass_frames_to_python(conn, frames[begin:pos])
-        is_enabled = conn.hears()
+        is_enabled = conn.is_receiving()
     if pos < len(frames):
         pass_frames_to_python(conn, frames[pos:])
     return 0

@@ -48,7 +48,7 @@ cdef bint handle_quorum_write(PeerConnection conn, Frame* frame) except -1:
         answer = handler.write_packed(conn.peer, PyBytes_FromStringAndSize(<const char*>frame.body, frame.size), conn.now_ms)
     except Exception:
         # A handler's bug must not break the link: the peer gets an internal error.
-        answer = conn.answering.internal_error(QUORUM_WRITE)
+        answer = conn.responder.internal_error(QUORUM_WRITE)
     if answer is None:
         return False
     if answer is not handler.success or not conn.put(answer, IS_NUMBERED | IS_REPLY, frame.exchange):

@@ -21,7 +21,7 @@ cdef class Promise:
         if line is None:
             return
         self.conn = None
-        line.answering.later -= 1
+        line.responder.later -= 1
         (<Durations?>line.meter(self.type).handling).note((monotonic_ns() - self.since_ns) / 1e9, 1)
         if not line.put(answer, IS_NUMBERED | IS_REPLY, self.exchange):
             line.link.answer(answer, self.type, self.exchange)
@@ -53,20 +53,20 @@ cdef bint handle_raft_request(PeerConnection conn, Frame* frame) except -1:
     cdef Promise promise
     handler = conn.handler_for(frame.type)
     # Python handles the request that reaches the limit and pauses reading.
-    if not isinstance(handler, RaftFastPath) or frame.flags != IS_NUMBERED or conn.answering.later >= PROMISES_MAX_COUNT - 1:
+    if not isinstance(handler, RaftFastPath) or frame.flags != IS_NUMBERED or conn.responder.later >= PROMISES_MAX_COUNT - 1:
         return False
     message = message_in(conn, frame)
     if message is None:
         return False
     promise = Promise()
     promise.conn, promise.type, promise.exchange, promise.since_ns = conn, frame.type, frame.exchange, monotonic_ns()
-    conn.answering.later += 1
+    conn.responder.later += 1
     conn.fast_path_only = False
     try:
         answer = handler.take(conn.peer, message, promise)
     except Exception:
         # A handler's bug must not break the link: the peer gets an internal error.
-        answer = conn.answering.internal_error(frame.type)
+        answer = conn.responder.internal_error(frame.type)
     if answer is not None and answer is not promise:
         promise.callback(answer)
     return True

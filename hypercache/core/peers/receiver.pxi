@@ -36,7 +36,7 @@ cdef class PeerConnection(Sender):
         link: the link's adapter from `hypercache.net.peers.fast_path`.
     """
 
-    cdef object answering, unsealer, handler_for
+    cdef object responder, unsealer, handler_for
     cdef dict layouts
     # The CommandReply class, the success response for applied records, and its frame for a base peer.
     cdef object reply, success
@@ -71,7 +71,7 @@ cdef class PeerConnection(Sender):
     def __cinit__(self, link):
         cdef int type
         self.version = EXTENDED if self.peer.extended else BASE
-        self.answering, self.unsealer, self.handler_for = link.answering, self.peer.unsealer, self.peer.factory.router.handler_for
+        self.responder, self.unsealer, self.handler_for = link.responder, self.peer.unsealer, self.peer.factory.router.handler_for
         self.layouts = {}
         self.reply, self.success, self.success_frame = link.REPLY, link.TAKEN, link.TAKEN.encode_frame()
         for type, most in enumerate(self.peer.decoder.limits):
@@ -112,14 +112,14 @@ cdef class PeerConnection(Sender):
         # Grow with the data received rather than trust the announced size.
         return min(needed - have, max(have, <size_t>PEER_READ_BYTES))
 
-    cdef bint hears(self) except -1:
+    cdef bint is_receiving(self) except -1:
         """Record that data was received. Return whether the fast path may handle its frames."""
         self.now = self.peer.last_received = self.seconds()
         if self.fast_path_enabled and self.peer.member and self.peer.usable and not self.peer.ended:
             return True
-        hears = self.link.hears()
-        self.fast_path_enabled = hears and self.version == EXTENDED
-        return hears
+        is_receiving = self.link.is_receiving()
+        self.fast_path_enabled = is_receiving and self.version == EXTENDED
+        return is_receiving
 
     cdef int pass_to_python(self, const char* data, size_t size) except -1:
         """Pass data to Python."""
@@ -135,8 +135,8 @@ cdef class PeerConnection(Sender):
         if was_held:
             append_input(&self.partial, data, size, 0)
             data, size = self.partial.ptr, self.partial.size
-        hears = self.hears()
-        if not hears and not was_held:
+        is_receiving = self.is_receiving()
+        if not is_receiving and not was_held:
             # Give Python only what completes its current frame, first the header and then the rest: reads seldom end at a frame
             # boundary.
             for _ in range(2):
@@ -145,8 +145,8 @@ cdef class PeerConnection(Sender):
                     break
                 self.pass_to_python(data, used)
                 data, size = data + used, size - used
-                hears = self.hears()
-        if not hears:
+                is_receiving = self.is_receiving()
+        if not is_receiving:
             self.partial.size = self.needed = 0
             return self.pass_to_python(data, size)
         if size < self.needed:
@@ -196,7 +196,7 @@ cdef class PeerConnection(Sender):
             self.settle()
             self.pass_to_python(data + begin, at - begin)
             self.since_ns = monotonic_ns()
-            if at < size and not self.hears():
+            if at < size and not self.is_receiving():
                 # The fast path is now off, so Python gets the rest.
                 self.pass_to_python(data + at, size - at)
                 return size

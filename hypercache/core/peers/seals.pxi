@@ -81,7 +81,7 @@ cdef int receive_sealed(PeerConnection conn, char* data, size_t size, int64_t no
         data, size = held.ptr, held.size
     try:
         conn.fast_path_only = True
-        pos = receive_verified(conn, data, size, now_ms, &status) if unsealer.fault is None else 0
+        pos = receive_verified(conn, data, size, now_ms, &status) if unsealer.error is None else 0
         if status == PARSE_UNUSUAL:
             # Python reports the error.
             conn.peer.dataReceived(PyBytes_FromStringAndSize(data + pos, size - pos))

@@ -346,7 +346,7 @@ cdef RecordApplier applier_for(dict stores, const char* name, size_t size):
 
 @cython.final
 cdef class RecordApplier:
-    """Applies records to a store without journaling them (`hypercache.store.replica.Replica.apply_put`, `apply_delete`)."""
+    """Applies records to a store without journaling them (`hypercache.store.replica.apply_put`, `apply_delete`)."""
 
     cdef Table table
     cdef object tombstones

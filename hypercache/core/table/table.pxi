@@ -155,7 +155,7 @@ cdef class Table:
         if clock > self.clock:
             self.clock = clock
 
-    def turn_back(self, stamp):
+    def rewind_clock(self, stamp):
         """Reset the clock to this stamp, even if higher ones were made."""
         self.clock = stamp >> 64
 
@@ -307,7 +307,7 @@ cdef class Table:
         cdef Record* record = self.find(key)
         return 0 if record == NULL else self.uses(record)
 
-    def place_of(self, bytes key not None):
+    def address_of(self, bytes key not None):
         """Return the address of a record, or 0 if the key is absent."""
         return <size_t>self.find(key)
 

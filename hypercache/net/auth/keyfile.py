@@ -85,7 +85,7 @@ def read_keys(path: Path) -> tuple[Keyring, int]:
     return keys, status.st_mode
 
 
-def held_keys(path: Path) -> Keyring:
+def read_keyring_or_empty(path: Path) -> Keyring:
     """Like `read_keys`, but return only the keys, and allow the file to be empty or missing."""
     return parse_keys(_contents(path)[0], str(path)) if path.exists() else Keyring(())
 

@@ -35,17 +35,17 @@ class Dispatcher:
     """Dispatches the decoder events of one link.
 
     Attributes:
-        answering: sends the link's responses.
+        responder: sends the link's responses.
     """
 
-    __slots__ = ("_context", "_factory", "_link", "_now_ms", "_served_unauthenticated", "answering")
+    __slots__ = ("_context", "_factory", "_link", "_now_ms", "_served_unauthenticated", "responder")
 
     def __init__(self, link: PeerLink) -> None:
         # `PeerContext` is annotated with `PeerLink`, whose module imports this one.
         from hypercache.net.peers.context import PeerContext
 
         self._context = PeerContext
-        self.answering = Responder(link)
+        self.responder = Responder(link)
         self._link = link
         self._factory = link.factory
         self._now_ms = 0
@@ -55,7 +55,7 @@ class Dispatcher:
     @property
     def pending(self) -> int:
         """The number of responses that are not ready or are queued after one that is not."""
-        return self.answering.pending
+        return self.responder.pending
 
     def dispatch(self, received: list[Any], now_ms: int) -> None:
         """Handle the events of one read. Stops early if the link ends."""
@@ -71,7 +71,7 @@ class Dispatcher:
             error = FRAME_ERRORS.get(kind)
             if error is not None:
                 frame_error = error(event)
-                self.answering.refuse(frame_error, event.extension if kind is events.UnknownType else None)
+                self.responder.refuse(frame_error, event.extension if kind is events.UnknownType else None)
                 if frame_error.stream:
                     link.streams.skipped(frame_error.stream, frame_error.size, told=frame_error.exchange is not None)
             elif kind is events.Garbage:
@@ -115,7 +115,7 @@ class Dispatcher:
                 "a frame from {address} was altered in transit: {reason}", address=link.address, reason=str(error)
             )
         else:
-            self.answering.refuse(FrameError(message_type, error.code, str(error)))
+            self.responder.refuse(FrameError(message_type, error.code, str(error)))
         link.close_after_pending(str(error))
 
     def dispatch_frames(self, frames: list[Any], now_ms: int = 0) -> None:
@@ -136,11 +136,11 @@ class Dispatcher:
                 link.negotiation.received(message, link.decoder.greeting)
             elif message_type == Hello.TYPE and not link.extended:
                 # A peer whose first frame is not Hello is permanently a base peer (wire-protocol.md, section 4).
-                self.answering.refuse(unknown_type(message_type))
+                self.responder.refuse(unknown_type(message_type))
             elif message_type in self._factory.router.answers:
                 self._factory.metrics.unexpected_answers += 1
             else:
-                self.answering.refuse(FrameError(message_type, ErrorCode.NOT_AUTHORIZED, "the handshake is already complete"))
+                self.responder.refuse(FrameError(message_type, ErrorCode.NOT_AUTHORIZED, "the handshake is already complete"))
                 link.close_after_pending("it sent a second Hello")
             return index + 1
         if message_type == KeepAlive.TYPE:
@@ -187,7 +187,7 @@ class Dispatcher:
                 self._served_unauthenticated = True
                 return True
             refusal = "it did not authenticate, which is required"
-        self.answering.refuse(FrameError(message.TYPE, ErrorCode.NOT_AUTHORIZED, "authentication is required"))
+        self.responder.refuse(FrameError(message.TYPE, ErrorCode.NOT_AUTHORIZED, "authentication is required"))
         self._factory.metrics.auth_failures += 1
         self._factory.reports.error("{address} is refused: {reason}", address=link.address, reason=refusal)
         link.close_after_pending(refusal)
@@ -202,8 +202,8 @@ class Dispatcher:
         link, factory = self._link, self._factory
         handle = handler.handle
         context = self._context(link, self._now_ms)
-        answering = self.answering
-        queue, add = answering.turns.row, link.outgoing.frames.append
+        responder = self.responder
+        queue, add = responder.turns.row, link.outgoing.frames.append
         start = index
         repeated = deferred = 0
         started = time.perf_counter()
@@ -214,18 +214,18 @@ class Dispatcher:
             index += 1
             try:
                 response = handle(context, message)
-                if response is factory.last_answer and not queue:
+                if response is factory.last_response and not queue:
                     add(factory.last_frame)
                     repeated += 1
                 elif response is not None:
-                    repeated = answering.count_repeated(repeated)
+                    repeated = responder.count_repeated(repeated)
                     if response.__class__ is Deferred:
                         deferred += 1
-                    answering.answer(response, cls.TYPE)
+                    responder.answer(response, cls.TYPE)
             except Exception:  # noqa: BLE001 - a handler bug must not close the link; the peer gets an error
-                repeated = answering.count_repeated(repeated)
-                answering.answer(answering.internal_error(cls.TYPE), cls.TYPE)
-        answering.count_repeated(repeated)
+                repeated = responder.count_repeated(repeated)
+                responder.answer(responder.internal_error(cls.TYPE), cls.TYPE)
+        responder.count_repeated(repeated)
         self._link.meters.meter(cls.TYPE).handled(index - start, time.perf_counter() - started, deferred)
         return index
 
@@ -241,7 +241,7 @@ class Dispatcher:
             error = FrameError(message_type, ErrorCode.NOT_AUTHORIZED, "authentication is required")
         if error is not None:
             self._link.meters.meter(message_type).received += 1
-            self.answering.refuse(error, extension)
+            self.responder.refuse(error, extension)
             return None
         return handler
 
@@ -329,7 +329,7 @@ class Dispatcher:
 
     def _serve(self, handler: Any, event: events.Extended, stream: Stream | None) -> bool:
         """Pass a request to its handler and respond. Return True if the response is deferred; it releases the stream credit."""
-        message, extension, answering, tracer = event.message, event.extension, self.answering, self._factory.tracer
+        message, extension, responder, tracer = event.message, event.extension, self.responder, self._factory.tracer
         try:
             context = self._context(self._link, self._now_ms, extension, stream)
             if extension.trace is None or tracer is None:
@@ -338,19 +338,19 @@ class Dispatcher:
                 response = tracer.serve(handler.handle, context, message)
         except TraceLoopError as loop:
             # The request has already passed through this node. Reject it, but keep the link.
-            answering.refuse(FrameError(message.TYPE, loop.code, f"malformed message: {loop}"), extension)
+            responder.refuse(FrameError(message.TYPE, loop.code, f"malformed message: {loop}"), extension)
             return False
         except Exception:  # noqa: BLE001 - a handler bug must not close the link; the peer gets an error
-            response = answering.internal_error(message.TYPE, extension=extension)
+            response = responder.internal_error(message.TYPE, extension=extension)
         if response.__class__ is Deferred:
-            answering.reply_later(
+            responder.reply_later(
                 response, message.TYPE, extension, None if stream is None else partial(stream.consumed, event.size)
             )
             return True
-        if response is answering.last_payload_of:
-            answering.repeat(extension.exchange)
+        if response is responder.last_payload_of:
+            responder.repeat(extension.exchange)
         elif response is not None:
-            answering.reply(response, message.TYPE, extension)
+            responder.reply(response, message.TYPE, extension)
         return False
 
     def _fragment_received(self, event: events.PartArrived) -> None:
@@ -371,10 +371,10 @@ class Dispatcher:
                 # The request may have been executed; only its response does not fit.
                 link.exchanges.refuse(extension.exchange, DeadlineError(str(error)))
             else:
-                self.answering.refuse(FrameError(event.type, ErrorCode.RATE_LIMITED, str(error)), extension)
+                self.responder.refuse(FrameError(event.type, ErrorCode.RATE_LIMITED, str(error)), extension)
         except MalformedMessageError as error:
             self._factory.metrics.links_broken += 1
-            self.answering.refuse(FrameError(event.type, error.code, f"malformed message: {error}"), extension)
+            self.responder.refuse(FrameError(event.type, error.code, f"malformed message: {error}"), extension)
             link.close_after_pending(str(error))
         else:
             if complete is not None:
@@ -387,7 +387,7 @@ class Dispatcher:
         if stream is None:
             if extension.exchange is not None:
                 error = FrameError(message.TYPE, ErrorCode.RATE_LIMITED, "its stream has ended or was rejected")
-                self.answering.refuse(error, extension)
+                self.responder.refuse(error, extension)
             return None
         return None if stream.received(message, event.size) else stream
 
@@ -401,7 +401,7 @@ class Dispatcher:
         elif message_type in self._factory.router.answers:
             self._factory.metrics.unexpected_answers += 1
         elif message_type != KeepAlive.TYPE:
-            self.answering.refuse(FrameError(message_type, ErrorCode.NOT_AUTHORIZED, "the handshake is already complete"))
+            self.responder.refuse(FrameError(message_type, ErrorCode.NOT_AUTHORIZED, "the handshake is already complete"))
             self._link.close_after_pending("it sent a second Hello")
 
     def _control(self, message: Message) -> None:

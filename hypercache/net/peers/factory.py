@@ -84,7 +84,7 @@ class PeerFactory(Factory):
         links: the open links, oldest first.
         before_responses: called when a read has been fully dispatched, before its responses are written.
         after_read: called after each read, before its responses are written.
-        last_answer: the response most recently encoded for a base peer.
+        last_response: the response most recently encoded for a base peer.
         last_frame: the encoding of that response.
     """
 
@@ -120,7 +120,7 @@ class PeerFactory(Factory):
         # Links in the handshake, oldest first, and incoming links that may belong to non-members.
         self._handshakes: OrderedDict[PeerLink, None] = OrderedDict()
         self._non_members: set[PeerLink] = set()
-        self.last_answer: Message = KeepAlive()
+        self.last_response: Message = KeepAlive()
         self.last_frame = b""
         # Check timeouts only after the next poll: if this node stalled, data that arrived in time is still in the sockets.
         self._sweep = PeriodicTask(lambda: clock.callLater(0, self._check_timeouts), clock)

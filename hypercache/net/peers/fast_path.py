@@ -35,7 +35,7 @@ class FastPath:
 
     Attributes:
         peer: the link.
-        answering: sends the link's responses.
+        responder: sends the link's responses.
         line: the compiled connection, which decodes frames and encodes some.
         tls: the compiled side of the link's TLS connection; None without TLS.
     """
@@ -44,27 +44,27 @@ class FastPath:
     TAKEN: Final = DONE
     RUN: Final = RequestBatch
 
-    __slots__ = ("_decoder", "_door", "_factory", "answering", "line", "peer", "tls")
+    __slots__ = ("_decoder", "_event_loop", "_factory", "line", "peer", "responder", "tls")
 
     sink_failed = staticmethod(report_sink)
 
-    def __init__(self, link: PeerLink, answering: Responder) -> None:
+    def __init__(self, link: PeerLink, responder: Responder) -> None:
         from hypercache.core._compiled import PeerConnection
 
         self.peer = link
         self._factory = link.factory
         self._decoder = link.decoder
-        self.answering = answering
+        self.responder = responder
         socket, self.tls = direct_socket(link.transport)
         self.line: Any = PeerConnection(self)
         # The compiled event loop, which can also read the socket. None if there is none or the transport is wrapped.
-        self._door: Any = event_loop_of(socket) if link.factory.wall is time.time else None
+        self._event_loop: Any = event_loop_of(socket) if link.factory.wall is time.time else None
 
     def feed(self, data: bytes) -> None:
         """Handle received bytes, and let the compiled event loop do the next reads if possible."""
-        if self._door is not None and self.peer.reading:
+        if self._event_loop is not None and self.peer.reading:
             # Register first: handling the data may pause reading, which undoes the registration.
-            self._door.open_peer(self.peer.transport.fileno(), self.line)
+            self._event_loop.open_peer(self.peer.transport.fileno(), self.line)
         self.line.feed(data, int(self._factory.wall() * 1000))
 
     def failed(self, error: BaseException) -> None:
@@ -72,11 +72,11 @@ class FastPath:
         _log.failure("the link to {address} failed", Failure(error), address=self.peer.address)
         self.peer.transport.abortConnection()
 
-    def hears(self) -> bool:
+    def is_receiving(self) -> bool:
         """Return whether the compiled core may handle frames now."""
         link = self.peer
         # Responses to a base peer must stay in order, and its error count resets only when the decoder sees a valid frame.
-        allowed = link.member if link.extended else not (self.answering.pending or self._decoder.has_errors)
+        allowed = link.member if link.extended else not (self.responder.pending or self._decoder.has_errors)
         return allowed and link.state is LinkState.CONNECTED and not (link.ended or self._decoder.pending_bytes)
 
     def lacking(self) -> int:
@@ -92,15 +92,15 @@ class FastPath:
         """Send a handler's result as the response. None means that the handler raised an exception."""
         extension = Extension(exchange)
         if answer is None:
-            answer = self.answering.internal_error(message_type, extension=extension)
+            answer = self.responder.internal_error(message_type, extension=extension)
         if not isinstance(answer, Deferred):
-            self.answering.reply(answer, message_type, extension)
+            self.responder.reply(answer, message_type, extension)
             return
-        self.answering.reply_later(answer, message_type, extension, None)
-        if self.answering.pending >= PENDING_ANSWERS_MAX_COUNT:
+        self.responder.reply_later(answer, message_type, extension, None)
+        if self.responder.pending >= PENDING_ANSWERS_MAX_COUNT:
             self.peer.update_reading()
 
 
-def fast_path_for(link: PeerLink, answering: Responder) -> FastPath | None:
+def fast_path_for(link: PeerLink, responder: Responder) -> FastPath | None:
     """Return the fast path for a link, or None without the compiled core."""
-    return FastPath(link, answering) if COMPILED else None
+    return FastPath(link, responder) if COMPILED else None

@@ -91,10 +91,10 @@ class Negotiation:
         return greeting
 
     @property
-    def said(self) -> Hello | HelloReply | None:
+    def own_greeting(self) -> Hello | HelloReply | None:
         """This node's Hello or HelloReply; None until it is sent."""
-        said: Hello | HelloReply | None = self._hello if self._link.dialled else self._reply
-        return said
+        own_greeting: Hello | HelloReply | None = self._hello if self._link.dialled else self._reply
+        return own_greeting
 
     def start(self) -> Deferred[None]:
         """Send Hello on an outgoing link.

@@ -155,7 +155,7 @@ class PendingRequests:
         """Fail a numbered request with ``error``."""
         batch = self.numbered.pop(number, None)
         if batch is not None:
-            _tell(batch.sink, number, error)
+            _deliver(batch.sink, number, error)
 
     def refuse_all(self, response_type: int, error: RequestError) -> None:
         """Fail the numbered requests that expect a type of response. The link stays open."""
@@ -178,9 +178,9 @@ class PendingRequests:
         if batch.answered == batch.count and batch.round_trips is not None:
             batch.round_trips.record(self.now - batch.started, batch.count)
         if retry_after_ms is not None and isinstance(message, GenericError):
-            _tell(batch.sink, number, RefusedError(message.error_code, message.message, retry_after_ms / 1000))
+            _deliver(batch.sink, number, RefusedError(message.error_code, message.message, retry_after_ms / 1000))
         else:
-            _tell(batch.sink, number, message)
+            _deliver(batch.sink, number, message)
         return True
 
     def awaits(self, response_type: int) -> bool:
@@ -210,7 +210,7 @@ class PendingRequests:
             batches.popleft()
             if batch.round_trips is not None:
                 batch.round_trips.record(self.now - batch.started, batch.count)
-        _tell(batch.sink, number, message)
+        _deliver(batch.sink, number, message)
         return True
 
     def expire(self, now: float) -> int:
@@ -238,7 +238,7 @@ class PendingRequests:
             batch = self.numbered.pop(number, None)
             # An earlier callback may have closed the link, which fails all remaining requests.
             if batch is not None:
-                _tell(batch.sink, number, error)
+                _deliver(batch.sink, number, error)
         return len(expired)
 
     def fail(self, error: RequestError) -> None:
@@ -253,11 +253,11 @@ class PendingRequests:
         self._waiting = 0
         self.earliest = inf
         for number, batch in numbered.items():
-            _tell(batch.sink, number, error_for(batch))
+            _deliver(batch.sink, number, error_for(batch))
         for batch in batches:
             error = error_for(batch)
             for number in range(batch.first + batch.answered, batch.first + batch.count):
-                _tell(batch.sink, number, error)
+                _deliver(batch.sink, number, error)
 
 
 def sink_of(deferred: Deferred[Any]) -> Sink:
@@ -274,7 +274,7 @@ def sink_of(deferred: Deferred[Any]) -> Sink:
     return sink
 
 
-def _tell(sink: Sink, number: int, result: Message | RequestError) -> None:
+def _deliver(sink: Sink, number: int, result: Message | RequestError) -> None:
     try:
         sink(number, result)
     except Exception:  # noqa: BLE001 - a failing callback must not affect the responses that follow

@@ -76,7 +76,7 @@ class PeerLink(SendingLink):
         relay: the id of the node that relays the link; 0 for a direct link.
         node_id, boot: the peer's node id and boot number; 0 while unknown.
         greeting: the peer's Hello or HelloReply; None for a base peer.
-        said: this node's Hello or HelloReply; None for a base peer.
+        own_greeting: this node's Hello or HelloReply; None for a base peer.
         key_id: the id of the key that authenticated the link; empty if keys are not used.
         expires: when the link's credentials expire, in Unix seconds.
         last_received: reactor time of the last read.
@@ -99,7 +99,7 @@ class PeerLink(SendingLink):
         self.member = False
         self.node_id = self.boot = self.relay = 0
         self.greeting: Hello | HelloReply | None = None
-        self.said: Hello | HelloReply | None = None
+        self.own_greeting: Hello | HelloReply | None = None
         self.key_id = ""
         self.expires = inf
         self.last_received = factory.clock.seconds()
@@ -122,7 +122,7 @@ class PeerLink(SendingLink):
         self.reassembler = Reassembler(self)
         self._dispatcher = Dispatcher(self)
         # The compiled receive path, which sees frames first; None without the compiled core.
-        self._taking: FastPath | None = None
+        self._fast_path: FastPath | None = None
         self.sealer: Sealer | None = None
         self.unsealer: Unsealer | None = None
 
@@ -146,7 +146,7 @@ class PeerLink(SendingLink):
             transport,
             clock=factory.clock,
             address=self.address,
-            on_room=self._on_capacity_changed,
+            on_writable=self._on_capacity_changed,
             on_cut=self._on_overflow,
             limits=factory.settings.batch,
         )
@@ -209,7 +209,7 @@ class PeerLink(SendingLink):
         """
         self.capabilities = capabilities
         if self.negotiation is not None:
-            self.greeting, self.said = self.negotiation.greeting, self.negotiation.said
+            self.greeting, self.own_greeting = self.negotiation.greeting, self.negotiation.own_greeting
         self.key_id = self.greeting.key_id if self.greeting is not None else ""
         self.extended = True
         self.exchanges.in_order = False
@@ -229,18 +229,18 @@ class PeerLink(SendingLink):
         self.outgoing.encode = encode_frames
         self.layering.build(EXTENDED_VERSION, keys, max_frame)
         if keys is not None and capabilities & Capability.SEALS:
-            assert self.said is not None
+            assert self.own_greeting is not None
             assert self.greeting is not None
-            own, other = self.said.nonce, self.greeting.nonce
+            own, other = self.own_greeting.nonce, self.greeting.nonce
             self.sealer, self.unsealer = Sealer(keys[0], own + other, max_frame), Unsealer(keys[1], other + own, max_frame)
             self.outgoing.seal_by(self.sealer.seal)
         self._enable_fast_path()
         self.machine.trust()
 
     def _enable_fast_path(self) -> None:
-        self._taking = fast_path_for(self, self._dispatcher.answering)
-        if self._taking is not None and self.extended:
-            self.line = self._taking.line
+        self._fast_path = fast_path_for(self, self._dispatcher.responder)
+        if self._fast_path is not None and self.extended:
+            self.line = self._fast_path.line
 
     # Life cycle
 
@@ -346,15 +346,15 @@ class PeerLink(SendingLink):
         """Handle all frames that this read completes, on the compiled fast path if possible."""
         unsealer = self.unsealer
         if unsealer is not None:
-            data = unsealer.open(data if self._taking is None else self._taking.line.take_unverified() + data)
-        if self._taking is None:
+            data = unsealer.open(data if self._fast_path is None else self._fast_path.line.take_unverified() + data)
+        if self._fast_path is None:
             self.receive(data)
         elif not self.ended:
-            self._taking.feed(data)
+            self._fast_path.feed(data)
         unsealer = self.unsealer
         if unsealer is not None and not self.ended:
-            if unsealer.fault is not None:
-                self.layers_failed(unsealer.fault)
+            if unsealer.error is not None:
+                self.layers_failed(unsealer.error)
             elif unsealer.held or self._partial_frame.held:
                 self.note_unfinished(self.decoder.pending_bytes, self.decoder.awaited_bytes, progress=bool(data))
 
@@ -433,7 +433,7 @@ class PeerLink(SendingLink):
         """Dispatch the frames that the layers passed up."""
         if self.outgoing.batching:
             self._dispatcher.dispatch_frames(frames)
-        elif self._taking is None or not self._taking.line.handle_frames(frames):
+        elif self._fast_path is None or not self._fast_path.line.handle_frames(frames):
             self.receive_frames(frames)
 
     def layers_failed(self, error: WireError, message_type: int = KeepAlive.TYPE) -> None:

@@ -72,16 +72,16 @@ class Responder:
     def count_repeated(self, count: int) -> int:
         """Count responses that reused the factory's `last_frame`. Return 0, the caller's new count."""
         if count:
-            self._link.meters.meter(self._factory.last_answer.TYPE).sent += count
+            self._link.meters.meter(self._factory.last_response.TYPE).sent += count
         return 0
 
     def _encoded(self, response: Message | None) -> bytes:
         if response is None:
             return b""
         factory = self._factory
-        if response is not factory.last_answer:
+        if response is not factory.last_response:
             factory.last_frame = response.encode_frame()
-            factory.last_answer = response
+            factory.last_response = response
         self._link.meters.meter(response.TYPE).sent += 1
         frame: bytes = factory.last_frame
         return frame

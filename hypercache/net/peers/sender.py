@@ -71,7 +71,7 @@ class SendingLink(Protocol):
             most=factory.settings.streams_max,
             metrics=factory.metrics,
             send_urgent=self._send_urgent,
-            stir=self._schedule_flush,
+            schedule_flush=self._schedule_flush,
         )
         self.departures = Fragmenter(self)
         self.kept = RetainedCommands(self)

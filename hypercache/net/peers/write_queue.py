@@ -97,7 +97,7 @@ class WriteQueue:
 
     Args:
         address: the peer's address, for the log.
-        on_room: called when the transport fills up or drains, and when more frames are queued while it is full.
+        on_writable: called when the transport fills up or drains, and when more frames are queued while it is full.
         on_cut: called when the link is aborted because the peer is not reading.
         limits: the batch thresholds.
 
@@ -124,7 +124,7 @@ class WriteQueue:
         "_limits",
         "_linger",
         "_on_overflow",
-        "_on_room",
+        "_on_writable",
         "_open",
         "_reported_full",
         "_scheduled",
@@ -149,7 +149,7 @@ class WriteQueue:
         *,
         clock: Any,
         address: str,
-        on_room: Callable[[], None],
+        on_writable: Callable[[], None],
         on_cut: Callable[[], None],
         limits: BatchLimits,
     ) -> None:
@@ -171,7 +171,7 @@ class WriteQueue:
         self._seal: Callable[[bytes], bytes] | None = None
         self._clock = clock
         self._address = address
-        self._on_room = on_room
+        self._on_writable = on_writable
         self._on_overflow = on_cut
         self._limits = limits
         # Whether the reactor runs ``callLater(0)`` calls at the end of the same iteration.
@@ -345,7 +345,7 @@ class WriteQueue:
         """Move the frames to the backlog and enforce its limits."""
         self._move_to_backlog()
         self._reported_full = True
-        self._on_room()
+        self._on_writable()
         if self.waiting_bytes > PEER_OUTPUT_MAX_BYTES and self._open:
             _log.warn(
                 "aborting the link to {address}: the peer does not read, and {count} bytes are pending",
@@ -400,7 +400,7 @@ class WriteQueue:
             self.close()
         elif self._open and (self._reported_full or not self.writable):
             self._reported_full = not self.writable
-            self._on_room()
+            self._on_writable()
 
     def _take(self) -> list[Any]:
         """Remove and return the frames for one write, up to the batch limits."""
@@ -442,7 +442,7 @@ class WriteQueue:
         self.writable = False
         if not self._writing and not self._reported_full:
             self._reported_full = True
-            self._on_room()
+            self._on_writable()
 
     def resumeProducing(self) -> None:
         """Resume writing, because the transport's buffer is empty."""

@@ -325,7 +325,7 @@ class EpollReactor:
         self._run_iteration()
         if event_loop is None or self._internal is None:
             return
-        while event_loop.lively and not self._epoll.closed:
+        while event_loop.is_busy and not self._epoll.closed:
             self._is_shared = not self._is_only_reader()
             if self._is_shared:
                 break
@@ -380,7 +380,7 @@ class EpollReactor:
                     self._run_thread_calls()
                 elif selectable is None and self.event_loop is not None:
                     # This may be the wrapped reactor's waker, so return control to it.
-                    self.event_loop.lively = False
+                    self.event_loop.is_busy = False
                 continue
             why: Any = None
             reading = False

@@ -27,7 +27,7 @@ class FileWatch:
         self._paths = tuple(paths)
         self._interval = interval
         self._changed = changed
-        self._accepted = self._seen = self._look()
+        self._accepted = self._seen = self._read_state()
         self._loop = PeriodicTask(self._check, clock)
 
     def start(self) -> None:
@@ -40,18 +40,18 @@ class FileWatch:
 
     def look(self) -> None:
         """Report a change now, without waiting for a second poll. The caller asserts that the files are stable."""
-        state = self._look()
+        state = self._read_state()
         if state != self._accepted and self._changed():
             self._accepted = self._seen = state
 
     def _check(self) -> None:
-        state = self._look()
+        state = self._read_state()
         is_stable = state == self._seen
         self._seen = state
         if is_stable and state != self._accepted and self._changed():
             self._accepted = state
 
-    def _look(self) -> _State:
+    def _read_state(self) -> _State:
         return tuple(_state_of(path) for path in self._paths)
 
 

@@ -34,7 +34,7 @@ class OutputBuffer:
     Large replies go to the transport in chunks. Each chunk that drains shows that the client is reading, however slowly.
 
     Args:
-        on_room: called each time the transport drains.
+        on_writable: called each time the transport drains.
         on_cut: called with the reason if the client must be disconnected.
 
     Attributes:
@@ -50,7 +50,7 @@ class OutputBuffer:
         "_next_quota",
         "_offset",
         "_on_disconnect",
-        "_on_room",
+        "_on_writable",
         "_stall_override",
         "_stall_timer",
         "_transport",
@@ -61,12 +61,12 @@ class OutputBuffer:
     )
 
     def __init__(
-        self, transport: Any, *, clock: Any, limits: ClientLimits, on_room: Callable[[], None], on_cut: Callable[[str], None]
+        self, transport: Any, *, clock: Any, limits: ClientLimits, on_writable: Callable[[], None], on_cut: Callable[[str], None]
     ) -> None:
         self._transport = transport
         self._clock = clock
         self._limits = limits
-        self._on_room = on_room
+        self._on_writable = on_writable
         self._on_disconnect = on_cut
         self._waiting: deque[bytes] = deque()
         self._held: deque[Hold] | None = None  # in order; None if no output is held
@@ -159,7 +159,7 @@ class OutputBuffer:
         """Release the closed connection. Breaking the reference cycles frees it without a garbage collection."""
         self.drop()
         self._transport = None
-        self._on_room, self._on_disconnect = _nothing, _nothing
+        self._on_writable, self._on_disconnect = _nothing, _nothing
 
     def _pump(self) -> None:
         """Write chunks until the transport is full or this iteration's quota is used up."""
@@ -210,7 +210,7 @@ class OutputBuffer:
         if self._closing:
             self._start_stall_timer()
         self._pump()
-        self._on_room()
+        self._on_writable()
 
     def stopProducing(self) -> None:
         """Do nothing; the protocol cleans up when the connection closes."""

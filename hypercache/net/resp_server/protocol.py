@@ -80,7 +80,7 @@ class ClientProtocol(Protocol):
         limits = factory.limits
         parser = RequestParser(value_max_bytes=limits.value_max, buffer_max_bytes=limits.query_buffer)
         self._engine = engine_for(self.session, factory.table, parser, self._ready)
-        self._engine.in_pieces = True
+        self._engine.returns_chunks = True
         self._reading = True
         # Keep reading from a blocked or paused client, because its EOF arrives after its data. That input waits in `_backlog`.
         self._reads_ahead = False
@@ -92,7 +92,7 @@ class ClientProtocol(Protocol):
         self._rejection_timer: Any = None
         # The compiled event loop, its object for this connection, and the socket's own transport; None if Python serves it.
         self._event_loop: Any = None
-        self._line: Any = None
+        self._conn: Any = None
         self._socket: Any = None
         self._has_read = False
         self._addresses = ("?:0", "?:0")
@@ -121,7 +121,7 @@ class ClientProtocol(Protocol):
         # Limits how long one read can run: a few milliseconds, even if each command causes an eviction.
         transport.bufferSize = READ_CHUNK_BYTES
         self._replies = OutputBuffer(
-            transport, clock=factory.clock, limits=factory.limits, on_room=self._resume, on_cut=self._disconnect
+            transport, clock=factory.clock, limits=factory.limits, on_writable=self._resume, on_cut=self._disconnect
         )
         factory.clients[self.session.client_id] = self
         self.session.push = self.push
@@ -131,9 +131,9 @@ class ClientProtocol(Protocol):
             # The certificate is available only after the TLS handshake, so check it at the first read.
             self.dataReceived = self._first_data_received  # type: ignore[method-assign]
         # Registered with the compiled loop only after the first read, which a wrapping factory may need to inspect.
-        self._line = self._compiled_connection(transport)
-        if self._line is not None:
-            self.session.push = self._line.push
+        self._conn = self._compiled_connection(transport)
+        if self._conn is not None:
+            self.session.push = self._conn.push
 
     def _compiled_connection(self, transport: Any) -> Any:
         """Return the connection object for the compiled event loop; None if there is no loop or the socket is wrapped."""
@@ -151,7 +151,7 @@ class ClientProtocol(Protocol):
             self._served = False
             # Lets commands that are still running for this client stop.
             self.session.closing = True
-            self._line = self._socket = None
+            self._conn = self._socket = None
             self._engine.close()
             self._backlog.clear()
             # Break the reference cycles.
@@ -177,7 +177,7 @@ class ClientProtocol(Protocol):
         if not self._served or self.session.closing or self._finishing:
             return
         self._has_read = True
-        self.factory.fed_bytes += len(data)
+        self.factory.python_received_bytes += len(data)
         if not (self._reads_ahead or self._backlog):
             self._feed(data)
             return
@@ -188,7 +188,7 @@ class ClientProtocol(Protocol):
     def _feed(self, data: bytes) -> None:
         factory = self.factory
         replies = self._engine.feed(data, int(factory.wall() * 1000))
-        factory.answered_bytes += len(replies) if isinstance(replies, bytes) else sum(map(len, replies))
+        factory.python_sent_bytes += len(replies) if isinstance(replies, bytes) else sum(map(len, replies))
         self.served(replies)
 
     def served(self, replies: bytes | list[bytes]) -> None:
@@ -215,17 +215,17 @@ class ClientProtocol(Protocol):
     def _enter_fast_path(self) -> None:
         """Let the compiled event loop serve the next reads, if possible."""
         if (
-            self._line is not None
+            self._conn is not None
             and self._has_read
             and self._reading
             and not (self._finishing or self._backlog)
             and self._replies.is_idle
         ):
-            self._event_loop.open(self._socket.fileno(), self._line)
+            self._event_loop.open(self._socket.fileno(), self._conn)
 
     def push(self, message: bytes) -> None:
         """Send a push message through the Python path."""
-        self.factory.answered_bytes += len(message)
+        self.factory.python_sent_bytes += len(message)
         self._replies.write(message)
         if not (self.session.closing or self._engine.stalled):
             self._enter_fast_path()
@@ -279,9 +279,9 @@ class ClientProtocol(Protocol):
         """Close the connection once all replies are sent."""
         if self._killed:
             return
-        if self._line is not None:
+        if self._conn is not None:
             self._event_loop.close(self._socket.fileno())
-            self._line = None
+            self._conn = None
         if not self._replies:
             # The TLS shutdown completes only after the client's close_notify is read.
             self._start_reading()
@@ -373,7 +373,7 @@ class ClientProtocol(Protocol):
 
     def refresh_session(self) -> None:
         """Take the connection out of the compiled loop, so that it reloads session state that other code has changed."""
-        if self._line is not None:
+        if self._conn is not None:
             self._event_loop.close(self._socket.fileno())
 
     def finish(self, stall: float | None = None) -> None:
@@ -411,7 +411,7 @@ class ClientFactory(Factory):
         user_of: maps a client certificate to a user name; None if certificates do not identify users.
         after_feed: called after the commands of each read have run.
         accepted, rejected, cut: counts of accepted, rejected and forcibly closed connections.
-        fed_bytes, answered_bytes: bytes received and sent, excluding those that the compiled event loop handled.
+        python_received_bytes, python_sent_bytes: bytes received and sent, excluding those that the compiled event loop handled.
     """
 
     noisy = False
@@ -429,18 +429,18 @@ class ClientFactory(Factory):
         # Rejected clients that are still connected, oldest first.
         self._refused: dict[ClientProtocol, None] = {}
         # Clients whose commands are held back, with the pause state at that time.
-        self._held_back: dict[ClientProtocol, tuple[int, bool, bool]] = {}
+        self._throttled: dict[ClientProtocol, tuple[int, bool, bool]] = {}
         self._retry: Any = None
         self._drained: Callable[[], None] | None = None
         # HTTP requests are not logged again before this time.
         self._quiet_until = 0.0
         self.failover_log = LogLimiter(_log, clock, "clients closed by a failover")
-        self.accepted = self.rejected = self.cut = self.fed_bytes = self.answered_bytes = 0
+        self.accepted = self.rejected = self.cut = self.python_received_bytes = self.python_sent_bytes = 0
         self._sweep = PeriodicTask(self._close_idle, clock)
 
     def reset_counters(self) -> None:
         """Set the counters to zero."""
-        self.accepted = self.rejected = self.cut = self.fed_bytes = self.answered_bytes = 0
+        self.accepted = self.rejected = self.cut = self.python_received_bytes = self.python_sent_bytes = 0
         core = self.server.core
         if core is not None:
             core.received = core.sent = 0
@@ -449,18 +449,18 @@ class ClientFactory(Factory):
     def bytes_in(self) -> int:
         """The total bytes received from clients."""
         core = self.server.core
-        return self.fed_bytes + (0 if core is None else core.received)
+        return self.python_received_bytes + (0 if core is None else core.received)
 
     @property
     def bytes_out(self) -> int:
         """The total bytes sent to clients."""
         core = self.server.core
-        return self.answered_bytes + (0 if core is None else core.sent)
+        return self.python_sent_bytes + (0 if core is None else core.sent)
 
     @property
     def paused(self) -> int:
         """The number of clients that wait for CLIENT PAUSE to end."""
-        return len(self._held_back) if self.server.pause_until_ms else 0
+        return len(self._throttled) if self.server.pause_until_ms else 0
 
     def buffers(self) -> list[tuple[int, int]]:
         """Return each client's input and output buffer sizes, in bytes."""
@@ -528,7 +528,7 @@ class ClientFactory(Factory):
         """Unregister a closed connection."""
         self._refused.pop(client, None)
         self.clients.pop(client.session.client_id, None)
-        self._held_back.pop(client, None)
+        self._throttled.pop(client, None)
         self._check_drained()
 
     def report_foreign(self, address: str) -> None:
@@ -543,24 +543,24 @@ class ClientFactory(Factory):
 
     def hold_back(self, client: ClientProtocol) -> None:
         """Resume a client later. CLIENT PAUSE or the size of its replies is holding its commands back."""
-        self._held_back[client] = self._pause_state()
+        self._throttled[client] = self._pause_state()
         if self._retry is None or not self._retry.active():
-            self._retry = self.clock.callLater(_PAUSE_POLL_SECONDS, self._resume_held_back)
+            self._retry = self.clock.callLater(_PAUSE_POLL_SECONDS, self._resume_throttled)
 
     def _pause_state(self) -> tuple[int, bool, bool]:
         server = self.server
         return server.pause_until_ms, server.pause_writes_only, server.scheduler.suspended and not server.scripting.is_busy
 
-    def _resume_held_back(self) -> None:
+    def _resume_throttled(self) -> None:
         """Resume the clients whose pause has ended or changed. Skipping the rest keeps 10,000 paused clients cheap."""
         pause = self._pause_state()
         still_paused = pause[0] > self.wall() * 1000 or pause[2]
-        for client, seen in list(self._held_back.items()):
+        for client, seen in list(self._throttled.items()):
             if not (still_paused and seen == pause):
-                del self._held_back[client]
+                del self._throttled[client]
                 client.go_on()
-        if self._held_back and not self._retry.active():
-            self._retry = self.clock.callLater(_PAUSE_POLL_SECONDS, self._resume_held_back)
+        if self._throttled and not self._retry.active():
+            self._retry = self.clock.callLater(_PAUSE_POLL_SECONDS, self._resume_throttled)
 
     def _check_drained(self) -> None:
         """Call the `drain` callback if no connection is left."""

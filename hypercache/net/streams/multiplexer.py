@@ -51,7 +51,7 @@ class Streams:
     Args:
         most: the maximum number of open streams per side.
         send_urgent: sends a link control message ahead of all others.
-        stir: called when there are frames to send. The link must then call `take` soon.
+        schedule_flush: called when there are frames to send. The link must then call `take` soon.
 
     Attributes:
         metrics: the node's message metrics.
@@ -66,12 +66,12 @@ class Streams:
         most: int,
         metrics: MessageMetrics,
         send_urgent: Callable[[Message], None],
-        stir: Callable[[], None],
+        schedule_flush: Callable[[], None],
     ) -> None:
         self.metrics = metrics
         self.send_urgent = send_urgent
         self.held_bytes = 0
-        self._schedule_flush = stir
+        self._schedule_flush = schedule_flush
         self._max_open = min(most, _OPEN_MAX)
         self._parity = 1 if dialled else 0
         self._next = 1 if dialled else 2

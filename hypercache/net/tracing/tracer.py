@@ -11,7 +11,7 @@ from hypercache.changes.traced_keys import TracedKeys
 from hypercache.errors import CommandError, ConfigurationError
 from hypercache.net.tracing.marking import handling
 from hypercache.net.tracing.spans import Exporter, Span
-from hypercache.resp.placement import key_places
+from hypercache.resp.placement import key_positions
 from hypercache.resp.stats.tracing import Sampler
 from hypercache.wire import Message, tracing
 from hypercache.wire.extension import Trace, TraceLoopError
@@ -105,7 +105,7 @@ class Tracer:
             return None
         failed = reply[:1] == b"-"
         if not failed and self.replicates and entry is not None and "write" in entry.flags and entry.has_keys:
-            for index in key_places(entry, request):
+            for index in key_positions(entry, request):
                 self.changed.add(store, request[index], trace)
         if self._exporter is not None:
             # Avoid leaking data: omit the name of an unknown command, and record only an error's code, not its text.

@@ -16,7 +16,7 @@ import msgspec
 from hypercache.changes.dispatcher import Changes, Sink
 from hypercache.levels import ASYNC
 from hypercache.limits import NEAR_PENDING_MAX_COUNT, NEAR_PUSH_RETRY_SECONDS, NEAR_TRACKED_MAX_COUNT
-from hypercache.resp.placement import key_places
+from hypercache.resp.placement import key_positions
 from hypercache.slots import slot_of
 from hypercache.wire.messages import Invalidate, InvalidKey
 
@@ -261,11 +261,11 @@ class LinkReads:
     def follow(self, session: Session, entry: Command, request: list[bytes], run: Run) -> bytes | None:
         """Run a command and track the keys that it reads."""
         if self._tells_own and "readonly" not in entry.flags:
-            keys = frozenset([request[index] for index in key_places(entry, request)])
+            keys = frozenset([request[index] for index in key_positions(entry, request)])
             return self._pusher.run_without_invalidation(self._peer, partial(run, session, entry, request), keys)
         reply = run(session, entry, request)
         if "readonly" in entry.flags and not entry.runs_script:
-            self.reads(session.store, [request[index] for index in key_places(entry, request)])
+            self.reads(session.store, [request[index] for index in key_positions(entry, request)])
         return reply
 
     def reads(self, store: Any, keys: Iterable[bytes]) -> None:

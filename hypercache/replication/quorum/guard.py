@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 
 from hypercache.net.streams.fragments import transfer_seconds
 from hypercache.resp.execution.failover import NO_LEASE
-from hypercache.resp.placement import key_places
+from hypercache.resp.placement import key_positions
 from hypercache.resp.replies import error
 
 if TYPE_CHECKING:
@@ -66,13 +66,13 @@ class QuorumGuard:
         if all(indexes):
             keys = [request[i] for request, i in zip(requests, indexes, strict=True)]
         else:
-            keys = [request[i] for entry, request in zip(entries, requests, strict=True) for i in key_places(entry, request)]
+            keys = [request[i] for entry, request in zip(entries, requests, strict=True) for i in key_positions(entry, request)]
         return primary.hold(keys, done, node.seconds() + timeout, wrote=wrote)
 
 
 def _names_no_key(entry: Command, request: list[bytes]) -> bool:
     """Return True if a command is too malformed to contain its keys. It only gets an error and touches no data."""
-    return entry.has_keys and not entry.runs_script and not key_places(entry, request)
+    return entry.has_keys and not entry.runs_script and not key_positions(entry, request)
 
 
 def bounded(server: ServerContext, call: Call, most: int) -> Call:

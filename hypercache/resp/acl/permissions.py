@@ -9,7 +9,7 @@ import msgspec
 
 from hypercache.resp.acl.rules import ALL, EVERYTHING, READ, WRITE, Selector, User
 from hypercache.resp.glob import Glob
-from hypercache.resp.placement import key_places
+from hypercache.resp.placement import key_positions
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -148,12 +148,12 @@ class _CompiledSelector:
         if self._keys is None or not entry.has_keys:
             return None
         if self._all_read_write:
-            for i in key_places(entry, request):
+            for i in key_positions(entry, request):
                 if not any(matches(request[i]) for matches, _ in self._keys):
                     return 1, i
             return None
         flags = entry.access_of(request)
-        for number, i in enumerate(key_places(entry, request)):
+        for number, i in enumerate(key_positions(entry, request)):
             needed = _required_permissions(flags[min(number, len(flags) - 1)])
             if not any(mode & needed == needed and matches(request[i]) for matches, mode in self._keys):
                 return 1, i

@@ -162,7 +162,7 @@ class Users:
         """Log the session in. Raises CommandError for an unknown or disabled user or a wrong password."""
         account = self.get(name)
         if account is None or not _password_matches(account.user, password):
-            command = session.asked[0] if session.asked else b"AUTH"
+            command = session.current_request[0] if session.current_request else b"AUTH"
             self.denials.add(session, AUTH, command, name)
             raise CommandError(_WRONGPASS)
         session.account, session.authenticated = account, True

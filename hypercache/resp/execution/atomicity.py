@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from hypercache.resp.arguments import is_integer
-from hypercache.resp.placement import key_places, only_slot
+from hypercache.resp.placement import key_positions, only_slot
 from hypercache.slots import slot_of
 
 if TYPE_CHECKING:
@@ -25,7 +25,7 @@ def atomic_slot(entry: Command, request: list[bytes]) -> int:
     """Return the slot that a command accesses if it is not split: `NO_SLOT`, `SEVERAL_SLOTS` or a slot number."""
     if entry.everywhere or (entry.reaches is not None and entry.reaches(request)):
         return SEVERAL_SLOTS
-    if entry.channels or not key_places(entry, request):
+    if entry.channels or not key_positions(entry, request):
         return NO_SLOT
     slot = only_slot(entry, request)
     return slot if slot >= 0 else SEVERAL_SLOTS

@@ -20,7 +20,7 @@ from hypercache.resp.execution.confirmation import Confirmation
 from hypercache.resp.execution.internal_request import runs_locally, submit
 from hypercache.resp.execution.run_as import as_user, unwrap_request
 from hypercache.resp.lua.eval import fetch
-from hypercache.resp.placement import key_places
+from hypercache.resp.placement import key_positions
 from hypercache.resp.replies import array, bulks, error, null_array
 from hypercache.resp.reply_limit import transaction_replies
 from hypercache.resp.session import Session
@@ -155,7 +155,7 @@ def run_batch(
     ``watched_elsewhere`` has the store, key and mark of each watched key of another store with the same primary.
     """
     store, log = session.store, session.store.log
-    keys = [request[i] for entry, request in commands for i in key_places(entry, request)]
+    keys = [request[i] for entry, request in commands for i in key_positions(entry, request)]
     requests = [[_WATCHED, other.name.encode(), key, mark] for other, key, mark in watched_elsewhere]
     requests += [as_user(session, *each) for each in commands]
     has_scripts = any(entry.runs_script for entry, _ in commands)

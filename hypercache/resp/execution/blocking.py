@@ -28,7 +28,7 @@ from hypercache.resp.execution.remote_blocking import (
     RemoteSubscriptions,
     kind_of,
 )
-from hypercache.resp.placement import key_places
+from hypercache.resp.placement import key_positions
 from hypercache.resp.replies import NIL2, NIL3, ONE, ZERO, error, null_array
 from hypercache.slots import slot_of
 
@@ -113,7 +113,7 @@ class BlockedClient(Waiter):
     ) -> None:
         blocks = entry.blocks
         assert blocks is not None, "only blocking commands wait"
-        store_keys = [(session.store, key) for key in dict.fromkeys(request[i] for i in key_places(entry, request))]
+        store_keys = [(session.store, key) for key in dict.fromkeys(request[i] for i in key_positions(entry, request))]
         super().__init__(waiting, store_keys, blocks.kind, error(blocks.gone) if blocks.gone else b"", done)
         self.session = session
         self.entry = entry
@@ -315,7 +315,7 @@ class WaitQueues:
             return False
         if not entry.deletes:
             return self.claimed_key(session, [(entry, request)]) is not None
-        return any((session.store, request[i]) in self._queues for i in key_places(entry, request))
+        return any((session.store, request[i]) in self._queues for i in key_positions(entry, request))
 
     @property
     def has_claims(self) -> bool:
@@ -327,7 +327,7 @@ class WaitQueues:
         store, router = session.store, self._server.router
         if not self.has_claims or router is None or not router.is_unsharded(store) or router.owned(store) is not None:
             return None
-        store_keys = ((store, request[i]) for entry, request in commands for i in key_places(entry, request))
+        store_keys = ((store, request[i]) for entry, request in commands for i in key_positions(entry, request))
         return next((each for each in store_keys if each in self._queues and self._is_claimed(each)), None)
 
     def defer(self, claimed: Place, resume: Callable[[], None]) -> None:
@@ -338,7 +338,7 @@ class WaitQueues:
     def run_after_waiters(self, session: Session, entry: Command, request: list[bytes], done: Callable[[bytes], None]) -> None:
         """Run a command that `competes` once the waiters have been served, or after `BLOCKED_PRIORITY_SECONDS`."""
         blocks = entry.blocks is not None
-        store_keys = [(session.store, request[i]) for i in key_places(entry, request)]
+        store_keys = [(session.store, request[i]) for i in key_positions(entry, request)]
         claimed = next(
             (store_key for store_key in store_keys if self._is_claimed(store_key, session.origin_link if blocks else None)), None
         )

@@ -46,7 +46,7 @@ class Engine(Executor):
         "_replies_max",
         "_set",
         "_unread",
-        "in_pieces",
+        "returns_chunks",
         "stalled_requests",
     )
 
@@ -71,7 +71,7 @@ class Engine(Executor):
         router = session.server.router
         self._relays = router is not None and router.relays
         # Whether `feed` and `run` may return large replies as a list of chunks, which avoids a copy.
-        self.in_pieces = False
+        self.returns_chunks = False
         # Whether the current replies include a large one.
         self._has_large_reply = False
         parser.authenticated = session.authenticated
@@ -130,7 +130,7 @@ class Engine(Executor):
             self._unread = []
 
     def feed(self, data: bytes, now_ms: int) -> bytes | list[bytes]:
-        """Run received data and return the replies, joined unless `in_pieces`. Close afterwards if `Session.closing` is set."""
+        """Run received data and return the replies, joined unless `returns_chunks`. Then close if `Session.closing` is set."""
         session = self._session
         if session.tracking is not None and not session.forwarded:
             # Send invalidations before replies that may reflect later changes.
@@ -161,7 +161,7 @@ class Engine(Executor):
                 requests = self._parser.take(data)
                 if requests:
                     self._begin(requests, replies)
-                self._protocol_error = self._parser.fault
+                self._protocol_error = self._parser.error
             else:
                 self._protocol_error = self._feed_unauthenticated(data, replies)
         if self._protocol_error is not None and not session.closing and not self.stalled_requests:
@@ -173,7 +173,7 @@ class Engine(Executor):
             return replies[0]
         if self._has_large_reply:
             self._has_large_reply = False
-            if self.in_pieces:
+            if self.returns_chunks:
                 return replies
         return b"".join(replies)
 
@@ -193,7 +193,7 @@ class Engine(Executor):
         return None
 
     def run(self, requests: list[list[bytes]], now_ms: int, size: int) -> bytes | list[bytes]:
-        """Run already parsed requests while none is stalled. Returns the replies, joined unless `in_pieces`."""
+        """Run already parsed requests while none is stalled. Returns the replies, joined unless `returns_chunks`."""
         session = self._session
         if session.keyspace.now_ms != now_ms:
             session.keyspace.advance(now_ms)
@@ -203,7 +203,7 @@ class Engine(Executor):
         self._begin(requests, replies)
         return self._joined(replies)
 
-    def answer_later(self, request: list[bytes], took_ns: int) -> bytes | list[bytes]:
+    def defer_reply(self, request: list[bytes], took_ns: int) -> bytes | list[bytes]:
         """Wait for the reply to a request that the compiled engine ran for ``took_ns``; return it if it is there already."""
         entry = self._table.resolve(request)
         assert entry is not None, "it has run"

@@ -136,14 +136,14 @@ class Executor:
         if entry.touches_session:
             self._rebind = True
         session, waiting = self._session, self._session.server.waiting
-        if (entry.takes_time or entry.sees_queues) and session.transaction is None:
+        if (entry.may_be_slow or entry.sees_queues) and session.transaction is None:
             run = self._run_later(entry, request)
             if run is not None:
                 session.last_command = entry.name
                 entry.calls += 1
                 session.later = partial(run, session, entry, request)
                 return None
-        session.asked = request
+        session.current_request = request
         reply = perform(session, entry, request)
         if waiting is not None and waiting.pending:
             waiting.serve()
@@ -339,7 +339,7 @@ class Executor:
             return True
         if entry.may_span and self._switch_for(entry, request) is not None:
             return True
-        return entry.answers_later or ((entry.takes_time or entry.sees_queues) and self._run_later(entry, request) is not None)
+        return entry.answers_later or ((entry.may_be_slow or entry.sees_queues) and self._run_later(entry, request) is not None)
 
     def _must_wait(self, entry: Command, request: list[bytes]) -> bool:
         """Return True if a command must wait for a pause or a suspended script to end."""

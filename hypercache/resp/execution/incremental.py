@@ -40,7 +40,7 @@ def run_to_completion(walk: Walk) -> bytes:
 def run_incrementally(session: Session, args: list[bytes], walk: Walk) -> bytes | None:
     """Run a walk in steps if its reply may be deferred, otherwise at once. ``args`` must be the command's own list object."""
     steps = session.server.steps
-    if steps is None or session.asked is not args:
+    if steps is None or session.current_request is not args:
         return run_to_completion(walk)
     session.later = partial(steps.go, session, walk)
     return None

@@ -27,7 +27,7 @@ def call_here(session: Session, entry: Command, request: list[bytes]) -> bytes:
         return error(OUT_OF_MEMORY)
     if session.server.write_refusal and "write" in entry.flags:
         return error(session.server.write_refusal)
-    session.asked = request
+    session.current_request = request
     return finish_call(session, call(session, entry, request))
 
 

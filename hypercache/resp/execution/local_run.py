@@ -11,7 +11,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from hypercache.resp.execution.call import DeferredReplyError
-from hypercache.resp.placement import key_places
+from hypercache.resp.placement import key_positions
 from hypercache.resp.replies import error
 
 if TYPE_CHECKING:
@@ -208,7 +208,7 @@ class _Pipeline:
 
     def _keys_of(self, index: int) -> list[bytes]:
         request = self._requests[index]
-        return [request[i] for i in key_places(self._entries[index], request)]
+        return [request[i] for i in key_positions(self._entries[index], request)]
 
     def _wait(self, index: int, *, fetches: bool) -> None:
         """Make a command, and all after it, wait for memory."""

@@ -8,7 +8,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from hypercache.errors import CommandError
-from hypercache.resp.placement import key_places
+from hypercache.resp.placement import key_positions
 from hypercache.resp.table import Command, command
 
 if TYPE_CHECKING:
@@ -24,7 +24,7 @@ def as_user(session: Session, entry: Command, request: list[bytes]) -> list[byte
     account = session.account
     if account.permissions is None or not entry.runs_script:
         return request
-    keys = [request[i] for i in key_places(entry, request)]
+    keys = [request[i] for i in key_positions(entry, request)]
     return [_AS.encode(), account.name.encode(), account.user.format(), b"%d" % len(keys), *keys, *request]
 
 

@@ -15,7 +15,7 @@ from hypercache.resp.commands.streams.entries import xadd_options
 from hypercache.resp.execution.batch import have_changed, propose_if_unchanged, small_digest
 from hypercache.resp.execution.call import call
 from hypercache.resp.execution.run_at import with_fixed_time
-from hypercache.resp.placement import key_places
+from hypercache.resp.placement import key_positions
 from hypercache.resp.pubsub.channels import CHANNEL, SHARD
 from hypercache.resp.replies import error, integer, null_array
 from hypercache.resp.reply_scanner import elements, text_of
@@ -108,7 +108,7 @@ class Draft:
             self.is_stale = self.is_stale or have_changed(self._base, self._large)
         if self.is_stale:
             return error(_TOO_MANY_CONFLICTS)
-        keys = [request[i] for i in key_places(entry, request)]
+        keys = [request[i] for i in key_positions(entry, request)]
         self._access(keys)
         writes, log = "write" in entry.flags, self._base.log
         refusal = log.refuses(entry, request) if writes and log is not None else None

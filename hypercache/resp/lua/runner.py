@@ -22,7 +22,7 @@ from hypercache.resp.lua.cache import FunctionCache, Script, ScriptCache
 from hypercache.resp.lua.optimistic_run import Draft, KeyLocks, OptimisticRun
 from hypercache.resp.lua.shebang import ScriptFlag
 from hypercache.resp.parser import RequestParser
-from hypercache.resp.placement import key_places, pattern_slot, spread_error
+from hypercache.resp.placement import key_positions, pattern_slot, spread_error
 from hypercache.resp.replies import Pieces, error
 from hypercache.resp.session import Session
 from hypercache.resp.table import Command, Shares
@@ -383,7 +383,7 @@ class Scripting:
             return
         stores = other_databases(session, entry, request)
         if owned is not None:
-            spans = entry.everywhere or not all(owned[slot_of(request[i])] for i in key_places(entry, request))
+            spans = entry.everywhere or not all(owned[slot_of(request[i])] for i in key_positions(entry, request))
         elif auto.records(run.caller, run.store):
             run.accessed = joined(run.accessed, atomic_slot(entry, request))
             spans = run.accessed == SEVERAL_SLOTS
@@ -400,7 +400,7 @@ class Scripting:
             slot = _matched_slot(entry, request)
             if slot < 0 or not owned[slot]:
                 return spread_error(run.store, f"{entry.name.upper()} in a script")
-        for i in key_places(entry, request):
+        for i in key_positions(entry, request):
             if request[i] in run.keys:
                 continue
             if run.waits:

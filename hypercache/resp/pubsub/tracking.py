@@ -12,7 +12,7 @@ from itertools import islice
 from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.limits import TRACKED_KEYS_MAX_COUNT
-from hypercache.resp.placement import key_places
+from hypercache.resp.placement import key_positions
 from hypercache.resp.replies import array, bulk, bulks, integer, nil, push
 
 if TYPE_CHECKING:
@@ -103,13 +103,13 @@ class Tracking:
             # Process earlier writes first, so that they are not attributed to this client.
             trackers.catch_up()
             reply = run(session, entry, request)
-            trackers.writer = self, frozenset([request[i] for i in key_places(entry, request)])
+            trackers.writer = self, frozenset([request[i] for i in key_positions(entry, request)])
             trackers.catch_up()
             trackers.writer = None
         else:
             reply = run(session, entry, request)
         if "readonly" in entry.flags and not entry.runs_script and self.remembers:
-            self.reads(session.store, [request[i] for i in key_places(entry, request)])
+            self.reads(session.store, [request[i] for i in key_positions(entry, request)])
         return reply
 
     def reads(self, store: Any, keys: Iterable[bytes]) -> None:
@@ -126,7 +126,7 @@ class Tracking:
             request[i]
             for entry, request in commands
             if "readonly" in entry.flags or entry.runs_script or entry.name == _BATCH
-            for i in key_places(entry, request)
+            for i in key_positions(entry, request)
         ]
         self._trackers.read(self.number, store.name, keys, elsewhere=True)
         return bool(keys)
@@ -136,7 +136,7 @@ class Tracking:
         if not self.noloop:
             return ()
         return tuple(
-            dict.fromkeys(request[i] for entry, request in commands if _may_write(entry) for i in key_places(entry, request))
+            dict.fromkeys(request[i] for entry, request in commands if _may_write(entry) for i in key_positions(entry, request))
         )
 
     def wrote(self, store: str, keys: Collection[bytes], *, surely: bool) -> None:

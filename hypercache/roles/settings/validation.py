@@ -21,7 +21,7 @@ from hypercache.errors import ConfigurationError
 from hypercache.net.addresses import advertised_address, parse_address
 from hypercache.net.auth.providers import check_provider
 from hypercache.net.auth.users_file import UsersFile
-from hypercache.net.endpoints import are_one_place, endpoint_string, make_endpoint
+from hypercache.net.endpoints import endpoint_string, is_same_address, make_endpoint
 from hypercache.net.layers.built_in import built_in_layers
 from hypercache.net.tls.context import check_settings, make_contexts
 from hypercache.net.tracing import make_exporter
@@ -115,7 +115,7 @@ def _check_places(settings: Settings, section: str, other: str) -> None:
     """Check that two ports do not have the same address."""
     one, two = (getattr(settings, each).listen for each in (section, other))
     first, second = endpoint_string(one, f"{section}.listen"), endpoint_string(two, f"{other}.listen")
-    if first is not None and second is not None and are_one_place(first, second):
+    if first is not None and second is not None and is_same_address(first, second):
         raise ConfigurationError(f"{other}.listen = {two!r} is where {section}.listen is already; choose another port")
 
 

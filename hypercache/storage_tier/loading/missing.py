@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Protocol
 
-from hypercache.resp.placement import key_places
+from hypercache.resp.placement import key_positions
 from hypercache.resp.table import Command, Needs
 
 if TYPE_CHECKING:
@@ -29,11 +29,11 @@ def missing_keys(store: PeekableStore, entries: Sequence[Command], requests: Seq
             continue
         needs = entry.needs_of(request)
         if needs >= least:
-            for index in (entry.only_key,) if entry.only_key else key_places(entry, request):
+            for index in (entry.only_key,) if entry.only_key else key_positions(entry, request):
                 key = request[index]
                 if key not in overwritten and store.peek(key) is None:
                     missing[key] = None
         elif len(entries) > 1 and needs == Needs.NOTHING:
             # This command overwrites its keys, so later commands in the batch need no fetch.
-            overwritten.update(request[index] for index in key_places(entry, request))
+            overwritten.update(request[index] for index in key_positions(entry, request))
     return list(missing)

@@ -28,7 +28,7 @@ from hypercache.limits import (
     LOADING_WAITING_MAX_COUNT,
 )
 from hypercache.net.outage_log import Outage
-from hypercache.resp.placement import key_places
+from hypercache.resp.placement import key_positions
 from hypercache.resp.table import Command, Needs
 from hypercache.slots import slot_of
 from hypercache.storage_tier.loading.missing import missing_keys
@@ -166,13 +166,13 @@ class OriginSource:
         if store.level == QUORUM and not all(
             _may_write(store, request[index])
             for entry, request in zip(entries, requests, strict=True)
-            for index in key_places(entry, request)
+            for index in key_positions(entry, request)
         ):
             # The slot has moved, so the commands will be forwarded to its new primary.
             return False
         for entry, request in zip(entries, requests, strict=True):
             if entry.deletes:
-                self._invalidate(store, [request[index] for index in key_places(entry, request)])
+                self._invalidate(store, [request[index] for index in key_positions(entry, request)])
         missing = missing_keys(store, entries, requests, self.needs)
         if self.freshness:
             self._refresh_due(store, entries, requests)
@@ -232,7 +232,7 @@ class OriginSource:
         for entry, request in zip(entries, requests, strict=True):
             if entry.needs_of(request) < Needs.VALUE:
                 continue
-            for index in key_places(entry, request):
+            for index in key_positions(entry, request):
                 freshness = self.freshness.get((store.name, request[index]))
                 if freshness is not None:
                     self._refresh_one(store, request[index], freshness)

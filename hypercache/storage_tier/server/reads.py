@@ -81,7 +81,7 @@ class ReadHandler:
             return GenericError(ErrorCode.NOT_AUTHORIZED, 0, "only members are served here")
         parser = RequestParser()
         requests = list(parser.take(message.commands))
-        if parser.fault is not None or parser.buffered_bytes:
+        if parser.error is not None or parser.buffered_bytes:
             return GenericError(ErrorCode.MALFORMED_MESSAGE, 0, "malformed commands")
         store = message.store or _DEFAULT_STORE
         # The link recognizes an asynchronous response by the exact type Deferred, so do not return a subclass.

@@ -47,7 +47,7 @@ class Linked:
         remote._decoder.extended = True
         self.seal: Any = bytes
         if sealed:
-            link.said = link.greeting = hello()
+            link.own_greeting = link.greeting = hello()
             link.establish(Capability.SEALS, SimpleNamespace(keys=KEYS, expires=inf), MAX_FRAME)
             unsealer, take = Unsealer(KEYS[0], bytes(64), MAX_FRAME), remote.dataReceived
             self.seal = Sealer(KEYS[1], bytes(64), MAX_FRAME).seal
@@ -230,7 +230,7 @@ async def test_paused_socket_is_not_handed_to_the_event_loop_which_would_miss_it
     await both.ask(1, "INCR", "n")
     both.link.pause_reading()
     # The rest of the read that caused the pause.
-    both.link._taking._door = SimpleNamespace(open_peer=lambda *_: pytest.fail("it was given to the door"))
+    both.link._fast_path._event_loop = SimpleNamespace(open_peer=lambda *_: pytest.fail("it was given to the door"))
     both.link.dataReceived(command(2, "INCR", "n"))
     await until(lambda: both.remote.events)
     both.link.resume_reading()

@@ -140,7 +140,7 @@ def test_frames_sent_from_the_writable_callback_are_written() -> None:
         while written.out.writable and waiting:
             written.out.put(a(waiting.popleft(), 50_000))
 
-    written.out._on_room = produce
+    written.out._on_writable = produce
     produce()
     for _ in range(100):
         written.turn()

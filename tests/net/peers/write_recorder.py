@@ -72,7 +72,7 @@ class Written:
             self.transport,
             clock=self.clock,
             address="there",
-            on_room=lambda: self.rooms.append(self.out.writable),
+            on_writable=lambda: self.rooms.append(self.out.writable),
             on_cut=self._cut,
             limits=limits or BatchLimits(),
         )

@@ -47,7 +47,7 @@ class Alone(Served):
         # The first, short iteration has nothing to do.
         timeout = self.real.timeout
         self.real.timeout = lambda: (acts and self.client.sendall(ACT)) or timeout()
-        self.event_loop.lively = True
+        self.event_loop.is_busy = True
         began = time.monotonic()
         self.lean.doRead()
         return not acts and time.monotonic() - began < LONG_SECONDS / 2
@@ -87,7 +87,7 @@ def waits_of(lean: EpollReactor) -> list[float]:
 
     def serve(seconds: float = 0.001, **_: object) -> tuple[()]:
         waits.append(seconds)
-        lean.event_loop.lively = seconds < LONG_SECONDS
+        lean.event_loop.is_busy = seconds < LONG_SECONDS
         return ()
 
     door, lean.event_loop = lean.event_loop, SimpleNamespace(serve=serve)
@@ -130,7 +130,7 @@ def test_idle_iteration_returns_to_the_real_reactor(alone: Alone, monkeypatch: p
     monkeypatch.setattr(lean_module, "LONG_ITERATION_SECONDS", 0.01)
     turns: list[None] = []
     alone.real.timeout = lambda: 0 if len(turns) > 9 else turns.append(None)
-    alone.event_loop.lively = True
+    alone.event_loop.is_busy = True
     alone.lean.doRead()
     assert len(turns) == 1
 

@@ -31,7 +31,9 @@ class Side:
         self.urgent: deque[Any] = deque()
         self.wire: deque[Any] = deque()
         self.stirred = 0
-        self.streams = Streams(dialled=dialled, most=most, metrics=self.metrics, send_urgent=self.urgent.append, stir=self._stir)
+        self.streams = Streams(
+            dialled=dialled, most=most, metrics=self.metrics, send_urgent=self.urgent.append, schedule_flush=self._stir
+        )
         self.parity = 1 if dialled else 0
         self.other: Side
         self.got: defaultdict[int, list[bytes]] = defaultdict(list)

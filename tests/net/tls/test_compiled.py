@@ -278,7 +278,7 @@ def test_randomly_split_delayed_and_damaged_records_never_give_a_wrong_reply(tmp
     with closing(Server(tmp_path)) as server:
         for seed in range(20):
             RandomClient(server).play(random.Random(seed))
-        assert server.clients.bytes_in > server.clients.fed_bytes, "the event loop has read some of the requests"
+        assert server.clients.bytes_in > server.clients.python_received_bytes, "the event loop has read some of the requests"
 
 
 def test_installed_libraries_allow_compiled_tls() -> None:

@@ -79,7 +79,7 @@ def test_large_argument_is_stored_and_returned_without_copying() -> None:
         client.raw(data[at : at + 32768])
     held = client.session.store.get(b"a")
     assert held == value
-    client.engine.in_pieces = True
+    client.engine.returns_chunks = True
     replies = client.run("get", "a")
     if COMPILED:
         assert replies[1] is held

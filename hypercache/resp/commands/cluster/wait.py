@@ -167,7 +167,7 @@ def wait(session: Session, args: list[bytes]) -> bytes | None:
     if timeout_ms < 0:
         raise CommandError("ERR timeout is negative")
     copies = session.server.copies
-    if copies is None or session.asked is not args:
+    if copies is None or session.current_request is not args:
         # WAIT does not block inside a transaction.
         return ZERO
     known = copies.known(session)

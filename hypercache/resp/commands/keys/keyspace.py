@@ -248,7 +248,7 @@ def flushall(session: Session, args: list[bytes]) -> bytes | None:
     check_flush(args)
     router = session.server.router
     if router is not None and router.has_peers and session.store.log is None:
-        if session.asked is args:
+        if session.current_request is args:
             session.later = partial(router.flush_all, session, args, partial(call_here, session))
             return None
         if not router.holds_all:

@@ -10,7 +10,7 @@ from hypercache.resp.glob import Glob
 from hypercache.resp.metadata.key_specs import legacy_range, specs_of
 from hypercache.resp.metadata.syntax import arguments_of
 from hypercache.resp.metadata.tips import tips_of
-from hypercache.resp.placement import key_places
+from hypercache.resp.placement import key_positions
 from hypercache.resp.replies import array, bulk, described, integer, mapping, nil, set_of, simple, text
 from hypercache.resp.reply_limit import check_repeats
 from hypercache.resp.table import Command, command, help_command
@@ -83,13 +83,13 @@ def _docs(resp: int, entry: Command) -> bytes:
     return described(resp, docs)
 
 
-def key_positions(entry: Command, args: list[bytes]) -> Sequence[int]:
+def _checked_key_positions(entry: Command, args: list[bytes]) -> Sequence[int]:
     """Return the indexes of the arguments that are keys. Raises CommandError if there are none, or too few arguments."""
     if not entry.has_keys:
         raise CommandError("ERR The command has no key arguments")
     if not entry.accepts(len(args)):
         raise CommandError("ERR Invalid number of arguments specified for command")
-    positions = key_places(entry, args)
+    positions = key_positions(entry, args)
     if not positions and not entry.runs_script:
         raise CommandError("ERR The command has no key arguments")
     return positions
@@ -199,7 +199,7 @@ def command_list(session: Session, args: list[bytes]) -> bytes:
 )
 def command_getkeys(session: Session, args: list[bytes]) -> bytes:
     inner = args[2:]
-    return array([bulk(inner[position]) for position in key_positions(_entry_of(session, inner), inner)])
+    return array([bulk(inner[position]) for position in _checked_key_positions(_entry_of(session, inner), inner)])
 
 
 @_command(
@@ -219,7 +219,7 @@ def command_getkeysandflags(session: Session, args: list[bytes]) -> bytes:
     return array(
         [
             array([bulk(inner[position]), set_of(session.resp, key_flags[min(i, len(key_flags) - 1)])])
-            for i, position in enumerate(key_positions(entry, inner))
+            for i, position in enumerate(_checked_key_positions(entry, inner))
         ]
     )
 

@@ -23,7 +23,7 @@ from hypercache.resp.arguments import (
     slice_bounds,
 )
 from hypercache.resp.execution.incremental import run_incrementally
-from hypercache.resp.placement import all_ok, in_their_places
+from hypercache.resp.placement import all_ok, merge_in_key_order
 from hypercache.resp.pubsub.keyspace_events import notify
 from hypercache.resp.replies import EMPTY_BULK, OK, ONE, ZERO, Pieces, bulk, bulk_or_nil, integer, nil
 from hypercache.resp.reply_limit import check_repeats
@@ -348,7 +348,7 @@ def psetex(session: Session, args: list[bytes]) -> bytes:
     "readonly fast",
     "Returns the string values of one or more keys.",
     keys=(1, -1, 1),
-    joiner=in_their_places,
+    joiner=merge_in_key_order,
     syntax="&key...",
     tips="request_policy:multi_shard",
 )

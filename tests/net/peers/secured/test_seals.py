@@ -80,7 +80,7 @@ def test_sealed_data_round_trips_for_any_length_and_chunking(seed: int) -> None:
     cuts = sorted(rng.sample(range(len(stream)), rng.choice([0, 5, len(stream)])))
     opened = [unsealer.open(stream[begin:end]) for begin, end in zip([0, *cuts], [*cuts, None], strict=True)]
     assert b"".join(opened) == b"".join(writes)
-    assert (unsealer.fault, unsealer.held) == (None, b"")
+    assert (unsealer.error, unsealer.held) == (None, b"")
 
 
 @pytest.mark.parametrize("lacking", ["dialler", "listener"])
