@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from tests.chaos.cluster import ChaosCluster, ChaosNode
 
 PLAN_SECONDS: Final = 90.0
-AWAY_SECONDS: Final = 4.0
+OFFLINE_SECONDS: Final = 4.0
 """Comfortably longer than the failure detection time."""
 
 
@@ -112,7 +112,7 @@ class DataNemesis:
         node = self._rng.choice(self._cluster.serving)
         node.kill()
         self.note(f"killed node {node.number}")
-        await asyncio.sleep(AWAY_SECONDS)
+        await asyncio.sleep(OFFLINE_SECONDS)
         await self._cluster.restart(node)
         self.note(f"started node {node.number} again")
 
@@ -121,7 +121,7 @@ class DataNemesis:
         node = self._rng.choice(self._cluster.serving)
         node.pause()
         self.note(f"paused node {node.number}")
-        await asyncio.sleep(self._rng.uniform(1.0, AWAY_SECONDS))
+        await asyncio.sleep(self._rng.uniform(1.0, OFFLINE_SECONDS))
         node.go_on()
         self.note(f"node {node.number} goes on")
 
@@ -146,7 +146,7 @@ class DataNemesis:
     async def _cut(self, some: set[int]) -> None:
         self._cluster.wires.set(self._cluster.ways(some), BLOCKED)
         self.note(f"cut off {sorted(some)}")
-        await asyncio.sleep(self._rng.uniform(1.0, AWAY_SECONDS))
+        await asyncio.sleep(self._rng.uniform(1.0, OFFLINE_SECONDS))
         self._cluster.wires.heal()
         self.note("healed")
 

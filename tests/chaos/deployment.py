@@ -9,7 +9,7 @@ from hypercache.storage_tier.backends.lmdb_backend import LMDBEngine
 from hypercache.storage_tier.backends.redis_backend import RedisEngine
 from tests.chaos.clients import Connection, LostError
 from tests.chaos.cluster import ChaosCluster
-from tests.chaos.data_nemesis import AWAY_SECONDS, DataNemesis
+from tests.chaos.data_nemesis import OFFLINE_SECONDS, DataNemesis
 from tests.chaos.deployment_load import NEAR_SECONDS
 from tests.chaos.wires import BLOCKED, FAIR
 from tests.conftest import free_port
@@ -116,8 +116,8 @@ class WholeNemesis(DataNemesis):
         super().__init__(whole, rng)
         self._whole = whole
         self.harms |= {
-            "a node hears nobody": lambda: self._deafen(to=False, back=True),
-            "nobody hears a node": lambda: self._deafen(to=True, back=False),
+            "a node hears nobody": lambda: self._drop_traffic(to=False, back=True),
+            "nobody hears a node": lambda: self._drop_traffic(to=True, back=False),
         }
         self.asides: dict[str, Callable[[], Awaitable[None]]] = {
             "nothing": _nothing,
@@ -139,11 +139,11 @@ class WholeNemesis(DataNemesis):
         without = {"add a node"} if count >= NODES_MAX_COUNT else {"remove a node"} if count <= NODES_COUNT else set()
         return [name for name in (*self.moves, *self.harms) if name not in without]
 
-    async def _deafen(self, *, to: bool, back: bool) -> None:
+    async def _drop_traffic(self, *, to: bool, back: bool) -> None:
         number = self._rng.choice(self._cluster.serving).number
         self._cluster.wires.set(self._cluster.ways({number}, to=to, back=back), BLOCKED)
         self.note(f"node {number}")
-        await asyncio.sleep(self._rng.uniform(1.0, AWAY_SECONDS))
+        await asyncio.sleep(self._rng.uniform(1.0, OFFLINE_SECONDS))
         self._cluster.wires.heal()
         self.note("healed")
 
@@ -152,7 +152,7 @@ class WholeNemesis(DataNemesis):
         await asyncio.sleep(self._rng.uniform(0.0, 1.0))
         node.kill()
         self.note(f"killed {node.role} {node.number}")
-        await asyncio.sleep(self._rng.uniform(0.0, AWAY_SECONDS))
+        await asyncio.sleep(self._rng.uniform(0.0, OFFLINE_SECONDS))
         await self._cluster.restart(node)
         self.note(f"started {node.role} {node.number} again")
 
@@ -160,14 +160,14 @@ class WholeNemesis(DataNemesis):
         node = self._rng.choice(self._whole.storage)
         node.pause()
         self.note(f"paused storage {node.number}")
-        await asyncio.sleep(self._rng.uniform(0.5, AWAY_SECONDS))
+        await asyncio.sleep(self._rng.uniform(0.5, OFFLINE_SECONDS))
         node.go_on()
 
     async def _kill_server(self) -> None:
         server = self._whole.server
         server.kill()
         self.note("killed the server")
-        await asyncio.sleep(self._rng.uniform(0.0, AWAY_SECONDS))
+        await asyncio.sleep(self._rng.uniform(0.0, OFFLINE_SECONDS))
         await asyncio.to_thread(server.start)
         self.note("started the server again")
 
@@ -177,7 +177,7 @@ class WholeNemesis(DataNemesis):
         ways = [(number, storage.number) for number in some for storage in self._whole.storage]
         self._cluster.wires.set([way[::-1] for way in ways] if self._rng.random() < 0.5 else ways, BLOCKED)
         self.note(f"storage and nodes {some}")
-        await asyncio.sleep(self._rng.uniform(1.0, AWAY_SECONDS))
+        await asyncio.sleep(self._rng.uniform(1.0, OFFLINE_SECONDS))
         self._cluster.wires.set([*ways, *(way[::-1] for way in ways)], FAIR)
 
 

@@ -35,7 +35,7 @@ CLOCK_SECONDS: Final = 0.1
 """Tolerance for deadlines, which are whole milliseconds on a different clock than the test's."""
 
 LIVES_MS: Final = (300, 1000, 4000)
-TOLD_COUNT: Final = 200
+MESSAGES_COUNT: Final = 200
 ROUTING_SECONDS: Final = 5.0
 _LOST: Final = (redis.RedisError, redis.exceptions.RedisClusterException)
 
@@ -158,7 +158,7 @@ class WholeLoad(DataLoad):
 
     def done(self, key: Key, number: int, port: int) -> None:
         key.done(number)
-        self._told.setdefault(key.name, deque(maxlen=TOLD_COUNT)).append((time.monotonic(), number, port))
+        self._told.setdefault(key.name, deque(maxlen=MESSAGES_COUNT)).append((time.monotonic(), number, port))
 
     def known(self, key: Key, port: int) -> int:
         if port not in self._proxies:

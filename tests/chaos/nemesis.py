@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from tests.chaos.cluster import ChaosCluster
 
 STORM: Final = Weather(delay=0.01, jitter=0.04, stall_share=0.05, break_share=0.003)
-CALM_SECONDS: Final = 0.5
+QUIET_SECONDS: Final = 0.5
 
 
 class Nemesis:
@@ -57,7 +57,7 @@ class Nemesis:
         await self.faults[fault]()
         await self._load.progress()
         self.note("served again")
-        await asyncio.sleep(CALM_SECONDS)
+        await asyncio.sleep(QUIET_SECONDS)
 
     def note(self, event: str) -> None:
         self.events.append(f"{time.monotonic():.3f} ({time.monotonic() - self._began:.2f} s): {event}")

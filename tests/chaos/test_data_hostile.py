@@ -29,7 +29,7 @@ WAITING_COUNT: Final = 200
 SETTINGS: Final = (f"cluster.max_frame={FRAME_BYTES}", "cluster.forward_timeout=60")
 
 
-class Doors:
+class ThreeNodes:
     """A three-node cluster, queried through the first node for keys of the last.
 
     Attributes:
@@ -171,12 +171,12 @@ def test_demanding_forwarded_commands_are_served_or_refused_with_a_reason(tmp_pa
                 await cluster.found(3)
                 report = await DataNemesis(cluster, rng).settled(3)
                 table = table_of(report)
-                doors = Doors(cluster, table, await id_of(cluster.nodes[2]))
-                await doors.names()
-                await doors.pauses()
-                await doors.leavers()
-                await doors.long_values()
-                await doors.crowd(crowd)
+                three_nodes = ThreeNodes(cluster, table, await id_of(cluster.nodes[2]))
+                await three_nodes.names()
+                await three_nodes.pauses()
+                await three_nodes.leavers()
+                await three_nodes.long_values()
+                await three_nodes.crowd(crowd)
                 assert all("Traceback" not in node.log.read_text() for node in cluster.nodes)
             except BaseException as error:
                 raise AssertionError(f"{error!r}\n{cluster.logs()}") from error

@@ -26,7 +26,7 @@ pytestmark = pytest.mark.trial
 SIZE: Final = 3
 LEVELS: Final = ("async", "quorum", "raft")
 KINDS: Final = ("reliable", "plain", "stream")
-AWAY_SECONDS: Final = 6.0
+OFFLINE_SECONDS: Final = 6.0
 LONG_SECONDS: Final = 400.0
 SERVED_SECONDS: Final = 30.0
 
@@ -64,7 +64,7 @@ def test_queues_keep_their_delivery_guarantees_while_nodes_die(tmp_path: Path, s
                 nemesis.note(f"killed node {node.number}, port {node.resp_at}")
 
                 async def start() -> None:
-                    await asyncio.sleep(rng.uniform(0.0, AWAY_SECONDS))
+                    await asyncio.sleep(rng.uniform(0.0, OFFLINE_SECONDS))
                     await cluster.restart(node)
                     nemesis.note("started it again")
 

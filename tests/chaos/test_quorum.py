@@ -24,7 +24,7 @@ pytestmark = pytest.mark.trial
 SIZE: Final = 4
 STORE: Final = "sure"
 LONG_SECONDS: Final = 600.0
-AWAY_SECONDS: Final = 4.0
+OFFLINE_SECONDS: Final = 4.0
 SERVED_SECONDS: Final = 30.0
 HARMS: Final = (
     "kill a node", "pause a node", "cut off a node", "cut the cluster in two", "a node hears nobody", "nobody hears a node",
@@ -44,20 +44,20 @@ class QuorumNemesis:
     async def strike(self, name: str) -> None:
         self.data.note(name)
         if name == "a node hears nobody":
-            await self._deafen(to=False, back=True)
+            await self._drop_traffic(to=False, back=True)
         elif name == "nobody hears a node":
-            await self._deafen(to=True, back=False)
+            await self._drop_traffic(to=True, back=False)
         else:
             await {**self.data.harms, **self.data.moves}[name]()
         await self._load.progress()
         self.data.note("served again")
         await self.data.settled()
 
-    async def _deafen(self, *, to: bool, back: bool) -> None:
+    async def _drop_traffic(self, *, to: bool, back: bool) -> None:
         number = self._rng.choice(self._cluster.serving).number
         self._cluster.wires.set(self._cluster.ways({number}, to=to, back=back), BLOCKED)
         self.data.note(f"node {number}")
-        await asyncio.sleep(self._rng.uniform(1.0, AWAY_SECONDS))
+        await asyncio.sleep(self._rng.uniform(1.0, OFFLINE_SECONDS))
         self._cluster.wires.heal()
 
 

@@ -15,7 +15,7 @@ import pytest
 
 from tests.chaos.cluster import SOON_SECONDS, eventually
 from tests.chaos.servers import serving
-from tests.chaos.wires import BLOCKED, HELD_MAX_BYTES, STRANGER, Weather, Wires, owner_of
+from tests.chaos.wires import BLOCKED, HELD_MAX_BYTES, NON_MEMBER, Weather, Wires, owner_of
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -221,7 +221,7 @@ def test_dialer_is_identified_by_its_port() -> None:
         _, writer = await connect()
         ports = (writer.get_extra_info("sockname")[1], writer.get_extra_info("peername")[1])
         assert owner_of(ports, {3: os.getppid(), 7: os.getpid()}) == 7
-        assert owner_of(ports, {3: os.getppid()}) == STRANGER
+        assert owner_of(ports, {3: os.getppid()}) == NON_MEMBER
 
     on_wires(test)
 

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 HELD_MAX_BYTES: Final = 4 << 20
 """The bytes buffered per direction of a connection before the relay stops reading."""
 
-STRANGER: Final = -1
+NON_MEMBER: Final = -1
 """The node number of an unidentified dialer."""
 
 _INODE: Final = 8
@@ -62,7 +62,7 @@ class Wires:
 
     Args:
         rng: drives jitter and loss.
-        dialler: maps a connection's (source, destination) ports to the node that dialled it, or `STRANGER`.
+        dialler: maps a connection's (source, destination) ports to the node that dialled it, or `NON_MEMBER`.
     """
 
     def __init__(self, rng: random.Random, dialler: Callable[[tuple[int, int]], int]) -> None:
@@ -284,13 +284,13 @@ def owner_of(connection: tuple[int, int], processes: dict[int, int]) -> int:
         if (at := text.find(f": 0100007F:{near:04X} 0100007F:{far:04X} ")) >= 0:
             break
     else:
-        return STRANGER
+        return NON_MEMBER
     inode = int(text[at + 2 : text.find(_LINE_END, at)].split()[_INODE])
     for node, process_id in processes.items():
         with contextlib.suppress(OSError), os.scandir(f"/proc/{process_id}/fd") as descriptors:
             if any(_is_socket(each, inode) for each in descriptors):
                 return node
-    return STRANGER
+    return NON_MEMBER
 
 
 def _is_socket(descriptor: os.DirEntry[str], inode: int) -> bool:

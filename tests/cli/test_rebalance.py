@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 TARGET = (RingMember(1, 128), RingMember(2, 64))
 
 
-class Told:
+class StatusPages:
     """Feeds the port one status page per poll. The last page repeats."""
 
     def __init__(self, port: Port) -> None:
@@ -54,16 +54,16 @@ def run(port: Port, *options: str) -> Result:
     return CliRunner(env={"COLUMNS": "200"}).invoke(main, ["rebalance", "--admin", port.address, *options])
 
 
-def watched(port: Port, told: Told, monkeypatch: pytest.MonkeyPatch) -> Result:
+def watched(port: Port, status_pages: StatusPages, monkeypatch: pytest.MonkeyPatch) -> Result:
     """Run with --watch, advancing one page per poll."""
     pauses: list[float] = []
 
     def pause(seconds: float) -> None:
         pauses.append(seconds)
-        told.turn()
+        status_pages.turn()
 
     monkeypatch.setattr("hypercache.cli.rebalance.time.sleep", pause)
-    told.turn()
+    status_pages.turn()
     result = run(port, "--watch", "--every", "0.5")
     assert set(pauses) == {0.5}
     return result
@@ -77,37 +77,37 @@ def test_without_a_plan_the_ring_is_shown(port: Port) -> None:
 
 
 def test_a_plan_is_shown_once_with_its_progress(port: Port) -> None:
-    told = Told(port)
-    told.turn()
+    status_pages = StatusPages(port)
+    status_pages.turn()
     result = run(port)
     assert (result.exit_code, port.asked) == (0, ["/status"])
-    assert f"plan {told.index}: n2 [b]joins[/b]" in result.output
+    assert f"plan {status_pages.index}: n2 [b]joins[/b]" in result.output
     assert "10/99 slots 30 records, 3000 bytes" in result.output
 
 
 def test_plan_is_watched_until_it_completes(port: Port, monkeypatch: pytest.MonkeyPatch) -> None:
-    told = Told(port)
-    told.plane.apply(EndPlan(told.index, done=True, level=((2, 1),)))
-    told.add({})
-    result = watched(port, told, monkeypatch)
+    status_pages = StatusPages(port)
+    status_pages.plane.apply(EndPlan(status_pages.index, done=True, level=((2, 1),)))
+    status_pages.add({})
+    result = watched(port, status_pages, monkeypatch)
     assert (result.exit_code, len(port.asked)) == (0, 3)
     assert "40/99 slots 120 records, 12000 bytes" in result.output
-    assert result.output.endswith(f"plan {told.index} finished; ring version 4: n1 (128), n2 (64)\n")
+    assert result.output.endswith(f"plan {status_pages.index} finished; ring version 4: n1 (128), n2 (64)\n")
 
 
 def test_aborted_plan_is_not_reported_as_finished(port: Port, monkeypatch: pytest.MonkeyPatch) -> None:
-    told = Told(port)
-    told.plane.apply(EndPlan(told.index, done=False))
-    told.plane.apply(BeginPlan("another", encode_plan(PlanData(TARGET))))
-    told.add({})
-    result = watched(port, told, monkeypatch)
+    status_pages = StatusPages(port)
+    status_pages.plane.apply(EndPlan(status_pages.index, done=False))
+    status_pages.plane.apply(BeginPlan("another", encode_plan(PlanData(TARGET))))
+    status_pages.add({})
+    result = watched(port, status_pages, monkeypatch)
     assert result.exit_code == 0
-    assert f"plan {told.index} was abandoned; ring version" in result.output
+    assert f"plan {status_pages.index} was abandoned; ring version" in result.output
 
 
 def test_watch_ends_with_an_error_if_the_node_stops_serving(port: Port, monkeypatch: pytest.MonkeyPatch) -> None:
-    told = Told(port)
-    told.turn()
+    status_pages = StatusPages(port)
+    status_pages.turn()
     monkeypatch.setattr("hypercache.cli.rebalance.time.sleep", lambda seconds: port.tell(json.loads("{}"), 503))
     result = run(port, "--watch")
     assert result.exit_code == 1

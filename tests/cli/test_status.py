@@ -62,7 +62,7 @@ class Port:
         self.address = f"127.0.0.1:{self.server.server_port}"
         self.thread = Thread(target=self.server.serve_forever, kwargs={"poll_interval": 0.01})
 
-    def tell(self, report: dict[str, Any], status: int = 200) -> None:
+    def serve(self, report: dict[str, Any], status: int = 200) -> None:
         self.status, self.body = status, json.dumps(report).encode()
 
 
@@ -121,12 +121,12 @@ def report() -> dict[str, Any]:
 
 
 def test_a_dead_link_is_shown_with_its_relay(port: Port) -> None:
-    port.tell(report() | {"dead_links": [{"between": [1, 3], "relay": 2}]})
+    port.serve(report() | {"dead_links": [{"between": [1, 3], "relay": 2}]})
     assert "the link between n1 and [red]tricky[/] is dead; n2 relays it" in run("--admin", port.address).output
 
 
 def test_tables_show_members_states_the_leader_and_the_stores(port: Port) -> None:
-    port.tell(report())
+    port.serve(report())
     result = run("--admin", port.address)
     assert (result.exit_code, port.asked) == (0, ["/cluster"])
     lines = [line.split() for line in result.output.splitlines()]
@@ -145,7 +145,7 @@ def test_tables_show_members_states_the_leader_and_the_stores(port: Port) -> Non
 
 
 def test_json_output_is_the_report_of_the_node(port: Port) -> None:
-    port.tell(report())
+    port.serve(report())
     result = run("--admin", port.address, "--json")
     assert result.exit_code == 0
     assert json.loads(result.output) == report()
@@ -153,7 +153,7 @@ def test_json_output_is_the_report_of_the_node(port: Port) -> None:
 
 def test_a_cluster_without_a_leader_and_a_full_disk_are_named(port: Port) -> None:
     told = report()
-    port.tell(told | {"leader": 0, "node": told["node"] | {"disk_full": True}})
+    port.serve(told | {"leader": 0, "node": told["node"] | {"disk_full": True}})
     output = run("--admin", port.address).output
     assert "leader none known" in output
     assert "its disk is full" in output
@@ -167,7 +167,7 @@ def three_nodes(*, leader: int, unreachable: set[int], role: str = "follower") -
 
 
 def test_unreachable_members_are_unknown_and_a_lost_majority_is_an_error(port: Port) -> None:
-    port.tell(three_nodes(leader=0, unreachable={2, 3}))
+    port.serve(three_nodes(leader=0, unreachable={2, 3}))
     result = run("--admin", port.address)
     states = [line.split()[:3] for line in result.output.splitlines()]
     assert [each for each in states if each[1] in "123"] == [["n1", "1", "up"], ["n2", "2", "unknown"], ["n3", "3", "unknown"]]
@@ -187,12 +187,12 @@ def test_unreachable_members_are_unknown_and_a_lost_majority_is_an_error(port: P
     ],
 )
 def test_exit_status_without_and_with_strict(port: Port, view: dict[str, Any], codes: tuple[int, int]) -> None:
-    port.tell(three_nodes(**view))
+    port.serve(three_nodes(**view))
     assert (run("--admin", port.address).exit_code, run("--admin", port.address, "--strict").exit_code) == codes
 
 
 def test_a_node_that_knows_no_cluster_says_so(port: Port) -> None:
-    port.tell({"error": "this node has not joined a cluster yet"}, 503)
+    port.serve({"error": "this node has not joined a cluster yet"}, 503)
     result = run("--admin", port.address)
     assert result.exit_code == 1
     assert result.output == f"Error: {port.address} answers 503: this node has not joined a cluster yet\n"
@@ -233,7 +233,7 @@ def test_tls_port_is_queried_with_the_given_ca_and_certificate(tmp_path: Path) -
     context.load_verify_locations(ca)
     context.verify_mode = ssl.CERT_REQUIRED
     with serving(context) as port:
-        port.tell(report())
+        port.serve(report())
         shown = ("--certificate", file(tmp_path, "ada.pem", client.certificate), "--key", file(tmp_path, "ada.key", client.key))
         assert run("--admin", port.address, "--ca", ca, *shown, "--json").exit_code == 0
         for options in (("--ca", ca), ("--tls",), ()):
@@ -249,7 +249,7 @@ def test_ids_and_addresses_are_never_truncated(port: Port) -> None:
         "address": "a-host-with-a-long-name.example.com:7379",
         "suspected_by": [1, 2] * 20,
     }
-    port.tell(told | {"members": [*told["members"], long]})
+    port.serve(told | {"members": [*told["members"], long]})
     output = run("--admin", port.address).output
     assert str((1 << 64) - 1) in output
     assert "a-host-with-a-long-name.example.com:7379" in output

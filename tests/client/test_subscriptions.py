@@ -23,58 +23,58 @@ def publish(server, channel=b"news", data=b"1", pattern=None):
 
 
 def test_each_message_reaches_all_handlers(world, listening):
-    heard = []
+    received = []
     done = [
-        listening.subscribe("news", lambda *message: heard.append(message)),
-        listening.subscribe("news", lambda *message: heard.append(message)),
-        listening.psubscribe("n*", lambda *message: heard.append(message)),
+        listening.subscribe("news", lambda *message: received.append(message)),
+        listening.subscribe("news", lambda *message: received.append(message)),
+        listening.psubscribe("n*", lambda *message: received.append(message)),
     ]
     world.turn()
     assert all(each.called for each in done)
     publish(world.a)
     publish(world.a, b"nuts", b"2", b"n*")
-    assert heard == [("news", b"1"), ("news", b"1"), ("nuts", b"2")]
+    assert received == [("news", b"1"), ("news", b"1"), ("nuts", b"2")]
 
 
 def test_client_resubscribes_after_a_lost_connection(world, listening):
-    heard = []
-    listening.subscribe("news", lambda _, data: heard.append(data))
+    received = []
+    listening.subscribe("news", lambda _, data: received.append(data))
     world.turn()
     world.a.die()
     world.turn(1)
     publish(world.b)
-    assert heard == [b"1"]
+    assert received == [b"1"]
 
 
 def test_failing_handler_does_not_affect_others(world, listening, log_lines):
-    heard = []
+    received = []
 
     async def fail(_, __):
         raise ValueError("mine")
 
     listening.subscribe("news", fail)
     listening.subscribe("news", lambda *_: 1 / 0)
-    listening.subscribe("news", lambda _, data: heard.append(data))
+    listening.subscribe("news", lambda _, data: received.append(data))
     world.turn()
     publish(world.a)
-    assert heard == [b"1"]
+    assert received == [b"1"]
     assert len([line for line in log_lines if "a handler of" in line]) == 2
 
 
 def test_no_messages_after_unsubscribe(world, listening):
-    heard = []
-    listening.subscribe("news", lambda *message: heard.append(message))
+    received = []
+    listening.subscribe("news", lambda *message: received.append(message))
     world.turn()
     listening.unsubscribe("news")
     world.turn()
     publish(world.a)
-    assert heard == []
+    assert received == []
     assert world.a.asked[-2] == [b"UNSUBSCRIBE", b"news"]
 
 
 def test_refused_subscription_fails_and_others_continue(world, listening):
-    heard = []
-    listening.subscribe("news", lambda *message: heard.append(message))
+    received = []
+    listening.subscribe("news", lambda *message: received.append(message))
     world.turn()
     agreed = world.a.replies[b"SUBSCRIBE"]
     world.a.replies[b"SUBSCRIBE"] = lambda request: error("NOPERM x") if b"secret" in request else agreed(request)
@@ -83,7 +83,7 @@ def test_refused_subscription_fails_and_others_continue(world, listening):
     assert isinstance(outcome(refused), CommandError)
     world.turn(1)
     publish(world.a)
-    assert heard == [("news", b"1")]
+    assert received == [("news", b"1")]
 
 
 def test_subscribe_times_out_without_a_server(world, make):

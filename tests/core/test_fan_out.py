@@ -25,10 +25,10 @@ class Listener:
         self.resp = resp
         self.channels = {}
         self.listens = [0, 0, 0]
-        self.heard = b""
+        self.received = b""
 
     def push(self, message: bytes) -> None:
-        self.heard += message
+        self.received += message
 
 
 def gathering() -> Channels:
@@ -58,8 +58,8 @@ def test_batched_delivery_matches_immediate_delivery(seed: int) -> None:
         assert len(set(told)) <= 1
     gathered, at_once = sides
     gathered[0].clock.advance(0)
-    assert [each.heard for each in gathered[1]] == [each.heard for each in at_once[1]]
-    assert all(each.heard for each in at_once[1])
+    assert [each.received for each in gathered[1]] == [each.received for each in at_once[1]]
+    assert all(each.received for each in at_once[1])
 
 
 def test_messages_beyond_one_batch_keep_their_order() -> None:
@@ -69,7 +69,7 @@ def test_messages_beyond_one_batch_keep_their_order() -> None:
     for number in range(5000):
         assert channels.publish(CHANNEL, b"ab"[number % 2 :][:1], b"%d" % number) == 1
     channels.clock.advance(0)
-    assert [int(each) for each in listener.heard.split(b"\r\n")[6::7]] == list(range(5000))
+    assert [int(each) for each in listener.received.split(b"\r\n")[6::7]] == list(range(5000))
 
 
 def test_subscriber_removed_during_delivery_does_not_affect_others() -> None:
@@ -81,7 +81,7 @@ def test_subscriber_removed_during_delivery_does_not_affect_others() -> None:
     for _ in range(2):
         channels.publish(CHANNEL, b"a", b"x")
         channels.clock.advance(0)
-    assert listeners[1].heard == listeners[2].heard == 2 * b"*3\r\n$7\r\nmessage\r\n$1\r\na\r\n$1\r\nx\r\n"
+    assert listeners[1].received == listeners[2].received == 2 * b"*3\r\n$7\r\nmessage\r\n$1\r\na\r\n$1\r\nx\r\n"
     assert channels.publish(CHANNEL, b"a", b"x") == 2
 
 
@@ -101,14 +101,14 @@ def test_large_fan_out_yields_to_the_reactor_and_keeps_order() -> None:
     for number in range(3):
         assert channels.publish(CHANNEL, b"a", b"%d" % number) == 200
         channels.clock.advance(0)
-    first = [len(each.heard) for each in listeners]
+    first = [len(each.received) for each in listeners]
     assert first[0]
     assert not first[-1]
     # Pending messages are delivered before a subscriber gets other output or unsubscribes.
     channels.flush(listeners[-1])
     channels.leave(listeners[-2], (CHANNEL, b"a"))
-    assert listeners[-1].heard.count(b"message") == listeners[-2].heard.count(b"message") == 3
-    assert not listeners[-3].heard
+    assert listeners[-1].received.count(b"message") == listeners[-2].received.count(b"message") == 3
+    assert not listeners[-3].received
     channels.publish(CHANNEL, b"a", b"3")
     turns = 0
     while channels.clock.getDelayedCalls():
@@ -116,7 +116,7 @@ def test_large_fan_out_yields_to_the_reactor_and_keeps_order() -> None:
         turns += 1
     assert turns > 3
     for each in listeners:
-        texts = [line for line in each.heard.split(b"\r\n") if line in (b"0", b"1", b"2", b"3")]
+        texts = [line for line in each.received.split(b"\r\n") if line in (b"0", b"1", b"2", b"3")]
         assert texts == [b"0", b"1", b"2", b"3"][: 3 if each is listeners[-2] else 4]
 
 
@@ -128,8 +128,8 @@ def test_publish_waits_if_the_delivery_backlog_is_large() -> None:
     for _ in range(30):
         channels.publish(CHANNEL, b"a", bytes(100_000))
         channels.clock.advance(0)
-        heard = [len(each.heard) for each in listeners]
-        assert max(heard) - min(heard) < 1_500_000
+        received = [len(each.received) for each in listeners]
+        assert max(received) - min(received) < 1_500_000
     while channels.clock.getDelayedCalls():
         channels.clock.advance(0.001)
-    assert {each.heard.count(b"message") for each in listeners} == {30}
+    assert {each.received.count(b"message") for each in listeners} == {30}

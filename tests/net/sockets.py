@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from hypercache.net.tls.port import PortTLS
 
 SECONDS = 180.0
-plain_and_tls = pytest.mark.parametrize("doors", ["plain", "tls"], indirect=True)
+plain_and_tls = pytest.mark.parametrize("sockets", ["plain", "tls"], indirect=True)
 """Runs a test a second time with TLS on all ports and connections of its ``doors`` fixture."""
 
 
@@ -69,7 +69,7 @@ class Remote(Protocol):
         return taken
 
 
-class Doors:
+class Sockets:
     """The ports and connections of one test; `close` closes them all. With ``tls``, both ends use it."""
 
     def __init__(self, tls: PortTLS | None = None) -> None:

@@ -17,8 +17,8 @@ from tests.certificates import TestAuthority
 from tests.net.client_port import client_factory, request
 from tests.net.peers.stubs import Handler, beat, linked, peer_factory
 from tests.net.resp_server.test_protocol import connected
-from tests.net.sockets import Doors, until
-from tests.net.tls.remotes import PLACE, context, dial_with, logged
+from tests.net.sockets import Sockets, until
+from tests.net.tls.remotes import ENDPOINT, context, dial_with, logged
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -39,15 +39,15 @@ PAGES = {
 @pytest.mark.parametrize("secure", [False, True], ids=["plain", "TLS"])
 @pytest_twisted.ensureDeferred
 async def test_client_port_runs_no_command_from_an_http_request(
-    doors: Doors, lean: EpollReactor, tmp_path: Path, secure: bool
+    sockets: Sockets, epoll_loop: EpollReactor, tmp_path: Path, secure: bool
 ) -> None:
     factory = client_factory()
     files = TestAuthority(tmp_path).node(1)
     tls = PortTLS(files.settings(clients="none"), "resp_tls", clock=reactor)
-    port = await doors.listen(PLACE, tls.server(factory) if secure else PlainPort(factory, "resp", reactor), lean)
+    port = await sockets.listen(ENDPOINT, tls.server(factory) if secure else PlainPort(factory, "resp", reactor), epoll_loop)
 
     async def dial() -> Any:
-        return await (dial_with(doors, port, context(files)) if secure else doors.dial(port))
+        return await (dial_with(sockets, port, context(files)) if secure else sockets.dial(port))
 
     for name, page in PAGES.items():
         remote = await dial()

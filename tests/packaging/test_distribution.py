@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 PLACES = ("hypercache", "docs", "etc", "examples", "benchmarks", "README.md", "CONTRIBUTING.md", "CHANGELOG.md", "Makefile")
-STRANGER = re.compile(r"""hypercache(\[|[<>=]=)|(?<!un)install [^`\n]*\bhypercache(?![-/.\w])""")
+WRONG_DISTRIBUTION = re.compile(r"""hypercache(\[|[<>=]=)|(?<!un)install [^`\n]*\bhypercache(?![-/.\w])""")
 PAGE = (ROOT / "docs" / "guide" / "installing.md").read_text()
 
 
@@ -35,7 +35,7 @@ def test_no_text_recommends_installing_the_unrelated_package() -> None:
     files = [path for place in PLACES for path in ((ROOT / place).rglob("*") if (ROOT / place).is_dir() else [ROOT / place])]
     texts = [path.read_text() for path in files if path.suffix in {".py", ".md", ".toml", ""} and path.is_file()]
     assert len(texts) > 400
-    told = [line for text in texts for line in text.splitlines() if STRANGER.search(line)]
+    told = [line for text in texts for line in text.splitlines() if WRONG_DISTRIBUTION.search(line)]
     assert [line for line in told if "never `pip install hypercache`" not in line] == []
 
 

@@ -32,7 +32,7 @@ def message(channel: str, text: str) -> bytes:
     return b"*3\r\n" + b"".join(b"$%d\r\n%b\r\n" % (len(each), each.encode()) for each in ("message", channel, text))
 
 
-def tell_all(client: redis.Redis, crowd: Crowd, deaf: int) -> None:
+def publish_to_all(client: redis.Redis, crowd: Crowd, deaf: int) -> None:
     """Publish to all, and much more to the stalled subscribers. Check each reader's bytes, and that SET stays responsive."""
     most = len(crowd.sockets)
     texts = [f"{number}:{'x' * 1000}" for number in range(MESSAGES_COUNT)]
@@ -84,7 +84,7 @@ def test_many_subscribers_get_every_message_and_cost_little(most: int, start_nod
                 for number in range(deaf):
                     crowd.neglect(number)
                 assert resident_bytes(node) - free < most * LISTENING_MAX_BYTES
-                tell_all(client, crowd, deaf)
+                publish_to_all(client, crowd, deaf)
                 assert client.publish(f"own{most - 1}", "last") == 1
                 while not crowd.replies[-1]:
                     crowd.read(0.1)

@@ -100,9 +100,9 @@ def test_false_positive_rate_matches_theory(count: int) -> None:
     tested = CuckooFilter(count)
     assert all(map(tested.add, keys(count)))
     assert len(tested.levels) == 1
-    strangers = keys(400_000, b"stranger")
-    wrong = len(strangers) - len(tested.missing(strangers))
-    expected = tested.false_positive_rate * len(strangers)
+    absent = keys(400_000, b"stranger")
+    wrong = len(absent) - len(tested.missing(absent))
+    expected = tested.false_positive_rate * len(absent)
     assert expected / 2 < wrong < expected * 2
     assert tested.false_positive_rate < 8 / 65535
 

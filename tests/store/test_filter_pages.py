@@ -23,7 +23,7 @@ def watched(capacity: int = 0) -> CuckooFilter:
     return source
 
 
-def tell_all(source: CuckooFilter, received: ReceivedFilter) -> int:
+def send_all(source: CuckooFilter, received: ReceivedFilter) -> int:
     """Send the full filter and return the number of bytes sent."""
     take_touched(source)
     cursor, size = Cursor(), 0
@@ -77,9 +77,9 @@ def test_filter_modified_during_transfer_has_no_false_negatives(data: st.DataObj
         if received.complete and not is_touched(source):
             assert received.missing(held) == []
             assert all(map(received.contains, held))
-    strangers = hashes(2000, seed=-1)
+    absent = hashes(2000, seed=-1)
     if received.complete and not is_touched(source):
-        assert received.missing(strangers) == source.missing(strangers)
+        assert received.missing(absent) == source.missing(absent)
         assert received.version == VERSION
 
 
@@ -87,19 +87,19 @@ def test_sparse_filter_is_sent_compactly() -> None:
     source = watched(100_000)
     assert all(map(source.add, hashes(1000)))
     received = ReceivedFilter()
-    size = tell_all(source, received)
+    size = send_all(source, received)
     assert size < 0.2 * source.used_bytes
     assert received.used_bytes == source.used_bytes
     full = watched(60_000)
     assert all(map(full.add, hashes(60_000)))
-    assert tell_all(full, ReceivedFilter()) < 1.07 * full.used_bytes
+    assert send_all(full, ReceivedFilter()) < 1.07 * full.used_bytes
 
 
 def test_only_deltas_are_sent_after_the_full_transfer() -> None:
     source = watched(100_000)
     assert all(map(source.add, hashes(1000)))
     received = ReceivedFilter()
-    tell_all(source, received)
+    send_all(source, received)
     new = hashes(10, seed=2)
     assert all(map(source.add, new))
     delta = encode_delta(source, take_touched(source), VERSION + 1, LAST)
@@ -113,7 +113,7 @@ def test_only_deltas_are_sent_after_the_full_transfer() -> None:
 def test_large_deltas_are_split_into_size_limited_messages() -> None:
     source = watched(200_000)
     received = ReceivedFilter()
-    tell_all(source, received)
+    send_all(source, received)
     new = hashes(20_000)
     assert all(map(source.add, new))
     count = 0

@@ -89,7 +89,7 @@ class End:
         self.stack.send(list(frames))
         return self.written[before:]
 
-    def hear(self, frames: Iterable[tuple[int, bytes]], chunk: int = 0) -> None:
+    def feed_input(self, frames: Iterable[tuple[int, bytes]], chunk: int = 0) -> None:
         """Receive the peer's frames, in reads of `chunk` bytes."""
         data = b"".join(frame(self.version, *each) for each in frames)
         step = chunk or max(1, len(data))

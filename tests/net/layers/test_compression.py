@@ -71,7 +71,7 @@ def test_compression_field_position_matches_the_specification(codec: Codec) -> N
     assert payload.startswith(flags + head[1:] + field + more)
     data = payload[len(head + field + more) :]
     assert (zstandard.decompress if codec is Codec.ZSTD else lz4.frame.decompress)(data) == TEXT
-    listener.hear([(REPLICATE, payload)])
+    listener.feed_input([(REPLICATE, payload)])
     assert listener.came == [(REPLICATE, head + more + TEXT)]
 
 
@@ -85,7 +85,7 @@ def test_every_extension_survives_compression_and_signing(codec: Codec, extensio
     payload = encode_extension(extension, body)
     ((_, sent),) = dialler.send((REPLICATE, payload))
     assert bool(sent[0] & COMPRESSED) == (len(body) > 64)
-    listener.hear([(REPLICATE, sent)])
+    listener.feed_input([(REPLICATE, sent)])
     assert listener.came == [(REPLICATE, payload)]
     assert decode_extended(listener.came[0][1], 1 * MIB) == (extension, body)
     # The same frame, unsigned, as the decoder decompresses it from a capture.
@@ -103,7 +103,7 @@ def test_mixed_long_and_short_frames_round_trip_in_order(rows: list[tuple[int, E
     dialler, listener = pair(SigningFactory(), CompressionFactory(Codec.LZ4))
     frames = [(message_type, encode_extension(extension, TEXT[:size])) for message_type, extension, size in rows]
     dialler.send(*frames)
-    listener.hear(dialler.written, chunk)
+    listener.feed_input(dialler.written, chunk)
     assert listener.came == frames
 
 
@@ -112,8 +112,8 @@ def test_mixed_long_and_short_frames_round_trip_in_order(rows: list[tuple[int, E
 def test_each_side_may_send_with_a_codec_of_its_own(codec: Codec, other: Codec) -> None:
     dialler = End([CompressionFactory(codec)], keys=None)
     listener = End([CompressionFactory(other)], keys=None, dialled=False)
-    listener.hear(dialler.send((REPLICATE, b"\0" + TEXT)))
-    dialler.hear(listener.send((REPLICATE, b"\0" + TEXT)))
+    listener.feed_input(dialler.send((REPLICATE, b"\0" + TEXT)))
+    dialler.feed_input(listener.send((REPLICATE, b"\0" + TEXT)))
     assert dialler.came == listener.came == [(REPLICATE, b"\0" + TEXT)]
     assert dialler.written[0][1][1] == codec
     assert listener.written[0][1][1] == other
@@ -151,7 +151,7 @@ def test_body_over_the_ratio_limit_is_sent_uncompressed() -> None:
     written = dialler.send(*frames)
     assert written[0] == frames[0]
     assert written[1] != frames[1]
-    listener.hear(written)
+    listener.feed_input(written)
     assert listener.came == frames
 
 
@@ -163,7 +163,7 @@ def test_declared_size_over_the_frame_limit_is_refused_before_decompression(code
     bomb = compress(codec, bytes(50 * MIB))
     tracemalloc.start()
     with pytest.raises(MalformedMessageError, match="exceeds the limit"):
-        listener.hear([compressed(codec, raw_length, bomb)])
+        listener.feed_input([compressed(codec, raw_length, bomb)])
     peak = tracemalloc.get_traced_memory()[1]
     tracemalloc.stop()
     assert peak < MIB
@@ -173,9 +173,9 @@ def test_declared_size_over_the_frame_limit_is_refused_before_decompression(code
 def test_size_limit_depends_on_the_message_type() -> None:
     _, listener = unsigned_pair()
     body = TEXT[: SMALL_FRAME_BYTES + 1]
-    listener.hear([compressed(Codec.ZSTD, len(body), compress(Codec.ZSTD, body), REPLICATE)])
+    listener.feed_input([compressed(Codec.ZSTD, len(body), compress(Codec.ZSTD, body), REPLICATE)])
     with pytest.raises(MalformedMessageError, match="exceeds the limit of 65536"):
-        listener.hear([compressed(Codec.ZSTD, len(body), compress(Codec.ZSTD, body), HEARTBEAT)])
+        listener.feed_input([compressed(Codec.ZSTD, len(body), compress(Codec.ZSTD, body), HEARTBEAT)])
     assert listener.came == [(REPLICATE, b"\0" + body)]
 
 
@@ -186,7 +186,7 @@ def test_bomb_with_false_size_is_refused_and_allocation_is_limited_by_the_declar
     bomb = compress(codec, bytes(8 * MIB))
     tracemalloc.start()
     with pytest.raises(MalformedMessageError, match="compressed body"):
-        listener.hear([compressed(codec, claimed, bomb)])
+        listener.feed_input([compressed(codec, claimed, bomb)])
     peak = tracemalloc.get_traced_memory()[1]
     tracemalloc.stop()
     assert peak < 3 * claimed + MIB
@@ -199,10 +199,10 @@ def test_compression_ratio_is_limited(codec: Codec) -> None:
     frame = compressed(codec, MIB, bomb)
     ratio = MIB / len(bomb)
     _, listener = unsigned_pair(codec, ratio_max=int(ratio) + 1)
-    listener.hear([frame])
+    listener.feed_input([frame])
     _, listener = unsigned_pair(codec, ratio_max=int(ratio))
     with pytest.raises(MalformedMessageError, match="ratio"):
-        listener.hear([frame])
+        listener.feed_input([frame])
 
 
 @pytest.mark.parametrize("codec", CODECS)
@@ -214,12 +214,12 @@ def test_body_must_be_exactly_one_codec_frame(codec: Codec) -> None:
     for bad in (good + b"x", good[:-1], good + good, good + skippable, skippable + good, skippable, other, b"", b"garbage"):
         _, listener = unsigned_pair(codec)
         with pytest.raises(MalformedMessageError):
-            listener.hear([compressed(codec, 3000, bad)])
+            listener.feed_input([compressed(codec, 3000, bad)])
         assert listener.came == []
     for number in (0, 3, 255):
         _, listener = unsigned_pair(codec)
         with pytest.raises(MalformedMessageError, match="unknown compression codec"):
-            listener.hear([compressed(number, 3000, good)])
+            listener.feed_input([compressed(number, 3000, good)])
 
 
 @pytest.mark.parametrize("codec", CODECS)
@@ -227,13 +227,13 @@ def test_empty_compressed_body_is_refused(codec: Codec) -> None:
     _, listener = unsigned_pair(codec)
     for data in (b"", compress(codec, b""), compress(codec, b"") + b"junk"):
         with pytest.raises(MalformedMessageError, match="no bytes"):
-            listener.hear([compressed(codec, 0, data)])
+            listener.feed_input([compressed(codec, 0, data)])
 
 
 def test_zstd_frame_may_omit_its_size_but_not_use_a_large_window() -> None:
     _, listener = unsigned_pair()
     silent = zstandard.ZstdCompressor(write_content_size=False).compress(TEXT)
-    listener.hear([compressed(Codec.ZSTD, len(TEXT), silent)])
+    listener.feed_input([compressed(Codec.ZSTD, len(TEXT), silent)])
     assert listener.came == [(REPLICATE, b"\0" + TEXT)]
     for claimed in (len(TEXT) - 1, len(TEXT) + 1):
         with pytest.raises(MalformedMessageError):
@@ -261,7 +261,7 @@ def test_frames_before_a_bad_one_are_delivered(codec: Codec) -> None:
     frames = [(HEARTBEAT, b"\0short"), (REPLICATE, b"\0" + TEXT), (REPLICATE, b"\1\0\0\0\1" + TEXT[:2000])]
     written = dialler.send(*frames)
     with pytest.raises(MalformedMessageError):
-        listener.hear([*written, compressed(codec, 100, b"bad"), *written])
+        listener.feed_input([*written, compressed(codec, 100, b"bad"), *written])
     assert listener.came == frames
 
 
@@ -272,13 +272,13 @@ def test_large_decompressed_output_is_delivered_in_batches() -> None:
     written = dialler.send(*frames)
     sizes: list[int] = []
     listener.on_came = lambda batch: sizes.append(sum(len(payload) for _, payload in batch))
-    listener.hear(written)
+    listener.feed_input(written)
     assert listener.came == frames
     assert max(sizes) <= INFLATED_BATCH_BYTES + len(large)
     # An error after the first batches neither loses nor duplicates frames.
     _, listener = unsigned_pair()
     with pytest.raises(MalformedMessageError):
-        listener.hear([*written, compressed(Codec.ZSTD, 100, b"bad")])
+        listener.feed_input([*written, compressed(Codec.ZSTD, 100, b"bad")])
     assert listener.came == frames
 
 
@@ -291,7 +291,7 @@ def test_upper_layer_error_does_not_redeliver_frames() -> None:
 
     listener.on_came = fault
     with pytest.raises(MalformedMessageError, match="from above"):
-        listener.hear(dialler.send(*frames))
+        listener.feed_input(dialler.send(*frames))
     assert listener.came == frames[:1]
 
 
@@ -299,7 +299,7 @@ def test_upper_layer_error_does_not_redeliver_frames() -> None:
 def test_any_payload_is_decompressed_or_refused_as_malformed(payload: bytes, message_type: int, codec: Codec) -> None:
     _, listener = unsigned_pair(codec)
     with contextlib.suppress(MalformedMessageError):
-        listener.hear([(message_type, payload), (message_type, bytes((0x20,)) + payload)])
+        listener.feed_input([(message_type, payload), (message_type, bytes((0x20,)) + payload)])
     assert all(not payload or not payload[0] & COMPRESSED for _, payload in listener.came)
 
 
@@ -316,7 +316,7 @@ def test_truncated_extension_is_refused() -> None:
     for size in range(1, 150):
         _, listener = unsigned_pair()
         with pytest.raises(MalformedMessageError):
-            listener.hear([(REPLICATE, whole[:size])])
+            listener.feed_input([(REPLICATE, whole[:size])])
         assert listener.came == []
 
 
@@ -325,7 +325,7 @@ def test_signed_frame_is_refused_without_session_keys() -> None:
     good = compress(Codec.ZSTD, TEXT)
     payload = bytes((0x60,)) + struct.pack(">BI", Codec.ZSTD, len(TEXT)) + good + bytes(16)
     with pytest.raises(MalformedMessageError, match="no keys"):
-        listener.hear([(REPLICATE, payload)])
+        listener.feed_input([(REPLICATE, payload)])
 
 
 def test_layer_requires_the_capability_on_both_sides() -> None:

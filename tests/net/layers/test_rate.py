@@ -78,7 +78,7 @@ def test_frames_within_the_limit_pass_unchanged(policy: str) -> None:
     end = Limited(30.0, 30, policy)
     answers = [(0x21, reply_head(number)) for number in range(40)]
     frames = [*writes(9), *answers, (BEAT, request_head(5)), (BEAT, request_head(6)), (BEAT, request_head(7))]
-    end.hear(frames)
+    end.feed_input(frames)
     assert end.came == frames
     assert end.batches == [frames]
     assert end.counted == []
@@ -92,7 +92,7 @@ def test_frames_within_the_limit_pass_unchanged(policy: str) -> None:
 def test_reading_pauses_over_the_limit_until_tokens_are_available() -> None:
     end = Limited(10.0, 6)
     frames = writes(4)
-    end.hear(frames)
+    end.feed_input(frames)
     assert end.came == frames[:2]
     assert end.pauses == 1
     assert end.counted == [2]
@@ -143,7 +143,7 @@ def test_frames_are_delivered_in_order_without_loss_as_early_as_allowed(
                 level = min(Fraction(burst), level + wait * rate)
             level -= cost
             last = expected[frame] = now
-        end.hear(frames)
+        end.feed_input(frames)
     end.run_until(10**6)
     assert dict(zip(end.came, end.at, strict=True)) == expected
     assert [frame for frame in end.came if frame[0] not in (RAFT, WINDOW)] == in_order
@@ -154,10 +154,10 @@ def test_frames_are_delivered_in_order_without_loss_as_early_as_allowed(
 def test_member_raft_frames_bypass_the_queue() -> None:
     end = Limited(1.0, 3)
     raft = [(message_type, request_head(message_type)) for message_type in range(0x10, 0x1D)]
-    end.hear([write(1), raft[0], write(2), *raft[1:5], write(3)])
+    end.feed_input([write(1), raft[0], write(2), *raft[1:5], write(3)])
     assert end.came == [write(1), *raft[:5]]
     # The same holds for frames read after the pause.
-    end.hear([write(4), *raft[5:]])
+    end.feed_input([write(4), *raft[5:]])
     assert end.came == [write(1), *raft]
     end.run_until(20)
     assert end.came[14:] == [write(2), write(3), write(4)]
@@ -167,19 +167,19 @@ def test_non_member_raft_frames_are_rate_limited() -> None:
     member = False
     end = Limited(1.0, 10, members=lambda: member)
     vote, append = (0x10, request_head(1)), (0x12, request_head(2))
-    end.hear([vote, append])
+    end.feed_input([vote, append])
     assert end.came == [vote]
     end.run_until(5)
     assert end.came == [vote, append]
     member = True
-    end.hear([append] * 20)
+    end.feed_input([append] * 20)
     assert end.came == [vote] + [append] * 21
 
 
 def test_responses_errors_and_credit_bypass_the_queue() -> None:
     end = Limited(1.0, 3)
     ahead = [(0x21, reply_head(1) + bytes(8)), (0x90, reply_head(2)), (ERROR, b"\0e"), (WINDOW, b"\0w"), (ALIVE, b"\0")]
-    end.hear([write(1), write(2), *ahead, write(3)])
+    end.feed_input([write(1), write(2), *ahead, write(3)])
     assert end.came == [write(1), *ahead]
 
 
@@ -188,7 +188,7 @@ def test_base_peer_response_is_recognized_by_its_type() -> None:
     # In version 0x01 the first byte of a payload is no flag.
     asked, again = (WRITE, b"\2" + bytes(30)), (WRITE, b"\2again" + bytes(30))
     ahead = [(0x21, bytes(8)), (0x33, bytes(16)), (0x40, bytes(15)), (ERROR, bytes(8)), (RAFT, bytes(50))]
-    end.hear([asked, again, *ahead])
+    end.feed_input([asked, again, *ahead])
     assert end.came == [asked, *ahead]
     end.run_until(3)
     assert end.came == [asked, *ahead, again]
@@ -196,14 +196,14 @@ def test_base_peer_response_is_recognized_by_its_type() -> None:
 
 def test_extended_peer_response_requires_the_reply_flag() -> None:
     end = Limited(1.0, 3)
-    end.hear([write(1), (0x40, b"\0" + bytes(15))])
+    end.feed_input([write(1), (0x40, b"\0" + bytes(15))])
     assert end.came == [write(1)]
 
 
 def test_goodbye_and_reset_are_free_and_stay_ordered() -> None:
     end = Limited(1.0, 3)
     ends = [(GOODBYE, b"\0bye"), (RESET, b"\0end")]
-    end.hear([*ends, write(1), *ends, write(2), *ends])
+    end.feed_input([*ends, write(1), *ends, write(2), *ends])
     assert end.came == [*ends, write(1), *ends]
     end.run_until(3)
     assert end.came == [*ends, write(1), *ends, write(2), *ends]
@@ -211,8 +211,8 @@ def test_goodbye_and_reset_are_free_and_stay_ordered() -> None:
 
 def test_frames_read_before_the_pause_takes_effect_are_queued() -> None:
     end = Limited(3.0, 3)
-    end.hear(writes(3))
-    end.hear(writes(2, 3))
+    end.feed_input(writes(3))
+    end.feed_input(writes(2, 3))
     assert end.came == writes(1)
     assert (end.pauses, end.pauses_ever) == (1, 1)
     assert sum(end.counted) == 4
@@ -224,7 +224,7 @@ def test_frames_read_before_the_pause_takes_effect_are_queued() -> None:
 def test_link_can_be_paused_repeatedly() -> None:
     end = Limited(3.0, 3)
     for round_ in range(3):
-        end.hear(writes(2, 2 * round_))
+        end.feed_input(writes(2, 2 * round_))
         end.run_until(10.0 * (round_ + 1))
     assert end.came == writes(6)
     assert (end.pauses, end.pauses_ever) == (0, 3)
@@ -232,7 +232,7 @@ def test_link_can_be_paused_repeatedly() -> None:
 
 def test_early_timer_is_rescheduled() -> None:
     end = Limited(1.0, 3)
-    end.hear(writes(2))
+    end.feed_input(writes(2))
     (call,) = end.clock.getDelayedCalls()
     end.clock.rightNow = 2.5
     call.reset(0)
@@ -246,12 +246,12 @@ def test_early_timer_is_rescheduled() -> None:
 
 def test_close_cancels_the_timer() -> None:
     end = Limited(1.0, 3)
-    end.hear(writes(9))
+    end.feed_input(writes(9))
     assert len(end.clock.getDelayedCalls()) == 1
     end.stack.close()
     assert end.clock.getDelayedCalls() == []
     assert end.came == writes(1)
-    end.hear(writes(9))
+    end.feed_input(writes(9))
     assert end.clock.getDelayedCalls() == []
     end.stack.close()
 
@@ -260,18 +260,18 @@ def test_no_timer_is_set_if_a_delivered_frame_closes_the_link() -> None:
     for seconds in (0.0, 3.0):
         end = Limited(1.0, 3)
         if seconds:
-            end.hear(writes(9))
+            end.feed_input(writes(9))
         end.on_came = lambda frames, end=end: end.stack.close()  # type: ignore[misc]
         if seconds:
             end.clock.advance(seconds)
         else:
-            end.hear(writes(9))
+            end.feed_input(writes(9))
         assert end.clock.getDelayedCalls() == []
 
 
 def test_upper_layer_error_in_delayed_delivery_fails_the_link() -> None:
     end = Limited(1.0, 3)
-    end.hear(writes(2))
+    end.feed_input(writes(2))
     error = MalformedMessageError("from a layer above")
 
     def fault(frames: list[Any]) -> None:
@@ -282,7 +282,7 @@ def test_upper_layer_error_in_delayed_delivery_fails_the_link() -> None:
     assert end.failures == [error]
     assert end.pauses == 0
     # A bug in an upper layer propagates to the log; queued frames stay scheduled.
-    end.hear(writes(3))
+    end.feed_input(writes(3))
     error = KeyError("a layer's own bug")  # type: ignore[assignment]
     with pytest.raises(KeyError):
         end.run_until(6)
@@ -297,7 +297,7 @@ def test_upper_layer_error_leaves_queued_frames_scheduled() -> None:
 
     end.on_came = fault
     with pytest.raises(MalformedMessageError):
-        end.hear(writes(2))
+        end.feed_input(writes(2))
     assert len(end.clock.getDelayedCalls()) == end.pauses == 1
 
 
@@ -308,7 +308,7 @@ def test_frames_over_the_limit_are_rejected_in_order_with_retry_after() -> None:
     end = Limited(10.0, 7, "reject")
     raft = (RAFT, request_head(9))
     beat = (BEAT, request_head(8))
-    end.hear([*writes(3), beat, raft, write(4)])
+    end.feed_input([*writes(3), beat, raft, write(4)])
     first, second, refused, also, last, too_late = end.came
     assert [first, second, also, last] == [write(0), write(1), beat, raft]
     assert refused.frame == write(2)
@@ -324,19 +324,19 @@ def test_frames_over_the_limit_are_rejected_in_order_with_retry_after() -> None:
 @given(st.sampled_from([0.7, 3.0, 10.0]), st.integers(1, 10))
 def test_retry_after_the_advertised_delay_succeeds(per_second: float, burst: int) -> None:
     end = Limited(per_second, burst, "reject")
-    end.hear(writes(12))
+    end.feed_input(writes(12))
     refused = end.came[-1]
     end.clock.advance(refused.retry_after_ms / 1000)
-    end.hear([refused.frame])
+    end.feed_input([refused.frame])
     assert end.came[-1] == refused.frame
-    end.hear([refused.frame])
+    end.feed_input([refused.frame])
     assert isinstance(end.came[-1], RefusedFrame)
 
 
 def test_sender_gets_retry_later_or_an_error() -> None:
     end = Limited(1.0, 1, "reject")
     other = (0x41, request_head(3))
-    end.hear([write(1), write(2), (JOIN, request_head(7)), other])
+    end.feed_input([write(1), write(2), (JOIN, request_head(7)), other])
     answers = []
     for refused in end.came[1:]:
         fault = FRAME_ERRORS[RefusedFrame](refused)
@@ -352,7 +352,7 @@ def test_sender_gets_retry_later_or_an_error() -> None:
 def test_responses_raft_and_link_control_frames_are_never_rejected(extended: bool) -> None:
     end = Limited(1.0, 3, "reject", extended=extended)
     free = [(each, reply_head(each)) for each in (*range(0x10, 0x1D), *range(8), 0x21, 0x33, 0x31, 0xFF)]
-    end.hear([write(1), *free, write(2), *free])
+    end.feed_input([write(1), *free, write(2), *free])
     assert end.came[1 : -1 - len(free)] == free
     assert isinstance(end.came[1 + len(free)], RefusedFrame)
     assert end.came[2 + len(free) :] == free
@@ -375,7 +375,7 @@ def test_frame_refused_by_a_lower_layer_is_free_and_stays_refused(policy: str) -
 @pytest.mark.parametrize("policy", ["pause", "reject"])
 def test_empty_payload_is_handled(policy: str) -> None:
     end = Limited(1.0, 3, policy)
-    end.hear([(WRITE, b""), (WRITE, b"")])
+    end.feed_input([(WRITE, b""), (WRITE, b"")])
     end.run_until(3)
     assert end.came[0] == (WRITE, b"")
     assert len(end.came) == 2
@@ -383,7 +383,7 @@ def test_empty_payload_is_handled(policy: str) -> None:
 
 def test_configured_costs_apply() -> None:
     end = Limited(1.0, 10, costs=("ReplicateData=1", "0x32=10"))
-    end.hear([*writes(10), (BEAT, request_head(1))])
+    end.feed_input([*writes(10), (BEAT, request_head(1))])
     assert end.came == writes(10)
     assert end.clock.getDelayedCalls()[0].getTime() == 10
 
@@ -391,5 +391,5 @@ def test_configured_costs_apply() -> None:
 def test_a_frame_on_a_stream_costs_like_any_other() -> None:
     end = Limited(1.0, 3)
     frames = [(WRITE, encode_extension(Extension(stream=3), bytes((number,)))) for number in range(2)]
-    end.hear(frames)
+    end.feed_input(frames)
     assert end.came == frames[:1]

@@ -30,7 +30,7 @@ def heard(sent: list[Frame], altered: list[Frame], listener: End) -> None:
     """Assert that only the unaltered prefix is delivered and that the rest raises `SignatureError`."""
     signed = listener.came.copy()
     with pytest.raises(SignatureError):
-        listener.hear(altered)
+        listener.feed_input(altered)
     came = listener.came[len(signed) :]
     assert came == sent[: len(came)]
 
@@ -93,7 +93,7 @@ def test_frames_round_trip_with_any_batching_and_chunking(frames: list[Frame], c
         dialler.send(*rest[:count])
         rest = rest[count:]
     dialler.send(*rest)
-    listener.hear(dialler.written, chunk * 37)
+    listener.feed_input(dialler.written, chunk * 37)
     assert listener.came == frames
 
 
@@ -138,12 +138,12 @@ def test_dropped_duplicated_swapped_resized_or_injected_frames_are_detected(data
 def test_replay_in_a_later_read_is_detected() -> None:
     dialler, listener = pair(SigningFactory())
     written = dialler.send(*FRAMES)
-    listener.hear(written)
+    listener.feed_input(written)
     for place in range(len(written)):
         again = End([SigningFactory()], dialled=False)
-        again.hear(written)
+        again.feed_input(written)
         with pytest.raises(SignatureError):
-            again.hear([written[place]])
+            again.feed_input([written[place]])
         assert again.came == FRAMES
 
 
@@ -163,8 +163,8 @@ def test_reflected_frame_is_refused() -> None:
 def test_each_direction_has_its_own_sequence_number() -> None:
     dialler, listener = pair(SigningFactory())
     for _ in range(3):
-        listener.hear(dialler.send(*FRAMES))
-        dialler.hear(listener.send((0x33, b"\3")))
+        listener.feed_input(dialler.send(*FRAMES))
+        dialler.feed_input(listener.send((0x33, b"\3")))
     assert listener.came == FRAMES * 3
     assert dialler.came == [(0x33, b"\3")] * 3
 
@@ -183,7 +183,7 @@ def test_a_good_signature_without_the_flag_is_refused() -> None:
     header = b"\x48\x43\x52\x41\x02\x32" + (len(unsigned) + 16).to_bytes(4, "big")
     signature = hmac.digest(KEYS[0], bytes(8) + header + unsigned, "sha256")[:16]
     with pytest.raises(SignatureError):
-        listener.hear([(0x32, unsigned + signature)])
+        listener.feed_input([(0x32, unsigned + signature)])
     assert listener.came == []
 
 
@@ -191,9 +191,9 @@ def test_nothing_is_delivered_after_a_verification_failure() -> None:
     dialler, listener = pair(SigningFactory())
     written = dialler.send(*FRAMES)
     with pytest.raises(SignatureError):
-        listener.hear([(0x32, b"\0forged" + bytes(16))])
+        listener.feed_input([(0x32, b"\0forged" + bytes(16))])
     with pytest.raises(SignatureError):
-        listener.hear(written)
+        listener.feed_input(written)
     assert listener.came == []
 
 
@@ -211,5 +211,5 @@ def test_layer_is_absent_without_keys_and_mandatory_with_keys() -> None:
 def test_payloads_round_trip_around_the_incremental_signing_threshold() -> None:
     dialler, listener = pair(SigningFactory())
     large: list[Any] = [(0x20, b"\0" + bytes(size)) for size in (8175, 8176, 8177, 8192, 1 << 20)]
-    listener.hear(dialler.send(*large))
+    listener.feed_input(dialler.send(*large))
     assert listener.came == large

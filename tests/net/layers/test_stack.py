@@ -113,8 +113,8 @@ def test_layer_can_be_inserted_at_any_position(order: int) -> None:
     dialler, listener = pair(*built_in(*ALL), MaskFactory(order))
     plain, _ = pair(*built_in(*ALL))
     assert len(dialler.stack) == len(plain.stack) + 1
-    listener.hear(dialler.send(*frames))
-    dialler.hear(listener.send(*frames))
+    listener.feed_input(dialler.send(*frames))
+    dialler.feed_input(listener.send(*frames))
     assert dialler.came == listener.came == frames
     assert [len(payload) for _, payload in dialler.written] != [len(payload) for _, payload in frames]
 
@@ -123,7 +123,7 @@ def test_added_layer_does_not_weaken_signing() -> None:
     dialler, listener = pair(*built_in(*ALL), MaskFactory(50))
     message_type, payload = dialler.send((0x32, b"\0beat"))[0]
     with pytest.raises(SignatureError):
-        listener.hear([(message_type, payload[:-1] + bytes((payload[-1] ^ 1,)))])
+        listener.feed_input([(message_type, payload[:-1] + bytes((payload[-1] ^ 1,)))])
     assert listener.came == []
 
 
@@ -139,7 +139,7 @@ def test_any_frame_round_trips_through_all_layers(rows: list[Any], chunk: int, c
     frames = [(message_type, encode_extension(extension, TEXT[:size])) for message_type, extension, size in rows]
     dialler.send(*frames[:3])
     dialler.send(*frames[3:])
-    listener.hear(dialler.written, chunk)
+    listener.feed_input(dialler.written, chunk)
     assert listener.came == frames
 
 
@@ -164,7 +164,7 @@ def test_the_settings_reach_the_layers() -> None:
     counted: list[int] = []
     rate = ("rate.per_second=1", "rate.burst=5", "rate.policy=reject", "rate.costs=ReplicateData=2")
     _, listener = pair(*built_in(*rate, counted=counted), keys=None)
-    listener.hear([(0x20, b"\0")] * 4)
+    listener.feed_input([(0x20, b"\0")] * 4)
     assert [isinstance(each, RefusedFrame) for each in listener.came] == [False, False, True, True]
     assert [each.retry_after_ms for each in listener.came[2:]] == [1000, 1000]
     assert counted == [2]
@@ -183,6 +183,6 @@ def test_documented_example_layer_works() -> None:
     factory = names["SizesFactory"](lambda message_type, size: observed.append((message_type, size)))
     verifyObject(IFrameLayerFactory, factory)
     dialler, listener = pair(*built_in(*ALL), factory)
-    listener.hear(dialler.send((0x20, b"\0" + TEXT)))
+    listener.feed_input(dialler.send((0x20, b"\0" + TEXT)))
     assert listener.came == [(0x20, b"\0" + TEXT)]
     assert observed == [(0x20, 1 + len(TEXT))]

@@ -22,7 +22,7 @@ from hypercache.wire.extension import encode_extended
 from hypercache.wire.messages import Command, CommandReply, Heartbeat
 from hypercache.wire.seals import SEAL_BYTES, Sealer, Unsealer
 from tests.net.peers.stubs import MAX_FRAME, RemotePeer, extend, hello, peer_factory
-from tests.net.sockets import Doors, plain_and_tls, until
+from tests.net.sockets import Sockets, plain_and_tls, until
 from tests.resp.exchange import request
 from tests.routing.routes import Net
 
@@ -72,21 +72,21 @@ class Linked:
         return replies
 
 
-async def linked(doors: Doors, lean: EpollReactor, *, sealed: bool = False) -> Linked:
+async def linked(sockets: Sockets, epoll_loop: EpollReactor, *, sealed: bool = False) -> Linked:
     node = Net(1).nodes[1]
     node.keyspace.advance(int(time.time() * 1000))
-    node.handler.reply_budget = ReplyBudget(lean)
-    factory = peer_factory(node.handler, clock=lean)  # type: ignore[arg-type]
-    port = await doors.listen("tcp:0:interface=127.0.0.1", factory, lean)
-    remote = await doors.connect(f"tcp:host=127.0.0.1:port={port.getHost().port}", RemotePeer())
+    node.handler.reply_budget = ReplyBudget(epoll_loop)
+    factory = peer_factory(node.handler, clock=epoll_loop)  # type: ignore[arg-type]
+    port = await sockets.listen("tcp:0:interface=127.0.0.1", factory, epoll_loop)
+    remote = await sockets.connect(f"tcp:host=127.0.0.1:port={port.getHost().port}", RemotePeer())
     await until(lambda: factory.links)
     return Linked(next(iter(factory.links)), remote, sealed=sealed)
 
 
 @plain_and_tls
 @pytest_twisted.ensureDeferred
-async def test_only_the_first_read_goes_through_python(doors: Doors, lean: EpollReactor) -> None:
-    both = await linked(doors, lean)
+async def test_only_the_first_read_goes_through_python(sockets: Sockets, epoll_loop: EpollReactor) -> None:
+    both = await linked(sockets, epoll_loop)
     for number in range(1, 20):
         assert await both.ask(number, "INCR", "n") == b":%d\r\n" % number
     both.remote.transport.write(encode_extended(Heartbeat(7, 9, 3), Extension(30)))
@@ -100,13 +100,13 @@ async def test_only_the_first_read_goes_through_python(doors: Doors, lean: Epoll
 
 @plain_and_tls
 @pytest_twisted.ensureDeferred
-async def test_paused_link_reads_nothing_until_resumed(doors: Doors, lean: EpollReactor) -> None:
-    both = await linked(doors, lean)
+async def test_paused_link_reads_nothing_until_resumed(sockets: Sockets, epoll_loop: EpollReactor) -> None:
+    both = await linked(sockets, epoll_loop)
     await both.ask(1, "INCR", "n")
     both.link.pause_reading()
     both.remote.transport.write(command(2, "INCR", "n"))
     # Another link is served meanwhile.
-    assert await (await linked(doors, lean)).ask(1, "PING") == b"+PONG\r\n"
+    assert await (await linked(sockets, epoll_loop)).ask(1, "PING") == b"+PONG\r\n"
     assert both.remote.events == []
     both.link.resume_reading()
     await until(lambda: both.remote.events)
@@ -117,9 +117,9 @@ async def test_paused_link_reads_nothing_until_resumed(doors: Doors, lean: Epoll
 
 @plain_and_tls
 @pytest_twisted.ensureDeferred
-async def test_close_is_detected_and_the_descriptor_can_be_reused(doors: Doors, lean: EpollReactor) -> None:
+async def test_close_is_detected_and_the_descriptor_can_be_reused(sockets: Sockets, epoll_loop: EpollReactor) -> None:
     for _ in range(3):
-        both = await linked(doors, lean)
+        both = await linked(sockets, epoll_loop)
         assert await both.ask(1, "GET", "n") == b"$-1\r\n"
         assert await both.ask(2, "GET", "n") == b"$-1\r\n"
         both.remote.transport.loseConnection()
@@ -129,12 +129,12 @@ async def test_close_is_detected_and_the_descriptor_can_be_reused(doors: Doors, 
 @pytest.mark.parametrize("sealed", [False, True])
 @plain_and_tls
 @pytest_twisted.ensureDeferred
-async def test_unsent_output_is_written_later_in_order(doors: Doors, lean: EpollReactor, sealed: bool) -> None:
-    both, value = await linked(doors, lean, sealed=sealed), bytes(15_000)
+async def test_unsent_output_is_written_later_in_order(sockets: Sockets, epoll_loop: EpollReactor, sealed: bool) -> None:
+    both, value = await linked(sockets, epoll_loop, sealed=sealed), bytes(15_000)
     await both.ask(1, "SET", "a", value)
     transport, meter, count = direct_socket(both.link.transport)[0], both.link.factory.metrics.meter(Command.TYPE), 1
 
-    async def ask_again() -> None:
+    async def request_again() -> None:
         nonlocal count
         count += 1
         both.remote.transport.write(both.seal(command(count, "GET", "a")))
@@ -142,12 +142,12 @@ async def test_unsent_output_is_written_later_in_order(doors: Doors, lean: Epoll
 
     transport.socket.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 4096)
     both.remote.transport.pauseProducing()
-    while transport not in lean.getWriters():
-        await ask_again()
+    while transport not in epoll_loop.getWriters():
+        await request_again()
     # The socket becomes writable before the transport is notified.
-    lean.removeWriter(transport)
+    epoll_loop.removeWriter(transport)
     transport.socket.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 1 << 17)
-    await ask_again()
+    await request_again()
     both.remote.transport.resumeProducing()
     await until(lambda: len(both.remote.events) == count - 1)
     events: list[Any] = both.remote.events
@@ -158,8 +158,8 @@ async def test_unsent_output_is_written_later_in_order(doors: Doors, lean: Epoll
 
 @plain_and_tls
 @pytest_twisted.ensureDeferred
-async def test_seals_are_verified_in_the_core_however_they_are_split(doors: Doors, lean: EpollReactor) -> None:
-    both = await linked(doors, lean, sealed=True)
+async def test_seals_are_verified_in_the_core_however_they_are_split(sockets: Sockets, epoll_loop: EpollReactor) -> None:
+    both = await linked(sockets, epoll_loop, sealed=True)
     await both.ask(1, "INCR", "n")
     writes = b"".join(both.seal(command(number, "INCR", "n")) for number in range(2, 7))
     each, budget = len(writes) // 5, both.link.factory.budget
@@ -172,8 +172,10 @@ async def test_seals_are_verified_in_the_core_however_they_are_split(doors: Door
 
 @pytest.mark.parametrize("sealed", [False, True])
 @pytest_twisted.ensureDeferred
-async def test_core_and_python_may_take_turns_within_a_large_frame(doors: Doors, lean: EpollReactor, sealed: bool) -> None:
-    both, value = await linked(doors, lean, sealed=sealed), random.Random(1).randbytes(200_000)
+async def test_core_and_python_may_take_turns_within_a_large_frame(
+    sockets: Sockets, epoll_loop: EpollReactor, sealed: bool
+) -> None:
+    both, value = await linked(sockets, epoll_loop, sealed=sealed), random.Random(1).randbytes(200_000)
     await both.ask(1, "PING")
     data, budget = both.seal(command(2, "SET", "a", value)) + both.seal(command(3, "GET", "a")), both.link.factory.budget
     for index, (start, end) in enumerate(pairwise((0, 100, 40_000, 80_000, 80_001, 150_000, 199_000))):
@@ -191,8 +193,8 @@ async def test_core_and_python_may_take_turns_within_a_large_frame(doors: Doors,
 
 @pytest.mark.parametrize("sealed", [False, True])
 @pytest_twisted.ensureDeferred
-async def test_large_frames_survive_a_full_socket(doors: Doors, lean: EpollReactor, sealed: bool) -> None:
-    both, rng = await linked(doors, lean, sealed=sealed), random.Random(2)
+async def test_large_frames_survive_a_full_socket(sockets: Sockets, epoll_loop: EpollReactor, sealed: bool) -> None:
+    both, rng = await linked(sockets, epoll_loop, sealed=sealed), random.Random(2)
     both.link.transport.socket.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 16384)
     values = [rng.randbytes(rng.choice((10, 20_000, 33_000, 100_000, 250_000))) for _ in range(20)]
     for number, value in enumerate(values, 1):
@@ -205,8 +207,8 @@ async def test_large_frames_survive_a_full_socket(doors: Doors, lean: EpollReact
 @pytest.mark.parametrize("change", ["header", "checksum", "signature", "frame", "dropped", "doubled"])
 @plain_and_tls
 @pytest_twisted.ensureDeferred
-async def test_nothing_runs_from_the_first_out_of_sequence_write(doors: Doors, lean: EpollReactor, change: str) -> None:
-    both = await linked(doors, lean, sealed=True)
+async def test_nothing_runs_from_the_first_out_of_sequence_write(sockets: Sockets, epoll_loop: EpollReactor, change: str) -> None:
+    both = await linked(sockets, epoll_loop, sealed=True)
     await both.ask(1, "INCR", "n")
     first, second, third = (both.seal(command(number, "INCR", "n")) for number in (2, 3, 4))
     changed = {
@@ -225,8 +227,10 @@ async def test_nothing_runs_from_the_first_out_of_sequence_write(doors: Doors, l
 
 @plain_and_tls
 @pytest_twisted.ensureDeferred
-async def test_paused_socket_is_not_handed_to_the_event_loop_which_would_miss_its_close(doors: Doors, lean: EpollReactor) -> None:
-    both = await linked(doors, lean)
+async def test_paused_socket_is_not_handed_to_the_event_loop_which_would_miss_its_close(
+    sockets: Sockets, epoll_loop: EpollReactor
+) -> None:
+    both = await linked(sockets, epoll_loop)
     await both.ask(1, "INCR", "n")
     both.link.pause_reading()
     # The rest of the read that caused the pause.

@@ -27,7 +27,7 @@ LETTERS = dict(zip("DCHAOLE", LinkState, strict=True))
 EXPECTED = [(state, name, outcome) for state, row in GRID.items() for name, outcome in zip(INPUTS, row.split(), strict=True)]
 
 
-class Told:
+class StateRecorder:
     """Records the states entered."""
 
     def __init__(self) -> None:
@@ -50,14 +50,14 @@ def ways() -> dict[LinkState, list[str]]:
     return found
 
 
-def brought_to(state: LinkState) -> tuple[LifeCycle, Told]:
-    told = Told()
-    machine = life_cycle(told)
+def brought_to(state: LinkState) -> tuple[LifeCycle, StateRecorder]:
+    recorder = StateRecorder()
+    machine = life_cycle(recorder)
     for name in ways()[state]:
         getattr(machine, name)()
-    assert (told.states or [DISCONNECTED])[-1] is state
-    told.states.clear()
-    return machine, told
+    assert (recorder.states or [DISCONNECTED])[-1] is state
+    recorder.states.clear()
+    return machine, recorder
 
 
 def test_state_names_and_numbers_are_stable() -> None:
@@ -71,17 +71,17 @@ def test_every_state_can_be_reached() -> None:
 
 @pytest.mark.parametrize(("state", "name", "outcome"), EXPECTED, ids=lambda value: getattr(value, "name", value))
 def test_every_input_in_every_state(state: LinkState, name: str, outcome: str) -> None:
-    machine, told = brought_to(state)
+    machine, recorder = brought_to(state)
     if outcome == "-":
         with pytest.raises(NoTransition):
             getattr(machine, name)()
-        assert told.states == []
+        assert recorder.states == []
         # The state is unchanged.
         machine.lose()
-        assert told.states == ([] if state is DISCONNECTED else [DISCONNECTED])
+        assert recorder.states == ([] if state is DISCONNECTED else [DISCONNECTED])
     else:
         getattr(machine, name)()
-        assert told.states == ([] if outcome == "." else [LETTERS[outcome]])
+        assert recorder.states == ([] if outcome == "." else [LETTERS[outcome]])
 
 
 def test_grid_covers_all_49_combinations() -> None:
@@ -92,14 +92,14 @@ def test_grid_covers_all_49_combinations() -> None:
 @pytest.mark.parametrize("state", LinkState)
 @pytest.mark.parametrize("ending", ["close", "fail", "lose"])
 def test_ending_is_valid_in_every_state_and_idempotent(state: LinkState, ending: str) -> None:
-    machine, told = brought_to(state)
+    machine, recorder = brought_to(state)
     getattr(machine, ending)()
     getattr(machine, ending)()
-    assert len(told.states) <= 1
+    assert len(recorder.states) <= 1
     machine.lose()
     machine.lose()
     machine.dial()
-    assert told.states[-1] is CONNECTING
+    assert recorder.states[-1] is CONNECTING
 
 
 def test_input_during_a_transition_is_processed_after_it() -> None:

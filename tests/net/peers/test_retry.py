@@ -67,7 +67,7 @@ class Link:
         return number
 
 
-class Asked:
+class Attempt:
     """Runs one request to completion on a fake clock."""
 
     def __init__(self, message: Message, *outcomes: Any, link_for: Callable[[], Any] | None = None, **options: Any) -> None:
@@ -94,7 +94,7 @@ class Asked:
 
 
 def test_successful_request_is_not_retried() -> None:
-    asked = Asked(IDEMPOTENT, ANSWER)
+    asked = Attempt(IDEMPOTENT, ANSWER)
     assert asked.result == ANSWER
     assert len(asked.link.written) == 1
     assert asked.retrying.repeated == 0
@@ -107,11 +107,11 @@ def test_successful_request_is_not_retried() -> None:
     ids=lambda failure: f"{type(failure).__name__} {getattr(failure, 'error_code', 0):#06x}",
 )
 def test_only_idempotent_requests_are_retried_after_a_retryable_error(failure: Any) -> None:
-    asked = Asked(IDEMPOTENT, failure, failure, ANSWER)
+    asked = Attempt(IDEMPOTENT, failure, failure, ANSWER)
     assert asked.result == ANSWER
     assert len(asked.link.written) == 3
     assert asked.retrying.repeated == 2
-    asked = Asked(ONCE, failure, DONE)
+    asked = Attempt(ONCE, failure, DONE)
     assert isinstance(asked.result, RequestError)
     assert len(asked.link.written) == 1
     assert asked.retrying.repeated == 0
@@ -120,7 +120,7 @@ def test_only_idempotent_requests_are_retried_after_a_retryable_error(failure: A
 @pytest.mark.parametrize("code", FINAL)
 @pytest.mark.parametrize("message", [IDEMPOTENT, ONCE])
 def test_permanent_error_is_reported_immediately(message: Message, code: int) -> None:
-    asked = Asked(message, GenericError(code, 0, "no"), ANSWER)
+    asked = Attempt(message, GenericError(code, 0, "no"), ANSWER)
     assert isinstance(asked.result, RefusedError)
     assert asked.result.code == code
     assert len(asked.link.written) == 1
@@ -129,7 +129,7 @@ def test_permanent_error_is_reported_immediately(message: Message, code: int) ->
 
 @pytest.mark.parametrize("error", [BusyError("full"), LinkLostError("closed")])
 def test_unwritten_request_is_always_retried(error: RequestError) -> None:
-    asked = Asked(ONCE, Refuse(error), Refuse(error), DONE)
+    asked = Attempt(ONCE, Refuse(error), Refuse(error), DONE)
     assert asked.result == DONE
     assert len(asked.link.asked) == 3
     assert len(asked.link.written) == 1
@@ -157,7 +157,7 @@ def test_request_waits_for_a_link_and_uses_the_current_one() -> None:
 
 
 def test_non_idempotent_request_is_written_at_most_once() -> None:
-    asked = Asked(ONCE, Refuse(BusyError("full")), LinkLostError("gone"), DONE)
+    asked = Attempt(ONCE, Refuse(BusyError("full")), LinkLostError("gone"), DONE)
     assert isinstance(asked.result, LinkLostError)
     assert len(asked.link.written) == 1
 
@@ -165,13 +165,13 @@ def test_non_idempotent_request_is_written_at_most_once() -> None:
 @pytest.mark.parametrize("attempts", [1, 2, REQUEST_ATTEMPTS_COUNT, 10])
 def test_attempts_are_limited_and_the_last_error_is_reported(attempts: int) -> None:
     errors = [LinkLostError(str(number)) for number in range(attempts)]
-    asked = Asked(IDEMPOTENT, *errors, attempts=attempts)
+    asked = Attempt(IDEMPOTENT, *errors, attempts=attempts)
     assert asked.result is errors[-1]
     assert len(asked.link.written) == attempts
 
 
 def test_backoff_doubles_up_to_the_maximum_with_jitter() -> None:
-    asked = Asked(IDEMPOTENT, LinkLostError("gone"), attempts=12)
+    asked = Attempt(IDEMPOTENT, LinkLostError("gone"), attempts=12)
     assert len(asked.waits) == 11
     for number, wait in enumerate(asked.waits):
         longest = min(REQUEST_RETRY_MAX_SECONDS, REQUEST_RETRY_FIRST_SECONDS * 2**number)
@@ -180,22 +180,22 @@ def test_backoff_doubles_up_to_the_maximum_with_jitter() -> None:
 
 
 def test_retry_after_is_honoured() -> None:
-    asked = Asked(IDEMPOTENT, (GenericError(0x0101, 0, "later"), 3000), ANSWER)
+    asked = Attempt(IDEMPOTENT, (GenericError(0x0101, 0, "later"), 3000), ANSWER)
     assert asked.result == ANSWER
     assert asked.waits[0] == pytest.approx(3.0, abs=0.01)
-    asked = Asked(IDEMPOTENT, (GenericError(0x0101, 0, "later"), 1), ANSWER)
+    asked = Attempt(IDEMPOTENT, (GenericError(0x0101, 0, "later"), 1), ANSWER)
     assert asked.waits[0] >= REQUEST_RETRY_FIRST_SECONDS / 2
 
 
 def test_retry_after_beyond_the_deadline_fails_immediately() -> None:
-    asked = Asked(IDEMPOTENT, (GenericError(0x0101, 0, "later"), 3000), ANSWER, within=2.9)
+    asked = Attempt(IDEMPOTENT, (GenericError(0x0101, 0, "later"), 3000), ANSWER, within=2.9)
     assert isinstance(asked.result, RefusedError)
     assert asked.result.retry_after == 3.0
     assert asked.ended == pytest.approx(0.001)
 
 
 def test_all_attempts_share_the_overall_deadline() -> None:
-    asked = Asked(IDEMPOTENT, None, attempts=100, timeout=1.0, within=3.5)
+    asked = Attempt(IDEMPOTENT, None, attempts=100, timeout=1.0, within=3.5)
     assert isinstance(asked.result, DeadlineError)
     assert asked.ended is not None
     assert asked.ended <= 3.5 + 0.002
@@ -205,7 +205,7 @@ def test_all_attempts_share_the_overall_deadline() -> None:
 
 
 def test_default_deadline_is_attempts_times_timeout() -> None:
-    asked = Asked(IDEMPOTENT, None, attempts=3, timeout=1.0)
+    asked = Attempt(IDEMPOTENT, None, attempts=3, timeout=1.0)
     assert isinstance(asked.result, DeadlineError)
     assert asked.ended is not None
     assert asked.ended <= 3.0 + 0.002

@@ -14,23 +14,25 @@ from hypercache.limits import LINK_LINGER_SECONDS
 from hypercache.wire.header import frame
 from hypercache.wire.messages import HeartbeatResponse, ReplicateData
 from tests.net.peers.stubs import Handler, RemotePeer, beat, codes, noise, peer_factory, write
-from tests.net.sockets import Doors, until, write_certificate
+from tests.net.sockets import Sockets, until, write_certificate
 
 if TYPE_CHECKING:
     from pathlib import Path
 
     from hypercache.net.reactor.epoll import EpollReactor
 
-PLACE = "tcp:0:interface=127.0.0.1"
+ENDPOINT = "tcp:0:interface=127.0.0.1"
 old_certificates = pytest.mark.filterwarnings("ignore:Passing pyOpenSSL (X509|PKey) objects:DeprecationWarning")
 
 
-@pytest.mark.parametrize("place", [PLACE, "tcp6:0:interface=\\:\\:1"])
+@pytest.mark.parametrize("place", [ENDPOINT, "tcp6:0:interface=\\:\\:1"])
 @pytest_twisted.ensureDeferred
-async def test_5000_frames_in_one_write_are_each_answered_over_ipv4_and_ipv6(doors: Doors, lean: EpollReactor, place: str) -> None:
-    port = await doors.listen(place, peer_factory(), lean)
+async def test_5000_frames_in_one_write_are_each_answered_over_ipv4_and_ipv6(
+    sockets: Sockets, epoll_loop: EpollReactor, place: str
+) -> None:
+    port = await sockets.listen(place, peer_factory(), epoll_loop)
     host = port.getHost()
-    remote = await doors.connect(f"tcp:host={host.host.replace(':', chr(92) + ':')}:port={host.port}", RemotePeer())
+    remote = await sockets.connect(f"tcp:host={host.host.replace(':', chr(92) + ':')}:port={host.port}", RemotePeer())
     remote.transport.write(b"".join(beat(number) for number in range(5000)))
     await until(lambda: len(remote.events) == 5000)
     assert remote.events == [HeartbeatResponse(number, 0) for number in range(5000)]
@@ -38,11 +40,11 @@ async def test_5000_frames_in_one_write_are_each_answered_over_ipv4_and_ipv6(doo
 
 
 @pytest_twisted.ensureDeferred
-async def test_64_mib_frames_go_both_ways(doors: Doors, lean: EpollReactor) -> None:
+async def test_64_mib_frames_go_both_ways(sockets: Sockets, epoll_loop: EpollReactor) -> None:
     value = bytes(range(256)) * (256 * 1024 - 1)
     factory = peer_factory(Handler(0x20, lambda context, message: ReplicateData(1, 0, "", b"back", message.value)))
-    port = await doors.listen(PLACE, factory, lean)
-    remote = await doors.connect(f"tcp:host=127.0.0.1:port={port.getHost().port}", RemotePeer())
+    port = await sockets.listen(ENDPOINT, factory, epoll_loop)
+    remote = await sockets.connect(f"tcp:host=127.0.0.1:port={port.getHost().port}", RemotePeer())
     remote.transport.write(write(value))
     await until(lambda: remote.events)
     assert remote.events == [ReplicateData(1, 0, "", b"back", value)]
@@ -51,10 +53,10 @@ async def test_64_mib_frames_go_both_ways(doors: Doors, lean: EpollReactor) -> N
 
 @old_certificates
 @pytest_twisted.ensureDeferred
-async def test_over_tls_garbage_closes_the_link(doors: Doors, lean: EpollReactor, tmp_path: Path) -> None:
+async def test_over_tls_garbage_closes_the_link(sockets: Sockets, epoll_loop: EpollReactor, tmp_path: Path) -> None:
     pem = write_certificate(tmp_path)
     factory = peer_factory()
-    port = await doors.listen(f"ssl:0:interface=127.0.0.1:privateKey={pem}:certKey={pem}", factory, lean)
+    port = await sockets.listen(f"ssl:0:interface=127.0.0.1:privateKey={pem}:certKey={pem}", factory, epoll_loop)
     trust = ssl.optionsForClientTLS("localhost", ssl.Certificate.loadPEM(pem.read_bytes()))
     remote = RemotePeer()
     await connectProtocol(wrapClientTLS(trust, HostnameEndpoint(reactor, "127.0.0.1", port.getHost().port)), remote)
@@ -67,10 +69,10 @@ async def test_over_tls_garbage_closes_the_link(doors: Doors, lean: EpollReactor
 
 
 @pytest_twisted.ensureDeferred
-async def test_closing_link_flushes_its_output_once_the_peer_reads(doors: Doors, lean: EpollReactor) -> None:
+async def test_closing_link_flushes_its_output_once_the_peer_reads(sockets: Sockets, epoll_loop: EpollReactor) -> None:
     factory = peer_factory()
-    port = await doors.listen(PLACE, factory, lean)
-    remote = await doors.connect(f"tcp:host=127.0.0.1:port={port.getHost().port}", RemotePeer())
+    port = await sockets.listen(ENDPOINT, factory, epoll_loop)
+    remote = await sockets.connect(f"tcp:host=127.0.0.1:port={port.getHost().port}", RemotePeer())
     await until(lambda: factory.links)
     (link,) = factory.links
     assert link.transport.getTcpNoDelay()
@@ -87,11 +89,11 @@ async def test_closing_link_flushes_its_output_once_the_peer_reads(doors: Doors,
 
 @old_certificates
 @pytest_twisted.ensureDeferred
-async def test_tls_link_closes_while_reading_is_paused(doors: Doors, lean: EpollReactor, tmp_path: Path) -> None:
+async def test_tls_link_closes_while_reading_is_paused(sockets: Sockets, epoll_loop: EpollReactor, tmp_path: Path) -> None:
     pem = write_certificate(tmp_path)
     later: Deferred[Any] = Deferred()
     factory = peer_factory(Handler(0x32, lambda c, m: later))
-    port = await doors.listen(f"ssl:0:interface=127.0.0.1:privateKey={pem}:certKey={pem}", factory, lean)
+    port = await sockets.listen(f"ssl:0:interface=127.0.0.1:privateKey={pem}:certKey={pem}", factory, epoll_loop)
     trust = ssl.optionsForClientTLS("localhost", ssl.Certificate.loadPEM(pem.read_bytes()))
     remote = RemotePeer()
     await connectProtocol(wrapClientTLS(trust, HostnameEndpoint(reactor, "127.0.0.1", port.getHost().port)), remote)

@@ -14,9 +14,9 @@ from twisted.internet.protocol import Factory, Protocol
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
-from hypercache.net.reactor import epoll as lean_module
+from hypercache.net.reactor import epoll as epoll_module
 from hypercache.net.reactor.epoll import EpollReactor, epoll_reactor
-from tests.net.sockets import Doors, Remote, turns, until, write_certificate
+from tests.net.sockets import Remote, Sockets, turns, until, write_certificate
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -44,7 +44,7 @@ class Near(Protocol):
 
 
 def factory(on_data: Callable[[Near, bytes], None], made: list[Near] | None = None, cls: type[Near] = Near) -> Factory:
-    class Making(Factory):
+    class Building(Factory):
         noisy = False
 
         def buildProtocol(self, addr: Any) -> Near:
@@ -53,7 +53,7 @@ def factory(on_data: Callable[[Near, bytes], None], made: list[Near] | None = No
                 made.append(near)
             return near
 
-    return Making()
+    return Building()
 
 
 def echo(near: Near, data: bytes) -> None:
@@ -78,25 +78,25 @@ class Push:
 
 @pytest.mark.parametrize("description", ["tcp:0:interface=127.0.0.1", "tcp6:0:interface=\\:\\:1"])
 @pytest_twisted.ensureDeferred
-async def test_endpoint_strings_listen_over_ipv4_and_ipv6(doors: Doors, lean: EpollReactor, description: str) -> None:
-    port = await doors.listen(description, factory(echo), lean)
-    remote = await doors.dial(port)
+async def test_endpoint_strings_listen_over_ipv4_and_ipv6(sockets: Sockets, epoll_loop: EpollReactor, description: str) -> None:
+    port = await sockets.listen(description, factory(echo), epoll_loop)
+    remote = await sockets.dial(port)
     remote.transport.write(b"hello")
     assert await remote.take(5) == b"hello"
-    assert lean.getReaders()
-    assert not lean.getWriters()
+    assert epoll_loop.getReaders()
+    assert not epoll_loop.getWriters()
 
 
 @pytest_twisted.ensureDeferred
-async def test_write_that_fits_the_socket_buffer_is_sent_synchronously(doors: Doors, lean: EpollReactor) -> None:
+async def test_write_that_fits_the_socket_buffer_is_sent_synchronously(sockets: Sockets, epoll_loop: EpollReactor) -> None:
     queued: list[bool] = []
 
     def answer(near: Near, data: bytes) -> None:
         near.transport.write(b"one")
         near.transport.writeSequence([b"two", b"three"])
-        queued.append(near.transport in lean.getWriters())
+        queued.append(near.transport in epoll_loop.getWriters())
 
-    remote = await doors.dial(await doors.listen("tcp:0:interface=127.0.0.1", factory(answer), lean))
+    remote = await sockets.dial(await sockets.listen("tcp:0:interface=127.0.0.1", factory(answer), epoll_loop))
     remote.transport.write(b"x")
     assert await remote.take(11) == b"onetwothree"
     assert queued == [False]
@@ -104,7 +104,7 @@ async def test_write_that_fits_the_socket_buffer_is_sent_synchronously(doors: Do
 
 @pytest_twisted.ensureDeferred
 async def test_a_partial_send_queues_the_rest_in_order_and_pauses_and_resumes_the_producer(
-    doors: Doors, lean: EpollReactor
+    sockets: Sockets, epoll_loop: EpollReactor
 ) -> None:
     push = Push()
 
@@ -113,7 +113,7 @@ async def test_a_partial_send_queues_the_rest_in_order_and_pauses_and_resumes_th
         near.transport.write(BIG)
         near.transport.write(b"behind")
 
-    remote = await doors.dial(await doors.listen("tcp:0:interface=127.0.0.1", factory(answer), lean))
+    remote = await sockets.dial(await sockets.listen("tcp:0:interface=127.0.0.1", factory(answer), epoll_loop))
     remote.transport.pauseProducing()
     remote.transport.write(b"x")
     await until(lambda: push.pauses)
@@ -124,7 +124,7 @@ async def test_a_partial_send_queues_the_rest_in_order_and_pauses_and_resumes_th
 
 
 @pytest_twisted.ensureDeferred
-async def test_pull_producer_is_resumed_after_a_complete_send(doors: Doors, lean: EpollReactor) -> None:
+async def test_pull_producer_is_resumed_after_a_complete_send(sockets: Sockets, epoll_loop: EpollReactor) -> None:
     class Pull:
         def __init__(self, transport: Any) -> None:
             self.transport = transport
@@ -142,26 +142,26 @@ async def test_pull_producer_is_resumed_after_a_complete_send(doors: Doors, lean
     def answer(near: Near, data: bytes) -> None:
         near.transport.registerProducer(Pull(near.transport), False)
 
-    remote = await doors.dial(await doors.listen("tcp:0:interface=127.0.0.1", factory(answer), lean))
+    remote = await sockets.dial(await sockets.listen("tcp:0:interface=127.0.0.1", factory(answer), epoll_loop))
     remote.transport.write(b"go")
     assert await remote.take(5) == b"xxxxx"
 
 
 @pytest.mark.parametrize("size", [5, len(BIG)])
 @pytest_twisted.ensureDeferred
-async def test_losing_the_connection_after_a_write_delivers_it_first(doors: Doors, lean: EpollReactor, size: int) -> None:
+async def test_losing_the_connection_after_a_write_delivers_it_first(sockets: Sockets, epoll_loop: EpollReactor, size: int) -> None:
     def answer(near: Near, data: bytes) -> None:
         near.transport.write(BIG[:size])
         near.transport.loseConnection()
 
-    remote = await doors.dial(await doors.listen("tcp:0:interface=127.0.0.1", factory(answer), lean))
+    remote = await sockets.dial(await sockets.listen("tcp:0:interface=127.0.0.1", factory(answer), epoll_loop))
     remote.transport.write(b"x")
     await until(lambda: remote.lost)
     assert bytes(remote.data) == BIG[:size]
 
 
 @pytest_twisted.ensureDeferred
-async def test_half_closing_is_reported_and_the_other_half_still_works(doors: Doors, lean: EpollReactor) -> None:
+async def test_half_closing_is_reported_and_the_other_half_still_works(sockets: Sockets, epoll_loop: EpollReactor) -> None:
     @implementer(interfaces.IHalfCloseableProtocol)
     class Half(Near):
         def readConnectionLost(self) -> None:
@@ -172,7 +172,7 @@ async def test_half_closing_is_reported_and_the_other_half_still_works(doors: Do
             """This side never half-closes."""
 
     made: list[Near] = []
-    remote = await doors.dial(await doors.listen("tcp:0:interface=127.0.0.1", factory(echo, made, Half), lean))
+    remote = await sockets.dial(await sockets.listen("tcp:0:interface=127.0.0.1", factory(echo, made, Half), epoll_loop))
     remote.transport.write(b"before")
     await remote.take(6)
     remote.transport.loseWriteConnection()
@@ -182,12 +182,12 @@ async def test_half_closing_is_reported_and_the_other_half_still_works(doors: Do
 
 
 @pytest_twisted.ensureDeferred
-async def test_local_half_close_flushes_pending_data(doors: Doors, lean: EpollReactor) -> None:
+async def test_local_half_close_flushes_pending_data(sockets: Sockets, epoll_loop: EpollReactor) -> None:
     def answer(near: Near, data: bytes) -> None:
         near.transport.write(BIG)
         near.transport.loseWriteConnection()
 
-    remote = await doors.dial(await doors.listen("tcp:0:interface=127.0.0.1", factory(answer), lean))
+    remote = await sockets.dial(await sockets.listen("tcp:0:interface=127.0.0.1", factory(answer), epoll_loop))
     remote.transport.write(b"x")
     await until(lambda: remote.lost)
     assert bytes(remote.data) == BIG
@@ -200,28 +200,28 @@ class Raising(Near):
 
 
 @pytest_twisted.ensureDeferred
-async def test_protocol_exception_closes_only_its_connection(doors: Doors, lean: EpollReactor) -> None:
+async def test_protocol_exception_closes_only_its_connection(sockets: Sockets, epoll_loop: EpollReactor) -> None:
     def answer(near: Near, data: bytes) -> None:
         if data == b"raise":
             raise RuntimeError("a fault in dataReceived")
         near.transport.write(data)
 
     made: list[Near] = []
-    port = await doors.listen("tcp:0:interface=127.0.0.1", factory(answer, made, Raising), lean)
-    good, bad, gone = await doors.dial(port), await doors.dial(port), await doors.dial(port)
+    port = await sockets.listen("tcp:0:interface=127.0.0.1", factory(answer, made, Raising), epoll_loop)
+    good, bad, gone = await sockets.dial(port), await sockets.dial(port), await sockets.dial(port)
     await until(lambda: len(made) == 3)
     bad.transport.write(b"raise")
     gone.transport.loseConnection()
     await until(lambda: bad.lost and made[1].lost and made[2].lost)
     good.transport.write(b"still here")
     assert await good.take(10) == b"still here"
-    later = await doors.dial(port)
+    later = await sockets.dial(port)
     later.transport.write(b"new")
     assert await later.take(3) == b"new"
 
 
 @pytest_twisted.ensureDeferred
-async def test_connection_closed_earlier_in_the_iteration_is_not_served(doors: Doors, lean: EpollReactor) -> None:
+async def test_connection_closed_earlier_in_the_iteration_is_not_served(sockets: Sockets, epoll_loop: EpollReactor) -> None:
     made: list[Near] = []
     served: list[Near] = []
 
@@ -231,8 +231,8 @@ async def test_connection_closed_earlier_in_the_iteration_is_not_served(doors: D
             if each is not near:
                 each.transport.abortConnection()
 
-    port = await doors.listen("tcp:0:interface=127.0.0.1", factory(answer, made), lean)
-    remotes = [await doors.dial(port) for _ in range(5)]
+    port = await sockets.listen("tcp:0:interface=127.0.0.1", factory(answer, made), epoll_loop)
+    remotes = [await sockets.dial(port) for _ in range(5)]
     await until(lambda: len(made) == 5)
     for remote in remotes:
         remote.transport.write(b"x")
@@ -241,9 +241,9 @@ async def test_connection_closed_earlier_in_the_iteration_is_not_served(doors: D
 
 
 @pytest_twisted.ensureDeferred
-async def test_timers_run_while_a_connection_is_always_ready(doors: Doors, lean: EpollReactor) -> None:
-    port = await doors.listen("tcp:0:interface=127.0.0.1", factory(echo), lean)
-    remote = await doors.dial(port)
+async def test_timers_run_while_a_connection_is_always_ready(sockets: Sockets, epoll_loop: EpollReactor) -> None:
+    port = await sockets.listen("tcp:0:interface=127.0.0.1", factory(echo), epoll_loop)
+    remote = await sockets.dial(port)
     remote.dataReceived = remote.transport.write
     remote.transport.write(b"x" * 1000)
     await turns(20)
@@ -294,68 +294,70 @@ class Descriptor:
 
 
 @pytest.fixture
-def scripted(monkeypatch: pytest.MonkeyPatch, lean: EpollReactor) -> Callable[..., Epoll]:
-    lean.event_loop = None
+def scripted(monkeypatch: pytest.MonkeyPatch, epoll_loop: EpollReactor) -> Callable[..., Epoll]:
+    epoll_loop.event_loop = None
 
     def script(*events: tuple[int, int]) -> Epoll:
         epoll = Epoll(*events)
-        monkeypatch.setattr(lean, "_epoll", epoll)
+        monkeypatch.setattr(epoll_loop, "_epoll", epoll)
         return epoll
 
     real: Any = reactor
-    real.removeReader(lean)
+    real.removeReader(epoll_loop)
     return script
 
 
-def test_poll_is_non_blocking_and_limits_its_events(lean: EpollReactor, scripted: Callable[..., Epoll]) -> None:
+def test_poll_is_non_blocking_and_limits_its_events(epoll_loop: EpollReactor, scripted: Callable[..., Epoll]) -> None:
     epoll = scripted()
-    lean.doRead()
-    assert epoll.asked == [(0, lean_module.EVENTS_PER_ITERATION)]
+    epoll_loop.doRead()
+    assert epoll.asked == [(0, epoll_module.EVENTS_PER_ITERATION)]
 
 
-def test_reused_descriptor_does_not_get_the_old_connections_hangup(lean: EpollReactor, scripted: Callable[..., Epoll]) -> None:
+def test_reused_descriptor_does_not_get_the_old_connections_hangup(
+    epoll_loop: EpollReactor, scripted: Callable[..., Epoll]
+) -> None:
     scripted((5, select.EPOLLIN), (6, select.EPOLLHUP))
     old, new = Descriptor(6), Descriptor(6)
 
     def replace() -> None:
-        lean.removeReader(old)
-        lean.addReader(new)
+        epoll_loop.removeReader(old)
+        epoll_loop.addReader(new)
 
-    lean.addReader(Descriptor(5, replace))
-    lean.addReader(old)
-    lean.doRead()
+    epoll_loop.addReader(Descriptor(5, replace))
+    epoll_loop.addReader(old)
+    epoll_loop.doRead()
     assert not new.lost
-    lean.doRead()
+    epoll_loop.doRead()
     assert new.lost
 
 
-def test_connection_closed_during_a_read_is_not_written_to(lean: EpollReactor, scripted: Callable[..., Epoll]) -> None:
+def test_connection_closed_during_a_read_is_not_written_to(epoll_loop: EpollReactor, scripted: Callable[..., Epoll]) -> None:
     scripted((5, select.EPOLLIN | select.EPOLLOUT))
 
     def end() -> None:
-        lean.removeReader(each)
-        lean.removeWriter(each)
+        epoll_loop.removeReader(each)
+        epoll_loop.removeWriter(each)
 
     each = Descriptor(5, end)
-    lean.addReader(each)
-    lean.addWriter(each)
-    lean.doRead()
+    epoll_loop.addReader(each)
+    epoll_loop.addWriter(each)
+    epoll_loop.doRead()
     assert not each.written
 
 
 @pytest.mark.parametrize("event", [select.EPOLLHUP, select.EPOLLERR, select.EPOLLHUP | select.EPOLLERR])
-def test_hangup_or_error_closes_the_connection(lean: EpollReactor, scripted: Callable[..., Epoll], event: int) -> None:
+def test_hangup_or_error_closes_the_connection(epoll_loop: EpollReactor, scripted: Callable[..., Epoll], event: int) -> None:
     scripted((5, event))
     each = Descriptor(5)
-    lean.addReader(each)
-    lean.doRead()
+    epoll_loop.addReader(each)
+    epoll_loop.doRead()
     assert len(each.lost) == 1
-    assert not lean.getReaders()
+    assert not epoll_loop.getReaders()
 
 
 @old_certificates
 @pytest_twisted.ensureDeferred
-async def test_tls_works_over_epoll_connections(doors: Doors, lean: EpollReactor, tmp_path: Path) -> None:
+async def test_tls_works_over_epoll_connections(sockets: Sockets, epoll_loop: EpollReactor, tmp_path: Path) -> None:
     pem = write_certificate(tmp_path)
     made: list[Near] = []
 
@@ -367,8 +369,8 @@ async def test_tls_works_over_epoll_connections(doors: Doors, lean: EpollReactor
             near.transport.writeSequence([b"big:", BIG])
 
     description = f"ssl:0:interface=127.0.0.1:privateKey={pem}:certKey={pem}"
-    port = await doors.listen(description, factory(answer, made), lean)
-    assert port in lean.getReaders()
+    port = await sockets.listen(description, factory(answer, made), epoll_loop)
+    assert port in epoll_loop.getReaders()
     remote = Remote()
     trust = ssl.optionsForClientTLS("localhost", ssl.Certificate.loadPEM(pem.read_bytes()))
     endpoint = wrapClientTLS(trust, HostnameEndpoint(reactor, "127.0.0.1", port.getHost().port))
@@ -381,7 +383,7 @@ async def test_tls_works_over_epoll_connections(doors: Doors, lean: EpollReactor
 
 @old_certificates
 @pytest_twisted.ensureDeferred
-async def test_start_tls_works(doors: Doors, lean: EpollReactor, tmp_path: Path) -> None:
+async def test_start_tls_works(sockets: Sockets, epoll_loop: EpollReactor, tmp_path: Path) -> None:
     pem = write_certificate(tmp_path)
     certificate = ssl.PrivateCertificate.loadPEM(pem.read_bytes())
 
@@ -392,7 +394,7 @@ async def test_start_tls_works(doors: Doors, lean: EpollReactor, tmp_path: Path)
         else:
             near.transport.write(data * 2)
 
-    remote = await doors.dial(await doors.listen("tcp:0:interface=127.0.0.1", factory(answer), lean))
+    remote = await sockets.dial(await sockets.listen("tcp:0:interface=127.0.0.1", factory(answer), epoll_loop))
     remote.transport.write(b"starttls")
     assert await remote.take(2) == b"ok"
     remote.transport.startTLS(ssl.CertificateOptions(verify=False))
@@ -401,52 +403,52 @@ async def test_start_tls_works(doors: Doors, lean: EpollReactor, tmp_path: Path)
 
 
 @pytest_twisted.ensureDeferred
-async def test_client_endpoints_unix_sockets_and_timers_work(doors: Doors, lean: EpollReactor, tmp_path: Path) -> None:
-    port = await doors.listen(f"unix:{tmp_path}/s", factory(echo), lean)
-    remote = await doors.connect(f"unix:{port.getHost().name.decode()}", using=lean)
+async def test_client_endpoints_unix_sockets_and_timers_work(sockets: Sockets, epoll_loop: EpollReactor, tmp_path: Path) -> None:
+    port = await sockets.listen(f"unix:{tmp_path}/s", factory(echo), epoll_loop)
+    remote = await sockets.connect(f"unix:{port.getHost().name.decode()}", using=epoll_loop)
     remote.transport.write(b"unix")
     assert await remote.take(4) == b"unix"
-    tcp = await doors.listen("tcp:0:interface=127.0.0.1", factory(echo), lean)
+    tcp = await sockets.listen("tcp:0:interface=127.0.0.1", factory(echo), epoll_loop)
     over_tcp = Remote()
-    await connectProtocol(HostnameEndpoint(lean, "127.0.0.1", tcp.getHost().port), over_tcp)
+    await connectProtocol(HostnameEndpoint(epoll_loop, "127.0.0.1", tcp.getHost().port), over_tcp)
     over_tcp.transport.write(b"named")
     assert await over_tcp.take(5) == b"named"
     over_tcp.transport.loseConnection()
     fired: Deferred[None] = Deferred()
-    lean.callLater(0, fired.callback, None)
+    epoll_loop.callLater(0, fired.callback, None)
     await fired
-    assert interfaces.IReactorTime.providedBy(lean)
-    assert interfaces.IReactorFDSet.providedBy(lean)
+    assert interfaces.IReactorTime.providedBy(epoll_loop)
+    assert interfaces.IReactorFDSet.providedBy(epoll_loop)
 
 
 @pytest_twisted.ensureDeferred
-async def test_reset_is_detected_while_reading_is_paused(doors: Doors, lean: EpollReactor) -> None:
+async def test_reset_is_detected_while_reading_is_paused(sockets: Sockets, epoll_loop: EpollReactor) -> None:
     made: list[Near] = []
 
     def answer(near: Near, data: bytes) -> None:
         near.transport.pauseProducing()
         near.transport.write(BIG)
 
-    remote = await doors.dial(await doors.listen("tcp:0:interface=127.0.0.1", factory(answer, made), lean))
+    remote = await sockets.dial(await sockets.listen("tcp:0:interface=127.0.0.1", factory(answer, made), epoll_loop))
     remote.transport.pauseProducing()
     remote.transport.write(b"x")
-    await until(lambda: made[0].transport in lean.getWriters())
+    await until(lambda: made[0].transport in epoll_loop.getWriters())
     remote.transport.abortConnection()
     await until(lambda: made[0].lost)
-    assert made[0].transport not in lean.getWriters()
+    assert made[0].transport not in epoll_loop.getWriters()
 
 
 @pytest_twisted.ensureDeferred
-async def test_reactor_shutdown_notifies_every_connection(doors: Doors, lean: EpollReactor) -> None:
+async def test_reactor_shutdown_notifies_every_connection(sockets: Sockets, epoll_loop: EpollReactor) -> None:
     made: list[Near] = []
-    port = await doors.listen("tcp:0:interface=127.0.0.1", factory(echo, made, Raising), lean)
-    remotes = [await doors.dial(port) for _ in range(2)]
+    port = await sockets.listen("tcp:0:interface=127.0.0.1", factory(echo, made, Raising), epoll_loop)
+    remotes = [await sockets.dial(port) for _ in range(2)]
     await until(lambda: len(made) == 2)
     await port.stopListening()
-    doors.forget(port)
+    sockets.forget(port)
     real: Any = reactor
-    real.removeReader(lean)
-    lean.connectionLost(Failure(ConnectionError()))
+    real.removeReader(epoll_loop)
+    epoll_loop.connectionLost(Failure(ConnectionError()))
     assert all(near.lost for near in made)
     await until(lambda: all(remote.lost for remote in remotes))
 

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from hypercache.net.reactor.epoll import EpollReactor
-    from tests.net.sockets import Doors
+    from tests.net.sockets import Sockets
 
 old_certificates = pytest.mark.filterwarnings("ignore:Passing pyOpenSSL (X509|PKey) objects:DeprecationWarning")
 BIG = bytes(range(256)) * (32 * 1024)  # 8 MiB
@@ -32,37 +32,37 @@ BIG = bytes(range(256)) * (32 * 1024)  # 8 MiB
 class Dialler:
     """A listener on the real reactor, and `EpollReactor` connections to it."""
 
-    def __init__(self, doors: Doors, lean: EpollReactor) -> None:
-        self.doors = doors
-        self.lean = lean
-        self.doors_side = Remote()
+    def __init__(self, sockets: Sockets, epoll_loop: EpollReactor) -> None:
+        self.sockets = sockets
+        self.epoll_loop = epoll_loop
+        self.server_side = Remote()
         self.near: list[Any] = []
 
     async def listen(self, description: str = "tcp:0:interface=127.0.0.1") -> Any:
-        made = self.doors_side
+        made = self.server_side
 
-        class Making(Factory):
+        class Building(Factory):
             noisy = False
 
             def buildProtocol(self, addr: Any) -> Remote:
                 return made
 
-        return await self.doors.listen(description, Making())
+        return await self.sockets.listen(description, Building())
 
     async def connect(self, protocol: Any = None) -> Any:
         port = await self.listen()
         near = protocol or Remote()
         self.near.append(near)
-        await connectProtocol(HostnameEndpoint(self.lean, "127.0.0.1", port.getHost().port), near)
-        await until(lambda: self.doors_side.transport)
+        await connectProtocol(HostnameEndpoint(self.epoll_loop, "127.0.0.1", port.getHost().port), near)
+        await until(lambda: self.server_side.transport)
         return near
 
 
 @pytest_twisted.async_yield_fixture
-async def dialler(doors: Doors, lean: EpollReactor) -> AsyncIterator[Dialler]:
-    made = Dialler(doors, lean)
+async def dialler(sockets: Sockets, epoll_loop: EpollReactor) -> AsyncIterator[Dialler]:
+    made = Dialler(sockets, epoll_loop)
     yield made
-    for each in (made.doors_side, *made.near):
+    for each in (made.server_side, *made.near):
         if each.transport is not None and not each.lost:
             each.transport.abortConnection()
             await each.ended
@@ -84,16 +84,16 @@ class Failing(ClientFactory):
 async def test_dialed_connection_is_direct_and_sends_synchronously(dialler: Dialler) -> None:
     near = await dialler.connect()
     assert isinstance(near.transport, DirectClient)
-    assert near.transport in dialler.lean.getReaders()
+    assert near.transport in dialler.epoll_loop.getReaders()
     near.transport.write(b"one")
     near.transport.writeSequence([b"two", b"three"])
-    assert near.transport not in dialler.lean.getWriters()
-    assert await dialler.doors_side.take(11) == b"onetwothree"
-    dialler.doors_side.transport.write(b"back")
+    assert near.transport not in dialler.epoll_loop.getWriters()
+    assert await dialler.server_side.take(11) == b"onetwothree"
+    dialler.server_side.transport.write(b"back")
     assert await near.take(4) == b"back"
     near.transport.loseConnection()
-    await until(lambda: near.lost and dialler.doors_side.lost)
-    assert near.transport not in dialler.lean.getReaders()
+    await until(lambda: near.lost and dialler.server_side.lost)
+    assert near.transport not in dialler.epoll_loop.getReaders()
 
 
 @pytest_twisted.ensureDeferred
@@ -103,14 +103,14 @@ async def test_write_from_connection_made_arrives(dialler: Dialler) -> None:
             self.transport.write(b"at once")
 
     await dialler.connect(Hasty())
-    assert await dialler.doors_side.take(7) == b"at once"
+    assert await dialler.server_side.take(7) == b"at once"
 
 
 @pytest_twisted.ensureDeferred
 async def test_hostname_endpoint_dials_ipv6(dialler: Dialler) -> None:
     port = await dialler.listen("tcp6:0:interface=\\:\\:1")
     near = Remote()
-    await connectProtocol(HostnameEndpoint(dialler.lean, "::1", port.getHost().port), near)
+    await connectProtocol(HostnameEndpoint(dialler.epoll_loop, "::1", port.getHost().port), near)
     assert isinstance(near.transport, DirectClient)
     assert near.transport.getPeer().host == "::1"
     near.transport.loseConnection()
@@ -121,12 +121,12 @@ async def test_hostname_endpoint_dials_ipv6(dialler: Dialler) -> None:
 async def test_refused_connection_is_reported_and_unregistered(dialler: Dialler) -> None:
     port = await dialler.listen()
     number = port.getHost().port
-    dialler.doors.forget(port)
+    dialler.sockets.forget(port)
     await port.stopListening()
     with pytest.raises(ConnectionRefusedError):
-        await connectProtocol(HostnameEndpoint(dialler.lean, "127.0.0.1", number), Protocol())
-    assert not dialler.lean.getReaders()
-    assert not dialler.lean.getWriters()
+        await connectProtocol(HostnameEndpoint(dialler.epoll_loop, "127.0.0.1", number), Protocol())
+    assert not dialler.epoll_loop.getReaders()
+    assert not dialler.epoll_loop.getWriters()
 
 
 @pytest_twisted.ensureDeferred
@@ -141,20 +141,20 @@ async def test_connect_times_out(dialler: Dialler) -> None:
             filling.setblocking(False)
             filling.connect_ex(listening.getsockname())
         factory = Failing()
-        dialler.lean.connectTCP("127.0.0.1", listening.getsockname()[1], factory, timeout=0.05)
+        dialler.epoll_loop.connectTCP("127.0.0.1", listening.getsockname()[1], factory, timeout=0.05)
         assert isinstance(await factory.failed, TimeoutError)
-    assert not dialler.lean.getReaders()
-    assert not dialler.lean.getWriters()
+    assert not dialler.epoll_loop.getReaders()
+    assert not dialler.epoll_loop.getWriters()
 
 
 @pytest_twisted.ensureDeferred
 async def test_an_attempt_can_be_stopped(dialler: Dialler) -> None:
     factory = Failing()
     port = await dialler.listen()
-    connector: Any = dialler.lean.connectTCP("127.0.0.1", port.getHost().port, factory)
+    connector: Any = dialler.epoll_loop.connectTCP("127.0.0.1", port.getHost().port, factory)
     connector.stopConnecting()
     assert isinstance(await factory.failed, UserError)
-    assert not dialler.lean.getReaders()
+    assert not dialler.epoll_loop.getReaders()
 
 
 @pytest_twisted.ensureDeferred
@@ -172,15 +172,15 @@ async def test_a_partial_send_pauses_the_producer_and_resumes_it(dialler: Dialle
             """The connection is gone."""
 
     near = await dialler.connect()
-    dialler.doors_side.transport.pauseProducing()
+    dialler.server_side.transport.pauseProducing()
     near.transport.registerProducer(Push(), True)
     near.transport.write(BIG)
     near.transport.write(b"behind")
-    assert near.transport in dialler.lean.getWriters()
+    assert near.transport in dialler.epoll_loop.getWriters()
     await until(lambda: told)
     assert set(told) == {"pause"}
-    dialler.doors_side.transport.resumeProducing()
-    assert await dialler.doors_side.take(len(BIG) + 6) == BIG + b"behind"
+    dialler.server_side.transport.resumeProducing()
+    assert await dialler.server_side.take(len(BIG) + 6) == BIG + b"behind"
     await until(lambda: told[-1] == "resume")
 
 
@@ -196,8 +196,8 @@ async def test_half_closing_is_reported_and_the_other_half_still_works(dialler: 
             """This side never half-closes."""
 
     near = await dialler.connect(Half())
-    dialler.doors_side.transport.loseWriteConnection()
-    assert await dialler.doors_side.take(5) == b"after"
+    dialler.server_side.transport.loseWriteConnection()
+    assert await dialler.server_side.take(5) == b"after"
     await until(lambda: near.lost)
 
 
@@ -205,18 +205,18 @@ async def test_half_closing_is_reported_and_the_other_half_still_works(dialler: 
 async def test_a_reset_is_noticed(dialler: Dialler) -> None:
     reasons: list[Any] = []
 
-    class Asking(Remote):
+    class Requesting(Remote):
         def connectionLost(self, reason: Any = None) -> None:
             reasons.append(reason.type)
             super().connectionLost(reason)
 
-    near = await dialler.connect(Asking())
+    near = await dialler.connect(Requesting())
     # Unread data at the peer makes the close a reset.
     near.transport.write(b"unread")
-    dialler.doors_side.transport.abortConnection()
+    dialler.server_side.transport.abortConnection()
     await until(lambda: near.lost)
     assert reasons == [ConnectionLost]
-    assert near.transport not in dialler.lean.getReaders()
+    assert near.transport not in dialler.epoll_loop.getReaders()
 
 
 @old_certificates
@@ -229,16 +229,16 @@ async def test_tls_works_over_a_dialled_connection(dialler: Dialler, tmp_path: P
     trust = ssl.optionsForClientTLS("localhost", ssl.Certificate.loadPEM(pem.read_bytes()))
     near = Remote()
     if way == "wrapped":
-        await connectProtocol(wrapClientTLS(trust, HostnameEndpoint(dialler.lean, "127.0.0.1", number)), near)
+        await connectProtocol(wrapClientTLS(trust, HostnameEndpoint(dialler.epoll_loop, "127.0.0.1", number)), near)
     else:
         factory: Any = ClientFactory.forProtocol(lambda: near)
         factory.noisy = False
-        dialler.lean.connectSSL("127.0.0.1", number, factory, trust)
-    await until(lambda: near.transport and dialler.lean.getReaders())
+        dialler.epoll_loop.connectSSL("127.0.0.1", number, factory, trust)
+    await until(lambda: near.transport and dialler.epoll_loop.getReaders())
     near.transport.write(b"hello")
     near.transport.write(BIG)
-    assert await dialler.doors_side.take(5 + len(BIG)) == b"hello" + BIG
-    dialler.doors_side.transport.write(b"back")
+    assert await dialler.server_side.take(5 + len(BIG)) == b"hello" + BIG
+    dialler.server_side.transport.write(b"back")
     assert await near.take(4) == b"back"
     near.transport.loseConnection()
-    await until(lambda: near.lost and dialler.doors_side.lost)
+    await until(lambda: near.lost and dialler.server_side.lost)

@@ -15,7 +15,7 @@ from twisted.internet.asyncioreactor import AsyncioSelectorReactor
 from twisted.internet.epollreactor import EPollReactor
 
 from hypercache.core import COMPILED, REASON
-from hypercache.net.reactor import epoll as lean_module
+from hypercache.net.reactor import epoll as epoll_module
 from hypercache.net.reactor.epoll import SHARED_ITERATION_SECONDS, EpollReactor
 from tests.net.reactor.test_event_loop import ACT, Served
 from tests.resp.exchange import request
@@ -35,9 +35,9 @@ class Alone(Served):
     def __init__(self) -> None:
         super().__init__()
         self.real: Any = EPollReactor()
-        self.lean = EpollReactor(self.real, alone=True)
+        self.epoll_loop = EpollReactor(self.real, alone=True)
         self.epoll.close()
-        self.epoll, self.event_loop = self.lean._epoll, self.lean.event_loop
+        self.epoll, self.event_loop = self.epoll_loop._epoll, self.epoll_loop.event_loop
         self.client = self.connect()
 
     def is_ended_by(self, act: Callable[[], object], asked: bytes = b"") -> bool:
@@ -49,19 +49,19 @@ class Alone(Served):
         self.real.timeout = lambda: (acts and self.client.sendall(ACT)) or timeout()
         self.event_loop.is_busy = True
         began = time.monotonic()
-        self.lean.doRead()
+        self.epoll_loop.doRead()
         return not acts and time.monotonic() - began < LONG_SECONDS / 2
 
     def close(self) -> None:
-        self.lean.end()
+        self.epoll_loop.end()
         super().close()
 
 
 @pytest.fixture
 def alone(monkeypatch: pytest.MonkeyPatch) -> Iterator[Alone]:
-    monkeypatch.setattr(lean_module, "LONG_ITERATION_SECONDS", LONG_SECONDS)
+    monkeypatch.setattr(epoll_module, "LONG_ITERATION_SECONDS", LONG_SECONDS)
     # Count requests as back-to-back even on a busy machine.
-    monkeypatch.setattr(lean_module, "FREQUENT_REQUESTS_SECONDS", 1.0)
+    monkeypatch.setattr(epoll_module, "FREQUENT_REQUESTS_SECONDS", 1.0)
     made = Alone()
     yield made
     made.close()
@@ -69,7 +69,7 @@ def alone(monkeypatch: pytest.MonkeyPatch) -> Iterator[Alone]:
 
 @pytest.mark.parametrize("delay", [0.001, 0.02])
 def test_new_timer_ends_a_long_iteration(alone: Alone, delay: float) -> None:
-    assert alone.is_ended_by(lambda: alone.lean.callLater(delay, tuple))
+    assert alone.is_ended_by(lambda: alone.epoll_loop.callLater(delay, tuple))
     assert alone.real.timeout() == 0
 
 
@@ -81,57 +81,57 @@ def test_timer_on_the_real_reactor_ends_a_long_iteration_after_a_python_command(
     assert alone.is_ended_by(lambda: alone.real.callLater(0, tuple), request("INFO"))
 
 
-def waits_of(lean: EpollReactor) -> list[float]:
+def waits_of(epoll_loop: EpollReactor) -> list[float]:
     """Return the time limits passed to the event loop during two reactor iterations under load."""
     waits: list[float] = []
 
     def serve(seconds: float = 0.001, **_: object) -> tuple[()]:
         waits.append(seconds)
-        lean.event_loop.is_busy = seconds < LONG_SECONDS
+        epoll_loop.event_loop.is_busy = seconds < LONG_SECONDS
         return ()
 
-    door, lean.event_loop = lean.event_loop, SimpleNamespace(serve=serve)
-    lean.doRead()
-    lean.doRead()
-    lean.event_loop = door
+    door, epoll_loop.event_loop = epoll_loop.event_loop, SimpleNamespace(serve=serve)
+    epoll_loop.doRead()
+    epoll_loop.doRead()
+    epoll_loop.event_loop = door
     return waits
 
 
 def test_iterations_are_long_if_the_real_reactor_has_no_other_work(alone: Alone) -> None:
-    assert waits_of(alone.lean) == [0.001, LONG_SECONDS] * 2
+    assert waits_of(alone.epoll_loop) == [0.001, LONG_SECONDS] * 2
 
 
 @pytest.mark.parametrize("watch", ["addReader", "addWriter"])
 def test_iterations_are_short_if_the_real_reactor_has_its_own_sockets(alone: Alone, watch: str) -> None:
     with socket.socket() as other:
         getattr(alone.real, watch)(other)
-        assert waits_of(alone.lean) == [0.001, SHARED_ITERATION_SECONDS]
+        assert waits_of(alone.epoll_loop) == [0.001, SHARED_ITERATION_SECONDS]
 
 
 @pytest.mark.usefixtures("alone")
 def test_iterations_are_short_on_the_asyncio_reactor() -> None:
     with closing(asyncio.new_event_loop()) as loop:
-        lean = EpollReactor(AsyncioSelectorReactor(loop), alone=True)
-        assert waits_of(lean) == [SHARED_ITERATION_SECONDS] * 2
-        lean.end()
+        epoll_loop = EpollReactor(AsyncioSelectorReactor(loop), alone=True)
+        assert waits_of(epoll_loop) == [SHARED_ITERATION_SECONDS] * 2
+        epoll_loop.end()
 
 
 @pytest.mark.usefixtures("alone")
 def test_iterations_are_short_with_a_warning_if_internal_readers_is_missing(logged: Sequence[dict[str, Any]]) -> None:
     real: Any = EPollReactor()
     del real._internalReaders
-    lean = EpollReactor(real, alone=True)
-    assert waits_of(lean) == [SHARED_ITERATION_SECONDS] * 2
+    epoll_loop = EpollReactor(real, alone=True)
+    assert waits_of(epoll_loop) == [SHARED_ITERATION_SECONDS] * 2
     assert [event["names"] for event in logged] == ["reactor._internalReaders"]
-    lean.end()
+    epoll_loop.end()
 
 
 def test_idle_iteration_returns_to_the_real_reactor(alone: Alone, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(lean_module, "LONG_ITERATION_SECONDS", 0.01)
+    monkeypatch.setattr(epoll_module, "LONG_ITERATION_SECONDS", 0.01)
     turns: list[None] = []
     alone.real.timeout = lambda: 0 if len(turns) > 9 else turns.append(None)
     alone.event_loop.is_busy = True
-    alone.lean.doRead()
+    alone.epoll_loop.doRead()
     assert len(turns) == 1
 
 
@@ -145,7 +145,7 @@ def test_last_changes_are_flushed_without_a_further_request(alone: Alone) -> Non
             # A change right after a flush waits to be batched with others.
             alone.client.sendall(request("SET", "b", 1))
         else:
-            alone.lean.callLater(0.001, tuple)
+            alone.epoll_loop.callLater(0.001, tuple)
 
     alone.changed = changed  # type: ignore[method-assign]
     assert alone.is_ended_by(tuple, request("SET", "a", 1))

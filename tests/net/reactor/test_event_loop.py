@@ -170,22 +170,22 @@ def test_unsent_replies_are_handed_to_the_protocol(served: Served) -> None:
     assert served.event_loop.serve() == [(served.numbers[client], select.EPOLLIN)]
 
 
-def ask_for_ever(served: Served, asked: bytes, act: Callable[[], object] = tuple) -> socket.socket:
+def request_forever(served: Served, asked: bytes, act: Callable[[], object] = tuple) -> socket.socket:
     """Return a client that sends a new request each time it is served, which takes 2 ms."""
     client = served.connect()
 
-    def ask_again() -> None:
+    def request_again() -> None:
         time.sleep(0.002)
         act()
         client.sendall(asked + ACT)
 
-    served.when_published(ask_again)
+    served.when_published(request_again)
     client.sendall(asked + ACT)
     return client
 
 
 def test_iteration_lasts_until_its_time_limit(served: Served) -> None:
-    client = ask_for_ever(served, b"")
+    client = request_forever(served, b"")
     began = time.monotonic()
     served.event_loop.serve(0.05)
     assert time.monotonic() - began >= 0.05
@@ -193,14 +193,14 @@ def test_iteration_lasts_until_its_time_limit(served: Served) -> None:
 
 
 def test_deferred_call_shortens_the_iteration(served: Served) -> None:
-    client = ask_for_ever(served, b"", lambda: served.event_loop.end_within(0))
+    client = request_forever(served, b"", lambda: served.event_loop.end_within(0))
     served.event_loop.serve(60)
     assert counted(client) == 1
 
 
 def test_changes_shorten_the_iteration_and_are_reported_once_at_its_end(served: Served) -> None:
     served.node.keyspace.start_journals(lambda _: None)
-    client = ask_for_ever(served, request("set", "a", 1))
+    client = request_forever(served, request("set", "a", 1))
     served.connect().sendall(request("set", "b", 1))
     for turns in (1, 2):
         served.event_loop.serve(60)

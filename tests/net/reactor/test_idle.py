@@ -26,9 +26,9 @@ class Process(Clock):
 
 def counted(process: Process, *, rests: bool = True) -> tuple[PeriodicTask, list[float]]:
     times: list[float] = []
-    duty = PeriodicTask(lambda: times.append(process.seconds()), process, rests=rests)
-    duty.start(INTERVAL_SECONDS, now=False)
-    return duty, times
+    task = PeriodicTask(lambda: times.append(process.seconds()), process, rests=rests)
+    task.start(INTERVAL_SECONDS, now=False)
+    return task, times
 
 
 def test_idle_mode_starts_after_a_quiet_period() -> None:

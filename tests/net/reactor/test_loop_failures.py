@@ -11,7 +11,7 @@ import pytest_twisted
 from hypercache.core import COMPILED
 from hypercache.limits import LOOP_FAILURES_MAX_COUNT
 from tests.net.client_port import client_factory
-from tests.net.sockets import Doors, until
+from tests.net.sockets import Sockets, until
 from tests.resp.exchange import request
 
 if TYPE_CHECKING:
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
     from hypercache.net.reactor.epoll import EpollReactor
 
-PLACE = "tcp:0:interface=127.0.0.1"
+ENDPOINT = "tcp:0:interface=127.0.0.1"
 SECONDS = 20.0
 pytestmark = pytest.mark.usefixtures("logged")
 
@@ -28,12 +28,12 @@ pytestmark = pytest.mark.usefixtures("logged")
 @pytest.mark.parametrize("error", [MemoryError, asyncio.CancelledError])
 @pytest_twisted.ensureDeferred
 async def test_loop_continues_and_reports_the_change_again(
-    doors: Doors, lean: EpollReactor, logged: Sequence[dict[str, Any]], error: type[BaseException]
+    sockets: Sockets, epoll_loop: EpollReactor, logged: Sequence[dict[str, Any]], error: type[BaseException]
 ) -> None:
     factory = client_factory()
     factory.server.keyspace.start_journals(lambda _: None)
-    port = await doors.listen(PLACE, factory, lean)
-    remote = await doors.dial(port)
+    port = await sockets.listen(ENDPOINT, factory, epoll_loop)
+    remote = await sockets.dial(port)
     remote.transport.write(request("PING"))
     await remote.take(7)
     reports: list[None] = []
@@ -46,7 +46,7 @@ async def test_loop_continues_and_reports_the_change_again(
     factory.after_feed = fail_once
     remote.transport.write(request("SET", "k", "v"))
     assert await remote.take(5, SECONDS) == b"+OK\r\n"
-    await doors.dial(port)
+    await sockets.dial(port)
     await until(lambda: len(reports) == 2, SECONDS)
     remote.transport.write(request("GET", "k"))
     assert await remote.take(7, SECONDS) == b"$1\r\nv\r\n"
@@ -54,10 +54,10 @@ async def test_loop_continues_and_reports_the_change_again(
 
 
 @pytest_twisted.ensureDeferred
-async def test_any_exception_of_one_connection_closes_only_that_one(doors: Doors, lean: EpollReactor) -> None:
+async def test_any_exception_of_one_connection_closes_only_that_one(sockets: Sockets, epoll_loop: EpollReactor) -> None:
     factory = client_factory()
-    port = await doors.listen(PLACE, factory, lean)
-    failing, other = await doors.dial(port), await doors.dial(port)
+    port = await sockets.listen(ENDPOINT, factory, epoll_loop)
+    failing, other = await sockets.dial(port), await sockets.dial(port)
     await until(lambda: len(factory) == 2)
 
     def fail(data: bytes) -> None:
@@ -71,7 +71,7 @@ async def test_any_exception_of_one_connection_closes_only_that_one(doors: Doors
 
 
 @pytest_twisted.ensureDeferred
-async def test_a_loop_that_keeps_failing_reports_it(lean: EpollReactor, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_loop_that_keeps_failing_reports_it(epoll_loop: EpollReactor, monkeypatch: pytest.MonkeyPatch) -> None:
     attempts: list[None] = []
     reported: list[int] = []
 
@@ -79,8 +79,8 @@ async def test_a_loop_that_keeps_failing_reports_it(lean: EpollReactor, monkeypa
         attempts.append(None)
         raise MemoryError
 
-    monkeypatch.setattr(lean, "_serve", fail)
-    lean.on_failure = lambda: lean.callLater(0, reported.append, len(attempts))
-    lean.callFromThread(tuple)
+    monkeypatch.setattr(epoll_loop, "_serve", fail)
+    epoll_loop.on_failure = lambda: epoll_loop.callLater(0, reported.append, len(attempts))
+    epoll_loop.callFromThread(tuple)
     await until(lambda: reported, SECONDS)
     assert reported == [LOOP_FAILURES_MAX_COUNT]

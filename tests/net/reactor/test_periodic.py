@@ -28,12 +28,12 @@ def test_task_keeps_running_after_an_exception(logged: Sequence[dict[str, Any]])
             raise NO_DESCRIPTOR
         return fail(NO_DESCRIPTOR) if len(times) == 2 else None
 
-    duty = PeriodicTask(work, clock)
-    duty.start(1.0)
+    task = PeriodicTask(work, clock)
+    task.start(1.0)
     clock.pump([1.0] * 3)
     assert times == [0, 1, 2, 3]
-    assert duty.running
-    duty.stop()
+    assert task.running
+    task.stop()
     clock.advance(5)
     assert len(times) == 4
     assert [event["log_failure"].value for event in logged] == [NO_DESCRIPTOR]
@@ -41,8 +41,8 @@ def test_task_keeps_running_after_an_exception(logged: Sequence[dict[str, Any]])
 
 def test_persistent_error_is_logged_at_a_limited_rate(logged: Sequence[dict[str, Any]]) -> None:
     clock = Clock()
-    duty = PeriodicTask(lambda: 1 / 0, clock)
-    duty.start(0.5)
+    task = PeriodicTask(lambda: 1 / 0, clock)
+    task.start(0.5)
     clock.pump([0.5] * int(2 * PERIODIC_TASK_REPORT_SECONDS))
     assert len(logged) == 2
 
@@ -54,8 +54,8 @@ def test_returned_deferred_is_awaited() -> None:
         answers.append(Deferred())
         return answers[-1]
 
-    duty = PeriodicTask(work, clock)
-    duty.start(1.0, now=False)
+    task = PeriodicTask(work, clock)
+    task.start(1.0, now=False)
     clock.pump([1.0] * 3)
     assert len(answers) == 1
     answers[0].errback(NO_DESCRIPTOR)
@@ -65,8 +65,8 @@ def test_returned_deferred_is_awaited() -> None:
 
 def test_missed_runs_are_skipped() -> None:
     clock, times = Clock(), []
-    duty = PeriodicTask(lambda: times.append(clock.seconds()), clock)
-    duty.start(1.0)
+    task = PeriodicTask(lambda: times.append(clock.seconds()), clock)
+    task.start(1.0)
     clock.advance(3.5)
     clock.pump([0.25] * 8)
     assert times == [0, 3.5, 4, 5]
@@ -77,14 +77,14 @@ def test_task_can_stop_itself_and_be_restarted() -> None:
 
     def work() -> None:
         times.append(clock.seconds())
-        duty.stop()
+        task.stop()
 
-    duty = PeriodicTask(work, clock)
-    duty.start(1.0, now=False)
+    task = PeriodicTask(work, clock)
+    task.start(1.0, now=False)
     clock.pump([1.0] * 3)
-    assert (times, duty.running) == ([1], False)
-    duty.start(1.0)
-    assert (times, duty.running) == ([1, 3], False)
+    assert (times, task.running) == ([1], False)
+    task.start(1.0)
+    assert (times, task.running) == ([1, 3], False)
     assert not clock.getDelayedCalls()
 
 
@@ -95,10 +95,10 @@ def test_deferred_from_before_a_restart_schedules_nothing() -> None:
         answers.append(Deferred())
         return answers[-1]
 
-    duty = PeriodicTask(work, clock)
-    duty.start(1.0)
-    duty.stop()
-    duty.start(1.0)
+    task = PeriodicTask(work, clock)
+    task.start(1.0)
+    task.stop()
+    task.start(1.0)
     for answer in answers:
         answer.callback(None)
     assert len(clock.getDelayedCalls()) == 1

@@ -20,7 +20,7 @@ from hypercache.net.tls.port import PortTLS
 from hypercache.net.tls.transport import BasicTLSTransport, CompiledTLSTransport, TLSTransport
 from tests.certificates import TestAuthority
 from tests.net.client_port import bulk, client_factory
-from tests.net.sockets import Doors, until
+from tests.net.sockets import Sockets, until
 from tests.net.tls.remotes import Nears, context, dial_with
 from tests.resp.exchange import request
 
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
     from pathlib import Path
 
-PLACE = "tcp:0:interface=127.0.0.1"
+ENDPOINT = "tcp:0:interface=127.0.0.1"
 
 
 def test_installed_twisted_has_the_required_internals(logged: Sequence[dict[str, Any]]) -> None:
@@ -38,7 +38,7 @@ def test_installed_twisted_has_the_required_internals(logged: Sequence[dict[str,
 
 @pytest_twisted.ensureDeferred
 async def test_replies_stay_ordered_without_reading_twisteds_private_buffers(
-    doors: Doors, lean: EpollReactor, monkeypatch: pytest.MonkeyPatch
+    sockets: Sockets, epoll_loop: EpollReactor, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def hidden(name: str) -> property:
         def read(transport: Any) -> Any:
@@ -49,7 +49,7 @@ async def test_replies_stay_ordered_without_reading_twisteds_private_buffers(
 
     for name in ("_tempDataBuffer", "dataBuffer", "_writeDisconnected"):
         monkeypatch.setattr(DirectServer, name, hidden(name), raising=False)
-    remote = await doors.dial(await doors.listen(PLACE, client_factory(), lean))
+    remote = await sockets.dial(await sockets.listen(ENDPOINT, client_factory(), epoll_loop))
     values = [b"a", os.urandom(8 << 20), b"b"]
     remote.transport.write(b"".join(request("ECHO", value) for value in values))
     expected = b"".join(map(bulk, values))
@@ -58,18 +58,18 @@ async def test_replies_stay_ordered_without_reading_twisteds_private_buffers(
 
 @pytest_twisted.ensureDeferred
 async def test_tls_falls_back_to_the_public_interface_and_still_limits_handshakes(
-    doors: Doors, tmp_path: Path, logged: Sequence[dict[str, Any]], monkeypatch: pytest.MonkeyPatch
+    sockets: Sockets, tmp_path: Path, logged: Sequence[dict[str, Any]], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     clock, files = Clock(), TestAuthority(tmp_path).node(1)
     tls = PortTLS(files.settings(clients="none"), "resp_tls", clock=clock)
     assert tls.server(Nears()).protocol is (CompiledTLSTransport if COMPILED else TLSTransport)
     monkeypatch.setattr(twisted_internals, "_TLS_ATTRIBUTES", ("_renamed",))
-    lean = EpollReactor(reactor)
+    epoll_loop = EpollReactor(reactor)
     assert [event["names"] for event in logged if "names" in event] == ["TLSMemoryBIOProtocol._renamed"]
     factory = tls.server(client_factory())
     assert factory.protocol is BasicTLSTransport
-    port = await doors.listen(PLACE, factory, lean)
-    silent, client = await doors.dial(port), await dial_with(doors, port, context(files))
+    port = await sockets.listen(ENDPOINT, factory, epoll_loop)
+    silent, client = await sockets.dial(port), await dial_with(sockets, port, context(files))
     client.transport.write(request("PING"))
     assert await client.take(7) == b"+PONG\r\n"
     assert len(tls.handshakes) == 1
@@ -82,18 +82,18 @@ async def test_tls_falls_back_to_the_public_interface_and_still_limits_handshake
 @pytest.mark.parametrize("inherited", [False, True])
 @pytest_twisted.ensureDeferred
 async def test_unix_and_inherited_sockets_are_served_by_the_loop(
-    doors: Doors, lean: EpollReactor, tmp_path: Path, inherited: bool
+    sockets: Sockets, epoll_loop: EpollReactor, tmp_path: Path, inherited: bool
 ) -> None:
     factory, path = client_factory(), str(tmp_path / "s")
     if inherited:
         with socket.create_server(path, family=socket.AF_UNIX) as listening:
             listening.setblocking(False)
-            port = lean.adoptStreamPort(listening.fileno(), socket.AF_UNIX, factory)
+            port = epoll_loop.adoptStreamPort(listening.fileno(), socket.AF_UNIX, factory)
     else:
-        port = lean.listenUNIX(path, factory)
-    remote = await doors.connect(f"unix:path={path}", using=lean)
+        port = epoll_loop.listenUNIX(path, factory)
+    remote = await sockets.connect(f"unix:path={path}", using=epoll_loop)
     for _ in range(2):
         remote.transport.write(request("PING"))
         assert await remote.take(7) == b"+PONG\r\n"
-    assert set(lean.getReaders()) == {port, remote.transport, next(iter(factory)).transport}
+    assert set(epoll_loop.getReaders()) == {port, remote.transport, next(iter(factory)).transport}
     await port.stopListening()

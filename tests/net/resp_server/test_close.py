@@ -14,7 +14,7 @@ from twisted.internet.endpoints import HostnameEndpoint, connectProtocol, wrapCl
 from twisted.internet.error import ConnectionDone, ConnectionLost
 
 from tests.net.client_port import bulk, client_factory, request
-from tests.net.sockets import Doors, Remote, plain_and_tls, turns, until, write_certificate
+from tests.net.sockets import Remote, Sockets, plain_and_tls, turns, until, write_certificate
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from hypercache.net.reactor.epoll import EpollReactor
     from hypercache.net.resp_server.protocol import ClientFactory
 
-PLACE = "tcp:0:interface=127.0.0.1"
+ENDPOINT = "tcp:0:interface=127.0.0.1"
 
 
 def kill(factory: ClientFactory, near: Any) -> None:
@@ -48,9 +48,9 @@ WAYS = [kill, stop, time_out, quit_]
 @pytest.mark.parametrize("end", WAYS)
 @plain_and_tls
 @pytest_twisted.ensureDeferred
-async def test_idle_client_reads_eof(doors: Doors, lean: EpollReactor, end: Callable[[ClientFactory, Any], None]) -> None:
+async def test_idle_client_reads_eof(sockets: Sockets, epoll_loop: EpollReactor, end: Callable[[ClientFactory, Any], None]) -> None:
     factory = client_factory()
-    remote = await doors.dial(await doors.listen(PLACE, factory, lean))
+    remote = await sockets.dial(await sockets.listen(ENDPOINT, factory, epoll_loop))
     remote.transport.write(request(b"PING"))
     await remote.take(7)
     end(factory, next(iter(factory)))
@@ -64,13 +64,13 @@ async def test_idle_client_reads_eof(doors: Doors, lean: EpollReactor, end: Call
 @plain_and_tls
 @pytest_twisted.ensureDeferred
 async def test_pending_replies_arrive_before_eof(
-    doors: Doors, lean: EpollReactor, end: Callable[[ClientFactory, Any], None]
+    sockets: Sockets, epoll_loop: EpollReactor, end: Callable[[ClientFactory, Any], None]
 ) -> None:
     factory = client_factory()
     # This fits in the kernel buffers, where a reset would discard it.
     value = bytes(100_000)
     factory.server.keyspace.by_index(0).put(b"k", value)
-    remote = await doors.dial(await doors.listen(PLACE, factory, lean))
+    remote = await sockets.dial(await sockets.listen(ENDPOINT, factory, epoll_loop))
     remote.transport.pauseProducing()
     remote.transport.write(request(b"GET", b"k"))
     await until(lambda: factory.server.commands_processed and factory.bytes_out)
@@ -83,11 +83,11 @@ async def test_pending_replies_arrive_before_eof(
 
 @plain_and_tls
 @pytest_twisted.ensureDeferred
-async def test_subscriber_gets_published_messages_before_shutdown(doors: Doors, lean: EpollReactor) -> None:
+async def test_subscriber_gets_published_messages_before_shutdown(sockets: Sockets, epoll_loop: EpollReactor) -> None:
     factory = client_factory()
     channels = factory.server.channels
-    channels.clock = lean
-    remote = await doors.dial(await doors.listen(PLACE, factory, lean))
+    channels.clock = epoll_loop
+    remote = await sockets.dial(await sockets.listen(ENDPOINT, factory, epoll_loop))
     remote.transport.write(request(b"SUBSCRIBE", b"a"))
     await until(lambda: remote.data)
     remote.data.clear()
@@ -99,11 +99,11 @@ async def test_subscriber_gets_published_messages_before_shutdown(doors: Doors, 
 
 @plain_and_tls
 @pytest_twisted.ensureDeferred
-async def test_disconnected_slow_reader_gets_the_sent_data_and_eof(doors: Doors, lean: EpollReactor) -> None:
+async def test_disconnected_slow_reader_gets_the_sent_data_and_eof(sockets: Sockets, epoll_loop: EpollReactor) -> None:
     factory = client_factory(output_pause=1 << 20, output_stall=0.2)
     value = bytes(64 << 20)
     factory.server.keyspace.by_index(0).put(b"k", value)
-    remote = await doors.dial(await doors.listen(PLACE, factory, lean))
+    remote = await sockets.dial(await sockets.listen(ENDPOINT, factory, epoll_loop))
     remote.transport.pauseProducing()
     remote.transport.write(request(b"GET", b"k"))
     await until(lambda: factory.cut)
@@ -111,15 +111,15 @@ async def test_disconnected_slow_reader_gets_the_sent_data_and_eof(doors: Doors,
     remote.transport.resumeProducing()
     await until(lambda: remote.lost)
     # TLS reports that the data is truncated.
-    assert remote.reason.check(ConnectionLost if doors.tls else ConnectionDone)
+    assert remote.reason.check(ConnectionLost if sockets.tls else ConnectionDone)
     assert 0 < len(remote.data) < len(value)
     assert bulk(value).startswith(bytes(remote.data))
 
 
 @pytest_twisted.ensureDeferred
-async def test_killed_connection_closes_before_the_killer_gets_its_reply(doors: Doors, lean: EpollReactor) -> None:
+async def test_killed_connection_closes_before_the_killer_gets_its_reply(sockets: Sockets, epoll_loop: EpollReactor) -> None:
     factory = client_factory()
-    port = await doors.listen(PLACE, factory, lean)
+    port = await sockets.listen(ENDPOINT, factory, epoll_loop)
     with socket.create_connection(("127.0.0.1", port.getHost().port)) as killed:
         killed.setblocking(False)
         await until(lambda: len(factory))
@@ -131,10 +131,10 @@ async def test_killed_connection_closes_before_the_killer_gets_its_reply(doors: 
 
 @pytest.mark.parametrize("asked", [request(b"PING"), request(b"GET", b"k"), request(b"SUBSCRIBE", b"a")])
 @pytest_twisted.ensureDeferred
-async def test_closed_client_leaves_no_reference_cycles(doors: Doors, lean: EpollReactor, asked: bytes) -> None:
+async def test_closed_client_leaves_no_reference_cycles(sockets: Sockets, epoll_loop: EpollReactor, asked: bytes) -> None:
     factory = client_factory()
     factory.server.keyspace.by_index(0).put(b"k", bytes(8 << 20))
-    port = await doors.listen(PLACE, factory, lean)
+    port = await sockets.listen(ENDPOINT, factory, epoll_loop)
     gc.collect()
     gc.disable()
     try:
@@ -153,11 +153,11 @@ async def test_closed_client_leaves_no_reference_cycles(doors: Doors, lean: Epol
 @pytest.mark.parametrize("end", WAYS)
 @pytest_twisted.ensureDeferred
 async def test_tls_connection_closes_cleanly(
-    doors: Doors, lean: EpollReactor, tmp_path: Path, end: Callable[[ClientFactory, Any], None]
+    sockets: Sockets, epoll_loop: EpollReactor, tmp_path: Path, end: Callable[[ClientFactory, Any], None]
 ) -> None:
     pem = write_certificate(tmp_path)
     factory = client_factory()
-    port = await doors.listen(f"ssl:0:interface=127.0.0.1:privateKey={pem}:certKey={pem}", factory, lean)
+    port = await sockets.listen(f"ssl:0:interface=127.0.0.1:privateKey={pem}:certKey={pem}", factory, epoll_loop)
     trust = ssl.optionsForClientTLS("localhost", ssl.Certificate.loadPEM(pem.read_bytes()))
     remote = Remote()
     await connectProtocol(wrapClientTLS(trust, HostnameEndpoint(reactor, "127.0.0.1", port.getHost().port)), remote)

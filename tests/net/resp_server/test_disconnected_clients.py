@@ -16,7 +16,7 @@ from hypercache.resp.execution.blocking import WaitQueues
 from tests.certificates import TestAuthority
 from tests.net.client_port import client_factory
 from tests.net.resp_server.test_protocol import connected
-from tests.net.sockets import Doors, Remote, until
+from tests.net.sockets import Remote, Sockets, until
 from tests.net.tls.remotes import context, dial_with
 from tests.resp.exchange import request
 
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from hypercache.net.reactor.epoll import EpollReactor
     from hypercache.net.resp_server.protocol import ClientFactory
 
-PLACE = "tcp:0:interface=127.0.0.1"
+ENDPOINT = "tcp:0:interface=127.0.0.1"
 NOTICED_SECONDS = 20.0
 BRPOP = request("BRPOP", "q", 0)
 POPPED = b"*2\r\n$1\r\nq\r\n$3\r\njob\r\n"
@@ -51,19 +51,19 @@ def ask(factory: ClientFactory, *requests: bytes) -> bytes:
 @pytest.mark.parametrize("kind", ["tcp", "unix", "tls"])
 @pytest_twisted.ensureDeferred
 async def test_a_waiting_client_that_closes_is_dropped(
-    doors: Doors, lean: EpollReactor, tmp_path: Path, kind: str, paused: bool, behind: bytes
+    sockets: Sockets, epoll_loop: EpollReactor, tmp_path: Path, kind: str, paused: bool, behind: bytes
 ) -> None:
     factory = blocking_factory()
     remote: Any
     if kind == "tcp":
-        remote = await doors.dial(await doors.listen(PLACE, factory, lean))
+        remote = await sockets.dial(await sockets.listen(ENDPOINT, factory, epoll_loop))
     elif kind == "unix":
-        await doors.listen(f"unix:{tmp_path}/s", factory, lean)
-        remote = await doors.connect(f"unix:path={tmp_path}/s")
+        await sockets.listen(f"unix:{tmp_path}/s", factory, epoll_loop)
+        remote = await sockets.connect(f"unix:path={tmp_path}/s")
     else:
         files = TestAuthority(tmp_path).node(1)
         tls = PortTLS(files.settings(clients="none"), "resp_tls", clock=reactor)
-        remote = await dial_with(doors, await doors.listen(PLACE, tls.server(factory), lean), context(files))
+        remote = await dial_with(sockets, await sockets.listen(ENDPOINT, tls.server(factory), epoll_loop), context(files))
     if paused:
         ask(factory, request("CLIENT", "PAUSE", 600_000, "WRITE"))
     remote.transport.write(BRPOP)
@@ -75,9 +75,9 @@ async def test_a_waiting_client_that_closes_is_dropped(
 
 
 @pytest_twisted.ensureDeferred
-async def test_a_close_that_was_not_read_yet_leaves_the_job_to_the_next_client(doors: Doors, lean: EpollReactor) -> None:
+async def test_a_close_that_was_not_read_yet_leaves_the_job_to_the_next_client(sockets: Sockets, epoll_loop: EpollReactor) -> None:
     factory = blocking_factory()
-    port = await doors.listen(PLACE, factory, lean)
+    port = await sockets.listen(ENDPOINT, factory, epoll_loop)
     with socket.create_connection(("127.0.0.1", port.getHost().port)) as gone:
         gone.sendall(BRPOP)
         await until(lambda: factory.server.waiting.blocked)
@@ -131,9 +131,11 @@ def test_a_blocked_client_that_exceeds_the_query_buffer_is_disconnected() -> Non
     ],
 )
 @pytest_twisted.ensureDeferred
-async def test_keepalive_follows_the_setting(doors: Doors, lean: EpollReactor, limits: dict[str, int], expected: list[int]) -> None:
+async def test_keepalive_follows_the_setting(
+    sockets: Sockets, epoll_loop: EpollReactor, limits: dict[str, int], expected: list[int]
+) -> None:
     factory = client_factory(**limits)
-    remote: Remote = await doors.dial(await doors.listen(PLACE, factory, lean))
+    remote: Remote = await sockets.dial(await sockets.listen(ENDPOINT, factory, epoll_loop))
     remote.transport.write(request("PING"))
     await remote.take(7)
     handle = next(iter(factory)).transport.socket

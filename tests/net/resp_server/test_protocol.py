@@ -17,14 +17,14 @@ from hypercache.limits import OUTPUT_PIECE_BYTES
 from hypercache.net.resp_server.output_buffer import _unsent_bytes
 from hypercache.net.resp_server.protocol import ClientFactory
 from tests.net.client_port import FULL, bulk, client_factory, request
-from tests.net.sockets import Doors, Remote, plain_and_tls, turns, until, write_certificate
+from tests.net.sockets import Remote, Sockets, plain_and_tls, turns, until, write_certificate
 
 if TYPE_CHECKING:
     from pathlib import Path
 
     from hypercache.net.reactor.epoll import EpollReactor
 
-PLACE = "tcp:0:interface=127.0.0.1"
+ENDPOINT = "tcp:0:interface=127.0.0.1"
 MIB = 1 << 20
 old_certificates = pytest.mark.filterwarnings("ignore:Passing pyOpenSSL (X509|PKey) objects:DeprecationWarning")
 
@@ -66,13 +66,13 @@ def store_of(factory: ClientFactory) -> Any:
     return factory.server.keyspace.by_index(0)
 
 
-@pytest.mark.parametrize("place", [PLACE, "tcp6:0:interface=\\:\\:1"])
+@pytest.mark.parametrize("place", [ENDPOINT, "tcp6:0:interface=\\:\\:1"])
 @plain_and_tls
 @pytest_twisted.ensureDeferred
-async def test_commands_are_served_over_ipv4_and_ipv6(doors: Doors, lean: EpollReactor, place: str) -> None:
+async def test_commands_are_served_over_ipv4_and_ipv6(sockets: Sockets, epoll_loop: EpollReactor, place: str) -> None:
     factory = client_factory()
-    port = await doors.listen(place, factory, lean)
-    remote = await doors.dial(port)
+    port = await sockets.listen(place, factory, epoll_loop)
+    remote = await sockets.dial(port)
     remote.transport.write(request(b"SET", b"k", b"v") + request(b"GET", b"k"))
     assert await remote.take(12) == b"+OK\r\n$1\r\nv\r\n"
     (client,) = factory
@@ -97,10 +97,10 @@ def test_command_sent_byte_by_byte_runs_when_complete() -> None:
 
 @plain_and_tls
 @pytest_twisted.ensureDeferred
-async def test_64_mib_go_both_ways_and_others_are_served_meanwhile(doors: Doors, lean: EpollReactor) -> None:
+async def test_64_mib_go_both_ways_and_others_are_served_meanwhile(sockets: Sockets, epoll_loop: EpollReactor) -> None:
     factory = client_factory()
-    port = await doors.listen(PLACE, factory, lean)
-    big, other = await doors.dial(port), await doors.dial(port)
+    port = await sockets.listen(ENDPOINT, factory, epoll_loop)
+    big, other = await sockets.dial(port), await sockets.dial(port)
     value = bytes(range(256)) * (256 * 1024)
     big.transport.write(request(b"SET", b"big", value))
     other.transport.write(request(b"PING"))
@@ -116,11 +116,11 @@ async def test_64_mib_go_both_ways_and_others_are_served_meanwhile(doors: Doors,
 
 @plain_and_tls
 @pytest_twisted.ensureDeferred
-async def test_client_that_never_reads_is_paused_and_then_disconnected(doors: Doors, lean: EpollReactor) -> None:
+async def test_client_that_never_reads_is_paused_and_then_disconnected(sockets: Sockets, epoll_loop: EpollReactor) -> None:
     factory = client_factory(output_pause=MIB, output_max=64 * MIB, output_stall=0.3)
     store_of(factory).put(b"k", bytes(100_000))
-    port = await doors.listen(PLACE, factory, lean)
-    mute, other = await doors.dial(port), await doors.dial(port)
+    port = await sockets.listen(ENDPOINT, factory, epoll_loop)
+    mute, other = await sockets.dial(port), await sockets.dial(port)
     mute.transport.pauseProducing()
     mute.transport.write(request(b"GET", b"k") * 100)
     near = next(iter(factory))
@@ -194,12 +194,12 @@ def test_slow_reader_is_disconnected_only_if_it_stops_making_progress() -> None:
 
 @plain_and_tls
 @pytest_twisted.ensureDeferred
-async def test_very_slow_reader_is_not_disconnected(doors: Doors, lean: EpollReactor) -> None:
+async def test_very_slow_reader_is_not_disconnected(sockets: Sockets, epoll_loop: EpollReactor) -> None:
     # The reader is too slow to make the socket writable; only the kernel's unsent byte count shows progress.
     clock = Clock()
     factory = client_factory(clock, clock.seconds, output_stall=100.0)
     store_of(factory).put(b"k", bytes(16 * MIB))
-    remote = await doors.dial(await doors.listen(PLACE, factory, lean))
+    remote = await sockets.dial(await sockets.listen(ENDPOINT, factory, epoll_loop))
     remote.transport.pauseProducing()
     remote.transport.bufferSize = 16 * 1024
     remote.transport.write(request(b"GET", b"k"))
@@ -236,11 +236,11 @@ def test_quit_closes_after_all_replies(blocked: bool) -> None:
 
 @plain_and_tls
 @pytest_twisted.ensureDeferred
-async def test_quit_after_a_large_reply_closes_a_slow_readers_connection(doors: Doors, lean: EpollReactor) -> None:
+async def test_quit_after_a_large_reply_closes_a_slow_readers_connection(sockets: Sockets, epoll_loop: EpollReactor) -> None:
     factory = client_factory()
     value = bytes(8 * MIB)
     store_of(factory).put(b"k", value)
-    remote = await doors.dial(await doors.listen(PLACE, factory, lean))
+    remote = await sockets.dial(await sockets.listen(ENDPOINT, factory, epoll_loop))
     remote.transport.pauseProducing()
     remote.transport.write(request(b"GET", b"k") + request(b"QUIT"))
     await until(lambda: len(factory) and next(iter(factory)).session.closing)
@@ -253,12 +253,12 @@ async def test_quit_after_a_large_reply_closes_a_slow_readers_connection(doors: 
 
 @old_certificates
 @pytest_twisted.ensureDeferred
-async def test_tls_clients_are_served_and_quit(doors: Doors, lean: EpollReactor, tmp_path: Path) -> None:
+async def test_tls_clients_are_served_and_quit(sockets: Sockets, epoll_loop: EpollReactor, tmp_path: Path) -> None:
     pem = write_certificate(tmp_path)
     factory = client_factory()
     value = bytes(4 * MIB)
     store_of(factory).put(b"k", value)
-    port = await doors.listen(f"ssl:0:interface=127.0.0.1:privateKey={pem}:certKey={pem}", factory, lean)
+    port = await sockets.listen(f"ssl:0:interface=127.0.0.1:privateKey={pem}:certKey={pem}", factory, epoll_loop)
     trust = ssl.optionsForClientTLS("localhost", ssl.Certificate.loadPEM(pem.read_bytes()))
     remote = Remote()
     await connectProtocol(wrapClientTLS(trust, HostnameEndpoint(reactor, "127.0.0.1", port.getHost().port)), remote)
@@ -280,18 +280,18 @@ def test_closing_client_that_does_not_read_is_aborted() -> None:
 
 @plain_and_tls
 @pytest_twisted.ensureDeferred
-async def test_clients_over_max_clients_get_an_error_and_are_closed(doors: Doors, lean: EpollReactor) -> None:
+async def test_clients_over_max_clients_get_an_error_and_are_closed(sockets: Sockets, epoll_loop: EpollReactor) -> None:
     factory = client_factory(max_clients=2)
-    port = await doors.listen(PLACE, factory, lean)
-    first, second = await doors.dial(port), await doors.dial(port)
+    port = await sockets.listen(ENDPOINT, factory, epoll_loop)
+    first, second = await sockets.dial(port), await sockets.dial(port)
     await until(lambda: len(factory) == 2)
-    extra = await doors.dial(port)
+    extra = await sockets.dial(port)
     await until(lambda: extra.lost)
     assert bytes(extra.data) == FULL
     assert (factory.accepted, factory.rejected) == (3, 1)
     second.transport.loseConnection()
     await until(lambda: len(factory) == 1)
-    late = await doors.dial(port)
+    late = await sockets.dial(port)
     late.transport.write(request(b"PING"))
     assert await late.take(7) == b"+PONG\r\n"
     first.transport.write(request(b"PING"))
@@ -452,14 +452,14 @@ def test_paused_commands_are_not_polled() -> None:
 
 @pytest.mark.trial
 @pytest_twisted.ensureDeferred
-async def test_2000_idle_connections_cost_next_to_nothing(doors: Doors, lean: EpollReactor) -> None:
+async def test_2000_idle_connections_cost_next_to_nothing(sockets: Sockets, epoll_loop: EpollReactor) -> None:
     import resource
 
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (min(hard, max(soft, 8192)), hard))
     factory = client_factory()
-    port = await doors.listen(PLACE, factory, lean)
-    remotes = [await doors.dial(port) for _ in range(2000)]
+    port = await sockets.listen(ENDPOINT, factory, epoll_loop)
+    remotes = [await sockets.dial(port) for _ in range(2000)]
     await until(lambda: len(factory) == 2000)
     started = time.process_time()
     await turns(100)
@@ -470,8 +470,8 @@ async def test_2000_idle_connections_cost_next_to_nothing(doors: Doors, lean: Ep
         remote.transport.abortConnection()
     await until(lambda: not len(factory))
     resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
-    assert not lean.getWriters()
-    assert lean.getReaders() == [port]
+    assert not epoll_loop.getWriters()
+    assert epoll_loop.getReaders() == [port]
 
 
 def test_connection_counters() -> None:

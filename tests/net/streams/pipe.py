@@ -96,7 +96,7 @@ class Side:
         else:
             stream.consumed(size)
 
-    def handle_held(self) -> None:
+    def handle_buffered(self) -> None:
         while self.held:
             stream, size = self.held.pop()
             stream.consumed(size)

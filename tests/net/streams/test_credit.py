@@ -53,7 +53,7 @@ def test_message_larger_than_the_remaining_credit_is_sent() -> None:
     dialler.put(stream, b"behind")
     settle(dialler, listener)
     assert len(listener.got[1]) == 2
-    listener.handle_held()
+    listener.handle_buffered()
     settle(dialler, listener)
     assert len(listener.got[1]) == 3
 
@@ -169,7 +169,7 @@ def test_finished_sender_gets_no_more_credit() -> None:
         dialler.put(stream, b"x")
     stream.finish()
     settle(dialler, listener)
-    listener.handle_held()
+    listener.handle_buffered()
     assert not listener.urgent
 
 

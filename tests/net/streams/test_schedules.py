@@ -139,7 +139,7 @@ class Schedules(RuleBasedStateMachine):
     def _all_arrives_in_the_end(self) -> None:
         for side in self.sides:
             side.holds = lambda stream_id: False
-            side.handle_held()
+            side.handle_buffered()
         settle(*self.sides)
         for (side, stream_id), bodies in self.sent.items():
             if stream_id not in self.broken:

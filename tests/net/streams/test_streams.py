@@ -45,7 +45,7 @@ def test_an_id_is_used_again_only_after_both_sides_have_ended_it(dialled: bool) 
     assert len(used) == (1 << 15) - (1 if dialled else 2)
     # The other side ends its half when it has handled what it holds.
     assert len(opener.streams) == 1
-    opener.other.handle_held()
+    opener.other.handle_buffered()
     settle(*sides)
     assert len(opener.streams) == 0
     used = set()
@@ -145,7 +145,7 @@ def test_unused_half_closes_once_all_messages_are_consumed() -> None:
     stream.finish()
     settle(dialler, listener)
     assert len(listener.streams) == 1
-    listener.handle_held()
+    listener.handle_buffered()
     settle(dialler, listener)
     assert len(dialler.streams) == len(listener.streams) == 0
 
@@ -383,7 +383,7 @@ def test_producer_resumes_only_after_the_whole_outbox_is_sent() -> None:
         dialler.pump()
     assert producer.calls == ["pause", "resume", "pause"]
     settle(dialler, listener)
-    listener.handle_held()
+    listener.handle_buffered()
     listener.pump()
     while listener.wire:
         listener.deliver()

@@ -21,9 +21,9 @@ if TYPE_CHECKING:
 
     from hypercache.net.tls.port import PortTLS
     from tests.certificates import Files
-    from tests.net.sockets import Doors
+    from tests.net.sockets import Sockets
 
-PLACE = "tcp:0:interface=127.0.0.1"
+ENDPOINT = "tcp:0:interface=127.0.0.1"
 OLDER_CIPHERS = b"DEFAULT@SECLEVEL=0"
 VERSIONS = {"1.1": SSL.TLS1_1_VERSION, "1.2": SSL.TLS1_2_VERSION, "1.3": SSL.TLS1_3_VERSION}
 
@@ -115,22 +115,22 @@ def context(trusted: Files, shown: Files | None = None, *, version: str = "1.3",
     return made
 
 
-async def connect(doors: Doors, port: Any, factory: Any, remote: Any) -> Any:
+async def connect(sockets: Sockets, port: Any, factory: Any, remote: Any) -> Any:
     """Connect to a port over TLS; the handshake may still fail."""
-    await doors.connect(f"tcp:host=127.0.0.1:port={port.getHost().port}", factory.buildProtocol(None))
+    await sockets.connect(f"tcp:host=127.0.0.1:port={port.getHost().port}", factory.buildProtocol(None))
     return remote
 
 
-async def dial(doors: Doors, port: Any, tls: PortTLS, remote: Any = None) -> Any:
+async def dial(sockets: Sockets, port: Any, tls: PortTLS, remote: Any = None) -> Any:
     """Connect to a port as a node would."""
     made = remote or TLSRemote()
-    return await connect(doors, port, tls.client(One(made), "127.0.0.1"), made)
+    return await connect(sockets, port, tls.client(One(made), "127.0.0.1"), made)
 
 
-async def dial_with(doors: Doors, port: Any, made: SSL.Context, remote: Any = None) -> Any:
+async def dial_with(sockets: Sockets, port: Any, made: SSL.Context, remote: Any = None) -> Any:
     """Connect to a port with a custom OpenSSL context."""
     far = remote or TLSRemote()
-    return await connect(doors, port, TLSMemoryBIOFactory(_Creator(made), True, One(far)), far)
+    return await connect(sockets, port, TLSMemoryBIOFactory(_Creator(made), True, One(far)), far)
 
 
 @contextmanager

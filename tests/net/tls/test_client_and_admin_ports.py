@@ -24,8 +24,8 @@ from hypercache.net.tls.plaintext_port import PlainPort
 from hypercache.net.tls.port import PortTLS
 from tests.certificates import Files, TestAuthority
 from tests.net.client_port import FULL, bulk, client_factory, request
-from tests.net.sockets import Doors, turns, until
-from tests.net.tls.remotes import PLACE, Nears, context, dial_with, logged
+from tests.net.sockets import Sockets, turns, until
+from tests.net.tls.remotes import ENDPOINT, Nears, context, dial_with, logged
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -77,11 +77,11 @@ def work(client: redis.Redis) -> tuple[Any, ...]:
 
 @pytest_twisted.ensureDeferred
 async def test_redis_py_works_over_tls_with_host_names_verified_and_certificates_on_both_sides(
-    doors: Doors, lean: EpollReactor, authority: TestAuthority, files: Files
+    sockets: Sockets, epoll_loop: EpollReactor, authority: TestAuthority, files: Files
 ) -> None:
     own = authority.client()
     factory = client_factory()
-    port = await doors.listen(PLACE, resp_tls(files, "require").server(factory), lean)
+    port = await sockets.listen(ENDPOINT, resp_tls(files, "require").server(factory), epoll_loop)
     client = redis.Redis(
         "localhost",
         port.getHost().port,
@@ -107,15 +107,15 @@ async def test_redis_py_works_over_tls_with_host_names_verified_and_certificates
 
 @pytest_twisted.ensureDeferred
 async def test_client_is_authenticated_as_its_certificates_user_if_it_exists(
-    doors: Doors, lean: EpollReactor, authority: TestAuthority, files: Files
+    sockets: Sockets, epoll_loop: EpollReactor, authority: TestAuthority, files: Files
 ) -> None:
     factory = client_factory()
     factory.user_of = partial(user_in, by="common-name")
     users = factory.server.users
     users.take({"billing": b"on ~* &* +@all -get", "gone": b"off ~* &* +@all"})
-    port = await doors.listen(PLACE, resp_tls(files, "require").server(factory), lean)
+    port = await sockets.listen(ENDPOINT, resp_tls(files, "require").server(factory), epoll_loop)
     for name, user in (("billing", "billing"), ("gone", "default"), ("nobody", "default")):
-        remote = await dial_with(doors, port, context(files, authority.client(name)))
+        remote = await dial_with(sockets, port, context(files, authority.client(name)))
         remote.transport.write(request(b"ACL", b"WHOAMI"))
         assert await remote.take(len(bulk(user.encode()))) == bulk(user.encode())
         # RESET restores the connection's initial user.
@@ -127,11 +127,13 @@ async def test_client_is_authenticated_as_its_certificates_user_if_it_exists(
 
 
 @pytest_twisted.ensureDeferred
-async def test_slow_reader_gets_a_large_reply_over_tls_before_the_close(doors: Doors, lean: EpollReactor, files: Files) -> None:
+async def test_slow_reader_gets_a_large_reply_over_tls_before_the_close(
+    sockets: Sockets, epoll_loop: EpollReactor, files: Files
+) -> None:
     factory = client_factory()
     value = bytes(8 * MIB)
-    port = await doors.listen(PLACE, resp_tls(files).server(factory), lean)
-    remote = await dial_with(doors, port, context(files))
+    port = await sockets.listen(ENDPOINT, resp_tls(files).server(factory), epoll_loop)
+    remote = await dial_with(sockets, port, context(files))
     remote.transport.write(request(b"SET", b"k", value))
     await remote.take(5)
     remote.transport.pauseProducing()
@@ -145,22 +147,24 @@ async def test_slow_reader_gets_a_large_reply_over_tls_before_the_close(doors: D
 
 
 @pytest_twisted.ensureDeferred
-async def test_max_clients_error_is_sent_over_tls(doors: Doors, lean: EpollReactor, files: Files) -> None:
+async def test_max_clients_error_is_sent_over_tls(sockets: Sockets, epoll_loop: EpollReactor, files: Files) -> None:
     factory = client_factory(max_clients=0)
-    port = await doors.listen(PLACE, resp_tls(files).server(factory), lean)
-    remote = await dial_with(doors, port, context(files))
+    port = await sockets.listen(ENDPOINT, resp_tls(files).server(factory), epoll_loop)
+    remote = await dial_with(sockets, port, context(files))
     assert await remote.take(len(FULL)) == FULL
     await until(lambda: remote.lost)
 
 
 @pytest_twisted.ensureDeferred
-async def test_unfinished_handshakes_do_not_lock_out_other_clients(doors: Doors, lean: EpollReactor, files: Files) -> None:
+async def test_unfinished_handshakes_do_not_lock_out_other_clients(
+    sockets: Sockets, epoll_loop: EpollReactor, files: Files
+) -> None:
     clock = Clock()
     factory = client_factory()
     tls = PortTLS(files.settings(clients="none"), "resp_tls", clock=clock, handshakes_max=50, handshake_timeout=3.0)
-    port = await doors.listen(PLACE, tls.server(factory), lean)
-    halves = [await doors.dial(port) for _ in range(60)]
-    remote = await dial_with(doors, port, context(files))
+    port = await sockets.listen(ENDPOINT, tls.server(factory), epoll_loop)
+    halves = [await sockets.dial(port) for _ in range(60)]
+    remote = await dial_with(sockets, port, context(files))
     remote.transport.write(request(b"PING"))
     assert await remote.take(7) == b"+PONG\r\n"
     assert len(tls.handshakes) == 49
@@ -170,13 +174,15 @@ async def test_unfinished_handshakes_do_not_lock_out_other_clients(doors: Doors,
 
 
 @pytest_twisted.ensureDeferred
-async def test_plain_resp_and_http_on_tls_ports_are_logged_and_closed(doors: Doors, lean: EpollReactor, files: Files) -> None:
+async def test_plain_resp_and_http_on_tls_ports_are_logged_and_closed(
+    sockets: Sockets, epoll_loop: EpollReactor, files: Files
+) -> None:
     resp, admin = resp_tls(files), PortTLS(files.settings(clients="none"), "admin_tls", clock=reactor)
-    resp_port = await doors.listen(PLACE, resp.server(client_factory()), lean)
-    admin_port = await doors.listen(PLACE, admin.server(site()))
+    resp_port = await sockets.listen(ENDPOINT, resp.server(client_factory()), epoll_loop)
+    admin_port = await sockets.listen(ENDPOINT, admin.server(site()))
     with logged("TLS") as lines:
         for port, data in ((resp_port, request(b"PING")), (admin_port, b"GET / HTTP/1.1\r\n\r\n")):
-            remote = await doors.dial(port)
+            remote = await sockets.dial(port)
             remote.transport.write(data)
             await until(lambda remote=remote: remote.lost)  # type: ignore[misc]
             assert not remote.data
@@ -188,9 +194,9 @@ async def test_plain_resp_and_http_on_tls_ports_are_logged_and_closed(doors: Doo
 
 
 @pytest_twisted.ensureDeferred
-async def test_the_admin_port_serves_https(doors: Doors, files: Files) -> None:
+async def test_the_admin_port_serves_https(sockets: Sockets, files: Files) -> None:
     admin = PortTLS(files.settings(clients="none"), "admin_tls", clock=reactor)
-    port = await doors.listen(PLACE, admin.server(site()))
+    port = await sockets.listen(ENDPOINT, admin.server(site()))
 
     def ask() -> bytes:
         trust = files.client_context(own=False)
@@ -219,20 +225,20 @@ KINDS: dict[str, tuple[Callable[[], Any], bytes, bytes]] = {
 @pytest.mark.parametrize("section", KINDS)
 @pytest_twisted.ensureDeferred
 async def test_tls_on_a_plaintext_port_is_logged_and_closed_and_others_are_served(
-    doors: Doors, lean: EpollReactor, files: Files, section: str
+    sockets: Sockets, epoll_loop: EpollReactor, files: Files, section: str
 ) -> None:
     make, question, answer = KINDS[section]
     door = PlainPort(make(), section, reactor)
-    port = await doors.listen(PLACE, door, lean)
+    port = await sockets.listen(ENDPOINT, door, epoll_loop)
     with logged("TLS") as lines:
-        remote = await dial_with(doors, port, context(files))
+        remote = await dial_with(sockets, port, context(files))
         host = remote.transport.getHost()
         await until(lambda: remote.lost)
     assert lines == [
         f"{section}: 127.0.0.1:{host.port} speaks TLS, and this port does not: {section}_tls.certificate is not set",
     ]
     assert (door.refused, remote.secured, bytes(remote.data)) == (1, False, b"")
-    plain = await doors.dial(port)
+    plain = await sockets.dial(port)
     for byte in question:
         plain.transport.write(bytes([byte]))
         await turns(1)
@@ -240,10 +246,10 @@ async def test_tls_on_a_plaintext_port_is_logged_and_closed_and_others_are_serve
 
 
 @pytest_twisted.ensureDeferred
-async def test_tls_detection_is_removed_after_the_first_read(doors: Doors, lean: EpollReactor) -> None:
+async def test_tls_detection_is_removed_after_the_first_read(sockets: Sockets, epoll_loop: EpollReactor) -> None:
     nears = Nears()
-    port = await doors.listen(PLACE, PlainPort(nears, "resp", reactor), lean)
-    remote = await doors.dial(port)
+    port = await sockets.listen(ENDPOINT, PlainPort(nears, "resp", reactor), epoll_loop)
+    remote = await sockets.dial(port)
     await until(lambda: nears.made)
     assert "dataReceived" in vars(nears.made[0])
     for data in (b"one", b"\x16\x03\x01"):
@@ -253,11 +259,11 @@ async def test_tls_detection_is_removed_after_the_first_read(doors: Doors, lean:
 
 
 @pytest_twisted.ensureDeferred
-async def test_tls_detection_is_off_inside_a_tls_wrapper(doors: Doors, lean: EpollReactor, files: Files) -> None:
+async def test_tls_detection_is_off_inside_a_tls_wrapper(sockets: Sockets, epoll_loop: EpollReactor, files: Files) -> None:
     nears = Nears()
     inner = PlainPort(nears, "resp", reactor)
-    port = await doors.listen(PLACE, resp_tls(files).server(inner), lean)
-    remote = await dial_with(doors, port, context(files))
+    port = await sockets.listen(ENDPOINT, resp_tls(files).server(inner), epoll_loop)
+    remote = await dial_with(sockets, port, context(files))
     remote.transport.write(b"\x16\x03 is what this protocol says first")
     await until(lambda: remote.data)
     assert inner.refused == 0

@@ -22,9 +22,9 @@ from hypercache.net.tls.port import PortTLS
 from hypercache.net.tls.transport import TLSTransport
 from tests.certificates import TestAuthority
 from tests.net.client_port import bulk, client_factory, request
-from tests.net.sockets import Doors, turns, until
+from tests.net.sockets import Sockets, turns, until
 from tests.net.tls.random_client import RandomClient, Server
-from tests.net.tls.remotes import PLACE, logged
+from tests.net.tls.remotes import ENDPOINT, logged
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterator
@@ -114,7 +114,7 @@ class Client:
 
 
 @pytest.fixture(params=[ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3], ids=["1.2", "1.3"])
-def connect(doors: Doors, lean: EpollReactor, tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Connect]:
+def connect(sockets: Sockets, epoll_loop: EpollReactor, tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Connect]:
     files, factory = TestAuthority(tmp_path).node(1), client_factory()
     tls = PortTLS(files.settings(clients="none"), "resp_tls", clock=Clock())
     context = files.client_context(own=False)
@@ -122,7 +122,7 @@ def connect(doors: Doors, lean: EpollReactor, tmp_path: Path, request: pytest.Fi
     clients: list[Client] = []
 
     async def new_client() -> Client:
-        port = await doors.listen(PLACE, tls.server(factory), lean)
+        port = await sockets.listen(ENDPOINT, tls.server(factory), epoll_loop)
         clients.append(Client(port.getHost().port, context, factory))
         await clients[-1].start()
         return clients[-1]

@@ -15,8 +15,8 @@ from hypercache.net.tls.port import PortTLS, channel_binding, peer_identity
 from hypercache.wire.messages import HashRingQuery
 from tests.certificates import CLUSTER, TestAuthority
 from tests.net.peers.stubs import RemotePeer, Wire, beat, peer_factory
-from tests.net.sockets import Doors, Remote, until
-from tests.net.tls.remotes import OLDER_CIPHERS, PLACE, Nears, TLSRemote, context, dial, dial_with, logged
+from tests.net.sockets import Remote, Sockets, until
+from tests.net.tls.remotes import ENDPOINT, OLDER_CIPHERS, Nears, TLSRemote, context, dial, dial_with, logged
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -37,8 +37,8 @@ def authority(tmp_path: Path) -> TestAuthority:
     return TestAuthority(tmp_path)
 
 
-async def is_served(doors: Doors, port: Any, tls: PortTLS) -> bool:
-    remote = await dial(doors, port, tls)
+async def is_served(sockets: Sockets, port: Any, tls: PortTLS) -> bool:
+    remote = await dial(sockets, port, tls)
     remote.transport.write(b"are you there?")
     return bool(await remote.take(14) == b"are you there?")
 
@@ -46,13 +46,13 @@ async def is_served(doors: Doors, port: Any, tls: PortTLS) -> bool:
 @pytest.mark.parametrize("version", ["1.2", "1.3"])
 @pytest_twisted.ensureDeferred
 async def test_two_nodes_identify_each_other_by_certificate(
-    doors: Doors, lean: EpollReactor, authority: TestAuthority, version: str
+    sockets: Sockets, epoll_loop: EpollReactor, authority: TestAuthority, version: str
 ) -> None:
     files = authority.node(1)
     listener = PortTLS(files.settings(), "cluster_tls", clock=reactor)
     nears = Nears()
-    port = await doors.listen(PLACE, listener.server(nears), lean)
-    remote = await dial_with(doors, port, context(files, authority.node(2), version=version))
+    port = await sockets.listen(ENDPOINT, listener.server(nears), epoll_loop)
+    remote = await dial_with(sockets, port, context(files, authority.node(2), version=version))
     remote.transport.write(b"hello")
     assert await remote.take(5) == b"hello"
     (near,) = nears.made
@@ -70,14 +70,14 @@ async def test_two_nodes_identify_each_other_by_certificate(
 @pytest.mark.parametrize("version", ["1.2", "1.3"])
 @pytest_twisted.ensureDeferred
 async def test_channel_binding_matches_at_both_ends_and_is_unique_per_connection(
-    doors: Doors, lean: EpollReactor, authority: TestAuthority, version: str
+    sockets: Sockets, epoll_loop: EpollReactor, authority: TestAuthority, version: str
 ) -> None:
     files = authority.node(1)
     nears = Nears()
-    port = await doors.listen(PLACE, PortTLS(files.settings(), "cluster_tls", clock=reactor).server(nears), lean)
+    port = await sockets.listen(ENDPOINT, PortTLS(files.settings(), "cluster_tls", clock=reactor).server(nears), epoll_loop)
     far = []
     for _ in range(3):
-        remote = await dial_with(doors, port, context(files, files, version=version))
+        remote = await dial_with(sockets, port, context(files, files, version=version))
         remote.transport.write(b"x")
         await remote.take(1)
         far.append(channel_binding(remote.transport))
@@ -87,9 +87,9 @@ async def test_channel_binding_matches_at_both_ends_and_is_unique_per_connection
 
 
 @pytest_twisted.ensureDeferred
-async def test_plaintext_connection_has_no_binding_or_identity(doors: Doors, lean: EpollReactor) -> None:
-    port = await doors.listen(PLACE, Nears(), lean)
-    remote = await doors.dial(port)
+async def test_plaintext_connection_has_no_binding_or_identity(sockets: Sockets, epoll_loop: EpollReactor) -> None:
+    port = await sockets.listen(ENDPOINT, Nears(), epoll_loop)
+    remote = await sockets.dial(port)
     for transport in (remote.transport, Wire()):
         assert channel_binding(transport) == b""
         assert peer_identity(transport) is None
@@ -147,8 +147,8 @@ REFUSALS = [
 @pytest.mark.parametrize(("make", "reason"), REFUSALS, ids=lambda each: getattr(each, "__name__", ""))
 @pytest_twisted.ensureDeferred
 async def test_refused_peer_logs_one_line_and_the_port_keeps_serving(
-    doors: Doors,
-    lean: EpollReactor,
+    sockets: Sockets,
+    epoll_loop: EpollReactor,
     authority: TestAuthority,
     tmp_path: Path,
     make: Callable[[TestAuthority, TestAuthority], SSL.Context],
@@ -156,9 +156,9 @@ async def test_refused_peer_logs_one_line_and_the_port_keeps_serving(
 ) -> None:
     listener = node_tls(authority, 1)
     nears = Nears()
-    port = await doors.listen(PLACE, listener.server(nears), lean)
+    port = await sockets.listen(ENDPOINT, listener.server(nears), epoll_loop)
     with logged() as lines:
-        remote = await dial_with(doors, port, make(authority, TestAuthority(tmp_path, "other")))
+        remote = await dial_with(sockets, port, make(authority, TestAuthority(tmp_path, "other")))
         host = remote.transport.getHost()
         remote.transport.write(b"let me in")
         await until(lambda: remote.lost and nears.made[0].reason)
@@ -166,27 +166,27 @@ async def test_refused_peer_logs_one_line_and_the_port_keeps_serving(
     assert lines[0].startswith(f"cluster_tls: TLS with 127.0.0.1:{host.port} failed: {reason}")
     assert nears.made[0].reads == []
     assert (listener.failures, len(listener.handshakes)) == (1, 0)
-    assert await is_served(doors, port, node_tls(authority, 3))
+    assert await is_served(sockets, port, node_tls(authority, 3))
 
 
 @pytest_twisted.ensureDeferred
-async def test_minimum_1_3_refuses_1_2(doors: Doors, lean: EpollReactor, authority: TestAuthority) -> None:
-    port = await doors.listen(PLACE, node_tls(authority, 1, minimum="1.3").server(Nears()), lean)
+async def test_minimum_1_3_refuses_1_2(sockets: Sockets, epoll_loop: EpollReactor, authority: TestAuthority) -> None:
+    port = await sockets.listen(ENDPOINT, node_tls(authority, 1, minimum="1.3").server(Nears()), epoll_loop)
     with logged("failed") as lines:
-        remote = await dial_with(doors, port, context(authority.node(1), authority.node(2), version="1.2"))
+        remote = await dial_with(sockets, port, context(authority.node(1), authority.node(2), version="1.2"))
         await until(lambda: remote.lost)
     assert lines[0].endswith("it speaks only TLS versions older than the oldest that is allowed here")
-    assert await is_served(doors, port, node_tls(authority, 2))
+    assert await is_served(sockets, port, node_tls(authority, 2))
 
 
 @pytest.mark.parametrize("clients", ["none", "optional"])
 @pytest_twisted.ensureDeferred
 async def test_client_without_a_certificate_is_served_if_none_is_required(
-    doors: Doors, lean: EpollReactor, authority: TestAuthority, clients: str
+    sockets: Sockets, epoll_loop: EpollReactor, authority: TestAuthority, clients: str
 ) -> None:
     nears = Nears()
-    port = await doors.listen(PLACE, node_tls(authority, 1, clients=clients).server(nears), lean)
-    remote = await dial_with(doors, port, context(authority.node(1)))
+    port = await sockets.listen(ENDPOINT, node_tls(authority, 1, clients=clients).server(nears), epoll_loop)
+    remote = await dial_with(sockets, port, context(authority.node(1)))
     remote.transport.write(b"x")
     await remote.take(1)
     assert peer_identity(nears.made[0].transport) is None
@@ -194,25 +194,25 @@ async def test_client_without_a_certificate_is_served_if_none_is_required(
 
 @pytest_twisted.ensureDeferred
 async def test_optional_certificate_must_be_valid_if_presented(
-    doors: Doors, lean: EpollReactor, authority: TestAuthority, tmp_path: Path
+    sockets: Sockets, epoll_loop: EpollReactor, authority: TestAuthority, tmp_path: Path
 ) -> None:
     nears = Nears()
-    port = await doors.listen(PLACE, node_tls(authority, 1, clients="optional").server(nears), lean)
+    port = await sockets.listen(ENDPOINT, node_tls(authority, 1, clients="optional").server(nears), epoll_loop)
     with logged("failed") as lines:
-        remote = await dial_with(doors, port, of_another_ca(authority, TestAuthority(tmp_path, "other")))
+        remote = await dial_with(sockets, port, of_another_ca(authority, TestAuthority(tmp_path, "other")))
         await until(lambda: remote.lost)
     assert len(lines) == 1
-    good = await dial_with(doors, port, context(authority.node(1), authority.node(2)))
+    good = await dial_with(sockets, port, context(authority.node(1), authority.node(2)))
     good.transport.write(b"x")
     await good.take(1)
     assert peer_identity(nears.made[1].transport) == CertificateIdentity(CLUSTER, 2)
 
 
 @pytest_twisted.ensureDeferred
-async def test_a_clients_certificate_names_no_node(doors: Doors, lean: EpollReactor, authority: TestAuthority) -> None:
+async def test_a_clients_certificate_names_no_node(sockets: Sockets, epoll_loop: EpollReactor, authority: TestAuthority) -> None:
     nears = Nears()
-    port = await doors.listen(PLACE, node_tls(authority, 1).server(nears), lean)
-    remote = await dial_with(doors, port, context(authority.node(1), authority.client()))
+    port = await sockets.listen(ENDPOINT, node_tls(authority, 1).server(nears), epoll_loop)
+    remote = await dial_with(sockets, port, context(authority.node(1), authority.client()))
     remote.transport.write(b"x")
     await remote.take(1)
     assert nears.made[0].transport.getPeerCertificate() is not None
@@ -222,9 +222,9 @@ async def test_a_clients_certificate_names_no_node(doors: Doors, lean: EpollReac
 # Dialing
 
 
-async def dial_fails(doors: Doors, port: Any, tls: PortTLS) -> str:
+async def dial_fails(sockets: Sockets, port: Any, tls: PortTLS) -> str:
     """Return the reason for the failure, as the dialer sees it."""
-    remote = await dial(doors, port, tls)
+    remote = await dial(sockets, port, tls)
     await until(lambda: remote.lost)
     # A protocol that manages its own handshake counts its own failures.
     assert tls.failures == 0
@@ -233,26 +233,28 @@ async def dial_fails(doors: Doors, port: Any, tls: PortTLS) -> str:
 
 @pytest_twisted.ensureDeferred
 async def test_dialer_refuses_an_invalid_listener_certificate(
-    doors: Doors, lean: EpollReactor, authority: TestAuthority, tmp_path: Path
+    sockets: Sockets, epoll_loop: EpollReactor, authority: TestAuthority, tmp_path: Path
 ) -> None:
     dialler = node_tls(authority, 2)
     foreign = node_tls(TestAuthority(tmp_path, "other"), 1, clients="none")
-    port = await doors.listen(PLACE, foreign.server(Nears()), lean)
-    assert await dial_fails(doors, port, dialler) == (
+    port = await sockets.listen(ENDPOINT, foreign.server(Nears()), epoll_loop)
+    assert await dial_fails(sockets, port, dialler) == (
         "its certificate is from an authority (CN=other) that is none of those in cluster_tls.ca"
     )
     ended = node_tls(authority, 1, start_days=-9, days=2)
-    port = await doors.listen(PLACE, ended.server(Nears()), lean)
-    assert (await dial_fails(doors, port, dialler)).startswith("its certificate (CN=node 1) expired at ")
+    port = await sockets.listen(ENDPOINT, ended.server(Nears()), epoll_loop)
+    assert (await dial_fails(sockets, port, dialler)).startswith("its certificate (CN=node 1) expired at ")
     client = PortTLS(authority.client().settings(), "cluster_tls", clock=reactor)
-    port = await doors.listen(PLACE, client.server(Nears()), lean)
-    assert await dial_fails(doors, port, dialler) == (
+    port = await sockets.listen(ENDPOINT, client.server(Nears()), epoll_loop)
+    assert await dial_fails(sockets, port, dialler) == (
         "its certificate (CN=client) is not for this use: servers need serverAuth, clients clientAuth"
     )
 
 
 @pytest_twisted.ensureDeferred
-async def test_a_dialler_learns_that_the_port_has_no_tls(doors: Doors, lean: EpollReactor, authority: TestAuthority) -> None:
+async def test_a_dialler_learns_that_the_port_has_no_tls(
+    sockets: Sockets, epoll_loop: EpollReactor, authority: TestAuthority
+) -> None:
     class Babbler(Nears):
         def buildProtocol(self, addr: Any) -> Any:
             near = super().buildProtocol(addr)
@@ -266,10 +268,10 @@ async def test_a_dialler_learns_that_the_port_has_no_tls(doors: Doors, lean: Epo
             return near
 
     dialler = node_tls(authority, 2)
-    assert await dial_fails(doors, await doors.listen(PLACE, Babbler(), lean), dialler) == (
+    assert await dial_fails(sockets, await sockets.listen(ENDPOINT, Babbler(), epoll_loop), dialler) == (
         "it answers with no TLS: its port is not one for TLS"
     )
-    assert await dial_fails(doors, await doors.listen(PLACE, Closer(), lean), dialler) == (
+    assert await dial_fails(sockets, await sockets.listen(ENDPOINT, Closer(), epoll_loop), dialler) == (
         "it closed the connection during the TLS handshake; is its port one for TLS?"
     )
 
@@ -294,29 +296,29 @@ PLAIN = {
 @pytest.mark.parametrize("what", PLAIN)
 @pytest_twisted.ensureDeferred
 async def test_plaintext_on_a_tls_port_is_logged_once_and_closed(
-    doors: Doors, lean: EpollReactor, authority: TestAuthority, what: str
+    sockets: Sockets, epoll_loop: EpollReactor, authority: TestAuthority, what: str
 ) -> None:
     data, reason = PLAIN[what]
     listener = node_tls(authority, 1)
     nears = Nears()
-    port = await doors.listen(PLACE, listener.server(nears), lean)
+    port = await sockets.listen(ENDPOINT, listener.server(nears), epoll_loop)
     with logged("TLS") as lines:
-        remote = await doors.dial(port)
+        remote = await sockets.dial(port)
         host = remote.transport.getHost()
         remote.transport.write(data)
         await until(lambda: remote.lost)
     assert lines == [f"cluster_tls: TLS with 127.0.0.1:{host.port} failed: {reason}"]
     assert (bytes(remote.data), nears.made[0].reads) == (b"", [])
-    assert await is_served(doors, port, node_tls(authority, 2))
+    assert await is_served(sockets, port, node_tls(authority, 2))
 
 
 @pytest_twisted.ensureDeferred
-async def test_port_scan_logs_nothing(doors: Doors, lean: EpollReactor, authority: TestAuthority) -> None:
+async def test_port_scan_logs_nothing(sockets: Sockets, epoll_loop: EpollReactor, authority: TestAuthority) -> None:
     listener = node_tls(authority, 1)
     nears = Nears()
-    port = await doors.listen(PLACE, listener.server(nears), lean)
+    port = await sockets.listen(ENDPOINT, listener.server(nears), epoll_loop)
     with logged("TLS") as lines:
-        remote = await doors.dial(port)
+        remote = await sockets.dial(port)
         await until(lambda: nears.made)
         remote.transport.loseConnection()
         await until(lambda: nears.made[0].reason)
@@ -330,33 +332,33 @@ async def test_port_scan_logs_nothing(doors: Doors, lean: EpollReactor, authorit
 @pytest.mark.parametrize(("data", "what"), [(beat(1), "plain HyperCache frames"), (PLAIN["HTTP"][0], "plain HTTP")])
 @pytest_twisted.ensureDeferred
 async def test_plain_text_on_the_clusters_tls_port_is_logged_once_and_counted_by_the_link(
-    doors: Doors, lean: EpollReactor, authority: TestAuthority, data: bytes, what: str
+    sockets: Sockets, epoll_loop: EpollReactor, authority: TestAuthority, data: bytes, what: str
 ) -> None:
     listener = node_tls(authority, 1)
     peers = peer_factory()
-    port = await doors.listen(PLACE, listener.server(peers), lean)
+    port = await sockets.listen(ENDPOINT, listener.server(peers), epoll_loop)
     with logged("TLS") as lines:
-        remote = await doors.dial(port)
+        remote = await sockets.dial(port)
         host = remote.transport.getHost()
         remote.transport.write(data)
         await until(lambda: remote.lost and not peers.links)
     assert lines == [f"TLS with 127.0.0.1:{host.port} failed: it speaks {what}, and this port speaks TLS"]
     assert (peers.metrics.tls_failures, listener.failures) == (1, 0)
     peer = RemotePeer()
-    await dial(doors, port, node_tls(authority, 2), peer)
+    await dial(sockets, port, node_tls(authority, 2), peer)
     peer.transport.write(beat(1))
     await until(lambda: peer.events)
 
 
 @pytest_twisted.ensureDeferred
 async def test_a_link_without_a_certificate_is_logged_once_and_counted_by_the_link(
-    doors: Doors, lean: EpollReactor, authority: TestAuthority
+    sockets: Sockets, epoll_loop: EpollReactor, authority: TestAuthority
 ) -> None:
     listener = node_tls(authority, 1)
     peers = peer_factory()
-    port = await doors.listen(PLACE, listener.server(peers), lean)
+    port = await sockets.listen(ENDPOINT, listener.server(peers), epoll_loop)
     with logged("TLS") as lines:
-        remote = await dial_with(doors, port, context(authority.node(1)))
+        remote = await dial_with(sockets, port, context(authority.node(1)))
         await until(lambda: remote.lost and not peers.links)
     assert len(lines) == 1
     assert lines[0].endswith("failed: it shows no certificate, and must")
@@ -365,15 +367,15 @@ async def test_a_link_without_a_certificate_is_logged_once_and_counted_by_the_li
 
 @pytest_twisted.ensureDeferred
 async def test_tls_on_the_clusters_plain_port_is_logged_once_and_closed(
-    doors: Doors, lean: EpollReactor, authority: TestAuthority
+    sockets: Sockets, epoll_loop: EpollReactor, authority: TestAuthority
 ) -> None:
     peers = peer_factory()
-    port = await doors.listen(PLACE, peers, lean)
+    port = await sockets.listen(ENDPOINT, peers, epoll_loop)
     with logged("speaks TLS") as lines:
         remote: Remote = TLSRemote()
-        await dial(doors, port, node_tls(authority, 2), remote)
+        await dial(sockets, port, node_tls(authority, 2), remote)
         await until(lambda: remote.lost and not peers.links)
     assert len(lines) == 1
-    plain = await doors.connect(f"tcp:host=127.0.0.1:port={port.getHost().port}", RemotePeer())
+    plain = await sockets.connect(f"tcp:host=127.0.0.1:port={port.getHost().port}", RemotePeer())
     plain.transport.write(beat(1))
     await until(lambda: plain.events)

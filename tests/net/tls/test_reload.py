@@ -14,8 +14,8 @@ from hypercache.net.auth.handshake import CertificateIdentity
 from hypercache.net.reactor.file_watch import FileWatch
 from hypercache.net.tls.port import PortTLS, peer_identity
 from tests.certificates import CLUSTER, Files, TestAuthority
-from tests.net.sockets import Doors, until
-from tests.net.tls.remotes import PLACE, Nears, context, dial_with, logged
+from tests.net.sockets import Sockets, until
+from tests.net.tls.remotes import ENDPOINT, Nears, context, dial_with, logged
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -37,8 +37,8 @@ class Reloading:
         self.nears = Nears()
         self.port: Any = None
 
-    async def listen(self, doors: Doors, lean: EpollReactor) -> None:
-        self.port = await doors.listen(PLACE, self.tls.server(self.nears), lean)
+    async def listen(self, sockets: Sockets, epoll_loop: EpollReactor) -> None:
+        self.port = await sockets.listen(ENDPOINT, self.tls.server(self.nears), epoll_loop)
 
     def look(self, count: int = 2) -> list[str]:
         """Advance through `count` file checks and return the logged lines."""
@@ -47,9 +47,9 @@ class Reloading:
                 self.clock.advance(TLS_CHECK_SECONDS)
         return lines
 
-    async def serial(self, doors: Doors, trusted: Files | None = None) -> int:
+    async def serial(self, sockets: Sockets, trusted: Files | None = None) -> int:
         """Open a connection, check that it is served, and return the serial number of the server's certificate."""
-        remote = await dial_with(doors, self.port, context(trusted or self.files, self.authority.node(2)))
+        remote = await dial_with(sockets, self.port, context(trusted or self.files, self.authority.node(2)))
         remote.transport.write(b"x")
         await remote.take(1)
         number: int = remote.transport.getPeerCertificate().get_serial_number()
@@ -63,10 +63,10 @@ def reloading(tmp_path: Path) -> Reloading:
 
 @pytest_twisted.ensureDeferred
 async def test_new_connections_see_the_new_certificate_and_the_old_ones_stay_open(
-    doors: Doors, lean: EpollReactor, reloading: Reloading
+    sockets: Sockets, epoll_loop: EpollReactor, reloading: Reloading
 ) -> None:
-    await reloading.listen(doors, lean)
-    old = await dial_with(doors, reloading.port, context(reloading.files, reloading.authority.node(2)))
+    await reloading.listen(sockets, epoll_loop)
+    old = await dial_with(sockets, reloading.port, context(reloading.files, reloading.authority.node(2)))
     old.transport.write(b"before")
     await old.take(6)
     first = old.transport.getPeerCertificate().get_serial_number()
@@ -74,21 +74,21 @@ async def test_new_connections_see_the_new_certificate_and_the_old_ones_stay_ope
     (line,) = reloading.look()
     assert line.startswith(TOOK)
     assert reloading.tls.reloads == 1
-    second = await reloading.serial(doors)
+    second = await reloading.serial(sockets)
     assert second != first
     old.transport.write(b"after")
     assert await old.take(5) == b"after"
     assert reloading.look(5) == []
-    assert await reloading.serial(doors) == second
+    assert await reloading.serial(sockets) == second
 
 
 @pytest_twisted.ensureDeferred
-async def test_dialer_presents_the_new_certificate(doors: Doors, lean: EpollReactor, reloading: Reloading) -> None:
-    await reloading.listen(doors, lean)
+async def test_dialer_presents_the_new_certificate(sockets: Sockets, epoll_loop: EpollReactor, reloading: Reloading) -> None:
+    await reloading.listen(sockets, epoll_loop)
     factory = reloading.tls.client(Nears(), "127.0.0.1")
     serials = []
     for _ in range(2):
-        await doors.connect(f"tcp:host=127.0.0.1:port={reloading.port.getHost().port}", factory.buildProtocol(None))
+        await sockets.connect(f"tcp:host=127.0.0.1:port={reloading.port.getHost().port}", factory.buildProtocol(None))
         await until(lambda: len(reloading.tls.handshakes) == 0 and reloading.nears.made)
         near = reloading.nears.made.pop()
         await until(near.transport.getPeerCertificate)
@@ -109,10 +109,10 @@ BROKEN = {
 @pytest.mark.parametrize("fault", BROKEN)
 @pytest_twisted.ensureDeferred
 async def test_broken_files_are_logged_once_and_the_old_certificates_stay_until_repaired(
-    doors: Doors, lean: EpollReactor, reloading: Reloading, tmp_path: Path, fault: str
+    sockets: Sockets, epoll_loop: EpollReactor, reloading: Reloading, tmp_path: Path, fault: str
 ) -> None:
-    await reloading.listen(doors, lean)
-    before = await reloading.serial(doors)
+    await reloading.listen(sockets, epoll_loop)
+    before = await reloading.serial(sockets)
     break_them, text = BROKEN[fault]
     authority = reloading.files.ca.read_bytes()
     trusted = Files(reloading.files.certificate, reloading.files.key, tmp_path / "kept.pem")
@@ -121,12 +121,12 @@ async def test_broken_files_are_logged_once_and_the_old_certificates_stay_until_
     (line,) = reloading.look(6)
     assert line.startswith("cannot load the new certificates, keeping the old ones: cluster_tls.")
     assert text in line
-    assert await reloading.serial(doors, trusted) == before
+    assert await reloading.serial(sockets, trusted) == before
     reloading.files.ca.write_bytes(authority)
     reloading.authority.node(1, name="own")
     (line,) = reloading.look(4)
     assert line.startswith(TOOK)
-    assert await reloading.serial(doors, trusted) != before
+    assert await reloading.serial(sockets, trusted) != before
 
 
 def test_different_error_is_logged_again(reloading: Reloading) -> None:
@@ -157,9 +157,9 @@ def test_certificate_of_another_node_is_not_loaded(reloading: Reloading) -> None
     assert reloading.tls.identity == CertificateIdentity(CLUSTER, 1)
 
 
-async def gets_in(doors: Doors, reloading: Reloading, shown: Files, trusted: Files) -> bool:
+async def gets_in(sockets: Sockets, reloading: Reloading, shown: Files, trusted: Files) -> bool:
     """Return whether a peer that presents the certificate is served."""
-    remote = await dial_with(doors, reloading.port, context(trusted, shown))
+    remote = await dial_with(sockets, reloading.port, context(trusted, shown))
     remote.transport.write(b"x")
     await until(lambda: remote.lost or remote.data)
     return bool(remote.data)
@@ -167,22 +167,22 @@ async def gets_in(doors: Doors, reloading: Reloading, shown: Files, trusted: Fil
 
 @pytest_twisted.ensureDeferred
 async def test_new_ca_applies_to_new_connections_and_the_file_may_hold_both_cas(
-    doors: Doors, lean: EpollReactor, reloading: Reloading, tmp_path: Path
+    sockets: Sockets, epoll_loop: EpollReactor, reloading: Reloading, tmp_path: Path
 ) -> None:
-    await reloading.listen(doors, lean)
+    await reloading.listen(sockets, epoll_loop)
     other = TestAuthority(tmp_path / "other", "other")
     first, second = reloading.authority.ca.read_bytes(), other.ca.read_bytes()
     trusted = Files(reloading.files.certificate, reloading.files.key, tmp_path / "trusted.pem")
     trusted.ca.write_bytes(first)
     theirs, ours = other.node(2), reloading.authority.node(2)
-    open_one = await dial_with(doors, reloading.port, context(trusted, ours))
+    open_one = await dial_with(sockets, reloading.port, context(trusted, ours))
     open_one.transport.write(b"x")
     await open_one.take(1)
     for trusts, in_first, in_second in ((first + second, True, True), (second, False, True), (first, True, False)):
         reloading.files.ca.write_bytes(trusts)
         assert len(reloading.look()) == 1
-        assert await gets_in(doors, reloading, ours, trusted) is in_first
-        assert await gets_in(doors, reloading, theirs, trusted) is in_second
+        assert await gets_in(sockets, reloading, ours, trusted) is in_first
+        assert await gets_in(sockets, reloading, theirs, trusted) is in_second
     open_one.transport.write(b"y")
     assert await open_one.take(1) == b"y"
     assert peer_identity(open_one.transport) == CertificateIdentity(CLUSTER, 1)

@@ -17,8 +17,8 @@ from hypercache.net.tls import transport
 from hypercache.net.tls.port import PortTLS
 from tests.certificates import TestAuthority
 from tests.net.peers.stubs import peer_factory
-from tests.net.sockets import Doors, Remote, until
-from tests.net.tls.remotes import PLACE, Near, Nears, One, context, dial, dial_with, logged
+from tests.net.sockets import Remote, Sockets, until
+from tests.net.tls.remotes import ENDPOINT, Near, Nears, One, context, dial, dial_with, logged
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -164,21 +164,21 @@ def test_tampered_record_closes_the_connection_after_the_valid_ones(files: Files
 
 
 @pytest_twisted.ensureDeferred
-async def test_megabytes_go_both_ways_over_epoll_connections(doors: Doors, lean: EpollReactor, files: Files) -> None:
+async def test_megabytes_go_both_ways_over_epoll_connections(sockets: Sockets, epoll_loop: EpollReactor, files: Files) -> None:
     tls = PortTLS(files.settings(), "cluster_tls", clock=reactor, dials=True)
-    port = await doors.listen(PLACE, tls.server(Nears()), lean)
-    remote = await dial(doors, port, tls)
+    port = await sockets.listen(ENDPOINT, tls.server(Nears()), epoll_loop)
+    remote = await dial(sockets, port, tls)
     value = hashlib.sha256(b"seed").digest() * (1 << 18)
     remote.transport.write(value)
     assert await remote.take(len(value)) == value
 
 
 @pytest_twisted.ensureDeferred
-async def test_buffer_size_is_forwarded_to_the_socket_transport(doors: Doors, lean: EpollReactor, files: Files) -> None:
+async def test_buffer_size_is_forwarded_to_the_socket_transport(sockets: Sockets, epoll_loop: EpollReactor, files: Files) -> None:
     tls = PortTLS(files.settings(), "cluster_tls", clock=reactor, dials=True)
     nears = Nears()
-    port = await doors.listen(PLACE, tls.server(nears), lean)
-    remote = await dial(doors, port, tls)
+    port = await sockets.listen(ENDPOINT, tls.server(nears), epoll_loop)
+    remote = await dial(sockets, port, tls)
     remote.transport.write(b"x")
     await remote.take(1)
     (near,) = nears.made
@@ -194,11 +194,11 @@ async def test_buffer_size_is_forwarded_to_the_socket_transport(doors: Doors, le
 
 
 @pytest_twisted.ensureDeferred
-async def test_handshake_timeout_closes_and_logs_one_line(doors: Doors, lean: EpollReactor, files: Files) -> None:
+async def test_handshake_timeout_closes_and_logs_one_line(sockets: Sockets, epoll_loop: EpollReactor, files: Files) -> None:
     clock = Clock()
     tls = PortTLS(files.settings(), "resp_tls", clock=clock)
-    port = await doors.listen(PLACE, tls.server(Nears()), lean)
-    silent, slow = await doors.dial(port), await doors.dial(port)
+    port = await sockets.listen(ENDPOINT, tls.server(Nears()), epoll_loop)
+    silent, slow = await sockets.dial(port), await sockets.dial(port)
     # The first bytes of a ClientHello, and no more.
     slow.transport.write(b"\x16\x03\x01\x02\x00\x01\x00")
     await until(lambda: len(tls.handshakes) == 2)
@@ -214,11 +214,11 @@ async def test_handshake_timeout_closes_and_logs_one_line(doors: Doors, lean: Ep
 
 
 @pytest_twisted.ensureDeferred
-async def test_completed_handshake_does_not_time_out(doors: Doors, lean: EpollReactor, files: Files) -> None:
+async def test_completed_handshake_does_not_time_out(sockets: Sockets, epoll_loop: EpollReactor, files: Files) -> None:
     clock = Clock()
     tls = PortTLS(files.settings(), "resp_tls", clock=clock)
-    port = await doors.listen(PLACE, tls.server(Nears()), lean)
-    remote = await dial_with(doors, port, context(files, files))
+    port = await sockets.listen(ENDPOINT, tls.server(Nears()), epoll_loop)
+    remote = await dial_with(sockets, port, context(files, files))
     remote.transport.write(b"x")
     await remote.take(1)
     assert not clock.getDelayedCalls()
@@ -228,15 +228,15 @@ async def test_completed_handshake_does_not_time_out(doors: Doors, lean: EpollRe
 
 
 @pytest_twisted.ensureDeferred
-async def test_oldest_handshake_is_dropped_at_the_limit(doors: Doors, lean: EpollReactor, files: Files) -> None:
+async def test_oldest_handshake_is_dropped_at_the_limit(sockets: Sockets, epoll_loop: EpollReactor, files: Files) -> None:
     tls = PortTLS(files.settings(), "resp_tls", clock=reactor, handshakes_max=10)
-    port = await doors.listen(PLACE, tls.server(Nears()), lean)
+    port = await sockets.listen(ENDPOINT, tls.server(Nears()), epoll_loop)
     halves: list[Remote] = []
     with logged("TLS handshakes are in progress") as lines:
         for _ in range(30):
-            halves.append(await doors.dial(port))
+            halves.append(await sockets.dial(port))
             await until(lambda: len(tls.handshakes) + tls.handshakes.dropped == len(halves))
-        remote = await dial_with(doors, port, context(files, files))
+        remote = await dial_with(sockets, port, context(files, files))
         remote.transport.write(b"x")
         await remote.take(1)
         await until(lambda: sum(half.lost for half in halves) == 21)
@@ -246,11 +246,11 @@ async def test_oldest_handshake_is_dropped_at_the_limit(doors: Doors, lean: Epol
 
 
 @pytest_twisted.ensureDeferred
-async def test_cluster_links_limit_their_own_handshakes(doors: Doors, lean: EpollReactor, files: Files) -> None:
+async def test_cluster_links_limit_their_own_handshakes(sockets: Sockets, epoll_loop: EpollReactor, files: Files) -> None:
     tls = PortTLS(files.settings(), "cluster_tls", clock=reactor)
     peers = peer_factory()
-    port = await doors.listen(PLACE, tls.server(peers), lean)
-    await doors.dial(port)
+    port = await sockets.listen(ENDPOINT, tls.server(peers), epoll_loop)
+    await sockets.dial(port)
     await until(lambda: peers.links)
     assert len(tls.handshakes) == 0
 

@@ -15,7 +15,7 @@ from tests.net.tracing.recording import NODE_ID, SPAN_ID, TRACE_ID, TRACEPARENT,
 from tests.resp.exchange import EngineClient, request
 
 
-def door(tracer: Tracer | None, **options: bytes) -> EngineClient:
+def traced_client(tracer: Tracer | None, **options: bytes) -> EngineClient:
     client = EngineClient(**options)  # type: ignore[arg-type]
     client.server.tracer = tracer
     client.connect()
@@ -69,7 +69,7 @@ def test_rate_outside_0_to_1_is_refused(share: float) -> None:
 def test_the_same_seed_samples_the_same_commands() -> None:
     def run(seed: int) -> list[str]:
         tracer = RecordingTracer(0.3, seed=seed)
-        client = door(tracer)
+        client = traced_client(tracer)
         for number in range(50):
             client.raw(request("ECHO", number) + request("SET", "k", number) + request("GET", "k"))
         return names(tracer)
@@ -79,7 +79,7 @@ def test_the_same_seed_samples_the_same_commands() -> None:
 
 
 def test_sampling_does_not_change_replies() -> None:
-    traced, plain = door(RecordingTracer(0.5)), door(None)
+    traced, plain = traced_client(RecordingTracer(0.5)), traced_client(None)
     script = (
         request("SET", "k", "v"),
         request("GET", "k") * 40 + request("GET", "none") * 3,
@@ -100,7 +100,7 @@ def test_sampling_does_not_change_replies() -> None:
 
 def test_rate_0_records_nothing() -> None:
     tracer = RecordingTracer(0)
-    client = door(tracer)
+    client = traced_client(tracer)
     for number in range(200):
         client.run("SET", "k", number)
     assert tracer.sampler is None
@@ -109,7 +109,7 @@ def test_rate_0_records_nothing() -> None:
 
 def test_rate_1_gives_each_command_its_own_span_and_trace() -> None:
     tracer = RecordingTracer(1)
-    client = door(tracer)
+    client = traced_client(tracer)
     client.raw(request("SET", "k", "v") + request("GET", "k") * 3 + request("CLIENT", "ID"))
     assert names(tracer) == ["set", "get", "get", "get", "client|id"]
     assert len({trace_id(span.trace) for span in tracer.spans}) == 5
@@ -121,7 +121,7 @@ def test_rate_1_gives_each_command_its_own_span_and_trace() -> None:
 
 def test_traceparent_applies_only_to_the_next_command() -> None:
     tracer = RecordingTracer()
-    client = door(tracer)
+    client = traced_client(tracer)
     assert client.run("HYPERCACHE.TRACE", TRACEPARENT) == b"+OK\r\n"
     client.raw(request("GET", "k") + request("GET", "k"))
     (span,) = tracer.spans
@@ -133,7 +133,7 @@ def test_traceparent_applies_only_to_the_next_command() -> None:
 
 def test_traceparent_works_within_a_pipeline() -> None:
     tracer = RecordingTracer()
-    client = door(tracer)
+    client = traced_client(tracer)
     reply = client.raw(
         request("GET", "k") + request("hypercache.trace", TRACEPARENT) + request("SET", "k", "v") + request("GET", "k")
     )
@@ -143,7 +143,7 @@ def test_traceparent_works_within_a_pipeline() -> None:
 
 def test_traceparent_takes_precedence_over_sampling() -> None:
     tracer = RecordingTracer(1)
-    client = door(tracer)
+    client = traced_client(tracer)
     client.raw(request("HYPERCACHE.TRACE", TRACEPARENT) + request("PING") + request("PING"))
     assert names(tracer) == ["ping", "ping"]
     assert [trace_id(span.trace).hex() == TRACE_ID for span in tracer.spans] == [True, False]
@@ -151,7 +151,7 @@ def test_traceparent_takes_precedence_over_sampling() -> None:
 
 def test_unsampled_traceparent_suppresses_tracing() -> None:
     tracer = RecordingTracer(1)
-    client = door(tracer)
+    client = traced_client(tracer)
     client.run("HYPERCACHE.TRACE", f"00-{TRACE_ID}-{SPAN_ID}-00")
     client.run("PING")
     assert names(tracer) == []
@@ -162,7 +162,7 @@ def test_unsampled_traceparent_suppresses_tracing() -> None:
 @pytest.mark.parametrize("way", [("HYPERCACHE.TRACE", "off"), ("RESET",)])
 def test_off_and_reset_clear_the_traceparent(way: tuple[str, ...]) -> None:
     tracer = RecordingTracer()
-    client = door(tracer)
+    client = traced_client(tracer)
     client.run("HYPERCACHE.TRACE", TRACEPARENT)
     client.run(*way)
     client.run("PING")
@@ -172,7 +172,7 @@ def test_off_and_reset_clear_the_traceparent(way: tuple[str, ...]) -> None:
 
 def test_the_last_of_two_traceparents_counts() -> None:
     tracer = RecordingTracer()
-    client = door(tracer)
+    client = traced_client(tracer)
     client.run("HYPERCACHE.TRACE", f"00-{'1' * 32}-{SPAN_ID}-01")
     client.run("HYPERCACHE.TRACE", TRACEPARENT)
     client.run("PING")
@@ -182,7 +182,7 @@ def test_the_last_of_two_traceparents_counts() -> None:
 @pytest.mark.parametrize("text", [b"", b"on", b"00-1-2-01", TRACEPARENT.upper().encode(), b"\xff" * 55])
 def test_an_invalid_traceparent_is_an_error_and_leaves_the_connection_as_it_was(text: bytes) -> None:
     tracer = RecordingTracer()
-    client = door(tracer)
+    client = traced_client(tracer)
     assert client.run("HYPERCACHE.TRACE", text) == b"-ERR invalid traceparent\r\n"
     client.run("PING")
     assert tracer.spans == []
@@ -190,7 +190,7 @@ def test_an_invalid_traceparent_is_an_error_and_leaves_the_connection_as_it_was(
 
 def test_traceparent_is_per_connection() -> None:
     tracer = RecordingTracer()
-    client = door(tracer)
+    client = traced_client(tracer)
     client.run("HYPERCACHE.TRACE", TRACEPARENT)
     client.connect()
     client.run("PING")
@@ -198,7 +198,7 @@ def test_traceparent_is_per_connection() -> None:
 
 
 def test_trace_command_fails_without_a_tracer() -> None:
-    client = door(None)
+    client = traced_client(None)
     assert client.run("HYPERCACHE.TRACE", TRACEPARENT).startswith(b"-ERR tracing is not available")
     assert client.run("HYPERCACHE.TRACE", "OFF") == b"+OK\r\n"
     assert client.run("PING") == b"+PONG\r\n"
@@ -206,7 +206,7 @@ def test_trace_command_fails_without_a_tracer() -> None:
 
 def test_trace_command_requires_authentication() -> None:
     tracer = RecordingTracer()
-    client = door(tracer, password=b"secret")
+    client = traced_client(tracer, password=b"secret")
     assert client.run("HYPERCACHE.TRACE", TRACEPARENT).startswith(b"-NOAUTH")
     client.run("AUTH", "secret")
     assert tracer.spans == []
@@ -214,7 +214,7 @@ def test_trace_command_requires_authentication() -> None:
 
 def test_paused_command_is_traced_once_when_it_runs() -> None:
     tracer = RecordingTracer()
-    client = door(tracer)
+    client = traced_client(tracer)
     client.run("CLIENT", "PAUSE", 100)
     client.server.pause_until_ms = client.now_ms + 100
     client.server.pause_writes_only = True
@@ -232,7 +232,7 @@ def test_paused_command_is_traced_once_when_it_runs() -> None:
 
 def test_span_has_command_and_store_but_no_key_or_value() -> None:
     tracer = RecordingTracer(1)
-    client = door(tracer)
+    client = traced_client(tracer)
     client.run("SET", "the-key", "the-value")
     client.run("SELECT", 3)
     client.run("LPOP-like-unknown", "the-key")
@@ -247,7 +247,7 @@ def test_span_has_command_and_store_but_no_key_or_value() -> None:
 
 def test_span_duration_matches_the_command_and_is_never_negative() -> None:
     tracer = RecordingTracer()
-    client = door(tracer)
+    client = traced_client(tracer)
     echo = client.server.table.commands["echo"]
     function = echo.function
 
@@ -268,7 +268,7 @@ def test_span_duration_matches_the_command_and_is_never_negative() -> None:
 
 def test_a_bug_in_a_traced_command_is_answered_with_the_trace() -> None:
     tracer = RecordingTracer()
-    client = door(tracer)
+    client = traced_client(tracer)
     seen: list[object] = []
 
     def broken(session: object, args: list[bytes]) -> bytes:
@@ -291,7 +291,7 @@ def test_a_bug_in_a_traced_command_is_answered_with_the_trace() -> None:
 
 def test_errors_carry_the_trace_id_without_an_exporter() -> None:
     tracer = Tracer(TracingSettings(), rng=random.Random(1), wall=lambda: 0.0, node_id=1)
-    client = door(tracer)
+    client = traced_client(tracer)
     client.server.table.commands["echo"].function = lambda session, args: 1 // 0  # type: ignore[assignment, return-value]
     client.run("HYPERCACHE.TRACE", TRACEPARENT)
     assert b" [trace " in client.run("ECHO", "x")
@@ -302,7 +302,7 @@ def test_errors_carry_the_trace_id_without_an_exporter() -> None:
 
 def test_traced_write_keys_are_recorded_only_with_replicas() -> None:
     tracer = RecordingTracer(1)
-    client = door(tracer)
+    client = traced_client(tracer)
     client.run("SET", "early", "v")
     assert tracer.changed.held == {}
     tracer.replicates = True
@@ -317,7 +317,7 @@ def test_traced_write_keys_are_recorded_only_with_replicas() -> None:
 def test_recorded_keys_are_limited_in_number_and_size() -> None:
     tracer = RecordingTracer(1)
     tracer.replicates = True
-    client = door(tracer)
+    client = traced_client(tracer)
     client.run("SET", b"x" * 1025, "v")
     assert tracer.changed.held == {}
     for number in range(1100):

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 
 @pytest.fixture
-def lean() -> Iterator[EpollReactor]:
+def epoll_loop() -> Iterator[EpollReactor]:
     made = EpollReactor(reactor)
     yield made
     real: Any = reactor
@@ -27,8 +27,8 @@ def lean() -> Iterator[EpollReactor]:
 
 
 @pytest_twisted.async_yield_fixture
-async def nodes(tmp_path: Path, lean: EpollReactor) -> AsyncIterator[Nodes]:
-    made = Nodes(tmp_path, lean)
+async def nodes(tmp_path: Path, epoll_loop: EpollReactor) -> AsyncIterator[Nodes]:
+    made = Nodes(tmp_path, epoll_loop)
     yield made
     await made.close()
 

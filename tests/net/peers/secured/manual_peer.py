@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 CAPABILITIES = int(Capability.STAMPS | Capability.MULTIPLEXING | Capability.TRACING | Capability.SIGNING | Capability.COMPRESSION)
 
 
-class Stranger(Protocol):
+class ManualPeer(Protocol):
     """One connection to a node.
 
     Args:
@@ -106,7 +106,7 @@ class Stranger(Protocol):
         self._keys = derive_keys(credential.key, self._fields["nonce"], reply.nonce, hello, frame)
         return AuthProof(proof(self._keys, DIALLER)).encode_frame()
 
-    async def link(self, credential: NodeCredential | None = None) -> Stranger:
+    async def link(self, credential: NodeCredential | None = None) -> ManualPeer:
         """Complete the handshake."""
         self.transport.write(await self.greet(credential))
         if credential is not None:
@@ -130,8 +130,8 @@ class Stranger(Protocol):
         self.transport.write(self.frame(message, extension))
 
 
-async def approach(node: LinkedNode, stranger: Stranger | None = None, **fields: Any) -> Stranger:
+async def approach(node: LinkedNode, manual_peer: ManualPeer | None = None, **fields: Any) -> ManualPeer:
     """Return a connection to a node."""
-    stranger = stranger or Stranger(**fields)
-    await connectProtocol(TCP4ClientEndpoint(reactor, "127.0.0.1", node.port), stranger)
-    return stranger
+    manual_peer = manual_peer or ManualPeer(**fields)
+    await connectProtocol(TCP4ClientEndpoint(reactor, "127.0.0.1", node.port), manual_peer)
+    return manual_peer

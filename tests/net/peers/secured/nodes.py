@@ -73,14 +73,14 @@ class LinkedNode:
         directory: Path,
         node_id: int,
         *,
-        lean: EpollReactor,
+        epoll_loop: EpollReactor,
         overrides: Iterable[str] = (),
         tls: TLSSettings | None = None,
         wall: Callable[[], float] = time.time,
         layers: Iterable[Any] = (),
     ) -> None:
         self.node_id = node_id
-        self._lean = lean
+        self._lean = epoll_loop
         settings = load_settings(overrides=[f"node.id={node_id}", *UNHURRIED, *overrides])
         if tls is not None:
             settings = msgspec.structs.replace(settings, cluster_tls=tls)
@@ -196,16 +196,16 @@ class LinkedNode:
 class Nodes:
     """Creates a test's nodes and stops them afterwards."""
 
-    def __init__(self, directory: Path, lean: EpollReactor) -> None:
+    def __init__(self, directory: Path, epoll_loop: EpollReactor) -> None:
         self.directory = directory
-        self.lean = lean
+        self.epoll_loop = epoll_loop
         self.made: list[LinkedNode] = []
 
     def make(self, node_id: int, *overrides: str, name: str = "", **options: Any) -> LinkedNode:
         """Return a node that is not started."""
         quick = ("cluster.reconnect_first=0.02", "cluster.reconnect_max=0.2", "security.failure_delay=0.02")
         directory = self.directory / (name or f"node{node_id}")
-        node = LinkedNode(directory, node_id, lean=self.lean, overrides=(*quick, *overrides), **options)
+        node = LinkedNode(directory, node_id, epoll_loop=self.epoll_loop, overrides=(*quick, *overrides), **options)
         self.made.append(node)
         return node
 

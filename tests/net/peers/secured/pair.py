@@ -117,7 +117,7 @@ class Side:
         self.wire.writes.clear()
         return frames_of(data)
 
-    def hear(self, data: bytes, *, cut: Sequence[int] = ()) -> None:
+    def feed_input(self, data: bytes, *, cut: Sequence[int] = ()) -> None:
         """Receive bytes, split at the offsets in `cut`."""
         start = 0
         for end in (*sorted(cut), len(data)):
@@ -190,7 +190,7 @@ class Pair:
             for each in frames:
                 moved = True
                 for changed in [each] if self.change is None else self.change(source, each):
-                    target.hear(changed)
+                    target.feed_input(changed)
         if not moved and any(side.is_gone for side in self.sides):
             # All data written before the close has been delivered.
             self.end()

@@ -27,7 +27,7 @@ from hypercache.wire.messages import (
     ReplicateResponse,
     VoteRequest,
 )
-from tests.net.peers.secured.manual_peer import Stranger, approach
+from tests.net.peers.secured.manual_peer import ManualPeer, approach
 from tests.net.peers.secured.messages import Probe, reply
 from tests.net.peers.secured.nodes import LinkedNode, Nodes, joining, linked
 from tests.net.peers.secured.pair import frames_of
@@ -46,7 +46,7 @@ def is_base_alone(peer: Any) -> bool:
     return all(each[4] == 1 for each in frames_of(peer.data))
 
 
-async def answered(peer: Stranger, data: bytes, count: int) -> list[Any]:
+async def answered(peer: ManualPeer, data: bytes, count: int) -> list[Any]:
     """Send bytes and return the next `count` messages received."""
     peer.events.clear()
     peer.transport.write(data)

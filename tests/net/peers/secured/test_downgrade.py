@@ -148,10 +148,10 @@ def test_hellos_of_two_connections_cannot_be_swapped() -> None:
             pair.dialler.link.negotiate().addErrback(lambda failure: None)
         kept = [pair.dialler.written() for pair in (one, other)]
         for pair, hello in zip((one, other), reversed(kept) if cls is Hello else kept, strict=True):
-            pair.listener.hear(hello[0])
+            pair.listener.feed_input(hello[0])
         replies = [pair.listener.written() for pair in (one, other)]
         for pair, reply in zip((one, other), reversed(replies) if cls is HelloReply else replies, strict=True):
-            pair.dialler.hear(reply[0])
+            pair.dialler.feed_input(reply[0])
             pair.run()
         for pair in (one, other):
             assert pair.is_over()
@@ -166,7 +166,7 @@ def test_listener_refuses_a_replayed_handshake() -> None:
     for data in ([hello, proof, request], [hello + proof + request]):
         fresh = Pair(seed=2)
         for each in data:
-            fresh.listener.hear(each)
+            fresh.listener.feed_input(each)
         assert fresh.is_refused
         fresh.clock.pump([0.5] * 4)
         assert fresh.listener.is_gone
@@ -178,7 +178,7 @@ def test_dialer_refuses_a_replayed_handshake() -> None:
     fresh = Pair(seed=2)
     fresh.dialler.link.negotiate().addBoth(fresh.outcome.append)
     assert fresh.dialler.written()
-    fresh.dialler.hear(reply + result)
+    fresh.dialler.feed_input(reply + result)
     assert fresh.dialler.is_over
     assert fresh.is_refused
 
@@ -186,7 +186,7 @@ def test_dialer_refuses_a_replayed_handshake() -> None:
 def test_hello_reply_before_hello_closes_the_link() -> None:
     reply, _ = Pair(seed=1).negotiate().sent[9]
     fresh = Pair(seed=2)
-    fresh.dialler.hear(reply)
+    fresh.dialler.feed_input(reply)
     assert fresh.dialler.is_gone
 
 
@@ -204,7 +204,7 @@ def test_dialer_refuses_its_own_reflected_messages() -> None:
         for _ in range(3):
             for frame in pair.dialler.written():
                 for each in change(pair.dialler, frame):
-                    pair.dialler.hear(each)
+                    pair.dialler.feed_input(each)
         assert pair.dialler.is_over
         assert pair.is_refused
 
@@ -214,9 +214,9 @@ def test_listener_refuses_its_own_reflected_proof() -> None:
     victim = Pair(seed=1).negotiate()
     _, result = victim.sent[9]
     fresh = Pair(seed=1)
-    fresh.listener.hear(victim.sent[5][0])
+    fresh.listener.feed_input(victim.sent[5][0])
     assert fresh.listener.written() == [victim.sent[9][0]], "the same nonces, so that the role alone makes the difference"
-    fresh.listener.hear(AuthProof(result[BODY_AT + 2 :]).encode_frame())
+    fresh.listener.feed_input(AuthProof(result[BODY_AT + 2 :]).encode_frame())
     assert fresh.is_refused
     fresh.clock.pump([0.5] * 4)
     assert fresh.listener.is_over

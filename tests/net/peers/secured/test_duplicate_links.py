@@ -15,7 +15,7 @@ from hypercache.errors import LinkLostError
 from hypercache.limits import INCUMBENT_SILENCE_SECONDS, LINK_LINGER_SECONDS
 from hypercache.net.peers.lifecycle import LinkState
 from hypercache.wire.messages import Heartbeat, NodeJoinRequest, NodeJoinResponse, ReplicateData
-from tests.net.peers.secured.manual_peer import Stranger, approach
+from tests.net.peers.secured.manual_peer import ManualPeer, approach
 from tests.net.peers.secured.messages import Probe, reply
 from tests.net.peers.secured.nodes import NOWHERE, LinkedNode, Nodes, credential, hmac, joining, linked
 from tests.net.peers.secured.pair import Pair
@@ -73,13 +73,13 @@ async def test_simultaneous_dials_leave_one_connection_per_pair(nodes: Nodes) ->
     await answers(made[1], made[2])
 
 
-async def joined(node: LinkedNode, boot: int, node_id: int = 50) -> Stranger:
+async def joined(node: LinkedNode, boot: int, node_id: int = 50) -> ManualPeer:
     """Return a manual peer whose join request has been answered."""
-    stranger = await approach(node, node_id=node_id, boot=boot, cluster_id=77)
-    await stranger.link(credential())
-    stranger.send(NodeJoinRequest(node_id, 0, 1, 0, ""))
-    await stranger.said(NodeJoinResponse)
-    return stranger
+    manual_peer = await approach(node, node_id=node_id, boot=boot, cluster_id=77)
+    await manual_peer.link(credential())
+    manual_peer.send(NodeJoinRequest(node_id, 0, 1, 0, ""))
+    await manual_peer.said(NodeJoinResponse)
+    return manual_peer
 
 
 @pytest_twisted.ensureDeferred

@@ -86,7 +86,7 @@ def test_a_version_1_frame_on_a_link_with_keys(state: str, what: str) -> None:
         for count in (1, 2000):
             pair = brought_to(state)
             side = pair.sides[place]
-            side.hear(frame * count)
+            side.feed_input(frame * count)
             assert not served_count(pair)
             if what in IN_TURN.get((side.link.dialled, state), ()):
                 assert not side.is_over or (count > 1 and what != "KeepAlive")
@@ -106,7 +106,7 @@ def test_a_version_2_frame_before_the_end_of_the_handshake(state: str, what: str
     for place in range(2):
         pair = brought_to(state)
         side = pair.sides[place]
-        side.hear(frame * 100)
+        side.feed_input(frame * 100)
         assert not served_count(pair)
         assert not side.link.extended
         assert pair.is_over(10)
@@ -131,7 +131,7 @@ def test_unexpected_signed_frame_on_an_established_link(what: str) -> None:
     for place in range(2):
         pair = brought_to("CONNECTED")
         side = pair.sides[place]
-        side.hear(signed(side, MESSAGES[what], 300))
+        side.feed_input(signed(side, MESSAGES[what], 300))
         answers = messages_of(side.written())
         if what == "a write":
             assert len(side.handled) == len(answers) == 300
@@ -147,7 +147,7 @@ def test_errors_and_responses_never_get_an_error_response(what: str) -> None:
     for place in range(2):
         pair = brought_to("CONNECTED")
         side = pair.sides[place]
-        side.hear(signed(side, MESSAGES[what], 300, reply=True))
+        side.feed_input(signed(side, MESSAGES[what], 300, reply=True))
         assert not side.handled
         assert not side.written()
         assert side.is_trusted
@@ -157,9 +157,9 @@ def test_malformed_error_and_response_of_unknown_type_get_no_response() -> None:
     for place in range(2):
         pair = brought_to("CONNECTED")
         side = pair.sides[place]
-        side.hear(signed_payload(side, 0xEE, b"\3\0\0\0\1answer"))
+        side.feed_input(signed_payload(side, 0xEE, b"\3\0\0\0\1answer"))
         assert side.is_trusted
-        side.hear(signed_payload(side, GenericError.TYPE, b"\0x", 1))
+        side.feed_input(signed_payload(side, GenericError.TYPE, b"\0x", 1))
         assert side.is_over
         assert not side.written()
 
@@ -167,7 +167,7 @@ def test_malformed_error_and_response_of_unknown_type_get_no_response() -> None:
 @pytest.mark.parametrize("first", [Heartbeat(5, 1, 1), GenericError(7, 0, "no"), AuthProof(NONCE)])
 def test_without_authentication_a_first_frame_other_than_hello_means_a_base_peer(first: Message) -> None:
     pair = Pair(provider=NoAuthProvider())
-    pair.listener.hear(first.encode_frame() + Heartbeat(5, 2, 1).encode_frame())
+    pair.listener.feed_input(first.encode_frame() + Heartbeat(5, 2, 1).encode_frame())
     if isinstance(first, AuthProof):
         assert pair.listener.is_over
         assert not pair.listener.handled

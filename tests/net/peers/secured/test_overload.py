@@ -37,7 +37,7 @@ from hypercache.wire.messages import (
     WindowUpdate,
 )
 from tests.certificates import CLUSTER, TestAuthority
-from tests.net.peers.secured.manual_peer import Stranger, approach
+from tests.net.peers.secured.manual_peer import ManualPeer, approach
 from tests.net.peers.secured.messages import Probe
 from tests.net.peers.secured.nodes import LinkedNode, Nodes, credential, hmac, joining, linked
 from tests.net.peers.secured.test_rotation import Load
@@ -75,7 +75,7 @@ class Siege(msgspec.Struct):
     load: Load
     log: list[str]
 
-    async def stranger(self, **fields: Any) -> Stranger:
+    async def manual_peer(self, **fields: Any) -> ManualPeer:
         """Return an authenticated manual peer."""
         return await (await approach(self.node, **fields)).link(credential())
 
@@ -83,8 +83,8 @@ class Siege(msgspec.Struct):
         """Return the number of links other than the well-behaved peer's."""
         return len(self.node.peers.links) - 1
 
-    async def ended(self, stranger: Stranger, reason: str = "") -> None:
-        await until(lambda: stranger.lost)
+    async def ended(self, manual_peer: ManualPeer, reason: str = "") -> None:
+        await until(lambda: manual_peer.lost)
         await until(lambda: any(reason in line for line in self.log))
 
 
@@ -117,12 +117,12 @@ async def sleep(seconds: float) -> None:
     await deferLater(reactor, seconds)
 
 
-async def pushed(stranger: Stranger, data: bytes, step: int = 64 * KIB) -> None:
+async def pushed(manual_peer: ManualPeer, data: bytes, step: int = 64 * KIB) -> None:
     """Write data in chunks, yielding to the reactor between them."""
     for at in range(0, len(data), step):
-        if stranger.lost:
+        if manual_peer.lost:
             return
-        stranger.transport.write(data[at : at + step])
+        manual_peer.transport.write(data[at : at + step])
         await sleep(0)
 
 
@@ -148,56 +148,58 @@ BOMBS = {
 @pytest_twisted.ensureDeferred
 async def test_a_compression_bomb_ends_its_link(siege: Siege, what: str) -> None:
     codec, announced, reason = BOMBS[what]
-    stranger = await siege.stranger()
-    stranger.transport.write(stranger.raw(ReplicateData.TYPE, bomb(codec, announced)))
-    await siege.ended(stranger, reason)
-    assert stranger.errors == [0x0100]
+    manual_peer = await siege.manual_peer()
+    manual_peer.transport.write(manual_peer.raw(ReplicateData.TYPE, bomb(codec, announced)))
+    await siege.ended(manual_peer, reason)
+    assert manual_peer.errors == [0x0100]
     assert not [each for each in siege.node.handled if each.link.node_id == 50]
 
 
 @pytest.mark.parametrize("authenticated", [False, True])
 @pytest_twisted.ensureDeferred
 async def test_a_length_of_4_gib_is_refused_at_its_header(siege: Siege, authenticated: bool) -> None:
-    stranger = await siege.stranger() if authenticated else await approach(siege.node)
-    stranger.transport.write(HEADER.pack(MAGIC_NUMBER, 2 if authenticated else 1, ReplicateData.TYPE, 0xFFFFFFFF, 0) + bytes(MIB))
-    await until(lambda: stranger.errors or stranger.lost)
-    assert stranger.errors[:1] == [0x0004]
+    manual_peer = await siege.manual_peer() if authenticated else await approach(siege.node)
+    manual_peer.transport.write(
+        HEADER.pack(MAGIC_NUMBER, 2 if authenticated else 1, ReplicateData.TYPE, 0xFFFFFFFF, 0) + bytes(MIB)
+    )
+    await until(lambda: manual_peer.errors or manual_peer.lost)
+    assert manual_peer.errors[:1] == [0x0004]
     assert siege.node.peers.budget.held < MIB
-    await until(lambda: stranger.lost)
+    await until(lambda: manual_peer.lost)
 
 
 @pytest.mark.parametrize("path", [tuple(range(100, 117)), (100, 101, 100)], ids=["17 hops", "a node twice"])
 @pytest_twisted.ensureDeferred
 async def test_looping_trace_is_refused_and_the_link_stays_open(siege: Siege, path: tuple[int, ...]) -> None:
-    stranger = await siege.stranger()
+    manual_peer = await siege.manual_peer()
     trace = Trace(bytes(16), bytes(16), 1, path)
     for _ in range(1000):
-        stranger.send(Heartbeat(50, 1, 1), Extension(5, trace=trace))
-    stranger.send(Heartbeat(50, 2, 1), Extension(6, trace=msgspec.structs.replace(trace, path=path[:1])))
-    assert await stranger.said(HeartbeatResponse) == HeartbeatResponse(2, 0)
+        manual_peer.send(Heartbeat(50, 1, 1), Extension(5, trace=trace))
+    manual_peer.send(Heartbeat(50, 2, 1), Extension(6, trace=msgspec.structs.replace(trace, path=path[:1])))
+    assert await manual_peer.said(HeartbeatResponse) == HeartbeatResponse(2, 0)
     # The heartbeat response is urgent and may overtake the errors.
-    await until(lambda: len(stranger.errors) >= 1000)
-    assert stranger.errors == [0x0100] * 1000
-    assert not stranger.lost
+    await until(lambda: len(manual_peer.errors) >= 1000)
+    assert manual_peer.errors == [0x0100] * 1000
+    assert not manual_peer.lost
 
 
 @pytest_twisted.ensureDeferred
 async def test_frame_embedded_in_a_value_is_not_executed(siege: Siege) -> None:
     forged = write(b"forged") * 100
     for cut in (60, 200, 1000, -1):
-        stranger = await siege.stranger()
-        value = stranger.frame(ReplicateData(1, 0, "", b"k", bytes(30) + forged), Extension(1))
+        manual_peer = await siege.manual_peer()
+        value = manual_peer.frame(ReplicateData(1, 0, "", b"k", bytes(30) + forged), Extension(1))
         assert b"forged" in value
-        stranger.transport.write(value[:cut])
+        manual_peer.transport.write(value[:cut])
         await until(lambda: siege.node.peers.budget.held)
-        stranger.transport.loseConnection()
-        await until(lambda stranger=stranger: stranger.lost)  # type: ignore[misc]
+        manual_peer.transport.loseConnection()
+        await until(lambda manual_peer=manual_peer: manual_peer.lost)  # type: ignore[misc]
     # A bad checksum must not trigger a resync that finds the embedded frame.
-    stranger = await siege.stranger()
-    damaged = bytearray(stranger.frame(ReplicateData(1, 0, "", b"k", bytes(30) + forged), Extension(1)))
+    manual_peer = await siege.manual_peer()
+    damaged = bytearray(manual_peer.frame(ReplicateData(1, 0, "", b"k", bytes(30) + forged), Extension(1)))
     damaged[-1] ^= 1
-    stranger.transport.write(bytes(damaged))
-    await siege.ended(stranger)
+    manual_peer.transport.write(bytes(damaged))
+    await siege.ended(manual_peer)
     # Members announce their stream's position with empty units.
     assert all(each.operation == Operation.UNIT and not each.value for each in siege.node.of(ReplicateData))
 
@@ -208,10 +210,10 @@ async def test_frame_embedded_in_a_truncated_base_peer_value_is_not_executed(nod
     forged = write(b"forged") * 100
     value = ReplicateData(1, 0, "", b"k", bytes(30) + forged).encode_frame()
     for cut in (60, 200, 1000, len(value) - 1):
-        stranger = await approach(one)
-        stranger.transport.write(value[:cut])
+        manual_peer = await approach(one)
+        manual_peer.transport.write(value[:cut])
         await until(lambda: one.peers.budget.held)
-        stranger.transport.loseConnection()
+        manual_peer.transport.loseConnection()
         await until(lambda: not one.peers.links)
     assert not one.handled
     assert not one.peers.budget.held
@@ -221,11 +223,11 @@ async def test_frame_embedded_in_a_truncated_base_peer_value_is_not_executed(nod
 @pytest.mark.parametrize("authenticated", [False, True])
 @pytest_twisted.ensureDeferred
 async def test_megabytes_of_nested_headers_cost_bounded_cpu_time(siege: Siege, authenticated: bool) -> None:
-    stranger = await siege.stranger() if authenticated else await approach(siege.node)
+    manual_peer = await siege.manual_peer() if authenticated else await approach(siege.node)
     began = time.process_time()
     lie = HEADER.pack(MAGIC_NUMBER, 1, Heartbeat.TYPE, 50 * KIB, 0)
-    await pushed(stranger, lie * (4 * MIB // len(lie)))
-    await until(lambda: stranger.lost)
+    await pushed(manual_peer, lie * (4 * MIB // len(lie)))
+    await until(lambda: manual_peer.lost)
     assert time.process_time() - began < SLOW_SECONDS
     assert not siege.node.peers.budget.held
 
@@ -235,19 +237,19 @@ async def test_megabytes_of_nested_headers_cost_bounded_cpu_time(siege: Siege, a
 async def test_nested_headers_from_a_base_peer_cost_bounded_cpu_time(nodes: Nodes) -> None:
     one = await nodes.start(1)
     for size in (50 * KIB, 100, 14):
-        stranger = await approach(one)
+        manual_peer = await approach(one)
         began = time.process_time()
         lie = HEADER.pack(MAGIC_NUMBER, 1, Heartbeat.TYPE, size, 0)
-        await pushed(stranger, lie * (4 * MIB // len(lie)))
-        await until(lambda stranger=stranger: stranger.lost)  # type: ignore[misc]
+        await pushed(manual_peer, lie * (4 * MIB // len(lie)))
+        await until(lambda manual_peer=manual_peer: manual_peer.lost)  # type: ignore[misc]
         assert time.process_time() - began < SLOW_SECONDS
-        assert len(stranger.errors) <= 17
+        assert len(manual_peer.errors) <= 17
     assert not one.handled
 
 
 @pytest_twisted.ensureDeferred
 async def test_incomplete_frames_time_out_and_share_a_budget(siege: Siege) -> None:
-    many = [await siege.stranger(node_id=60 + number) for number in range(20)]
+    many = [await siege.manual_peer(node_id=60 + number) for number in range(20)]
     for each in many:
         value = each.frame(ReplicateData(1, 0, "", b"k", bytes(MIB)), Extension(1))
         each.transport.write(value[: 900 * KIB])
@@ -299,7 +301,7 @@ async def half_open(node: LinkedNode, count: int, data: bytes = b"") -> list[Rem
 @pytest_twisted.ensureDeferred
 async def test_half_open_handshakes_are_limited_and_a_valid_peer_still_connects(siege: Siege, said: str) -> None:
     """test_bounded.py covers much larger counts without sockets."""
-    hello = Stranger(60).hello(key_id="main")
+    hello = ManualPeer(60).hello(key_id="main")
     data = {"nothing": b"", "half a Hello": hello[:40], "Hello": hello}[said]
     count = room_for(500)
     waiting = half_open(siege.node, count, data)
@@ -345,16 +347,16 @@ async def test_half_open_tls_handshakes_are_bounded_too(nodes: Nodes) -> None:
 @pytest.mark.parametrize("said", ["nothing yet", "Hello", "the proof"])
 @pytest_twisted.ensureDeferred
 async def test_peer_that_trickles_bytes_times_out(siege: Siege, said: str) -> None:
-    stranger = await approach(siege.node)
-    data = stranger.hello(key_id="main")
+    manual_peer = await approach(siege.node)
+    data = manual_peer.hello(key_id="main")
     if said == "Hello":
-        data = await stranger.greet(credential())
+        data = await manual_peer.greet(credential())
     elif said == "the proof":
-        await stranger.link(credential())
-        data = stranger.frame(ReplicateData(1, 0, "", b"k", bytes(1000)), Extension(1))
+        await manual_peer.link(credential())
+        data = manual_peer.frame(ReplicateData(1, 0, "", b"k", bytes(1000)), Extension(1))
     sent = 0
-    while sent < len(data) and not stranger.lost:
-        stranger.transport.write(data[sent : sent + 1])
+    while sent < len(data) and not manual_peer.lost:
+        manual_peer.transport.write(data[sent : sent + 1])
         sent += 1
         await sleep(0.03)
     assert sent < len(data)
@@ -364,29 +366,29 @@ async def test_peer_that_trickles_bytes_times_out(siege: Siege, said: str) -> No
 @pytest_twisted.ensureDeferred
 async def test_flood_of_proofs_or_hellos_is_answered_once(siege: Siege) -> None:
     for number in range(3):
-        stranger = await approach(siege.node)
+        manual_peer = await approach(siege.node)
         if number == 0:
-            stranger.transport.write(AuthProof(bytes(32)).encode_frame() * 5000)
+            manual_peer.transport.write(AuthProof(bytes(32)).encode_frame() * 5000)
         elif number == 1:
-            stranger.transport.write(stranger.hello(key_id="main") * 2000)
+            manual_peer.transport.write(manual_peer.hello(key_id="main") * 2000)
         else:
-            await stranger.greet(credential())
-            stranger.transport.write(AuthProof(bytes(32)).encode_frame() * 5000)
-        await until(lambda stranger=stranger: stranger.lost)  # type: ignore[misc]
-        assert len(stranger.events) <= 2
+            await manual_peer.greet(credential())
+            manual_peer.transport.write(AuthProof(bytes(32)).encode_frame() * 5000)
+        await until(lambda manual_peer=manual_peer: manual_peer.lost)  # type: ignore[misc]
+        assert len(manual_peer.events) <= 2
     assert siege.node.metrics.auth_failures == 1
 
 
 # Floods from an authenticated peer
 
-STORMS: dict[str, Callable[[Stranger, int], tuple[Any, Extension]]] = {
-    "errors": lambda stranger, number: (GenericError(7, 0, "no"), Extension(number % 100, reply=number % 2 == 0)),
-    "answers": lambda stranger, number: (ReplicateResponse(0, 0), Extension(number, reply=True)),
-    "answers that are none": lambda stranger, number: (ReplicateResponse(0, 0), Extension(number)),
-    "credit for no stream": lambda stranger, number: (WindowUpdate(number % 65536, 0xFFFFFFFF, 0xFFFFFFFF), Extension()),
-    "ends of no stream": lambda stranger, number: (StreamReset(number % 65536, number % 5, "no"), Extension()),
-    "messages of streams that it may not open": lambda stranger, number: (Heartbeat(50, 1, 1), Extension(stream=2)),
-    "streams": lambda stranger, number: (Probe(1, number, b"x"), Extension(stream=(2 * number + 1) % 65536)),
+STORMS: dict[str, Callable[[ManualPeer, int], tuple[Any, Extension]]] = {
+    "errors": lambda manual_peer, number: (GenericError(7, 0, "no"), Extension(number % 100, reply=number % 2 == 0)),
+    "answers": lambda manual_peer, number: (ReplicateResponse(0, 0), Extension(number, reply=True)),
+    "answers that are none": lambda manual_peer, number: (ReplicateResponse(0, 0), Extension(number)),
+    "credit for no stream": lambda manual_peer, number: (WindowUpdate(number % 65536, 0xFFFFFFFF, 0xFFFFFFFF), Extension()),
+    "ends of no stream": lambda manual_peer, number: (StreamReset(number % 65536, number % 5, "no"), Extension()),
+    "messages of streams that it may not open": lambda manual_peer, number: (Heartbeat(50, 1, 1), Extension(stream=2)),
+    "streams": lambda manual_peer, number: (Probe(1, number, b"x"), Extension(stream=(2 * number + 1) % 65536)),
 }
 
 
@@ -394,41 +396,41 @@ STORMS: dict[str, Callable[[Stranger, int], tuple[Any, Extension]]] = {
 @pytest.mark.parametrize("what", STORMS)
 @pytest_twisted.ensureDeferred
 async def test_node_keeps_serving_during_a_flood(siege: Siege, what: str) -> None:
-    stranger = await siege.stranger()
+    manual_peer = await siege.manual_peer()
     # Responses would end the streams, so never respond.
     silent: Deferred[Any] = Deferred()
     answer = siege.node.probes.answer
     siege.node.probes.answer = lambda question: silent if question.data == b"x" else answer(question)
     count = 65_535 // 2 if what == "streams" else 20_000
-    data = b"".join(stranger.frame(*STORMS[what](stranger, number)) for number in range(count))
+    data = b"".join(manual_peer.frame(*STORMS[what](manual_peer, number)) for number in range(count))
     began = time.process_time()
-    await pushed(stranger, data)
-    stranger.send(Heartbeat(50, 7, 1), Extension(99))
-    await until(lambda: HeartbeatResponse(7, 0) in stranger.messages)
+    await pushed(manual_peer, data)
+    manual_peer.send(Heartbeat(50, 7, 1), Extension(99))
+    await until(lambda: HeartbeatResponse(7, 0) in manual_peer.messages)
     assert time.process_time() - began < 2 * SLOW_SECONDS
     (link,) = [each for each in siege.node.peers.links if each.node_id == 50]
     assert len(link.streams) <= 64
     if what == "streams":
-        refused = [each for each in stranger.messages if isinstance(each, StreamReset)]
+        refused = [each for each in manual_peer.messages if isinstance(each, StreamReset)]
         assert len(refused) == count - 64
     else:
-        assert len(stranger.events) < 10
+        assert len(manual_peer.events) < 10
     siege.node.probes.answer = answer
-    stranger.transport.abortConnection()
+    manual_peer.transport.abortConnection()
 
 
 @pytest_twisted.ensureDeferred
 async def test_flood_of_goodbyes_gets_one_goodbye(siege: Siege) -> None:
-    stranger = await siege.stranger()
-    stranger.transport.write(b"".join(stranger.frame(Goodbye(0, "bye")) for _ in range(5000)))
-    await siege.ended(stranger, "the peer sent Goodbye: bye")
-    assert [each for each in stranger.messages if isinstance(each, Goodbye)] == stranger.messages
-    assert len(stranger.messages) == 1
+    manual_peer = await siege.manual_peer()
+    manual_peer.transport.write(b"".join(manual_peer.frame(Goodbye(0, "bye")) for _ in range(5000)))
+    await siege.ended(manual_peer, "the peer sent Goodbye: bye")
+    assert [each for each in manual_peer.messages if isinstance(each, Goodbye)] == manual_peer.messages
+    assert len(manual_peer.messages) == 1
 
 
 @pytest_twisted.ensureDeferred
 async def test_stream_without_credit_blocks_only_itself(siege: Siege) -> None:
-    stranger = await siege.stranger()
+    manual_peer = await siege.manual_peer()
     (link,) = [each for each in siege.node.peers.links if each.node_id == 50]
     stalled, other = link.open_stream(), link.open_stream()
     sent = 0
@@ -439,11 +441,11 @@ async def test_stream_without_credit_blocks_only_itself(siege: Siege) -> None:
     assert sent == STREAM_WINDOW_COUNT + STREAM_OUTBOX_MAX_COUNT
     link.send_on(other, ReplicateData(1, 0, "", b"other", b"v"))
     asked = link.request(Heartbeat(1, 3, 1))
-    await until(lambda: any(isinstance(each, Heartbeat) for each in stranger.messages))
-    await until(lambda: any(isinstance(each, ReplicateData) and each.key == b"other" for each in stranger.messages))
-    assert sum(isinstance(each, ReplicateData) and each.key == b"k" for each in stranger.messages) == STREAM_WINDOW_COUNT
+    await until(lambda: any(isinstance(each, Heartbeat) for each in manual_peer.messages))
+    await until(lambda: any(isinstance(each, ReplicateData) and each.key == b"other" for each in manual_peer.messages))
+    assert sum(isinstance(each, ReplicateData) and each.key == b"k" for each in manual_peer.messages) == STREAM_WINDOW_COUNT
     asked.addErrback(lambda failure: None)
     # Excess credit is clamped to the maximum.
-    stranger.send(WindowUpdate(stalled.stream_id, 0xFFFFFFFF, 0xFFFFFFFF))
+    manual_peer.send(WindowUpdate(stalled.stream_id, 0xFFFFFFFF, 0xFFFFFFFF))
     await until(lambda: not stalled.full)
-    stranger.transport.abortConnection()
+    manual_peer.transport.abortConnection()

@@ -244,10 +244,10 @@ async def test_plaintext_on_a_tls_port_and_tls_on_a_plaintext_port_are_refused(n
 async def test_base_peer_is_refused_if_authentication_is_required(nodes: Nodes, log: list[str]) -> None:
     keys = hmac(nodes.directory / "keys", credential())
     one = await nodes.start(1, *keys)
-    stranger = await approach(one)
-    stranger.transport.write(Heartbeat(5, 1, 1).encode_frame())
-    await until(lambda: stranger.lost)
-    (answer,) = stranger.messages
+    manual_peer = await approach(one)
+    manual_peer.transport.write(Heartbeat(5, 1, 1).encode_frame())
+    await until(lambda: manual_peer.lost)
+    (answer,) = manual_peer.messages
     assert isinstance(answer, GenericError)
     assert (answer.error_code, answer.message) == (5, "authentication is required")
     assert any("is refused: it did not authenticate, which is required" in each for each in log)
@@ -261,15 +261,15 @@ async def test_refusal_does_not_reveal_the_reason(nodes: Nodes) -> None:
     one = await nodes.start(1, *keys)
     heard = []
     for bad in (credential("main", seed=2), credential("unknown"), OLD, NEW, BOUND):
-        stranger = await approach(one)
-        stranger.transport.write(await stranger.greet(bad))
-        await until(lambda stranger=stranger: stranger.lost)  # type: ignore[misc]
-        assert [type(each) for each in stranger.events] == [HelloReply, AuthResult]
-        heard.append(stranger.events[1])
+        manual_peer = await approach(one)
+        manual_peer.transport.write(await manual_peer.greet(bad))
+        await until(lambda manual_peer=manual_peer: manual_peer.lost)  # type: ignore[misc]
+        assert [type(each) for each in manual_peer.events] == [HelloReply, AuthResult]
+        heard.append(manual_peer.events[1])
     assert heard == [AuthResult(1, 5, bytes(32))] * 5
     assert one.metrics.auth_failures == 5
-    stranger = await (await approach(one)).link(credential())
-    assert not stranger.lost
+    manual_peer = await (await approach(one)).link(credential())
+    assert not manual_peer.lost
     assert len(one.peers.links) == 1
 
 

@@ -141,9 +141,9 @@ async def test_keys_rotate_under_load_and_no_request_fails(nodes: Nodes) -> None
     assert not load.failed
     assert len(load.links) == 4
     # The old key is now refused.
-    stranger = await approach(one)
-    stranger.transport.write(await stranger.greet(old))
-    assert (await stranger.said(AuthResult)).status == 1
+    manual_peer = await approach(one)
+    manual_peer.transport.write(await manual_peer.greet(old))
+    assert (await manual_peer.said(AuthResult)).status == 1
 
 
 @pytest_twisted.ensureDeferred

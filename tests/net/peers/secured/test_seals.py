@@ -48,7 +48,7 @@ def test_write_has_one_seal_and_unchanged_frames() -> None:
     (written,) = writes_of(pair, 1)
     seal, *asked = messages_of(frames_of(written))
     assert (type(seal), seal.covered, asked) == (Seal, len(written) - SEAL_BYTES, [write(0), write(1)])
-    pair.listener.hear(written)
+    pair.listener.feed_input(written)
     pair.run()
     assert (pair.listener.handled, pair.dialler.answers) == (asked, [DONE, DONE])
 
@@ -98,7 +98,7 @@ def test_other_layers_work_within_seals() -> None:
     long = ReplicateData(1, 0, "", b"k", bytes(range(256)) * 100)
     pair.dialler.ask(long)
     written = b"".join(pair.dialler.written())
-    pair.listener.hear(written)
+    pair.listener.feed_input(written)
     assert pair.listener.handled == [long]
     assert len(written) < 1000
 
@@ -108,9 +108,9 @@ def test_data_in_the_same_read_as_the_handshake_end_is_verified(forged: bytes) -
     pair = Pair(capabilities=SEALED)
     pair.dialler.link.negotiate()
     for source, target in (pair.sides, pair.sides[::-1], pair.sides):
-        target.hear(b"".join(source.written()))
+        target.feed_input(b"".join(source.written()))
     pair.listener.ask(write(1))
-    pair.dialler.hear(b"".join(pair.listener.written()) + forged)
+    pair.dialler.feed_input(b"".join(pair.listener.written()) + forged)
     assert pair.dialler.handled == [write(1)]
     assert pair.dialler.is_over == bool(forged)
 
@@ -122,7 +122,7 @@ def test_bit_flips_in_a_sealed_write_are_detected() -> None:
         first, second, *others = writes_of(pair, 4)
         changed = bytearray(second)
         changed[bit // 8] ^= 1 << bit % 8
-        pair.listener.hear(b"".join((first, changed, *others)))
+        pair.listener.feed_input(b"".join((first, changed, *others)))
         assert pair.listener.handled == [write(0), write(1)]
         # An increased length makes the receiver wait for more data until the frame timeout.
         assert pair.listener.is_over or pair.is_over(5 * FRAMES_LATE_COUNT), bit
@@ -146,7 +146,7 @@ def test_bit_flips_in_a_sealed_write_are_detected() -> None:
 def test_nothing_is_handled_from_the_first_out_of_sequence_write(change: Callable[..., list[bytes]]) -> None:
     pair = sealed_pair()
     first, second, third = writes_of(pair, 3)
-    pair.listener.hear(b"".join((first, *change(second, third, first))))
+    pair.listener.feed_input(b"".join((first, *change(second, third, first))))
     assert pair.listener.handled == [write(0), write(1)]
     assert pair.listener.is_over
     assert pair.listener.factory.metrics.links_broken == 1
@@ -154,14 +154,14 @@ def test_nothing_is_handled_from_the_first_out_of_sequence_write(change: Callabl
 
 def test_reflected_write_is_refused() -> None:
     pair = sealed_pair()
-    pair.dialler.hear(writes_of(pair, 1)[0])
+    pair.dialler.feed_input(writes_of(pair, 1)[0])
     assert (pair.dialler.handled, pair.dialler.is_over) == ([], True)
 
 
 def test_incomplete_write_counts_against_the_receive_budget() -> None:
     pair = sealed_pair()
     (written,) = writes_of(pair, 1)
-    pair.listener.hear(written[:-1])
+    pair.listener.feed_input(written[:-1])
     assert (pair.listener.handled, pair.listener.factory.budget.held) == ([], len(written) - 1)
-    pair.listener.hear(written[-1:])
+    pair.listener.feed_input(written[-1:])
     assert (len(pair.listener.handled), pair.listener.factory.budget.held) == (2, 0)

@@ -68,7 +68,7 @@ def holds(side: Side, sent: list[bytes], arrived: bytes, *, cut: Sequence[int] =
 
     All frames before the first change must be handled, none after it, and the link must close.
     """
-    side.hear(arrived, cut=cut)
+    side.feed_input(arrived, cut=cut)
     whole = b"".join(sent)
     same = next((at for at in range(min(len(whole), len(arrived))) if whole[at] != arrived[at]), min(len(whole), len(arrived)))
     sound = []
@@ -82,15 +82,15 @@ def holds(side: Side, sent: list[bytes], arrived: bytes, *, cut: Sequence[int] =
         # An altered length can leave a frame incomplete until it times out.
         side.clock.pump([5.0] * (0 if side.is_over else FRAMES_LATE_COUNT))
         assert side.is_over
-    side.hear(b"".join(sent))
+    side.feed_input(b"".join(sent))
     if side.is_over:
         assert side.handled == messages_of(sound)
 
 
 def test_untampered_frames_are_handled_and_answered() -> None:
     pair, ours, theirs = stream_of(20)
-    pair.listener.hear(b"".join(ours))
-    pair.dialler.hear(b"".join(theirs))
+    pair.listener.feed_input(b"".join(ours))
+    pair.dialler.feed_input(b"".join(theirs))
     pair.run()
     assert pair.listener.handled == messages_of(ours)
     assert len(pair.dialler.answers) == len(pair.listener.answers) == 20
@@ -110,10 +110,10 @@ def test_bit_flips_in_a_response_are_detected() -> None:
     bit = 0
     while bit < 8 * length:
         pair, sent, _ = stream_of(1)
-        pair.listener.hear(sent[0])
+        pair.listener.feed_input(sent[0])
         (answer,) = pair.listener.written()
         length = len(answer)
-        pair.dialler.hear(flipped(answer, bit))
+        pair.dialler.feed_input(flipped(answer, bit))
         assert not pair.dialler.answers
         pair.clock.pump([0.5] * 4)
         assert not pair.dialler.answers or isinstance(pair.dialler.answers[0], Exception)
@@ -185,7 +185,7 @@ def test_lost_connection_delivers_only_complete_frames() -> None:
     whole = b"".join(sent)
     for end in range(0, len(whole), 5):
         pair, _, _ = stream_of(4)
-        pair.listener.hear(whole[:end])
+        pair.listener.feed_input(whole[:end])
         pair.listener.lose()
         holds(pair.listener, sent, whole[:end])
 
