@@ -43,6 +43,9 @@ class AdminResource(Resource):
         exposition: Exposition,
         status: Callable[[], dict[str, Any] | None],
         cluster: Callable[[], Awaitable[dict[str, Any] | None]] | None = None,
+        *,
+        dashboard: Callable[[Request, str], bytes | int | None] = lambda *_: None,
+        not_ready_reason: Callable[[], str] = str,
     ) -> None:
         super().__init__()
         self._exposition = exposition
@@ -57,11 +60,10 @@ class AdminResource(Resource):
         }
         if cluster is not None:
             self._pages["/cluster"] = lambda request: respond_later(request, _cluster_report(request, cluster))
-        # Responds to a request and its path if they belong to the dashboard.
-        self.dashboard: Callable[[Request, str], bytes | int | None] = lambda *_: None
+        self._dashboard = dashboard  # responds to a request and its path if they belong to the dashboard
         self.draining = False  # the node is shutting down
         self.waits_for = ""  # the start-up step that the node waits for; empty once it has started
-        self.not_ready_reason: Callable[[], str] = str  # returns why a started node is not ready; empty if it is
+        self.not_ready_reason = not_ready_reason  # returns why a started node is not ready; empty if it is
 
     def not_ready(self) -> str:
         """Return why the node is not ready; empty if it is."""
@@ -72,7 +74,7 @@ class AdminResource(Resource):
     def render(self, request: Request) -> bytes | int:
         """Dispatch a request by its path."""
         path = re.sub("/+", "/", unquote(request.path))
-        if (response := self.dashboard(request, path)) is not None:
+        if (response := self._dashboard(request, path)) is not None:
             return response
         page = self._pages.get(path)
         if page is None:
@@ -89,8 +91,8 @@ class AdminResource(Resource):
             condition = {"status": "draining"}
         elif self.waits_for:
             condition = {"status": "starting", "waits_for": self.waits_for}
-        elif hindrance := self.not_ready_reason():
-            condition = {"status": "not serving", "reason": hindrance}
+        elif reason := self.not_ready_reason():
+            condition = {"status": "not serving", "reason": reason}
         request.setResponseCode(503 if condition["status"] in failing else 200)
         return json_body(request, condition)
 

@@ -15,7 +15,7 @@ from hypercache.wire import Capability, ErrorCode
 from hypercache.wire.messages import GenericError, InspectRequest, InspectResponse
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
+    from collections.abc import Callable, Iterable, Mapping
 
     from hypercache.net.peers.factory import PeerContext
     from hypercache.net.peers.protocol import PeerLink
@@ -24,10 +24,10 @@ if TYPE_CHECKING:
 class Inspector:
     """Sends queries to members, and answers theirs."""
 
-    def __init__(self, own_id: int, link_to: Callable[[int], PeerLink | None]) -> None:
+    def __init__(self, own_id: int, link_to: Callable[[int], PeerLink | None], topics: Mapping[str, Callable[..., Any]]) -> None:
         self.own_id = own_id
         # The function or coroutine function of each topic. Its keyword arguments and result are MessagePack data.
-        self.topics: dict[str, Callable[..., Any]] = {}
+        self._topics = topics
         self._link_to = link_to
 
     def handler(self) -> FunctionHandler:
@@ -74,7 +74,7 @@ class Inspector:
         return results, errors
 
     async def _run(self, topic: str, arguments: dict[str, Any]) -> Any:
-        function = self.topics.get(topic)
+        function = self._topics.get(topic)
         if function is None:
             raise InspectionError(f"{topic} is not available on this member")
         try:

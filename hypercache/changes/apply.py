@@ -138,12 +138,19 @@ class Applier:
         refuses_quorum: if True, changes to quorum stores are refused. Their primaries replicate with messages that carry the view.
     """
 
-    def __init__(self, keyspace: TargetKeyspace, skew_max_ms: int = int(CLOCK_SKEW_MAX_SECONDS * 1000)) -> None:
+    def __init__(
+        self,
+        keyspace: TargetKeyspace,
+        skew_max_ms: int = int(CLOCK_SKEW_MAX_SECONDS * 1000),
+        *,
+        replay: Replay | None = None,
+        refuses_quorum: bool = False,
+    ) -> None:
         self.keyspace = keyspace
         self._skew_max_ms = skew_max_ms
         self.skewed = 0
-        self.replay: Replay | None = None
-        self.refuses_quorum = False
+        self.replay = replay
+        self.refuses_quorum = refuses_quorum
 
     def apply(
         self, message: ReplicateData, extension: Extension | None, now_ms: int, *, member: bool, reserved: bool = False

@@ -26,6 +26,8 @@ if TYPE_CHECKING:
     from hypercache.net.peers.factory import PeerContext
     from hypercache.net.peers.protocol import PeerLink
 
+    CatchUp = Callable[[Barrier, Callable[[], None]], None]
+
 _log = Logger()
 
 
@@ -49,10 +51,10 @@ class ClusterBarrier:
     ``heartbeat`` is the heartbeat interval in seconds. Callers of one reactor iteration share a round.
     """
 
-    def __init__(self, clock: Any, heartbeat: float) -> None:
+    def __init__(self, clock: Any, heartbeat: float, catch_up: CatchUp = lambda _, done: done()) -> None:
         self.before_round: Callable[[], None] = lambda: None  # sends the messages that the round must cover
         # Takes another member's request, and calls the callback once this member has done what it demands.
-        self.catch_up: Callable[[Barrier, Callable[[], None]], None] = lambda _, done: done()
+        self._catch_up = catch_up
         self._clock = clock
         # A live member is heard at least every 2 heartbeats.
         self._silence_max = SUSPICION_PAUSE_SECONDS + 2 * heartbeat
@@ -85,7 +87,7 @@ class ClusterBarrier:
         if not (context.member and (request.index or request.version or request.near_caches)):
             return BarrierPassed()
         response: Deferred[BarrierPassed] = Deferred()
-        self.catch_up(request, lambda: response.callback(BarrierPassed()))
+        self._catch_up(request, lambda: response.callback(BarrierPassed()))
         return response
 
     # Links

@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from twisted.internet.defer import Deferred
+
+from hypercache.cluster.barrier import ClusterBarrier
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from hypercache.cluster.barrier import ClusterBarrier
     from hypercache.cluster.control_plane import ControlPlane
     from hypercache.wire.messages import Barrier
 
@@ -17,14 +18,9 @@ if TYPE_CHECKING:
 class ConfirmedLog:
     """Adds a cluster barrier to each proposal (`hypercache.raft_stores.gateway.Log`)."""
 
-    def __init__(self, plane: ControlPlane) -> None:
+    def __init__(self, plane: ControlPlane, clock: Any, heartbeat: float) -> None:
         self._plane = plane
-        self._barrier: ClusterBarrier | None = None
-
-    def attach(self, barrier: ClusterBarrier) -> None:
-        """Use a barrier from now on, and respond to the barriers of other members."""
-        self._barrier = barrier
-        barrier.catch_up = self._catch_up
+        self.barrier = ClusterBarrier(clock, heartbeat, self._catch_up)
 
     def propose(self, data: bytes) -> Deferred[bytes]:
         """Propose an entry. The Deferred fires with its result once the live nodes and proxies have applied it."""
@@ -39,11 +35,11 @@ class ConfirmedLog:
         self._plane.turn()
 
     def _confirm(self, result: bytes) -> bytes | Deferred[bytes]:
-        if self._barrier is None or not self._barrier.has_peers:
+        if not self.barrier.has_peers:
             return result
         confirmed: Deferred[bytes] = Deferred()
         plane = self._plane
-        self._barrier.wait(lambda: confirmed.callback(result), index=plane.control_index, version=plane.state.version)
+        self.barrier.wait(lambda: confirmed.callback(result), index=plane.control_index, version=plane.state.version)
         return confirmed
 
     def _catch_up(self, request: Barrier, done: Callable[[], None]) -> None:

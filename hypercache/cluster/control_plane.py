@@ -14,13 +14,13 @@ from twisted.logger import Logger
 from hypercache.cluster.admission import Admission
 from hypercache.cluster.boot_barrier import BootBarrier
 from hypercache.cluster.bootstrap import check_bootstrap
+from hypercache.cluster.data_plane import DataPlane
 from hypercache.cluster.failure_detector import FailureDetector
 from hypercache.cluster.handlers import leave_handler, plan_handler
 from hypercache.cluster.history import founding_wait
 from hypercache.cluster.leader_log import LeaderLog
-from hypercache.cluster.plan_reports import empty_plan_stats
 from hypercache.cluster.raft_stats import group_status
-from hypercache.cluster.reconciler import Reconciler, always_true, ignore_suspects, propose_now
+from hypercache.cluster.reconciler import Reconciler
 from hypercache.cluster.recovered_users import last_state
 from hypercache.cluster.state_push import StatePusher
 from hypercache.cluster_state.commands import AddMember, FoundCluster
@@ -48,8 +48,6 @@ if TYPE_CHECKING:
     from twisted.python.failure import Failure
 
     from hypercache.cluster.membership import Membership
-    from hypercache.cluster.plan_reports import PlanStats
-    from hypercache.cluster.reconciler import HandOver
     from hypercache.cluster_state.state import ControlState
     from hypercache.config import Settings
     from hypercache.net.peers.protocol import PeerLink
@@ -82,24 +80,18 @@ class ControlPlane:
         rng: random.Random,
         journals: tuple[Journal, Journal],
         failed: Callable[[BaseException], None],
+        data: DataPlane | None = None,
+        drain_clients: Callable[[], Deferred[None]] = lambda: defer.succeed(None),
+        left: Callable[[], None] = lambda: None,
     ) -> None:
         self.consensus: Consensus | None = None  # the Raft driver; None until the node belongs to a cluster
-        self.left: Callable[[], None] = lambda: None  # called when this node is removed from the cluster
-        # Takes a rebalancing plan's index and returns this node's progress: slots done, slots gained, records and bytes received.
-        # Returns None if the progress is not known yet.
-        self.plan_stats: Callable[[int], PlanStats | None] = empty_plan_stats
-        # Returns whether this boot of the node has all the data that the active ring assigns to it.
-        self.is_in_sync: Callable[[], bool] = always_true
-        self.is_fit: Callable[[], bool] = always_true  # returns whether the node is eligible to be a primary
-        self.hand_over: HandOver = propose_now  # see `Reconciler.hand_over`
+        self.data = data or DataPlane()
         # Closes this node's clients after their last replies. Called when the node is leaving and owns no more slots.
-        self.drain_clients: Callable[[], Deferred[None]] = lambda: defer.succeed(None)
+        self.drain_clients = drain_clients
+        self._left = left  # called when this node is removed from the cluster
         self._draining = self._drained = False
         self._stepping_back: Deferred[bool] | None = None
         self.stepped_back_in: ControlState | None = None  # the state that the entry of `step_back` produced
-        self.slot_counts: Callable[[], Mapping[int, int]] = dict  # returns the slot count per node in the active ring
-        # Called with the suspected members while this node is cut off from the majority, and with an empty set otherwise.
-        self.suspects_changed: Callable[[frozenset[int]], None] = ignore_suspects
         self._settings = settings
         self._options = raft_options(settings)
         self._identity = identity
@@ -262,13 +254,13 @@ class ControlPlane:
             sharding=Sharding(settings.cluster.sharding),
             zone=membership.facts.zone,
         )
-        reconciler.plans.stats = lambda plan: self.plan_stats(plan)
+        reconciler.plans.stats = self.data.plan_stats
         # Until a member's restart is committed it looks in sync, and this node may have compared with an empty copy.
-        reconciler.is_in_sync = lambda: self.boot_barrier.all_known() and self.is_in_sync()
-        reconciler.is_fit = lambda: self._stepping_back is None and self.is_fit()
+        reconciler.is_in_sync = lambda: self.boot_barrier.all_known() and self.data.is_in_sync()
+        reconciler.is_fit = lambda: self._stepping_back is None and self.data.is_fit()
         reconciler.suspects_changed = self._suspects_changed
         reconciler.is_drained = lambda: self._drained
-        reconciler.hand_over = lambda propose: self.hand_over(propose)
+        reconciler.hand_over = self.data.hand_over
         consensus.changed = self._changed
         membership.authority = self.admission
         consensus.start()
@@ -469,7 +461,7 @@ class ControlPlane:
             self._drain()
 
     def report_fitness(self) -> None:
-        """Report a change of `is_fit` without waiting for the next heartbeat."""
+        """Report a change of `DataPlane.is_fit` without waiting for the next heartbeat."""
         if self._reconciler is not None:
             self._reconciler.propose_own_update()
 
@@ -500,7 +492,7 @@ class ControlPlane:
         if not self._ended:
             self._ended = True
             _log.critical("this node was removed from the cluster; it can rejoin with an empty data directory")
-            self.left()
+            self._left()
 
     def turn(self) -> None:
         """Process pending Raft work now (`Consensus.turn`)."""
@@ -526,7 +518,7 @@ class ControlPlane:
 
     def status(self) -> dict[str, Any]:
         """Return the report for `hypercache status`."""
-        return status_report(self.state, self._group_status(self.slot_counts()))
+        return status_report(self.state, self._group_status(self.data.slot_counts()))
 
     # Internals
 
@@ -594,7 +586,7 @@ class ControlPlane:
         assert self._reconciler is not None
         suspects, voters = self._reconciler.suspects, set(self.state.voters)
         cut_off = not self.leader and 2 * len(voters - suspects) <= len(voters)
-        self.suspects_changed(suspects if cut_off else frozenset())
+        self.data.suspects_changed(suspects if cut_off else frozenset())
 
     def _link_to(self, node_id: int) -> PeerLink | None:
         return self._membership.link_to(node_id) if self._membership is not None else None

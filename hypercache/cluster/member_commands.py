@@ -36,7 +36,7 @@ class MemberCommands:
     def all(self) -> list[MemberFacts]:
         """Return the members, sorted by id."""
         plane = self._plane
-        own_id, slots = plane.identity.node_id, plane.slot_counts()
+        own_id, slots = plane.identity.node_id, plane.data.slot_counts()
         return [
             member_facts(plane.state, member, slots.get(node_id, 0), own_id=own_id, leader=plane.leader)
             for node_id, member in sorted(plane.state.members.items())

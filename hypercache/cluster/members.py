@@ -7,13 +7,13 @@ from typing import TYPE_CHECKING, Final, Protocol
 import msgspec
 import xxhash
 
-from hypercache.net.peers.factory import PeerLink
 from hypercache.wire import Capability, NodeType
 
 if TYPE_CHECKING:
     from twisted.internet.defer import Deferred
 
     from hypercache.cluster_state.state import ControlState
+    from hypercache.net.peers.factory import PeerLink
     from hypercache.wire.messages import NodeJoinRequest, NodeJoinResponse
 
 CAPABILITIES: Final = (
@@ -65,6 +65,19 @@ class NodeFacts(msgspec.Struct, frozen=True):
 def node_hash(node_id: int) -> int:
     """Return a node's ring position: xxh64 of its id as u64, seed 0 (wire-protocol.md, section 4)."""
     return xxhash.xxh64_intdigest(node_id.to_bytes(8, "big"))
+
+
+class LinkWatcher(Protocol):
+    """An observer of the links to members."""
+
+    def link_up(self, link: PeerLink, /) -> None:
+        """Handle a new link to a member."""
+
+    def link_down(self, link: PeerLink, /) -> None:
+        """Handle the loss of a member's link."""
+
+    def link_moved(self, old: PeerLink, new: PeerLink, /) -> None:
+        """Handle the replacement of a live link by another one to the same member."""
 
 
 class MembershipAuthority(Protocol):

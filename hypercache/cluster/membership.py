@@ -39,6 +39,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
     from hypercache.cluster.dialer import Dialer
+    from hypercache.cluster.members import LinkWatcher
     from hypercache.net.peers.factory import PeerLink
     from hypercache.persistence.identity import Identity
 
@@ -64,6 +65,8 @@ class Membership:
         rng: random.Random,
         wall: Callable[[], float],
         provider: Any,
+        watcher: LinkWatcher,
+        expects_members: Callable[[], None] = lambda: None,
         failure_delay: float = AUTH_FAILURE_DELAY_SECONDS,
         max_nodes: int = MAX_NODES_COUNT,
         founds: bool = True,  # False if the control plane decides when a cluster is founded
@@ -74,12 +77,8 @@ class Membership:
         self.failure_delay = failure_delay  # seconds before a failed authentication is answered
         self.wall = wall
         self.version = 1  # increases with each membership change; equal on all nodes under consensus
-        # `link_up`, `link_down`: called with a member's link.
-        self.link_up: Callable[[PeerLink], None] = lambda _: None
-        self.link_down: Callable[[PeerLink], None] = lambda _: None
-        self.link_moved: Callable[[PeerLink, PeerLink], None] = lambda *_: None  # called with the old link and its replacement
-        # Called at startup if other members may have data that this node lacks.
-        self.expects_members: Callable[[], None] = lambda: None
+        self._watcher = watcher
+        self._expects_members = expects_members  # called at startup if other members may have data that this node lacks
         self.adopted: Callable[[], None] = lambda: None  # called when this node has joined a cluster that uses consensus
         self.found_member: Callable[[], None] = lambda: None  # called if the cluster that this node would found exists already
         self.greeted: Callable[[PeerLink, Hello | HelloReply], None] = lambda *_: None  # called with each authenticated Hello
@@ -106,7 +105,7 @@ class Membership:
     def start(self) -> None:
         """Start dialling."""
         if self.identity.clustered or self._joining.seeds:
-            self.expects_members()
+            self._expects_members()
         self._joining.start()
 
     def stop(self) -> Deferred[Any]:
@@ -312,7 +311,7 @@ class Membership:
         if member is not None and member.link is not None:
             link = member.link
             member.link = None
-            self.link_down(link)
+            self._watcher.link_down(link)
             link.member = False
             link.retire("this node was removed from the cluster")
 
@@ -370,7 +369,7 @@ class Membership:
         for each in self.links() if self.version != version else [link]:
             each.send(update)
         if replaced is None:
-            self.link_up(link)
+            self._watcher.link_up(link)
         else:
             self._replace(replaced, link)
 
@@ -423,19 +422,19 @@ class Membership:
         if member.link is link:
             member.link = None
             _log.info("node {node} at {address} is disconnected", node=_shown(link), address=link.address)
-            self.link_down(link)
+            self._watcher.link_down(link)
 
     def _replace(self, old: PeerLink, new: PeerLink) -> None:
         """Close a replaced link. If it is still alive, its pending requests complete first."""
         old.factory.metrics.links_replaced += 1
         same_boot = old.boot == new.boot and old.extended and new.extended
         if same_boot and not self._is_silent(old) and (old.relay or not new.relay):
-            self.link_moved(old, new)
+            self._watcher.link_moved(old, new)
             old.retire("another link to that node replaces it")
             return
-        self.link_down(old)
+        self._watcher.link_down(old)
         old.cut("another link to that node replaces it")
-        self.link_up(new)
+        self._watcher.link_up(new)
 
     def _replaces(self, link: PeerLink, incumbent: PeerLink) -> bool:
         """Return True if ``link`` wins over another link to the same node. Both nodes reach the same result."""

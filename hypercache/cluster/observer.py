@@ -30,11 +30,11 @@ _log = Logger()
 class ClusterObserver:
     """Tracks the cluster state from outside the Raft group. Implements `hypercache.cluster.members.MembershipAuthority`."""
 
-    def __init__(self, identity: Identity) -> None:
+    def __init__(self, identity: Identity, left: Callable[[], None] = lambda: None) -> None:
         self.state = ControlState()  # the latest state received; empty at first
         # Called with the old and the new state after each change.
         self.applied: Callable[[ControlState, ControlState], None] = lambda *_: None
-        self.left: Callable[[], None] = lambda: None  # called when this node is removed from the cluster
+        self._left = left  # called when this node is removed from the cluster
         self._identity = identity
         self._membership: Membership | None = None
         self._ended = False
@@ -114,4 +114,4 @@ class ClusterObserver:
         if not self._ended:
             self._ended = True
             _log.critical("this node was removed from the cluster; it can rejoin with an empty data directory")
-            self.left()
+            self._left()

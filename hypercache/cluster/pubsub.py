@@ -22,6 +22,8 @@ if TYPE_CHECKING:
 
     from hypercache.net.peers.protocol import PeerLink
 
+    PrefixInterest = Callable[[PeerLink, bytes, int], None]
+
 _GLOBS_MAX_COUNT: Final = 10_000
 _INTEREST_HEAD_BYTES: Final = 9
 
@@ -29,7 +31,9 @@ _INTEREST_HEAD_BYTES: Final = 9
 class ClusterPubSub:
     """Exchanges subscriptions and published messages with other nodes."""
 
-    def __init__(self, channels: Channels, clock: Any) -> None:
+    def __init__(
+        self, channels: Channels, clock: Any, *, on_prefix_interest: PrefixInterest, on_tracked_keys: Callable[[bytes], None]
+    ) -> None:
         self._channels = channels
         self._clock = clock
         # Remote subscriber counts by link and name. Patterns are also kept separately, because each is matched against every
@@ -40,8 +44,8 @@ class ClusterPubSub:
         # Local subscriber counts that have changed and are not sent yet.
         self._changed: dict[Name, int] = {}
         # Called with a link, a key prefix and the number of that node's clients that track the prefix.
-        self.interested: Callable[[PeerLink, bytes, int], None] = lambda *_: None
-        self.heard: Callable[[bytes], None] = lambda _: None  # called with the changed keys that match a tracked prefix
+        self._on_prefix_interest = on_prefix_interest
+        self._on_tracked_keys = on_tracked_keys  # called with the changed keys that match a tracked prefix
         channels.changed = self._count_changed
         channels.elsewhere = self._publish
         channels.has_remote_subscribers = lambda kind, channel: any(self._count(link, kind, channel) for link in self._interests)
@@ -74,7 +78,7 @@ class ClusterPubSub:
 
     def _on_publish(self, sender: PeerLink, message: Publish) -> None:
         if message.kind == PREFIX:
-            self.heard(message.message)
+            self._on_tracked_keys(message.message)
         elif message.kind == AWAITED:
             kind, _, rest = message.message.decode(errors="replace").partition(" ")
             found, _, store = rest.partition(" ")
@@ -87,7 +91,7 @@ class ClusterPubSub:
         patterns = self._patterns.setdefault(link, {})
         for each in message.interests:
             if each.kind == PREFIX:
-                self.interested(link, each.name, each.listeners)
+                self._on_prefix_interest(link, each.name, each.listeners)
                 continue
             name = each.kind, each.name
             if (name in names) != bool(each.listeners):

@@ -78,11 +78,19 @@ class Gateway:
     because a second could not know the remaining excess.
     """
 
-    def __init__(self, log: Log, stores: RaftStores, clock: Any) -> None:
+    def __init__(
+        self,
+        log: Log,
+        stores: RaftStores,
+        clock: Any,
+        *,
+        unsupported: Callable[[], Mapping[str, str]] = dict,
+        write_refusal: Callable[[], str] = str,
+    ) -> None:
         self._log = log
         # Returns the error reply for each feature that some member lacks: a member that cannot apply a write would diverge.
-        self.unsupported: Callable[[], Mapping[str, str]] = dict
-        self.write_refusal: Callable[[], str] = str  # returns the error for all writes; empty if writes are accepted
+        self.unsupported = unsupported
+        self.write_refusal = write_refusal  # returns the error for all writes; empty if writes are accepted
         self._clock = clock
         self._call: Any = None
         self._units: list[bytes] = []

@@ -64,6 +64,7 @@ class ClusterStores:
         policies: Mapping[str, EvictionPolicy],
         clock: Any,
         resolver_registry: ConflictResolvers | None = None,
+        boots_committed: Callable[[], Deferred[None]] | None = None,
     ) -> None:
         self._resolvers = ConflictResolvers({}, clock) if resolver_registry is None else resolver_registry
         self._log = log
@@ -72,7 +73,7 @@ class ClusterStores:
         self._keyspace = keyspace
         self._policies = policies
         # Fires when a quorum store may be created: the boots of recently started nodes are committed.
-        self.starts_known: Callable[[], Deferred[None]] = lambda: deferLater(clock, 0)
+        self._boots_committed = boots_committed or (lambda: deferLater(clock, 0))
         self.waiters = StateWaiters(lambda: machine.control.state, clock)
         keyspace.logged = machine.stores.stores
 
@@ -178,7 +179,7 @@ class ClusterStores:
         self._log.propose(proposal(command)).addCallbacks(lambda result: done(_reply(result)), refused)
 
     def _propose_for_quorum(self, command: Command, done: Callable[[bytes], None]) -> None:
-        self.starts_known().addCallbacks(lambda _: self._propose(command, done), lambda _: done(error(NO_LEADER)))
+        self._boots_committed().addCallbacks(lambda _: self._propose(command, done), lambda _: done(error(NO_LEADER)))
 
     def recover(self, name: str, done: Callable[[bytes], None]) -> None:
         """Accept a store's surviving data as complete. ``done`` is called later with the reply."""

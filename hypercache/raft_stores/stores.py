@@ -69,13 +69,14 @@ class RaftStores:
         self,
         policies: Mapping[str, EvictionPolicy] | None = None,
         report_failure: Callable[[str, Exception], None] = lambda _, failure: None,
+        touched: Callable[[], None] = lambda: None,
     ) -> None:
         self.stores: dict[str, Store] = {}  # by name; `Keyspace.logged` is the same object
         self.now_ms = 0  # log time, Unix milliseconds
         self.applied_index = 0  # index of the last applied entry; too low from the installation of a snapshot to the next entry
         # Returns the receiver of keyspace events, or None. Only one member publishes them.
         self.events: Callable[[], Events | None] = lambda: None
-        self.touched: Callable[[], None] = lambda: None  # called when entries may have changed keys that clients have read here
+        self.touched = touched  # called when entries may have changed keys that clients have read here
         self._by_number: dict[int, Store] = {}
         self._policies = built_in_policies() if policies is None else policies
         self._applier = Applier(report_failure)

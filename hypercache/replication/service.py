@@ -64,6 +64,8 @@ class Replication:
         wall: Callable[[], float],
         ring: Ring | None = None,
         tracer: Tracer | None = None,
+        boot_of: Callable[[int], int | None] = lambda _: None,
+        merges_partitions: bool = True,
     ) -> None:
         def make_feed(extended: bool) -> Feed:
             limits = {"window_count": settings.window, "window_bytes": settings.window_bytes, "outbox_max": settings.outbox}
@@ -92,7 +94,7 @@ class Replication:
         self.anti_entropy = AntiEntropy(keyspace, self.replicator, clock=clock, wall=wall, rate=settings.rebalance_rate)
         self.inbound = InboundStreams()
         # It must see each ring change before the handovers do.
-        self.failover = Failover(keyspace, self.replicator, self.inbound, clock=clock)
+        self.failover = Failover(keyspace, self.replicator, self.inbound, clock=clock, boot_of=boot_of)
         self.groups = SyncGroups(self.replicator.ring, self.anti_entropy, self.failover, clock=clock)
         self.stale_writes = StaleWrites(
             keyspace,
@@ -100,6 +102,7 @@ class Replication:
             self.failover,
             awaited=self.anti_entropy.awaited,
             is_skewed=lambda stamp: is_too_far_ahead(stamp, int(wall() * 1000), skew_max_ms),
+            merges_partitions=merges_partitions,
         )
         _, self.catching_up, self.handover = self.groups.sharded
         self._handover_source = HandoverSource(self.replicator.ring, self.changes, self.anti_entropy, clock=clock)

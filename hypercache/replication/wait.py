@@ -24,7 +24,15 @@ class ReplicaAcks:
         voters: returns the voting members of the Raft group.
     """
 
-    def __init__(self, changes: Changes, anti_entropy: AntiEntropy, *, clock: Any, voters: Callable[[], Sequence[int]]) -> None:
+    def __init__(
+        self,
+        changes: Changes,
+        anti_entropy: AntiEntropy,
+        *,
+        clock: Any,
+        voters: Callable[[], Sequence[int]],
+        is_fenced: Callable[[str], bool],
+    ) -> None:
         self._changes = changes
         self._anti_entropy = anti_entropy
         self._replicator = anti_entropy.replicator
@@ -32,7 +40,7 @@ class ReplicaAcks:
         self._voters = voters
         # Returns whether this node must confirm that it is still a store's primary. If it is not, the replicas acknowledge its
         # writes but discard them.
-        self.is_fenced: Callable[[str], bool] = lambda store: False
+        self._is_fenced = is_fenced
         self._replaced_ms = 0  # when this node was last declared down or not in sync
         # The primary of each unsharded store, and since when it has been, in Unix milliseconds.
         self._primaries: dict[str, tuple[int, int]] = {}
@@ -96,7 +104,7 @@ class ReplicaAcks:
             each for each in watches if each.peer.link is not None and not self._anti_entropy.has_missed(each.peer.node_id)
         ]
         in_sync = {each.peer.node_id for each in connected if each.is_in_sync()}
-        reached = 0 if self.is_fenced(store.name) else self._min_replicas(store, in_sync)
+        reached = 0 if self._is_fenced(store.name) else self._min_replicas(store, in_sync)
         if reached >= wanted or len(in_sync) == len(connected) or self._clock.seconds() >= until:
             done(reached)
         else:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, TypedDict, Unpack
 
 from hypercache.limits import OUTPUT_BUFFER_MAX_BYTES, VALUE_MAX_BYTES
 from hypercache.resp.acl.users import Users
@@ -52,6 +52,21 @@ REDIS_VERSION: Final = "7.0.15"
 """The Redis version whose commands and error texts are implemented. Clients enable features by it."""
 
 
+class Services(TypedDict, total=False):
+    """The optional collaborators of a `ServerContext`. Its attributes of the same names describe them."""
+
+    stores: NamedStores
+    auto_sharding: AutoSharding | None
+    members: ClusterMembers
+    libraries: Libraries
+    barrier: Barrier
+    router: Router
+    topology: Topology
+    near: NearReads
+    saving: Persistence
+    wall: Callable[[], int]
+
+
 class ServerContext:
     """The node's state as seen by commands, available as `Session.server`."""
 
@@ -72,6 +87,10 @@ class ServerContext:
         report_failure: Callable[[str, Exception], None],
         sections: Mapping[str, Callable[[], Mapping[str, str | int | float]]],
         tracer: CommandTracer | None = None,
+        targets: MigrationPool | None = None,
+        steps: StepScheduler | None = None,
+        output_max: Callable[[], int] = lambda: OUTPUT_BUFFER_MAX_BYTES,
+        **services: Unpack[Services],
     ) -> None:
         self.version = version
         self.run_id = run_id  # 40 hexadecimal digits, new at each start
@@ -101,22 +120,22 @@ class ServerContext:
         # Key density estimated by the last SCAN in a cluster, by store name and client kind. For cluster clients (True) it covers
         # only this node's keys.
         self.keys_per_slot: dict[tuple[str, bool], float] = {}
-        self.stores: NamedStores | None = None  # the cluster's named stores; None without a cluster
-        self.auto_sharding: AutoSharding | None = None  # None if commands never unshard a store
-        self.members: ClusterMembers | None = None  # None without a cluster
-        self.libraries: Libraries | None = None
+        self.stores = services.get("stores")  # the cluster's named stores; None without a cluster
+        self.auto_sharding = services.get("auto_sharding")  # None if commands never unshard a store
+        self.members = services.get("members")  # None without a cluster
+        self.libraries = services.get("libraries")
         self.overrides: Overrides | None = None  # if None, all parameters are local
-        self.barrier: Barrier | None = None  # None without a cluster
+        self.barrier = services.get("barrier")  # None without a cluster
         self.users = Users(self, password)
         self.scripting = Scripting(self)
-        self.wall: Callable[[], int] | None = None  # returns Unix microseconds; if None, the command time is used
-        self.router: Router | None = None  # routes commands to nodes; None if all run locally
+        self.wall = services.get("wall")  # returns Unix microseconds; if None, the command time is used
+        self.router = services.get("router")  # routes commands to nodes; None if all run locally
         # Slot ownership. None on a standalone node, and on a proxy, which represents the whole cluster.
-        self.topology: Topology | None = None
+        self.topology = services.get("topology")
         self.copies: WaitService | None = None  # serves WAIT; None if there are never any replicas
-        self.near: NearReads | None = None  # sends invalidations to near caches; None without a cluster
-        self.saving: Persistence | None = None  # local persistence, if wired
-        self.targets: MigrationPool | None = None  # connection pool for MIGRATE, if wired
+        self.near = services.get("near")  # sends invalidations to near caches; None without a cluster
+        self.saving = services.get("saving")  # local persistence, if wired
+        self.targets = targets  # connection pool for MIGRATE, if wired
         self.waiting: WaitQueues | None = None  # blocked clients; if None, commands never block
         self.channels = Channels()
         self.sentinel = Sentinel(self.channels, keyspace)
@@ -124,9 +143,9 @@ class ServerContext:
         self.trackers = Trackers()  # CLIENT TRACKING state
         self.rates = Rates("commands", "input", "output")  # recent per-second rates
         self.events = KeyspaceEvents(self.channels, keyspace)
-        self.steps: StepScheduler | None = None  # runs long commands incrementally; if None, they run in one step
+        self.steps = steps  # runs long commands incrementally; if None, they run in one step
         self.packing = Packing()  # size thresholds of Redis' compact encodings
-        self.output_max: Callable[[], int] = lambda: OUTPUT_BUFFER_MAX_BYTES  # returns the output limit of a client, in bytes
+        self.output_max = output_max  # returns the output limit of a client, in bytes
         self.value_max_bytes = VALUE_MAX_BYTES  # maximum value size (``proto-max-bulk-len``)
         self.stores_by_number: Mapping[int, str] = {}  # named stores that SELECT accepts by number
         self.database_map = DatabaseMap(self)

@@ -21,6 +21,7 @@ from hypercache.roles.process.fd_limits import fit_to_fd_limit
 from hypercache.roles.settings.exposure import enforce_exposure
 from hypercache.roles.wiring.cluster_port import ClusterPort
 from hypercache.roles.wiring.ports import Ports
+from hypercache.store import built_in_policies
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -52,6 +53,7 @@ class RoleContext:
         self.ports = Ports(settings, sections, reactor)
         self.stopwatch = Stopwatch(reactor)
         self.plugins = self.stopwatch.over(load_plugins(settings.plugins))
+        self.policies = {**built_in_policies(), **self.plugins.policies}  # eviction policies by name
         self.rng = random.Random(secrets.randbits(128))  # not for cryptographic keys
         node = settings.node
         # Loading the identity locks the data directory.

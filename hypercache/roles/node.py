@@ -14,7 +14,6 @@ from twisted.python.failure import Failure
 
 from hypercache.admin.dashboard.events import EventLog
 from hypercache.admin.http import admin_site
-from hypercache.changes.apply import Applier
 from hypercache.cluster.history import founding_wait
 from hypercache.errors import StorageError
 from hypercache.interfaces import ILoader
@@ -27,42 +26,47 @@ from hypercache.limits import (
     REST_TICK_SECONDS,
     SCRIPT_STOP_SECONDS,
 )
-from hypercache.net.auth.users_file import UsersFile
 from hypercache.net.reactor.idle import idle_detector_of
 from hypercache.net.reactor.periodic import PeriodicTask
 from hypercache.net.resp_server.redis_cluster_port import RedisClusterFactory
+from hypercache.persistence.stores.synced_epochs import SyncedEpochs
 from hypercache.plugin_loader import log_plugins
-from hypercache.raft_stores.command_replay import Replayer
-from hypercache.resp import ServerContext
+from hypercache.resp.context import Services
 from hypercache.roles.base import RoleContext
 from hypercache.roles.process.last_copy import LastCopy
 from hypercache.roles.process.script_stop import finish_script
 from hypercache.roles.process.step_down import hand_over
-from hypercache.roles.process.tuning import log_script_message, log_shutdown_timeout, report_failure
+from hypercache.roles.process.tuning import log_shutdown_timeout
 from hypercache.roles.role import Role
-from hypercache.roles.settings.exposure import enforce_exposure
 from hypercache.roles.wiring.admin import AdminWiring
-from hypercache.roles.wiring.client_port import close_clients_gracefully, make_client_factory, make_server, share_parameters
+from hypercache.roles.wiring.client_port import (
+    close_clients_gracefully,
+    connect_scripts,
+    make_client_factory,
+    make_server,
+    share_parameters,
+)
 from hypercache.roles.wiring.compiled_paths import CompiledPaths
 from hypercache.roles.wiring.consensus import ConsensusWiring
-from hypercache.roles.wiring.dashboard import add_dashboard, data_access
+from hypercache.roles.wiring.dashboard import slot_placement
+from hypercache.roles.wiring.keyspace import make_keyspace
 from hypercache.roles.wiring.persistence import LocalPersistence
 from hypercache.roles.wiring.ports import CLUSTER_CLIENTS
+from hypercache.roles.wiring.routing import RoutingWiring
 from hypercache.roles.wiring.sharding import ShardingWiring
 from hypercache.roles.wiring.stats import NodeStats, ProcessStats
 from hypercache.roles.wiring.storage_tier import StorageTier
 from hypercache.storage_tier.loading.loaders import loader_named
 from hypercache.storage_tier.loading.read_through import OriginSource
-from hypercache.store import EvictionPolicy, Keyspace, built_in_policies, policy_named
 from hypercache.wire import Capability
 
 if TYPE_CHECKING:
-    from collections.abc import Generator, Mapping
+    from collections.abc import Generator
 
     from twisted.internet.interfaces import IDelayedCall
 
     from hypercache.config import Settings
-    from hypercache.roles.wiring.cluster_port import ClusterPort
+    from hypercache.resp import ServerContext
 
 _log = Logger()
 _SECTIONS = ("resp", "cluster", "admin")
@@ -74,145 +78,125 @@ class NodeService(Role):
     name = "hypercache-node"
 
     def __init__(self, settings: Settings, reactor: Any) -> None:
-        super().__init__()
-        self._context = context = RoleContext("node", settings, (*_SECTIONS, CLUSTER_CLIENTS), reactor)
-        self.settings = settings = context.settings
-        self._reactor = reactor = context.reactor
-        self.ports = context.ports
-        self.identity = context.identity
-        policies = {**built_in_policies(), **context.plugins.policies}
+        context = RoleContext("node", settings, (*_SECTIONS, CLUSTER_CLIENTS), reactor)
+        super().__init__(context)
+        settings, identity, reactor = context.settings, context.identity, context.reactor
 
-        # Data, replication and persistence.
-        self.keyspace = self._make_keyspace(policies)
-        self.sharding = self._make_sharing()
-        self.replication = self.sharding.replication
-        self.replicator = self.replication.replicator
-        self.persistence = self._make_persistence()
-
-        # Consensus.
-        self.consensus = self._make_agreement(policies)
-        control = self.consensus.control
-
-        # The client port and the cluster port.
-        self.clients = self.client_factory = make_client_factory(context)
-        self.clients.after_feed = self.replication.changes.look
-        self.cluster_port = self._make_peering()
-        self.consensus.confirmed_log.attach(self.cluster_port.barrier)
-
-        # Statistics, and the context that commands run in.
-        self.stats = NodeStats(
-            context.name, self.identity, self.keyspace, self.clients, self.replication, self.cluster_port, control
+        # The stores, their replication and their files.
+        self.keyspace = keyspace = make_keyspace(settings, identity.node_id, context.policies, context.rng, int(time.time() * 1000))
+        epochs = SyncedEpochs()
+        alone = not (settings.cluster.join or identity.clustered or founding_wait(settings, identity))
+        self.sharding = sharding = ShardingWiring(
+            settings, identity, keyspace, reactor=reactor, tracer=context.tracer, alone=alone, epochs=epochs
         )
-        self.stats.quorum, self.stats.plugins = self.sharding.quorum.stats, context.stopwatch.stats
-        self.process = ProcessStats(self.keyspace, self.clients)
-        server = self._make_server(policies)
-        server.scheduler.on_idle = self.replication.changes.poke
-        self.replication.changes.script_suspended = partial(getattr, server.scheduler, "suspended")
-        self.sharding.serve(server, self.cluster_port, control, self.ports.advertised_addresses)
-        self.sharding.router.scatter_gather.empty = self.consensus.stores.empty
-        self.sharding.unshard_on_demand(self.consensus.stores)
+        self.replication = sharding.replication
+        self.replicator, changes = self.replication.replicator, self.replication.changes
+        self.persistence = LocalPersistence(
+            settings.persistence,
+            identity,
+            keyspace,
+            changes,
+            data_dir=Path(settings.node.data_dir),
+            reactor=reactor,
+            failed=self._exit_on_failure,
+            stop=self._request_stop,
+            epochs=epochs,
+        )
+
+        # The Raft group.
+        self._events = EventLog(identity.node_id, identity.boot, time.time)
+        self.consensus = consensus = ConsensusWiring(
+            settings,
+            identity,
+            keyspace,
+            sharding,
+            context.policies,
+            context.plugins.resolvers,
+            reactor=reactor,
+            rng=context.rng,
+            failed=self._exit_on_failure,
+            drain_clients=lambda: ensureDeferred(self._drain_clients()),
+            left=self._request_stop,
+            observed=self._events.state_changed,
+        )
+        control = consensus.control
+
+        # The cluster port, and the routing of commands over it.
+        self.cluster_port = cluster_port = context.cluster_port(
+            keyspace,
+            control=control,
+            replication=self.replication,
+            applier=sharding.applier,
+            on_peer_clock=sharding.clock_skew.heard,
+            capabilities=Capability.CUCKOO_FILTERS,
+        )
+        sharding.attach(control, cluster_port)
+        self.routing = routing = RoutingWiring(
+            settings,
+            keyspace,
+            sharding,
+            control,
+            consensus.stores,
+            cluster_port,
+            consensus.barrier,
+            reactor=reactor,
+            tracer=context.tracer,
+            reached_at=self.ports.advertised_addresses,
+        )
+
+        # The client port, its statistics, and the context that commands run in.
+        self.clients = self.client_factory = clients = make_client_factory(context, after_feed=changes.look)
+        self.process = ProcessStats(keyspace, clients)
+        self.paths = CompiledPaths(self.ports, cluster_port.peers)
+        self.stats = NodeStats(
+            context.name,
+            identity,
+            keyspace,
+            clients,
+            self.replication,
+            cluster_port,
+            control,
+            persistence=self.persistence.stats,
+            sections={"quorum": sharding.quorum.stats, "plugins": context.stopwatch.stats, "paths": self.paths.stats},
+        )
+        sections = {
+            "replication": self.stats.replication,
+            "raft": self.stats.raft,
+            "persistence": self.persistence.stats,
+            "cluster": lambda: {"cluster_enabled": 1},
+            **routing.sections,
+        }
+        services = routing.services | Services(
+            members=consensus.members, libraries=consensus.libraries, saving=self.persistence, wall=lambda: time.time_ns() // 1000
+        )
+        server = make_server(context, clients, keyspace, self.process, sections, **services)
+        share_parameters(context, server, cluster_port)
+        connect_scripts(server, changes, reactor)
+        consensus.serve(server)
+        routing.serve(server)
 
         # Read-through sources for missing keys: the storage tier and the origin loader.
         self.tier = self._make_tier(server) if settings.persistence.mode == "storage" else None
         self.loading = self._make_loading(server)
 
         # The admin port.
-        self.paths = CompiledPaths(self.ports, self.cluster_port.peers)
         self.paths.add_clients(server)
-        self.paths.add_replication(self.keyspace, self.replicator)
-        self.stats.paths = self.paths.stats
-        self.stats.persistence = self.persistence.stats
-        self.admin_port = AdminWiring(context, self.cluster_port, self.stats.all, self._status, server)
-        self.admin = self.admin_port.resource
-        self._events = EventLog(self.identity.node_id, self.identity.boot, time.time)
-        self.consensus.observed = self._events.state_changed
-        self.admin_port.inspector.topics["events"] = self._events.recent
-        data = data_access(
-            context, self.admin_port, self.clients, self.sharding.ring, lambda: control.state, lambda: control.leader
+        self.paths.add_replication(keyspace, self.replicator)
+        self.admin_port = AdminWiring(
+            context,
+            cluster_port,
+            stats=self.stats.all,
+            status=self._status,
+            not_ready_reason=lambda: sharding.not_ready_reason(has_leader=bool(control.leader)),
+            clients=clients,
+            placement=partial(slot_placement, sharding.ring, lambda: control.state, lambda: control.leader),
+            events=self._events,
         )
-        add_dashboard(context, self.admin_port, self.cluster_port, data)
-        self.admin.not_ready_reason = lambda: self.sharding.not_ready_reason(led=bool(control.leader))
+        self.admin = self.admin_port.resource
 
         self._maintenance = PeriodicTask(self._maintain, reactor, rests=True)
         self._rest = idle_detector_of(reactor)
         self._next_step: IDelayedCall | None = None
-
-    # Components
-
-    def _make_keyspace(self, policies: Mapping[str, EvictionPolicy]) -> Keyspace:
-        memory, replication = self.settings.memory, self.settings.replication
-        keyspace = Keyspace(
-            origin=self.identity.node_id,
-            rng=self._context.rng,
-            maxmemory=memory.maxmemory,
-            policy=policy_named(memory.policy, policies, "memory.policy"),
-            samples=memory.samples,
-            databases=self.settings.resp.databases,
-            tombstones_max=replication.tombstones_max,
-            tombstone_ttl_ms=int(replication.tombstone_ttl * 1000),
-        )
-        keyspace.advance(int(time.time() * 1000))
-        return keyspace
-
-    def _make_sharing(self) -> ShardingWiring:
-        return ShardingWiring(
-            self.settings,
-            self.identity,
-            self.keyspace,
-            reactor=self._reactor,
-            tracer=self._context.tracer,
-            alone=not (self.settings.cluster.join or self.identity.clustered or founding_wait(self.settings, self.identity)),
-        )
-
-    def _make_persistence(self) -> LocalPersistence:
-        persistence = LocalPersistence(
-            self.settings.persistence,
-            self.identity,
-            self.keyspace,
-            self.replication.changes,
-            data_dir=Path(self.settings.node.data_dir),
-            reactor=self._reactor,
-            failed=self._exit_on_failure,
-            stop=self._request_stop,
-        )
-        self.sharding.quorum.keeping = persistence.levels
-        return persistence
-
-    def _make_agreement(self, policies: Mapping[str, EvictionPolicy]) -> ConsensusWiring:
-        sharing = self.sharding
-        agreement = ConsensusWiring(
-            self.settings,
-            self.identity,
-            self.keyspace,
-            policies,
-            self._context.plugins.resolvers,
-            reactor=self._reactor,
-            rng=self._context.rng,
-            report_failure=report_failure,
-            failed=self._exit_on_failure,
-        )
-        control = agreement.control
-        control.left = self._request_stop
-        control.drain_clients = lambda: ensureDeferred(self._drain_clients())
-        control.plan_stats, control.is_in_sync = sharing.plan_stats, sharing.is_in_sync
-        control.is_fit = sharing.is_fit
-        control.slot_counts, control.suspects_changed = sharing.slot_counts, sharing.suspects_changed
-        agreement.applied = sharing.ring.applied
-        agreement.settled = sharing.applied
-        agreement.logged.touched = self.replication.changes.check_logged
-        return agreement
-
-    def _make_peering(self) -> ClusterPort:
-        applier = Applier(self.keyspace, int(self.settings.replication.clock_skew_max * 1000))
-        applier.refuses_quorum = True
-        applier.replay = self.sharding.quorum.replay = Replayer(report_failure).replay
-        return self._context.cluster_port(
-            self.keyspace,
-            replication=self.replication,
-            applier=applier,
-            control=self.consensus.control,
-            capabilities=Capability.CUCKOO_FILTERS,
-        )
 
     def _make_tier(self, server: ServerContext) -> StorageTier:
         tier = StorageTier(
@@ -224,7 +208,7 @@ class NodeService(Role):
             reactor=self._reactor,
         )
         server.sections["storage"] = tier.stats
-        self.sharding.back(tier)
+        self.sharding.attach_tier(tier)
         return tier
 
     def _make_loading(self, server: ServerContext) -> OriginSource | None:
@@ -242,35 +226,6 @@ class NodeService(Role):
         )
         server.sections["loading"] = loading.stats
         return loading
-
-    def _make_server(self, policies: Mapping[str, EvictionPolicy]) -> ServerContext:
-        sections = {
-            "replication": self.stats.replication,
-            "raft": self.stats.raft,
-            "persistence": self.persistence.stats,
-            "cluster": lambda: {"cluster_enabled": 1},
-        }
-        server = make_server(self._context, self.clients, self.keyspace, self.process, policies, sections)
-        share_parameters(self._context, server, self.cluster_port)
-        server.stores = self.consensus.stores
-        self.consensus.databases_changed = server.database_map.update
-        server.database_map.update(self.consensus.databases)
-        server.members = self.consensus.members
-        server.libraries = self.consensus.libraries
-        self.consensus.features.changed = server.set_unsupported
-        server.wall = lambda: time.time_ns() // 1000
-        server.scheduler.clock = self._reactor
-        server.scripting.seconds = self._reactor.seconds
-        server.scripting.warn = lambda text: _log.warn("{text}", text=text)
-        server.scripting.write_log = log_script_message
-        server.saving = self.persistence
-        if self.settings.resp.users_file:
-            server.users.file = UsersFile(self.settings.resp.users_file)
-        self.consensus.users.serve(server.users)
-        if server.users.file is not None and server.users.is_open and server.users.file.requires_login():
-            # The cluster's default user overrides the file, which therefore protects no port.
-            enforce_exposure(self.settings, ("resp", CLUSTER_CLIENTS))
-        return server
 
     # Start
 
@@ -333,7 +288,7 @@ class NodeService(Role):
         yield ensureDeferred(self._drain_clients())
         yield self.consensus.control.resign()
         self.sharding.quorum.stop()
-        self.sharding.fence.stop()
+        self.routing.fence.stop()
         self.consensus.stop()
         yield self.cluster_port.leave()
         yield ensureDeferred(self.ports.close("cluster"))
@@ -378,7 +333,7 @@ class NodeService(Role):
     def _maintain(self) -> None:
         """Run periodic maintenance. Work on the stores is incremental, so that clients are served between steps."""
         control = self.consensus.control
-        self.sharding.maintain(led=bool(control.leader), level=control.is_marked_in_sync)
+        self.routing.maintain()
         self.clients.sample_rates()
         self.stats.lag.sample()
         self.admin_port.history.sample()

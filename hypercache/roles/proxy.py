@@ -21,7 +21,7 @@ from hypercache.roles.role import Role
 from hypercache.roles.wiring.admin import AdminWiring
 from hypercache.roles.wiring.client_port import close_clients_gracefully, make_client_factory, make_server, share_parameters
 from hypercache.roles.wiring.compiled_paths import CompiledPaths
-from hypercache.roles.wiring.dashboard import add_dashboard, data_access
+from hypercache.roles.wiring.dashboard import slot_placement
 from hypercache.roles.wiring.proxy import ProxyWiring
 from hypercache.roles.wiring.stats import (
     ProcessStats,
@@ -31,7 +31,7 @@ from hypercache.roles.wiring.stats import (
     membership_info,
     peer_link_stats,
 )
-from hypercache.store import Keyspace, built_in_policies
+from hypercache.store import Keyspace
 from hypercache.wire import Capability, NodeType
 
 if TYPE_CHECKING:
@@ -49,36 +49,34 @@ class ProxyService(Role):
     name = "hypercache-proxy"
 
     def __init__(self, settings: Settings, reactor: Any) -> None:
-        super().__init__()
         if not settings.cluster.join:
             raise ConfigurationError("a proxy needs a cluster: pass --join HOST:PORT of a member")
-        self._context = context = RoleContext("proxy", settings, _SECTIONS, reactor)
-        self.settings = settings = context.settings
-        self._reactor = reactor = context.reactor
-        self.ports = context.ports
-        self.identity = context.identity
+        context = RoleContext("proxy", settings, _SECTIONS, reactor)
+        super().__init__(context)
+        settings, reactor = context.settings, context.reactor
         # Empty stores, so that clients can select them by name.
         self.keyspace = Keyspace(origin=self.identity.node_id, rng=context.rng, databases=settings.resp.databases)
         self.keyspace.advance(int(time.time() * 1000))
 
-        # Cluster state and routing.
-        self.observer = ClusterObserver(self.identity)
-        self.observer.left = self._request_stop
-        self.data_path = ProxyWiring(
-            settings, self.identity, self.keyspace, self.observer, reactor=reactor, rng=context.rng, tracer=context.tracer
-        )
-
-        # The client port.
-        self.clients = self.client_factory = make_client_factory(context)
-
-        # The cluster port.
-        self.cluster_port = context.cluster_port(
+        # The cluster port, the client port, and the data path between them.
+        self.observer = observer = ClusterObserver(self.identity, self._request_stop)
+        self.cluster_port = cluster_port = context.cluster_port(
             self.keyspace,
-            replication=self.data_path,
-            applier=None,
-            control=self.observer,
+            control=observer,
             node_type=NodeType.PROXY,
             capabilities=Capability.CUCKOO_FILTERS if settings.proxy.filters else 0,
+        )
+        self.clients = self.client_factory = make_client_factory(context)
+        self.data_path = ProxyWiring(
+            settings,
+            self.identity,
+            self.keyspace,
+            observer,
+            cluster_port,
+            self.clients.table,
+            reactor=reactor,
+            rng=context.rng,
+            tracer=context.tracer,
         )
 
         # The context that commands run in.
@@ -89,22 +87,25 @@ class ProxyService(Role):
             # Clients see a single server that has all keys.
             "cluster": lambda: {"cluster_enabled": 0},
         }
-        policies = {**built_in_policies(), **context.plugins.policies}
-        server = make_server(context, self.clients, self.keyspace, self.process, policies, sections)
+        server = make_server(context, self.clients, self.keyspace, self.process, sections, **self.data_path.services)
         share_parameters(context, server, self.cluster_port)
         if settings.resp.advertise:
             server.sentinel.advertised = lambda: parse_address(self.ports.client_address())
-        self.data_path.serve(server, self.cluster_port)
+        self.data_path.serve(server)
 
         # The admin port.
         self.paths = CompiledPaths(self.ports, self.cluster_port.peers)
         self.paths.add_clients(server)
-        status = partial(context.status, self.observer, self.cluster_port)
-        self.admin_port = AdminWiring(context, self.cluster_port, self._stats, status, server)
+        self.admin_port = AdminWiring(
+            context,
+            cluster_port,
+            stats=self._stats,
+            status=partial(context.status, observer, cluster_port),
+            not_ready_reason=self.data_path.not_ready_reason,
+            clients=self.clients,
+            placement=partial(slot_placement, self.data_path.ring, lambda: observer.state, int),
+        )
         self.admin = self.admin_port.resource
-        data = data_access(context, self.admin_port, self.clients, self.data_path.ring, lambda: self.observer.state)
-        add_dashboard(context, self.admin_port, self.cluster_port, data)
-        self.admin.not_ready_reason = self.data_path.not_ready_reason
 
         self._ticking = PeriodicTask(self._tick, reactor)
 
@@ -132,6 +133,7 @@ class ProxyService(Role):
         self._begin_stop()
         yield ensureDeferred(self.ports.close("resp"))
         yield ensureDeferred(close_clients_gracefully(self.clients, self._reactor))
+        self.data_path.stop()
         yield self.cluster_port.leave()
         yield ensureDeferred(self.ports.close("cluster", "admin"))
         yield self._context.tracer.stop()

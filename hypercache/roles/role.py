@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from twisted.application.service import Service
 from twisted.internet.defer import Deferred, ensureDeferred
@@ -18,9 +18,9 @@ if TYPE_CHECKING:
     from hypercache.admin.http import AdminResource
     from hypercache.config import Settings
     from hypercache.net.resp_server.protocol import ClientFactory
+    from hypercache.roles.base import RoleContext
     from hypercache.roles.wiring.cluster_port import ClusterPort
     from hypercache.roles.wiring.compiled_paths import CompiledPaths
-    from hypercache.roles.wiring.ports import Ports
 
 
 class Role(Service):
@@ -29,16 +29,19 @@ class Role(Service):
     admin: AdminResource
     cluster_port: ClusterPort
     client_factory: ClientFactory | None = None  # the client port's factory; None if the role has none
-    ports: Ports
     paths: CompiledPaths
-    _reactor: Any
 
     # Fires when the start is complete, or fails with the error. Set by `startService`.
     started: Deferred[None]
     # Fires after `started`, when the role has announced that it is ready.
     ready: Deferred[None]
 
-    def __init__(self) -> None:
+    def __init__(self, context: RoleContext) -> None:
+        self._context = context
+        self.settings = context.settings
+        self._reactor = context.reactor
+        self.ports = context.ports
+        self.identity = context.identity
         self.on_removed: Callable[[], object] = lambda: None  # called after removal from the cluster; the owner must stop the role
         self.on_failure: Callable[[], object] = self._request_stop  # called when its event loop has failed and its ports are closed
 
@@ -48,7 +51,7 @@ class Role(Service):
         if isinstance(self._reactor, EpollReactor):
             self._reactor.on_failure = lambda: self._reactor.callLater(0, self.on_failure)
         self.admin.waits_for = "the rest of its start"
-        self._readiness = ReadinessWait(lambda: self.admin.not_ready_reason(), self._ready_timeout, self._reactor)
+        self._readiness = ReadinessWait(self.admin.not_ready_reason, self._ready_timeout, self._reactor)
         self.ready = self._readiness.done.addCallback(lambda _: self._log_ready())
         self.started = ensureDeferred(self._start())
         self.started.addCallback(self._has_started)

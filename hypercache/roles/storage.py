@@ -24,7 +24,6 @@ from hypercache.roles.process.tuning import log_shutdown_timeout
 from hypercache.roles.role import Role
 from hypercache.roles.wiring.admin import AdminWiring
 from hypercache.roles.wiring.compiled_paths import CompiledPaths
-from hypercache.roles.wiring.dashboard import add_dashboard
 from hypercache.roles.wiring.stats import identity_stats, peer_link_stats
 from hypercache.storage_tier.backends.registry import backend_named, built_in_backends
 from hypercache.storage_tier.server.reads import ReadHandler
@@ -47,14 +46,11 @@ class StorageService(Role):
     name = "hypercache-storage"
 
     def __init__(self, settings: Settings, reactor: Any) -> None:
-        super().__init__()
         # A storage node has no client port.
         settings = replace(settings, resp=replace(settings.resp, listen="off", max_clients=1))
-        self._context = context = RoleContext("storage", settings, ("cluster", "admin"), reactor)
-        self.settings = settings = context.settings
-        self._reactor = reactor = context.reactor
-        self.ports = context.ports
-        self.identity = context.identity
+        context = RoleContext("storage", settings, ("cluster", "admin"), reactor)
+        super().__init__(context)
+        settings, reactor = context.settings, context.reactor
 
         # The backend and its write and read handlers.
         self.backend = backend_named(settings, context.plugins.backends, reactor)
@@ -70,25 +66,24 @@ class StorageService(Role):
             self.backend, settings.cluster.max_frame, node_id=self.identity.node_id, wall=time.time, clock=reactor
         )
 
-        # Cluster state.
-        self.observer = ClusterObserver(self.identity)
-        self.observer.left = self._request_stop
-
         # The cluster port.
+        self.observer = ClusterObserver(self.identity, self._request_stop)
         self.cluster_port = context.cluster_port(
             Keyspace(origin=self.identity.node_id, rng=context.rng),
-            replication=_ReceiveOnlyReplication(self.writes, self.reads),
-            applier=self.writes,
             control=self.observer,
+            after_read=self.writes.poke,
             node_type=NodeType.STORAGE,
         )
+        applier: Any = self.writes  # it writes replicated records to the backend instead of to stores
+        self.cluster_port.add_handler(ReplicateHandler(applier), self.reads)
 
         # The admin port.
         self.paths = CompiledPaths(self.ports, self.cluster_port.peers)
-        monitoring = AdminWiring(context, self.cluster_port, self._stats, partial(context.status, self.observer, self.cluster_port))
-        add_dashboard(context, monitoring, self.cluster_port)
-        self.admin = monitoring.resource
-        self.admin.not_ready_reason = self._not_ready_reason
+        status = partial(context.status, self.observer, self.cluster_port)
+        admin_port = AdminWiring(
+            context, self.cluster_port, stats=self._stats, status=status, not_ready_reason=self._not_ready_reason
+        )
+        self.admin = admin_port.resource
 
         self._health: dict[str, Any] = {}
         self._opening = Outage(_log, reactor, "the backend cannot be opened yet", "the backend is open")
@@ -226,20 +221,3 @@ class StorageService(Role):
             "paths": self.paths.stats(),
             "links": peer_link_stats(self.cluster_port),
         }
-
-
-class _ReceiveOnlyReplication:
-    """The replication interface that `ClusterPort` requires. A storage node only receives changes."""
-
-    def __init__(self, intake: WriteHandler, serving: ReadHandler) -> None:
-        self.replicator = self.changes = intake
-        self._reads = serving
-
-    def handlers(self, applier: Any) -> list[Any]:
-        return [ReplicateHandler(applier), self._reads]
-
-    def start(self) -> None:
-        """Do nothing: there are no background tasks."""
-
-    def stop(self) -> None:
-        """Do nothing: there are no background tasks."""

@@ -31,13 +31,12 @@ from hypercache.resp.placement import (
 )
 from hypercache.resp.replies import error
 from hypercache.resp.session import REPLY_ON
-from hypercache.resp.table import Part
 from hypercache.ring import NO_NODE
 from hypercache.routing.bundles import Bundles
 from hypercache.routing.forwarded_batches import ForwardedBatch, spread
 from hypercache.routing.forwarding import CommandTask, Forwarding, must_reroute, next_attempt, refuse
 from hypercache.routing.pending_batch import PendingBatch
-from hypercache.routing.scatter_gather import ScatterGather
+from hypercache.routing.scatter_gather import FlushOptions, ScatterGather
 from hypercache.slots import SLOTS, slot_of
 from hypercache.wire.messages import CommandReply
 
@@ -52,7 +51,7 @@ if TYPE_CHECKING:
     from hypercache.replication.sync.groups import SyncGroups
     from hypercache.resp import ServerContext
     from hypercache.resp.session import Session
-    from hypercache.resp.table import Command
+    from hypercache.resp.table import Command, Part
     from hypercache.ring import View
     from hypercache.routing.pending_batch import Call, Done
     from hypercache.store import Store
@@ -113,14 +112,17 @@ class Router:
         tracer: Tracer | None = None,
         handover: SyncGroups | None = None,
         quorum: QuorumStores | None = None,
+        flush: FlushOptions | None = None,
+        may_be_outdated: Callable[[], bool] = bool,
+        is_consistent_with: Callable[[int], bool] = lambda _: True,
     ) -> None:
         self._ring = ring
         self._link_to = link_to
         self.halted = ""
         # Returns whether the ring is from before this node's restart, and a current one is likely to arrive.
-        self.may_be_outdated: Callable[[], bool] = lambda: False
+        self._may_be_outdated = may_be_outdated
         # Returns whether the local copy of a primary's slots has only complete transactions.
-        self.is_consistent_with: Callable[[int], bool] = lambda _: True
+        self._is_consistent_with = is_consistent_with
         self._quorum = quorum
         self._handover = handover
         self._seen_waiting: object = None
@@ -134,7 +136,7 @@ class Router:
         self._timeout = timeout
         self.forwarding = Forwarding(link_to, self._retry_later, timeout=timeout, tracer=tracer, has_copies=replicas != 1)
         self.forward_queue = Bundles(self.forwarding, clock, timeout).queue
-        self.scatter_gather = ScatterGather(self, link_to, clock)
+        self.scatter_gather = ScatterGather(self, link_to, clock, flush or FlushOptions())
         self.run_on_others = self.scatter_gather.run_on_others
         self._seen: View | None = None
         self._owned: dict[tuple[str, int], bytearray | None] = {}
@@ -380,7 +382,7 @@ class Router:
             # This node has not received the ring yet, or an election is under way.
             self._retry_later(session, list(tasks))
             return
-        if self.may_be_outdated() and self._ring_age() < OUTDATED_STATE_SECONDS and any(map(_spans_slots, tasks)):
+        if self._may_be_outdated() and self._ring_age() < OUTDATED_STATE_SECONDS and any(map(_spans_slots, tasks)):
             # The store may be unsharded by now, and the command must then be neither split nor refused.
             self._retry_later(session, list(tasks))
             return
@@ -539,7 +541,7 @@ class Router:
             return False
         view = self._ring.view.of(store.name)
         primary = self._ring.committed.of(store.name).primaries[slot]
-        return view.own_id in view.holders(slot, self.count_of(store)) and self.is_consistent_with(primary)
+        return view.own_id in view.holders(slot, self.count_of(store)) and self._is_consistent_with(primary)
 
     def _spread(
         self,

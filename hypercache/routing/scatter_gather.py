@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from hypercache.changes.stamps import milliseconds_of
 from hypercache.errors import CommandError
@@ -34,25 +34,31 @@ _CLOCK_SKEW: Final = "ERR the clocks of the nodes are {seconds} seconds apart: n
 _RETRIED: Final = (b"-CLUSTERDOWN", b"-TRYAGAIN")
 
 
+def _cannot_flush(name: str, done: Callable[[bytes], None]) -> None:
+    done(error(f"ERR store '{name}' cannot be emptied from here"))
+
+
+class FlushOptions(NamedTuple):
+    """The collaborators and the limit of flushes."""
+
+    # Flushes a quorum store through Raft. Takes the store's name and a callback for the reply.
+    flush_quorum_store: Callable[[str, Callable[[bytes], None]], None] = _cannot_flush
+    is_backlogged: Callable[[], bool] = bool  # returns whether replication of this node's changes is lagging
+    skew_max_ms: int = int(CLOCK_SKEW_MAX_SECONDS * 1000)  # the maximum clock skew between nodes
+
+
 class ScatterGather:
     """Runs commands that no single node can answer.
 
     Args:
         link_to: returns the link to a member; None if it is unreachable.
-
-    Attributes:
-        empty: flushes a quorum store through Raft. Takes the store's name and a callback for the reply.
-        is_backlogged: returns whether replication of this node's changes is lagging.
-        skew_max_ms: the maximum clock skew between nodes for a flush, in milliseconds.
     """
 
-    def __init__(self, router: Router, link_to: Callable[[int], PeerLink | None], clock: Any) -> None:
+    def __init__(self, router: Router, link_to: Callable[[int], PeerLink | None], clock: Any, flush: FlushOptions) -> None:
         self._router = router
         self._clock = clock
         self._forwarding = Forwarding(link_to, _give_up)
-        self.empty: Callable[[str, Callable[[bytes], None]], None] = _cannot_flush
-        self.is_backlogged: Callable[[], bool] = _no_lag
-        self.skew_max_ms = int(CLOCK_SKEW_MAX_SECONDS * 1000)
+        self._options = flush
 
     def run(self, session: Session, task: CommandTask) -> None:
         """Run a store-wide command and deliver its reply."""
@@ -137,7 +143,7 @@ class ScatterGather:
         def clocks(replies: Mapping[int, bytes]) -> None:
             stamps = [int(reply.split(b"\r\n")[1]) for reply in replies.values()]
             skew_ms = milliseconds_of(max(stamps)) - milliseconds_of(min(stamps))
-            if skew_ms > self.skew_max_ms:
+            if skew_ms > self._options.skew_max_ms:
                 # All nodes would have to adopt the fastest clock, and other nodes would then reject their writes.
                 task.refuse(_CLOCK_SKEW.format(seconds=skew_ms // 1000))
                 return
@@ -161,7 +167,12 @@ class ScatterGather:
 
         def served(replies: list[bytes]) -> None:
             OwnSlotsFlush(
-                self._router, self._clock, self.is_backlogged, delete, shard_queries.stores_to_flush(session, which), task.answer
+                self._router,
+                self._clock,
+                self._options.is_backlogged,
+                delete,
+                shard_queries.stores_to_flush(session, which),
+                task.answer,
             )
 
         self._query_primaries(session, task, shard_queries.share_count, [], served)
@@ -175,7 +186,7 @@ class ScatterGather:
             else:
                 task.answer(reply)
 
-        self.empty(session.store.name, on_committed)
+        self._options.flush_quorum_store(session.store.name, on_committed)
 
     # All nodes
 
@@ -319,15 +330,6 @@ class _Gathered:
 def _never_local(entry: Command, request: list[bytes]) -> bytes:
     """Raise AssertionError, because these commands run only on other nodes."""
     raise AssertionError(f"{entry.name} is for other nodes")
-
-
-def _cannot_flush(name: str, done: Callable[[bytes], None]) -> None:
-    done(error(f"ERR store '{name}' cannot be emptied from here"))
-
-
-def _no_lag() -> bool:
-    """Report no replication lag; the default."""
-    return False
 
 
 def _give_up(session: Session, tasks: list[CommandTask]) -> None:

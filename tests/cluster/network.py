@@ -377,7 +377,7 @@ class Node:
             except HyperCacheError:
                 self.identity.close()
                 raise
-        self.observer = ClusterObserver(self.identity) if follows else None
+        self.observer = ClusterObserver(self.identity, self._note_left) if follows else None
         self.membership = Membership(
             self.identity,
             facts,
@@ -387,14 +387,12 @@ class Node:
             rng=rng,
             wall=self.wall,
             provider=NoAuthProvider(),
+            watcher=self,
+            expects_members=self.replicator.activate,
             max_nodes=max_nodes,
             founds=not agrees,
         )
         self.peers.terms = self.membership
-        self.membership.link_up = self._link_up
-        self.membership.link_down = self._link_down
-        self.membership.link_moved = self.replicator.link_moved
-        self.membership.expects_members = self.replicator.activate
         for handler in (
             *membership_handlers(self.membership),
             HeartbeatHandler(),
@@ -409,7 +407,6 @@ class Node:
             self.control.attach(self.membership)
         if self.observer is not None:
             self.observer.attach(self.membership)
-            self.observer.left = self._note_left
         if bootstraps:
             Bootstrap(
                 loaded.cluster,
@@ -435,20 +432,23 @@ class Node:
             rng=rng,
             journals=(HeldJournal(self.clock), HeldJournal(self.clock)),
             failed=self.failures.append,
+            left=self._note_left,
         )
         self.machine.on_control = control.state_changed
-        control.left = self._note_left
         return control
 
     def _note_left(self) -> None:
         self.left = True
 
-    def _link_up(self, link: PeerLink) -> None:
+    def link_up(self, link: PeerLink) -> None:
         self.replicator.link_up(link)
         if self.control is not None:
             self.control.link_up(link)
 
-    def _link_down(self, link: PeerLink) -> None:
+    def link_moved(self, old: PeerLink, new: PeerLink) -> None:
+        self.replicator.link_moved(old, new)
+
+    def link_down(self, link: PeerLink) -> None:
         self.replicator.link_down(link)
         if self.control is not None:
             self.control.link_down(link)

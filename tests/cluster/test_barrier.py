@@ -120,15 +120,14 @@ def test_only_the_new_link_confirms_after_a_link_is_replaced() -> None:
 
 def test_proposal_ends_when_a_lagging_node_has_read_the_log() -> None:
     link, read = Link(2), Deferred[None]()
-    proposer, follower = Member(link), Member()
+    clock = Clock()
     leading: Any = SimpleNamespace(propose=lambda _: succeed(b"result"), control_index=7, state=SimpleNamespace(version=3))
     lagging: Any = SimpleNamespace(applied=6, read=lambda: read)
-    log = ConfirmedLog(leading)
-    log.attach(proposer.barrier)
-    ConfirmedLog(lagging).attach(follower.barrier)
+    log, follower = ConfirmedLog(leading, clock, 0.5), ConfirmedLog(lagging, clock, 0.5)
+    log.barrier.link_up(link)
     results: list[bytes] = []
     log.propose(b"").addCallback(results.append)
-    proposer.clock.advance(0)
+    clock.advance(0)
     request, response = link.requests[0]
     assert request == Barrier(7, 3, near_caches=False)
     context: Any = SimpleNamespace(member=True)

@@ -84,7 +84,7 @@ def test_members_are_weighted_drained_and_listed_with_slot_counts(net: Network) 
     nodes = cluster(net, 2)
     first, second = (node.identity.node_id for node in nodes)
     net.until(lambda: all(node.agreed.in_ring(second) for node in nodes), 20)
-    nodes[0].control.slot_counts = lambda: {first: 16384, second: 16384}
+    nodes[0].control.data.slot_counts = lambda: {first: 16384, second: 16384}
 
     def listed() -> dict[int, tuple[int, int, bool]]:
         return {facts.node_id: (facts.vnodes, facts.slots, facts.is_in_sync) for facts in members_of(nodes[0]).all()}

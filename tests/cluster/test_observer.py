@@ -62,10 +62,18 @@ def test_observer_follows_the_cluster_state(net: Network, kind: int) -> None:
 def test_observer_cannot_found_a_cluster(net: Network, kind: int) -> None:
     identity = KeptIdentity(net.directory / "alone", random.Random(1))
     facts = NodeFacts("p", "", "10.0.0.8:7379", 1 << 20, 0, node_type=kind)
-    dialer: Any = None
+    unused: Any = None
     with pytest.raises(ConfigurationError, match="--join"):
         Membership(
-            identity, facts, (), dialer=dialer, clock=net.clock, rng=random.Random(1), wall=net.wall, provider=NoAuthProvider()
+            identity,
+            facts,
+            (),
+            dialer=unused,
+            watcher=unused,
+            clock=net.clock,
+            rng=random.Random(1),
+            wall=net.wall,
+            provider=NoAuthProvider(),
         )
     identity.close()
 
@@ -192,8 +200,8 @@ def told(follower: ClusterObserver, state: ControlState) -> None:
     follower.told(1, ClusterState(state.version, encode_state(state)))
 
 
-def alone() -> tuple[ClusterObserver, list[tuple[int, int]]]:
-    follower = ClusterObserver(Identity())  # type: ignore[arg-type]
+def alone(left: Any = lambda: None) -> tuple[ClusterObserver, list[tuple[int, int]]]:
+    follower = ClusterObserver(Identity(), left)  # type: ignore[arg-type]
     seen: list[tuple[int, int]] = []
     follower.applied = lambda before, behind: seen.append((before.version, behind.version))
     return follower, seen
@@ -230,9 +238,8 @@ def test_invalid_state_is_ignored_and_logged(message: ClusterState) -> None:
 
 
 def test_removed_observer_shuts_down_once() -> None:
-    follower, _ = alone()
     ended: list[None] = []
-    follower.left = lambda: ended.append(None)
+    follower, _ = alone(left=lambda: ended.append(None))
     told(follower, state(1, members={8: Member(8, "a:1", node_type=NodeKind.PROXY)}))
     assert not ended
     told(follower, state(2, removed=(8,)))

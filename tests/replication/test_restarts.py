@@ -53,7 +53,7 @@ class Cluster:
 
     def is_ready(self, number: int) -> bool:
         node = self.node(number)
-        return not node.sharding.not_ready_reason(led=bool(node.control.leader))
+        return not node.sharding.not_ready_reason(has_leader=bool(node.control.leader))
 
     def held(self, number: int) -> int:
         return sum(map(self.node(number).keyspace.stores["default"].contains, KEYS))

@@ -2,40 +2,22 @@
 
 from __future__ import annotations
 
-import random
 from typing import TYPE_CHECKING
 
-from twisted.internet.testing import MemoryReactorClock
-
 from hypercache.cluster_state.state import ControlState, Level, StoreDefinition
-from hypercache.config import load_settings
-from hypercache.persistence.identity import Identity
-from hypercache.roles.wiring.consensus import ConsensusWiring
-from hypercache.store import Keyspace, built_in_policies
+from tests.roles.consensus import Started
 
 if TYPE_CHECKING:
     from pathlib import Path
 
+    import pytest
 
-def test_stores_exist_before_ring_listeners_are_notified(tmp_path: Path) -> None:
-    rng = random.Random(1)
-    identity = Identity(tmp_path, rng)
-    keyspace = Keyspace(origin=identity.node_id, rng=rng)
-    consensus = ConsensusWiring(
-        load_settings(overrides=[f"node.data_dir={tmp_path}"]),
-        identity,
-        keyspace,
-        built_in_policies(),
-        {},
-        reactor=MemoryReactorClock(),
-        rng=rng,
-        report_failure=lambda _, failure: None,
-        failed=lambda error: None,
-    )
+
+def test_stores_exist_before_ring_listeners_are_notified(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    node = Started(tmp_path)
     found: list[bool] = []
-    consensus.applied = lambda state: found.append("books" in keyspace.stores)
+    monkeypatch.setattr(node.sharding.ring, "applied", lambda state: found.append("books" in node.keyspace.stores))
     # A snapshot changes both at once.
-    consensus._state_changed(ControlState(), ControlState(stores={"books": StoreDefinition("books", Level.ASYNC)}))
-    consensus.stop()
-    identity.close()
+    node.consensus._state_changed(ControlState(), ControlState(stores={"books": StoreDefinition("books", Level.ASYNC)}))
+    node.stop()
     assert found == [True]

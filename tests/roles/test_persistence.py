@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 from twisted.internet.task import Clock
-from twisted.internet.testing import MemoryReactorClock
 
 from hypercache.changes.dispatcher import Changes
 from hypercache.config import load_settings
@@ -16,11 +15,11 @@ from hypercache.errors import ConfigurationError, LogDamagedError
 from hypercache.persistence.disk import DirectoryDisk
 from hypercache.persistence.identity import Identity
 from hypercache.persistence.raft.log import open_raft_storage
-from hypercache.roles.wiring.consensus import ConsensusWiring
 from hypercache.roles.wiring.persistence import LocalPersistence
-from hypercache.store import Keyspace, built_in_policies
+from hypercache.store import Keyspace
 from tests.persistence.raft_disk import entry, ready
 from tests.persistence.stores.nodes import Jobs, StoreNode
+from tests.roles.consensus import Started
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -89,33 +88,6 @@ def test_deliberately_removed_files_are_not_reported_missing_later(tmp_path: Pat
     without = node.again("mode=none", boot=3)
     without.stop()
     assert without.again("mode=log", boot=4).held() == {}
-
-
-class Started:
-    """A started node's consensus wiring."""
-
-    def __init__(self, directory: Path, *settings: str) -> None:
-        rng = random.Random(1)
-        self.identity = identity = Identity(directory, rng)
-        try:
-            self.consensus = ConsensusWiring(
-                load_settings(overrides=[f"node.data_dir={directory}", *settings]),
-                identity,
-                Keyspace(origin=identity.node_id, rng=rng),
-                built_in_policies(),
-                {},
-                reactor=MemoryReactorClock(),
-                rng=rng,
-                report_failure=lambda _, failure: None,
-                failed=lambda error: None,
-            )
-        except Exception:
-            identity.close()
-            raise
-
-    def stop(self) -> None:
-        self.consensus.stop()
-        self.identity.close()
 
 
 def begun(directory: Path, *, clustered: bool = False) -> Any:

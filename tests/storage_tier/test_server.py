@@ -12,7 +12,7 @@ from zope.interface.verify import verifyObject
 
 from hypercache.changes.message_builder import FLUSH_COMMAND
 from hypercache.errors import BackendRefusedError, BackendUnavailableError
-from hypercache.interfaces import IMessageHandler, IReplicator
+from hypercache.interfaces import IMessageHandler
 from hypercache.replication.stream.handler import ReplicateHandler
 from hypercache.wire import Extension, More, Operation, Status
 from hypercache.wire.messages import ReplicateData
@@ -39,8 +39,7 @@ def tell(storage: StorageNode, operation: int, key: bytes, value: bytes = b"", t
     return answers
 
 
-def test_handlers_provide_their_interfaces(storage: StorageNode) -> None:
-    assert verifyObject(IReplicator, storage.intake)
+def test_read_handler_provides_its_interface(storage: StorageNode) -> None:
     assert verifyObject(IMessageHandler, storage.serving)
 
 

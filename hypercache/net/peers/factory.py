@@ -100,6 +100,9 @@ class PeerFactory(Factory):
         wall: Callable[[], float] = time.time,
         budget: ReceiveBudget | None = None,
         layers: Iterable[Any] = (),
+        tracer: Tracer | None = None,
+        before_responses: Callable[[], None] | None = None,
+        after_read: Callable[[], None] | None = None,
     ) -> None:
         self.router = router
         self.metrics = metrics
@@ -110,13 +113,13 @@ class PeerFactory(Factory):
         self.layers = sorted(layers, key=lambda layer: layer.order)
         self.terms: HandshakePolicy | None = None
         self.accepting = True
-        self.tracer: Tracer | None = None
+        self.tracer = tracer
         self.numbers = RequestNumbers()
         self.parts = ReassemblyBudget()
         self.reports = LogLimiter(_log, clock, "peer errors")
         self.links: dict[PeerLink, None] = {}
-        self.before_responses: Callable[[], None] = _nothing
-        self.after_read: Callable[[], None] = _nothing
+        self.before_responses = before_responses or _nothing
+        self.after_read = after_read or _nothing
         # Links in the handshake, oldest first, and incoming links that may belong to non-members.
         self._handshakes: OrderedDict[PeerLink, None] = OrderedDict()
         self._non_members: set[PeerLink] = set()

@@ -417,14 +417,23 @@ class ClientFactory(Factory):
     noisy = False
     server: ServerContext
 
-    def __init__(self, table: CommandTable, limits: ClientLimits, *, clock: Any, wall: Callable[[], float] = time.time) -> None:
+    def __init__(
+        self,
+        table: CommandTable,
+        limits: ClientLimits,
+        *,
+        clock: Any,
+        wall: Callable[[], float] = time.time,
+        user_of: Callable[[Certificate], str] | None = None,
+        after_feed: Callable[[], None] | None = None,
+    ) -> None:
         self.table = table
         self.limits = limits
         self.clock = clock
         self.wall = wall
         self.clients: dict[int, ClientProtocol] = {}
-        self.user_of: Callable[[Certificate], str] | None = None
-        self.after_feed: Callable[[], None] = _nothing
+        self.user_of = user_of
+        self.after_feed = after_feed or _nothing
         self._last_id = 0
         # Rejected clients that are still connected, oldest first.
         self._refused: dict[ClientProtocol, None] = {}

@@ -94,6 +94,8 @@ class QuorumStores(Sink):
         timeout: float = FORWARD_TIMEOUT_SECONDS,
         outbox_max: int = REPLICATION_OUTBOX_MAX_COUNT,
         value_max: int = TRANSFER_MAX_BYTES - QUORUM_FRAME_SPARE_BYTES,
+        persistence: QuorumPersistence | None = None,
+        replay: Replay | None = None,
     ) -> None:
         self.own_id = ring.own_id
         self.version = 0
@@ -102,8 +104,8 @@ class QuorumStores(Sink):
         self.stores: dict[str, QuorumStore] = {}
         self.value_max = value_max
         self.has_majorities = False
-        self.keeping: QuorumPersistence = NoPersistence()
-        self.replay: Replay | None = None
+        self.keeping = NoPersistence() if persistence is None else persistence
+        self.replay = replay
         self.wants_lease: Callable[[], None] = _noop
         self.opened: Callable[[], None] = _noop
         self._boot = boot

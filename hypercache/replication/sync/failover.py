@@ -21,9 +21,7 @@ from twisted.logger import Logger
 
 from hypercache.errors import HyperCacheError
 from hypercache.limits import FAILOVER_MAX_SECONDS, FAILOVER_SUPPLY_SECONDS, HANDOVER_RETRY_SECONDS
-from hypercache.replication.stream.inbound import Backlog, InboundStreams
 from hypercache.replication.stream.peer_feed import AckWatch
-from hypercache.ring import View
 from hypercache.slots import slot_of
 from hypercache.wire import Capability, ErrorCode, Extension, More
 from hypercache.wire.messages import FailoverRequest, FailoverResponse, GenericError
@@ -32,7 +30,9 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from hypercache.errors import RequestError
+    from hypercache.replication.stream.inbound import Backlog, InboundStreams
     from hypercache.replication.stream.replicator import RingReplicator
+    from hypercache.ring import View
     from hypercache.store import Keyspace
     from hypercache.wire import Message
 
@@ -77,9 +77,17 @@ class Failover:
         supplied_keys: number of keys sent to replicas that lacked them.
     """
 
-    def __init__(self, keyspace: Keyspace, replicator: RingReplicator, inbound: InboundStreams, *, clock: Any) -> None:
+    def __init__(
+        self,
+        keyspace: Keyspace,
+        replicator: RingReplicator,
+        inbound: InboundStreams,
+        *,
+        clock: Any,
+        boot_of: Callable[[int], int | None],
+    ) -> None:
         self.failed: dict[int, FailedNode] = {}
-        self.boot_of: Callable[[int], int | None] = lambda _: None
+        self.boot_of = boot_of
         self.finished: list[Callable[[int, bool], None]] = []
         self.on_behind: Callable[[], None] = lambda: None
         self.supplied_keys = 0

@@ -54,8 +54,9 @@ class StaleWrites:
         *,
         awaited: Callable[[str], int],
         is_skewed: Callable[[int], bool],
+        merges_partitions: bool,
     ) -> None:
-        self.merges_partitions = True
+        self.merges_partitions = merges_partitions
         self.discarded = 0
         self._keyspace = keyspace
         self._replicator = replicator

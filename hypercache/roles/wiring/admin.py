@@ -1,14 +1,20 @@
-"""Construction of the admin port: statistics, this member's report, and the report on the cluster."""
+"""Construction of the admin port: statistics, this member's report, the report on the cluster, and the dashboard."""
 
 from __future__ import annotations
 
 import os
 import platform
 import time
+from functools import partial
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any
 
 from hypercache.admin.cluster_report import ClusterReport
+from hypercache.admin.dashboard.access import Logins
+from hypercache.admin.dashboard.api import Api, DataAccess
+from hypercache.admin.dashboard.commands import UserCommands
+from hypercache.admin.dashboard.member import link_rows
+from hypercache.admin.dashboard.site import serve_dashboard
 from hypercache.admin.diagnosis import SHARED_SETTINGS
 from hypercache.admin.http import AdminResource
 from hypercache.admin.inspection import Inspector
@@ -17,12 +23,14 @@ from hypercache.admin.traffic import Traffic, TrafficHistory, summarize
 from hypercache.core import COMPILED
 from hypercache.roles.process.resources import cgroup_memory_limit, disk_space, open_files_limit, system_memory
 from hypercache.roles.settings.exposure import unprotected_ports
+from hypercache.roles.wiring.dashboard import access_policy, data_queries
 from hypercache.roles.wiring.stats import resident_bytes, traffic_counters
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from hypercache.resp import ServerContext
+    from hypercache.admin.dashboard.events import EventLog
+    from hypercache.net.resp_server.protocol import ClientFactory
     from hypercache.roles.base import RoleContext
     from hypercache.roles.wiring.cluster_port import ClusterPort
 
@@ -32,30 +40,50 @@ _REPORTED_SECTIONS = ("clients", "stores", "raft", "persistence", "lag", "slots"
 class AdminWiring:
     """The admin port of any role.
 
-    ``stats`` returns the role's own sections of `/stats`, and ``status`` the data of `/status`. ``server`` is None for a role
-    without clients.
+    ``stats`` returns the role's own sections of `/stats`, and ``status`` the data of `/status`. ``clients`` and ``placement``
+    (`slot_placement`) are None for a role without clients. ``events`` is None for one without an event log.
     """
 
     def __init__(
         self,
         context: RoleContext,
         cluster_port: ClusterPort,
+        *,
         stats: Callable[[], dict[str, Any]],
         status: Callable[[], dict[str, Any] | None],
-        server: ServerContext | None = None,
+        not_ready_reason: Callable[[], str],
+        clients: ClientFactory | None = None,
+        placement: Callable[[str, int], tuple[int, tuple[int, ...]]] | None = None,
+        events: EventLog | None = None,
     ) -> None:
         self._context = context
         self._cluster_port = cluster_port
         self._role_stats = stats
         self._status = status
-        self._server = server
+        self._server = server = None if clients is None else clients.server
         self._started = context.reactor.seconds()
         self.history = TrafficHistory(Traffic if server is None else lambda: traffic_counters(server), time.time)
-        self.inspector = Inspector(context.identity.node_id, cluster_port.link_to)
-        self.inspector.topics["report"] = self._report
+        topics: dict[str, Any] = {
+            "report": self._report,
+            "history": lambda count: self.history.latest(count),
+            "links": lambda: link_rows(cluster_port.metrics, cluster_port.links(), context.reactor.seconds()),
+        }
+        if events is not None:
+            topics["events"] = events.recent
+        policy, data = access_policy(context.settings), None
+        if clients is not None and placement is not None:
+            data = DataAccess(Logins(clients.server, policy, context.reactor.seconds), UserCommands(clients), placement)
+            topics |= data_queries(clients, data.commands)
+        self.inspector = Inspector(context.identity.node_id, cluster_port.link_to, topics)
         cluster_port.add_handler(self.inspector.handler())
         self.cluster = ClusterReport(self.inspector, status, time.time)
-        self.resource = AdminResource(Exposition(cluster_port.metrics, self._stats), status, self.cluster.collect)
+        self.resource = AdminResource(
+            Exposition(cluster_port.metrics, self._stats),
+            status,
+            self.cluster.collect,
+            dashboard=partial(serve_dashboard, Api(policy, self.inspector, self.cluster, data)),
+            not_ready_reason=not_ready_reason,
+        )
 
     def _stats(self) -> dict[str, Any]:
         """Return all statistics except those per message type."""

@@ -6,7 +6,7 @@ import secrets
 import time
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Unpack
 
 import msgspec
 from twisted.internet.defer import Deferred, DeferredList
@@ -27,7 +27,7 @@ from hypercache.resp.execution.blocking import WaitQueues
 from hypercache.resp.execution.incremental import StepScheduler
 from hypercache.resp.pubsub.keyspace_events import parse_event_classes
 from hypercache.resp.sentinel import MASTER_NAME
-from hypercache.roles.process.tuning import log_shutdown_timeout, report_failure
+from hypercache.roles.process.tuning import log_script_message, log_shutdown_timeout, report_failure
 from hypercache.roles.settings.parameters import node_parameters
 from hypercache.roles.settings.reload import CLUSTER_WIDE, configured_text
 from hypercache.roles.wiring.stats import ProcessStats, client_info, cpu_info
@@ -37,23 +37,23 @@ from hypercache.version import __version__
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
-    from hypercache.config import RespSettings
+    from hypercache.changes.dispatcher import Changes
+    from hypercache.config import RespSettings, Settings
+    from hypercache.resp.context import Services
     from hypercache.resp.table import Command
     from hypercache.roles.base import RoleContext
     from hypercache.roles.wiring.cluster_port import ClusterPort
-    from hypercache.store import EvictionPolicy, Keyspace
+    from hypercache.store import Keyspace
 
 _log = Logger()
 
 
-def make_client_factory(context: RoleContext) -> ClientFactory:
+def make_client_factory(context: RoleContext, after_feed: Callable[[], None] | None = None) -> ClientFactory:
     """Return the client port's factory. If configured, a client certificate determines the user."""
     settings = context.settings.resp
     table = built_in_commands().extended([*debugging(settings), *map(checked_command, context.plugins.commands)])
-    clients = ClientFactory(table, client_limits(settings), clock=context.reactor)
-    if settings.certificate_user != "none":
-        clients.user_of = partial(user_in, by=settings.certificate_user)
-    return clients
+    user_of = None if settings.certificate_user == "none" else partial(user_in, by=settings.certificate_user)
+    return ClientFactory(table, client_limits(settings), clock=context.reactor, user_of=user_of, after_feed=after_feed)
 
 
 def make_server(
@@ -61,8 +61,8 @@ def make_server(
     clients: ClientFactory,
     keyspace: Keyspace,
     process: ProcessStats,
-    policies: Mapping[str, EvictionPolicy],
     sections: Mapping[str, Callable[[], Mapping[str, str | int | float]]],
+    **services: Unpack[Services],
 ) -> ServerContext:
     """Return the context that commands run in. ``sections`` has the role's own INFO sections."""
     settings, reactor = context.settings, context.reactor
@@ -76,6 +76,9 @@ def make_server(
         rng=context.rng,
         report_failure=report_failure,
         tracer=context.tracer,
+        targets=TargetConnections(reactor),
+        steps=StepScheduler(reactor, time.perf_counter),
+        output_max=lambda: clients.limits.output_max,
         sections={
             "cpu": cpu_info,
             "server": process.server,
@@ -83,13 +86,18 @@ def make_server(
             "clients": partial(client_info, clients),
             **sections,
         },
+        **services,
     )
     server.monitor.timer = time.perf_counter_ns
     server.table = clients.table
     server.waiting = WaitQueues(server, reactor)
-    server.targets = TargetConnections(reactor)
-    server.steps = StepScheduler(reactor, time.perf_counter)
-    server.output_max = lambda: clients.limits.output_max
+    _configure(server, settings)
+    server.parameters = node_parameters(settings, keyspace, server, clients.limits, context.policies, context.ports.port_of)
+    return server
+
+
+def _configure(server: ServerContext, settings: Settings) -> None:
+    """Replace the defaults of the server context with the settings."""
     server.value_max_bytes = settings.resp.value_max
     server.packing = msgspec.convert(settings.encoding, Packing, from_attributes=True)
     server.events.classes = event_classes(settings.resp)
@@ -103,8 +111,16 @@ def make_server(
     server.sentinel.shows_actual_role = settings.resp.role == "actual"
     server.database_map.configured = stores_by_number(settings.resp)
     server.database_map.update({})
-    server.parameters = node_parameters(settings, keyspace, server, clients.limits, policies, context.ports.port_of)
-    return server
+
+
+def connect_scripts(server: ServerContext, changes: Changes, reactor: Any) -> None:
+    """Let scripts write to the log and be suspended. The changes of a suspended script are dispatched when it has ended."""
+    server.scheduler.clock = reactor
+    server.scheduler.on_idle = changes.poke
+    changes.script_suspended = partial(getattr, server.scheduler, "suspended")
+    server.scripting.seconds = reactor.seconds
+    server.scripting.warn = lambda text: _log.warn("{text}", text=text)
+    server.scripting.write_log = log_script_message
 
 
 def share_parameters(context: RoleContext, server: ServerContext, cluster_port: ClusterPort) -> None:

@@ -9,10 +9,10 @@ from typing import TYPE_CHECKING, Any
 
 from msgspec import convert
 from msgspec.structs import replace
-from twisted.internet.defer import Deferred, ensureDeferred
+from twisted.internet.defer import Deferred, ensureDeferred, succeed
 
-from hypercache.cluster.barrier import ClusterBarrier
 from hypercache.cluster.bootstrap import Bootstrap
+from hypercache.cluster.control_plane import ControlPlane
 from hypercache.cluster.dialer import Dialer
 from hypercache.cluster.handlers import membership_handlers
 from hypercache.cluster.heartbeats import Heartbeats
@@ -43,10 +43,11 @@ from hypercache.wire.messages import Relay
 
 if TYPE_CHECKING:
     import random
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterable
 
     from hypercache.changes.apply import Applier
-    from hypercache.cluster.control_plane import ControlPlane
+    from hypercache.cluster.members import LinkWatcher
+    from hypercache.cluster.observer import ClusterObserver
     from hypercache.config import ClusterSettings, Settings
     from hypercache.net.peers.protocol import PeerLink
     from hypercache.net.tracing import Tracer
@@ -64,8 +65,9 @@ def link_settings(settings: ClusterSettings) -> LinkSettings:
 class ClusterPort:
     """A node's cluster port and its links to peers.
 
-    ``control`` is None in a cluster of base peers, which has no consensus. ``endpoint_for`` returns the endpoint for a host and
-    port; the default is TCP. Raises ConfigurationError for unusable keys, certificates or rate limit costs.
+    ``control`` is None in a cluster of base peers, which has no consensus. ``replication`` and ``applier`` are None unless this is
+    a cache node. ``endpoint_for`` returns the endpoint for a host and port; the default is TCP. Raises ConfigurationError for
+    unusable keys, certificates or rate limit costs.
     """
 
     def __init__(
@@ -76,13 +78,15 @@ class ClusterPort:
         plugins: Plugins,
         *,
         keyspace: Keyspace,
-        replication: Replication,
-        applier: Applier,
         reactor: Any,
         rng: random.Random,
         wall: Callable[[], float],
         tracer: Tracer,
-        control: ControlPlane | None = None,
+        control: ControlPlane | ClusterObserver | None = None,
+        replication: Replication | None = None,
+        applier: Applier | None = None,
+        after_read: Callable[[], None] | None = None,  # for a role without `replication`; see `PeerFactory`
+        on_peer_clock: Callable[[int, int], None] = lambda *_: None,  # gets a member's id and clock (Unix ms) from each heartbeat
         node_type: int = NodeType.CACHE,
         capabilities: int = 0,  # role-specific, in addition to the common ones
         endpoint_for: Callable[[str, int], Any] | None = None,
@@ -95,20 +99,20 @@ class ClusterPort:
         self._plugins = plugins
         self._keyspace = keyspace
         self._replication = replication
-        self._replicator = replication.replicator
-        self._applier = applier
         self._reactor = reactor
         self._rng = rng
         self._wall = wall
         self._control = control
         self._node_type = node_type
-        # Observers of link events.
-        self._watchers: list[Any] = [self._replicator]
+        self._tracer = tracer
+        self._watchers: list[LinkWatcher] = [] if replication is None else [replication.replicator]
         self._role_capabilities = capabilities
         self.withheld_capabilities = 0  # not announced, although this release has them; set before `join`
         self._endpoint_for = endpoint_for
         self.metrics = MessageMetrics(plugins.schema)
-        self._router = Router(plugins.schema)
+        self._router = Router(plugins.schema, [HeartbeatHandler(on_peer_clock), SchemaHandler(plugins.schema)])
+        if replication is not None and applier is not None:
+            self.add_handler(*replication.handlers(applier))
         self._provider = provider_named(settings, identity.node_id, wall, plugins.auth_providers.values())
         self._tls = port_tls(settings.cluster_tls, "cluster_tls", clock=reactor, dials=True)
         built_in = built_in_layers(settings, schema=plugins.schema, count_limited=self._count_limited)
@@ -121,28 +125,27 @@ class ClusterPort:
             wall=wall,
             budget=ReceiveBudget(settings.cluster.receive_budget),
             layers=[*built_in, *plugins.layers],
+            tracer=tracer,
+            before_responses=None if control is None else control.turn,
+            after_read=after_read if replication is None else replication.changes.look,
         )
         # Peers cannot be authenticated until `join` sets the handshake policy.
         self.peers.accepting = False
-        self.peers.after_read = replication.changes.look
-        self.peers.tracer = self._tracer = tracer
         self.port_factory = self.peers if self._tls is None else self._tls.server(self.peers)  # the factory to listen with
-        # Called with a member's id and its clock (Unix milliseconds) from each heartbeat. Set before `join`.
-        self.on_peer_clock: Callable[[int, int], None] = lambda *_: None
         self.membership: Membership | None = None  # None until `join`
-        self.barrier = ClusterBarrier(reactor, settings.cluster.heartbeat)  # used by the roles that have clients
         self._heartbeats: Heartbeats | None = None
         self._may_relay = settings.cluster.relay and control is not None and node_type == NodeType.CACHE
         self._relays: Relays | None = None
         self._bootstrap: Bootstrap | None = None
 
-    def watch_links(self, watcher: Any) -> None:
-        """Register an observer with ``link_up``, ``link_down`` and ``link_moved`` methods. Call before `join`."""
-        self._watchers.append(watcher)
+    def watch_links(self, *watchers: LinkWatcher) -> None:
+        """Register observers of the links. They are called in the order of registration. Call before `join`."""
+        self._watchers += watchers
 
-    def add_handler(self, handler: Any) -> None:
-        """Register a message handler. Call before `join`."""
-        self._router.add(handler)
+    def add_handler(self, *handlers: object) -> None:
+        """Register message handlers. Call before `join`."""
+        for handler in handlers:
+            self._router.add(handler)
 
     def join(self, host: Any, client_address: str, cluster_client_address: str = "") -> None:
         """Join or bootstrap a cluster.
@@ -151,9 +154,34 @@ class ClusterPort:
         ``cluster_client_address`` to Redis Cluster clients (empty if it is the same). Raises ConfigurationError for a bad address,
         and PluginError if a required plug-in fails to create its handlers.
         """
-        settings = self._settings
-        cluster = settings.cluster
-        dialer = Dialer(
+        cluster, control = self._settings.cluster, self._control
+        dialer = self._make_dialer()
+        bootstraps = bool(cluster.bootstrap_expect and cluster.join) and self._node_type == NodeType.CACHE
+        facts = self._facts(host, client_address, cluster_client_address)
+        self.peers.terms = self.membership = membership = self._make_membership(facts, () if bootstraps else cluster.join, dialer)
+        self._add_member_handlers(membership)
+        if self._may_relay:
+            self._relays = Relays(membership, self.port_factory, clock=self._reactor, rng=self._rng, heartbeat=cluster.heartbeat)
+            self.add_handler(OneWayHandler(Relay, self._relays.received))
+            self._relays.start()
+        self._heartbeats = Heartbeats(
+            membership, clock=self._reactor, wall=self._wall, interval=cluster.heartbeat, silence=cluster.silence
+        )
+        if self._tls is not None:
+            self._tls.start()
+        if control is not None:
+            control.attach(membership)
+        if bootstraps and isinstance(control, ControlPlane):
+            self._start_bootstrap(membership, dialer, control)
+        self.peers.accepting = True
+        membership.start()
+        self._heartbeats.start()
+        if self._replication is not None:
+            self._replication.start()
+
+    def _make_dialer(self) -> Dialer:
+        cluster = self._settings.cluster
+        return Dialer(
             self.peers,
             self._reactor,
             self._rng,
@@ -163,69 +191,48 @@ class ClusterPort:
             endpoint_for=self._endpoint_for,
             secure=None if self._tls is None else self._tls.client,
         )
-        facts = NodeFacts(
+
+    def _facts(self, host: Any, client_address: str, cluster_client_address: str) -> NodeFacts:
+        return NodeFacts(
             name=self._name,
             client_address=client_address,
             cluster_address=self._advertised(host),
-            max_frame=cluster.max_frame,
+            max_frame=self._settings.cluster.max_frame,
             schema_hash=self._plugins.schema.hash(),
             capabilities=self._capabilities(),
             node_type=self._node_type,
             cluster_client_address=cluster_client_address,
             zone=self._zone,
         )
-        bootstraps = bool(cluster.bootstrap_expect and cluster.join) and self._node_type == NodeType.CACHE
-        membership = Membership(
+
+    def _make_membership(self, facts: NodeFacts, seeds: Iterable[str], dialer: Dialer) -> Membership:
+        return Membership(
             self._identity,
             facts,
-            () if bootstraps else cluster.join,
+            seeds,
             dialer=dialer,
             clock=self._reactor,
             rng=self._rng,
             wall=self._wall,
             provider=self._provider,
-            failure_delay=settings.security.failure_delay,
-            max_nodes=cluster.max_nodes,
+            watcher=self,
+            expects_members=self._expect_members,
+            failure_delay=self._settings.security.failure_delay,
+            max_nodes=self._settings.cluster.max_nodes,
             founds=self._control is None,
         )
-        membership.expects_members = self._replicator.activate
-        membership.link_up = self._link_up
-        membership.link_down = self._link_down
-        membership.link_moved = self._link_moved
-        self.peers.terms = self.membership = membership
-        for handler in (
-            *membership_handlers(membership),
-            HeartbeatHandler(self.on_peer_clock),
-            *self._replication.handlers(self._applier),
-            SchemaHandler(self._plugins.schema),
-            *(self._control.handlers() if self._control is not None else ()),
-            *(
-                FunctionHandler(each.message_type, each.handle, requires_auth=each.requires_auth)
-                for each in plugin_handlers(self._plugins, self._services(membership))
-            ),
-        ):
-            self._router.add(handler)
-        if self._may_relay:
-            self._relays = Relays(membership, self.port_factory, clock=self._reactor, rng=self._rng, heartbeat=cluster.heartbeat)
-            self._router.add(OneWayHandler(Relay, self._relays.received))
-            self._relays.start()
-        self._heartbeats = Heartbeats(
-            membership, clock=self._reactor, wall=self._wall, interval=cluster.heartbeat, silence=cluster.silence
-        )
-        if self._tls is not None:
-            self._tls.start()
-        if self._control is not None:
-            self._control.attach(membership)
-            self.peers.before_responses = self._control.turn
-            if bootstraps:
-                self._start_bootstrap(membership, dialer, self._control)
-        self.peers.accepting = True
-        membership.start()
-        self._heartbeats.start()
-        self._replication.start()
+
+    def _add_member_handlers(self, membership: Membership) -> None:
+        self.add_handler(*membership_handlers(membership), *(() if self._control is None else self._control.handlers()))
+        for each in plugin_handlers(self._plugins, self._services(membership)):
+            self.add_handler(FunctionHandler(each.message_type, each.handle, requires_auth=each.requires_auth))
+
+    def _expect_members(self) -> None:
+        if self._replication is not None:
+            self._replication.replicator.activate()
 
     def _start_bootstrap(self, membership: Membership, dialer: Dialer, control: ControlPlane) -> None:
-        membership.expects_members()
+        self._expect_members()
         self._bootstrap = Bootstrap(
             self._settings.cluster,
             membership,
@@ -270,41 +277,29 @@ class ClusterPort:
 
     def leave(self) -> Deferred[Any]:
         """Close all links gracefully. The Deferred fires when the last one is closed."""
-        self._replication.stop()
-        if self._bootstrap is not None:
-            self._bootstrap.stop()
-        if self._heartbeats is not None:
-            self._heartbeats.stop()
-        if self._relays is not None:
-            self._relays.stop()
-        if self._tls is not None:
-            self._tls.stop()
-        if self.membership is None:
-            done: Deferred[Any] = Deferred()
-            done.callback(None)
-            return done
-        return self.membership.stop()
+        for component in (self._replication, self._bootstrap, self._heartbeats, self._relays, self._tls):
+            if component is not None:
+                component.stop()
+        return succeed(None) if self.membership is None else self.membership.stop()
 
-    def _link_moved(self, old: PeerLink, new: PeerLink) -> None:
+    def link_up(self, link: PeerLink) -> None:
+        """Notify the observers of a new link (`LinkWatcher`)."""
+        for watcher in (*self._watchers, self._control):
+            if watcher is not None:
+                watcher.link_up(link)
+
+    def link_down(self, link: PeerLink) -> None:
+        """Notify the observers of a lost link."""
+        for watcher in (*self._watchers, self._relays, self._control):
+            if watcher is not None:
+                watcher.link_down(link)
+
+    def link_moved(self, old: PeerLink, new: PeerLink) -> None:
+        """Notify the observers of a replaced link."""
         for watcher in self._watchers:
             watcher.link_moved(old, new)
 
-    def _link_up(self, link: PeerLink) -> None:
-        for watcher in self._watchers:
-            watcher.link_up(link)
-        if self._control is not None:
-            self._control.link_up(link)
-
-    def _link_down(self, link: PeerLink) -> None:
-        for watcher in self._watchers:
-            watcher.link_down(link)
-        if self._relays is not None:
-            self._relays.link_down(link)
-        if self._control is not None:
-            self._control.link_down(link)
-
     def _services(self, membership: Membership) -> Services:
-        links: Callable[[], list[PeerLink]] = membership.links
         cluster = self._settings.cluster
         retrying = Retrying(self._reactor, self._rng, attempts=cluster.request_attempts, timeout=cluster.request_timeout)
 
@@ -318,7 +313,7 @@ class ClusterPort:
             metrics=self.metrics,
             clock=self._reactor,
             wall=self._wall,
-            links=links,
+            links=membership.links,
             request=request,
             tracer=self._tracer,
         )

@@ -12,6 +12,7 @@ from hypercache.cluster.features import FeatureGate
 from hypercache.cluster.member_commands import MemberCommands
 from hypercache.cluster_state.machine import ControlMachine
 from hypercache.errors import StorageError
+from hypercache.net.auth.users_file import UsersFile
 from hypercache.persistence.directory_probe import LOG_DIRECTORY
 from hypercache.persistence.disk import DirectoryDisk
 from hypercache.persistence.io_worker import JournalThread, make_journal
@@ -26,23 +27,32 @@ from hypercache.raft_stores.read_sets import ReadSetCheck
 from hypercache.raft_stores.stores import RaftStores
 from hypercache.raft_stores.users import ClusterUsers
 from hypercache.replication.resolvers import ConflictResolvers
+from hypercache.roles.process.tuning import report_failure
+from hypercache.roles.settings.exposure import enforce_exposure
+from hypercache.roles.wiring.ports import CLUSTER_CLIENTS
 
 if TYPE_CHECKING:
     import random
     from collections.abc import Callable, Mapping
 
+    from twisted.internet.defer import Deferred
+
     from hypercache.changes.version_vectors import Resolver
     from hypercache.cluster_state.state import ControlState
     from hypercache.config import Settings
     from hypercache.persistence.identity import Identity
+    from hypercache.resp import ServerContext
+    from hypercache.resp.databases import DatabaseMap
+    from hypercache.roles.wiring.sharding import ShardingWiring
     from hypercache.store import EvictionPolicy, Keyspace
 
 
 class ConsensusWiring:
     """A node's Raft-based components.
 
-    ``report_failure`` is called with a command's name and its unexpected exception. ``failed`` is called when the node must exit.
-    Raises ConfigurationError or StorageError if the log is unusable.
+    ``failed`` is called when the node must exit. ``observed`` is called with the old and the new cluster state, once all components
+    have applied a change. For ``drain_clients`` and ``left``, see `ControlPlane`. Raises ConfigurationError or StorageError if the
+    log is unusable.
     """
 
     def __init__(
@@ -50,32 +60,26 @@ class ConsensusWiring:
         settings: Settings,
         identity: Identity,
         keyspace: Keyspace,
+        sharding: ShardingWiring,
         policies: Mapping[str, EvictionPolicy],
         resolvers: Mapping[str, Resolver],
         *,
         reactor: Any,
         rng: random.Random,
-        report_failure: Callable[[str, Exception], None],
         failed: Callable[[BaseException], None],
+        drain_clients: Callable[[], Deferred[None]],
+        left: Callable[[], None],
+        observed: Callable[[ControlState, ControlState], None],
     ) -> None:
-        self.applied: Callable[[ControlState], None] = lambda _: None  # called with each committed state
-        # Called with the states before and after each change, once all other components have applied it.
-        self.settled: Callable[[ControlState, ControlState], None] = lambda *_: None
-        self.observed: Callable[[ControlState, ControlState], None] = lambda *_: None  # likewise, for the event log
-        # Called with the cluster's mapping of database numbers, when it or the set of stores changes.
-        self.databases_changed: Callable[[Mapping[int, str]], None] = lambda _: None
-        # The stores of level raft.
-        raft_stores = self.logged = RaftStores(policies, report_failure)
+        self._settings = settings
+        self._identity = identity
+        self._sharding = sharding
+        self._observed = observed
+        self._database_map: DatabaseMap | None = None
+        raft_stores = RaftStores(policies, report_failure, touched=sharding.replication.changes.check_logged)
         machine = ClusterMachine(ControlMachine(), raft_stores, time.time, rng)
-        data_dir = Path(settings.node.data_dir)
-        try:
-            disk, parent_disk = DirectoryDisk(data_dir / LOG_DIRECTORY), DirectoryDisk(data_dir)
-            # Outside a cluster, a gap in the log affects no other node.
-            advice = ADVICE if identity.clustered else None
-            manifest = Manifest(parent_disk, f"{LOG_DIRECTORY}.json", advice, current=identity.manifests_count)
-        except OSError as error:
-            raise StorageError(f"{data_dir / LOG_DIRECTORY} cannot be used: {error.strerror}") from error
-        self.control = ControlPlane(
+        disk, manifest = _open_log_directory(Path(settings.node.data_dir), identity)
+        self.control = control = ControlPlane(
             settings,
             identity,
             disk,
@@ -85,35 +89,51 @@ class ConsensusWiring:
             rng=rng,
             journals=(make_journal(reactor), JournalThread(reactor, "snapshots")),
             failed=failed,
+            data=sharding,
+            drain_clients=drain_clients,
+            left=left,
         )
+        # The control plane applies the log to the state machine, which calls back.
+        machine.on_control = self._state_changed
+        machine.read_sets = ReadSetCheck(control.proposals_after)
+        raft_stores.events = lambda: keyspace.events if control.leads else None
+
+        log = ConfirmedLog(control, reactor, settings.cluster.heartbeat)
+        self.barrier = log.barrier
         resolver_registry = ConflictResolvers(resolvers, reactor, tiered=settings.persistence.mode == "storage")
-        self.confirmed_log = log = ConfirmedLog(self.control)
-        self.stores = ClusterStores(log, machine, keyspace, policies, reactor, resolver_registry)
-        self.stores.starts_known = self.control.boot_barrier.known
-        self.members = MemberCommands(self.control, reactor, log)
+        self.stores = ClusterStores(log, machine, keyspace, policies, reactor, resolver_registry, control.boot_barrier.known)
+        self.members = MemberCommands(control, reactor, log)
         self.libraries = ClusterLibraries(log, machine, reactor)
-        recovered = self.control.last_state()
+        recovered = control.last_state()
         self.users = ClusterUsers(log, machine, reactor, None if recovered is None else recovered.users)
         # The mapping of database numbers. That of the recovered log applies until the log is replayed up to this boot.
-        self.databases: Mapping[int, str] = {} if recovered is None else recovered.databases
-        self._identity = identity
-        machine.read_sets = ReadSetCheck(self.control.proposals_after)
-        machine.on_control = self._state_changed
-        raft_stores.events = lambda: keyspace.events if self.control.leads else None
-        self.features = FeatureGate(identity.node_id)
-        gateway = Gateway(self.control, raft_stores, reactor)
-        gateway.unsupported = lambda: self.features.unsupported
-        gateway.write_refusal = lambda: identity.write_refusal
-        self._upkeep = RaftMaintenance(self.control, raft_stores, reactor, time.time)
+        self._databases: Mapping[int, str] = {} if recovered is None else recovered.databases
+        self.features = features = FeatureGate(identity.node_id)
+        Gateway(
+            control, raft_stores, reactor, unsupported=lambda: features.unsupported, write_refusal=lambda: identity.write_refusal
+        )
+        self._maintenance = RaftMaintenance(control, raft_stores, reactor, time.time)
+
+    def serve(self, server: ServerContext) -> None:
+        """Keep the server context's database numbers, features and users up to date. Raises ConfigurationError."""
+        self._database_map = server.database_map
+        self._database_map.update(self._databases)
+        self.features.changed = server.set_unsupported
+        if self._settings.resp.users_file:
+            server.users.file = UsersFile(self._settings.resp.users_file)
+        self.users.serve(server.users)
+        if server.users.file is not None and server.users.is_open and server.users.file.requires_login():
+            # The cluster's default user overrides the file, which therefore protects no port.
+            enforce_exposure(self._settings, ("resp", CLUSTER_CLIENTS))
 
     def start(self) -> None:
         """Start the maintenance of stores and users."""
-        self._upkeep.start()
+        self._maintenance.start()
         self.users.start()
 
     def stop(self) -> None:
         """Stop participating in the Raft group."""
-        self._upkeep.stop()
+        self._maintenance.stop()
         self.users.stop()
         self.stores.waiters.stop()
         self.control.stop()
@@ -125,14 +145,25 @@ class ConsensusWiring:
         self.stores.changed(before, after)
         own = after.members.get(self._identity.node_id)
         is_replayed = own is not None and own.boot == self._identity.boot
-        databases = after.databases if is_replayed else {**after.databases, **self.databases}
-        if before.stores is not after.stores or databases != self.databases:
-            self.databases = databases
-            self.databases_changed(databases)
+        databases = after.databases if is_replayed else {**after.databases, **self._databases}
+        if before.stores is not after.stores or databases != self._databases:
+            self._databases = databases
+            if self._database_map is not None:
+                self._database_map.update(databases)
         self.libraries.changed(before, after)
         self.users.changed(before, after)
-        self.applied(after)
+        self._sharding.ring.applied(after)
         self.control.state_changed(before, after)
-        self.settled(before, after)
-        self.observed(before, after)
+        self._sharding.applied(before, after)
+        self._observed(before, after)
         self.stores.waiters.applied(after)
+
+
+def _open_log_directory(data_dir: Path, identity: Identity) -> tuple[DirectoryDisk, Manifest]:
+    try:
+        disk, parent_disk = DirectoryDisk(data_dir / LOG_DIRECTORY), DirectoryDisk(data_dir)
+        # Outside a cluster, a gap in the log affects no other node.
+        advice = ADVICE if identity.clustered else None
+        return disk, Manifest(parent_disk, f"{LOG_DIRECTORY}.json", advice, current=identity.manifests_count)
+    except OSError as error:
+        raise StorageError(f"{data_dir / LOG_DIRECTORY} cannot be used: {error.strerror}") from error

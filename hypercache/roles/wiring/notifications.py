@@ -8,22 +8,25 @@ from hypercache.cluster.pubsub import ClusterPubSub
 from hypercache.cluster.tracking import RemoteTracking
 
 if TYPE_CHECKING:
+    from hypercache.cluster.barrier import ClusterBarrier
+    from hypercache.cluster.pubsub import PrefixInterest
     from hypercache.resp import ServerContext
     from hypercache.roles.wiring.cluster_port import ClusterPort
 
 
-def connect_notifications(server: ServerContext, cluster_port: ClusterPort, clock: Any) -> tuple[ClusterPubSub, RemoteTracking]:
-    """Connect the clients to pub/sub messages and invalidations from other nodes. Return the two components."""
-    publishing = ClusterPubSub(server.channels, clock)
+def connect_notifications(
+    server: ServerContext,
+    cluster_port: ClusterPort,
+    barrier: ClusterBarrier,
+    clock: Any,
+    on_prefix_interest: PrefixInterest = lambda *_: None,
+) -> RemoteTracking:
+    """Connect the clients to pub/sub messages and invalidations from other nodes. Return the receiver of the invalidations."""
     server.trackers.clock = server.channels.clock = clock
-    tracked = RemoteTracking(server.trackers)
-    publishing.heard = tracked.heard
-    cluster_port.watch_links(publishing)
-    cluster_port.watch_links(tracked)
-    server.barrier = barrier = cluster_port.barrier
-    barrier.before_round = publishing.flush
-    # Last: on a new link, its requests must follow the messages of the others.
-    cluster_port.watch_links(barrier)
-    for handler in (*publishing.handlers(), barrier.handler()):
-        cluster_port.add_handler(handler)
-    return publishing, tracked
+    tracking = RemoteTracking(server.trackers)
+    pubsub = ClusterPubSub(server.channels, clock, on_prefix_interest=on_prefix_interest, on_tracked_keys=tracking.heard)
+    barrier.before_round = pubsub.flush
+    # The barrier comes last: on a new link, its requests must follow the messages of the others.
+    cluster_port.watch_links(pubsub, tracking, barrier)
+    cluster_port.add_handler(*pubsub.handlers(), barrier.handler())
+    return tracking

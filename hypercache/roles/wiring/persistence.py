@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import time
 from functools import partial
-from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from twisted.internet.defer import Deferred, maybeDeferred
@@ -30,6 +29,7 @@ from hypercache.roles.process.tuning import report_failure
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping
+    from pathlib import Path
 
     from hypercache.changes.dispatcher import Changes
     from hypercache.config import PersistenceSettings
@@ -68,6 +68,7 @@ class LocalPersistence:
         reactor: Any,
         failed: Callable[[BaseException], None],
         stop: Callable[[], None],
+        epochs: SyncedEpochs | None = None,
         wall: Callable[[], float] = time.time,
         timer: Callable[[], float] = time.perf_counter,
         make_disk: Callable[[Path], Disk] = DirectoryDisk,
@@ -92,7 +93,7 @@ class LocalPersistence:
         # Whether every write that this node ever acknowledged was recovered (consistency.md, rule 3). Valid after loading.
         self.complete = False
         self.stamp = 0  # the newest recovered stamp, which gives the age of the data
-        self.levels = SyncedEpochs()  # the synced epochs of stores of level `quorum`
+        self.levels = SyncedEpochs() if epochs is None else epochs  # the synced epochs of stores of level `quorum`
         self._recovery: StoreRecovery | None = None
         self._log: StoreLog | None = None
         self._segments: StoreSegments | None = None

@@ -6,6 +6,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from hypercache.cluster.auto_sharding import AutoSharding
+from hypercache.cluster.barrier import ClusterBarrier
 from hypercache.cluster_state.sharding import affects_sharding
 from hypercache.cluster_state.state import ControlState, NodeKind
 from hypercache.limits import READY_LINKS_SECONDS, REPLICA_RECENT_MAX_COUNT, REPLICA_RECENT_SECONDS
@@ -21,6 +22,7 @@ from hypercache.proxy.router import ProxyRouter
 from hypercache.proxy.stores import ClusterClient, ProxyMembers, ProxyStores
 from hypercache.proxy.users import ProxyUsers
 from hypercache.replication.ring_view import RingView
+from hypercache.resp.context import Services
 from hypercache.roles.wiring.notifications import connect_notifications
 from hypercache.wire.messages import Barrier, Invalidate
 
@@ -28,24 +30,24 @@ if TYPE_CHECKING:
     import random
     from collections.abc import Callable, Mapping
 
-    from hypercache.cluster.barrier import ClusterBarrier
     from hypercache.cluster.observer import ClusterObserver
-    from hypercache.cluster.tracking import RemoteTracking
     from hypercache.config import Settings
     from hypercache.net.peers.protocol import PeerLink
     from hypercache.net.tracing import Tracer
     from hypercache.persistence.identity import Identity
     from hypercache.resp import ServerContext
+    from hypercache.resp.table import CommandTable
     from hypercache.ring import View
     from hypercache.roles.wiring.cluster_port import ClusterPort
     from hypercache.store import Keyspace
 
 
 class ProxyWiring:
-    """A proxy's data path. It also implements the replication interface that `ClusterPort` requires. Raises ConfigurationError."""
+    """A proxy's data path. Raises ConfigurationError for bad settings."""
 
-    router: ProxyRouter
-    _tracked: RemoteTracking
+    # Set by `serve`.
+    _server: ServerContext
+    _users: ProxyUsers
 
     def __init__(
         self,
@@ -53,6 +55,8 @@ class ProxyWiring:
         identity: Identity,
         keyspace: Keyspace,
         observer: ClusterObserver,
+        cluster_port: ClusterPort,
+        table: CommandTable,
         *,
         reactor: Any,
         rng: random.Random,
@@ -60,13 +64,12 @@ class ProxyWiring:
     ) -> None:
         self._settings = settings
         self._own_id = identity.node_id
-        self._keyspace = keyspace
         self._observer = observer
         self._reactor = reactor
-        self._tracer = tracer
-        self._cluster_port: ClusterPort | None = None
+        self._cluster_port = cluster_port
+        self._link_to = link_to = cluster_port.link_to
         self._links_due = 0.0  # until then, the start waits for the links to all live members
-        proxy = settings.proxy
+        proxy, timeout = settings.proxy, settings.cluster.forward_timeout
         self.ring = RingView(identity.node_id, identity.boot)  # the primary of each slot
         self.near = NearCache(
             budget=proxy.near_cache, max_age=proxy.near_cache_max_age, stores=proxy.near_cache_stores, clock=reactor
@@ -79,12 +82,43 @@ class ProxyWiring:
             failures=proxy.breaker_failures,
             backoff=proxy.breaker_backoff,
             backoff_max=proxy.breaker_backoff_max,
-            patience=settings.cluster.forward_timeout,
+            patience=timeout,
         )
         self._speeds = LatencyTracker(proxy.hedge_percentile, rng)
-        policies = ReadPolicies(proxy.read_from, proxy.read_from_stores)
-        hedges = proxy.hedge_percentile > 0
-        self._means = ReadOptions(
+        self._any_node = AnyNode(self._cache_nodes, link_to, clock=reactor, timeout=timeout, tracer=tracer)
+        self.router = ProxyRouter(
+            self.ring,
+            replicas=observer.state.replicas,
+            link_to=link_to,
+            clock=reactor,
+            breakers=self.breakers,
+            means=self._read_options(),
+            anywhere=self._any_node,
+            get=table.commands["get"],
+            timeout=timeout,
+            tracer=tracer,
+        )
+        self._client = client = ClusterClient(self._any_node, table, keyspace, observer, clock=reactor, timeout=timeout)
+        self._stores = ProxyStores(client, keyspace)
+        self._barrier = ClusterBarrier(reactor, settings.cluster.heartbeat, self._catch_up)
+        # The collaborators for the server context.
+        self.services = Services(
+            stores=self._stores,
+            auto_sharding=AutoSharding(self._stores, client.waiters, self.ring, self.router, clock=reactor),
+            members=ProxyMembers(client, self._own_id, self.ring.slot_counts),
+            barrier=self._barrier,
+            router=self.router,
+        )
+        cluster_port.watch_links(self, self.near)
+        if self.filtering is not None:
+            cluster_port.watch_links(self.filtering)
+            cluster_port.add_handler(self.filtering.handler())
+
+    def _read_options(self) -> ReadOptions:
+        proxy = self._settings.proxy
+        policies, hedges = ReadPolicies(proxy.read_from, proxy.read_from_stores), proxy.hedge_percentile > 0
+        recent = RecentKeys(self._reactor, seconds=REPLICA_RECENT_SECONDS, most=REPLICA_RECENT_MAX_COUNT)
+        return ReadOptions(
             policies,
             ReplicaChooser(self._speeds, self._may_ask),
             self._speeds,
@@ -92,56 +126,28 @@ class ProxyWiring:
             self.near if proxy.near_cache else None,
             None if self.filtering is None else self.filtering.view,
             HedgeBudget() if hedges else None,
-            RecentKeys(reactor, seconds=REPLICA_RECENT_SECONDS, most=REPLICA_RECENT_MAX_COUNT)
-            if hedges or policies.reads_copies
-            else None,
-        )
-        self._anywhere = AnyNode(
-            self._cache_nodes, self._link_to, clock=reactor, timeout=settings.cluster.forward_timeout, tracer=tracer
-        )
-        # The replication interface that `ClusterPort` requires.
-        self.replicator = self.changes = self
-
-    def serve(self, server: ServerContext, cluster_port: ClusterPort) -> None:
-        """Route client commands to the nodes that hold their keys."""
-        self._cluster_port = cluster_port
-        _, self._tracked = connect_notifications(server, cluster_port, self._reactor)
-        self.ring.changed.append(self._tracked.ring_changed)
-        timeout = self._settings.cluster.forward_timeout
-        server.router = self.router = ProxyRouter(
-            self.ring,
-            replicas=self._observer.state.replicas,
-            link_to=self._link_to,
-            clock=self._reactor,
-            breakers=self.breakers,
-            means=self._means,
-            anywhere=self._anywhere,
-            get=server.table.commands["get"],
-            timeout=timeout,
-            tracer=self._tracer,
+            recent if hedges or policies.reads_copies else None,
         )
 
-        def moved(old: View, new: View) -> None:
-            self.router.on_ring_changed()
-            if server.waiting is not None:
-                server.waiting.moved()
-
-        self.ring.changed.append(moved)
-        self._questions = ClusterClient(
-            self._anywhere, server.table, self._keyspace, self._observer, clock=self._reactor, timeout=timeout
-        )
-        self._stores = ProxyStores(self._questions, self._keyspace)
-        server.stores = self._stores
-        self._database_map = server.database_map
-        server.auto_sharding = AutoSharding(self._stores, self._questions.waiters, self.ring, self.router, clock=self._reactor)
-        server.members = ProxyMembers(self._questions, self._own_id, self.ring.slot_counts)
-        self._users = ProxyUsers(self._questions, server.users)
+    def serve(self, server: ServerContext) -> None:
+        """Add the components that need the server context, which was constructed with `services`."""
+        self._server = server
+        self._users = ProxyUsers(self._client, server.users)
+        tracking = connect_notifications(server, self._cluster_port, self._barrier, self._reactor)
+        self._cluster_port.add_handler(OneWayHandler(Invalidate, self.near.take, tracking.take))
+        self.ring.changed += (tracking.ring_changed, self._ring_changed)
         self._observer.applied = self._state_changed
-        cluster_port.barrier.catch_up = partial(self._catch_up, cluster_port.barrier)
+
+    def stop(self) -> None:
+        """Stop sending background requests."""
+        self.router.reads.stop()
+        self._client.stop()
+        if self.filtering is not None:
+            self.filtering.stop()
 
     def stats(self) -> Mapping[str, int]:
         """Return the proxy's statistics."""
-        forwarding, anywhere = self.router.forwarding, self._anywhere.forwarding
+        forwarding, anywhere = self.router.forwarding, self._any_node.forwarding
         sent = (forwarding, anywhere)
         return {
             "ring_version": self.ring.view.version,
@@ -178,21 +184,26 @@ class ProxyWiring:
         for name in self._stores.changed(before, after):
             self.near.drop(name)
         if before.stores != after.stores or before.databases != after.databases:
-            self._database_map.update(after.databases)
+            self._server.database_map.update(after.databases)
         self.router.follow(after.replicas)
         if affects_sharding(before, after):
             self.router.refresh_engines()
         # Apply the ACL users before the ring makes any command routable.
         self._users.applied(after)
         self.ring.applied(after)
-        self._questions.applied(after)
+        self._client.applied(after)
 
-    def _catch_up(self, barrier: ClusterBarrier, request: Barrier, done: Callable[[], None]) -> None:
+    def _ring_changed(self, old: View, new: View) -> None:
+        self.router.on_ring_changed()
+        if self._server.waiting is not None:
+            self._server.waiting.moved()
+
+    def _catch_up(self, request: Barrier, done: Callable[[], None]) -> None:
         """Call ``done`` once this proxy has what another member's barrier demands."""
         if request.near_caches and self._settings.proxy.near_cache:
             # Each node's response follows the invalidations that it has sent.
-            done = partial(barrier.wait, done)
-        self._questions.when(lambda state: state.version >= request.version, done)
+            done = partial(self._barrier.wait, done)
+        self._client.when(lambda state: state.version >= request.version, done)
 
     def _cache_nodes(self) -> list[int]:
         """Return the ids of the live cache nodes, sorted."""
@@ -203,55 +214,18 @@ class ProxyWiring:
             if member.node_type == NodeKind.CACHE and member.extended and member.is_alive
         )
 
-    def _link_to(self, node_id: int) -> PeerLink | None:
-        return self._cluster_port.link_to(node_id) if self._cluster_port is not None else None
-
     def _may_ask(self, node_id: int) -> bool:
         return self._link_to(node_id) is not None and not self.breakers.is_open(node_id)
 
-    # The replication interface that `ClusterPort` requires
-
-    def activate(self) -> None:
-        """Do nothing: a proxy does not replicate."""
-
-    def look(self) -> None:
-        """Do nothing: a proxy has no changes to send."""
-
-    poke = look
-
-    def handlers(self, applier: object) -> list[object]:
-        """Return the handlers for messages that nodes push."""
-        handlers: list[object] = [OneWayHandler(Invalidate, self.near.take, self._tracked.take)]
-        if self.filtering is not None:
-            handlers.append(self.filtering.handler())
-        return handlers
+    # Links
 
     def link_up(self, link: PeerLink) -> None:
         """Reset the state for a newly connected node."""
         self.breakers.succeeded(link.node_id)
         self._speeds.forget(link.node_id)
-        self.near.link_up(link)
-        if self.filtering is not None:
-            self.filtering.link_up(link)
 
     def link_down(self, link: PeerLink) -> None:
-        """Drop the cached values and filters from a disconnected node."""
-        self.near.link_down(link)
-        if self.filtering is not None:
-            self.filtering.link_down(link)
+        """Do nothing: the breaker opens when requests fail."""
 
     def link_moved(self, old: PeerLink, new: PeerLink) -> None:
-        """Restart the subscriptions on a new link to the same node."""
-        self.near.link_moved(old, new)
-        if self.filtering is not None:
-            self.filtering.link_moved(old, new)
-
-    def start(self) -> None:
-        """Do nothing: there are no background tasks to start."""
-
-    def stop(self) -> None:
-        """Stop sending background requests."""
-        self.router.reads.stop()
-        self._questions.stop()
-        if self.filtering is not None:
-            self.filtering.stop()
+        """Do nothing: the node is the same."""

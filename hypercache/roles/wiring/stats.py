@@ -44,6 +44,9 @@ class NodeStats:
         replication: Replication,
         cluster_port: ClusterPort,
         control: ControlPlane,
+        *,
+        persistence: Callable[[], Mapping[str, Any]],  # returns the persistence section of INFO
+        sections: Mapping[str, Callable[[], Mapping[str, Any]]],  # further sections of /stats
     ) -> None:
         self._name = name
         self._identity = identity
@@ -53,10 +56,8 @@ class NodeStats:
         self._cluster_port = cluster_port
         self._control = control
         self.lag = LagMonitor(replication.replicator.peers, clients.clock.seconds)
-        self.persistence: Callable[[], Mapping[str, Any]] = dict  # returns the persistence section of INFO
-        self.quorum: Callable[[], Mapping[str, Any]] = dict  # returns the statistics of the stores of level quorum
-        self.paths: Callable[[], Mapping[str, Any]] = dict  # returns which paths are compiled
-        self.plugins: Callable[[], Mapping[str, Any]] = dict  # returns the statistics of plug-ins that blocked the event loop
+        self._persistence = persistence
+        self._sections = sections
 
     def replication(self) -> Mapping[str, str | int | float]:
         """Return the replication section of INFO."""
@@ -97,11 +98,9 @@ class NodeStats:
                 for node_id, seconds in self.lag.lags().items()
             },
             "slots": {"primary": view.primaries.count(view.own_id), "unserved": view.primaries.count(NO_NODE)},
-            "persistence": persistence_stats(self.persistence()),
+            "persistence": persistence_stats(self._persistence()),
             "raft": raft_metrics(self._control.consensus) | {"has_leader": int(bool(self._control.leader))},
-            "quorum": dict(self.quorum()),
-            "plugins": dict(self.plugins()),
-            "paths": dict(self.paths()),
+            **{name: dict(section()) for name, section in self._sections.items()},
             "links": peer_link_stats(self._cluster_port),
         }
 

@@ -6,14 +6,12 @@ from typing import TYPE_CHECKING, Any, Final
 
 from twisted.internet.defer import Deferred, DeferredList, ensureDeferred, succeed
 from twisted.logger import Logger, LogLevel
-from zope.interface import implementer
 
 from hypercache.changes.apply import DONE, NOT_A_MEMBER, REFUSED, RETRY_LATER
 from hypercache.changes.message_builder import FLUSH_COMMAND
 from hypercache.changes.record_codec import SETS, value_set
 from hypercache.changes.stamps import deadline_of, is_too_far_ahead
 from hypercache.errors import BackendError, BackendRefusedError
-from hypercache.interfaces import IReplicator
 from hypercache.limits import STORAGE_BATCH_MAX_BYTES
 from hypercache.net.outage_log import Outage
 from hypercache.storage_tier.records import StoredRecord
@@ -24,7 +22,6 @@ from hypercache.wire.messages import ReplicateData, ReplicateResponse
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine
 
-    from hypercache.net.peers.protocol import PeerLink
 
 _log = Logger()
 _DEFAULT_STORE: Final = "default"
@@ -38,12 +35,10 @@ REJECTED_SINGLE: Final = ReplicateResponse(Status.ERROR, ErrorCode.MESSAGE_TOO_L
 """Response that rejects a single change; the following ones may still be accepted."""
 
 
-@implementer(IReplicator)
 class WriteHandler:
     """Writes received changes to the backend, and acknowledges each once it is stored.
 
-    For the links it takes the roles of both `hypercache.changes.apply.Applier` and the replicator. A storage node sends no changes,
-    so the replicator methods do little.
+    For the links it takes the role of `hypercache.changes.apply.Applier`.
     """
 
     def __init__(self, backend: Any, *, node_id: int, batch: int, skew_max_ms: int, wall: Callable[[], float], clock: Any) -> None:
@@ -102,25 +97,10 @@ class WriteHandler:
             pending, self._buffered, self._pending_bytes = self._buffered, [], 0
             self._track(self._write(pending))
 
-    look = poke
-    """Called by links after each read."""
-
     def flush(self) -> Deferred[Any]:
         """Return a Deferred that fires when all accepted changes are written."""
         self.poke()
         return DeferredList([_observe(each) for each in self._in_flight]) if self._in_flight else succeed(None)
-
-    def activate(self) -> None:
-        """Do nothing: cache nodes push their changes."""
-
-    def link_up(self, link: PeerLink) -> None:
-        """Do nothing: the peer pushes its changes."""
-
-    def link_down(self, link: PeerLink) -> None:
-        """Do nothing: changes already received are still written."""
-
-    def link_moved(self, old: PeerLink, new: PeerLink) -> None:
-        """Do nothing: there is no per-link state."""
 
     # Internals
 

@@ -13,6 +13,7 @@ if TYPE_CHECKING:
     import random
     from collections.abc import Callable
 
+    from hypercache.cluster.data_plane import DataPlane
     from hypercache.cluster_state.state import ControlState
     from hypercache.config import Settings
 
@@ -40,14 +41,19 @@ class SimulatedControl(ControlPlane):
         rng: random.Random,
         agreed: Callable[[ControlState, ControlState], None],  # called with the states before and after each entry
         since: int,
+        data: DataPlane,
+        left: Callable[[], None],
     ) -> None:
         self._log = log
         self._seat = GroupMember(log, identity.node_id)
         self._agreed_on = agreed
         self._since = since  # the last entry on its disk; 0 for none
-        self.machine: Any = _Machine()
-        nothing: Any = None
-        super().__init__(settings, identity, nothing, self.machine, clock=clock, rng=rng, journals=(), failed=_fail)  # type: ignore[arg-type]
+        machine: Any = _Machine()
+        self.machine = machine
+        nothing: Any = ()
+        super().__init__(
+            settings, identity, nothing, machine, clock=clock, rng=rng, journals=nothing, failed=_fail, data=data, left=left
+        )
 
     @property
     def control_index(self) -> int:

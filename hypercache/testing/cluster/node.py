@@ -7,19 +7,21 @@ from typing import TYPE_CHECKING, Any, Final
 
 import hiredis
 
-from hypercache.changes.apply import Applier
+from hypercache.cluster.barrier import ClusterBarrier
 from hypercache.cluster.member_commands import MemberCommands
 from hypercache.net.reactor.periodic import PeriodicTask
 from hypercache.net.tracing import Tracer
 from hypercache.plugin_loader import Plugins
-from hypercache.raft_stores.command_replay import Replayer
 from hypercache.raft_stores.named_stores import ClusterStores
 from hypercache.resp import RequestParser, ServerContext, Session, built_in_commands, engine_for
+from hypercache.resp.context import Services
 from hypercache.resp.execution.blocking import WaitQueues
 from hypercache.resp.replies import bulks
 from hypercache.roles.wiring.cluster_port import ClusterPort
+from hypercache.roles.wiring.keyspace import make_keyspace
+from hypercache.roles.wiring.routing import RoutingWiring
 from hypercache.roles.wiring.sharding import ShardingWiring
-from hypercache.store import Keyspace, built_in_policies, policy_named
+from hypercache.store import built_in_policies
 from hypercache.testing.cluster.control import SimulatedControl
 from hypercache.testing.cluster.wires import Endpoint
 
@@ -64,30 +66,31 @@ class SimulatedNode:
         self._clock = clock
         rng = random.Random(f"{world.seed} {host.number} {host.lives}")
         log = world.log
-        replication = settings.replication
-        self.keyspace = Keyspace(
-            origin=identity.node_id,
-            rng=rng,
-            maxmemory=settings.memory.maxmemory,
-            policy=policy_named(settings.memory.policy, built_in_policies()),
-            samples=settings.memory.samples,
-            databases=settings.resp.databases,
-            tombstones_max=replication.tombstones_max,
-            tombstone_ttl_ms=int(replication.tombstone_ttl * 1000),
-        )
-        self.keyspace.advance(self.now_ms())
+        self.keyspace = make_keyspace(settings, identity.node_id, built_in_policies(), rng, self.now_ms())
         tracer = Tracer(settings.tracing, rng=rng, wall=host.wall, node_id=identity.node_id)
         who: Any = identity
-        self.sharding = ShardingWiring(settings, who, self.keyspace, reactor=clock, tracer=tracer, alone=False, wall=host.wall)
-        self.control = control = SimulatedControl(settings, who, log, clock=clock, rng=rng, agreed=self._agreed, since=host.applied)
-        control.plan_stats, control.is_in_sync = self.sharding.plan_stats, self.sharding.is_in_sync
-        control.is_fit = lambda: not self.sharding.replication.failover.is_behind
-        control.slot_counts, control.suspects_changed = self.sharding.slot_counts, self.sharding.suspects_changed
-        control.left = lambda: host.hand(world.shut_down_removed, host)
+        self.sharding = ShardingWiring(
+            settings,
+            who,
+            self.keyspace,
+            reactor=clock,
+            tracer=tracer,
+            alone=False,
+            wall=host.wall,
+            report_failure=world.command_failed,
+        )
+        self.control = control = SimulatedControl(
+            settings,
+            who,
+            log,
+            clock=clock,
+            rng=rng,
+            agreed=self._agreed,
+            since=host.applied,
+            data=self.sharding,
+            left=lambda: host.hand(world.shut_down_removed, host),
+        )
         self._stores = ClusterStores(control, control.machine, self.keyspace, built_in_policies(), clock)
-        applier = Applier(self.keyspace, int(replication.clock_skew_max * 1000))
-        applier.refuses_quorum = True
-        applier.replay = Replayer(world.command_failed).replay
         self.cluster_port = ClusterPort(
             settings,
             who,
@@ -95,7 +98,8 @@ class SimulatedNode:
             _PLUGINS,
             keyspace=self.keyspace,
             replication=self.sharding.replication,
-            applier=applier,
+            applier=self.sharding.applier,
+            on_peer_clock=self.sharding.clock_skew.heard,
             reactor=clock,
             rng=rng,
             wall=host.wall,
@@ -104,6 +108,20 @@ class SimulatedNode:
             # A simulation must not depend on the name of the machine.
             default_zone=str,
             endpoint_for=lambda address, _port: Endpoint(world.wires, host, lambda: world.host_at(address)),
+        )
+        self.sharding.attach(control, self.cluster_port)
+        barrier = ClusterBarrier(clock, settings.cluster.heartbeat)
+        self.routing = RoutingWiring(
+            settings,
+            self.keyspace,
+            self.sharding,
+            control,
+            self._stores,
+            self.cluster_port,
+            barrier,
+            reactor=clock,
+            tracer=tracer,
+            wall=host.wall,
         )
         self.server = server = ServerContext(
             version="0",
@@ -114,14 +132,12 @@ class SimulatedNode:
             keyspace=self.keyspace,
             rng=rng,
             report_failure=world.command_failed,
-            sections={},
+            sections=self.routing.sections,
+            **(self.routing.services | Services(members=MemberCommands(control, clock))),
         )
         server.table = _TABLE
         server.waiting = WaitQueues(server, clock)
-        server.stores = self._stores
-        server.members = MemberCommands(control, clock)
-        self.sharding.serve(server, self.cluster_port, control)
-        self.sharding.unshard_on_demand(self._stores)
+        self.routing.serve(server)
         self._maintenance = PeriodicTask(self._maintain, clock)
 
     def now_ms(self) -> int:
@@ -163,7 +179,7 @@ class SimulatedNode:
         self._stores.waiters.applied(state)
 
     def _maintain(self) -> None:
-        self.sharding.maintain(led=bool(self.control.leader), level=self.control.is_marked_in_sync)
+        self.routing.maintain()
         self.keyspace.advance(self.now_ms())
         self.keyspace.maintain(lambda: False)
 

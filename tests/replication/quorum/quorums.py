@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import random
 from typing import TYPE_CHECKING, Any
 
 from twisted.internet.task import LoopingCall
@@ -20,6 +19,7 @@ from hypercache.resp import RequestParser, ServerContext, Session, built_in_comm
 from hypercache.roles.wiring.persistence import LocalPersistence
 from hypercache.routing.command_handler import CommandHandler
 from hypercache.routing.router import Router
+from hypercache.routing.scatter_gather import FlushOptions
 from hypercache.slots import SLOTS, slot_of
 from hypercache.store import built_in_policies
 from tests.cluster.network import Network, Node
@@ -27,6 +27,7 @@ from tests.raft_driver.drivers import HeldJournal
 from tests.resp.exchange import NoClients, request
 
 if TYPE_CHECKING:
+    import random
     from pathlib import Path
 
     from hypercache.cluster_state.state import ControlState
@@ -73,8 +74,9 @@ class QuorumNode(Node):
     def _agree(self, kept: Path, settings: Any, rng: random.Random) -> Any:
         control = super()._agree(kept, settings, rng)
         self.ring = RingView(self.identity.node_id, self.identity.boot)
-        self.named = ClusterStores(control, self.machine, self.keyspace, built_in_policies(), self.clock)
-        self.named.starts_known = control.boot_barrier.known
+        self.named = ClusterStores(
+            control, self.machine, self.keyspace, built_in_policies(), self.clock, boots_committed=control.boot_barrier.known
+        )
         self.quorum = QuorumStores(
             self.identity.boot,
             self.keyspace,
@@ -114,8 +116,8 @@ class QuorumNode(Node):
             client_address=lambda node_id: None,
             timeout=TIMEOUT_SECONDS,
             quorum=self.quorum,
+            flush=FlushOptions(self.named.empty),
         )
-        self.router.scatter_gather.empty = self.named.empty
         self.quorum.opened = lambda: self.keyspace.own_slots(self.router.owned)
         poke = self.replication.changes.poke
         for handler in (
@@ -124,9 +126,9 @@ class QuorumNode(Node):
         ):
             self.peers.router.add(handler)
         self.machine.on_control = self._agreed
-        control.is_in_sync, control.is_fit = self.quorum.is_in_sync, self.quorum.can_reach_majority
-        control.hand_over = self.quorum.hand_over
-        control.plan_stats = lambda plan: (0, self.quorum.unready(plan), 0, 0)
+        control.data.is_in_sync, control.data.is_fit = self.quorum.is_in_sync, self.quorum.can_reach_majority
+        control.data.hand_over = self.quorum.hand_over
+        control.data.plan_stats = lambda plan: (0, self.quorum.unready(plan), 0, 0)
         # Advance the stores' time even without traffic, as a real node does.
         clock: Any = self.clock
         ticking = LoopingCall(lambda: self.keyspace.advance(self.now_ms()))

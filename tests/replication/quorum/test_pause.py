@@ -56,10 +56,10 @@ def test_the_end_of_a_plan_leaves_no_write_unknown(cluster: Cluster) -> None:
 
 def test_the_return_of_a_primary_leaves_no_write_unknown(cluster: Cluster) -> None:
     node = cluster.primary_of(b"k0")
-    node.control.is_fit = lambda: False
+    node.control.data.is_fit = lambda: False
     cluster.net.until(lambda: not node.control.is_marked_in_sync)
     cluster.served()
-    node.control.is_fit = lambda: True
+    node.control.data.is_fit = lambda: True
     assert errors_until(cluster, lambda: any(node.part.primary.owned)) == []
 
 

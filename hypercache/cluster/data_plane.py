@@ -1,0 +1,39 @@
+"""The interface through which the control plane queries and directs a node's stores."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping
+
+    from twisted.internet.defer import Deferred
+
+    from hypercache.cluster.plan_reports import PlanStats
+
+
+class DataPlane:
+    """A node's data as the control plane sees it. This base class describes a node that stores none."""
+
+    def plan_stats(self, plan: int) -> PlanStats | None:
+        """Return this node's progress on the rebalancing plan with this index; None if it is not known yet."""
+        return 0, 0, 0, 0
+
+    def is_in_sync(self) -> bool:
+        """Return whether this boot of the node has all the data that the active ring assigns to it."""
+        return True
+
+    def is_fit(self) -> bool:
+        """Return whether the node is eligible to be a primary."""
+        return True
+
+    def hand_over(self, propose: Callable[[], Deferred[bytes]]) -> Deferred[bytes]:
+        """Call ``propose``, which proposes a planned change of primaries, at a suitable moment, and return its result."""
+        return propose()
+
+    def slot_counts(self) -> Mapping[int, int]:
+        """Return the number of slots of each node in the active ring."""
+        return {}
+
+    def suspects_changed(self, suspects: frozenset[int]) -> None:
+        """Handle a change of the suspected members. The set is empty unless this node is cut off from the majority."""

@@ -1,0 +1,216 @@
+"""Construction of a node's command routing, and of the fences that stop it from serving slots that it may have lost."""
+
+from __future__ import annotations
+
+import time
+from typing import TYPE_CHECKING, Any
+
+from hypercache.cluster.auto_sharding import AutoSharding
+from hypercache.cluster.majority_fence import MajorityFence
+from hypercache.cluster.monitored import MonitoredCluster
+from hypercache.cluster.stall_fence import StallFence
+from hypercache.cluster.topology import ClusterTopology
+from hypercache.limits import SUSPICION_PAUSE_SECONDS
+from hypercache.net.endpoints import endpoint_string
+from hypercache.net.peers.handlers import OneWayHandler
+from hypercache.persistence.identity import FORKED, REPLACED
+from hypercache.proxy.filtering.filtering import Filtering
+from hypercache.proxy.near_cache.invalidator import Invalidator
+from hypercache.replication.tracking import TrackingSink
+from hypercache.replication.wait import ReplicaAcks
+from hypercache.resp.commands.cluster.wait import WaitService
+from hypercache.resp.context import Services
+from hypercache.roles.wiring.notifications import connect_notifications
+from hypercache.routing.command_handler import CommandHandler
+from hypercache.routing.router import Router
+from hypercache.routing.scatter_gather import FlushOptions
+from hypercache.wire.messages import Invalidate
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from hypercache.cluster.barrier import ClusterBarrier
+    from hypercache.cluster.control_plane import ControlPlane
+    from hypercache.config import Settings
+    from hypercache.net.tracing import Tracer
+    from hypercache.raft_stores.named_stores import ClusterStores
+    from hypercache.resp import ServerContext
+    from hypercache.ring import View
+    from hypercache.roles.wiring.cluster_port import ClusterPort
+    from hypercache.roles.wiring.sharding import ShardingWiring
+    from hypercache.store import Keyspace
+
+
+class RoutingWiring:
+    """Routes the commands of local clients, and runs those that other nodes forward.
+
+    ``reached_at`` returns this node's current addresses for clients and for Redis Cluster clients, in the format of `Member`. If it
+    is None, the committed addresses are used.
+    """
+
+    # Set by `serve`.
+    _server: ServerContext
+    _monitored: MonitoredCluster
+
+    def __init__(
+        self,
+        settings: Settings,
+        keyspace: Keyspace,
+        sharding: ShardingWiring,
+        control: ControlPlane,
+        stores: ClusterStores,
+        cluster_port: ClusterPort,
+        barrier: ClusterBarrier,
+        *,
+        reactor: Any,
+        tracer: Tracer,
+        wall: Callable[[], float] = time.time,
+        reached_at: Callable[[], tuple[str, str]] | None = None,
+    ) -> None:
+        self._settings = settings
+        self._identity = control.identity
+        self._keyspace = keyspace
+        self._sharding = sharding
+        self._control = control
+        self._cluster_port = cluster_port
+        self._barrier = barrier
+        self._reactor = reactor
+        self._wall = wall
+        self._silence = settings.cluster.heartbeat + SUSPICION_PAUSE_SECONDS
+        cluster, ring, replication = settings.cluster, sharding.ring, sharding.replication
+        self._topology = ClusterTopology(ring, lambda: control.state, cluster_port.links, reached_at)
+        self.router = Router(
+            ring,
+            replicas=settings.replication.replicas,
+            link_to=cluster_port.link_to,
+            clock=reactor,
+            redirect=cluster.routing == "redirect",
+            client_address=self._topology.client_address,
+            timeout=cluster.forward_timeout,
+            tracer=tracer,
+            handover=sharding.handover,
+            quorum=sharding.quorum,
+            flush=FlushOptions(stores.empty, replication.replicator.is_backlogged, int(settings.replication.clock_skew_max * 1000)),
+            may_be_outdated=self._may_be_outdated,
+            is_consistent_with=replication.is_consistent_with,
+        )
+        majority = MajorityFence(control, ring, sharding.handover, clock=reactor, silence=self._silence)
+        self.fence = StallFence(
+            control, ring, sharding.handover, majority, clock=reactor, serves_alone=cluster.on_partition == "serve"
+        )
+        self._near = Invalidator(replication.changes, clock=reactor, view_of=ring.latest_view_of)
+        self._filtering = Filtering(ring, clock=reactor, keyspace=keyspace, changes=replication.changes)
+        # The INFO sections and the collaborators for the server context.
+        self.sections = {"quorum": sharding.quorum.stats, "near": self._near.stats, "filters": self._filtering.stats}
+        self.services = Services(
+            stores=stores,
+            auto_sharding=self._make_auto_sharding(stores),
+            barrier=barrier,
+            router=self.router,
+            topology=self._topology,
+            near=self._near,
+        )
+
+    def _make_auto_sharding(self, stores: ClusterStores) -> AutoSharding | None:
+        """Return the component that unshards the stores in mode ``auto``. Clients that are redirected never do."""
+        if self._settings.cluster.routing == "redirect":
+            return None
+        # A configured Redis Cluster port means that the operator relies on sharding.
+        listen = self._settings.resp_cluster.listen.strip()
+        eager = not (listen and endpoint_string(listen, "resp_cluster.listen"))
+        return AutoSharding(stores, stores.waiters, self._sharding.ring, self.router, clock=self._reactor, eager=eager)
+
+    def serve(self, server: ServerContext) -> None:
+        """Add the components that need the server context, which was constructed with `services`."""
+        self._server = server
+        server.sentinel.cluster = self._monitored = MonitoredCluster(
+            self._control,
+            self._sharding.ring,
+            self._topology,
+            self._barrier,
+            clock=self._reactor,
+            silence=self._silence,
+            changed=server.sentinel.announce,
+        )
+        server.copies = WaitService(server, self._make_replica_acks(), self._reactor)
+        self._follow_ownership()
+        self._connect_peers()
+        if self._identity.duplicate:
+            self._yield_to_duplicate()
+
+    def _make_replica_acks(self) -> ReplicaAcks:
+        replication = self._sharding.replication
+        acks = ReplicaAcks(
+            replication.changes,
+            replication.anti_entropy,
+            clock=self._reactor,
+            voters=lambda: self._control.state.voters,
+            is_fenced=lambda store: replication.groups.of(store).handover.holding,
+        )
+        self._sharding.ring.changed.append(lambda old, new: acks.ring_changed(old, new, int(self._wall() * 1000)))
+        return acks
+
+    def _follow_ownership(self) -> None:
+        """Keep the stores, the router and the blocked clients up to date on the slots that this node serves."""
+        ring, handover = self._sharding.ring, self._sharding.handover
+        ring.changed.append(self._ring_changed)
+        handover.changed += (self._own_slots, self.router.wake, self._recheck_blocked)
+        self._sharding.quorum.opened = self._own_slots
+        self._keyspace.before_advance = self.fence.check
+        self._ring_changed(ring.view, ring.view)
+
+    def _connect_peers(self) -> None:
+        """Run forwarded commands, and exchange filters, pub/sub messages and invalidations with the other members."""
+        server, cluster_port, changes = self._server, self._cluster_port, self._sharding.replication.changes
+        cluster_port.watch_links(self._filtering)
+        sink = TrackingSink(server.trackers, changes)
+        tracking = connect_notifications(server, cluster_port, self._barrier, self._reactor, sink.interested)
+        cluster_port.watch_links(sink)
+        cluster_port.add_handler(
+            self._filtering.handler(),
+            OneWayHandler(Invalidate, tracking.take),
+            CommandHandler(server, server.table, clock=self._reactor, wall=self._wall, after=changes.look),
+        )
+        self._sharding.ring.changed += (self._near.ring_changed, tracking.ring_changed)
+
+    def _ring_changed(self, old: View, new: View) -> None:
+        self._keyspace.alone = self._sharding.is_alone(new) and self._settings.persistence.mode != "storage"
+        self._own_slots()
+        self.router.on_ring_changed()
+        self._recheck_blocked()
+
+    def _own_slots(self) -> None:
+        self._keyspace.own_slots(self.router.owned)
+
+    def _recheck_blocked(self) -> None:
+        if self._server.waiting is not None:
+            self._server.waiting.moved()
+
+    def _may_be_outdated(self) -> bool:
+        own = self._control.state.members.get(self._identity.node_id)
+        return own is not None and own.boot != self._identity.boot and not self._sharding.ring.suspects
+
+    def maintain(self) -> None:
+        """Check whether this node may serve. Call it several times per second."""
+        if self._identity.duplicate or self._identity.forked:
+            self._yield_to_duplicate()
+            return
+        sharding, has_leader, is_in_sync = self._sharding, bool(self._control.leader), self._control.is_marked_in_sync
+        self.fence.tick()
+        self._monitored.check()
+        if self._settings.cluster.on_partition == "refuse":
+            if has_leader and sharding.ring.refusing:
+                # The node sees the leader before it has applied the entries that reassigned its slots.
+                self.fence.confirm()
+            if has_leader or not sharding.handover.holding:
+                # After a stall the fence gives it time to find the leader.
+                sharding.ring.refuse(refusing=not has_leader)
+        sharding.clock_skew.correct(latest=is_in_sync)
+        self._server.write_refusal = sharding.clock_skew.refusal()
+
+    def _yield_to_duplicate(self) -> None:
+        """Refuse writes, and in a cluster all requests: another process is running with this node id, or its history has forked."""
+        self._server.write_refusal = self._identity.write_refusal
+        if self._identity.forked or not self._sharding.alone:
+            self.router.halted = f"CLUSTERDOWN {FORKED if self._identity.forked else REPLACED}"
+            self._sharding.ring.refuse(refusing=True)
