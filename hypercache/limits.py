@@ -109,6 +109,9 @@ EVENTS_MAX_COUNT: Final = 200
 HOT_KEYS_BURSTS_COUNT: Final = 10
 HOT_KEYS_BURST_COUNT: Final = 200
 HOT_KEYS_BURST_SECONDS: Final = 0.1
+# HOTKEYS keeps this many keys per metric; at twice the number it forgets the colder half. It truncates longer keys.
+HOTKEYS_CANDIDATES_COUNT: Final = 2048
+HOTKEYS_KEY_MAX_BYTES: Final = 1024
 # The time for one request of a scan for big keys, and for each step and each pause within it.
 BIG_KEYS_SECONDS: Final = 0.5
 BIG_KEYS_STEP_SECONDS: Final = 0.002

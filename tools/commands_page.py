@@ -39,9 +39,12 @@ DIFFERENCES = {
     "acl|deluser": "closes the users' connections on all nodes",
     "acl|log": "lists the denials on this node, including those in scripts that it ran",
     "acl|setuser": "applies to [all nodes](../guide/users.md) and is not allowed in a transaction",
+    "client|capa": "records `redirect` for CLIENT LIST, but no client is redirected, because every node accepts writes",
+    "client|list": "and CLIENT KILL have the filters of Valkey 9, and cover this node's clients",
     "client|pause": "pauses only this node's clients; `quorum` and `raft` stores keep expiring keys",
     "client|tracking": "works for [keys on any node](../guide/clients.md#client-side-caching)",
     "cluster|addslots": "is refused, because slots are assigned automatically",
+    "commandlog|get": "lists the [slow and large commands](../guide/operating.md#slow-and-large-commands) that this node ran",
     "config|rewrite": "is refused; a node never edits its configuration file",
     "config|set": "changes [parameters that concern data](../guide/configuration.md#config-get-and-config-set) on all nodes",
     "eval": "runs on LuaJIT; see [Lua scripts](../guide/scripting.md)",
@@ -49,6 +52,7 @@ DIFFERENCES = {
     "geosearch": "and GEORADIUS may order equally distant results differently from Redis when COUNT is given",
     "hexpire": "and the other field expiry commands follow Redis 8.8, so options may come before or after the fields",
     "hlen": "never counts expired fields; Redis counts them until it removes them",
+    "hotkeys|start": "tracks the commands that this node runs, and [slows it down](../guide/operating.md#hot-keys) meanwhile",
     "hrandfield": "with a negative count returns at most 2^24 fields; SRANDMEMBER and ZRANDMEMBER have the same limit",
     "latency|latest": "reports command and expiry events",
     "migrate": "finds its keys on any node, and resends a key that changes during the transfer",
@@ -65,6 +69,7 @@ DIFFERENCES = {
     "subscribe": "is confirmed when [all nodes know](../guide/clients.md#changes-that-concern-all-nodes) the subscription",
     "swapdb": "works only on a single node without a storage tier, and only for `async` stores",
     "wait": "covers [all earlier writes to the store](../guide/stores.md#level-async), on all nodes",
+    "waitaof": "covers the same writes as WAIT, and [starts an fsync](../guide/persistence.md#waiting-for-the-disk) itself",
     "watch": (
         "also aborts EXEC if the key's primary changes, or if a store has more than 32 MiB of watched missing keys. "
         "In a `raft` store, it misses writes that commit during EXEC itself and restore both the value and the TTL"

@@ -41,7 +41,7 @@ if TYPE_CHECKING:
     from hypercache.replication.stream.unit_feed import UnitFeed
     from hypercache.replication.sync.groups import SyncGroups
     from hypercache.resp.acl.account import Account
-    from hypercache.resp.acl.permissions import Permissions
+    from hypercache.resp.acl.permissions import Grants, Permissions
     from hypercache.resp.commands.server.transactions import Transaction
     from hypercache.resp.context import ServerContext
     from hypercache.resp.execution.blocking import WaitQueues
@@ -100,6 +100,7 @@ if TYPE_CHECKING:
     histogram: list[contracts.HistogramLike] = [instance(Durations)]
     blocks: list[contracts.BlocksLike] = [instance(Blocks)]
     command: list[contracts.CommandLike] = [instance(Command)]
+    grants: list[contracts.GrantsLike] = [instance(Grants)]
     permissions: list[contracts.PermissionsLike] = [instance(Permissions)]
     account: list[contracts.AccountLike] = [instance(Account)]
     transaction: list[contracts.TransactionLike] = [instance(Transaction)]

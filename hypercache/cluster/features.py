@@ -49,6 +49,7 @@ FEATURES: Final[Mapping[str, Feature]] = {
     "UNSHARDED": Feature("unsharded stores", Capability.UNSHARDED, (NodeType.CACHE, NodeType.PROXY)),
     "DATABASE_MAP": Feature("database mappings", Capability.DATABASE_MAP, (NodeType.CACHE, NodeType.PROXY)),
     "READ_SETS": Feature("fast conflict checks in raft stores", Capability.READ_SETS, (NodeType.CACHE,)),
+    "DATABASE_RULES": Feature("ACL database rules", Capability.DATABASE_RULES, tuple(NodeType)),
     "USERS": Feature("ACL users", Capability.USERS, tuple(NodeType)),
 }
 

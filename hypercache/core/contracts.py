@@ -238,8 +238,8 @@ class CommandLike(Protocol):
     def durations(self) -> HistogramLike: ...
 
 
-class PermissionsLike(Protocol):
-    """A user's ACL permissions. The core caches its table by opcode in `mask`."""
+class GrantsLike(Protocol):
+    """The commands that a user may run in a store. The core caches its table by opcode in `mask`."""
 
     mask: bytes | None
 
@@ -249,6 +249,12 @@ class PermissionsLike(Protocol):
     def prefixed(self) -> frozenset[str]: ...
     @property
     def prefixes(self) -> tuple[bytes, ...]: ...
+
+
+class PermissionsLike(Protocol):
+    """A user's ACL permissions."""
+
+    def grants(self, store: str) -> GrantsLike: ...
 
 
 class AccountLike(Protocol):
@@ -380,9 +386,10 @@ class TrackersLike(Protocol):
 
 
 class MonitorLike(Protocol):
-    """The slow log."""
+    """The command logs."""
 
     def note_slow(self, session: Any, request: list[bytes], microseconds: int) -> None: ...
+    def note_sizes(self, session: Any, request: list[bytes], reply_bytes: int) -> None: ...
 
 
 class ScriptLike(Protocol):

@@ -43,7 +43,7 @@ class _Server:
         self.table = table
         self.value_max_bytes = value_max_bytes
         self.report_failure = report_failure
-        self.monitor: Final = CommandMonitor(cast("ServerContext", self))
+        self.monitor: Final = CommandMonitor(cast("ServerContext", self), logs_sizes=False)
         self.chance = 0
         self._rng: random.Random | None = None
 

@@ -9,6 +9,7 @@ from twisted.logger import Logger
 from hypercache.cluster_state.commands import ChangeUsers, Code, UserChange, decode_outcome, proposal
 from hypercache.errors import CommandError
 from hypercache.raft_stores.gateway import UNKNOWN, Log, refusal_line
+from hypercache.resp.acl.rules import limits_databases
 from hypercache.resp.replies import OK, error
 from hypercache.wire import Capability
 
@@ -83,6 +84,9 @@ class ClusterUsers:
         missing = [UserChange(name, None, rules) for name, rules in self._file.items() if name not in state.users]
         if missing and not state.has_capability(Capability.USERS):
             _log.warn("resp.users_file applies only to this node: other members run a release without ACL users")
+            return
+        if any(limits_databases(each.rules) for each in missing) and not state.has_capability(Capability.DATABASE_RULES):
+            _log.warn("resp.users_file applies only to this node: other members run a release without the ACL rule db=")
             return
 
         def answered(result: bytes) -> None:

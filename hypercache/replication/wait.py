@@ -12,6 +12,7 @@ if TYPE_CHECKING:
 
     from hypercache.changes.dispatcher import Changes
     from hypercache.replication.sync.anti_entropy import AntiEntropy
+    from hypercache.resp.commands.cluster.wait import Confirm
     from hypercache.ring import View
 
 _POLL_SECONDS: Final = 0.001
@@ -81,7 +82,7 @@ class ReplicaAcks:
             return len(self._voters()) // 2
         return (self.most(store) + 1) // 2 if store.level == QUORUM else None
 
-    def count(self, store: Any, wanted: int, seconds: float, done: Callable[[int], None]) -> None:
+    def count(self, store: Any, wanted: int, seconds: float, done: Callable[[int], None], confirm: Confirm | None = None) -> None:
         """Count the other nodes that have all local writes so far, taking the minimum over this node's slots.
 
         Args:
@@ -89,29 +90,43 @@ class ReplicaAcks:
             wanted: stop once this many are reached.
             seconds: the timeout. Counting ends earlier if all reachable nodes have the writes.
             done: called once, with a lower bound of the count.
+            confirm: gets the nodes that have the writes, and reports which of them count.
         """
         if self._changes.script_suspended():
-            self._clock.callLater(_POLL_SECONDS, self.count, store, wanted, seconds, done)
+            self._clock.callLater(_POLL_SECONDS, self.count, store, wanted, seconds, done, confirm)
             return
         self._replicator.queue_changes()
         watches = [AckWatch(peer) for peer in self._replicator.peers.values()]
         for each in watches:
             each.peer.feed.prompt()
-        self._poll(store, wanted, self._clock.seconds() + seconds, watches, done)
 
-    def _poll(self, store: Any, wanted: int, until: float, watches: Sequence[AckWatch], done: Callable[[int], None]) -> None:
+        def on_acks(in_sync: set[int]) -> None:
+            if confirm is None:
+                done(self._min_replicas(store, in_sync))
+                return
+            # A node that reconnects meanwhile may have restarted without the writes.
+            links = [(each.peer, each.peer.link) for each in watches]
+            confirm(
+                in_sync,
+                lambda nodes: done(self._min_replicas(store, nodes & {peer.node_id for peer, link in links if peer.link is link})),
+            )
+
+        self._poll(store, wanted, self._clock.seconds() + seconds, watches, on_acks)
+
+    def _poll(self, store: Any, wanted: int, until: float, watches: Sequence[AckWatch], done: Callable[[set[int]], None]) -> None:
         connected = [
             each for each in watches if each.peer.link is not None and not self._anti_entropy.has_missed(each.peer.node_id)
         ]
         in_sync = {each.peer.node_id for each in connected if each.is_in_sync()}
-        reached = 0 if self._is_fenced(store.name) else self._min_replicas(store, in_sync)
-        if reached >= wanted or len(in_sync) == len(connected) or self._clock.seconds() >= until:
-            done(reached)
+        if self._min_replicas(store, in_sync) >= wanted or len(in_sync) == len(connected) or self._clock.seconds() >= until:
+            done(in_sync)
         else:
             self._clock.callLater(_POLL_SECONDS, self._poll, store, wanted, until, watches, done)
 
     def _min_replicas(self, store: Any, in_sync: set[int]) -> int:
         """Return the minimum, over this node's slots, of the number of other replicas that are in ``in_sync``."""
+        if self._is_fenced(store.name):
+            return 0
         view = self._replicator.ring.view.of(store.name)
         most = self.most(store)
         if in_sync.issuperset(view.everyone()):

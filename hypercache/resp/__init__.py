@@ -20,6 +20,7 @@ _COMMAND_MODULES: Final = (
     "stats.slowlog_monitor",
     "commands.server.role",
     "stats.latency",
+    "stats.hot_keys",
     "commands.server.memory",
     "commands.keys.migrate",
     "commands.server.server",

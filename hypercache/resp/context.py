@@ -17,6 +17,7 @@ from hypercache.resp.sentinel import Sentinel
 from hypercache.resp.stats.rates import Rates
 from hypercache.resp.stats.slowlog_monitor import CommandMonitor
 from hypercache.values.encoding_limits import Packing
+from hypercache.version import REDIS_VERSION
 
 if TYPE_CHECKING:
     import random
@@ -47,9 +48,6 @@ if TYPE_CHECKING:
 _KINDS_MAX_COUNT: Final = 128
 _KIND_MAX_BYTES: Final = 64
 """Limits on the error prefixes that are counted separately, because scripts can produce arbitrary ones."""
-
-REDIS_VERSION: Final = "7.0.15"
-"""The Redis version whose commands and error texts are implemented. Clients enable features by it."""
 
 
 class Services(TypedDict, total=False):
@@ -195,6 +193,7 @@ class ServerContext:
             self.core.paused = self.halts or self.scheduler.closed or bool(self._write_refusal) or self.monitor.observes_all
             self.core.lacks_features = bool(self.unsupported)
             self.core.slow_ns = self.monitor.slow_ns
+            self.core.request_bytes, self.core.reply_bytes = self.monitor.request_bytes, self.monitor.reply_bytes
 
     def count_error(self, entry: Command, reply: bytes | None = None) -> None:
         """Count a failed command. ``reply`` defaults to `last_error`."""

@@ -59,8 +59,9 @@ class DatabaseMap:
         for client, number in numbers:
             session, store = client.session, keyspace.by_index(number)
             if store is None:
-                continue
-            if store is not session.store and self._has_started(session, is_stalled=client.is_stalled):
+                # The user's database rules may now allow or forbid a store that was selected by name.
+                client.refresh_session()
+            elif store is not session.store and self._has_started(session, is_stalled=client.is_stalled):
                 client.kill()
             else:
                 session.use_database(number, store)

@@ -32,6 +32,7 @@ class Session:
         "asking",
         "authenticated",
         "blocked",
+        "capabilities",
         "certified",
         "channels",
         "client_id",
@@ -67,6 +68,7 @@ class Session:
         "seen",
         "server",
         "store",
+        "synced_ms",
         "trace",
         "tracking",
         "transaction",
@@ -79,14 +81,15 @@ class Session:
         self.client_id = client_id
         self.keyspace = keyspace
         self.server = server
-        # `copied_ms`: time of the client's last WAIT, in Unix milliseconds.
-        self.connected_ms = self.last_ms = self.copied_ms = now_ms
+        # `copied_ms` and `synced_ms`: time of the client's last WAIT and WAITAOF, in Unix milliseconds.
+        self.connected_ms = self.last_ms = self.copied_ms = self.synced_ms = now_ms
         # `waited_ns`: how long the next commands waited for the Raft log's read barrier.
         self.commands = self.waited_ns = 0
         self.last_command = "NULL"
         self.address = "?:0"
-        self.library_name = b""
-        self.library_version = b""
+        self.library_name: bytes = b""
+        self.library_version: bytes = b""
+        self.capabilities = ""  # one letter for each capability from CLIENT CAPA
         self.certified = ""  # the user named by the client certificate; empty for none
         # `closing`: close the connection after the current reply. `foreign`: it closes because the peer speaks HTTP.
         self.closing = self.foreign = False
@@ -144,7 +147,7 @@ class Session:
         assert store is not None
         self.use_database(0, store)
         self.resp = 2  # the protocol version of the replies, 2 or 3
-        self.name = b""
+        self.name: bytes = b""
         self.account = self.server.users.default
         self.authenticated = self.server.users.is_open  # whether commands other than AUTH, HELLO, QUIT and RESET are allowed
         self.server.users.login_by_certificate(self)

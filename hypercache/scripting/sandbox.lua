@@ -425,7 +425,7 @@ local function log(level, ...)
   if not level then
     refuse('First argument must be a number (log level).')
   elseif level < 0 or level > 3 then
-    refuse('Invalid debug level.')
+    refuse('Invalid log level.')
   end
   local words = {}
   for place = 1, count do
@@ -484,7 +484,7 @@ end
 -- Scripts are always replicated by their effects, to all replicas, so there is nothing to configure.
 function redis.set_repl(...)
   if select('#', ...) ~= 1 then
-    refuse('redis.set_repl() requires two arguments.')
+    refuse('redis.set_repl() requires one argument.')
   end
   local flags = tonumber((...)) or 0
   if flags ~= floor(flags) or flags < 0 or flags > 3 then
@@ -520,6 +520,8 @@ local libraries = {
 for name, library in next, libraries do
   globals[name] = guarded(library)
 end
+-- Valkey's name for the same library.
+globals.server = globals.redis
 globals._G = front
 globals.__redis__err__handler = explained
 -- The source that `translation.py` inserts calls these; `pairs(_G)` does not list them.
@@ -630,7 +632,8 @@ function world.library(text)
     return nil, 'Error compiling function: ' .. fault
   end
   found = {}
-  getmetatable(front).__index = setmetatable({redis = guarded(api)}, {__index = inserted})
+  local library = guarded(api)
+  getmetatable(front).__index = setmetatable({redis = library, server = library}, {__index = inserted})
   local done, result = pcall(chunk)
   rest()
   getmetatable(front).__index = globals

@@ -242,6 +242,12 @@ class Keyspace:
         number = _number_of(store.name)
         return self._mapped_numbers.get(store.name, -1 if number in self.mapped else number)
 
+    def numbers_of(self, name: str) -> list[int]:
+        """Return all indexes that select the store of this name."""
+        own = _number_of(name)
+        mapped = [number for number, store in self.mapped.items() if store == name]
+        return mapped if own < 0 or own in self.mapped else [own, *mapped]
+
     @property
     def events(self) -> Events | None:
         """The keyspace event listener of all current and future stores, or None."""

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, BinaryIO, Final
 
 from hypercache.errors import TransferError
 from hypercache.limits import DATABASES_COUNT
+from hypercache.resp.acl.rules import limits_databases
 from hypercache.store.keyspace import store_name as numbered_store
 from hypercache.transfer.connection import CommandParser, ReplyError, pack
 from hypercache.transfer.loader import Loader, databases_of, now_ms
@@ -257,7 +258,9 @@ def _restore_users(users: list[list[bytes]], target: Connection, report: Report)
             report.notes.append("the default user was not restored, because that would remove its password")
             continue
         if rules != current.get(name):
-            target.call("ACL", "SETUSER", name, *_CLEAR_USER, *rules)
+            # Older nodes refuse `alldbs`, but have no database rules to clear.
+            databases = ["alldbs"] if limits_databases(b" ".join(current.get(name, ()))) else []
+            target.call("ACL", "SETUSER", name, *_CLEAR_USER, *databases, *rules)
         report.counts["users"] += 1
 
 

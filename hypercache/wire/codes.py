@@ -92,6 +92,8 @@ class Capability(IntFlag):
     """Answers InspectRequest."""
     DATABASE_MAP = DRAINING
     """Follows the cluster's mapping of database numbers to stores."""
+    DATABASE_RULES = DRAINING
+    """Enforces the ACL rules that limit a user to some databases."""
     READ_SETS = DRAINING
     """As the Raft leader, checks the large values that a script or transaction has read against its log."""
     UNITS = DRAINING

@@ -39,8 +39,8 @@ def in_mixed_cluster(client: EngineClient) -> EngineClient:
         (Member(2, "", capabilities=CAPABILITIES), set()),
         (old(), set(FEATURES)),
         (old(state=MemberState.DOWN), set(FEATURES)),
-        (old(NodeKind.STORAGE), {"TYPES", "FIELDS", "FIELD_OPTIONS", "RECENT_DUMPS", "USERS"}),
-        (old(NodeKind.PROXY), {"DATABASE_MAP", "UNSHARDED", "USERS"}),
+        (old(NodeKind.STORAGE), {"TYPES", "FIELDS", "FIELD_OPTIONS", "RECENT_DUMPS", "DATABASE_RULES", "USERS"}),
+        (old(NodeKind.PROXY), {"DATABASE_MAP", "UNSHARDED", "DATABASE_RULES", "USERS"}),
         (Member(2, "", extended=False), set()),
         (Member(1, "", capabilities=FIRST_RELEASE), set()),
     ],
@@ -55,13 +55,15 @@ def test_the_gate_reports_and_logs_each_change_once(log_lines: list[str]) -> Non
     gate.changed = lambda unsupported: changes.append(set(unsupported))
     for state in (cluster(), cluster(old(NodeKind.PROXY)), cluster(old(NodeKind.PROXY)), cluster()):
         gate.update(state)
-    assert changes == [{"DATABASE_MAP", "UNSHARDED", "USERS"}, set()]
+    assert changes == [{"DATABASE_MAP", "UNSHARDED", "DATABASE_RULES", "USERS"}, set()]
     assert log_lines == [
         "feature disabled: unsharded stores are not supported by cluster member old (2); finish the upgrade first",
         "feature disabled: database mappings are not supported by cluster member old (2); finish the upgrade first",
+        "feature disabled: ACL database rules are not supported by cluster member old (2); finish the upgrade first",
         "feature disabled: ACL users are not supported by cluster member old (2); finish the upgrade first",
         "feature enabled: all members support unsharded stores",
         "feature enabled: all members support database mappings",
+        "feature enabled: all members support ACL database rules",
         "feature enabled: all members support ACL users",
     ]
 

@@ -82,7 +82,7 @@ def check_for_leaks(name: str) -> None:
     """Repeat the pipelines of a family until one pass shows no growth; fail if none does."""
     client, pipelines = EngineClient(), pipelines_of(name)
     # The slow log would fill at random.
-    client.server.monitor.slower_than = -1
+    client.server.monitor.slow.threshold = -1
     growth = []
     before = allocated()
     # Caches and counters grow during the first passes, but a leak grows in every pass.

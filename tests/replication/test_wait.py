@@ -1,6 +1,8 @@
-"""WAIT in a cluster: it never reports more replicas than have the writes."""
+"""WAIT and WAITAOF in a cluster: they never report more copies than there are of the writes."""
 
 from __future__ import annotations
+
+from collections.abc import Callable
 
 import pytest
 
@@ -82,3 +84,52 @@ def test_a_copy_counts_once_it_is_acknowledged(asked: Asked) -> None:
     node.server.copies.written.count(node.keyspace.stores["default"], 2, 0.2, counts.append)
     asked.world.clock.advance(0.5)
     assert counts == [1]
+
+
+class Log:
+    """A node's persistence, whose syncs the test can delay."""
+
+    mode = "log"
+
+    def __init__(self, asked: Asked, number: int) -> None:
+        self.delayed: list[Callable[[bool], None]] | None = None
+        asked.world.hosts[number].node.server.saving = self
+
+    def sync(self, done: Callable[[bool], None]) -> None:
+        if self.delayed is None:
+            done(True)
+        else:
+            self.delayed.append(done)
+
+
+def test_waitaof_waits_for_the_fsync_of_every_replica(asked: Asked) -> None:
+    *_, slow = (Log(asked, number) for number in (1, 2, 3))
+    assert asked.ask(1, b"WAITAOF", b"1", b"2", b"0") == [1, 2]
+    slow.delayed = []
+    write(asked)
+    reply = asked.begin(1, b"WAITAOF", b"1", b"2", b"0")
+    asked.world.clock.advance(0.2)
+    assert reply == []
+    delayed, slow.delayed = slow.delayed, None
+    for done in delayed:
+        done(True)
+    asked.world.clock.advance(0.2)
+    assert reply == [[1, 2]]
+
+
+def test_waitaof_does_not_count_a_node_without_a_log(asked: Asked) -> None:
+    Log(asked, 1), Log(asked, 2)
+    # Node 3 is the primary of some slots, and a replica of the others.
+    assert asked.ask(1, b"WAITAOF", b"1", b"2", b"200") == [0, 1]
+    assert "appendonly is disabled" in str(asked.ask(3, b"WAITAOF", b"1", b"0", b"0"))
+
+
+def test_waitaof_confirms_nothing_after_a_primary_has_died(asked: Asked) -> None:
+    for number in (1, 2, 3):
+        Log(asked, number)
+    asked.world.hosts[3].sleep()
+    write(asked)
+    reply = asked.begin(1, b"WAITAOF", b"1", b"1", b"0")
+    asked.world.hosts[3].die()
+    asked.world.clock.advance(5.0)
+    assert reply == [[0, 0]]

@@ -181,7 +181,7 @@ def test_scripts_of_a_restricted_user_run_in_the_core(keys: str, monkeypatch: py
 def test_commands_in_a_script_need_the_users_permission(rules: str, command: str) -> None:
     client = restricted_client(rules)
     reply = client.run("EVAL", "return redis.call(unpack(ARGV))", 0, *command.split())
-    assert reply.startswith(b"-ERR The user executing the script can't ")
+    assert reply.startswith(b"-ERR ACL failure in script: ")
     assert b"\r\nlua\r\n" in client.run("ACL", "LOG")
     assert not list(client.session.store.keys())
 
@@ -206,4 +206,4 @@ def test_permissions_that_change_during_a_script_apply_to_its_next_command() -> 
     assert node.server.scheduler.suspended
     users = node.server.users
     users.get(b"app").permissions = users.get(b"reader").permissions
-    assert finish(node, client)[0].startswith(b"-ERR The user executing the script can't run this command")
+    assert finish(node, client)[0].startswith(b"-ERR ACL failure in script: User reader has no permissions to run")

@@ -30,16 +30,16 @@ class UserCommands:
     def __init__(self, clients: ClientFactory) -> None:
         self._clients = clients
 
-    def require(self, user: str, *request: bytes) -> None:
+    def require(self, user: str, *request: bytes, store: str = "") -> None:
         """Raise CommandError unless a user may run a command."""
-        if denial := self.denial(user, *request):
+        if denial := self.denial(user, *request, store=store):
             raise CommandError(denial)
 
-    def denial(self, user: str, *request: bytes) -> str:
-        """Return why a user may not run a command; empty if it may."""
+    def denial(self, user: str, *request: bytes, store: str = "") -> str:
+        """Return why a user may not run a command; empty if it may. Without ``store``, a data command needs ``alldbs``."""
         permissions, entry = self._account(user).permissions, self._clients.table.resolve(list(request))
         assert entry is not None, "the dashboard uses built-in commands"
-        denial = None if permissions is None else permissions.denial(entry, request)
+        denial = None if permissions is None else permissions.denial(entry, request, store)
         return "" if denial is None else denial.line()
 
     async def run(self, user: str, store: str, *requests: Request) -> list[Any]:

@@ -48,7 +48,7 @@ class KeyQueries:
 
     async def read(self, user: str, store: str, key: bytes, cursor: str) -> dict[str, Any]:
         """Return a key's description and a page of its value. The cursor is empty for the first page, and null after the last."""
-        self._commands.require(user, b"TYPE", key)
+        self._commands.require(user, b"TYPE", key, store=store)
         (facts,) = await self.describe(user, store, [key])
         if facts is None:
             raise CommandError("ERR no such key")

@@ -66,7 +66,9 @@ class HotKeys:
             self._running, self._accesses = False, Counter()
         # Each sampled command stands for this many per second.
         weight = max(1.0, (self._server.commands_processed - processed) / max(1, self._sampled)) / (self._clock.seconds() - began)
-        visible = (each for each in accesses.most_common() if not self._commands.denial(user, b"TYPE", each[0][1]))
+        visible = (
+            each for each in accesses.most_common() if not self._commands.denial(user, b"TYPE", each[0][1], store=each[0][0])
+        )
         rows = [
             {"store": store, **key_fields(key), "samples": count, "per_second": round(count * weight, 1)}
             for (store, key), count in islice(visible, DASHBOARD_TOP_COUNT)
@@ -95,7 +97,7 @@ class BigKeys:
 
     async def scan(self, user: str, store: str, cursor: int) -> dict[str, Any]:
         """Scan from the slot ``cursor`` for a limited time. Return the biggest keys, and the slot at which to continue."""
-        self._commands.require(user, b"SCAN", b"0")
+        self._commands.require(user, b"SCAN", b"0", store=store)
         # This checks that the user may select the store.
         await self._commands.run(user, store)
         local = self._keyspace.named(store)
@@ -121,7 +123,7 @@ class BigKeys:
             for key in keys
             if (size := store.memory_of(key) or 0) > threshold
             and _is_primary(store, key)
-            and not self._commands.denial(user, b"MEMORY", b"USAGE", key)
+            and not self._commands.denial(user, b"MEMORY", b"USAGE", key, store=store.name)
         ]
         return nlargest(DASHBOARD_TOP_COUNT, biggest + candidates)
 

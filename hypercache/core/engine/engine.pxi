@@ -36,7 +36,7 @@ cdef class Engine:
     cdef tuple primaries
     cdef PendingBatch pending
     # The user's mask from `SharedState.allowed_by` and allowed key prefixes. `allows` is NULL for an unrestricted user.
-    cdef object permissions, allowed
+    cdef object permissions, grants, allowed
     cdef const uint8_t* allows
     cdef const char* prefixes[PREFIXES_MAX_COUNT]
     cdef size_t[PREFIXES_MAX_COUNT] prefix_sizes
@@ -504,9 +504,7 @@ cdef class Engine:
         session = self.session
         self.router = self.core.server.router
         self.authenticated = session.authenticated
-        rights = session.account.permissions
-        if rights is not self.permissions:
-            self.refresh_rights(rights)
+        self.permissions = session.account.permissions
         self.resp3 = session.resp == 3
         self.clustered = session.clustered
         self.scripted = session.scripted
@@ -528,27 +526,30 @@ cdef class Engine:
         return self.refresh_store()
 
     cdef int refresh_store(self) except -1:
-        """Reload the selected store."""
+        """Reload the selected store, and what the user may run in it."""
         self.store = self.session.store
+        grants = None if self.permissions is None else self.permissions.grants(self.store.name)
+        if grants is not self.grants:
+            self.refresh_grants(grants)
         self.table = getattr(self.store, "table", self.core.empty_table)
         if self.router is not None:
             self.refresh_owned_slots()
         return 0
 
-    cdef int refresh_rights(self, rights) except -1:
-        """Cache the permissions of the client's user."""
+    cdef int refresh_grants(self, grants) except -1:
+        """Cache what the client's user may run without a check in Python."""
         cdef bytes prefix
         cdef int i
-        self.permissions = rights
+        self.grants = grants
         self.allows = NULL
-        if rights is None:
+        if grants is None:
             return 0
-        self.allowed = self.core.allowed_by(rights)
+        self.allowed = self.core.allowed_by(grants)
         self.allows = <const uint8_t*>PyBytes_AS_STRING(self.allowed)
-        # The pointers stay valid while `permissions` is referenced.
-        self.prefixes_count = min(len(rights.prefixes), PREFIXES_MAX_COUNT)
+        # The pointers stay valid while `grants` is referenced.
+        self.prefixes_count = min(len(grants.prefixes), PREFIXES_MAX_COUNT)
         for i in range(self.prefixes_count):
-            prefix = rights.prefixes[i]
+            prefix = grants.prefixes[i]
             self.prefixes[i] = PyBytes_AS_STRING(prefix)
             self.prefix_sizes[i] = PyBytes_GET_SIZE(prefix)
         return 0
@@ -782,6 +783,7 @@ cdef class Engine:
             waiting = core.server.waiting
             if waiting is not None and waiting.pending:
                 waiting.serve()
+        self.note_if_large(request, len(reply) if type(reply) is bytes else sum(map(len, reply)))
         if type(reply) is bytes:
             if PyBytes_AS_STRING(reply)[0] == c"-":
                 core.server.count_error(core.entries[op])
@@ -793,8 +795,26 @@ cdef class Engine:
             self.large = True
         return True
 
-    cdef bint execute(self, Request* request, OutputBuffer* out) except -1:
+    cdef inline int note_if_large(self, Request* request, size_t reply_bytes) except -1:
+        """Report a command to the monitor if its request or reply reaches a size threshold."""
+        cdef size_t request_bytes = request.end - request.begin
+        if self.reader.large_args is not None and not request.begin:
+            request_bytes += self.reader.large_args_bytes()
+        if reply_bytes >= self.core.reply_bytes or request_bytes >= self.core.request_bytes:
+            self.session.last_ms = max(self.session.last_ms, self.last_ms)
+            self.core.server.monitor.note_sizes(self.session, self.list_of(request), reply_bytes)
+        return 0
+
+    cdef inline bint execute(self, Request* request, OutputBuffer* out) except -1:
         """Run a compiled command. Return False, with nothing changed, to fall back to Python."""
+        cdef size_t before = out.size + self.large_bytes
+        if not self.dispatch(request, out):
+            return False
+        self.note_if_large(request, out.size + self.large_bytes - before)
+        return True
+
+    cdef bint dispatch(self, Request* request, OutputBuffer* out) except -1:
+        """The part of `execute` that depends on the command."""
         cdef Argument* a = &self.reader.arguments[request.first]
         cdef int op = request.op, count = request.count
         cdef Record* record

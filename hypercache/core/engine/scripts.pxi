@@ -465,6 +465,7 @@ cdef class ScriptBatch:
             core.record_time(op, took)
             if took >= core.slow_ns:
                 core.server.monitor.note_slow(self.caller.session, self.caller.list_of(&self.requests[self.done]), took // 1000)
+            self.caller.note_if_large(&self.requests[self.done], stage.state.reply.size)
             if stage.state.reply.ptr[0] == c"-":
                 core.server.count_error(core.entries[op], PyBytes_FromStringAndSize(stage.state.reply.ptr, stage.state.reply.size))
             add(&self.replies, stage.state.reply.ptr, stage.state.reply.size)

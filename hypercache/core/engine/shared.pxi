@@ -44,6 +44,7 @@ cdef class SharedState:
         paused: whether every command must go to the Python engine, because of CLIENT PAUSE or an observer such as MONITOR.
         lacks_features: whether some member lacks a feature; Python then runs the commands that may need one.
         slow_ns: the slow log threshold in nanoseconds.
+        request_bytes, reply_bytes: the sizes from which on a command is reported to the monitor.
         received, sent: bytes transferred on the sockets that the core serves.
         fan_out: delivers pub/sub messages.
     """
@@ -54,6 +55,7 @@ cdef class SharedState:
     # Whether Python has run a command since the event loop last checked.
     cdef bint has_called
     cdef public int64_t slow_ns
+    cdef public size_t request_bytes, reply_bytes
     cdef public int64_t received, sent
     # Placeholder for stores without a table.
     cdef Table empty_table
@@ -247,21 +249,21 @@ cdef class SharedState:
         if self.post is not None and self.post.barrier_batches:
             self.post.hand_in()
 
-    def allowed_by(self, rights):
+    def allowed_by(self, grants):
         """Return a permission by opcode: 1 if allowed, `IF_PREFIXED` if the keys decide, 0 if Python must check."""
         cdef int op
-        if rights.mask is None:
+        if grants.mask is None:
             mask = bytearray(COMMANDS_MAX_COUNT)
             for op, entry in enumerate(self.entries):
                 if entry is None or entry.channels:
                     continue
-                if entry.name in rights.free:
+                if entry.name in grants.free:
                     mask[op] = 1
-                elif entry.name in rights.prefixed and entry.reaches is None:
+                elif entry.name in grants.prefixed and entry.reaches is None:
                     if self.has_one_key[op] or self.runs_scripts[op] or family_of(op) == FAMILY_MULTI_KEY:
                         mask[op] = IF_PREFIXED
-            rights.mask = bytes(mask)
-        return rights.mask
+            grants.mask = bytes(mask)
+        return grants.mask
 
     def settle(self):
         """Add the core's counters to the command statistics. Return the number of commands added."""

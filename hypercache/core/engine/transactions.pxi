@@ -296,6 +296,7 @@ cdef int call_python(Engine engine, Request* request, OutputBuffer* out) except 
     core.record_time(op, took)
     if took >= core.slow_ns:
         core.server.monitor.note_slow(session, arguments, took // 1000)
+    engine.note_if_large(request, len(reply) if type(reply) is bytes else sum(map(len, reply)))
     for text in (reply,) if type(reply) is bytes else reply:
         engine.add_reply_data(text, out)
     if type(reply) is bytes and PyBytes_AS_STRING(reply)[0] == c"-":

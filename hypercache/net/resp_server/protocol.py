@@ -491,7 +491,10 @@ class ClientFactory(Factory):
 
     def get(self, client_id: int) -> ClientProtocol | None:
         """Return a client by id; None if it has disconnected."""
-        return self.clients.get(client_id)
+        client = self.clients.get(client_id)
+        if client is not None:
+            client.note()
+        return client
 
     def logPrefix(self) -> str:
         """Return the port's name for log lines."""

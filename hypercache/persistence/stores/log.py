@@ -82,6 +82,7 @@ class StoreLog(Sink):
         self._batches: Iterator[bytes] = iter(())
         self._batch: bytes | None = None
         self._awaited: list[Callable[[str | None], None]] = []
+        self._sync_waiters: list[Callable[[str | None], None]] = []
         self._rotation_waiters: list[Callable[[int, str], None]] = []
         self._busy = False
         self._sync_timer: Any = None
@@ -146,12 +147,25 @@ class StoreLog(Sink):
     # Waiting and control
 
     def wait(self, done: Callable[[str | None], None]) -> None:
-        """Call ``done`` when all changes so far are durable, or with an error reply if the disk is full."""
+        """Call ``done`` when all changes so far are written (under `ALWAYS`, durable), or with an error if the disk is full."""
         if self.full:
             self._clock.callLater(0, done, NOT_KEPT)
         else:
             self._waiting.append(done)
             self._changes.poke()
+
+    def sync(self, done: Callable[[str | None], None]) -> None:
+        """Like `wait`, but make the changes durable under any fsync policy."""
+
+        def written(error: str | None) -> None:
+            if error is not None or self._fsync == ALWAYS:
+                done(error)
+            else:
+                # `_advance` is the caller, and starts the sync.
+                self._sync_waiters.append(done)
+                self._sync_due = True
+
+        self.wait(written)
 
     def rotate(self, done: Callable[[int, str], None]) -> None:
         """Rotate to a new segment as soon as possible.
@@ -340,16 +354,22 @@ class StoreLog(Sink):
 
     def _sync(self) -> None:
         self._sync_due = False
-        if not self._segments.is_synced:
+        waiters, self._sync_waiters = self._sync_waiters, []
+        if self._segments.is_synced:
+            for done in waiters:
+                done(None)
+        else:
             self._busy = True
-            self._journal.run(self._segments.sync, self._synced)
+            self._journal.run(self._segments.sync, partial(self._synced, waiters))
 
-    def _synced(self, _: object, error: BaseException | None) -> None:
-        self._busy = False
+    def _synced(self, waiters: list[Callable[[str | None], None]], _: object, error: BaseException | None) -> None:
         if error is not None:
             self._fail(error)
-        else:
-            self._advance()
+            return
+        for done in waiters:
+            done(None)
+        self._busy = False
+        self._advance()
 
     def _end(self) -> None:
         self._busy = True

@@ -6,13 +6,12 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from hypercache.resp.acl.rules import EVERYTHING, NOTHING
 from hypercache.resp.metadata.categories import CATEGORIES
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
 
-    from hypercache.resp.table import CommandTable
+    from hypercache.resp.table import Command, CommandTable
 
 ABSENT: Final = ("debug", "failover", "psync", "replconf", "replicaof", "restore-asking", "slaveof", "sync")
 """Unsupported Redis commands. Rules may name them, so that existing ACL files still load."""
@@ -38,6 +37,11 @@ class _Rule(msgspec.Struct, frozen=True):
     first: bytes = b""  # for a first-argument rule, the argument
 
 
+def concerns_all_stores(entry: Command) -> bool:
+    """Return whether a command needs ``alldbs``: it flushes all stores, or manages stores and their numbers."""
+    return entry.flushes == "all" or (entry.name.startswith("hypercache.store|") and "admin" in entry.flags)
+
+
 class Catalogue:
     """Assigns each command of a table a bit, and evaluates rules as bitmaps."""
 
@@ -53,6 +57,8 @@ class Catalogue:
         self._containers = frozenset(entry.name for entry in containers if entry.subcommands)
         # Internal node-to-node commands are never granted.
         self._private = frozenset(entry.name for entry in entries if entry.between_nodes)
+        # The commands that may access other stores than the selected one.
+        self.cross_store = frozenset(entry.name for entry in entries if entry.databases is not None or concerns_all_stores(entry))
         self._all = (1 << len(self._names)) - 1
         self._categories = {
             category: _union(self._bits[entry.name] for entry in entries if category in entry.categories) for category in CATEGORIES
@@ -116,27 +122,6 @@ class Catalogue:
             return bits, {**firsts, rule.command: (*existing, rule.first)}
         remaining = {name: existing for name, existing in firsts.items() if not self._bits[name] & rule.bits} if firsts else firsts
         return (bits | rule.bits if rule.allows else bits & ~rule.bits), remaining
-
-    def shortened(self, rules: Sequence[str]) -> list[str]:
-        """Remove rules that have no effect or that later rules override."""
-        last = max((i for i, rule in enumerate(rules) if rule in (EVERYTHING, NOTHING)), default=0)
-        first, kept, decided = rules[last], list[str](), 0
-        for rule in reversed(rules[last + 1 :]):
-            parsed = self._parse_cached(rule)
-            if parsed is not None:
-                if not parsed.bits & ~decided:
-                    continue
-                decided |= 0 if parsed.command else parsed.bits
-            kept.append(rule)
-        state = self._apply(0, {}, self._parse_cached(first))
-        short = [first]
-        for rule in reversed(kept):
-            parsed = self._parse_cached(rule)
-            next_state = self._apply(*state, parsed)
-            if parsed is None or next_state != state:
-                short.append(rule)
-            state = next_state
-        return short
 
 
 def _union(bits: Iterable[int]) -> int:

@@ -88,7 +88,8 @@ def getuser(session: Session, args: list[bytes]) -> bytes:
             "flags": set_of(resp, [bulk(flag) for flag in user.flags()]),
             "passwords": bulks(user.passwords),
             **_selector_fields(user.root),
-            "selectors": array([described(resp, _selector_fields(selector)) for selector in user.selectors]),
+            "selectors": array([described(resp, _selector_fields(each) | _database_field(each)) for each in user.selectors]),
+            **_database_field(user.root),
         },
     )
 
@@ -99,6 +100,11 @@ def _selector_fields(selector: Selector) -> dict[str, bytes]:
         "keys": bulk(selector.format_keys()),
         "channels": bulk(selector.format_channels()),
     }
+
+
+def _database_field(selector: Selector) -> dict[str, bytes]:
+    """Return Valkey's field for a database rule. Without such a rule, the reply is that of Redis."""
+    return {} if selector.databases is None else {"databases": bulk(selector.format_databases() if selector.databases else b"")}
 
 
 def line_of(name: str, user: User) -> bytes:
@@ -191,7 +197,7 @@ def dryrun(session: Session, args: list[bytes]) -> bytes:
         raise CommandError(f"ERR Command '{request[0].decode('utf-8', 'surrogateescape')}' not found")
     if not entry.accepts(len(request)):
         raise CommandError(f"ERR wrong number of arguments for '{entry.name}' command")
-    denial = None if account.permissions is None else account.permissions.denial(entry, request)
+    denial = None if account.permissions is None else account.permissions.denial(entry, request, session.store.name)
     refusal = "" if denial is None else denial.dry()
     return text(refusal) if refusal else OK
 
@@ -255,6 +261,7 @@ def change_users(session: Session, args: list[bytes]) -> None:
         change = msgspec.msgpack.decode(args[1], type=Change)
     except (msgspec.MsgspecError, UnicodeDecodeError):
         raise CommandError("ERR malformed user change") from None
+    session.server.users.check_supported(change)
     session.later = partial(keeper.change, change, _raise_stale)
 
 

@@ -27,6 +27,8 @@ class _Entry(msgspec.Struct):
     user: bytes
     since_ms: int
     client: str
+    entry_id: int
+    created_ms: int
     count: int = 1
 
     def is_similar(self, other: _Entry) -> bool:
@@ -44,6 +46,9 @@ class _Entry(msgspec.Struct):
                 "username": bulk(self.user),
                 "age-seconds": double(resp, (now_ms - self.since_ms) / 1000),
                 "client-info": self.client,
+                "entry-id": self.entry_id,
+                "timestamp-created": self.created_ms,
+                "timestamp-last-updated": self.since_ms,
             },
         )
 
@@ -53,6 +58,7 @@ class DenialLog:
 
     def __init__(self) -> None:
         self._entries: list[_Entry] = []
+        self._next_id = 0
         self.capacity = _CAPACITY_COUNT  # maximum number of entries (``acllog-max-len``)
         self.counts: Counter[str] = Counter()  # total denials per reason
 
@@ -71,11 +77,15 @@ class DenialLog:
             session.account.name.encode() if user is None else user,
             session.keyspace.now_ms,
             "" if client is None else describe(client),
+            self._next_id,
+            session.keyspace.now_ms,
         )
         similar = next((each for each in self._entries[:_GROUPING_SCAN_COUNT] if each.is_similar(entry)), None)
         if similar is not None:
             self._entries.remove(similar)
-            entry.count += similar.count
+            entry.count, entry.entry_id, entry.created_ms = similar.count + 1, similar.entry_id, similar.created_ms
+        else:
+            self._next_id += 1
         self._entries.insert(0, entry)
         del self._entries[self.capacity :]
 

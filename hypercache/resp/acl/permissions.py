@@ -1,4 +1,4 @@
-"""ACL permission checks for commands, keys and channels."""
+"""ACL permission checks for databases, commands, keys and channels."""
 
 from __future__ import annotations
 
@@ -7,16 +7,19 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
+from hypercache.resp.acl.catalogue import Catalogue, concerns_all_stores
 from hypercache.resp.acl.rules import ALL, EVERYTHING, READ, WRITE, Selector, User
+from hypercache.resp.arguments import is_integer
 from hypercache.resp.glob import Glob
 from hypercache.resp.placement import key_positions
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from hypercache.resp.acl.catalogue import Catalogue
+    from hypercache.resp.contracts import KeyspaceLike
     from hypercache.resp.table import Command
 
+DATABASE: Final = "database"
 COMMAND: Final = "command"
 KEY: Final = "key"
 CHANNEL: Final = "channel"
@@ -24,95 +27,114 @@ AUTH: Final = "auth"
 
 _KEYLESS: Final = frozenset(("ping",))
 _PREFIX: Final = re.compile(rb"[^*?\[\\]*\*", re.DOTALL)
-_REASONS: Final = (COMMAND, KEY, CHANNEL)
+_REASONS: Final = (DATABASE, COMMAND, KEY, CHANNEL)
 """Denial reasons, in the order in which the checks run."""
 
-_ERRORS: Final = {
-    COMMAND: "NOPERM this user has no permissions to run the '{}' command",
-    KEY: "NOPERM this user has no permissions to access one of the keys used as arguments",
-    CHANNEL: "NOPERM this user has no permissions to access one of the channels used as arguments",
+_DATABASE, _COMMAND, _KEY, _CHANNEL = range(len(_REASONS))
+_DATA_CATEGORIES: Final = frozenset(("keyspace", "read", "write"))
+_SLOT_QUERIES: Final = frozenset(("cluster|countkeysinslot", "cluster|getkeysinslot"))
+
+_DETAILED: Final = {
+    DATABASE: "User {user} has no permissions to access database {name}",
+    COMMAND: "User {user} has no permissions to run the '{name}' command",
+    KEY: "User {user} has no permissions to access the '{name}' key",
+    CHANNEL: "User {user} has no permissions to access the '{name}' channel",
 }
-_SCRIPT_ERRORS: Final = {
-    COMMAND: "The user executing the script can't run this command or subcommand",
-    KEY: "The user executing the script can't access at least one of the keys mentioned in the command arguments",
-    CHANNEL: "The user executing the script can't publish to the channel mentioned in the command",
+_BRIEF: Final = {
+    DATABASE: "No permissions to access database",
+    COMMAND: _DETAILED[COMMAND],
+    KEY: "No permissions to access a key",
+    CHANNEL: "No permissions to access a channel",
 }
 _CHANGED: Final = (
     "NOPERM ACLs rules changed between the moment the transaction was accumulated and the EXEC call. "
     "This command is no longer allowed for the following reason: "
 )
 _TRANSACTION_ERRORS: Final = {
+    DATABASE: _CHANGED + "no permission",
     COMMAND: _CHANGED + "no permission to execute the command or subcommand",
     KEY: _CHANGED + "no permission to touch the specified keys",
     CHANNEL: _CHANGED + "no permission to access one of the channels used as arguments",
-}
-_DRYRUN_ERRORS: Final = {
-    COMMAND: "This user has no permissions to run the '{}' command",
-    KEY: "This user has no permissions to access the '{}' key",
-    CHANNEL: "This user has no permissions to access the '{}' channel",
 }
 
 
 class Denial(msgspec.Struct, frozen=True):
     """The reason why a user may not run a command."""
 
-    reason: str  # `COMMAND`, `KEY` or `CHANNEL`
-    name: bytes  # the denied command, key or channel
+    user: str
+    reason: str  # one of `_REASONS`
+    name: bytes  # the denied command, key, channel or database argument. For the selected database, the command.
     refusal: str = ""  # error text that overrides the standard one
 
     def line(self) -> str:
         """Return the error text for the client."""
-        return self.refusal or self._format(_ERRORS)
+        return self.refusal or f"NOPERM {self._format(_BRIEF)}"
 
     def script_error(self) -> str:
         """Return the error text for a script. A leading dash means that the text includes its error code."""
-        return f"-{self.refusal}" if self.refusal else self._format(_SCRIPT_ERRORS)
+        return f"-{self.refusal}" if self.refusal else f"ACL failure in script: {self._format(_BRIEF)}"
 
     def transaction_error(self) -> str:
         """Return the error text for a command that was still allowed when MULTI queued it."""
-        return self.refusal or self._format(_TRANSACTION_ERRORS)
+        return self.refusal or _TRANSACTION_ERRORS[self.reason]
 
     def dry(self) -> str:
         """Return the reply text of ACL DRYRUN."""
-        return "" if self.refusal else self._format(_DRYRUN_ERRORS)
+        return "" if self.refusal else self._format(_DETAILED)
 
     def _format(self, texts: dict[str, str]) -> str:
-        return texts[self.reason].format(self.name.decode("utf-8", "surrogateescape"))
+        return texts[self.reason].format(user=self.user, name=self.name.decode("utf-8", "surrogateescape"))
+
+
+class Grants:
+    """The commands that the compiled engine may run for a user in one store, without a call of `Permissions.denial`."""
+
+    __slots__ = ("free", "mask", "prefixed", "prefixes")
+
+    def __init__(self, selectors: Sequence[_CompiledSelector]) -> None:
+        self.mask: bytes | None = None  # the core's encoding of `prefixed` and `free`; built lazily
+        # Commands that are allowed with any arguments.
+        self.free = frozenset[str]().union(*(each.local if each.has_all_keys else each.local & _KEYLESS for each in selectors))
+        first = next((each for each in selectors if each.prefixes), None)
+        self.prefixes = () if first is None else first.prefixes
+        self.prefixed = frozenset[str]() if first is None else first.local  # allowed if all their keys have one of `prefixes`
 
 
 class Permissions:
     """Compiled permissions of a restricted user. Raises CommandError if one of its patterns is too long."""
 
-    __slots__ = ("_scopes", "free", "mask", "prefixed", "prefixes")
+    __slots__ = ("_grants", "_name", "_scopes", "limits_databases")
 
-    def __init__(self, user: User, catalogue: Catalogue) -> None:
-        self.mask: bytes | None = None  # the core's encoding of `prefixed`, `prefixes` and `free`; built lazily
-        self.prefixed: frozenset[str] = frozenset()  # commands allowed if all their keys start with one of `prefixes`
-        self.prefixes: tuple[bytes, ...] = ()
-        self._scopes = [_CompiledSelector(each, catalogue) for each in (user.root, *user.selectors)]
-        # Key commands that are allowed with any arguments, and PING.
-        self.free = frozenset[str]().union(*(each.names if each.has_all_keys else each.names & _KEYLESS for each in self._scopes))
-        for selector, scope in zip((user.root, *user.selectors), self._scopes, strict=True):
-            prefixes = tuple(pattern[:-1] for pattern, mode in selector.keys if mode == ALL and _PREFIX.fullmatch(pattern))
-            if prefixes:
-                self.prefixed, self.prefixes = scope.names, prefixes
-                break
+    def __init__(self, name: str, user: User, catalogue: Catalogue, keyspace: KeyspaceLike) -> None:
+        self._name = name
+        selectors = (user.root, *user.selectors)
+        self._scopes = tuple(_CompiledSelector(each, catalogue, keyspace) for each in selectors)
+        self._grants: dict[tuple[_CompiledSelector, ...], Grants] = {}
+        self.limits_databases = any(each.databases is not None for each in selectors)
 
-    def denial(self, entry: Command, request: Sequence[bytes]) -> Denial | None:
-        """Return why the request is denied, or None if it is allowed."""
+    def grants(self, store: str) -> Grants:
+        """Return what the user may certainly run in a store. The same object is returned while that does not change."""
+        scopes = tuple(each for each in self._scopes if each.may_use(store)) if self.limits_databases else self._scopes
+        grants = self._grants.get(scopes)
+        if grants is None:
+            grants = self._grants[scopes] = Grants(scopes)
+        return grants
+
+    def denial(self, entry: Command, request: Sequence[bytes], store: str = "") -> Denial | None:
+        """Return why the request is denied in the selected ``store``, or None. Without a store, data commands need ``alldbs``."""
         rank = index = 0
         for scope in self._scopes:
-            violation = scope.fault(entry, request)
+            violation = scope.violation(entry, request, store)
             if violation is None:
                 break
             # Report the reason from the selector that passed the most checks.
             rank, index = max((rank, index), violation)
         else:
-            return Denial(_REASONS[rank], request[index] if rank else entry.name.encode())
+            return Denial(self._name, _REASONS[rank], request[index] if index else entry.name.encode())
         refusal = "" if entry.reaches is None else entry.reaches(request)
-        if not refusal or any(scope.reads_all and scope.fault(entry, request) is None for scope in self._scopes):
+        if not refusal or any(scope.reads_all and scope.violation(entry, request, store) is None for scope in self._scopes):
             return None
-        return Denial(KEY, b"*", refusal)
+        return Denial(self._name, KEY, b"*", refusal)
 
     def may_subscribe(self, channel: bytes, *, is_pattern: bool) -> bool:
         """Return True if the user may subscribe to the channel or pattern. Patterns are compared literally."""
@@ -122,12 +144,29 @@ class Permissions:
 class _CompiledSelector:
     """A compiled selector."""
 
-    __slots__ = ("_all_read_write", "_channels", "_firsts", "_keys", "_patterns", "names", "reads_all")
+    __slots__ = (
+        "_all_read_write",
+        "_channels",
+        "_databases",
+        "_firsts",
+        "_keys",
+        "_keyspace",
+        "_names",
+        "_patterns",
+        "local",
+        "prefixes",
+        "reads_all",
+    )
 
-    def __init__(self, selector: Selector, catalogue: Catalogue) -> None:
+    def __init__(self, selector: Selector, catalogue: Catalogue, keyspace: KeyspaceLike) -> None:
         commands = catalogue.allowed(selector.commands)
-        self.names, self._firsts = commands.names, commands.firsts
+        self._names, self._firsts = commands.names, commands.firsts
+        self._keyspace = keyspace
+        # The allowed commands whose database check depends only on the selected store.
+        self.local = commands.names if selector.databases is None else commands.names - catalogue.cross_store
+        self.prefixes = tuple(pattern[:-1] for pattern, mode in selector.keys if mode == ALL and _PREFIX.fullmatch(pattern))
         # None means unrestricted.
+        self._databases = None if selector.databases is None else frozenset(selector.databases)
         self._keys = None if selector.all_keys else [(Glob(pattern).matches, mode) for pattern, mode in selector.keys]
         self._channels = None if selector.all_channels else [Glob(pattern).matches for pattern in selector.channels]
         self._patterns = selector.channels
@@ -139,10 +178,16 @@ class _CompiledSelector:
         """Whether the selector allows any access to any key."""
         return self._keys is None
 
-    def fault(self, entry: Command, request: Sequence[bytes]) -> tuple[int, int] | None:
+    def may_use(self, store: str) -> bool:
+        """Return whether an allowed database number selects a store."""
+        return self._databases is None or not self._databases.isdisjoint(self._keyspace.numbers_of(store))
+
+    def violation(self, entry: Command, request: Sequence[bytes], store: str) -> tuple[int, int] | None:
         """Return the index in `_REASONS` and the argument index of the first violation, or None if there is none."""
-        if entry.name not in self.names and not entry.before_auth and not self._has_first(entry, request):
-            return 0, 0
+        if self._databases is not None and (index := self._check_databases(self._databases, entry, request, store)) is not None:
+            return _DATABASE, index
+        if entry.name not in self._names and not entry.before_auth and not self._has_first(entry, request):
+            return _COMMAND, 0
         if entry.channels:
             return None if self._channels is None else self._check_channels(entry, request)
         if self._keys is None or not entry.has_keys:
@@ -150,14 +195,30 @@ class _CompiledSelector:
         if self._all_read_write:
             for i in key_positions(entry, request):
                 if not any(matches(request[i]) for matches, _ in self._keys):
-                    return 1, i
+                    return _KEY, i
             return None
         flags = entry.access_of(request)
         for number, i in enumerate(key_positions(entry, request)):
             needed = _required_permissions(flags[min(number, len(flags) - 1)])
             if not any(mode & needed == needed and matches(request[i]) for matches, mode in self._keys):
-                return 1, i
+                return _KEY, i
         return None
+
+    def _check_databases(self, allowed: frozenset[int], entry: Command, request: Sequence[bytes], store: str) -> int | None:
+        """Return the index of the argument that names a forbidden database, 0 if none names it, or None if all are allowed."""
+        if concerns_all_stores(entry):
+            return 0
+        if entry.databases is None:
+            return 0 if _uses_selected_store(entry) and not self.may_use(store) else None
+        for name in entry.databases(request):
+            # The command itself rejects invalid numbers. Only SELECT takes the name of a store.
+            if is_integer(name):
+                is_forbidden = 0 <= int(name) < self._keyspace.databases and int(name) not in allowed
+            else:
+                is_forbidden = entry.name == "select" and not self.may_use(name.decode("utf-8", "replace"))
+            if is_forbidden:
+                return request.index(name, 1)
+        return 0 if entry.has_keys and not self.may_use(store) else None
 
     def _has_first(self, entry: Command, request: Sequence[bytes]) -> bool:
         firsts = self._firsts.get(entry.name) if self._firsts else None
@@ -168,7 +229,7 @@ class _CompiledSelector:
             return None
         for i in range(1, 2 if entry.channels == "publish" else len(request)):
             if not self.may_subscribe(request[i], is_pattern=entry.channels == "patterns"):
-                return 2, i
+                return _CHANNEL, i
         return None
 
     def may_subscribe(self, channel: bytes, *, is_pattern: bool) -> bool:
@@ -178,15 +239,21 @@ class _CompiledSelector:
         return channel in self._patterns if is_pattern else any(matches(channel) for matches in self._channels)
 
 
+def _uses_selected_store(entry: Command) -> bool:
+    if entry.channels:
+        return False
+    return entry.has_keys or entry.everywhere or entry.name in _SLOT_QUERIES or not _DATA_CATEGORIES.isdisjoint(entry.categories)
+
+
 def _required_permissions(access: str) -> int:
     """Return the permission bits required by a key's access flags."""
     writes = any(word in access for word in ("insert", "delete", "update"))
     return (READ if "access" in access else 0) | (WRITE if writes else 0)
 
 
-def compile_permissions(user: User, catalogue: Catalogue) -> Permissions | None:
+def compile_permissions(name: str, user: User, catalogue: Catalogue, keyspace: KeyspaceLike) -> Permissions | None:
     """Compile a user's permissions; None if it is unrestricted. Raises CommandError if one of its patterns is too long."""
     for each in (user.root, *user.selectors):
-        if each.commands == (EVERYTHING,) and each.all_keys and each.all_channels:
+        if each.commands == (EVERYTHING,) and each.all_keys and each.all_channels and each.databases is None:
             return None
-    return Permissions(user, catalogue)
+    return Permissions(name, user, catalogue, keyspace)

@@ -1,4 +1,4 @@
-"""ACL users and selectors, and the parser for ACL SETUSER rules. Syntax and error texts follow Redis."""
+"""ACL users and selectors, and the parser for ACL SETUSER rules. Syntax and error texts follow Redis and Valkey."""
 
 from __future__ import annotations
 
@@ -25,9 +25,14 @@ NOTHING: Final = "-@all"
 _PREFIXES: Final = {ALL: b"~", READ: b"%R~", WRITE: b"%W~"}
 _HASH: Final = re.compile(rb"[0-9a-f]{64}")
 _SPACE: Final = re.compile(rb"[\s\0]")
-_PERMISSIONS: Final = re.compile(rb"%(R|W|RW|WR)~", re.IGNORECASE)
+_PERMISSIONS: Final = re.compile(rb"%(R|W|RW|WR)(?:~|\Z)", re.IGNORECASE)
+
+_NUMBER: Final = re.compile(rb"[+-]?[0-9]+")
+_DATABASE_MAX: Final = (1 << 31) - 1
+_NUMBER_MAX_BYTES: Final = 20
 
 _SYNTAX: Final = "Syntax error"
+_DATABASE_RANGE: Final = "The provided database ID is out of range"
 _ALL_KEYS: Final = (
     "Adding a pattern after the * pattern (or the 'allkeys' flag) is not valid and does not have any effect. "
     "Try 'resetkeys' to start with an empty list of patterns"
@@ -45,13 +50,14 @@ class RuleError(Exception):
 
 
 class Selector(msgspec.Struct, frozen=True):
-    """A set of command, key and channel permissions that must match together."""
+    """A set of command, key, channel and database permissions that must match together."""
 
     commands: tuple[str, ...] = (NOTHING,)  # rules in order; the first is ``+@all`` or ``-@all``
     keys: tuple[tuple[bytes, int], ...] = ()  # key patterns, each with its permission bits (`READ`, `WRITE`)
     channels: tuple[bytes, ...] = ()
     all_keys: bool = False  # full access to every key
     all_channels: bool = False
+    databases: tuple[int, ...] | None = None  # the allowed database numbers in order; None for all stores
 
     def format_keys(self) -> bytes:
         """Format the key rules."""
@@ -65,10 +71,17 @@ class Selector(msgspec.Struct, frozen=True):
         """Format the command rules."""
         return " ".join(self.commands).encode()
 
+    def format_databases(self) -> bytes:
+        """Format the database rule. ``alldbs`` is left out, because Redis and older nodes refuse it."""
+        if self.databases is None:
+            return b""
+        return b"db=" + b",".join(b"%d" % number for number in self.databases) if self.databases else b"resetdbs"
+
     def format(self) -> bytes:
         """Format all rules as in ACL LIST."""
         channels = self.format_channels() if self.all_channels else b"resetchannels " + self.format_channels()
-        return b" ".join(part for part in (self.format_keys(), channels.rstrip(), self.format_commands()) if part)
+        parts = (self.format_keys(), channels.rstrip(), self.format_databases(), self.format_commands())
+        return b" ".join(part for part in parts if part)
 
 
 class User(msgspec.Struct, frozen=True):
@@ -98,6 +111,11 @@ class User(msgspec.Struct, frozen=True):
 
 UNRESTRICTED_USER: Final = User(enabled=True, nopass=True, root=Selector(commands=(EVERYTHING,), all_keys=True, all_channels=True))
 """The initial state of the default user."""
+
+
+def limits_databases(rules: bytes) -> bool:
+    """Return whether formatted rules (`User.format`) contain a database rule."""
+    return any(word.startswith((b"db=", b"resetdbs")) for word in rules.split(b" "))
 
 
 def hashed(password: bytes) -> bytes:
@@ -148,10 +166,11 @@ class _SelectorBuilder:
         self._keys = dict(selector.keys)
         self._channels = dict.fromkeys(selector.channels)
         self._all_keys, self._all_channels = selector.all_keys, selector.all_channels
+        self._databases = selector.databases
 
     def selector(self) -> Selector:
-        commands = self._commands if self._catalogue is None else self._catalogue.shortened(self._commands)
-        return Selector(tuple(commands), tuple(self._keys.items()), tuple(self._channels), self._all_keys, self._all_channels)
+        keys, channels = tuple(self._keys.items()), tuple(self._channels)
+        return Selector(tuple(self._commands), keys, channels, self._all_keys, self._all_channels, self._databases)
 
     def apply(self, rule: bytes) -> None:
         """Apply one rule. Raises RuleError if it is invalid."""
@@ -160,6 +179,10 @@ class _SelectorBuilder:
             self._all_keys, self._keys = word != b"resetkeys", {}
         elif word in (b"allchannels", b"&*", b"resetchannels"):
             self._all_channels, self._channels = word != b"resetchannels", {}
+        elif word in (b"alldbs", b"resetdbs"):
+            self._databases = None if word == b"alldbs" else ()
+        elif word.startswith(b"db="):
+            self._databases = tuple(sorted({_database_number(each) for each in rule[3:].split(b",")}))
         elif word in (b"allcommands", b"+@all"):
             self._commands = [EVERYTHING]
         elif word in (b"nocommands", b"-@all"):
@@ -171,13 +194,17 @@ class _SelectorBuilder:
                 raise RuleError(_ALL_CHANNELS)
             self._channels[_pattern(rule[1:])] = None
         elif rule[:1] in (b"+", b"-"):
-            name = _text(rule)
-            error = "" if self._catalogue is None else self._catalogue.rule_error(name)
-            if error:
-                raise RuleError(error)
-            self._commands.append(name.lower())
+            self._add_command(_text(rule))
         else:
             raise RuleError(_SYNTAX)
+
+    def _add_command(self, rule: str) -> None:
+        """Append a command rule. It replaces earlier rules for the same name and for its subcommands."""
+        error = "" if self._catalogue is None else self._catalogue.rule_error(rule)
+        if error:
+            raise RuleError(error)
+        prefix = f"{rule[1:].lower()}|"
+        self._commands = [*(each for each in self._commands if not f"{each[1:]}|".startswith(prefix)), rule.lower()]
 
     def _add_key(self, rule: bytes) -> None:
         if self._all_keys:
@@ -252,6 +279,14 @@ def _password_hash(rule: bytes) -> bytes:
     if not _HASH.fullmatch(rule, 1):
         raise RuleError(_INVALID_HASH)
     return rule[1:]
+
+
+def _database_number(digits: bytes) -> int:
+    if not _NUMBER.fullmatch(digits):
+        raise RuleError(_SYNTAX)
+    if len(digits) > _NUMBER_MAX_BYTES or not 0 <= int(digits) <= _DATABASE_MAX:
+        raise RuleError(_DATABASE_RANGE)
+    return int(digits)
 
 
 def _pattern(pattern: bytes) -> bytes:

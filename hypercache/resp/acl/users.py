@@ -17,15 +17,16 @@ from hypercache.resp.acl.account import DEFAULT, GONE, Account
 from hypercache.resp.acl.catalogue import Catalogue
 from hypercache.resp.acl.log import DenialLog
 from hypercache.resp.acl.permissions import AUTH, Permissions, compile_permissions
-from hypercache.resp.acl.rules import UNRESTRICTED_USER, Selector, User, changed, hashed
+from hypercache.resp.acl.rules import UNRESTRICTED_USER, Selector, User, changed, hashed, limits_databases
 from hypercache.resp.pubsub.channels import PATTERN
-from hypercache.resp.replies import OK
+from hypercache.resp.replies import OK, error
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
 
     from hypercache.resp.context import ServerContext
     from hypercache.resp.contracts import Client, UserCommitter, UsersFile
+    from hypercache.resp.execution.blocking import BlockedClient
     from hypercache.resp.session import Session
 
 _AS_SET: Final = b"as-set"
@@ -133,6 +134,9 @@ class Users:
         rules = self.agreed.get(DEFAULT)
         return _Default() if rules is None else _Default.read(rules)
 
+    def _compile(self, name: str, user: User) -> Permissions | None:
+        return compile_permissions(name, user, self.catalogue, self._server.keyspace)
+
     # Lookup and authentication
 
     def all(self) -> list[tuple[str, User]]:
@@ -144,7 +148,7 @@ class Users:
         account = self._accounts.get(name.decode("utf-8", "replace"))
         if account is not None and not account.used:
             account.used = True
-            account.permissions = compile_permissions(account.user, self.catalogue)
+            account.permissions = self._compile(account.name, account.user)
         return account
 
     def remote_account(self, name: bytes, rules: bytes) -> Account:
@@ -155,7 +159,7 @@ class Users:
                 self._guests.clear()
             account = self._guests[name, rules] = Account(name.decode("utf-8", "replace"))
             account.user = changed(User(), rules.split(b" "), None)
-            account.permissions = compile_permissions(account.user, self.catalogue)
+            account.permissions = self._compile(account.name, account.user)
         return account
 
     def authenticate(self, session: Session, name: bytes, password: bytes) -> None:
@@ -179,10 +183,10 @@ class Users:
     def changed(self, name: str, rules: Sequence[bytes]) -> tuple[str, bytes | None, bytes]:
         """Apply rules to a user and return an entry for `Change.put`. Raises CommandError for an invalid rule."""
         account = self._accounts.get(name)
-        before = User(root=Selector(all_channels=self.all_channels)) if account is None else account.user
+        before = User(sanitizes=True, root=Selector(all_channels=self.all_channels)) if account is None else account.user
         user = changed(before, rules, self.catalogue, all_channels=self.all_channels)
         # Compiling validates the patterns.
-        compile_permissions(user, self.catalogue)
+        self._compile(name, user)
         return name, self.agreed.get(name), self._replicated_rules(name, user)
 
     def _replicated_rules(self, name: str, user: User) -> bytes:
@@ -199,6 +203,12 @@ class Users:
         found = {} if self.file is None else self.file.read(self.catalogue)
         return {name: self._replicated_rules(name, user) for name, user in found.items() if name not in self.agreed}
 
+    def check_supported(self, change: Change) -> None:
+        """Raise CommandError if a change has database rules, and some member could not parse them."""
+        refusal = self._server.unsupported.get("DATABASE_RULES")
+        if refusal and any(limits_databases(rules) for _, _, rules in change.put):
+            raise CommandError(refusal)
+
     def change(self, session: Session, make: Callable[[], Change], reply: Callable[[], bytes] = lambda: OK) -> bytes | None:
         """Change users on all nodes on behalf of a session.
 
@@ -207,6 +217,7 @@ class Users:
         invalid change.
         """
         change = make()
+        self.check_supported(change)
         keeper = self.committer
         self._changing.add(session)
         if keeper is None:
@@ -245,7 +256,7 @@ class Users:
         account.user = user
         if not account.used:
             return
-        account.permissions = None if user.root == UNRESTRICTED_USER.root else compile_permissions(user, self.catalogue)
+        account.permissions = None if user.root == UNRESTRICTED_USER.root else self._compile(account.name, user)
         for client in self._server.clients:
             session = client.session
             if session.account is not account:
@@ -255,6 +266,14 @@ class Users:
             client.refresh_session()
             if account.permissions is not None and not _subscriptions_allowed(session, account.permissions):
                 self._disconnect(client)
+            elif account.permissions is not None and session.blocked is not None:
+                self._unblock_if_denied(session.blocked, account.permissions)
+
+    def _unblock_if_denied(self, blocked: BlockedClient, permissions: Permissions) -> None:
+        denial = permissions.denial(blocked.entry, blocked.request, blocked.session.store.name)
+        if denial is not None:
+            self.denials.add(blocked.session, denial.reason, denial.name)
+            blocked.end(error(denial.line()))
 
     def _close(self, account: Account) -> None:
         """Close the connections of a deleted user."""

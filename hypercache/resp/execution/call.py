@@ -6,7 +6,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from hypercache.errors import CommandError
-from hypercache.resp.replies import error
+from hypercache.resp.replies import NIL2, NIL3, Pieces, error, null_array
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -18,6 +18,10 @@ OUT_OF_MEMORY: Final = "OOM command not allowed when used memory > 'maxmemory'."
 INTERNAL_ERROR_LINE: Final = "ERR internal error, see the node's log"
 INTERNAL_ERROR: Final = error(INTERNAL_ERROR_LINE)
 _ERROR: Final = ord("-")
+_NIL_REPLIES: Final = (NIL2, NIL3, null_array(2))
+_FRAMING_MAX_BYTES: Final = 24
+"""Upper limit on the RESP overhead of an argument, including its share of the array header."""
+
 _NOT_SLOW: Final = frozenset(("exec", "auth"))
 """Never in the slow log: a transaction's commands are logged individually, and AUTH contains a password."""
 
@@ -56,9 +60,23 @@ def call(session: Session, entry: Command, request: list[bytes], *, followed: bo
     took = observed.took_ns = observed.timer() - began
     if reply is None and note_suspended(session, entry, request):
         return None
-    if took >= observed.slow_ns and entry.name not in _NOT_SLOW:
+    if took >= observed.slow_ns and entry.name not in _NOT_SLOW and not _will_block(entry, request, reply):
         observed.note_slow(session, request, took // 1000)
+    if reply is not None:
+        note_if_large(session, request, reply, took)
     return reply
+
+
+def _will_block(entry: Command, request: list[bytes], reply: bytes | None) -> bool:
+    return entry.blocks is not None and reply in _NIL_REPLIES and entry.blocks.seconds(request) is not None
+
+
+def note_if_large(session: Session, request: list[bytes], reply: bytes | Pieces, took_ns: int = 0) -> None:
+    """Report a command to the monitor if its request or reply may reach a size threshold."""
+    monitor = session.server.monitor
+    size = len(reply) if isinstance(reply, bytes) else sum(map(len, reply))
+    if size >= monitor.reply_bytes or sum(map(len, request)) + _FRAMING_MAX_BYTES * len(request) >= monitor.request_bytes:
+        monitor.note_sizes(session, request, size, took_ns)
 
 
 def note_suspended(session: Session, entry: Command, request: list[bytes]) -> bool:

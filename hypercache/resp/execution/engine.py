@@ -7,7 +7,7 @@ from itertools import islice
 from typing import TYPE_CHECKING, Final
 
 from hypercache.limits import FORWARD_REPLIES_SLICE_BYTES, OUTPUT_PIECE_BYTES, REPLIES_PER_READ_MAX_BYTES
-from hypercache.resp.execution.call import note_suspended
+from hypercache.resp.execution.call import note_if_large, note_suspended
 from hypercache.resp.execution.deferred_reply import PendingBatch, together
 from hypercache.resp.execution.executor import Executor
 from hypercache.resp.execution.failover import closes_connection
@@ -26,6 +26,7 @@ if TYPE_CHECKING:
 
 _GETS: Final = (b"GET", b"get")
 _SETS: Final = (b"SET", b"set")
+_WAITS: Final = ("wait", "waitaof")
 
 
 class Engine(Executor):
@@ -90,7 +91,7 @@ class Engine(Executor):
     def blocked(self) -> bool:
         """Whether the command that waits is a blocking command, which may wait without limit."""
         run = self._awaited
-        return run is not None and not run.answered and (run.entries[0].blocks is not None or run.entries[0].name == "wait")
+        return run is not None and not run.answered and (run.entries[0].blocks is not None or run.entries[0].name in _WAITS)
 
     @property
     def behind(self) -> bool:
@@ -487,6 +488,10 @@ class Engine(Executor):
         _record(run.entries, server.monitor.timer() - run.since_ns)
         if isinstance(outcome, str):
             outcome = [error(outcome)] * count
+        if run.log is not None and not isinstance(outcome, bytes):
+            # Every member runs these writes, so the client's node records them.
+            for request, reply in zip(self.stalled_requests, outcome, strict=False):
+                note_if_large(session, request, reply)
         if isinstance(outcome, bytes):
             replies.append(outcome)
             outcome = ()

@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from typing import Final
 
-from hypercache.resp.commands.server.transactions import NEVER_QUEUED
+from hypercache.resp.commands.server.transactions import NEVER_QUEUED, name_after_select, selected_store
 from hypercache.resp.execution.batch import batch
 from hypercache.resp.execution.call import INTERNAL_ERROR, INTERNAL_ERROR_LINE, OUT_OF_MEMORY, perform
 from hypercache.resp.execution.internal_request import call_here
@@ -105,7 +105,7 @@ class Executor:
             if not session.server.sentinel.is_public(entry, request):
                 return self._refuse(entry, "NOAUTH Authentication required.")
             permissions = None
-        denial = None if permissions is None else permissions.denial(entry, request)
+        denial = None if permissions is None else permissions.denial(entry, request, selected_store(session))
         if denial is not None:
             session.server.users.denials.add(session, denial.reason, denial.name)
             return self._refuse(entry, denial.line())
@@ -189,6 +189,8 @@ class Executor:
         if elsewhere:
             transaction.broken = True
             return self._refuse(entry, elsewhere)
+        if entry.name == "select":
+            transaction.selected = name_after_select(self._session, request[1], selected_store(self._session))
         return transaction.queue(entry, request)
 
     @property
@@ -331,7 +333,8 @@ class Executor:
             return None
         session = self._session
         rights = session.account.permissions
-        return entry if session.authenticated and (rights is None or rights.denial(entry, request) is None) else None
+        is_permitted = rights is None or rights.denial(entry, request, session.store.name) is None
+        return entry if session.authenticated and is_permitted else None
 
     def _may_wait(self, entry: Command, request: list[bytes]) -> bool:
         """Return True if a command's reply may be deferred, whichever node owns its keys."""

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 from hypercache.errors import CommandError
 from hypercache.limits import STEP_PAUSE_SECONDS, STEP_SECONDS
-from hypercache.resp.execution.call import INTERNAL_ERROR
+from hypercache.resp.execution.call import INTERNAL_ERROR, note_if_large
 from hypercache.resp.execution.internal_request import submit
 from hypercache.resp.replies import Pieces, error
 
@@ -46,6 +46,11 @@ def run_incrementally(session: Session, args: list[bytes], walk: Walk) -> bytes 
     return None
 
 
+def _note_and_reply(session: Session, request: list[bytes], done: Done, reply: bytes | Pieces) -> None:
+    note_if_large(session, request, reply)
+    done(reply)
+
+
 class StepScheduler:
     """Round-robin scheduler for walks. The reactor provides threads; ``timer`` returns monotonic seconds."""
 
@@ -60,6 +65,7 @@ class StepScheduler:
         assert entry.steps is not None, "only such commands come here"
         store, router = session.store, session.server.router
         log, guard = store.log, store.guard
+        done = partial(_note_and_reply, session, request, done)
         if log is not None:
             refusal = log.refuses(entry, request)
             if refusal is not None:

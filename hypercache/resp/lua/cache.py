@@ -49,6 +49,7 @@ class ScriptCache:
         self._evaluated: dict[bytes, Script] = {}
         # Digests that no other node had. Each is removed when the retried request reports NOSCRIPT.
         self._not_found: set[bytes] = set()
+        self.evicted = 0
 
     def __len__(self) -> int:
         return len(self._by_digest)
@@ -139,6 +140,7 @@ class ScriptCache:
             self._evaluated[oldest.name] = oldest
         del self._by_text[oldest.text], self._by_digest[oldest.name]
         oldest.runtime.forget(oldest.known)
+        self.evicted += 1
 
 
 class _Loaded(msgspec.Struct, eq=False):

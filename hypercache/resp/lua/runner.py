@@ -359,13 +359,10 @@ class Scripting:
         if "noscript" in entry.flags and not self.allows_noscript:
             return _NOT_ALLOWED
         rights = run.caller.account.permissions
-        denial = None if rights is None else rights.denial(entry, request)
+        denial = None if rights is None else rights.denial(entry, request, run.store.name)
         if denial is not None:
             self._server.users.denials.add(run.caller, denial.reason, denial.name, context="lua")
             return denial.script_error()
-        # Other blocking commands return their timeout reply immediately.
-        if entry.blocks is not None and entry.blocks.shared and entry.blocks.seconds(request) is not None:
-            return f"{entry.name} command is not allowed with BLOCK option from scripts"
         writes = "write" in entry.flags
         if run.reads_only and (writes or entry.name in MAY_REPLICATE):
             return "Write commands are not allowed from read-only scripts."
@@ -429,8 +426,11 @@ class Scripting:
         entry = self._server.table.resolve(request)
         if entry is None:
             return None, b"Invalid command passed to redis.acl_check_cmd()"
-        rights = None if self.running is None else self.running.caller.account.permissions
-        return rights is None or rights.denial(entry, request) is None
+        if not entry.accepts(len(request)):
+            return None, b"Wrong number of args for redis.acl_check_cmd()"
+        run = self.running
+        rights = None if run is None else run.caller.account.permissions
+        return run is None or rights is None or rights.denial(entry, request, run.store.name) is None
 
     def interrupt(self) -> bytes | None:
         """Return the error that must abort the running code, or None."""

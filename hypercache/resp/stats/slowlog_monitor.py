@@ -1,9 +1,10 @@
-"""SLOWLOG and MONITOR."""
+"""SLOWLOG, COMMANDLOG and MONITOR."""
 
 from __future__ import annotations
 
 from collections import deque
 from functools import partial
+from itertools import islice
 from typing import TYPE_CHECKING, Final
 
 from hypercache.errors import CommandError
@@ -18,9 +19,14 @@ if TYPE_CHECKING:
 
     from hypercache.resp.context import ServerContext
     from hypercache.resp.session import Session
+    from hypercache.resp.stats.hot_keys import HotKeys
 
 _ARGUMENTS_MAX_COUNT: Final = 32
 _ARGUMENT_MAX_BYTES: Final = 128
+_ENTRIES_COUNT: Final = 128
+_SLOW_MICROSECONDS: Final = 10_000
+_LARGE_BYTES: Final = 1 << 20
+_NEVER: Final = 1 << 62
 _REDACTED: Final = b"(redacted)"
 _CORE_MAX_MICROSECONDS: Final = 1000
 """With a threshold below this, commands run by the compiled core may count as slow."""
@@ -43,10 +49,10 @@ def redact_secrets(request: list[bytes]) -> list[bytes]:
     name = request[0].lower()
     if name == b"auth":
         return [request[0], *[_REDACTED] * (len(request) - 1)]
-    if name == b"acl" and len(request) > 2 and request[1].lower() == b"setuser":
+    if name == b"acl" and len(request) > 2 and request[1].lower() in (b"setuser", b"getuser", b"deluser"):
         return [*request[:2], *[_REDACTED] * (len(request) - 2)]
     if name == b"config" and request[1:2] and request[1].lower() == b"set":
-        secret = (b"requirepass", b"masterauth", b"masteruser")
+        secret = (b"requirepass", b"masterauth", b"masteruser", b"primaryauth", b"primaryuser")
         return [
             *request[:2],
             *(_REDACTED if i and request[i + 1].lower() in secret else each for i, each in enumerate(request[2:])),
@@ -58,33 +64,85 @@ def redact_secrets(request: list[bytes]) -> list[bytes]:
     return request
 
 
-class CommandMonitor:
-    """A node's slow log, latency monitor and MONITOR clients."""
+class CommandLog:
+    """The latest commands whose duration or size reached a threshold. ``changed`` is called when the threshold changes."""
 
-    def __init__(self, server: ServerContext) -> None:
-        self._server = server
+    def __init__(self, threshold: int, changed: Callable[[], None]) -> None:
+        self._threshold = threshold
+        self._changed = changed
         self._next_id = 0
+        self.entries: deque[bytes] = deque(maxlen=_ENTRIES_COUNT)  # encoded, newest first
+
+    @property
+    def threshold(self) -> int:
+        """The minimum in microseconds or bytes; negative disables the log."""
+        return self._threshold
+
+    @threshold.setter
+    def threshold(self, threshold: int) -> None:
+        self._threshold = threshold
+        self._changed()
+
+    @property
+    def minimum(self) -> int:
+        """The threshold, or a value that no command reaches if the log is disabled."""
+        return _NEVER if self._threshold < 0 else min(self._threshold, _NEVER)
+
+    @property
+    def capacity(self) -> int:
+        """Maximum number of entries."""
+        return self.entries.maxlen or 0
+
+    @capacity.setter
+    def capacity(self, count: int) -> None:
+        self.entries = deque(list(self.entries)[:count], maxlen=count)
+
+    def add(self, session: Session, request: list[bytes], value: int) -> None:
+        """Record a command if ``value`` reaches the threshold."""
+        if value < self.minimum:
+            return
+        request = redact_secrets(request)
+        arguments = [
+            each
+            if len(each) <= _ARGUMENT_MAX_BYTES
+            else b"%b... (%d more bytes)" % (each[:_ARGUMENT_MAX_BYTES], len(each) - _ARGUMENT_MAX_BYTES)
+            for each in request[:_ARGUMENTS_MAX_COUNT]
+        ]
+        if len(request) > _ARGUMENTS_MAX_COUNT:
+            arguments[-1] = b"... (%d more arguments)" % (len(request) - _ARGUMENTS_MAX_COUNT + 1)
+        numbers = map(integer, (self._next_id, session.last_ms // 1000, value))
+        run = session.server.scripting.running if session.scripted else None
+        client = session if run is None else run.caller
+        self.entries.appendleft(array([*numbers, bulks(arguments), bulk(client.address.encode()), bulk(client.name)]))
+        self._next_id += 1
+
+
+def request_size(request: list[bytes]) -> int:
+    """Return the size of a request in RESP."""
+    sizes = list(map(len, request))
+    return len(f"*{len(sizes)}\r\n") + sum(sizes) + sum(map(len, map(str, sizes))) + len("$\r\n\r\n") * len(sizes)
+
+
+class CommandMonitor:
+    """A node's command logs, latency monitor, hot key tracker and MONITOR clients."""
+
+    def __init__(self, server: ServerContext, *, logs_sizes: bool = True) -> None:
+        self._server = server
         self.timer: Callable[[], int] = lambda: 0  # monotonic clock in nanoseconds
         self.took_ns = 0
-        self._slower_than = 10_000
-        self.slow_ns = self._slower_than * 1000
-        self.entries: deque[bytes] = deque(maxlen=128)  # encoded SLOWLOG GET entries, newest first
+        self.slow = CommandLog(_SLOW_MICROSECONDS, self.update_thresholds)
+        self.large_requests = CommandLog(_LARGE_BYTES if logs_sizes else -1, self.update_thresholds)
+        self.large_replies = CommandLog(_LARGE_BYTES if logs_sizes else -1, self.update_thresholds)
+        self.hot_keys: HotKeys | None = None  # the current or last session of HOTKEYS
+        # The engines call `note_slow` and `note_sizes` only for commands that reach one of these.
+        self.slow_ns = self.slow.minimum * 1000
+        self.request_bytes, self.reply_bytes = self.large_requests.minimum, self.large_replies.minimum
         self.monitors: dict[Session, None] = {}  # sessions in MONITOR mode
         self._sampler: Callable[[Session, list[bytes]], None] | None = None
         self.is_observed = False  # whether there is a MONITOR client or a sampler
         self.latencies = Latencies()
         self.reports_latencies = True  # whether INFO reports command latencies
         self.percentiles: tuple[float, ...] = (50.0, 99.0, 99.9)  # the percentiles that INFO reports
-
-    @property
-    def slower_than(self) -> int:
-        """Slow log threshold in microseconds; negative disables the log."""
-        return self._slower_than
-
-    @slower_than.setter
-    def slower_than(self, microseconds: int) -> None:
-        self._slower_than = microseconds
-        self._update_threshold()
 
     @property
     def latency_threshold(self) -> int:
@@ -94,29 +152,24 @@ class CommandMonitor:
     @latency_threshold.setter
     def latency_threshold(self, milliseconds: int) -> None:
         self.latencies.threshold_ms = milliseconds
-        self._update_threshold()
+        self.update_thresholds()
 
-    def _update_threshold(self) -> None:
-        """Recompute the minimum duration at which a command is recorded."""
-        thresholds = [self._slower_than * 1000] if self._slower_than >= 0 else []
-        if self.latencies.threshold_ms:
-            thresholds.append(self.latencies.threshold_ms * 1_000_000)
-        self.slow_ns = min(thresholds, default=1 << 62)
+    def update_thresholds(self) -> None:
+        """Recompute from which duration and sizes on the engines report a command."""
+        self.slow_ns = min(self.slow.minimum * 1000, self.latencies.threshold_ms * 1_000_000 or _NEVER, _NEVER)
+        self.request_bytes = self.large_requests.minimum
+        self.reply_bytes = 0 if self.tracks_hot_keys else self.large_replies.minimum
         self._server.choose_engine()
 
     @property
-    def capacity(self) -> int:
-        """Maximum number of slow log entries."""
-        return self.entries.maxlen or 0
-
-    @capacity.setter
-    def capacity(self, count: int) -> None:
-        self.entries = deque(list(self.entries)[:count], maxlen=count)
+    def tracks_hot_keys(self) -> bool:
+        """Whether a session of HOTKEYS is active."""
+        return self.hot_keys is not None and self.hot_keys.is_active
 
     @property
     def observes_all(self) -> bool:
         """Whether every command must be observed, however fast it is."""
-        return self.is_observed or 0 <= self._slower_than < _CORE_MAX_MICROSECONDS
+        return self.is_observed or self.tracks_hot_keys or self.slow.minimum < _CORE_MAX_MICROSECONDS
 
     def note_slow(self, session: Session, request: list[bytes], microseconds: int) -> None:
         """Record a slow command."""
@@ -125,19 +178,20 @@ class CommandMonitor:
             entry = self._server.table.resolve(request)
             event = "fast-command" if entry is not None and "fast" in entry.flags else "command"
             self.latencies.note(event, session.last_ms // 1000, microseconds // 1000)
-        if not 0 <= self._slower_than <= microseconds:
+        self.slow.add(session, request, microseconds)
+
+    def note_sizes(self, session: Session, request: list[bytes], reply_bytes: int, took_ns: int = 0) -> None:
+        """Record a command that this node has run in the logs of large requests and replies, and for HOTKEYS."""
+        request = unwrap_request(request)
+        entry = self._server.table.resolve(request)
+        # The commands of a transaction or batch are recorded individually.
+        if entry is None or entry.between_nodes or entry.name == "exec":
             return
-        arguments = [
-            each
-            if len(each) <= _ARGUMENT_MAX_BYTES
-            else b"%b... (%d more bytes)" % (each[:_ARGUMENT_MAX_BYTES], len(each) - _ARGUMENT_MAX_BYTES)
-            for each in redact_secrets(request)[:_ARGUMENTS_MAX_COUNT]
-        ]
-        if len(request) > _ARGUMENTS_MAX_COUNT:
-            arguments[-1] = b"... (%d more arguments)" % (len(request) - _ARGUMENTS_MAX_COUNT + 1)
-        numbers = map(integer, (self._next_id, session.last_ms // 1000, microseconds))
-        self.entries.appendleft(array([*numbers, bulks(arguments), bulk(session.address.encode()), bulk(session.name)]))
-        self._next_id += 1
+        request_bytes = request_size(request)
+        self.large_requests.add(session, request, request_bytes)
+        self.large_replies.add(session, request, reply_bytes)
+        if self.hot_keys is not None and not session.scripted and self.hot_keys.poll():
+            self.hot_keys.add(entry, request, took_ns, request_bytes + reply_bytes)
 
     def observe(self, session: Session, request: list[bytes]) -> None:
         """Pass a connection's command to the sampler and the MONITOR clients."""
@@ -208,11 +262,19 @@ def monitor(session: Session, args: list[bytes]) -> bytes:
 )
 def slowlog_get(session: Session, args: list[bytes]) -> bytes:
     """Reply with the latest slow commands: ``SLOWLOG GET [count]``."""
-    count = parse_int(args[2]) if len(args) > 2 else 10
+    return _latest(session.server.monitor.slow, _parse_count(args[2]) if len(args) > 2 else 10)
+
+
+def _parse_count(argument: bytes) -> int:
+    refusal = "count should be greater than or equal to -1"
+    count = parse_int(argument, refusal)
     if count < -1:
-        raise CommandError("ERR count should be greater than or equal to -1")
-    entries = list(session.server.monitor.entries)
-    return array(entries if count == -1 else entries[:count])
+        raise CommandError(f"ERR {refusal}")
+    return count
+
+
+def _latest(log: CommandLog, count: int) -> bytes:
+    return array(list(log.entries if count == -1 else islice(log.entries, count)))
 
 
 @_command(
@@ -224,7 +286,7 @@ def slowlog_get(session: Session, args: list[bytes]) -> bytes:
     direct="quiet",
 )
 def slowlog_len(session: Session, args: list[bytes]) -> bytes:
-    return integer(len(session.server.monitor.entries))
+    return integer(len(session.server.monitor.slow.entries))
 
 
 @_command(
@@ -236,7 +298,7 @@ def slowlog_len(session: Session, args: list[bytes]) -> bytes:
     direct="quiet",
 )
 def slowlog_reset(session: Session, args: list[bytes]) -> bytes:
-    session.server.monitor.entries.clear()
+    session.server.monitor.slow.entries.clear()
     return OK
 
 
@@ -258,4 +320,77 @@ slowlog = container(
         "    Reset the slowlog.",
     ),
     usage_since="6.2.0",
+)
+
+
+_LOG_TYPE: Final = "type=(SLOW|LARGE-REQUEST|LARGE-REPLY)"
+
+
+def _log_of(session: Session, kind: bytes) -> CommandLog:
+    logs = session.server.monitor
+    log = {b"slow": logs.slow, b"large-request": logs.large_requests, b"large-reply": logs.large_replies}.get(kind.lower())
+    if log is None:
+        raise CommandError("ERR type should be one of the following: slow, large-request, large-reply")
+    return log
+
+
+_commandlog = partial(command, group="server", since="8.1.0", direct="quiet")
+
+
+@_commandlog(
+    "commandlog|get",
+    4,
+    _FLAGS,
+    "Returns the latest entries of a command log.",
+    syntax=f"#count {_LOG_TYPE}",
+    complexity="O(N) for N returned entries",
+    tips="request_policy:all_nodes nondeterministic_output",
+)
+def commandlog_get(session: Session, args: list[bytes]) -> bytes:
+    count = _parse_count(args[2])
+    return _latest(_log_of(session, args[3]), count)
+
+
+@_commandlog(
+    "commandlog|len",
+    3,
+    _FLAGS,
+    "Returns the number of entries in a command log.",
+    syntax=_LOG_TYPE,
+    complexity="O(1)",
+    tips="request_policy:all_nodes response_policy:agg_sum nondeterministic_output",
+)
+def commandlog_len(session: Session, args: list[bytes]) -> bytes:
+    return integer(len(_log_of(session, args[2]).entries))
+
+
+@_commandlog(
+    "commandlog|reset",
+    3,
+    _FLAGS,
+    "Empties a command log.",
+    syntax=_LOG_TYPE,
+    complexity="O(N) for N entries",
+    tips="request_policy:all_nodes response_policy:all_succeeded",
+)
+def commandlog_reset(session: Session, args: list[bytes]) -> bytes:
+    _log_of(session, args[2]).entries.clear()
+    return OK
+
+
+commandlog = container(
+    "commandlog",
+    "A container for the logs of slow commands, large requests and large replies.",
+    (commandlog_get, commandlog_len, commandlog_reset),
+    group="server",
+    since="8.1.0",
+    usage=(
+        "GET <count> (SLOW|LARGE-REQUEST|LARGE-REPLY)",
+        "    Return the latest <count> entries, or all for -1. An entry has an ID, a Unix time, the",
+        "    duration in microseconds or the size in bytes, the arguments, and the client's address and name.",
+        "LEN (SLOW|LARGE-REQUEST|LARGE-REPLY)",
+        "    Return the number of entries.",
+        "RESET (SLOW|LARGE-REQUEST|LARGE-REPLY)",
+        "    Remove all entries.",
+    ),
 )

@@ -43,8 +43,7 @@ def node_parameters(
             *_of_clients(server, limits, settings),
             *_of_scripts(server.scripting),
             *_of_users(server),
-            _number("slowlog-log-slower-than", server.monitor, "slower_than", -1),
-            _number("slowlog-max-len", server.monitor, "capacity"),
+            *_of_command_logs(server.monitor),
             _number("latency-monitor-threshold", server.monitor, "latency_threshold"),
             *_of_latencies(server.monitor),
             _number("tracking-table-max-keys", server.trackers, "max_keys", highest=_LONG_MAX),
@@ -135,6 +134,21 @@ def _of_scripts(scripting: Scripting) -> list[Parameter]:
 
     threshold = Parameter("busy-reply-threshold", lambda: str(round(scripting.busy_after * 1000)), set_busy_after)
     return [threshold, _alias(threshold, "lua-time-limit")]
+
+
+def _of_command_logs(monitor: CommandMonitor) -> list[Parameter]:
+    slower_than = _number("slowlog-log-slower-than", monitor.slow, "threshold", -1, _LONG_MAX)
+    max_len = _number("slowlog-max-len", monitor.slow, "capacity")
+    return [
+        slower_than,
+        max_len,
+        _alias(slower_than, "commandlog-execution-slower-than"),
+        _alias(max_len, "commandlog-slow-execution-max-len"),
+        _number("commandlog-request-larger-than", monitor.large_requests, "threshold", -1, _LONG_MAX),
+        _number("commandlog-large-request-max-len", monitor.large_requests, "capacity"),
+        _number("commandlog-reply-larger-than", monitor.large_replies, "threshold", -1, _LONG_MAX),
+        _number("commandlog-large-reply-max-len", monitor.large_replies, "capacity"),
+    ]
 
 
 def _of_latencies(monitor: CommandMonitor) -> list[Parameter]:

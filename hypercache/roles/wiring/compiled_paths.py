@@ -98,7 +98,7 @@ def _commands(server: ServerContext, *, reads_suffice: bool = False) -> Iterator
     """Yield why the core runs no commands, or not all of some store."""
     if server.core is not None and server.core.paused:
         if server.monitor.observes_all:
-            yield "MONITOR or a very low slowlog-log-slower-than observes every command"
+            yield "MONITOR, HOTKEYS or a very low slowlog-log-slower-than observes every command"
         yield "writes are refused" if server.write_refusal else "commands are paused"
     keyspace: Any = server.keyspace
     for store in keyspace.all_stores():

@@ -40,6 +40,7 @@ _log = Logger()
 _MANIFEST_NAME: Final = f"{STORES_DIRECTORY}.json"
 LOADING: Final = "LOADING HyperCache is reading its stores from the disk"
 _PROGRESS_SECONDS: Final = 5.0
+_SCRIPT_POLL_SECONDS: Final = 0.01
 _REDIS_FILES: Final = ("dump.rdb", "appendonly.aof", "appendonlydir")
 _KEPT: Final = ("snapshot", "log")
 _Result = TypeVar("_Result")
@@ -325,6 +326,17 @@ class LocalPersistence:
         self._changes.drain()
         assert self._saver is not None, "the stores are read first"
         self._saver.save(told, hurried=hurried)
+
+    def sync(self, done: Callable[[bool], None]) -> None:
+        """Make all changes so far durable. ``done`` gets False if there is no log, or the disk is full."""
+        log = self._log
+        if log is None:
+            done(False)
+        elif self._changes.script_suspended():
+            # The log holds back all local changes until the script ends.
+            self._reactor.callLater(_SCRIPT_POLL_SECONDS, self.sync, done)
+        else:
+            log.sync(lambda error: done(error is None))
 
     def shutdown(self, save: bool | None) -> None:
         """Stop the node."""

@@ -461,3 +461,25 @@ def test_small_change_to_a_large_value_is_logged_as_a_command(kind: str, saved: 
     written = told(disk) if saved else told(disk)[before:]
     assert sum(len(record.value) for record in written) < 1000
     assert node.again(*ALWAYS).held() == node.held()
+
+
+@pytest.mark.parametrize("fsync", ["always", "everysec", "no"])
+def test_sync_reports_success_only_after_an_fsync_that_covers_the_earlier_changes(fsync: str) -> None:
+    disk = SimulatedDisk()
+    node = StoreNode(disk, "mode=log", f"fsync={fsync}")
+    syncs, results = disk.syncs, []
+    for key in (b"a", b"b"):
+        node.store.put(key, b"value")
+        node.kept.sync(results.append)
+        node.turn()
+    assert results == []
+    node.journal.work()
+    assert (results, disk.syncs) == ([True], syncs + 1)
+    node.work()
+    assert (results, disk.syncs) == ([True, True], syncs + 2)
+
+
+def test_sync_fails_without_a_log() -> None:
+    results: list[bool] = []
+    StoreNode(SimulatedDisk(), "mode=snapshot").kept.sync(results.append)
+    assert results == [False]

@@ -1,4 +1,7 @@
-"""ACL commands and permission checks, compared byte for byte with redis-server."""
+"""ACL commands and permission checks, compared byte for byte with Redis 8.
+
+The comparison with Redis 7.0, which is always installed, leaves out what Redis 7.2 changed.
+"""
 
 from __future__ import annotations
 
@@ -10,6 +13,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from hypercache.resp.parser import split_quoted
+from tests.conftest import newer_server, redis_server
 from tests.resp.client_port import Door
 from tests.resp.exchange import SocketClient
 
@@ -38,18 +42,36 @@ def lines_of(talk: str) -> Iterator[tuple[str, list[bytes]]]:
 
 
 def shown(reply: bytes) -> bytes:
-    """Normalize a reply: drop ages, IDs, versions and client info, and sort the per-command rules."""
-    reply = re.sub(rb"([+-]@all) ([^\r)]*)", lambda match: match[1] + b" " + b" ".join(sorted(match[2].split())), reply)
-    reply = re.sub(rb"(\r\nid\r\n):\d+", rb"\1", reply)
-    reply = re.sub(rb"(\r\nversion\r\n)\$\d+\r\n[^\r]*", rb"\1", reply)
-    reply = re.sub(rb"(age-seconds\r\n)\$\d+\r\n[^\r]*", rb"\1", reply)
-    return re.sub(rb"(client-info\r\n)\$\d+\r\n[^\r]*", rb"\1", reply)
+    """Normalize a reply: drop times, IDs, versions, client info, and what Redis 8 added."""
+    reply = reply.partition(b"modules\r\n")[0].replace(b", with args beginning with: \r", b"\r").replace(b"Prints", b"Print")
+    reply = reply.replace(b"*22\r\n$8\r\nkeyspace", b"*21\r\n$8\r\nkeyspace").replace(b"$5\r\narray\r\n", b"")
+    reply = re.sub(rb"(\r\n(?:id|entry-id|timestamp-[a-z-]+)\r\n):\d+", rb"\1", reply)
+    return re.sub(rb"(\r\n(?:version|age-seconds|client-info)\r\n)\$\d+\r\n[^\r]*", rb"\1", reply)
+
+
+CHANGED_IN_7_2 = (
+    (rb"[*$]\d+\r\n", b""),
+    (rb"([+-]@all) [^\r)(]*[^\r)( ]", rb"\1"),
+    (rb"(?<!-)sanitize-payload( |\r\n)", b""),
+    (rb"(entry-id|timestamp-[a-z-]+)\r\n\r\n", b""),
+    (rb"(The user executing the script|ACL failure in script:).*?(?= script: |\r)", b"denied"),
+    (rb"([Tt]his user|User \S+) has no", b"No"),
+    (rb"one of the (key|channel)s used as arguments", rb"a \1"),
+)
+
+
+def common(reply: bytes) -> bytes:
+    """Reduce a normalized reply to what Redis 7.0 and later versions have in common."""
+    for pattern, replacement in CHANGED_IN_7_2:
+        reply = re.sub(pattern, replacement, reply)
+    return reply
 
 
 class Servers:
     """Redis and HyperCache, each with an operator and a second client."""
 
-    def __init__(self, port: int) -> None:
+    def __init__(self, port: int, *, is_exact: bool) -> None:
+        self._is_exact = is_exact
         self.redis = {"a": SocketClient(port), "u": SocketClient(port)}
         door = Door(2)
         self.ours = dict(zip("au", door.clients, strict=True))
@@ -60,7 +82,8 @@ class Servers:
 
     def both(self, who: str, args: list[bytes]) -> tuple[bytes, bytes]:
         self.clock.now_ms = int(time.time() * 1000)
-        return shown(self.redis[who].run(*args)), shown(self.ours[who].run(*args))
+        theirs, ours = shown(self.redis[who].run(*args)), shown(self.ours[who].run(*args))
+        return (theirs, ours) if self._is_exact else (common(theirs), common(ours))
 
     def close(self) -> None:
         operator = self.redis["a"]
@@ -71,9 +94,15 @@ class Servers:
             client.close()
 
 
-@pytest.fixture
-def servers(redis_port: int) -> Iterator[Servers]:
-    servers = Servers(redis_port)
+@pytest.fixture(scope="module")
+def redis8_port(tmp_path_factory: pytest.TempPathFactory) -> Iterator[int]:
+    with redis_server(newer_server("Redis"), tmp_path_factory.mktemp("redis")) as port:
+        yield port
+
+
+@pytest.fixture(params=["redis_port", "redis8_port"])
+def servers(request: pytest.FixtureRequest) -> Iterator[Servers]:
+    servers = Servers(request.getfixturevalue(request.param), is_exact=request.param == "redis8_port")
     yield servers
     servers.close()
 

@@ -27,7 +27,7 @@ def test_acl_change_applies_to_open_connections_immediately() -> None:
     other.run("auth", "u", "x")
     assert other.run("set", "k", "1") == OK
     rules(door, "setuser u -set")
-    assert other.run("set", "k", "1").startswith(b"-NOPERM this user has no permissions to run the 'set' command")
+    assert other.run("set", "k", "1").startswith(b"-NOPERM User u has no permissions to run the 'set' command")
     rules(door, "setuser u +set")
     assert other.run("set", "k", "1") == OK
 
@@ -89,7 +89,7 @@ def test_forwarded_script_runs_with_its_users_permissions() -> None:
     client = EngineClient()
     script = "return redis.pcall('get','k')"
     asked = ("hypercache.as", "u", "on nopass ~a +@all", 1, "a", "eval", script, 1, "a")
-    assert b"can't access at least one of the keys" in client.run(*asked)
+    assert b"No permissions to access a key" in client.run(*asked)
     # Later commands run as the original user again.
     assert client.run("get", "k") == b"$-1\r\n"
     assert client.run("hypercache.as", "u", "on ~* +@all", 0, "get", "k") == b"-ERR not a script command\r\n"
@@ -97,7 +97,7 @@ def test_forwarded_script_runs_with_its_users_permissions() -> None:
 
 def test_denials_are_counted_and_secrets_are_redacted() -> None:
     client = EngineClient()
-    client.server.monitor.slower_than = 0
+    client.server.monitor.slow.threshold = 0
     client.run("acl", "setuser", "u", "on", ">hidden", "+info", "+slowlog")
     client.run("hypercache.as", "u", "on #" + "ab" * 32, 0, "eval", "return 1", 0)
     for args in (("auth", "u", "wrong"), ("auth", "u", "hidden"), ("get", "k"), ("get", "k")):

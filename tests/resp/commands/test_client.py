@@ -32,7 +32,7 @@ def test_client_list_shows_connection_state() -> None:
     assert (first["id"], first["name"], first["lib-name"], first["lib-ver"]) == ("1", "worker", "redis-py", "8.0")
     assert (first["age"], first["idle"], first["cmd"]) == ("5", "5", "client|setinfo")
     assert (second["id"], second["db"], second["idle"], second["cmd"]) == ("2", "3", "0", "client|list")
-    assert listed(two.run("client", "info")) == [second | {"cmd": "client|info"}]
+    assert listed(two.run("client", "info")) == [second | {"cmd": "client|info", "tot-cmds": str(int(second["tot-cmds"]) + 1)}]
     assert [client["id"] for client in listed(two.run("client", "list", "id", 2, 99))] == ["2"]
     assert listed(two.run("client", "list", "type", "replica")) == []
 

@@ -179,6 +179,9 @@ def test_info_includes_registered_sections_and_filters_by_name(client: EngineCli
         "blocked_clients",
         "clients_in_timeout_table",
         "tracking_clients",
+        "paused_reason",
+        "paused_actions",
+        "paused_timeout_milliseconds",
     }
 
 
@@ -290,3 +293,38 @@ def test_instantaneous_rates_use_recent_samples(client: EngineClient) -> None:
         rates.sample(NOW_MS + 100 * tenth, 10 * tenth, 0, 1024 * tenth)
     shown = info(client, "stats")
     assert (shown["instantaneous_ops_per_sec"], shown["instantaneous_output_kbps"]) == ("100", "10.00")
+
+
+def test_info_hello_and_lua_report_the_same_version() -> None:
+    client = EngineClient()
+    assert b"redis_version:7.4.0\r\n" in client.run("INFO", "server")
+    assert b"version\r\n$5\r\n7.4.0\r\n" in client.run("HELLO")
+    assert client.run("EVAL", "return {redis.REDIS_VERSION, server.REDIS_VERSION_NUM}", 0) == b"*2\r\n$5\r\n7.4.0\r\n:459776\r\n"
+
+
+@pytest.mark.parametrize(
+    ("line", "reply"),
+    [
+        *((line, b"$-1\r\n") for line in ("BLPOP k 0", "BRPOP k 0", "BZPOPMIN k 0", "BZPOPMAX k 0", "BLMOVE k l LEFT LEFT 0")),
+        *((line, b"$-1\r\n") for line in ("BRPOPLPUSH k l 0", "BLMPOP 0 1 k LEFT", "XREAD BLOCK 0 STREAMS k $")),
+        ("BLPOP list 0", b"*2\r\n$4\r\nlist\r\n$1\r\na\r\n"),
+        ("WAIT 1 0", b":0\r\n"),
+        ("WAITAOF 0 1 0", b"*2\r\n:0\r\n:0\r\n"),
+    ],
+)
+def test_blocking_commands_return_at_once_in_a_script(line: str, reply: bytes) -> None:
+    client = EngineClient()
+    client.run("RPUSH", "list", "a")
+    assert client.run("EVAL", "return redis.call(unpack(ARGV))", 0, *line.split()) == reply
+
+
+@pytest.mark.parametrize(
+    ("script", "text"),
+    [
+        ("redis.log(9, 'y')", b"Invalid log level."),
+        ("redis.set_repl()", b"redis.set_repl() requires one argument."),
+        ("redis.acl_check_cmd('get')", b"Wrong number of args for redis.acl_check_cmd()"),
+    ],
+)
+def test_script_errors_that_changed_after_redis_7_0_have_their_current_text(script: str, text: bytes) -> None:
+    assert EngineClient().run("EVAL", script, 0).startswith(b"-ERR " + text)

@@ -57,7 +57,6 @@ REQUESTS = (
     ("eval", "return redis.call('sort', 'L', 'by', 'x')", 0),
     ("eval", "return redis.call('eval', 'return 1', 0)", 0),
     ("eval", "return redis.call('multi')", 0),
-    ("eval", "return redis.call('blpop', 'L', 0)", 0),
     ("eval", "return redis.call('CONFIG', 'get', 'nothing')", 0),
     ("eval", "return redis.call('ping', 'x')", 0),
     ("eval", "return redis.call('echo', 'a\\0b')", 0),

@@ -2,9 +2,10 @@
 
 import re
 
+import hiredis
 import pytest
 
-from tests.resp.exchange import EngineClient
+from tests.resp.exchange import EngineClient, request
 
 
 @pytest.fixture
@@ -17,11 +18,11 @@ def client():
 
 def slow(client):
     client.run("slowlog", "reset")
-    client.server.monitor.slower_than = 0
+    client.server.monitor.slow.threshold = 0
 
 
 def shown(client, count=1):
-    client.server.monitor.slower_than = -1
+    client.server.monitor.slow.threshold = -1
     return client.run("slowlog", "get", count)
 
 
@@ -49,7 +50,7 @@ def test_slowlog_truncates_long_arguments_and_redacts_secrets(client):
 
 def test_slowlog_length_is_limited(client):
     slow(client)
-    client.server.monitor.capacity = 3
+    client.server.monitor.slow.capacity = 3
     for _ in range(5):
         client.run("ping")
     assert client.run("slowlog", "len") == b":3\r\n"
@@ -74,7 +75,7 @@ def test_a_monitor_sees_the_commands_of_others_and_no_password(client):
 def test_latency_records_one_sample_per_second_above_the_threshold() -> None:
     client = EngineClient()
     observed = client.server.monitor
-    observed.slower_than = 40_000
+    observed.slow.threshold = 40_000
     observed.latency_threshold = 10
     assert observed.slow_ns == 10_000_000
     seconds = client.session.last_ms // 1000
@@ -96,3 +97,41 @@ def test_reset_ends_monitor_mode(client):
     client.run("echo", "x")
     client.run("reset")
     assert [b"reset" in line for line in client.seen] == [False]
+
+
+def logged(client, kind):
+    """Return the size and command name of each entry of a command log, oldest first."""
+    reader = hiredis.Reader()
+    reader.feed(client.run("commandlog", "get", -1, kind))
+    return [(entry[2], entry[3][0]) for entry in reversed(reader.gets())]
+
+
+@pytest.mark.parametrize("in_transaction", [False, True])
+@pytest.mark.parametrize("threshold", [500, 1 << 20])
+def test_large_requests_and_replies_are_logged_without_leaving_the_compiled_engine(client, threshold, in_transaction):
+    monitor, value = client.server.monitor, "x" * threshold
+    monitor.large_requests.threshold = monitor.large_replies.threshold = threshold
+    assert not monitor.observes_all
+    commands = [("set", "k", value), ("get", "k"), ("strlen", "k"), ("lcs", "k", "none"), ("echo", value), ("set", "small", "v")]
+    for each in [("multi",), *commands, ("exec",)] if in_transaction else commands:
+        client.run(*each)
+    reply_size = len(f"${threshold}\r\n{value}\r\n")
+    assert logged(client, "large-reply") == [(reply_size, b"get"), (reply_size, b"echo")]
+    assert logged(client, "large-request") == [(len(request(*commands[i])), commands[i][0].encode()) for i in (0, 4)]
+    assert client.run("commandlog", "reset", "large-reply") == b"+OK\r\n"
+    assert client.raw(b"commandlog len large-reply\r\ncommandlog len large-request\r\n") == b":0\r\n:2\r\n"
+
+
+def test_command_of_a_script_is_logged_with_the_name_of_the_caller(client):
+    client.run("client", "setname", "job")
+    client.run("set", "k", "x" * 500)
+    client.server.monitor.large_replies.threshold = 500
+    client.run("eval", "return redis.call('get', 'k')", 0)
+    assert logged(client, "large-reply") == [(508, b"get"), (508, b"eval")]
+    assert client.run("commandlog", "get", -1, "large-reply").count(b"job") == 2
+
+
+def test_commandlog_slow_is_the_slow_log(client):
+    slow(client)
+    client.run("ping")
+    assert shown(client) == client.run("commandlog", "get", 1, "slow") != b"*0\r\n"

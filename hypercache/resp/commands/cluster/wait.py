@@ -1,15 +1,20 @@
-"""WAIT: counts the replicas that have a client's writes, by querying every node that accepts writes."""
+"""WAIT and WAITAOF: count the copies of a client's writes, by querying every node that accepts writes.
+
+For WAITAOF, each of these nodes syncs its own log, and then asks the replicas that have acknowledged its writes to sync theirs.
+"""
 
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, Protocol
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
 
 from hypercache.errors import CommandError
+from hypercache.levels import RAFT
 from hypercache.resp.arguments import parse_int
-from hypercache.resp.replies import ZERO, integer
+from hypercache.resp.replies import ONE, ZERO, array, integer
+from hypercache.resp.reply_scanner import elements
 from hypercache.resp.session import Session
-from hypercache.resp.table import command
+from hypercache.resp.table import Command, command
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -17,7 +22,12 @@ if TYPE_CHECKING:
     from hypercache.resp.context import ServerContext
     from hypercache.resp.contracts import StoreLike
 
+    Confirm = Callable[[set[int], Callable[[set[int]], None]], None]
+
 _COPIED: Final = "hypercache.copied"
+_DURABLE: Final = "hypercache.durable"
+_FSYNC: Final = "hypercache.fsync"
+_ALL: Final = 1 << 30
 
 _RESPONSE_SECONDS: Final = 0.25
 """A queried node responds after this time, even if it still waits for acks."""
@@ -40,20 +50,43 @@ class ReplicationProgress(Protocol):
     def always(self, store: Any) -> int | None:
         """Return the number of other nodes guaranteed to have every acknowledged write, or None if they must be queried."""
 
-    def count(self, store: Any, wanted: int, seconds: float, done: Callable[[int], None]) -> None:
-        """Count the other nodes that have all local writes so far. May stop once ``wanted`` is reached."""
+    def count(self, store: Any, wanted: int, seconds: float, done: Callable[[int], None], confirm: Confirm | None = None) -> None:
+        """Count the other nodes that have all local writes so far, and that ``confirm`` accepts. May stop at ``wanted``."""
+
+
+class Copies(NamedTuple):
+    """Where writes are known to be."""
+
+    local: int  # 1 if they are on the disks of the nodes that ran them; always 0 for WAIT
+    replicas: int
+
+    def encode(self) -> bytes:
+        """Return the reply of WAITAOF."""
+        return array([integer(self.local), integer(self.replicas)])
+
+
+_NOWHERE: Final = Copies(0, 0)
+
+
+class _Query(NamedTuple):
+    """What waiters must have in common to share a query."""
+
+    store: StoreLike
+    durable: bool
+    writer: int  # the node to query; 0 for all
 
 
 class _Waiter:
-    """A client blocked in WAIT."""
+    """A client blocked in WAIT or WAITAOF."""
 
-    __slots__ = ("done", "reached", "since_ms", "timer", "wanted")
+    __slots__ = ("done", "reached", "session", "since_ms", "timer", "wanted")
 
-    def __init__(self, wanted: int, since_ms: int, done: Callable[[int], None]) -> None:
-        self.wanted = wanted  # required number of replicas
-        self.since_ms = since_ms  # time of the client's previous WAIT, or of its connect; Unix milliseconds
-        self.reached = 0  # replica count from the last query
-        self.done: Callable[[int], None] | None = done  # receives the replica count; None once called
+    def __init__(self, session: Session, wanted: Copies, since_ms: int, done: Callable[[Copies], None]) -> None:
+        self.session = session
+        self.wanted = wanted
+        self.since_ms = since_ms  # time of the client's previous such command, or of its connect; Unix milliseconds
+        self.reached = _NOWHERE  # the result of the last query
+        self.done: Callable[[Copies], None] | None = done  # None once called
         self.timer: Any = None  # the timeout call; None to wait forever
 
     def end(self) -> None:
@@ -65,7 +98,7 @@ class _Waiter:
 
 
 class WaitService:
-    """Serves WAIT. One query covers all clients that arrived since the previous query.
+    """Serves WAIT and WAITAOF. One query covers all clients that arrived since the previous query.
 
     A query goes to all nodes, or only to the primary of an unsharded store, so that a failed replica does not delay it.
     """
@@ -74,9 +107,8 @@ class WaitService:
         self.written = written
         self._server = server
         self._clock = clock
-        # Both by store and by the node to query; 0 for all.
-        self._waiting: dict[tuple[StoreLike, int], list[_Waiter]] = {}
-        self._querying: set[tuple[StoreLike, int]] = set()
+        self._waiting: dict[_Query, list[_Waiter]] = {}
+        self._querying: set[_Query] = set()
 
     def known(self, session: Session) -> int | None:
         """Return the replica count for a client's writes if it is known without a query, otherwise None."""
@@ -88,62 +120,123 @@ class WaitService:
             return 0
         return guaranteed
 
-    def wait(self, session: Session, count: int, timeout_ms: int, done: Callable[[int], None]) -> None:
-        """Wait until ``count`` other nodes have a client's writes (timeout 0: forever). Call ``done`` once with the count."""
+    def wait(self, session: Session, wanted: Copies, timeout_ms: int, done: Callable[[Copies], None], *, durable: bool) -> None:
+        """Wait until a client's writes have the ``wanted`` copies (timeout 0: forever). Call ``done`` once with the result."""
         store = session.store
-        since_ms, session.copied_ms = session.copied_ms, store.now_ms
-        waiter = _Waiter(min(count, self.written.most(store)), since_ms, done)
+        if durable:
+            since_ms, session.synced_ms = session.synced_ms, store.now_ms
+        else:
+            since_ms, session.copied_ms = session.copied_ms, store.now_ms
+        waiter = _Waiter(session, Copies(wanted.local, min(wanted.replicas, self.written.most(store))), since_ms, done)
         if timeout_ms:
             waiter.timer = self._clock.callLater(timeout_ms / 1000, waiter.end)
-        self._enqueue(store, [waiter])
+        self._enqueue(store, durable, [waiter])
 
-    def _enqueue(self, store: StoreLike, waiters: list[_Waiter]) -> None:
-        writers = [self.written.sole_writer(store, waiter.since_ms) for waiter in waiters]
-        for waiter, writer in zip(waiters, writers, strict=True):
-            self._waiting.setdefault((store, writer), []).append(waiter)
-        for writer in set(writers):
-            self._query(store, writer)
+    def count_durable(self, store: StoreLike, wanted: int, done: Callable[[Copies], None]) -> None:
+        """Make this node's writes durable, here and on the replicas that have them. Call ``done`` once with the result."""
 
-    def _query(self, store: StoreLike, writer: int) -> None:
-        """Start a query for all waiters, unless one is in flight."""
-        if (store, writer) in self._querying:
-            return
-        waiters = [waiter for waiter in self._waiting.pop((store, writer), ()) if waiter.done is not None]
-        if not waiters:
-            return
-        self._querying.add((store, writer))
-        router = self._server.router
-        assert router is not None, "a node with replicas has a router"
-        wanted = max(waiter.wanted for waiter in waiters)
-        counts: list[int] = []
+        def confirm(nodes: set[int], confirmed: Callable[[set[int]], None]) -> None:
+            pending, synced = set(nodes), set[int]()
 
-        def on_count(replicas: int) -> None:
-            counts.append(replicas)
-            if len(counts) == 2:
-                self._on_result(store, writer, waiters, min(counts))
+            def on_reply(node: int, replies: list[bytes]) -> None:
+                pending.remove(node)
+                if replies == [ONE]:
+                    synced.add(node)
+                if not pending:
+                    confirmed(synced)
 
-        internal = Session(0, self._server.keyspace, self._server, store.now_ms)
+            for node in nodes:
+                self._send(store, fsync, [_FSYNC.encode()], partial(on_reply, node), node)
+            if not nodes:
+                confirmed(synced)
+
+        def on_synced(is_synced: bool) -> None:
+            # Any of the replicas may lack a log, so all of them are needed.
+            needed = self.written.most(store) if wanted else 0
+            self.written.count(store, needed, _RESPONSE_SECONDS, lambda count: done(Copies(int(is_synced), count)), confirm)
+
+        _sync_log(self._server, on_synced)
+
+    def _send(self, store: StoreLike, entry: Command, request: list[bytes], done: Callable[[list[bytes]], None], node: int) -> None:
+        server = self._server
+        assert server.router is not None, "a node with this service has a router"
+        internal = Session(0, server.keyspace, server, store.now_ms)
         internal.trust()
         internal.store = store
-        self.written.count(store, wanted, _RESPONSE_SECONDS, on_count)
-        request = [_COPIED.encode(), b"%d" % wanted]
-        router.run_on_others(internal, copied, request, lambda replies: on_count(_min_count(replies)), writer)
+        server.router.run_on_others(internal, entry, request, done, node)
 
-    def _on_result(self, store: StoreLike, writer: int, waiters: list[_Waiter], reached: int) -> None:
+    def _enqueue(self, store: StoreLike, durable: bool, waiters: list[_Waiter]) -> None:
+        queries = [_Query(store, durable, self.written.sole_writer(store, waiter.since_ms)) for waiter in waiters]
+        for waiter, query in zip(waiters, queries, strict=True):
+            self._waiting.setdefault(query, []).append(waiter)
+        for query in set(queries):
+            self._start(query)
+
+    def _start(self, query: _Query) -> None:
+        """Start a query for all its waiters, unless one is in flight."""
+        if query in self._querying:
+            return
+        waiters = [waiter for waiter in self._waiting.pop(query, ()) if waiter.done is not None]
+        if not waiters:
+            return
+        self._querying.add(query)
+        store, wanted = query.store, max(waiter.wanted.replicas for waiter in waiters)
+        results: list[Copies] = []
+
+        def on_result(result: Copies) -> None:
+            results.append(result)
+            if len(results) == 2:
+                self._finish(query, waiters, _least(results))
+
+        if query.durable:
+            self.count_durable(store, wanted, on_result)
+        else:
+            self.written.count(store, wanted, _RESPONSE_SECONDS, lambda count: on_result(Copies(0, count)))
+        entry = durable_copies if query.durable else copied
+        request = [entry.name.encode(), b"%d" % wanted]
+        self._send(store, entry, request, lambda replies: on_result(_least(list(map(_decode, replies)))), query.writer)
+
+    def _finish(self, query: _Query, waiters: list[_Waiter], reached: Copies) -> None:
         for waiter in waiters:
-            lost = self.written.may_have_lost(store, waiter.since_ms)
-            waiter.reached = 0 if lost else reached
-            if lost or reached >= waiter.wanted:
+            lost = self.written.may_have_lost(query.store, waiter.since_ms)
+            waiter.reached = _NOWHERE if lost else reached
+            is_met = reached.local >= waiter.wanted.local and reached.replicas >= waiter.wanted.replicas
+            if lost or is_met or waiter.session.closing:
                 waiter.end()
-        self._querying.discard((store, writer))
-        self._query(store, writer)
+        self._querying.discard(query)
+        self._start(query)
         if remaining := [waiter for waiter in waiters if waiter.done is not None]:
-            self._clock.callLater(_RETRY_SECONDS, self._enqueue, store, remaining)
+            self._clock.callLater(_RETRY_SECONDS, self._enqueue, query.store, query.durable, remaining)
 
 
-def _min_count(replies: list[bytes]) -> int:
-    """Return the minimum count. A node that did not respond counts as 0."""
-    return min((int(reply[1:]) if reply.startswith(b":") else 0 for reply in replies), default=1 << 30)
+def _decode(reply: bytes) -> Copies:
+    """Decode a node's response. An error, such as that of an older node or of one that did not respond, counts as no copy."""
+    if reply.startswith(b"*"):
+        return Copies(*(int(each[1:]) for each in elements(reply)))
+    return Copies(0, int(reply[1:])) if reply.startswith(b":") else _NOWHERE
+
+
+def _least(results: list[Copies]) -> Copies:
+    return Copies(min((each.local for each in results), default=1), min((each.replicas for each in results), default=_ALL))
+
+
+def _sync_log(server: ServerContext, done: Callable[[bool], None]) -> None:
+    if server.saving is None:
+        done(False)
+    else:
+        server.saving.sync(done)
+
+
+def _parse_timeout(argument: bytes) -> int:
+    timeout_ms = parse_int(argument, "timeout is not an integer or out of range")
+    if timeout_ms < 0:
+        raise CommandError("ERR timeout is negative")
+    return timeout_ms
+
+
+def _may_block(session: Session, args: list[bytes]) -> bool:
+    """Return False inside a transaction or script."""
+    return session.current_request is args and not session.scripted
 
 
 _command = partial(command, group="generic")
@@ -152,7 +245,7 @@ _command = partial(command, group="generic")
 @_command(
     "wait",
     3,
-    "noscript",
+    "",
     "Waits until writes have reached replicas.",
     since="3.0.0",
     belongs="connection",
@@ -163,17 +256,50 @@ _command = partial(command, group="generic")
 def wait(session: Session, args: list[bytes]) -> bytes | None:
     """Wait for replicas: ``WAIT numreplicas milliseconds``. Replies with their number, at once if there can be none."""
     count = parse_int(args[1])
-    timeout_ms = parse_int(args[2], "timeout is not an integer or out of range")
-    if timeout_ms < 0:
-        raise CommandError("ERR timeout is negative")
+    timeout_ms = _parse_timeout(args[2])
     copies = session.server.copies
-    if copies is None or session.current_request is not args:
-        # WAIT does not block inside a transaction.
+    if copies is None or not _may_block(session, args):
         return ZERO
     known = copies.known(session)
     if known is not None:
         return integer(known)
-    session.later = lambda done: copies.wait(session, count, timeout_ms, lambda reached: done(integer(reached)))
+    session.later = lambda done: copies.wait(
+        session, Copies(0, count), timeout_ms, lambda reached: done(integer(reached.replicas)), durable=False
+    )
+    return None
+
+
+@_command(
+    "waitaof",
+    4,
+    "blocking",
+    "Waits until writes are on the disks of their primaries and replicas.",
+    since="7.2.0",
+    belongs="connection blocking",
+    syntax="#numlocal #numreplicas #timeout",
+    complexity="O(N^2) messages for N nodes, shared by concurrent clients",
+    tips="request_policy:all_shards response_policy:agg_min",
+)
+def waitaof(session: Session, args: list[bytes]) -> bytes | None:
+    """Wait for fsync: ``WAITAOF numlocal numreplicas milliseconds``. Replies with both counts."""
+    local = parse_int(args[1])
+    if local not in (0, 1):
+        raise CommandError("ERR value is out of range, value must between 0 and 1")
+    replicas = parse_int(args[2], "value is out of range, must be positive")
+    if replicas < 0:
+        raise CommandError("ERR value is out of range, must be positive")
+    timeout_ms = _parse_timeout(args[3])
+    server, store = session.server, session.store
+    copies = server.copies
+    if copies is not None and store.level == RAFT:
+        # A majority has synced each write before its reply.
+        return Copies(1, copies.written.always(store) or 0).encode()
+    if local and (server.saving is None or server.saving.mode != "log"):
+        raise CommandError("ERR WAITAOF cannot be used when numlocal is set but appendonly is disabled.")
+    if copies is None or not _may_block(session, args):
+        return _NOWHERE.encode()
+    wanted = Copies(local, replicas)
+    session.later = lambda done: copies.wait(session, wanted, timeout_ms, lambda reached: done(reached.encode()), durable=True)
     return None
 
 
@@ -193,3 +319,23 @@ def copied(session: Session, args: list[bytes]) -> bytes | None:
     count = partial(copies.written.count, session.store, parse_int(args[1]), _RESPONSE_SECONDS)
     session.later = lambda done: count(lambda reached: done(integer(reached)))
     return None
+
+
+_internal = partial(command, group="server", between_nodes=True)
+
+
+@_internal(_DURABLE, 2, "readonly stale", "Makes this node's writes durable and counts their copies, for another node.")
+def durable_copies(session: Session, args: list[bytes]) -> bytes | None:
+    """Reply as WAITAOF does, for this node's writes: ``numreplicas``."""
+    copies = session.server.copies
+    if copies is None:
+        return _NOWHERE.encode()
+    count = partial(copies.count_durable, session.store, parse_int(args[1]))
+    session.later = lambda done: count(lambda reached: done(reached.encode()))
+    return None
+
+
+@_internal(_FSYNC, 1, "readonly stale", "Syncs this node's log, for another node.")
+def fsync(session: Session, args: list[bytes]) -> None:
+    """Reply with 1 once all changes so far are durable, or with 0 if they cannot be."""
+    session.later = lambda done: _sync_log(session.server, lambda is_synced: done(ONE if is_synced else ZERO))

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Final
 from hypercache.errors import CommandError
 from hypercache.resp import session as modes
 from hypercache.resp.arguments import parse_int
+from hypercache.resp.commands.server.client_filters import FILTER_SYNTAX, flags_of, matching_clients
 from hypercache.resp.pubsub.channels import CHANNEL, PATTERN, SHARD
 from hypercache.resp.pubsub.tracking_commands import (
     client_caching,
@@ -20,7 +21,7 @@ from hypercache.resp.replies import OK, ONE, ZERO, bulk, error, integer, nil, re
 from hypercache.resp.table import container
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Sequence
+    from collections.abc import Sequence
 
     from hypercache.resp.contracts import Client
     from hypercache.resp.session import Session
@@ -28,6 +29,8 @@ if TYPE_CHECKING:
 _HELP: Final = (
     "CACHING (YES|NO)",
     "    Enable/disable tracking of the keys for next command in OPTIN/OPTOUT modes.",
+    "CAPA <capability> [<capability> ...]",
+    "    Declare what the client supports. REDIRECT is the only known capability.",
     "GETNAME",
     "    Return the name of the current connection.",
     "GETREDIR",
@@ -38,17 +41,16 @@ _HELP: Final = (
     "    Return information about the current client connection.",
     "KILL <ip:port>",
     "    Kill connection made from <ip:port>.",
-    "KILL <option> <value> [<option> <value> [...]]",
-    "    Kill connections. Options are:",
-    "    * ADDR (<ip:port>|<unixsocket>:0)",
-    "    * LADDR (<ip:port>|<unixsocket>:0)",
+    "KILL <filter> <value> [<filter> <value> ...]",
+    "    Kill the connections that match all filters. NOT-<filter> negates a filter, except the last three:",
+    "    * ID <client-id> [<client-id> ...]",
+    "    * ADDR <ip:port>, LADDR <ip:port>, IP <ip>",
     "    * TYPE (NORMAL|MASTER|REPLICA|PUBSUB)",
-    "    * USER <username>",
-    "    * SKIPME (YES|NO)",
-    "    * ID <client-id>",
-    "    * MAXAGE <seconds>",
-    "LIST [TYPE (NORMAL|MASTER|REPLICA|PUBSUB)] [ID <client-id> ...]",
-    "    Return information about client connections.",
+    "    * USER <username>, NAME <name>, LIB-NAME <name>, LIB-VER <version>",
+    "    * DB <number>, FLAGS <letters>, CAPA <letters>",
+    "    * MAXAGE <seconds>, IDLE <seconds>, SKIPME (YES|NO)",
+    "LIST [<filter> <value> ...]",
+    "    Return information about the connections that match the filters of KILL.",
     "NO-EVICT (ON|OFF)",
     "    Accepted, but clients are never evicted.",
     "NO-TOUCH (ON|OFF)",
@@ -69,7 +71,6 @@ _HELP: Final = (
     "UNPAUSE",
     "    Stop the current client pause, resuming traffic.",
 )
-_TYPES: Final = frozenset((b"NORMAL", b"MASTER", b"REPLICA", b"SLAVE", b"PUBSUB"))
 _FLAGS: Final = "noscript loading stale"
 _ADMIN: Final = f"admin {_FLAGS}"
 
@@ -80,26 +81,6 @@ def check_name(name: bytes) -> None:
         raise CommandError("ERR Client names cannot contain spaces, newlines or special characters.")
 
 
-def _flags(session: Session) -> str:
-    """Return the flag letters for CLIENT LIST."""
-    tracking = session.tracking
-    return (
-        "O" * (session in session.server.monitor.monitors)
-        + "P" * bool(session.channels)
-        + "x" * (session.transaction is not None)
-        + "b" * (session.blocked is not None)
-        + "r" * session.readonly
-        + ("" if tracking is None else "t" + "R" * tracking.broken + "B" * (tracking.mode == "bcast"))
-        + "e" * session.no_evict
-        + "T" * session.no_touch
-    ) or "N"
-
-
-def _kind(session: Session) -> bytes:
-    """Return the client type for the TYPE filter of CLIENT LIST and CLIENT KILL."""
-    return b"PUBSUB" if session.channels else b"NORMAL"
-
-
 def describe(client: Client, asked: Sequence[bytes] = ()) -> str:
     """Return a client's CLIENT LIST line. ``asked`` is the current request if the client describes itself."""
     session = client.session
@@ -108,14 +89,15 @@ def describe(client: Client, asked: Sequence[bytes] = ()) -> str:
     subs = session.listens
     return (
         f"id={session.client_id} addr={conn['addr']} laddr={conn['laddr']} fd={conn['fd']} name={session.name.decode()} "
-        f"age={(now - session.connected_ms) // 1000} idle={max(0, now - session.last_ms) // 1000} flags={_flags(session)} "
+        f"age={(now - session.connected_ms) // 1000} idle={max(0, now - session.last_ms) // 1000} flags={flags_of(session)} "
         f"db={session.keyspace.index_of(session.store)} sub={subs[CHANNEL]} psub={subs[PATTERN]} ssub={subs[SHARD]} "
         f"multi={-1 if session.transaction is None else len(session.transaction.queued)} "
-        f"qbuf={sum(map(len, request_parts(asked))) if asked else conn['qbuf']} "
+        f"watch={len(session.watched)} qbuf={sum(map(len, request_parts(asked))) if asked else conn['qbuf']} "
         "qbuf-free=0 argv-mem=0 multi-mem=0 rbs=0 rbp=0 obl=0 "
         f"oll={conn['oll']} omem={conn['omem']} tot-mem={conn['tot-mem']} events={conn['events']} cmd={session.last_command} "
         f"user={session.account.name} redir={redirect_of(session)} resp={session.resp} "
-        f"lib-name={session.library_name.decode()} lib-ver={session.library_version.decode()}\n"
+        f"lib-name={session.library_name.decode()} lib-ver={session.library_version.decode()} "
+        f"capa={session.capabilities} tot-cmds={session.commands}\n"
     )
 
 
@@ -157,6 +139,16 @@ def client_setinfo(session: Session, args: list[bytes]) -> bytes:
     return OK
 
 
+@client_command(
+    "capa", -3, "Declares capabilities of the client.", "8.0.0", syntax="capability...", complexity="O(1)", direct="quiet"
+)
+def client_capa(session: Session, args: list[bytes]) -> bytes:
+    """Record capabilities. Unknown ones are ignored, so that newer clients can connect."""
+    if b"redirect" in map(bytes.lower, args[2:]):
+        session.capabilities = "r"
+    return OK
+
+
 @client_command("info", 2, "Returns information about the connection.", "6.2.0", tips="nondeterministic_output", direct="reload")
 def client_info(session: Session, args: list[bytes]) -> bytes:
     client = session.server.clients.get(session.client_id)
@@ -168,24 +160,12 @@ def client_info(session: Session, args: list[bytes]) -> bytes:
     -2,
     "Lists open connections.",
     flags=_ADMIN,
-    syntax="[TYPE:normal_master_replica_pubsub=(NORMAL|MASTER|REPLICA|PUBSUB)] [ID:id={#client-id...}]",
+    syntax=FILTER_SYNTAX,
     tips="nondeterministic_output",
     direct="reload",
 )
 def client_list(session: Session, args: list[bytes]) -> bytes:
-    chosen = list(session.server.clients)
-    if len(args) > 2:
-        option = args[2].upper()
-        if option == b"TYPE" and len(args) == 4:
-            kind = args[3].upper()
-            if kind not in _TYPES:
-                raise CommandError(f"ERR Unknown client type '{args[3].decode(errors='replace')}'")
-            chosen = [client for client in chosen if _kind(client.session) == kind]
-        elif option == b"ID" and len(args) > 3:
-            wanted = {parse_int(arg, "Invalid client ID") for arg in args[3:]}
-            chosen = [client for client in chosen if client.session.client_id in wanted]
-        else:
-            raise CommandError("ERR syntax error")
+    chosen = matching_clients(session, args[2:], skip_me=False)
     lines = [describe(client, args if client.session is session else ()) for client in chosen]
     return verbatim(session.resp, "".join(lines))
 
@@ -195,9 +175,7 @@ def client_list(session: Session, args: list[bytes]) -> bytes:
     -3,
     "Terminates open connections.",
     flags=_ADMIN,
-    syntax=(
-        "filter=(ip:port|new-format=([ID:#client-id]|[TYPE:type=(NORMAL|MASTER|SLAVE|REPLICA|PUBSUB)]|[USER:username]|[ADDR:ip:port]|[LADDR:ip:port]|[SKIPME:yes/no]|[MAXAGE:#maxage])...)"
-    ),
+    syntax=f"filter=(ip:port|new-format={{{FILTER_SYNTAX}}})",
 )
 def client_kill(session: Session, args: list[bytes]) -> bytes:
     """Close connections by address or by filters."""
@@ -208,54 +186,9 @@ def client_kill(session: Session, args: list[bytes]) -> bytes:
             raise CommandError("ERR No such client")
         _kill(session, matches)
         return OK
-    if len(args) % 2:
-        raise CommandError("ERR syntax error")
-    skip_me = True
-    candidates: Iterable[Client | None] = session.server.clients
-    filters: list[Callable[[Client], bool]] = []
-    for option, value in zip(args[2::2], args[3::2], strict=True):
-        name = option.upper()
-        if name == b"SKIPME":
-            if value.lower() not in (b"yes", b"no"):
-                raise CommandError("ERR syntax error")
-            skip_me = value.lower() == b"yes"
-        else:
-            filters.append(_filter(session, name, value))
-            if name == b"ID":
-                candidates = (session.server.clients.get(int(value)),)
-    matches = [client for client in candidates if client is not None and all(chosen(client) for chosen in filters)]
-    if skip_me:
-        matches = [client for client in matches if client.session is not session]
+    matches = matching_clients(session, args[2:], skip_me=True)
     _kill(session, matches)
     return integer(len(matches))
-
-
-def _filter(session: Session, name: bytes, value: bytes) -> Callable[[Client], bool]:
-    """Return the predicate for one CLIENT KILL filter."""
-    text = value.decode(errors="replace")
-    if name == b"ID":
-        number = parse_int(value, "client-id should be greater than 0")
-        if number < 1:
-            raise CommandError("ERR client-id should be greater than 0")
-        return lambda client: client.session.client_id == number
-    if name in (b"ADDR", b"LADDR"):
-        field = name.decode().lower()
-        return lambda client: client.describe()[field] == text
-    if name == b"TYPE":
-        if value.upper() not in _TYPES:
-            raise CommandError(f"ERR Unknown client type '{text}'")
-        return lambda client: value.upper() == _kind(client.session)
-    if name == b"MAXAGE":
-        seconds = parse_int(value, "maxage is not an integer or out of range")
-        if seconds < 1:
-            raise CommandError("ERR maxage should be greater than 0")
-        return lambda client: client.session.keyspace.now_ms - client.session.connected_ms >= seconds * 1000
-    if name == b"USER":
-        account = session.server.users.get(value)
-        if account is None:
-            raise CommandError(f"ERR No such user '{text}'")
-        return lambda client: client.session.account is account
-    raise CommandError("ERR syntax error")
 
 
 def _kill(session: Session, clients: list[Client]) -> None:
@@ -363,6 +296,7 @@ client = container(
         client_getname,
         client_setname,
         client_setinfo,
+        client_capa,
         client_info,
         client_list,
         client_kill,

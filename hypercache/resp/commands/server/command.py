@@ -58,7 +58,7 @@ def command_info(resp: int, entry: Command) -> bytes:
             *(integer(number) for number in legacy_range(entry)),
             set_of(resp, [simple(f"@{category}".encode()) for category in entry.categories]),
             set_of(resp, [bulk(tip) for tip in tips_of(entry)]),
-            _encode(resp, specs_of(entry)),
+            set_of(resp, [_encode(resp, spec) for spec in specs_of(entry)]),
             array([command_info(resp, sub) for sub in entry.subcommands.values()]),
         ]
     )

@@ -12,6 +12,7 @@ from hypercache.resp.arguments import is_integer, parse_int
 from hypercache.resp.commands.server.client import check_name
 from hypercache.resp.replies import OK, PONG, array, bulk, bulks, error, integer, mapping, simple
 from hypercache.resp.table import command
+from hypercache.version import REDIS_VERSION
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -19,15 +20,13 @@ if TYPE_CHECKING:
     from hypercache.resp.session import Session
 
 _GROUP = "connection"
-_CACHING_VERSION: Final = b"7.4.0"
-"""Version reported by HELLO. redis-py and Jedis require it for CLIENT TRACKING, and use it for nothing else."""
 
 
 def _greetings(version: int, mode: bytes, role: bytes) -> tuple[bytes, bytes]:
     """Return the parts of the HELLO reply before and after the client ID."""
     about: list[tuple[bytes, bytes | int]] = [
         (b"server", b"redis"),
-        (b"version", _CACHING_VERSION),
+        (b"version", REDIS_VERSION.encode()),
         (b"proto", version),
         (b"id", b""),
     ]

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from hypercache.resp.table import Command
 
 _EVERYTHING: Final = frozenset(("all", "everything"))
-_NOT_BY_DEFAULT: Final = frozenset(("commandstats", "latencystats"))
+_NOT_BY_DEFAULT: Final = frozenset(("commandstats", "latencystats", "hotkeys"))
 _UNITS: Final = ((1 << 30, "G"), (1 << 20, "M"), (1 << 10, "K"))
 
 
@@ -56,12 +56,16 @@ def _server(server: ServerContext) -> Mapping[str, str | int | float]:
 
 
 def _clients(server: ServerContext) -> Mapping[str, str | int | float]:
+    paused_ms = max(0, server.pause_until_ms - server.keyspace.now_ms)
     return {
         "connected_clients": len(server.clients),
         "maxclients": _setting(server, "maxclients"),
         "blocked_clients": server.clients.paused + (0 if server.waiting is None else server.waiting.blocked),
         "clients_in_timeout_table": 0 if server.waiting is None else server.waiting.timed,
         "tracking_clients": len(server.trackers),
+        "paused_reason": "client_pause" if paused_ms else "none",
+        "paused_actions": ("write" if server.pause_writes_only else "all") if paused_ms else "none",
+        "paused_timeout_milliseconds": paused_ms,
     }
 
 
@@ -93,7 +97,13 @@ def _memory(server: ServerContext) -> Mapping[str, str | int | float]:
     }
 
 
-_DENIED: Final = {"auth": permissions.AUTH, "cmd": permissions.COMMAND, "key": permissions.KEY, "channel": permissions.CHANNEL}
+_DENIED: Final = {
+    "auth": permissions.AUTH,
+    "cmd": permissions.COMMAND,
+    "key": permissions.KEY,
+    "channel": permissions.CHANNEL,
+    "db": permissions.DATABASE,
+}
 
 
 def _stats(server: ServerContext) -> Mapping[str, str | int | float]:
@@ -112,6 +122,7 @@ def _stats(server: ServerContext) -> Mapping[str, str | int | float]:
         "expired_keys": sum(store.expired for store in stores),
         "evicted_keys": sum(store.evicted for store in stores),
         "evicted_clients": 0,
+        "evicted_scripts": server.scripting.scripts.evicted,
         "keyspace_hits": sum(store.hits for store in stores),
         "keyspace_misses": sum(store.misses for store in stores),
         "pubsub_channels": channels.count_of(CHANNEL),
@@ -154,6 +165,11 @@ def _latencystats(server: ServerContext) -> Mapping[str, str | int | float]:
     }
 
 
+def _hot_keys(server: ServerContext) -> Mapping[str, str | int | float]:
+    tracker = server.monitor.hot_keys
+    return {} if tracker is None else {"hotkeys-tracking-active": int(tracker.poll())}
+
+
 def _keyspace(session: Session) -> Mapping[str, str | int | float]:
     """Return this node's key counts. Cluster clients sum over all nodes, so they see only the primary slots."""
     fields = {}
@@ -186,6 +202,7 @@ _SECTIONS: Final[Mapping[str, Callable[[ServerContext], Mapping[str, str | int |
     "commandstats": _commandstats,
     "errorstats": _errorstats,
     "latencystats": _latencystats,
+    "hotkeys": _hot_keys,
 }
 """In Redis' order. The node's wiring adds fields and sections (`ServerContext.sections`)."""
 

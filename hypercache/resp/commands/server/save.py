@@ -42,6 +42,9 @@ class Persistence(Protocol):
     def save(self, told: Callable[[str | None], None] | None = None, *, hurried: bool = False) -> None:
         """Write a snapshot after any in progress. The callback receives None or the error. ``hurried`` disables throttling."""
 
+    def sync(self, done: Callable[[bool], None]) -> None:
+        """Make all changes so far durable. ``done`` gets False if there is no log, or the disk is full."""
+
     def shutdown(self, save: bool | None) -> None:
         """Stop the node. ``save`` says whether to write a snapshot first; None follows the settings."""
 

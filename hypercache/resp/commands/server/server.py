@@ -97,8 +97,9 @@ def config_resetstat(session: Session, args: list[bytes]) -> bytes:
     server = session.server
     server.settle()
     server.table.reset_counters()
-    server.commands_processed = server.error_replies = server.protocol_errors = 0
+    server.commands_processed = server.error_replies = server.protocol_errors = server.scripting.scripts.evicted = 0
     server.errors.clear()
+    server.users.denials.counts.clear()
     server.clients.reset_counters()
     for store in session.keyspace.all_stores():
         store.hits = store.misses = store.expired = store.evicted = 0

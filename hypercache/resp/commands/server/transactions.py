@@ -44,6 +44,7 @@ class Transaction(msgspec.Struct, eq=False):
     queued: list[tuple[Command, list[bytes]]] = msgspec.field(default_factory=list)
     size: int = 0
     broken: bool = False  # a command was rejected, so EXEC aborts
+    selected: str | None = None  # the store that the last queued SELECT chooses (`name_after_select`)
 
     def queue(self, entry: Command, request: list[bytes]) -> bytes:
         """Queue a command and return the reply."""
@@ -60,6 +61,24 @@ class Transaction(msgspec.Struct, eq=False):
     def has(self, flag: str) -> bool:
         """Return True if any queued command has the flag."""
         return any(flag in entry.flags for entry, _ in self.queued)
+
+
+def selected_store(session: Session) -> str:
+    """Return the name of the store in which a client's next command runs, taking queued SELECTs into account."""
+    transaction = session.transaction
+    return session.store.name if transaction is None or transaction.selected is None else transaction.selected
+
+
+def name_after_select(session: Session, argument: bytes, before: str) -> str:
+    """Return the name of the selected store after a SELECT that has not run yet.
+
+    It is empty for a name that this node does not know. Another node may know it, so only ``alldbs`` allows further commands.
+    """
+    if is_integer(argument):
+        store = session.keyspace.by_index(int(argument))
+        return before if store is None else store.name
+    store = session.keyspace.named(argument.decode(errors="replace"))
+    return "" if store is None else store.name
 
 
 _command = partial(command, group=_GROUP)
@@ -187,7 +206,7 @@ def _run_durably(
 
 def _run(session: Session, entry: Command, request: list[bytes]) -> bytes:
     """Run one command of a transaction locally."""
-    refusal = _acl_error(session, entry, request)
+    refusal = _acl_error(session, entry, request, session.store.name)
     if refusal:
         return error(refusal)
     if not entry.touches_session and not runs_locally(session):
@@ -200,10 +219,10 @@ def _run(session: Session, entry: Command, request: list[bytes]) -> bytes:
     return reply
 
 
-def _acl_error(session: Session, entry: Command, request: list[bytes]) -> str:
+def _acl_error(session: Session, entry: Command, request: list[bytes], store: str) -> str:
     """Return the error for a queued command that the user's permissions no longer allow, or ""."""
     rights = session.account.permissions
-    denial = None if rights is None else rights.denial(entry, request)
+    denial = None if rights is None else rights.denial(entry, request, store)
     if denial is None:
         return ""
     session.server.users.denials.add(session, denial.reason, denial.name, context="multi")
@@ -263,10 +282,13 @@ def _run_as_batch(
 ) -> None:
     """Run the data commands as one batch, then the remaining commands locally."""
     # For each command: None if it runs locally, "" if it is in the batch, or its ACL error.
-    refusals = [
-        None if entry.touches_session and not is_batchable(session, entry) else _acl_error(session, entry, request)
-        for entry, request in queued
-    ]
+    refusals: list[str | None] = []
+    selected = session.store.name
+    for entry, request in queued:
+        is_local = entry.touches_session and not is_batchable(session, entry)
+        refusals.append(None if is_local else _acl_error(session, entry, request, selected))
+        if entry.name == "select" and not refusals[-1]:
+            selected = name_after_select(session, request[1], selected)
     sent = [each for each, refusal in zip(queued, refusals, strict=True) if refusal == ""]
 
     def on_reply(reply: bytes) -> None:

@@ -370,7 +370,7 @@ def rpoplpush(session: Session, args: list[bytes]) -> bytes:
 @_move_command(
     "blmove",
     6,
-    "write denyoom noscript blocking",
+    "write denyoom blocking",
     "Pops an element from a list, pushes it to another list and returns it.",
     "6.2.0",
     waits("list", 5),
@@ -386,7 +386,7 @@ def blmove(session: Session, args: list[bytes]) -> bytes:
 @_move_command(
     "brpoplpush",
     4,
-    "write denyoom noscript blocking",
+    "write denyoom blocking",
     "Pops an element from a list, pushes it to another list and returns it.",
     "2.2.0",
     waits("list", 3),
@@ -414,7 +414,7 @@ def _blocking_pop(name: str, summary: str, **more: Any) -> Callable[[CommandFunc
     return command(
         name,
         -3,
-        "write noscript blocking",
+        "write blocking",
         summary,
         keys=(1, -2, 1),
         group="list",

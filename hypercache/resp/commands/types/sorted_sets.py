@@ -476,7 +476,7 @@ def _blocking_pop(name: str, summary: str, *, highest: bool, **more: Any) -> Com
     return command(
         name,
         -3,
-        "write noscript blocking fast",
+        "write blocking fast",
         summary,
         keys=(1, -2, 1),
         group=_GROUP,

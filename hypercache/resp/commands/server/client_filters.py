@@ -1,0 +1,131 @@
+"""The filters of CLIENT LIST and CLIENT KILL, as in Valkey 9."""
+
+from __future__ import annotations
+
+from itertools import takewhile
+from typing import TYPE_CHECKING, Final
+
+from hypercache.errors import CommandError
+from hypercache.resp.arguments import SYNTAX_ERROR, is_integer, parse_int
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Mapping
+
+    from hypercache.resp.contracts import Client
+    from hypercache.resp.session import Session
+
+    Predicate = Callable[[Client], bool]
+
+_NEGATABLE: Final = (
+    "[ID:#client-id...] [TYPE:client-type=(NORMAL|MASTER|REPLICA|PUBSUB)] [USER:username] [ADDR:addr] [LADDR:laddr] [IP:ip] "
+    "[NAME:name] [LIB-NAME:lib-name] [LIB-VER:lib-ver] [DB:#db] [FLAGS:flags] [CAPA:capa]"
+)
+FILTER_SYNTAX: Final = f"{_NEGATABLE} [MAXAGE:#maxage] [IDLE:#idle] [SKIPME:skipme=(YES|NO)] {_NEGATABLE.replace('[', '[NOT-')}"
+
+_TYPES: Final = frozenset((b"NORMAL", b"MASTER", b"PRIMARY", b"REPLICA", b"SLAVE", b"PUBSUB"))
+_FLAG_LETTERS: Final = frozenset("OSMPxbtRBdcuAUreTIiEN")
+_CAPABILITY_LETTERS: Final = frozenset("r")
+_TEXT_FIELDS: Final[Mapping[str, Callable[[Client], str | int]]] = {
+    "ADDR": lambda client: client.describe()["addr"],
+    "LADDR": lambda client: client.describe()["laddr"],
+    "IP": lambda client: str(client.describe()["addr"]).rpartition(":")[0].strip("[]"),
+    # An empty value matches no client.
+    "NAME": lambda client: client.session.name.decode() or 0,
+    "LIB-NAME": lambda client: client.session.library_name.decode() or 0,
+    "LIB-VER": lambda client: client.session.library_version.decode() or 0,
+}
+
+
+def flags_of(session: Session) -> str:
+    """Return the flag letters for CLIENT LIST."""
+    tracking = session.tracking
+    return (
+        "O" * (session in session.server.monitor.monitors)
+        + "P" * bool(session.channels)
+        + "x" * (session.transaction is not None)
+        + "b" * (session.blocked is not None)
+        + "r" * session.readonly
+        + ("" if tracking is None else "t" + "R" * tracking.broken + "B" * (tracking.mode == "bcast"))
+        + "e" * session.no_evict
+        + "T" * session.no_touch
+    ) or "N"
+
+
+def matching_clients(session: Session, args: list[bytes], *, skip_me: bool) -> list[Client]:
+    """Return the clients that match all filters. Raises CommandError for an invalid one.
+
+    A repeated filter replaces the earlier one, except that ID and NOT-ID add to it. ``skip_me`` is the default of SKIPME.
+    """
+    predicates: dict[str, Predicate] = {}
+    ids: dict[str, set[int]] = {}
+    i = 0
+    while i < len(args):
+        option = args[i].upper().decode(errors="replace")
+        if i + 1 == len(args):
+            raise CommandError(SYNTAX_ERROR)
+        value = args[i + 1]
+        if option in ("ID", "NOT-ID"):
+            numbers = [int(each) for each in takewhile(is_integer, map(args.__getitem__, range(i + 1, len(args))))]
+            if min(numbers, default=1) < 1:
+                raise CommandError("ERR client-id should be greater than 0")
+            if not numbers:
+                raise CommandError(SYNTAX_ERROR)
+            ids.setdefault(option, set()).update(numbers)
+            i += len(numbers) - 1
+        elif option == "SKIPME" and value.lower() in (b"yes", b"no"):
+            skip_me = value.lower() == b"yes"
+        elif option in ("MAXAGE", "IDLE"):
+            predicates[option] = _older_than(option.lower(), value)
+        else:
+            predicates[option] = _predicate(session, option, value)
+        i += 2
+    clients = session.server.clients
+    candidates: Iterable[Client | None] = map(clients.get, sorted(ids["ID"])) if "ID" in ids else clients
+    excluded = ids.get("NOT-ID", ())
+    return [
+        client
+        for client in candidates
+        if client is not None
+        and client.session.client_id not in excluded
+        and not (skip_me and client.session is session)
+        and all(matches(client) != option.startswith("NOT-") for option, matches in predicates.items())
+    ]
+
+
+def _older_than(name: str, value: bytes) -> Predicate:
+    seconds = parse_int(value, f"{name} is not an integer or out of range")
+    if seconds < 1:
+        raise CommandError(f"ERR {name} should be greater than 0")
+
+    def matches(client: Client) -> bool:
+        session = client.session
+        return session.keyspace.now_ms - (session.last_ms if name == "idle" else session.connected_ms) >= seconds * 1000
+
+    return matches
+
+
+def _predicate(session: Session, option: str, value: bytes) -> Predicate:
+    """Return the predicate of a filter, ignoring its NOT- prefix."""
+    name, text = option.removeprefix("NOT-"), value.decode(errors="replace")
+    if name in _TEXT_FIELDS:
+        return lambda client: _TEXT_FIELDS[name](client) == text
+    if name == "TYPE":
+        if value.upper() not in _TYPES:
+            raise CommandError(f"ERR Unknown client type '{text}'")
+        return lambda client: value.upper() == (b"PUBSUB" if client.session.channels else b"NORMAL")
+    if name == "USER":
+        account = session.server.users.get(value)
+        if account is None:
+            raise CommandError(f"ERR No such user '{text}'")
+        return lambda client: client.session.account is account
+    if name == "DB":
+        keyspace, number = session.keyspace, parse_int(value, f"{option} is not an integer or out of range")
+        if not 0 <= number < keyspace.databases:
+            raise CommandError(f"ERR {option} number should be between 0 and {keyspace.databases - 1}")
+        return lambda client: number in keyspace.numbers_of(client.session.store.name)
+    if name not in ("FLAGS", "CAPA"):
+        raise CommandError(SYNTAX_ERROR)
+    letters = set(text)
+    if not letters <= (_FLAG_LETTERS if name == "FLAGS" else _CAPABILITY_LETTERS):
+        raise CommandError(f"ERR Unknown {name.lower()} found in the {'provided' if name == option else option} filter: {text}")
+    return lambda client: letters.issubset(flags_of(client.session) if name == "FLAGS" else client.session.capabilities)
