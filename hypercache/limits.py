@@ -471,6 +471,13 @@ BREAKER_BACKOFF_SECONDS: Final = 0.25
 BREAKER_BACKOFF_MAX_SECONDS: Final = 5.0
 
 # Loaders
+FILL_LEASE_MAX_SECONDS: Final = 60.0
+FILL_LEASES_MAX_COUNT: Final = 100_000
+FILL_LEASE_KEYS_MAX_BYTES: Final = 64 * MIB
+"""The fill leases that clients may hold on one node, and the total size of their keys. Beyond either, a miss gets TRYAGAIN."""
+FILL_LEASE_TAGS_MAX_COUNT: Final = 100_000
+"""Tag invalidations that a store remembers for its fill leases. Beyond it, the oldest leases cannot fill any tagged value."""
+
 LOADING_TTL_SECONDS: Final = 300.0
 LOADING_NEGATIVE_TTL_SECONDS: Final = 5.0
 LOADING_TIMEOUT_SECONDS: Final = 2.0

@@ -64,6 +64,7 @@ if TYPE_CHECKING:
     from hypercache.routing.router import Router
     from hypercache.storage_tier.loading.read_through import OriginSource, _Freshness
     from hypercache.storage_tier.write_behind.back_pressure import BackPressure
+    from hypercache.store.fill_leases import FillLeases
     from hypercache.store.guards import Guards
     from hypercache.store.keyspace import Keyspace
     from hypercache.store.missing_keys import MissingKeys
@@ -87,6 +88,7 @@ if TYPE_CHECKING:
     packing: list[contracts.PackingLike] = [instance(Packing)]
     tombstones: list[contracts.TombstonesLike] = [instance(Tombstones)]
     missing_keys: list[contracts.MissingKeysLike] = [instance(MissingKeys)]
+    fill_leases: list[contracts.FillLeasesLike] = [instance(FillLeases)]
     operation_log: list[contracts.OperationLogLike] = [instance(OperationLog)]
     guard: list[contracts.GuardLike] = [instance(Guards), instance(QuorumGuard), instance(LogGuard)]
     store_log: list[contracts.StoreLogLike] = [instance(_StoreLog), instance(RefusingLog)]

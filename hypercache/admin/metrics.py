@@ -161,6 +161,21 @@ STORES: Final = Section(
     ),
     "store",
 )
+FILL_LEASES: Final = Section(
+    tuple(
+        MetricSpec(f"fill_leases_{name}", f"hypercache_fill_leases_{name}", kind, description)
+        for name, kind, description in (
+            ("active", _GAUGE, "Fill leases that clients hold on this node."),
+            ("granted", _COUNTER, "Tokens that HYPERCACHE.FETCH has returned."),
+            ("filled", _COUNTER, "Values stored by SET with IFLEASE."),
+            ("rejected", _COUNTER, "Values not stored, because their lease had ended or was older than a tag invalidation."),
+            ("released", _COUNTER, "Fill leases ended by HYPERCACHE.RELEASE."),
+            ("timed_out", _COUNTER, "Fill leases whose holder neither stored a value nor released them in time."),
+            ("refused", _COUNTER, "Fill leases not granted because the node was at its limit."),
+            ("stale_hits", _COUNTER, "Stale values that HYPERCACHE.FETCH has returned."),
+        )
+    )
+)
 PLUGINS: Final = Section(
     (
         MetricSpec(
@@ -381,6 +396,7 @@ SECTIONS: Final = {
     "expiry": EXPIRY,
     "clients": CLIENTS,
     "stores": STORES,
+    "fill_leases": FILL_LEASES,
     "plugins": PLUGINS,
     "replication": REPLICATION,
     "raft": RAFT,

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 _IDEMPOTENT: Final = frozenset(("set", "setex", "psetex", "mset", "hmset"))
 """Idempotent writes: running them twice gives the same state and the same reply."""
-_CONDITIONS: Final = frozenset((b"NX", b"XX", b"GET", b"IFEQ", b"IFNE", b"IFDEQ", b"IFDNE"))
+_CONDITIONS: Final = frozenset((b"NX", b"XX", b"GET", b"IFEQ", b"IFNE", b"IFDEQ", b"IFDNE", b"IFLEASE"))
 _FLUSHES: Final = frozenset(("flushall", "flushdb", "swapdb"))
 _FALLBACK: Final = (
     (b"get", 2, (b"readonly",), 1, 1, 1),
@@ -79,7 +79,9 @@ class CommandInfo(msgspec.Struct, frozen=True):
         if not self.waits:
             return None
         options = [argument.upper() for argument in request]
-        if self.name in {"xread", "xreadgroup"}:
+        if self.name == "hypercache.fetch":
+            options = options[3:]
+        if self.name in {"xread", "xreadgroup", "hypercache.fetch"}:
             options = options[: options.index(b"STREAMS")] if b"STREAMS" in options else options
             if b"BLOCK" not in options[:-1]:
                 return None

@@ -50,6 +50,7 @@ FEATURES: Final[Mapping[str, Feature]] = {
     "DATABASE_MAP": Feature("database mappings", Capability.DATABASE_MAP, (NodeType.CACHE, NodeType.PROXY)),
     "READ_SETS": Feature("fast conflict checks in raft stores", Capability.READ_SETS, (NodeType.CACHE,)),
     "DATABASE_RULES": Feature("ACL database rules", Capability.DATABASE_RULES, tuple(NodeType)),
+    "FILL_LEASES": Feature("fill leases", Capability.FILL_LEASES, (NodeType.CACHE,)),
     "USERS": Feature("ACL users", Capability.USERS, tuple(NodeType)),
 }
 

@@ -68,6 +68,15 @@ class MissingKeysLike(Protocol):
     def discard(self, key: bytes) -> None: ...
 
 
+class FillLeasesLike(Protocol):
+    """The keys of a store that a client or a loader is about to fill."""
+
+    @property
+    def slots(self) -> bytearray: ...
+    def get(self, key: bytes) -> object: ...
+    def discard(self, key: bytes) -> None: ...
+
+
 class OperationLogLike(Protocol):
     """The commands that changed large values."""
 
@@ -111,8 +120,6 @@ class OriginLike(Protocol):
     def absent_keys(self) -> Collection[tuple[str, bytes]]: ...
     @property
     def freshness(self) -> Mapping[tuple[str, bytes], FreshnessLike]: ...
-    @property
-    def pending_loads(self) -> Collection[tuple[str, bytes]]: ...
 
 
 class StoreLike(Protocol):
@@ -181,6 +188,8 @@ class BlocksLike(Protocol):
 
     @property
     def seconds(self) -> Callable[[Sequence[bytes]], float | None]: ...
+    @property
+    def empty_replies(self) -> frozenset[bytes]: ...
 
 
 class CommandLike(Protocol):

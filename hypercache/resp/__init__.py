@@ -28,6 +28,7 @@ _COMMAND_MODULES: Final = (
     "commands.keys.keyspace",
     "commands.keys.expiry",
     "commands.types.strings",
+    "commands.types.fill_leases",
     "commands.types.hashes",
     "commands.types.hash_expiry",
     "commands.types.lists",

@@ -193,7 +193,7 @@ COMPARISONS: Final = frozenset((b"IFEQ", b"IFNE", b"IFDEQ", b"IFDNE"))
 
 GETEX_OPTIONS: Final = frozenset((b"PERSIST", *EXPIRY_UNITS))
 MSETEX_OPTIONS: Final = frozenset((b"NX", b"XX", b"KEEPTTL", *EXPIRY_UNITS))
-SET_OPTIONS: Final = MSETEX_OPTIONS | COMPARISONS | {b"GET"}
+SET_OPTIONS: Final = MSETEX_OPTIONS | COMPARISONS | {b"GET", b"IFLEASE"}
 
 
 class SetOptions(msgspec.Struct, gc=False):
@@ -201,6 +201,7 @@ class SetOptions(msgspec.Struct, gc=False):
 
     condition: bytes = b""  # NX, XX or one of `COMPARISONS`
     operand: bytes = b""  # the argument of a comparison
+    lease: bytes | None = None  # the token of IFLEASE
     returns_old: bool = False  # whether GET is given
     expiry: bytes = b""  # KEEPTTL, PERSIST or one of `EXPIRY_UNITS`
     time: bytes = b""  # the argument of the expiry option
@@ -223,6 +224,8 @@ def set_options(args: Sequence[bytes], at: int, allowed: frozenset[bytes]) -> Se
             raise CommandError(SYNTAX_ERROR)
         if option == b"GET":
             options.returns_old = True
+        elif option == b"IFLEASE":
+            options.lease = _argument(words)
         elif option in (b"NX", b"XX") or option in COMPARISONS:
             options.condition = _exclusive(options.condition, option)
             if option in COMPARISONS:

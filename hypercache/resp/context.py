@@ -39,6 +39,7 @@ if TYPE_CHECKING:
         Router,
     )
     from hypercache.resp.execution.blocking import WaitQueues
+    from hypercache.resp.execution.fill_lease_issuer import FillLeaseIssuer
     from hypercache.resp.execution.incremental import StepScheduler
     from hypercache.resp.parameters import Parameters
     from hypercache.resp.stats.tracing import CommandTracer
@@ -62,6 +63,7 @@ class Services(TypedDict, total=False):
     topology: Topology
     near: NearReads
     saving: Persistence
+    fill_leases: FillLeaseIssuer
     wall: Callable[[], int]
 
 
@@ -135,6 +137,7 @@ class ServerContext:
         self.saving = services.get("saving")  # local persistence, if wired
         self.targets = targets  # connection pool for MIGRATE, if wired
         self.waiting: WaitQueues | None = None  # blocked clients; if None, commands never block
+        self.fill_leases = services.get("fill_leases")  # grants fill leases to clients, if wired
         self.channels = Channels()
         self.sentinel = Sentinel(self.channels, keyspace)
         self.standalone = "auto"  # to which clients the plain port hides the cluster (``resp.standalone``)

@@ -13,7 +13,7 @@ import msgspec
 
 from hypercache.errors import CommandError
 from hypercache.resp.metadata.categories import categories_of
-from hypercache.resp.replies import Pieces, help_lines
+from hypercache.resp.replies import NIL2, NIL3, Pieces, help_lines, null_array
 from hypercache.resp.session import Session
 from hypercache.resp.stats.histogram import Durations
 
@@ -59,6 +59,8 @@ class Blocks(msgspec.Struct, frozen=True):
         gone: the error text if an awaited key is deleted or changes type; empty to keep waiting.
         settle: for requests that depend on the time of the call, such as ``XREAD … $``. Returns a query to run first, and a
             function that builds a time-independent request from its reply. Returns None if the request needs no such step.
+        optional: whether requests without a timeout are ordinary commands, which are forwarded together with others.
+        empty_replies: the replies that mean "no data yet".
     """
 
     kind: str
@@ -66,6 +68,8 @@ class Blocks(msgspec.Struct, frozen=True):
     shared: bool = False
     gone: str = ""
     settle: Callable[[list[bytes]], tuple[list[bytes], Callable[[bytes], list[bytes]]] | None] | None = None
+    optional: bool = False
+    empty_replies: frozenset[bytes] = frozenset((NIL2, NIL3, null_array(2)))
 
 
 class Part(msgspec.Struct, frozen=True, gc=False):

@@ -51,6 +51,7 @@ class OwnSlotsFlush:
 
     def _key_batches(self, stores: Iterable[Store]) -> Iterator[tuple[Store, list[bytes]]]:
         for store in stores:
+            store.leases.clear()
             keys: list[bytes] = []
             unserved = self._router.unserved(store)
             for slot in range(SLOTS):

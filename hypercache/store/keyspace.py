@@ -319,6 +319,12 @@ class Keyspace:
         self._owned_of = owned_of
         for store in self.kept():
             store.owned = owned_of(store)
+            store.leases.retain(store.owned)
+
+    def end_fill_leases(self) -> None:
+        """End the fill leases of all stores, because another node may have accepted writes to their keys."""
+        for store in self.kept():
+            store.leases.clear()
 
     @property
     def alone(self) -> bool:

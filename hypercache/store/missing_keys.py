@@ -8,11 +8,11 @@ which aborts the transactions that depend on it.
 from __future__ import annotations
 
 import re
-from collections import Counter, OrderedDict
+from collections import OrderedDict
 from typing import TYPE_CHECKING, Final
 
 from hypercache.limits import WATCHED_MISSING_MAX_BYTES
-from hypercache.slots import SLOTS, slot_of
+from hypercache.store.marked_slots import MarkedSlots
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -33,8 +33,8 @@ class MissingKeys:
     """The tokens of one store. Its table calls `discard` for each write (`Table.report_writes`)."""
 
     def __init__(self) -> None:
-        self.slots = bytearray(SLOTS)  # 1 for each slot with a token, so that writes to other slots skip the lookup
-        self._counts: Counter[int] = Counter()
+        self._marked = MarkedSlots()
+        self.slots = self._marked.flags  # 1 for each slot with a token, so that writes to other slots skip the lookup
         self._tokens: OrderedDict[bytes, bytes] = OrderedDict()
         self._used_bytes = 0
         self._issued = 0
@@ -51,9 +51,7 @@ class MissingKeys:
         self._used_bytes += len(key) + _ENTRY_BYTES
         while self._used_bytes > WATCHED_MISSING_MAX_BYTES and self._tokens:
             self.discard(next(iter(self._tokens)))
-        slot = slot_of(key)
-        self._counts[slot] += 1
-        self.slots[slot] = 1
+        self._marked.add(key)
         self._issued += 1
         token = self._tokens[key] = b"missing %d %d %d" % (stamp, now_ms, self._issued)
         return token
@@ -62,11 +60,7 @@ class MissingKeys:
         """Revoke the token of a key, if it has one."""
         if self._tokens.pop(key, None) is not None:
             self._used_bytes -= len(key) + _ENTRY_BYTES
-            slot = slot_of(key)
-            self._counts[slot] -= 1
-            if not self._counts[slot]:
-                del self._counts[slot]
-                self.slots[slot] = 0
+            self._marked.remove(key)
 
     def discard_if(self, condition: Callable[[bytes], bool]) -> None:
         """Revoke the tokens of all keys that meet a condition."""

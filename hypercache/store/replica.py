@@ -226,6 +226,7 @@ def apply_flush(store: Store, stamp: int) -> None:
     store.observe(stamp)
     store.floor = stamp
     store.table.sift(stamp)
+    store.leases.clear()
 
 
 def put_received(store: Store, key: bytes, value: Any, deadline: int, stamp: int) -> None:
@@ -244,6 +245,7 @@ def put_received(store: Store, key: bytes, value: Any, deadline: int, stamp: int
 
 def bury(store: Store, key: bytes, stamp: int, *, evicted: bool = False) -> None:
     store.table.delete(key)
+    store.leases.discard(key)
     if store._missing is not None:
         # Replication sends only the deletion of a key that was created and deleted on another node.
         store._missing.discard(key)

@@ -27,6 +27,7 @@ from hypercache.limits import (
 from hypercache.slots import SLOTS, slot_of
 from hypercache.store import clock_correction, field_expiry, maintenance, replica, slot_ops, versioned
 from hypercache.store.eviction import NO_EVICTION, EvictionPolicy, code_of
+from hypercache.store.fill_leases import FillLeases
 from hypercache.store.histories import Histories
 from hypercache.store.missing_keys import MissingKeys, parse_token
 from hypercache.store.operation_log import OperationLog
@@ -120,6 +121,7 @@ class Store:
         now_ms: the time of the current batch in Unix milliseconds, set by `advance`.
         dirty: the journal of keys to replicate; None if journaling is off. A key maps to 0 if the full record or its deletion must
             be sent, or to the record's previous stamp if only the deadline changed.
+        leases: the fill leases on its keys.
         operation_log: recent commands that changed large values.
         floor: the stamp of the last flush. Records at or below it do not exist. 0 for none.
         before_flush: optional callback, called with the store before a local flush.
@@ -185,6 +187,7 @@ class Store:
         "forgets",
         "instance",
         "keeps_expired",
+        "leases",
         "level",
         "name",
         "operation_log",
@@ -232,6 +235,7 @@ class Store:
         self._backing: Backing | None = None
         self._events: Any = None
         self._histories: Histories | None = None  # version vectors; None in a last-writer-wins store
+        self.leases = FillLeases(self.table)
         self._missing: MissingKeys | None = None  # None until a missing key is watched
         self._due: Table | None = None  # field expiry index: each key with its earliest field deadline; created on first use
         self._renewed: dict[bytes, Any] = {}  # values copied since the last snapshot, which are safe to modify in place
@@ -660,7 +664,8 @@ class Store:
         return len(value)
 
     def delete(self, key: bytes) -> bool:
-        """Delete a live key. Returns False if there is none."""
+        """Delete a live key. Returns False if there is none. Its fill lease ends in either case."""
+        self.leases.discard(key)
         if self._expires_now(key) or self.table.deadline(key) is None:
             return False
         self._delete(key)
@@ -734,6 +739,7 @@ class Store:
         self._digests, other._digests = other._digests, self._digests
         for store in both:
             store.exchanges += 1
+            store.leases.clear()
             if store._missing is not None:
                 store._missing.discard_if(store.contains)
             store._joint_digests.clear()
@@ -766,6 +772,7 @@ class Store:
     def become(self, other: Store) -> None:
         """Take over the records of another store, which must not be used afterwards."""
         self.table.adopt(other.table)
+        self.leases.clear()
         self._due = other._due
         self._invalidate_marks()
 
@@ -870,6 +877,7 @@ class Store:
 
     def _empty(self) -> None:
         self.table.empty()
+        self.leases.clear()
         if self._due is not None:
             self._due.empty()
         self.operation_log.clear()

@@ -23,6 +23,7 @@ if TYPE_CHECKING:
     import random
     from collections.abc import Iterator, Sequence
 
+    from hypercache.store.fill_leases import FillLeases
     from hypercache.store.missing_keys import MissingKeys
 
     Row = tuple[bytes, Any, int, int]
@@ -143,6 +144,7 @@ class Table:
         self.hits = self.misses = self.expired = self.evicted = 0
         self.policy, self.samples, self.limit = 0, 5, 0
         self._missing: MissingKeys | None = None
+        self._leases: FillLeases | None = None
         self._origin = origin
         self._random = rng
         self._slots: defaultdict[int, dict[bytes, tuple[Any, int, int]]] = defaultdict(dict)
@@ -155,6 +157,10 @@ class Table:
     def report_writes(self, missing: MissingKeys) -> None:
         """Call ``missing.discard`` with each key that is written in one of ``missing.slots``."""
         self._missing = missing
+
+    def track_leases(self, leases: FillLeases | None) -> None:
+        """Call ``leases.discard`` with each key that is set or gets a new deadline in one of ``leases.slots``. None stops that."""
+        self._leases = leases
 
     # Time and stamps
 
@@ -244,6 +250,8 @@ class Table:
         self._set(slot, key, (self._slots[slot][key][0], deadline, stamp))
 
     def _set(self, slot: int, key: bytes, record: tuple[Any, int, int]) -> None:
+        if self._leases is not None and self._leases.slots[slot]:
+            self._leases.discard(key)
         before, deadline = self._slots[slot].get(key, (None, 0, 0))[1], record[1]
         self._slots[slot][key] = record
         self._versions[slot] += 1

@@ -102,6 +102,8 @@ class Capability(IntFlag):
     """Accepts the options of HEXPIRE, HGETEX and HSETEX in any order."""
     NEWER_COMMANDS = DRAINING
     """Runs conditional SET, DELEX, MSETEX, XDELEX and the other small data commands of Redis 8 and Valkey 9."""
+    FILL_LEASES = DRAINING
+    """Runs HYPERCACHE.FETCH and HYPERCACHE.RELEASE."""
     UNSHARDED = DRAINING
     """Supports unsharded stores."""
     ZONES = DRAINING

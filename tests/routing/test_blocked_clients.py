@@ -9,6 +9,7 @@ import pytest
 
 from hypercache.limits import BLOCKED_SLICE_COUNT, BLOCKED_SLICE_SECONDS
 from hypercache.resp.execution.blocking import WaitQueues
+from hypercache.resp.execution.fill_lease_issuer import FillLeaseIssuer
 from hypercache.resp.replies import bulks
 from hypercache.slots import slot_of
 from tests.resp.exchange import request
@@ -38,6 +39,7 @@ def waiting_net(nodes: int = 2, *, replicas: int = 1, primary: int = 0) -> Net:
     net = Net(nodes, replicas=replicas, primary=primary)
     for node in net.nodes.values():
         node.server.waiting = WaitQueues(node.server, net.clock)
+        node.server.fill_leases = FillLeaseIssuer(net.clock, node.server.rng)
         node.server.channels.notify_node = lambda link, *what: net.clock.callLater(LATENCY_SECONDS, link.told, *what)
         for wire in node.wires.values():
             wire.context = Context()

@@ -10,12 +10,12 @@ cdef struct KeyLookup:
 
 
 cdef bint lookup_key(Engine engine, Argument* key, KeyLookup* found) except -1:
-    """Look up a key. Return False if it has expired, which Python handles."""
+    """Look up a key. Return False if it has expired or has a fill lease, which Python handles."""
     found.key = key
     found.slot, found.hashed = slot_of(key.ptr, key.size), hash_of(key.ptr, key.size)
     found.record = engine.table.find_in(found.slot, found.hashed, key.ptr, key.size)
     found.deadline = 0 if found.record == NULL else deadline_of(found.record)
-    return not found.deadline or found.deadline > engine.table.now
+    return (not found.deadline or found.deadline > engine.table.now) and not engine.table.is_leased(key, found.slot)
 
 
 cdef inline void count_read(Engine engine, KeyLookup* found) noexcept:

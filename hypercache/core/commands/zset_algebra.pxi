@@ -209,11 +209,13 @@ cdef bint store_members(Engine engine, Argument* a, Member* members, int count) 
 
 
 cdef bint put_sorted_set(Engine engine, Argument* key, uint32_t slot, uint64_t hashed, PackedBuilder* builder, int64_t deadline) except -1:
-    """Store a sorted set, or delete the key if it is empty. Return False if that would need a tombstone."""
+    """Store a sorted set, or delete the key if it is empty. Return False if that would need a tombstone or end a fill lease."""
     cdef Argument text
     if builder.count:
         finish(builder, ZSET_CODE, &text)
         engine.set(key, &text, deadline, slot, hashed, PACKED)
+    elif engine.table.is_leased(key, slot):
+        return False
     elif engine.table.find_in(slot, hashed, key.ptr, key.size) != NULL:
         if not can_delete(engine):
             return False

@@ -770,7 +770,7 @@ cdef class Engine:
         if reply is None:
             self.add_python_replies(self.python_engine.defer_reply(arguments, took), out)
             return True
-        if core.blocks[op] and reply in _NIL_REPLIES and core.entries[op].blocks.seconds(arguments) is not None:
+        if core.blocks[op] and reply in core.entries[op].blocks.empty_replies and core.entries[op].blocks.seconds(arguments) is not None:
             # The Python engine retries the command and blocks.
             self.table.hits, self.table.misses = hits, misses
             return False
@@ -872,6 +872,8 @@ cdef class Engine:
         cdef Table table = self.table
         cdef Argument* key = &self.reader.arguments[request.first + 1]
         cdef Record* record = table.find_in(request.slot, request.hashed, key.ptr, key.size)
+        if table.leased_slots is not None and self.core.writes[request.op] and table.is_leased(key, request.slot):
+            return False
         if record != NULL and record.key_size & EXPIRES and deadline_of(record) <= table.now:
             if table.invalidated is not None or table.guarded or table.readable or (table.dirty is not None and not table.alone):
                 return False

@@ -15,9 +15,6 @@ cdef enum:
     PREFIXES_MAX_COUNT = 8
 
 
-cdef frozenset _NIL_REPLIES = frozenset((b"$-1\r\n", b"*-1\r\n", b"_\r\n"))
-
-
 cdef class EventLoop
 cdef class PendingBatch
 cdef class BarrierBatch

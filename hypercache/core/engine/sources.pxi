@@ -73,12 +73,9 @@ cdef inline bint is_cached(Engine engine, Request* request, Argument* a, int ind
 
 
 cdef inline bint is_tracked(Engine engine, Argument* key) except -1:
-    """Return whether the loader is loading a key or has cached that it is absent. A deletion invalidates both."""
-    loading, absent = engine.table.origin.pending_loads, engine.table.origin.absent_keys
-    if not (loading or absent):
-        return False
-    name = (engine.store.name, bytes_of(key))
-    return name in loading or name in absent
+    """Return whether the loader has cached that a key is absent, which a deletion invalidates."""
+    absent = engine.table.origin.absent_keys
+    return bool(absent) and (engine.store.name, bytes_of(key)) in absent
 
 
 cdef inline bint has_memory_limit(Engine engine) noexcept:

@@ -410,6 +410,7 @@ cdef class RecordApplier:
             if self.has_tombstones:
                 self.tombstones.discard(slot, PyBytes_FromStringAndSize(key, size))
             return APPLIED
+        table.end_lease(key, size, slot)
         if record != NULL:
             table.remove(key, size, slot, hashed)
         self.tombstones.bury(slot, PyBytes_FromStringAndSize(key, size), stamp_from(clock, origin))

@@ -87,6 +87,9 @@ cdef class Table:
     # The store's `MissingKeys` and its byte for each slot; None until a missing key is watched.
     cdef object missing
     cdef bytearray missing_slots
+    # The store's `FillLeases` and its byte for each slot; None while there is no lease.
+    cdef object leases
+    cdef bytearray leased_slots
     cdef public bint alone, direct, guarded, logged, readable, backed, counts_uses
     cdef public int source_needs
     cdef public object origin
@@ -125,6 +128,10 @@ cdef class Table:
     def report_writes(self, missing):
         """Call ``missing.discard`` with each key that is written in one of ``missing.slots``."""
         self.missing, self.missing_slots = missing, missing.slots
+
+    def track_leases(self, leases):
+        """Call ``leases.discard`` with each key that is set or gets a new deadline in one of ``leases.slots``. None stops that."""
+        self.leases, self.leased_slots = leases, None if leases is None else leases.slots
 
     # Time and stamps
 
@@ -714,6 +721,18 @@ cdef class Table:
         if self.memory is not None:
             self.memory.used += size
 
+    cdef inline bint is_leased(self, Argument* key, uint32_t slot) except -1:
+        """Return whether a key has a fill lease. Python runs the commands that may end it without storing a record."""
+        if self.leased_slots is None or not PyByteArray_AS_STRING(self.leased_slots)[slot]:
+            return False
+        return self.leases.get(PyBytes_FromStringAndSize(key.ptr, key.size)) is not None
+
+    cdef inline int end_lease(self, const char* key, size_t size, uint32_t slot) except -1:
+        """End the fill lease of a key that is being written, if it has one."""
+        if self.leased_slots is not None and PyByteArray_AS_STRING(self.leased_slots)[slot]:
+            self.leases.discard(PyBytes_FromStringAndSize(key, size))
+        return 0
+
     cdef inline Record* find(self, bytes key) noexcept:
         cdef const char* ptr = PyBytes_AS_STRING(key)
         cdef size_t size = PyBytes_GET_SIZE(key)
@@ -762,6 +781,7 @@ cdef class Table:
             raise OverflowError("a key or a value is too long")
         if self.missing_slots is not None and PyByteArray_AS_STRING(self.missing_slots)[slot]:
             self.missing.discard(PyBytes_FromStringAndSize(key, size))
+        self.end_lease(key, size, slot)
         if self.flushed:
             restore(self, slot)
         if not walk(&self.root, slot, hashed, True, &path, &used):
@@ -919,6 +939,7 @@ cdef class Table:
         cdef size_t whole
         cdef bint kept
         cdef bint younger = self.reader != NULL and not (<Snapshot>self.reader).passed(slot, hashed)
+        self.end_lease(key, size, slot)
         if self.flushed:
             restore(self, slot)
         if walk(&self.root, slot, hashed, False, &path, &used) and path.nodes[path.last].ptr != NULL:

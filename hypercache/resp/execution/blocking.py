@@ -8,6 +8,8 @@ its waiters (`hypercache.resp.execution.remote_blocking`).
 Serving a blocked client can take a round trip to another node or to the Raft log. Meanwhile, commands that would remove the data
 are deferred (`WaitQueues.run_after_waiters`), so that a push followed by a pop does not overtake the client. On an unsharded
 store so are reads, scripts and transactions, and the clients of all nodes are served in the order in which they blocked.
+
+HYPERCACHE.FETCH waits in the same queues for the end of a fill lease, after which its key has a value or can be leased again.
 """
 
 from __future__ import annotations
@@ -22,14 +24,16 @@ from hypercache.limits import BLOCKED_PAUSE_SECONDS, BLOCKED_PRIORITY_SECONDS, B
 from hypercache.resp.execution.failover import NO_PRIMARY
 from hypercache.resp.execution.internal_request import submit
 from hypercache.resp.execution.remote_blocking import (
+    FILL,
     NON_CONSUMING_TYPE,
     NOTHING,
     SUBSCRIPTION_SECONDS,
     RemoteSubscriptions,
     kind_of,
+    satisfies,
 )
 from hypercache.resp.placement import key_positions
-from hypercache.resp.replies import NIL2, NIL3, ONE, ZERO, error, null_array
+from hypercache.resp.replies import ONE, ZERO, error
 from hypercache.slots import slot_of
 
 if TYPE_CHECKING:
@@ -42,7 +46,6 @@ if TYPE_CHECKING:
 
     Place = tuple[StoreLike, bytes]
 
-_NIL_REPLIES: Final = frozenset((NIL2, NIL3, null_array(2)))
 _MIN_TIMEOUT_SECONDS: Final = 0.05
 """Minimum timeout. Redis' timer is similarly coarse, and programs rely on seeing the client blocked."""
 
@@ -77,6 +80,11 @@ class Waiter:
             self.waiting.attempts.discard(self)
 
     @property
+    def awaits_deletion(self) -> bool:
+        """Whether a missing key may end the wait."""
+        return bool(self.gone) or self.kind == FILL
+
+    @property
     def over(self) -> bool:
         """Whether the wait has ended or was cancelled."""
         return self._done is None
@@ -100,7 +108,7 @@ class Waiter:
 class BlockedClient(Waiter):
     """A blocked local client."""
 
-    __slots__ = ("_pending_reply", "entry", "missed", "request", "session", "shared", "timeout_reply")
+    __slots__ = ("_pending_reply", "empty_replies", "entry", "missed", "request", "session", "shared", "timeout_reply")
 
     def __init__(
         self,
@@ -120,6 +128,7 @@ class BlockedClient(Waiter):
         self.request = request
         self.timeout_reply = otherwise  # the reply on timeout
         self.missed: dict[Place, str] = {}  # keys that became ready during the current attempt, with their types
+        self.empty_replies = blocks.empty_replies
         self.shared = blocks.shared  # whether its command leaves the data for other waiters
         # The reply to send if the current attempt finds nothing, once the wait is due to end.
         self._pending_reply = b""
@@ -134,7 +143,7 @@ class BlockedClient(Waiter):
     def tried(self, reply: bytes) -> None:
         """Handle the reply to an attempt."""
         self.trying = False
-        if reply not in _NIL_REPLIES:
+        if reply not in self.empty_replies:
             self.end(reply)
         elif self._pending_reply:
             self.end(self._pending_reply)
@@ -227,7 +236,7 @@ class WaitQueues:
         assert blocks is not None, "only such commands come here"
 
         def on_reply(reply: bytes) -> None:
-            seconds = blocks.seconds(request) if reply in _NIL_REPLIES and not session.closing else None
+            seconds = blocks.seconds(request) if reply in blocks.empty_replies and not session.closing else None
             if seconds is None or (self._stopped and not session.clustered):
                 done(reply if seconds is None else error(NO_PRIMARY))
                 return
@@ -239,7 +248,7 @@ class WaitQueues:
             self._add(client)
             for store_key in client.store_keys:
                 # Data may have arrived since the first attempt.
-                if self._is_local(store_key) and kind_of(*store_key) == client.kind:
+                if self._is_local(store_key) and satisfies(kind_of(*store_key), client.kind):
                     self.changed(*store_key)
 
         submit(session, request, on_reply)
@@ -283,7 +292,7 @@ class WaitQueues:
     def _add(self, waiter: Waiter) -> None:
         for store_key in waiter.store_keys:
             self._queues.setdefault(store_key, {})[waiter] = None
-            if waiter.gone:
+            if waiter.awaits_deletion:
                 self._deletion_waiters[store_key] = self._deletion_waiters.get(store_key, 0) + 1
             store_key[0].awaited = self
             if isinstance(waiter, BlockedClient) and self._concerns_others(store_key, waiter.kind):
@@ -302,7 +311,7 @@ class WaitQueues:
             if not queue:
                 del self._queues[store_key]
                 self._subscriptions.forget(*store_key, waiter.kind)
-            if waiter.gone:
+            if waiter.awaits_deletion:
                 self._deletion_waiters[store_key] -= 1
                 if not self._deletion_waiters[store_key]:
                     del self._deletion_waiters[store_key]
@@ -455,14 +464,17 @@ class WaitQueues:
         # With a guard, a waiter's command has run though its reply is still held: the next waiter need not wait for that.
         runs_now = local and store_key[0].guard is not None and store_key[0].source is None
         for waiter in self._waiters_of(store_key):
-            if kind != waiter.kind:
+            if local and waiter.kind == FILL:
+                # The previous waiter may have taken the lease.
+                kind = kind_of(*store_key)
+            if not satisfies(kind, waiter.kind):
                 if waiter.gone:
                     waiter.end(waiter.gone)
             elif isinstance(waiter, RemoteWaiter):
                 if local:
                     self._notify(waiter, store_key)
                     # Notify all Raft members at once. If they took turns, each would wait for the other.
-                    if store_key[0].log is None:
+                    if store_key[0].log is None and waiter.kind != FILL:
                         return
             elif isinstance(waiter, BlockedClient):
                 if waiter.trying:
@@ -481,7 +493,9 @@ class WaitQueues:
 
     def _notify(self, waiter: RemoteWaiter, store_key: Place) -> None:
         """Notify another node's clients. The next waiter is served when that node responds or times out."""
-        if waiter.kind == NON_CONSUMING_TYPE:
+        if waiter.kind == FILL:
+            waiter.end(ONE)
+        elif waiter.kind == NON_CONSUMING_TYPE:
             # Readers leave a stream's entries for others.
             waiter.end(ONE)
             self._clock.callLater(_GRACE_SECONDS, self.changed, *store_key)
@@ -502,7 +516,10 @@ class WaitQueues:
         missed, client.missed = client.missed, {}
         # On an unsharded store, the primary decides whose client is next.
         is_ordered = self._subscriptions.is_ordered(store_key[0], client.kind) and not self._is_local(store_key)
-        if reply not in _NIL_REPLIES and not client.shared and not is_ordered:
+        if client.over and client.kind == FILL:
+            # All waiters were tried at once, and those that still wait renew the subscription.
+            missed.clear()
+        elif reply not in client.empty_replies and not client.shared and not is_ordered:
             missed[store_key] = client.kind
         else:
             self._subscribe(store_key)

@@ -163,9 +163,9 @@ class Executor:
             return server.steps.run
         if server.waiting is not None and server.waiting.competes(self._session, entry, request):
             return server.waiting.run_after_waiters
-        if entry.blocks is not None and server.waiting is not None and not self._session.forwarded:
-            return server.waiting.run
-        return None
+        if entry.blocks is None or server.waiting is None or self._session.forwarded:
+            return None
+        return None if entry.blocks.optional and entry.blocks.seconds(request) is None else server.waiting.run
 
     def _queue(self, request: list[bytes]) -> bytes | None:
         """Queue a command for EXEC. Commands that control the transaction run immediately."""

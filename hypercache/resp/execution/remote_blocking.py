@@ -37,6 +37,14 @@ NOTHING: Final = "none"
 NON_CONSUMING_TYPE: Final = "stream"
 """The type whose reads do not consume data."""
 
+FILL: Final = "fill"
+"""What HYPERCACHE.FETCH waits for in place of a type: that its key is no longer `LEASED`."""
+
+LEASED: Final = "leased"
+"""Takes the place of the type name for a missing key that has a fill lease."""
+
+_NEVER_RESERVED: Final = (NON_CONSUMING_TYPE, FILL)
+
 _MORE: Final = b":2\r\n"
 """The key has data, and the subscription stays active for more."""
 
@@ -45,9 +53,16 @@ SUBSCRIPTION_SECONDS: Final = 2 * BLOCKED_SLICE_SECONDS
 
 
 def kind_of(store: StoreLike, key: bytes) -> str:
-    """Return a key's type name, or that of a missing key."""
+    """Return a key's type name, `NOTHING` or `LEASED`."""
     value = store.peek(key)
-    return NOTHING if value is None else type_of(value).name
+    if value is None:
+        return NOTHING if store.leases.get(key) is None else LEASED
+    return type_of(value).name
+
+
+def satisfies(found: str, awaited: str) -> bool:
+    """Return whether a key whose `kind_of` is ``found`` is ready for the waiters of a kind."""
+    return found != LEASED if awaited == FILL else found == awaited
 
 
 class RemoteSubscriptions:
@@ -88,7 +103,7 @@ class RemoteSubscriptions:
     def is_ordered(self, store: StoreLike, kind: str) -> bool:
         """Return whether the primary serves the clients of all nodes in the order in which they blocked, and not node by node."""
         router = self._server.router
-        return kind not in (NOTHING, NON_CONSUMING_TYPE) and router is not None and router.is_unsharded(store)
+        return kind not in (NOTHING, *_NEVER_RESERVED) and router is not None and router.is_unsharded(store)
 
     def _request(self, store: StoreLike, kind: str, keys: list[bytes]) -> list[bytes]:
         if not self.is_ordered(store, kind):
@@ -141,11 +156,11 @@ class RemoteSubscriptions:
     def _on_notified(self, name: str, key: bytes, kind: str, found: str) -> None:
         store = self._subscribed.pop((name, key, kind), None)
         if store is not None:
-            if kind != NON_CONSUMING_TYPE:
+            if kind not in _NEVER_RESERVED:
                 self._reserved.add((name, key, kind))
             self._on_ready(store, key, found)
         elif (
-            kind != NON_CONSUMING_TYPE
+            kind not in _NEVER_RESERVED
             and (name, key, kind) not in self._reserved
             and (store := self._server.keyspace.named(name)) is not None
         ):
@@ -178,10 +193,10 @@ def await_(session: Session, args: list[bytes]) -> bytes:
     waiting = None if session.origin_link is None else session.server.waiting
     replies = []
     for key in args[2:]:
-        has_data = kind_of(store, key) == kind
+        has_data = satisfies(kind_of(store, key), kind)
         if waiting is not None and kind == NOTHING:
             waiting.release(session.origin_link, store, key)
-        elif waiting is not None:
+        elif waiting is not None and not (has_data and kind == FILL):
             waiting.watch(session.origin_link, store, key, kind, notified=has_data and kind != NON_CONSUMING_TYPE)
         replies.append(ZERO if not has_data else _MORE if waiting is not None and kind == NON_CONSUMING_TYPE else ONE)
     return array(replies)

@@ -24,6 +24,7 @@ from hypercache.plugin_loader.commands import checked_command
 from hypercache.resp import ServerContext, built_in_commands
 from hypercache.resp.commands.server.debug import debug_command
 from hypercache.resp.execution.blocking import WaitQueues
+from hypercache.resp.execution.fill_lease_issuer import FillLeaseIssuer
 from hypercache.resp.execution.incremental import StepScheduler
 from hypercache.resp.pubsub.keyspace_events import parse_event_classes
 from hypercache.resp.sentinel import MASTER_NAME
@@ -86,7 +87,7 @@ def make_server(
             "clients": partial(client_info, clients),
             **sections,
         },
-        **services,
+        **(services | {"fill_leases": FillLeaseIssuer(reactor, context.rng)}),
     )
     server.monitor.timer = time.perf_counter_ns
     server.table = clients.table

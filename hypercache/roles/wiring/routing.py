@@ -176,6 +176,9 @@ class RoutingWiring:
     def _ring_changed(self, old: View, new: View) -> None:
         self._keyspace.alone = self._sharding.is_alone(new) and self._settings.persistence.mode != "storage"
         self._own_slots()
+        if new.version != old.version + 1:
+            # This node has missed a ring, or lost or regained contact. Its slots may have had another primary meanwhile.
+            self._keyspace.end_fill_leases()
         self.router.on_ring_changed()
         self._recheck_blocked()
 

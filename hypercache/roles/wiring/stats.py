@@ -70,7 +70,7 @@ class NodeStats:
 
     def all(self) -> dict[str, Any]:
         """Return all statistics except those per message type."""
-        view = self._replication.replicator.ring.view
+        view, issuer = self._replication.replicator.ring.view, self._clients.server.fill_leases
         return {
             "node": {**identity_stats(self._name, self._identity), "resting": int(idle_detector_of(self._clients.clock).is_on)},
             "clients": client_stats(self._clients),
@@ -92,6 +92,7 @@ class NodeStats:
                 }
                 for store in self._keyspace.all_stores()
             },
+            "fill_leases": {} if issuer is None else issuer.stats(),
             "replication": dict(self.replication()),
             "lag": {
                 str(node_id): {"member": self._control.state.name_of(node_id), "seconds": round(seconds, 3)}

@@ -5,8 +5,8 @@ cached negatively (`loading.negative_ttl`). A value lives for its TTL plus `load
 one call refreshes it (stale-while-revalidate). If the refresh fails, the stale value is served until it expires. A value near the
 end of its TTL is refreshed early at random (`hypercache.store.freshness`).
 
-Client writes during a load take precedence: a written value is not replaced, and after a deletion the load is repeated, because its
-result may predate the deletion.
+A load holds the key's fill lease (`hypercache.store.fill_leases`), or shares that of a client. Writes during the load end the lease
+and take precedence: a written value is not replaced, and after a deletion or a flush the load is repeated.
 """
 
 from __future__ import annotations
@@ -33,6 +33,7 @@ from hypercache.resp.table import Command, Needs
 from hypercache.slots import slot_of
 from hypercache.storage_tier.loading.missing import missing_keys
 from hypercache.storage_tier.loading.sources import SourceChain
+from hypercache.store.fill_leases import FillLease
 from hypercache.store.freshness import earliest_refresh, is_refresh_due
 
 if TYPE_CHECKING:
@@ -63,12 +64,17 @@ class _Load(msgspec.Struct, eq=False):
     key: bytes
     waiters: list[Waiter]  # called when the load ends
     stamp: int = 0  # stamp of the record being refreshed; 0 for a miss
-    invalidated: bool = False  # whether the key was deleted since the origin was called
+    lease: FillLease | None = None  # the key's lease when the origin was last called
     attempts: int = 0  # number of calls to the origin
     since: float = 0.0  # reactor time of the last call
     call: Deferred[Any] | None = None  # the pending call
     timer: Any = None  # the timeout
     finished: bool = False
+
+    @property
+    def is_current(self) -> bool:
+        """Whether the lease still holds, so that nothing has invalidated the origin's response."""
+        return self.lease is not None and self.store.leases.get(self.key) is self.lease
 
 
 class _Freshness(msgspec.Struct, gc=False):
@@ -139,7 +145,7 @@ class OriginSource:
         self._random = rng.random
         self._changed = changed  # called after a write outside a client request
         self._outage = Outage(_log, clock, "the origin is failing", "the origin has recovered")
-        self.pending_loads: dict[Name, _Load] = {}
+        self._loads: dict[Name, _Load] = {}
         self._queue: deque[_Load] = deque()
         self._running = 0
         self._starting = False
@@ -186,7 +192,7 @@ class OriginSource:
 
     def stop(self) -> None:
         """Fail all pending loads and close the loader."""
-        for load in [*self._queue, *self.pending_loads.values()]:
+        for load in [*self._queue, *self._loads.values()]:
             if not load.finished:
                 self._end(load, "LOADERR the node is shutting down")
         self._loader.close()
@@ -213,9 +219,7 @@ class OriginSource:
             name = (store.name, key)
             self.absent_keys.pop(name, None)
             self.freshness.pop(name, None)
-            load = self.pending_loads.get(name)
-            if load is not None:
-                load.invalidated = True
+            store.leases.discard(key)
 
     def _is_absent(self, store: Store, key: bytes) -> bool:
         until = self.absent_keys.get((store.name, key))
@@ -244,7 +248,10 @@ class OriginSource:
             # The key is gone, or a client has overwritten it.
             del self.freshness[name]
             return
-        if name in self.pending_loads or freshness.retry_at_ms > store.now_ms or self._running >= self._settings.concurrency:
+        if name in self._loads or freshness.retry_at_ms > store.now_ms or self._running >= self._settings.concurrency:
+            return
+        if store.leases.get(key) is not None:
+            # A client is refreshing it.
             return
         age = (store.now_ms - freshness.loaded_ms) / 1000
         if is_refresh_due(age, freshness.ttl, freshness.delta, self._settings.beta, self._random()):
@@ -255,7 +262,7 @@ class OriginSource:
     # Loading
 
     def _load(self, store: Store, key: bytes, waiter: Waiter) -> None:
-        load = self.pending_loads.get((store.name, key))
+        load = self._loads.get((store.name, key))
         if load is not None:
             load.waiters.append(waiter)
         elif len(self._queue) >= LOADING_WAITING_MAX_COUNT:
@@ -265,7 +272,7 @@ class OriginSource:
             self._begin(_Load(store, key, [waiter]))
 
     def _begin(self, load: _Load) -> None:
-        self.pending_loads[load.store.name, load.key] = load
+        self._loads[load.store.name, load.key] = load
         load.timer = self._clock.callLater(self._settings.timeout, self._on_timeout, load)
         self._queue.append(load)
         self._start_queued()
@@ -292,7 +299,7 @@ class OriginSource:
     def _call_loader(self, load: _Load) -> None:
         self.loads += 1
         load.attempts += 1
-        load.invalidated = False
+        load.lease = load.store.leases.get(load.key) or load.store.leases.grant(load.key)
         load.since = self._clock.seconds()
         load.call = call = maybeDeferred(self._loader.load, load.store.name, load.key)
         call.addCallbacks(partial(self._on_result, load), partial(self._on_error, load))
@@ -301,7 +308,7 @@ class OriginSource:
     def _on_result(self, load: _Load, found: Any) -> None:
         if load.finished:
             self._finished()
-        elif load.invalidated and load.attempts < _RELOADS_MAX_COUNT:
+        elif not load.is_current and load.attempts < _RELOADS_MAX_COUNT and not _is_overwritten(load):
             self._call_loader(load)
         else:
             self._outage.worked()
@@ -334,7 +341,9 @@ class OriginSource:
     def _end(self, load: _Load, error: str | None) -> None:
         """Notify all waiters. A call that is still running is cancelled and its result discarded."""
         load.finished = True
-        del self.pending_loads[load.store.name, load.key]
+        del self._loads[load.store.name, load.key]
+        if load.lease is not None and load.lease.token is None and load.is_current:
+            load.store.leases.discard(load.key)
         if load.timer is not None:
             load.timer.cancel()
             load.timer = None
@@ -361,12 +370,11 @@ class OriginSource:
             return None
         now_ms = int(self._wall() * 1000)
         self._keyspace.advance(now_ms)
-        record = store.record(key)
-        if record is not None and record.stamp != load.stamp:
+        if _is_overwritten(load):
             return None
         if found is None:
             self.absent += 1
-            if record is not None:
+            if store.record(key) is not None:
                 store.delete(key)
                 self._changed()
             _limit_size(self.absent_keys, LOADING_NEGATIVES_MAX_COUNT)[name] = now_ms + int(self._settings.negative_ttl * 1000)
@@ -387,6 +395,12 @@ class OriginSource:
             store.table.refresh_window_ms = max(store.table.refresh_window_ms, kept.deadline - refresh_from_ms)
             _limit_size(self.freshness, LOADING_KNOWN_MAX_COUNT)[name] = _Freshness(kept.stamp, now_ms, ttl, delta, refresh_from_ms)
         return None
+
+
+def _is_overwritten(load: _Load) -> bool:
+    """Return whether the key has a value that was written during the load."""
+    record = load.store.record(load.key)
+    return record is not None and record.stamp != load.stamp
 
 
 def _may_write(store: Store, key: bytes) -> bool:

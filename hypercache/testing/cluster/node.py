@@ -16,6 +16,7 @@ from hypercache.raft_stores.named_stores import ClusterStores
 from hypercache.resp import RequestParser, ServerContext, Session, built_in_commands, engine_for
 from hypercache.resp.context import Services
 from hypercache.resp.execution.blocking import WaitQueues
+from hypercache.resp.execution.fill_lease_issuer import FillLeaseIssuer
 from hypercache.resp.replies import bulks
 from hypercache.roles.wiring.cluster_port import ClusterPort
 from hypercache.roles.wiring.keyspace import make_keyspace
@@ -133,7 +134,7 @@ class SimulatedNode:
             rng=rng,
             report_failure=world.command_failed,
             sections=self.routing.sections,
-            **(self.routing.services | Services(members=MemberCommands(control, clock))),
+            **(self.routing.services | Services(members=MemberCommands(control, clock), fill_leases=FillLeaseIssuer(clock, rng))),
         )
         server.table = _TABLE
         server.waiting = WaitQueues(server, clock)

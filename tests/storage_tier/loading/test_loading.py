@@ -286,6 +286,38 @@ def test_deletion_during_a_load_causes_a_reload() -> None:
     assert len(cache.origin.calls) == 2
 
 
+def test_flush_during_a_load_repeats_it() -> None:
+    cache = Cache()
+    outcome = cache.ask("get a")
+    cache.store.flush()
+    cache.origin.open[b"a"].callback(b"before the flush")
+    assert (outcome, cache.store.get(b"a")) == ([], None)
+    cache.origin.open[b"a"].callback(b"after it")
+    assert (outcome, cache.store.get(b"a"), len(cache.store.leases)) == ([None], b"after it", 0)
+
+
+def test_loader_and_clients_share_one_fill_lease_per_key() -> None:
+    cache = Cache(stale=30.0)
+    cache.origin.answer = lambda key: b"old"
+    cache.ask("mget a b")
+    cache.origin.answer = None
+    cache.advance(10.0)
+    cache.store.leases.grant(b"a", b"token")
+    cache.ask("mget a b")
+    assert list(cache.origin.open) == [b"b"]
+    assert cache.store.leases.get(b"b") is not None
+    cache.origin.open[b"b"].errback(ValueError("down"))
+    assert cache.store.leases.get(b"b") is None
+
+
+def test_load_that_finds_nothing_leaves_the_lease_of_a_client() -> None:
+    cache = Cache()
+    cache.origin.answer = lambda key: None
+    cache.store.leases.grant(b"a", b"token")
+    assert cache.ask("get a") == [None]
+    assert cache.store.leases.is_held(b"a", b"token")
+
+
 def test_stale_value_is_served_during_a_single_refresh() -> None:
     cache = Cache(stale=30.0)
     cache.origin.answer = lambda key: b"old"

@@ -52,6 +52,8 @@ def _set_expiry(session: Session, args: list[bytes], name: str, *, seconds: bool
     deadline = deadline + base or -1
     current = session.store.deadline(args[1])
     if current is None:
+        # Like DEL, it may be meant as an invalidation.
+        session.store.leases.discard(args[1])
         return ZERO
     refused = (
         (b"NX" in conditions and current)

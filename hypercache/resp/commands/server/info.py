@@ -133,6 +133,7 @@ def _stats(server: ServerContext) -> Mapping[str, str | int | float]:
         "total_forks": 0,
         "migrate_cached_sockets": 0 if server.targets is None else len(server.targets),
         **server.trackers.stats(),
+        **({} if server.fill_leases is None else server.fill_leases.stats()),
         "total_error_replies": server.error_replies,
         **{f"acl_access_denied_{short}": server.users.denials.counts[reason] for short, reason in _DENIED.items()},
         "protocol_errors": server.protocol_errors,

@@ -22,6 +22,7 @@ from hypercache.resp.arguments import (
     set_options,
     slice_bounds,
 )
+from hypercache.resp.execution.fill_lease_issuer import issuer_for
 from hypercache.resp.execution.incremental import run_incrementally
 from hypercache.resp.placement import all_ok, merge_in_key_order
 from hypercache.resp.pubsub.keyspace_events import notify
@@ -38,7 +39,7 @@ if TYPE_CHECKING:
 _GROUP: Final = "string"
 _KEY: Final = (1, 1, 1)
 _READING_OPTIONS: Final = {
-    **dict.fromkeys((b"NX", b"XX", b"KEEPTTL"), Needs.KEY),
+    **dict.fromkeys((b"NX", b"XX", b"KEEPTTL", b"IFLEASE"), Needs.KEY),
     **dict.fromkeys((b"GET", *sorted(COMPARISONS)), Needs.VALUE),
 }
 """The SET options that depend on the key's previous state."""
@@ -127,7 +128,10 @@ def _access_of_set(request: Sequence[bytes]) -> str:
 
 
 def _feature_of_set(request: Sequence[bytes]) -> str:
-    return "NEWER_COMMANDS" if _options_of_set(request).condition in COMPARISONS else ""
+    options = _options_of_set(request)
+    if options.lease is not None:
+        return "FILL_LEASES"
+    return "NEWER_COMMANDS" if options.condition in COMPARISONS else ""
 
 
 @_command(
@@ -140,10 +144,10 @@ def _feature_of_set(request: Sequence[bytes]) -> str:
     needs=Needs.NOTHING,
     options=_READING_OPTIONS,
     wants=_feature_of_set,
-    syntax=f"&key value [condition=(NX|XX|{_COMPARISON_SYNTAX})] [GET] {_EXPIRY_SYNTAX}",
+    syntax=f"&key value [condition=(NX|XX|{_COMPARISON_SYNTAX})] [IFLEASE:token] [GET] {_EXPIRY_SYNTAX}",
 )
 def set_(session: Session, args: list[bytes]) -> bytes:
-    """Set a value: ``SET key value [NX|XX|IFEQ v|IFNE v|IFDEQ d|IFDNE d] [GET] [EX s|PX ms|EXAT s|PXAT ms|KEEPTTL]``."""
+    """Set a value: ``SET key value [condition] [IFLEASE token] [GET] [EX s|PX ms|EXAT s|PXAT ms|KEEPTTL]``."""
     store = session.store
     key, value = args[1], args[2]
     if len(args) == 3:
@@ -159,6 +163,11 @@ def set_(session: Session, args: list[bytes]) -> bytes:
         if type(old) is not bytes:
             missing_string(old)
     if options.condition and not _condition_holds(session, key, options):
+        if options.lease is None and store.leases.get(key) is not None and not store.contains(key):
+            # The client has a newer value than the one that is being computed.
+            store.leases.discard(key)
+        return bulk_or_nil(session.resp, old)
+    if options.lease is not None and not issuer_for(session).may_fill(store, key, options.lease, ()):
         return bulk_or_nil(session.resp, old)
     if options.expiry == b"KEEPTTL":
         store.replace(key, value)
