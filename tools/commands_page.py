@@ -92,7 +92,8 @@ command, and the tables show where it runs. "One slot" means that the keys must 
 command fails with `-CROSSSLOT` on a [sharded store](../guide/stores.md#sharded-and-unsharded-stores).
 Differences from Redis are listed below each table.
 
-HyperCache adds [HYPERCACHE.STORE](../guide/stores.md), [HYPERCACHE.NODE](../guide/operating.md#add-and-remove-nodes),
+HyperCache adds [HYPERCACHE.FETCH, HYPERCACHE.RELEASE and `SET … IFLEASE`](../guide/caching.md#fill-leases),
+[HYPERCACHE.STORE](../guide/stores.md), [HYPERCACHE.NODE](../guide/operating.md#add-and-remove-nodes),
 [HYPERCACHE.CONFIG](../guide/configuration.md#cluster-wide-values-and-the-settings) and [HYPERCACHE.TRACE](../guide/tracing.md).
 """
 

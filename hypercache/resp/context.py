@@ -63,7 +63,6 @@ class Services(TypedDict, total=False):
     topology: Topology
     near: NearReads
     saving: Persistence
-    fill_leases: FillLeaseIssuer
     wall: Callable[[], int]
 
 
@@ -89,6 +88,7 @@ class ServerContext:
         tracer: CommandTracer | None = None,
         targets: MigrationPool | None = None,
         steps: StepScheduler | None = None,
+        fill_leases: FillLeaseIssuer | None = None,
         output_max: Callable[[], int] = lambda: OUTPUT_BUFFER_MAX_BYTES,
         **services: Unpack[Services],
     ) -> None:
@@ -137,7 +137,7 @@ class ServerContext:
         self.saving = services.get("saving")  # local persistence, if wired
         self.targets = targets  # connection pool for MIGRATE, if wired
         self.waiting: WaitQueues | None = None  # blocked clients; if None, commands never block
-        self.fill_leases = services.get("fill_leases")  # grants fill leases to clients, if wired
+        self.fill_leases = fill_leases  # grants fill leases to clients, if wired
         self.channels = Channels()
         self.sentinel = Sentinel(self.channels, keyspace)
         self.standalone = "auto"  # to which clients the plain port hides the cluster (``resp.standalone``)

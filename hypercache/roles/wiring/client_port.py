@@ -79,6 +79,7 @@ def make_server(
         tracer=context.tracer,
         targets=TargetConnections(reactor),
         steps=StepScheduler(reactor, time.perf_counter),
+        fill_leases=FillLeaseIssuer(reactor, context.rng),
         output_max=lambda: clients.limits.output_max,
         sections={
             "cpu": cpu_info,
@@ -87,7 +88,7 @@ def make_server(
             "clients": partial(client_info, clients),
             **sections,
         },
-        **(services | {"fill_leases": FillLeaseIssuer(reactor, context.rng)}),
+        **services,
     )
     server.monitor.timer = time.perf_counter_ns
     server.table = clients.table

@@ -133,8 +133,9 @@ class SimulatedNode:
             keyspace=self.keyspace,
             rng=rng,
             report_failure=world.command_failed,
+            fill_leases=FillLeaseIssuer(clock, rng),
             sections=self.routing.sections,
-            **(self.routing.services | Services(members=MemberCommands(control, clock), fill_leases=FillLeaseIssuer(clock, rng))),
+            **(self.routing.services | Services(members=MemberCommands(control, clock))),
         )
         server.table = _TABLE
         server.waiting = WaitQueues(server, clock)
