@@ -33,6 +33,7 @@ _OTHER_STORES: Final = "ERR a store of level raft exchanges no keys with others"
 class _Server:
     """The server context of logged commands, identical on every node."""
 
+    fill_leases = None
     packing = Packing()
     redis_version = ServerContext.redis_version
     router = auto_sharding = None

@@ -64,7 +64,9 @@ def route(request: pytest.FixtureRequest) -> tuple[Net, bytes, Callable[[], Clie
         return net, net.key_of(1), net.nodes[1 if request.param == "primary" else 2].client
     proxy = Proxy(net, near=(request.param == "near cache") << 20)
     proxy.server.waiting = WaitQueues(proxy.server, net.clock)
-    net.nodes[1].server.channels.notify_node = lambda _, *what: net.clock.callLater(LATENCY_SECONDS, proxy.server.channels.came, *what)
+    net.nodes[1].server.channels.notify_node = lambda _, *what: net.clock.callLater(
+        LATENCY_SECONDS, proxy.server.channels.came, *what
+    )
     return net, net.key_of(1), proxy.client
 
 
