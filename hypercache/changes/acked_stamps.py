@@ -14,36 +14,36 @@ class AcknowledgedStamps:
     An entry may be wrong. The peer then rejects the delta and gets the full value.
 
     Attributes:
-        held: maps (store, key) to the last stamp sent and the stamp of the last full value. Usually empty.
+        stamps: maps (store, key) to the last stamp sent and the stamp of the last full value. Usually empty.
     """
 
-    __slots__ = ("held",)
+    __slots__ = ("stamps",)
 
     def __init__(self) -> None:
-        self.held: dict[tuple[str, bytes], tuple[int, int]] = {}
+        self.stamps: dict[tuple[str, bytes], tuple[int, int]] = {}
 
     def of(self, store: str, key: bytes) -> int:
         """Return the stamp at which the peer holds the value, or 0 if unknown."""
-        found = self.held.get((store, key))
+        found = self.stamps.get((store, key))
         return found[0] if found is not None else 0
 
-    def told(self, store: str, key: bytes, stamp: int, *, whole: bool) -> None:
+    def record_sent(self, store: str, key: bytes, stamp: int, *, is_full_value: bool) -> None:
         """Record that a delta or a full value was sent."""
         if len(key) > ACKNOWLEDGED_KEY_MAX_BYTES:
             return
-        held = self.held
-        previous = held.pop((store, key), None)
-        if previous is None and not whole:
+        stamps = self.stamps
+        previous = stamps.pop((store, key), None)
+        if previous is None and not is_full_value:
             return
-        if len(held) >= ACKNOWLEDGED_MAX_COUNT:
-            del held[next(iter(held))]
-        held[store, key] = stamp, stamp if whole or previous is None else previous[1]
+        if len(stamps) >= ACKNOWLEDGED_MAX_COUNT:
+            del stamps[next(iter(stamps))]
+        stamps[store, key] = stamp, stamp if is_full_value or previous is None else previous[1]
 
     def forget(self, store: str, key: bytes) -> None:
         """Mark the peer's state of the key as unknown."""
-        self.held.pop((store, key), None)
+        self.stamps.pop((store, key), None)
 
     def was_resent(self, store: str, key: bytes, stamp: int) -> bool:
         """Return True if the peer was sent the full value since the change at ``stamp``, which it rejected."""
-        found = self.held.get((store, key))
+        found = self.stamps.get((store, key))
         return found is not None and found[1] >= stamp

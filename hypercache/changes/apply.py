@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from hypercache.changes.merge import VersionedStore, receive, received_vector
 from hypercache.changes.message_builder import FLUSH_COMMAND, RecordLike
-from hypercache.changes.record_batches import take_records
+from hypercache.changes.record_batches import apply_records
 from hypercache.changes.record_codec import EVICTED, SETS, stamp_in, value_in, value_set
 from hypercache.changes.stamps import deadline_of, is_too_far_ahead
 from hypercache.changes.version_vectors import Version
@@ -209,7 +209,7 @@ class Applier:
         if isinstance(found, ReplicateResponse):
             return found
         store, latest_ms, has_room = found
-        first = take_records(store, message.value, latest_ms, None if reserved else has_room)
+        first = apply_records(store, message.value, latest_ms, None if reserved else has_room)
         if first < 0:
             return DONE
         try:
@@ -220,7 +220,7 @@ class Applier:
     def open_batch(
         self, name: str, size: int, now_ms: int
     ) -> tuple[TargetStore, int, Callable[[Any], bool] | None] | ReplicateResponse:
-        """Prepare to apply a batch of ``size`` encoded bytes (see `changes.record_batches.take_records`).
+        """Prepare to apply a batch of ``size`` encoded bytes (see `changes.record_batches.apply_records`).
 
         Returns:
             The store, the latest acceptable stamp time, and a per-record memory check; or the response that refuses the batch.

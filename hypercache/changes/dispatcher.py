@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from hypercache.changes.journal import take_changes
+from hypercache.changes.journal import drain_journal
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Mapping
@@ -177,7 +177,7 @@ class Changes:
                     sink.flushed(store, store.floor)
             if store.dirty and include_local:
                 self._reported = True
-                whole, deadlines = take_changes(store)
+                whole, deadlines = drain_journal(store)
                 for sink in self._sinks:
                     sink.changed(store, whole, deadlines)
             if store.received:

@@ -25,7 +25,7 @@ class JournalingStore(Protocol):
         ...
 
 
-def take_changes(store: JournalingStore) -> tuple[dict[bytes, Change], dict[bytes, Change]]:
+def drain_journal(store: JournalingStore) -> tuple[dict[bytes, Change], dict[bytes, Change]]:
     """Empty the journal. Returns the keys that need a full record, and the keys of which only the deadline changed."""
     dirty = store.dirty or {}
     floor = store.floor

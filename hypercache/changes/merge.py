@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from hypercache.changes.version_vectors import Resolver
 
 
-class HeldVersion(Protocol):
+class LocalVersion(Protocol):
     """A key's local version; see `hypercache.store.versioned.Version`."""
 
     @property
@@ -48,7 +48,7 @@ class VersionedStore(Protocol):
     now_ms: int
     conflict_resolver: Any
 
-    def version(self, key: bytes) -> HeldVersion | None:
+    def version(self, key: bytes) -> LocalVersion | None:
         """Return the local version of a key."""
         ...
 

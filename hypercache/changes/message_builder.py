@@ -124,12 +124,12 @@ class EncodedRequest(NamedTuple):
     payload: Payload
 
     @property
-    def is_whole(self) -> bool:
+    def is_full_value(self) -> bool:
         """Whether it sets a full value, inline or by reference."""
         return self.operation in SETS or self.operation == SET_KEPT
 
     @property
-    def is_long(self) -> bool:
+    def is_large(self) -> bool:
         """Whether the value is large enough to send its next change as a delta."""
         return len(self.payload) >= DELTA_VALUE_MIN_BYTES or self.operation == SET_KEPT
 
@@ -178,7 +178,7 @@ class RequestBuilder:
         *,
         stream: int = 0,
         trace: Trace | None = None,
-        stands: int = 0,
+        base_stamp: int = 0,
         flags: int = 0,
     ) -> EncodedRequest | None:
         """Return the request that replicates a key, or None if there is nothing to send.
@@ -191,7 +191,7 @@ class RequestBuilder:
             number: the request number.
             stream: the stream to send on; 0 for the link's default stream.
             trace: the trace of the write, if it is traced.
-            stands: the stamp at which the peer holds the key; 0 if unknown.
+            base_stamp: the stamp at which the peer holds the key; 0 if unknown.
             flags: `Operation.PART` for a part of a unit, otherwise 0.
         """
         route = _Route(number, stream, trace, flags)
@@ -204,12 +204,12 @@ class RequestBuilder:
             ttl = min(max(1, record.deadline - now_ms) * _NS_PER_MS, _TTL_MAX_NS)
         # A deadline change is sufficient only if the record has not changed since.
         follows = change.follows if change.stamp == stamp else 0
-        if not follows and stands:
-            commands = store.operation_log.since(key, stands, stamp)
+        if not follows and base_stamp:
+            commands = store.operation_log.since(key, base_stamp, stamp)
             if commands is not None:
                 message = ReplicateData(_APPLY, ttl, store.name, key, b"".join(map(_encode_command, commands)))
                 if len(message.value) < record.size // 2:
-                    return self._encode_request(store, message, stamp, stands, route)._replace(operation=DELTA_APPLY)
+                    return self._encode_request(store, message, stamp, base_stamp, route)._replace(operation=DELTA_APPLY)
         if follows:
             message = ReplicateData(_EXPIRE, ttl, store.name, key, b"")
         else:

@@ -106,7 +106,7 @@ def encode_batch_in_python(
     return result.encode_payload(), batch if result.records else [], individual, start
 
 
-def take_records(store: Any, data: bytes, latest_ms: int, has_room: Callable[[Any], bool] | None) -> int:
+def apply_records(store: Any, data: bytes, latest_ms: int, has_room: Callable[[Any], bool] | None) -> int:
     """Apply the leading records of an encoded `SlotRecords`, up to the first one that needs the Python path.
 
     Args:
@@ -120,12 +120,12 @@ def take_records(store: Any, data: bytes, latest_ms: int, has_room: Callable[[An
     """
     if not COMPILED:
         return 0
-    return _compiled.take_records(store, data, latest_ms, has_room)
+    return _compiled.apply_records(store, data, latest_ms, has_room)
 
 
 def apply_newer_records(store: Any, records: tuple[QuorumRecord, ...], latest_ms: int) -> int:
     """Apply the leading records while each is simply newer than the local one. Returns how many were applied."""
     if not COMPILED or max([len(each.value) for each in records], default=0) >= DELTA_VALUE_MIN_BYTES:
         return 0
-    applied = _compiled.take_records(store, SlotRecords("", records).encode_payload(), latest_ms, None, True)
+    applied = _compiled.apply_records(store, SlotRecords("", records).encode_payload(), latest_ms, None, True)
     return len(records) if applied < 0 else applied

@@ -16,31 +16,31 @@ class TracedKeys:
     Changes of keys longer than `TRACED_KEY_MAX_BYTES` are sent without a trace.
 
     Attributes:
-        held: maps (store, key) to its trace, oldest first. Usually empty, which is cheap to check.
+        traces: maps (store, key) to its trace, oldest first. Usually empty, which is cheap to check.
     """
 
-    __slots__ = ("_limit", "held")
+    __slots__ = ("_limit", "traces")
 
     def __init__(self, limit: int = TRACED_KEYS_MAX_COUNT) -> None:
         self._limit = limit
-        self.held: dict[tuple[str, bytes], Trace] = {}
+        self.traces: dict[tuple[str, bytes], Trace] = {}
 
     def add(self, store: str, key: bytes, trace: Trace) -> None:
         """Record that a traced request changed a key."""
-        held = self.held
-        held.pop((store, key), None)
+        traces = self.traces
+        traces.pop((store, key), None)
         if len(key) > TRACED_KEY_MAX_BYTES:
             return
-        if len(held) >= self._limit:
-            del held[next(iter(held))]
-        held[store, key] = trace
+        if len(traces) >= self._limit:
+            del traces[next(iter(traces))]
+        traces[store, key] = trace
 
     def forget_store(self, store: str) -> None:
         """Drop the keys of a flushed store."""
-        for each in [each for each in self.held if each[0] == store]:
-            del self.held[each]
+        for each in [each for each in self.traces if each[0] == store]:
+            del self.traces[each]
 
-    def take(self) -> dict[tuple[str, bytes], Trace]:
+    def pop_all(self) -> dict[tuple[str, bytes], Trace]:
         """Remove and return all entries."""
-        traces, self.held = self.held, {}
+        traces, self.traces = self.traces, {}
         return traces

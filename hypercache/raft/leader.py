@@ -157,7 +157,7 @@ class Leader:
         if index <= log.committed or log.term_of(index) != raft.term:
             return
         log.commit_to(index)
-        for read in self._reads.take_early():
+        for read in self._reads.pop_early():
             self._start_read(read)
         if log.configuration_index <= index:
             self._configuration_committed(log.configuration)

@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from hypercache.wire.schema import Message
 
 
-class _Held(msgspec.Struct, gc=False):
+class _Unsynced(msgspec.Struct, gc=False):
     """A message that waits for an fsync. `number` is the Ready that makes it durable; 0 until that Ready exists."""
 
     outbound: Outbound
@@ -23,12 +23,12 @@ class _Held(msgspec.Struct, gc=False):
 class Outbox:
     """The outgoing messages of one node."""
 
-    __slots__ = ("_held", "_messages", "last_exchange")
+    __slots__ = ("_messages", "_unsynced", "last_exchange")
 
     def __init__(self) -> None:
         self.last_exchange = 0  # the number of the last request
         self._messages: list[Outbound] = []
-        self._held: list[_Held] = []
+        self._unsynced: list[_Unsynced] = []
 
     def request(self, to: int, message: Message) -> int:
         """Send a request and return its exchange number."""
@@ -37,7 +37,7 @@ class Outbox:
         # Hold a vote request until the candidate's own vote is durable: after a crash it must not campaign in the same term with a
         # different log.
         if type(message) is VoteRequest:
-            self._held.append(_Held(outbound))
+            self._unsynced.append(_Unsynced(outbound))
         else:
             self._messages.append(outbound)
         return self.last_exchange
@@ -52,28 +52,28 @@ class Outbox:
 
     def promise(self, to: int, message: Message, exchange: int) -> None:
         """Send a response once all current state is durable."""
-        self._held.append(_Held(Outbound(to, message, exchange, True)))
+        self._unsynced.append(_Unsynced(Outbound(to, message, exchange, True)))
 
     def bind(self, number: int) -> None:
         """Assign the held messages to the newest unsynced Ready. 0 means that all is durable, and releases them."""
-        held = self._held
+        unsynced = self._unsynced
         if not number:
-            self._messages += [item.outbound for item in held]
-            held.clear()
+            self._messages += [item.outbound for item in unsynced]
+            unsynced.clear()
             return
-        for item in reversed(held):
+        for item in reversed(unsynced):
             if item.number:
                 break
             item.number = number
 
     def release(self, number: int) -> bool:
         """Release the messages held for readies up to ``number``. Return whether there were any."""
-        held = self._held
+        unsynced = self._unsynced
         count = 0
-        while count < len(held) and 0 < held[count].number <= number:
-            self._messages.append(held[count].outbound)
+        while count < len(unsynced) and 0 < unsynced[count].number <= number:
+            self._messages.append(unsynced[count].outbound)
             count += 1
-        del held[:count]
+        del unsynced[:count]
         return count > 0
 
     def take(self) -> tuple[Outbound, ...]:

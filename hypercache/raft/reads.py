@@ -54,7 +54,7 @@ class ReadQueue:
         """Start a read's confirmation round."""
         self._rounds.append(Read(read.context, read.reader, read.exchange, index, barrier))
 
-    def take_early(self) -> list[Read]:
+    def pop_early(self) -> list[Read]:
         """Return the reads that waited for the commit."""
         early, self._early = self._early, []
         return early

@@ -135,7 +135,7 @@ class Applier:
                 reply = self._run_one(request) if self._answer_bytes <= RAFT_ANSWER_MAX_BYTES else _ANSWER_FULL
                 self._answer_bytes += len(reply)
                 replies.append(reply)
-            elif is_bare and (count := _compiled.run_plain_sets(table, requests, len(replies)) - len(replies)):
+            elif is_bare and (count := _compiled.run_simple_sets(table, requests, len(replies)) - len(replies)):
                 replies += [OK] * count
             else:
                 store.put(request[1], request[2])

@@ -92,7 +92,7 @@ class ClockSkewMonitor:
         """
         limit = make_stamp(self._now_ms() + self._skew_max_ms, 0)
         affected = [store for store in self._keyspace.kept() if store.stamp > limit and _is_corrected(store)]
-        if not affected or not (self._keyspace.alone or self._is_agreed):
+        if not affected or not (self._keyspace.alone or self._majority_agrees):
             return
         self._keyspace.advance(self._now_ms())
         ahead_ms = max(milliseconds_of(store.stamp) for store in affected) - self._now_ms()
@@ -105,7 +105,7 @@ class ClockSkewMonitor:
             )
 
     @property
-    def _is_agreed(self) -> bool:
+    def _majority_agrees(self) -> bool:
         agreeing = sum(abs(ahead) <= self._skew_max_ms for ahead in self._ahead())
         return 2 * agreeing > len(self._offsets)
 

@@ -68,10 +68,10 @@ class ConflictResolvers:
                 count=count,
             )
 
-    def _failed(self, store: str, name: str, fault: str) -> None:
+    def _failed(self, store: str, name: str, problem: str) -> None:
         self._errors.error(
             "the conflict resolver {resolver} of store {store} failed, so the later stamp wins: {fault}",
             resolver=name,
             store=store,
-            fault=fault,
+            problem=problem,
         )

@@ -7,7 +7,7 @@ from collections import deque
 from typing import TYPE_CHECKING
 
 from hypercache.changes.apply import Applier
-from hypercache.changes.journal import take_changes
+from hypercache.changes.journal import drain_journal
 from hypercache.raft_stores.applier import Applier as Commands
 from hypercache.raft_stores.command_replay import Replayer
 from hypercache.replication.stream.backfill import Backfill
@@ -77,7 +77,7 @@ class PureNode:
 
     def drain(self) -> None:
         for store in self.keyspace.all_stores():
-            changes = take_changes(store)
+            changes = drain_journal(store)
             for feed in self.feeds.values():
                 feed.changed(store.name, *changes)
 
@@ -148,7 +148,7 @@ class Pipe:
 
     def answer(self) -> None:
         if self.answers:
-            self.source.feeds[self.target.origin].answered(*self.answers.popleft(), self.source.now_ms)
+            self.source.feeds[self.target.origin].on_response(*self.answers.popleft(), self.source.now_ms)
 
     def double(self) -> None:
         """Deliver a duplicate of the next message and discard its response."""
@@ -168,7 +168,7 @@ class Pipe:
         self.answers.clear()
         for number in unanswered:
             assert number is not None
-            feed.answered(number, None, self.source.now_ms)
+            feed.on_response(number, None, self.source.now_ms)
         feed.unlinked()
         feed.linked(restarted=False)
         feed.send_floors(self.source.keyspace.stores)

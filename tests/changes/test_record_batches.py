@@ -10,7 +10,7 @@ import pytest
 from hypercache.changes import apply
 from hypercache.changes.apply import DONE, FULL, REFUSED, RETRY_LATER, Applier
 from hypercache.changes.outbox import Change
-from hypercache.changes.record_batches import encode_batch_in_python, encode_keys_batch, encode_records_batch, take_records
+from hypercache.changes.record_batches import apply_records, encode_batch_in_python, encode_keys_batch, encode_records_batch
 from hypercache.changes.record_codec import EVICTED, RECORD, TOMBSTONE, entry
 from hypercache.changes.stamps import make_stamp
 from hypercache.core import COMPILED
@@ -151,7 +151,7 @@ def test_both_implementations_apply_batches_identically(seed: int, monkeypatch: 
         told = SlotRecords("default", tuple(records[at : at + size])).encode_payload()
         assert applied(compiled, told) is DONE
         with monkeypatch.context() as without:
-            without.setattr(apply, "take_records", lambda *_: 0)
+            without.setattr(apply, "apply_records", lambda *_: 0)
             assert applied(plain, told) is DONE
     assert contents(store_of(compiled)) == contents(store_of(plain))
     assert store_of(compiled).received == store_of(plain).received
@@ -188,11 +188,11 @@ def test_truncated_batch_is_rejected_entirely() -> None:
     records = tuple(entry(RECORD, b"%d" % number, make_stamp(NOW_MS, 6), 0, b"value") for number in range(3))
     told = SlotRecords("default", records).encode_payload()
     for end in range(len(told)):
-        assert take_records(store, told[:end], NOW_MS, None) == 0
+        assert apply_records(store, told[:end], NOW_MS, None) == 0
         if end > 5:
             assert applied(target, told[:end]) is REFUSED
     for at in range(12, len(told), 5):
         # Corrupt lengths must not cause reads past the end.
-        take_records(store, told[:at] + b"\xff\xff\xff\xff" + told[at + 4 :], NOW_MS, None)
+        apply_records(store, told[:at] + b"\xff\xff\xff\xff" + told[at + 4 :], NOW_MS, None)
     assert type(encoded(fields(1))) is Encoded
     assert type_of(fields(1)).parts is None or store.count <= 4

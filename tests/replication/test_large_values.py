@@ -36,7 +36,7 @@ def test_later_writes_do_not_overtake_a_fragmented_value(two: Cluster) -> None:
     primary.store().put(b"short", b"v")
     two.net.until(lambda: other.store().peek(b"short"))
     assert other.store().peek(b"k") == LONGER
-    assert not primary.replicator.feeds[other.identity.node_id].setbacks
+    assert not primary.replicator.feeds[other.identity.node_id].failures
 
 
 def test_interrupted_large_value_is_resent_after_reconnect(two: Cluster) -> None:

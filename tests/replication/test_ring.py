@@ -376,7 +376,7 @@ def test_slow_member_is_not_sent_more_repair_requests(net: Network) -> None:
 
 
 def test_members_of_older_releases_are_compared_slot_by_slot(net: Network, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(AntiEntropy, "answer_joint", lambda *_: GenericError(ErrorCode.UNKNOWN_MESSAGE_TYPE, 0x74, ""))
+    monkeypatch.setattr(AntiEntropy, "compare_joint_digest", lambda *_: GenericError(ErrorCode.UNKNOWN_MESSAGE_TYPE, 0x74, ""))
     cluster = Cluster(net, 3, 2, repair=2.0)
     cluster.write(KEYS)
     cluster.sync()

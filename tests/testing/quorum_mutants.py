@@ -15,7 +15,7 @@ from hypercache.replication.quorum.manager import QuorumStores
 from hypercache.replication.quorum.model import takeover
 from hypercache.replication.quorum.model.leases import Grants, Lease
 from hypercache.replication.quorum.model.pending_writes import PendingWrites, SlotQuorum
-from hypercache.replication.quorum.model.takeover import Epoch, Phase, Take
+from hypercache.replication.quorum.model.takeover import Epoch, Phase, Pull
 from hypercache.replication.quorum.model.views import SlotViews
 from hypercache.replication.quorum.primary import QuorumPrimary
 from hypercache.replication.quorum.replica import QuorumReplica
@@ -82,11 +82,11 @@ def levels_with_one_replica() -> list[Any]:
 @mutant
 def takes_nothing_over() -> list[Any]:
     def take_next(self: Epoch) -> Any:
-        self._takes.clear()
+        self._planned_pulls.clear()
         self.phase = Phase.WAITING
         return self._settle() if self._now >= self._until else list(self._probes())
 
-    return [patch.object(Epoch, "_take_next", take_next)]
+    return [patch.object(Epoch, "_pull_next", take_next)]
 
 
 @mutant
@@ -115,13 +115,13 @@ def a_refused_group_counts_as_stored() -> list[Any]:
 
 @mutant
 def listens_to_former_primaries() -> list[Any]:
-    real = QuorumStores.take
+    real = QuorumStores.handle
 
-    def take(self: QuorumStores, name: str, node_id: int, message: Any) -> Any:
+    def handle(self: QuorumStores, name: str, node_id: int, message: Any) -> Any:
         with patch.object(self, "version", min(self.version, message.view)):
             return real(self, name, node_id, message)
 
-    return [patch.object(QuorumStores, "take", take)]
+    return [patch.object(QuorumStores, "handle", handle)]
 
 
 @mutant
@@ -133,21 +133,21 @@ def answers_by_a_version_of_the_ring_that_it_has_not_applied() -> list[Any]:
 @mutant
 def the_latest_stamp_of_any_replica_wins() -> list[Any]:
     """Treats all responding replicas as if they had the same synced epoch."""
-    real = Epoch.answered
+    real = Epoch.on_probe_response
 
     def answered(self: Epoch, node: int, attempt: int, level: int, now: float, *, equal: bool) -> Any:
         if self.phase is Phase.GATHERING and level:
-            level = self._level or level
+            level = self._synced_epoch or level
         return real(self, node, attempt, level, now, equal=equal)
 
     copy = QuorumReplica.copy
 
     def copied(self: QuorumReplica, message: Any) -> Any:
         levels = {each.slot: each.level for each in message.slots}
-        with patch.object(SlotViews, "level", lambda _self, slot: levels[slot]):
+        with patch.object(SlotViews, "epoch_of", lambda _self, slot: levels[slot]):
             return copy(self, message)
 
-    return [patch.object(Epoch, "answered", answered), patch.object(QuorumReplica, "copy", copied)]
+    return [patch.object(Epoch, "on_probe_response", answered), patch.object(QuorumReplica, "copy", copied)]
 
 
 # Rule 3: replicas that lost data
@@ -258,13 +258,13 @@ def grants_without_a_round() -> list[Any]:
 
 @mutant
 def anybody_confirms_that_the_lease_is_over() -> list[Any]:
-    real = Epoch.answered
+    real = Epoch.on_probe_response
 
     def answered(self: Epoch, node: int, attempt: int, level: int, now: float, *, equal: bool) -> Any:
         self._former = (node, level)
         return real(self, node, attempt, level, now, equal=equal)
 
-    return [patch.object(Epoch, "answered", answered)]
+    return [patch.object(Epoch, "on_probe_response", answered)]
 
 
 # Rule 9: expiry
@@ -352,9 +352,9 @@ def a_plan_becomes_active_by_the_word_of_a_former_view() -> list[Any]:
 @mutant
 def what_is_older_here_does_not_yield() -> list[Any]:
     """An out-of-sync replica takes over with its own divergent records."""
-    real = Epoch._take_next
+    real = Epoch._pull_next
 
     def take_next(self: Epoch) -> Any:
-        return [Take(each.node, each.level, False) if isinstance(each, Take) else each for each in real(self)]
+        return [Pull(each.node, each.synced_epoch, False) if isinstance(each, Pull) else each for each in real(self)]
 
-    return [patch.object(Epoch, "_take_next", take_next)]
+    return [patch.object(Epoch, "_pull_next", take_next)]

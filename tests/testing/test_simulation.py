@@ -16,7 +16,7 @@ from hypercache.raft_driver.driver import ConsensusLimits
 from hypercache.testing.checker.linearizability import find_violation
 from hypercache.testing.command import main
 from hypercache.testing.raft import simulation
-from hypercache.testing.raft.cells import CellOperation, Cells, cell_answer, cell_command
+from hypercache.testing.raft.cells import CellOperation, Cells, cell_command, cell_result
 from hypercache.testing.raft.group import SimulatedGroup
 from hypercache.testing.raft.load import CellLoad
 from hypercache.testing.raft.node import NodeSettings, SimulatedNode
@@ -59,7 +59,7 @@ def test_a_group_elects_a_leader_and_answers() -> None:
     for node in group.nodes:
         group.propose(node, cell_command(CellOperation.SET, 0, node)).addCallback(answers.append)
     group.run(1)
-    assert [cell_answer(answer).done for answer in answers] == [True] * 3
+    assert [cell_result(answer).done for answer in answers] == [True] * 3
     read: list[int] = []
 
     def may_read(_: None) -> None:
@@ -69,7 +69,7 @@ def test_a_group_elects_a_leader_and_answers() -> None:
 
     group.read(2).addCallback(may_read)
     group.run(1)
-    assert read == [max(cell_answer(answer).version for answer in answers)]
+    assert read == [max(cell_result(answer).version for answer in answers)]
 
 
 def test_proposal_is_unknown_if_its_node_dies_and_refused_if_already_dead() -> None:

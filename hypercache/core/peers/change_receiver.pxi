@@ -123,7 +123,7 @@ cdef bint handle_base_set(PeerConnection conn, Frame* frame) except -1:
     """Apply a SET from a base peer that is not a member, as a local write."""
     cdef const uint8_t* ptr = frame.body
     cdef Argument name, key, value
-    cdef uint64_t life
+    cdef uint64_t ttl_ns
     if frame.size < REPLICATE_HEAD_BYTES or ptr[0] != SET_OPERATION:
         return False
     name = Argument(<const char*>ptr + REPLICATE_HEAD_BYTES, ptr[1])
@@ -140,11 +140,11 @@ cdef bint handle_base_set(PeerConnection conn, Frame* frame) except -1:
         conn.table = store.table
     elif not is_named(conn.store, <const uint8_t*>name.ptr, name.size):
         return False
-    life = hc_u64(ptr + 10)
+    ttl_ns = hc_u64(ptr + 10)
     conn.table.set(
         &key,
         &value,
-        conn.now_ms + <int64_t>((life - 1) // NS_PER_MS) + 1 if life else 0,
+        conn.now_ms + <int64_t>((ttl_ns - 1) // NS_PER_MS) + 1 if ttl_ns else 0,
         slot_of(key.ptr, key.size),
         hash_of(key.ptr, key.size),
         0,

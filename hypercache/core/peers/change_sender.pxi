@@ -21,7 +21,7 @@ cdef class ReplicaSender:
     """
 
     cdef Sender conn
-    cdef object window, answered
+    cdef object window, on_response
     # Methods of the window, looked up once.
     cdef object stays_open, add_unit, confirm_unit
     cdef dict plans
@@ -32,12 +32,12 @@ cdef class ReplicaSender:
     cdef list keys
 
     def __cinit__(self, peer, dict plans not None):
-        self.conn, self.window, self.answered = peer.link.line, peer.feed.window, peer.answered
+        self.conn, self.window, self.on_response = peer.link.line, peer.feed.window, peer.on_response
         self.stays_open, self.add_unit, self.confirm_unit = self.window.stays_open, self.window.add_unit, self.window.confirm_unit
         self.plans, self.timeout, self.backs_off = plans, peer.link.factory.settings.bulk_timeout, peer.feed.backs_off
 
-    def __call__(self, number, answer):
-        self.answered(number, answer)
+    def __call__(self, number, response):
+        self.on_response(number, response)
 
     cdef bint acknowledge(self, uint32_t number) except -1:
         """Remove an acknowledged unit from the window. Return False if Python must do more than that."""
@@ -103,7 +103,7 @@ cdef class ChangeSender:
         """Send a table's whole journal and empty it, or leave all of it to Python."""
         cdef ReplicationPlan plan
         cdef dict dirty = table.dirty
-        if not dirty or table.received or table.invalidated or self.traced.held or self.changes.script_suspended():
+        if not dirty or table.received or table.invalidated or self.traced.traces or self.changes.script_suspended():
             return
         for store in self.stores.values():
             # A transaction may have changed both stores.
@@ -120,7 +120,7 @@ cdef class ChangeSender:
 
     cpdef bint has_left(self, Table table) except -1:
         """Return whether changes remain for Python. A command may also have changed other stores."""
-        if table.received or table.invalidated or not self.plans or self.traced.held:
+        if table.received or table.invalidated or not self.plans or self.traced.traces:
             return True
         for store in self.stores.values():
             if store.table.dirty:

@@ -26,7 +26,7 @@ cdef struct LayoutField:
     int kind
     size_t size
     # For a fixed-size field, its offset. Otherwise the index of the field that holds its length or count.
-    size_t place
+    size_t offset
 
 
 @cython.final
@@ -63,12 +63,12 @@ cdef class Layout:
             part.kind = _PART_KINDS[type(each).__name__]
             if part.kind <= ANNOUNCING_PART:
                 part.size = 1 if part.kind == FLAG_PART else each.size
-                part.place = self.fixed_bytes
+                part.offset = self.fixed_bytes
                 self.fixed_bytes += part.size
             if part.kind == ANNOUNCING_PART:
                 announced[each.of] = self.count
             elif part.kind in (BLOB_PART, TEXT_PART, ENTRIES_PART):
-                part.place = announced[each.name]
+                part.offset = announced[each.name]
             if part.kind == ENTRIES_PART:
                 self.entries[self.count] = entries(each.entry)
                 if self.entries[self.count] is None:
@@ -127,7 +127,7 @@ cdef class Layout:
                 continue
             value = getattr(message, self.names[i])
             if part.kind == FLAG_PART:
-                out.ptr[begin + part.place] = 1 if value else 0
+                out.ptr[begin + part.offset] = 1 if value else 0
                 continue
             if part.kind == NUMBER_PART:
                 if not isinstance(value, int):
@@ -156,13 +156,13 @@ cdef class Layout:
                 if part.kind == FIXED_PART:
                     if <size_t>size != part.size:
                         return False
-                    memcpy(out.ptr + begin + part.place, text, size)
+                    memcpy(out.ptr + begin + part.offset, text, size)
                     continue
                 if part.kind == SHORT_TEXT_PART:
                     reserve(out, 1)[0] = <char>size
                     out.size += 1
                 add(out, text, size)
-            if part.kind != SHORT_TEXT_PART and part.kind != REST_PART and not put_part(out.ptr + begin, &self.parts[part.place], size):
+            if part.kind != SHORT_TEXT_PART and part.kind != REST_PART and not put_part(out.ptr + begin, &self.parts[part.offset], size):
                 return False
         return True
 
@@ -174,20 +174,20 @@ cdef class Layout:
 
     # Decoding
 
-    def read_entry(self, data, Py_ssize_t at):
+    def read_entry(self, data, Py_ssize_t pos):
         """Return the entry at an offset, and its end."""
-        cdef size_t end = at
-        if type(data) is bytes and 0 <= at <= PyBytes_GET_SIZE(data):
+        cdef size_t end = pos
+        if type(data) is bytes and 0 <= pos <= PyBytes_GET_SIZE(data):
             entry = self.read(<const uint8_t*>PyBytes_AS_STRING(data), &end, PyBytes_GET_SIZE(data))
             if entry is not None:
                 return entry, end
-        return self.in_python["read_entry"](data, at)
+        return self.in_python["read_entry"](data, pos)
 
     def decode_payload(self, payload):
         """Decode a payload into a message."""
-        cdef size_t at = 0
+        cdef size_t pos = 0
         if type(payload) is bytes:
-            message = self.read(<const uint8_t*>PyBytes_AS_STRING(payload), &at, PyBytes_GET_SIZE(payload))
+            message = self.read(<const uint8_t*>PyBytes_AS_STRING(payload), &pos, PyBytes_GET_SIZE(payload))
             if message is not None:
                 return message
         return self.in_python["decode_payload"](payload)
@@ -207,12 +207,12 @@ cdef class Layout:
             if part.kind == NUMBER_PART:
                 fields.append(number_of_part(fixed, part))
             elif part.kind == FLAG_PART:
-                fields.append(fixed[part.place] != 0)
+                fields.append(fixed[part.offset] != 0)
             elif part.kind == FIXED_PART:
-                fields.append(PyBytes_FromStringAndSize(<const char*>fixed + part.place, part.size))
+                fields.append(PyBytes_FromStringAndSize(<const char*>fixed + part.offset, part.size))
             elif part.kind == ENTRIES_PART:
                 entries = []
-                for size in range(number_of_part(fixed, &self.parts[part.place])):
+                for size in range(number_of_part(fixed, &self.parts[part.offset])):
                     entry = (<Layout>self.entries[i]).read(data, cursor, end)
                     if entry is None:
                         return None
@@ -222,7 +222,7 @@ cdef class Layout:
                 if part.kind == REST_PART:
                     size = end - cursor[0]
                 elif part.kind != SHORT_TEXT_PART:
-                    size = number_of_part(fixed, &self.parts[part.place])
+                    size = number_of_part(fixed, &self.parts[part.offset])
                 elif cursor[0] < end:
                     size = data[cursor[0]]
                     cursor[0] += 1
@@ -257,7 +257,7 @@ cdef class Layout:
 
     # Batches of frames
 
-    def scan(self, bytes data not None, size_t at, size_t limit, append, extended=None, extension=None):
+    def scan(self, bytes data not None, size_t pos, size_t limit, append, extended=None, extension=None):
         """Decode consecutive valid frames of this type with payloads up to `limit`. Return the offset of the first other frame.
 
         Each result is passed to ``append``. The frames are version 0x02 if the event and extension classes are given, otherwise
@@ -265,12 +265,12 @@ cdef class Layout:
         """
         cdef size_t end = PyBytes_GET_SIZE(data), length, cursor
         cdef const uint8_t* frame
-        while at <= end and end - at >= FRAME_HEAD_BYTES:
-            frame = <const uint8_t*>PyBytes_AS_STRING(data) + at
+        while pos <= end and end - pos >= FRAME_HEAD_BYTES:
+            frame = <const uint8_t*>PyBytes_AS_STRING(data) + pos
             length = hc_u32(frame + 6)
             if hc_u32(frame) != MAGIC or frame[4] != (BASE if extended is None else EXTENDED) or frame[5] != self.type:
                 break
-            if length > limit or length > end - at - FRAME_HEAD_BYTES or crc32_of(frame + FRAME_HEAD_BYTES, length) != hc_u32(frame + 10):
+            if length > limit or length > end - pos - FRAME_HEAD_BYTES or crc32_of(frame + FRAME_HEAD_BYTES, length) != hc_u32(frame + 10):
                 break
             cursor = 0
             if extended is None:
@@ -280,28 +280,28 @@ cdef class Layout:
             if found is None:
                 break
             append(found)
-            at += FRAME_HEAD_BYTES + length
-        return at
+            pos += FRAME_HEAD_BYTES + length
+        return pos
 
-    def open_run(self, list frames not None, Py_ssize_t at, append, extended, extension):
+    def open_run(self, list frames not None, Py_ssize_t pos, append, extended, extension):
         """Like `scan`, for version 0x02 (type, payload) pairs from the frame layers. Return the index of the first other frame."""
-        while 0 <= at < len(frames) and type(frames[at]) is tuple:
-            kind, payload = <tuple>frames[at]
+        while 0 <= pos < len(frames) and type(frames[pos]) is tuple:
+            kind, payload = <tuple>frames[pos]
             if kind != self.type or type(payload) is not bytes:
                 break
             found = self.read_extended(<const uint8_t*>PyBytes_AS_STRING(payload), PyBytes_GET_SIZE(payload), extended, extension)
             if found is None:
                 break
             append(found)
-            at += 1
-        return at
+            pos += 1
+        return pos
 
 
 cdef inline bint put_part(char* fixed, LayoutField* part, uint64_t number) noexcept nogil:
     """Write a number into a fixed-size field. Return False if it does not fit."""
     cdef size_t i
     for i in range(part.size):
-        fixed[part.place + part.size - 1 - i] = <char>number
+        fixed[part.offset + part.size - 1 - i] = <char>number
         number >>= 8
     return not number
 
@@ -310,5 +310,5 @@ cdef inline uint64_t number_of_part(const uint8_t* fixed, LayoutField* part) noe
     cdef uint64_t number = 0
     cdef size_t i
     for i in range(part.size):
-        number = number << 8 | fixed[part.place + i]
+        number = number << 8 | fixed[part.offset + i]
     return number

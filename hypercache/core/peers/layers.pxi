@@ -24,8 +24,8 @@ cdef int encode_layer_output(list frames, OutputBuffer* out) except -1:
     cdef uint8_t kind
     cdef bytes payload
     cdef size_t size
-    for kind, given in frames:
-        payload = given if type(given) is bytes else bytes(memoryview(given))
+    for kind, data in frames:
+        payload = data if type(data) is bytes else bytes(memoryview(data))
         size = PyBytes_GET_SIZE(payload)
         ptr = <uint8_t*>reserve(out, FRAME_HEAD_BYTES + size)
         hc_put32(ptr, MAGIC)

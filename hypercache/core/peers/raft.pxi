@@ -15,20 +15,20 @@ cdef class Promise:
     cdef uint32_t exchange
     cdef int64_t since_ns
 
-    def callback(self, answer):
+    def callback(self, response):
         """Send the response. Later calls are ignored."""
-        cdef PeerConnection line = self.conn
-        if line is None:
+        cdef PeerConnection conn = self.conn
+        if conn is None:
             return
         self.conn = None
-        line.responder.later -= 1
-        (<Durations?>line.meter(self.type).handling).note((monotonic_ns() - self.since_ns) / 1e9, 1)
-        if not line.put(answer, IS_NUMBERED | IS_REPLY, self.exchange):
-            line.link.answer(answer, self.type, self.exchange)
-        if not (line.peer.reading and line.peer.usable):
+        conn.responder.later -= 1
+        (<Durations?>conn.meter(self.type).handling).note((monotonic_ns() - self.since_ns) / 1e9, 1)
+        if not conn.put(response, IS_NUMBERED | IS_REPLY, self.exchange):
+            conn.link.answer(response, self.type, self.exchange)
+        if not (conn.peer.reading and conn.peer.usable):
             # The link may be waiting for this response to resume reading or to close.
-            line.send(True)
-            line.peer.answered()
+            conn.send(True)
+            conn.peer.answered()
 
 
 cdef inline bint is_raft_request(uint8_t type) noexcept:
@@ -63,12 +63,12 @@ cdef bint handle_raft_request(PeerConnection conn, Frame* frame) except -1:
     conn.responder.later += 1
     conn.fast_path_only = False
     try:
-        answer = handler.take(conn.peer, message, promise)
+        response = handler.take(conn.peer, message, promise)
     except Exception:
         # A handler's bug must not break the link: the peer gets an internal error.
-        answer = conn.responder.internal_error(frame.type)
-    if answer is not None and answer is not promise:
-        promise.callback(answer)
+        response = conn.responder.internal_error(frame.type)
+    if response is not None and response is not promise:
+        promise.callback(response)
     return True
 
 

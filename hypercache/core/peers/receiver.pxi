@@ -74,8 +74,8 @@ cdef class PeerConnection(Sender):
         self.responder, self.unsealer, self.handler_for = link.responder, self.peer.unsealer, self.peer.factory.router.handler_for
         self.layouts = {}
         self.reply, self.success, self.success_frame = link.REPLY, link.TAKEN, link.TAKEN.encode_frame()
-        for type, most in enumerate(self.peer.decoder.limits):
-            self.longest[type] = min(<uint64_t>most, <uint64_t>0xFFFFFFFF)
+        for type, limit in enumerate(self.peer.decoder.limits):
+            self.longest[type] = min(<uint64_t>limit, <uint64_t>0xFFFFFFFF)
 
     def __dealloc__(self):
         free(self.partial.ptr)
@@ -129,14 +129,14 @@ cdef class PeerConnection(Sender):
 
     cdef int receive(self, const char* data, size_t size, int64_t now_ms) except -1:
         cdef size_t used
-        cdef bint was_held = self.partial.size > 0
+        cdef bint was_buffered = self.partial.size > 0
         self.now_ms = now_ms
         self.fast_path_only = True
-        if was_held:
+        if was_buffered:
             append_input(&self.partial, data, size, 0)
             data, size = self.partial.ptr, self.partial.size
         is_receiving = self.is_receiving()
-        if not is_receiving and not was_held:
+        if not is_receiving and not was_buffered:
             # Give Python only what completes its current frame, first the header and then the rest: reads seldom end at a frame
             # boundary.
             for _ in range(2):
@@ -154,54 +154,54 @@ cdef class PeerConnection(Sender):
             return 0
         self.needed = 0
         used = self.run(data, size) if self.layers is None else receive_through_layers(self, data, size)
-        if was_held:
+        if was_buffered:
             self.partial.size = size - used
             memmove(self.partial.ptr, self.partial.ptr + used, self.partial.size)
             if not self.partial.size:
                 release_input(&self.partial)
         elif used < size:
             append_input(&self.partial, data + used, size - used, self.needed)
-        if was_held or self.partial.size:
+        if was_buffered or self.partial.size:
             self.peer.note_unfinished(self.partial.size, self.needed, progress=True)
         return 0
 
     cdef size_t run(self, const char* data, size_t size) except? 0xFFFFFFFF:
         """Process all complete frames. Return the offset of the first incomplete one."""
         cdef Frame frame
-        cdef size_t at = 0, begin
+        cdef size_t pos = 0, begin
         cdef int status = PARSE_COMPLETE
         self.since_ns = monotonic_ns()
-        while at < size:
-            begin = at
-            if at and self.table is None and self.peer.ended:
+        while pos < size:
+            begin = pos
+            if pos and self.table is None and self.peer.ended:
                 self.count_handled()
                 return size
-            status = self.read(data + at, size - at, &frame)
+            status = self.read(data + pos, size - pos, &frame)
             if status == PARSE_COMPLETE and self.has_fast_path(frame.type) and self.handle_and_count(&frame):
-                at += frame.length
+                pos += frame.length
                 continue
             if status == PARSE_INCOMPLETE and self.has_fast_path(frame.type):
                 self.needed = frame.length
                 break
             # Pass consecutive frames to Python in one call.
             while status == PARSE_COMPLETE:
-                at += frame.length
-                if at == size:
+                pos += frame.length
+                if pos == size:
                     break
-                status = self.read(data + at, size - at, &frame)
+                status = self.read(data + pos, size - pos, &frame)
                 if status != PARSE_UNUSUAL and self.has_fast_path(frame.type):
                     break
             if status == PARSE_UNUSUAL or (status == PARSE_INCOMPLETE and not self.has_fast_path(frame.type)):
-                at = size
+                pos = size
             self.settle()
-            self.pass_to_python(data + begin, at - begin)
+            self.pass_to_python(data + begin, pos - begin)
             self.since_ns = monotonic_ns()
-            if at < size and not self.is_receiving():
+            if pos < size and not self.is_receiving():
                 # The fast path is now off, so Python gets the rest.
-                self.pass_to_python(data + at, size - at)
+                self.pass_to_python(data + pos, size - pos)
                 return size
         self.settle()
-        return at
+        return pos
 
     cdef int read(self, const char* data, size_t size, Frame* frame) except -2:
         """Parse one frame. Return PARSE_COMPLETE or PARSE_INCOMPLETE with `frame.type` set, or PARSE_UNUSUAL."""

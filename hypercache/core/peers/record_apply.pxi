@@ -10,7 +10,7 @@ cdef struct Lookup:
     uint64_t hashed
 
 
-def take_records(store, bytes data not None, int64_t latest_ms, has_room, bint only_later=False):
+def apply_records(store, bytes data not None, int64_t latest_ms, has_room, bint only_later=False):
     """Apply the records of a SlotRecords message.
 
     Args:
@@ -23,8 +23,8 @@ def take_records(store, bytes data not None, int64_t latest_ms, has_room, bint o
     Returns:
         -1 if all records were handled. Otherwise the index of the first record that Python must handle.
     """
-    cdef const uint8_t* at = <const uint8_t*>PyBytes_AS_STRING(data)
-    return apply_batch(store, at, at + PyBytes_GET_SIZE(data), latest_ms, has_room, only_later)
+    cdef const uint8_t* pos = <const uint8_t*>PyBytes_AS_STRING(data)
+    return apply_batch(store, pos, pos + PyBytes_GET_SIZE(data), latest_ms, has_room, only_later)
 
 
 cdef int64_t apply_batch(store, const uint8_t* ptr, const uint8_t* end, int64_t latest_ms, has_room, bint only_later=False) except -2:
@@ -36,7 +36,7 @@ cdef int64_t apply_batch(store, const uint8_t* ptr, const uint8_t* end, int64_t 
     cdef Lookup* each
     cdef RecordApplier filling
     cdef Table table
-    cdef int taken, operation
+    cdef int outcome, operation
     if type(store.table) is not Table or not is_complete_batch(ptr, end):
         return 0
     count = hc_u32(ptr + 1)
@@ -62,7 +62,7 @@ cdef int64_t apply_batch(store, const uint8_t* ptr, const uint8_t* end, int64_t 
             return index
         if operation != DELETE_RECORD and has_room is not None and not has_room(store):
             return index
-        taken = filling.apply_hashed(
+        outcome = filling.apply_hashed(
             operation,
             <const char*>each.ptr + ENTRY_HEAD_BYTES,
             key_bytes,
@@ -73,9 +73,9 @@ cdef int64_t apply_batch(store, const uint8_t* ptr, const uint8_t* end, int64_t 
             each.slot,
             each.hashed,
         )
-        if not taken or (only_later and taken != APPLIED):
+        if not outcome or (only_later and outcome != APPLIED):
             return index
-        if taken == APPLIED and (table.received is not None or table.dirty):
+        if outcome == APPLIED and (table.received is not None or table.dirty):
             key = PyBytes_FromStringAndSize(<const char*>each.ptr + ENTRY_HEAD_BYTES, key_bytes)
             if table.received is not None:
                 table.received[key] = 0
@@ -85,37 +85,37 @@ cdef int64_t apply_batch(store, const uint8_t* ptr, const uint8_t* end, int64_t 
     return -1
 
 
-def run_plain_sets(Table table not None, list requests not None, Py_ssize_t at):
+def run_simple_sets(Table table not None, list requests not None, Py_ssize_t pos):
     """Run consecutive SETs without options, as `hypercache.store.Store.put` does. Return the index of the first other command."""
     cdef Lookup[LOOKUP_BATCH_COUNT] sought
     cdef Argument[LOOKUP_BATCH_COUNT] keys, values
-    cdef int count = LOOKUP_BATCH_COUNT, place
+    cdef int count = LOOKUP_BATCH_COUNT, i
     while count == LOOKUP_BATCH_COUNT:
         count = 0
-        while count < LOOKUP_BATCH_COUNT and at + count < len(requests) and is_plain_set(requests[at + count], &keys[count], &values[count]):
+        while count < LOOKUP_BATCH_COUNT and pos + count < len(requests) and is_plain_set(requests[pos + count], &keys[count], &values[count]):
             sought[count].slot, sought[count].hashed = slot_of(keys[count].ptr, keys[count].size), hash_of(keys[count].ptr, keys[count].size)
             prefetch_slot(&table.root, sought[count].slot)
             count += 1
-        for place in range(count):
-            prefetch_bucket(&table.root, sought[place].slot, sought[place].hashed)
-        for place in range(count):
-            prefetch_record(&table.root, sought[place].slot, sought[place].hashed)
-        for place in range(count):
-            table.set(&keys[place], &values[place], 0, sought[place].slot, sought[place].hashed, 0)
-        at += count
-    return at
+        for i in range(count):
+            prefetch_bucket(&table.root, sought[i].slot, sought[i].hashed)
+        for i in range(count):
+            prefetch_record(&table.root, sought[i].slot, sought[i].hashed)
+        for i in range(count):
+            table.set(&keys[i], &values[i], 0, sought[i].slot, sought[i].hashed, 0)
+        pos += count
+    return pos
 
 
 cdef bint is_plain_set(list request, Argument* key, Argument* value) except -1:
     """Return whether a command is a simple SET of an inline value. If so, set `key` and `value`."""
-    cdef bytes name, key_text, value_text
+    cdef bytes name, key_bytes, value_bytes
     if request is None or len(request) != 3:
         return False
-    name, key_text, value_text = request
-    if (name != b"SET" and name != b"set") or len(key_text) > INLINE_MAX_BYTES or len(value_text) > INLINE_MAX_BYTES:
+    name, key_bytes, value_bytes = request
+    if (name != b"SET" and name != b"set") or len(key_bytes) > INLINE_MAX_BYTES or len(value_bytes) > INLINE_MAX_BYTES:
         return False
-    key[0] = Argument(PyBytes_AS_STRING(key_text), PyBytes_GET_SIZE(key_text))
-    value[0] = Argument(PyBytes_AS_STRING(value_text), PyBytes_GET_SIZE(value_text))
+    key[0] = Argument(PyBytes_AS_STRING(key_bytes), PyBytes_GET_SIZE(key_bytes))
+    value[0] = Argument(PyBytes_AS_STRING(value_bytes), PyBytes_GET_SIZE(value_bytes))
     return True
 
 

@@ -68,35 +68,35 @@ cdef struct RecordBatch:
     Py_ssize_t maximum  # stop at this many bytes
 
 
-cdef int begin_batch(RecordBatch* run, str name, Py_ssize_t maximum) except -1:
-    memset(run, 0, sizeof(RecordBatch))
-    run.maximum = maximum
-    return begin_batch_header(&run.head, name.encode())
+cdef int begin_batch(RecordBatch* batch, str name, Py_ssize_t maximum) except -1:
+    memset(batch, 0, sizeof(RecordBatch))
+    batch.maximum = maximum
+    return begin_batch_header(&batch.head, name.encode())
 
 
-cdef inline bint is_batch_full(RecordBatch* run) noexcept:
-    return <Py_ssize_t>(run.head.size + run.deletions.size + run.records.size) >= run.maximum
+cdef inline bint is_batch_full(RecordBatch* batch) noexcept:
+    return <Py_ssize_t>(batch.head.size + batch.deletions.size + batch.records.size) >= batch.maximum
 
 
-cdef bytes batch_bytes(RecordBatch* run):
-    cdef bytes told = PyBytes_FromStringAndSize(NULL, run.head.size + run.deletions.size + run.records.size)
-    cdef char* ptr = PyBytes_AS_STRING(told)
-    hc_put32(<uint8_t*>run.head.ptr + 1, run.count)
-    memcpy(ptr, run.head.ptr, run.head.size)
-    if run.deletions.size:
-        memcpy(ptr + run.head.size, run.deletions.ptr, run.deletions.size)
-    if run.records.size:
-        memcpy(ptr + run.head.size + run.deletions.size, run.records.ptr, run.records.size)
-    return told
+cdef bytes batch_bytes(RecordBatch* batch):
+    cdef bytes encoded = PyBytes_FromStringAndSize(NULL, batch.head.size + batch.deletions.size + batch.records.size)
+    cdef char* ptr = PyBytes_AS_STRING(encoded)
+    hc_put32(<uint8_t*>batch.head.ptr + 1, batch.count)
+    memcpy(ptr, batch.head.ptr, batch.head.size)
+    if batch.deletions.size:
+        memcpy(ptr + batch.head.size, batch.deletions.ptr, batch.deletions.size)
+    if batch.records.size:
+        memcpy(ptr + batch.head.size + batch.deletions.size, batch.records.ptr, batch.records.size)
+    return encoded
 
 
-cdef void free_batch(RecordBatch* run) noexcept:
-    free(run.head.ptr)
-    free(run.deletions.ptr)
-    free(run.records.ptr)
+cdef void free_batch(RecordBatch* batch) noexcept:
+    free(batch.head.ptr)
+    free(batch.deletions.ptr)
+    free(batch.records.ptr)
 
 
-cdef bint encode_key(RecordBatch* run, store, Table table, bytes key, change, size_t longest, deletion_of) except -1:
+cdef bint encode_key(RecordBatch* batch, store, Table table, bytes key, change, size_t longest, deletion_of) except -1:
     """Append a key's record or deletion. Return False if the key needs its own message."""
     cdef Record* record = table.find(key)
     if record != NULL and table.has_expired(record):
@@ -105,52 +105,52 @@ cdef bint encode_key(RecordBatch* run, store, Table table, bytes key, change, si
     if record == NULL:
         stamp, evicted = deletion_of(store, key, change)
         if stamp:
-            add_deleted(&run.deletions, key, stamp, evicted)
-            run.count += 1
+            add_deleted(&batch.deletions, key, stamp, evicted)
+            batch.count += 1
         return True
     if record.value_size == OBJECT or value_size(record) >= longest:
         return False
-    encode_record(&run.records, record, table.own)
-    run.count += 1
+    encode_record(&batch.records, record, table.own)
+    batch.count += 1
     return True
 
 
 def encode_keys_batch(store, list keys not None, Py_ssize_t at, Py_ssize_t most, size_t longest, change, deletion_of):
     """Encode one message with the full records of the next keys (`hypercache.changes.record_batches.encode_keys_batch`)."""
-    cdef RecordBatch run
+    cdef RecordBatch batch
     cdef Table table = store.table
     cdef bytes key
-    cdef list alone = [], told = []
+    cdef list alone = [], encoded = []
     cdef Py_ssize_t first = at
     try:
-        begin_batch(&run, store.name, most)
-        while at < len(keys) and not is_batch_full(&run):
+        begin_batch(&batch, store.name, most)
+        while at < len(keys) and not is_batch_full(&batch):
             key = keys[at]
             at += 1
-            if not encode_key(&run, store, table, key, change, longest, deletion_of):
+            if not encode_key(&batch, store, table, key, change, longest, deletion_of):
                 alone.append(key)
-        if run.count:
-            told = keys[first:at]
+        if batch.count:
+            encoded = keys[first:at]
             if alone:
                 left = set(alone)
-                told = [each for each in told if each not in left]
-        return batch_bytes(&run), told, alone, at
+                encoded = [each for each in encoded if each not in left]
+        return batch_bytes(&batch), encoded, alone, at
     finally:
-        free_batch(&run)
+        free_batch(&batch)
 
 
 def encode_records_batch(store, list keys not None, Py_ssize_t at, Py_ssize_t most, size_t longest, acknowledged, deletion_of):
     """Encode one message for the next changed keys (`hypercache.changes.record_batches.encode_records_batch`)."""
-    cdef RecordBatch run
+    cdef RecordBatch batch
     cdef Table table = store.table
     cdef str name = store.name
     cdef bytes key
-    cdef list told = [], alone = []
+    cdef list encoded = [], alone = []
     cdef object change, last = None
     cdef bint whole = False
     try:
-        begin_batch(&run, name, most)
-        while at < len(keys) and not is_batch_full(&run):
+        begin_batch(&batch, name, most)
+        while at < len(keys) and not is_batch_full(&batch):
             each = keys[at]
             at += 1
             key, change = each
@@ -160,11 +160,11 @@ def encode_records_batch(store, list keys not None, Py_ssize_t at, Py_ssize_t mo
             if (
                 whole
                 and not (acknowledged and (name, key) in acknowledged)
-                and encode_key(&run, store, table, key, change, longest, deletion_of)
+                and encode_key(&batch, store, table, key, change, longest, deletion_of)
             ):
-                told.append(each)
+                encoded.append(each)
             else:
                 alone.append(each)
-        return batch_bytes(&run), told if run.count else [], alone, at
+        return batch_bytes(&batch), encoded if batch.count else [], alone, at
     finally:
-        free_batch(&run)
+        free_batch(&batch)

@@ -6,7 +6,7 @@ cdef enum:
     # Flags, number of bytes covered, signature.
     SEAL_PAYLOAD_BYTES = 5 + SIGNATURE_BYTES
     SEAL_BYTES = FRAME_HEAD_BYTES + SEAL_PAYLOAD_BYTES
-    SIGNATURE_AT = SEAL_BYTES - SIGNATURE_BYTES
+    SIGNATURE_OFFSET = SEAL_BYTES - SIGNATURE_BYTES
 
 
 cdef bytes nonce_of(uint64_t sequence):
@@ -21,7 +21,7 @@ cdef void write_seal(uint8_t* ptr, uint32_t covered, const char* signature) noex
     ptr[4], ptr[5], ptr[FRAME_HEAD_BYTES] = EXTENDED, SEAL, 0
     hc_put32(ptr + 6, SEAL_PAYLOAD_BYTES)
     hc_put32(ptr + FRAME_HEAD_BYTES + 1, covered)
-    memcpy(ptr + SIGNATURE_AT, signature, SIGNATURE_BYTES)
+    memcpy(ptr + SIGNATURE_OFFSET, signature, SIGNATURE_BYTES)
     hc_put32(ptr + 10, hc_crc32(ptr + FRAME_HEAD_BYTES, SEAL_PAYLOAD_BYTES))
 
 
@@ -47,14 +47,14 @@ cdef int verify_seal(unsealer, const char* data, size_t size, size_t* total) exc
     if size < SEAL_BYTES:
         return PARSE_INCOMPLETE
     covered = hc_u32(<const uint8_t*>data + FRAME_HEAD_BYTES + 1)
-    write_seal(expected, <uint32_t>covered, data + SIGNATURE_AT)
+    write_seal(expected, <uint32_t>covered, data + SIGNATURE_OFFSET)
     if memcmp(expected, data, SEAL_BYTES) or covered > <size_t>unsealer.most:
         return PARSE_UNUSUAL
     total[0] = SEAL_BYTES + covered
     if size < total[0]:
         return PARSE_INCOMPLETE
     sequence = unsealer.sequence
-    signature = PyBytes_FromStringAndSize(data + SIGNATURE_AT, SIGNATURE_BYTES)
+    signature = PyBytes_FromStringAndSize(data + SIGNATURE_OFFSET, SIGNATURE_BYTES)
     try:
         unsealer.verify(nonce_of(sequence), signature, PyMemoryView_FromMemory(<char*>data + SEAL_BYTES, covered, PyBUF_READ))
     except Exception:
@@ -65,7 +65,7 @@ cdef int verify_seal(unsealer, const char* data, size_t size, size_t* total) exc
 
 cdef int receive_sealed(PeerConnection conn, char* data, size_t size, int64_t now_ms) except -1:
     """Verify and process the buffered input and then `data`, which is overwritten. Buffer an incomplete seal."""
-    cdef OutputBuffer held = OutputBuffer(NULL, 0, 0)
+    cdef OutputBuffer buffered = OutputBuffer(NULL, 0, 0)
     cdef size_t pos
     cdef int status = PARSE_UNUSUAL
     unsealer = conn.unsealer
@@ -73,12 +73,12 @@ cdef int receive_sealed(PeerConnection conn, char* data, size_t size, int64_t no
         # Python did the last read. It has taken what was buffered here.
         append_input(&conn.unverified, PyByteArray_AS_STRING(unsealer.held), len(unsealer.held), 0)
         unsealer.held.clear()
-    cdef bint was_held = conn.unverified.size > 0
-    if was_held:
+    cdef bint was_buffered = conn.unverified.size > 0
+    if was_buffered:
         append_input(&conn.unverified, data, size, 0)
         # Detached, so that Python cannot take the buffer while its frames are handled.
-        held, conn.unverified = conn.unverified, held
-        data, size = held.ptr, held.size
+        buffered, conn.unverified = conn.unverified, buffered
+        data, size = buffered.ptr, buffered.size
     try:
         conn.fast_path_only = True
         pos = receive_verified(conn, data, size, now_ms, &status) if unsealer.error is None else 0
@@ -87,14 +87,14 @@ cdef int receive_sealed(PeerConnection conn, char* data, size_t size, int64_t no
             conn.peer.dataReceived(PyBytes_FromStringAndSize(data + pos, size - pos))
             conn.fast_path_only = False
             return 0
-        if was_held and not pos:
+        if was_buffered and not pos:
             release_input(&conn.unverified)
-            held, conn.unverified = conn.unverified, held
+            buffered, conn.unverified = conn.unverified, buffered
         else:
             append_input(&conn.unverified, data + pos, size - pos, conn.seal_size)
     finally:
-        free(held.ptr)
-    if (was_held or pos < size) and not conn.peer.ended:
+        free(buffered.ptr)
+    if (was_buffered or pos < size) and not conn.peer.ended:
         conn.peer.last_received = conn.seconds()
         conn.peer.note_unfinished(size - pos + conn.partial.size + conn.peer.decoder.pending_bytes, conn.seal_size, progress=pos > 0)
     return 0

@@ -39,7 +39,7 @@ cdef class Sender:
     cdef object layers
     cdef bint in_layers
     # The clock function, and the constructor of a pending request.
-    cdef object seconds, make_run
+    cdef object seconds, make_pending
     # Metrics by message type; None until first used.
     cdef list meters
     # The link's write queue, and its pending requests by number.
@@ -67,7 +67,7 @@ cdef class Sender:
         self.queued, self.awaited, self.sealer = self.outgoing.frames, self.exchanges.numbered, self.peer.sealer
         self.layers = self.peer.layering if self.peer.layering.has_layers else None
         factory = self.peer.factory
-        self.numbers, self.seconds, self.make_run = factory.numbers, factory.clock.seconds, link.RUN
+        self.numbers, self.seconds, self.make_pending = factory.numbers, factory.clock.seconds, link.RUN
         self.meters = [None] * 256
         self.fd, self.tls = -1, link.tls
         for type in range(256):
@@ -96,7 +96,7 @@ cdef class Sender:
         """Write the queued frames."""
         self.send(True)
 
-    def answer_taken(self, double age=0.0):
+    def send_acks(self, double age=0.0):
         """Send the pending acks if the oldest is at least ``age`` seconds old. Return whether any remain."""
         if not self.unacked.size or self.peer.ended:
             return False
@@ -201,20 +201,20 @@ cdef class Sender:
         """Register the sink for a request's response."""
         now = self.seconds()
         cdef double deadline = <double>now + timeout
-        self.awaited[number] = self.make_run(answer_type, sink, deadline, number, 1, self.meter(type).round_trips, now)
+        self.awaited[number] = self.make_pending(answer_type, sink, deadline, number, 1, self.meter(type).round_trips, now)
         if deadline < <double>self.exchanges.earliest:
             self.exchanges.earliest = deadline
         return 0
 
     cdef object sink_of(self, uint32_t number, uint8_t answer_type, double now):
         """Complete a pending request and return its sink. Return None, with nothing done, to fall back to Python."""
-        run = self.awaited.get(number)
-        if run is None or run.answer_type != answer_type or run.count != 1:
+        pending = self.awaited.get(number)
+        if pending is None or pending.answer_type != answer_type or pending.count != 1:
             return None
         del self.awaited[number]
-        if run.round_trips is not None:
-            (<Durations?>run.round_trips).note(now - <double>run.started, 1)
-        return run.sink
+        if pending.round_trips is not None:
+            (<Durations?>pending.round_trips).note(now - <double>pending.started, 1)
+        return pending.sink
 
     # Writing
 

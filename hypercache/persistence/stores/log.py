@@ -437,7 +437,7 @@ def _add(batch: Batch, store: Store, name: bytes, key: bytes, change: Change, ac
         elif not large or not _add_deltas(batch, store, name, key, record, acknowledged.of(store.name, key)):
             batch.put(name, key, record.value, record.deadline, stamp, store.vector_of(key, stamp))
         if large:
-            acknowledged.told(store.name, key, stamp, whole=True)
+            acknowledged.record_sent(store.name, key, stamp, is_full_value=True)
         return
     stamp = store.tombstone(key)
     if not stamp and not change.follows and change.floor == store.floor:

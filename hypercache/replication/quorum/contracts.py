@@ -36,7 +36,7 @@ class QuorumPersistence(Protocol):
         """
         ...
 
-    def keep(self, store: str, levels: SlotViews) -> None:
+    def keep(self, store: str, synced: SlotViews) -> None:
         """Start persisting the synced epochs of a store."""
         ...
 
@@ -54,7 +54,7 @@ class NoPersistence:
         """Return no epochs."""
         return {}
 
-    def keep(self, store: str, levels: SlotViews) -> None:
+    def keep(self, store: str, synced: SlotViews) -> None:
         """Do nothing."""
 
 
@@ -85,14 +85,14 @@ class QuorumNode(Protocol):
         """Return True if the node's latest known boot is reachable."""
         ...
 
-    def ask(self, node_id: int, message: Message, sink: Callable[[Any], None]) -> bool:
+    def request(self, node_id: int, message: Message, sink: Callable[[Any], None]) -> bool:
         """Send a request to a node. Returns False if the node is unreachable.
 
         ``sink`` is called once, asynchronously, with the response, or with None if the request fails.
         """
         ...
 
-    def tell(self, node_id: int, message: Message) -> None:
+    def notify(self, node_id: int, message: Message) -> None:
         """Send a one-way message, best effort."""
         ...
 

@@ -34,13 +34,13 @@ LEFT_OVER: Final = 1
 class DigestComparer:
     """A primary's comparisons with its replicas, batched per replica and reactor iteration."""
 
-    def __init__(self, primary: QuorumPrimary, levels: SlotViews) -> None:
+    def __init__(self, primary: QuorumPrimary, synced: SlotViews) -> None:
         self._primary = primary
-        self._levels = levels
+        self._synced = synced
         # Queued comparisons by node and slot: (attempt, epoch or 0 if not yet settled, whether the replica must pull).
         self._queued: dict[int, dict[int, tuple[int, int, bool]]] = {}
         # Comparisons in flight by node and slot: (view, attempt, epoch).
-        self._unanswered: dict[int, dict[int, tuple[int, int, int]]] = {}
+        self._in_flight: dict[int, dict[int, tuple[int, int, int]]] = {}
         # Pending confirmations that a node has all local data: (slot, node) to the time of the last request.
         self._confirming: dict[tuple[int, int], float] = {}
         # Responses by node for slots with an accepted loss. All reachable nodes must respond before anything is pulled.
@@ -51,10 +51,10 @@ class DigestComparer:
     def probe(self, slots: Iterable[int], epoch: Epoch, effect: Probe) -> None:
         """Queue an epoch's probe unless the same one is in flight, so that requests to a slow replica do not pile up."""
         settled = epoch.acting.epoch if effect.settled else 0
-        unanswered = self._unanswered.get(effect.node)
-        if unanswered:
+        in_flight = self._in_flight.get(effect.node)
+        if in_flight:
             mark = self._primary.view, effect.attempt, settled
-            slots = [slot for slot in slots if unanswered.get(slot) != mark]
+            slots = [slot for slot in slots if in_flight.get(slot) != mark]
         self._add(effect.node, slots, effect.attempt, settled)
 
     def repair(self, slots: Iterable[int], epoch: Epoch, node_id: int) -> None:
@@ -75,7 +75,7 @@ class DigestComparer:
         primary = self._primary
         done = [slot for slot in slots if self._confirming.pop((slot, node_id), None) is not None]
         for epoch, some in primary.epoch_groups.sorted(done).items():
-            primary.heard(epoch, some, lambda each: each.confirmed(node_id))
+            primary.deliver(epoch, some, lambda each: each.confirmed(node_id))
 
     def sweep(self, node_id: int, slots: list[int]) -> None:
         """Compare slots with a reconnected node, in batches."""
@@ -91,16 +91,16 @@ class DigestComparer:
         self._confirming = {pair: at for pair, at in self._confirming.items() if pair[0] not in removed}
         for slot in removed.intersection(self._left_over):
             del self._left_over[slot]
-        for asked in self._queued.values():
-            for slot in removed.intersection(asked):
-                del asked[slot]
+        for requested in self._queued.values():
+            for slot in removed.intersection(requested):
+                del requested[slot]
 
     # Sending
 
     def tick(self, now: float) -> None:
         """Retry overdue confirmations and continue the sweeps."""
-        for (slot, node_id), asked in self._confirming.items():
-            if now - asked >= TAKEOVER_RETRY_SECONDS:
+        for (slot, node_id), requested in self._confirming.items():
+            if now - requested >= TAKEOVER_RETRY_SECONDS:
                 self._confirming[slot, node_id] = now
                 self.repair((slot,), self._primary.epochs[slot], node_id)
         for node_id in list(self._sweeps):
@@ -111,20 +111,20 @@ class DigestComparer:
         primary, slots = self._primary, self._sweeps[node_id]
         batch, self._sweeps[node_id] = slots[:QUORUM_SWEEP_SLOTS_COUNT], slots[QUORUM_SWEEP_SLOTS_COUNT:]
         for epoch, some in primary.epoch_groups.sorted(batch).items():
-            if epoch.serves and node_id in epoch.quorum.level:
+            if epoch.serves and node_id in epoch.quorum.in_sync:
                 self.repair(some, epoch, node_id)
         if not self._sweeps[node_id] or not primary.is_linked(node_id):
             del self._sweeps[node_id]
 
     def _add(self, node_id: int, slots: Iterable[int], attempt: int, epoch: int, *, repair: bool = False) -> None:
-        asked = self._queued.setdefault(node_id, {})
+        requested = self._queued.setdefault(node_id, {})
         alone = attempt, epoch, repair
         for slot in slots:
-            before = asked.get(slot)
+            before = requested.get(slot)
             if before is None:
-                asked[slot] = alone
+                requested[slot] = alone
             else:
-                asked[slot] = before[0] if attempt == REPAIR else attempt, epoch, repair or before[2]
+                requested[slot] = before[0] if attempt == REPAIR else attempt, epoch, repair or before[2]
         self._primary.schedule_send()
 
     def send(self) -> None:
@@ -140,9 +140,9 @@ class DigestComparer:
         if not primary.is_linked(node_id):
             return
         store, epochs = primary.store, primary.epochs
-        asked = {slot: (epochs[slot], attempt) for slot, (attempt, _, _) in items}
+        requested = {slot: (epochs[slot], attempt) for slot, (attempt, _, _) in items}
         # A request sent before a confirmation began must not count for it.
-        confirming = frozenset([slot for slot in asked if (slot, node_id) in self._confirming] if self._confirming else ())
+        confirming = frozenset([slot for slot in requested if (slot, node_id) in self._confirming] if self._confirming else ())
         groups: dict[tuple[int, int, bool], list[int]] = {}
         for slot, each in items:
             if each in groups:
@@ -150,22 +150,22 @@ class DigestComparer:
             else:
                 groups[each] = [slot]
         compared = []
-        unanswered = self._unanswered.setdefault(node_id, {})
+        in_flight = self._in_flight.setdefault(node_id, {})
         for (attempt, epoch, repair), slots in groups.items():
             digests = digests_as_bytes(digests_of(store, slots))
             compared.append(ComparedSlots(epoch, repair, slots_as_bytes(slots), digests))
-            unanswered.update(dict.fromkeys(slots, (primary.view, attempt, epoch)))
+            in_flight.update(dict.fromkeys(slots, (primary.view, attempt, epoch)))
         message = QuorumCompare(primary.view, store.name, tuple(compared))
-        if not primary.ask(node_id, message, partial(self._on_response, node_id, primary.view, asked, confirming)):
-            self._clear_in_flight(node_id, asked)
+        if not primary.request(node_id, message, partial(self._on_response, node_id, primary.view, requested, confirming)):
+            self._clear_in_flight(node_id, requested)
 
     # Responses
 
     def _on_response(
-        self, node_id: int, view: int, asked: dict[int, tuple[Epoch, int]], confirming: frozenset[int], response: Message | None
+        self, node_id: int, view: int, requested: dict[int, tuple[Epoch, int]], confirming: frozenset[int], response: Message | None
     ) -> None:
         primary = self._primary
-        self._clear_in_flight(node_id, asked)
+        self._clear_in_flight(node_id, requested)
         if not isinstance(response, QuorumCompared) or view != primary.view:
             return
         # Slots with the same epoch and the same response are processed together.
@@ -175,7 +175,7 @@ class DigestComparer:
                 self.confirmed(confirming.intersection(slots), node_id)
             groups: dict[tuple[Epoch, int], list[int]] = {}
             for slot in slots:
-                each = asked.get(slot)
+                each = requested.get(slot)
                 if each in groups:
                     groups[each].append(slot)
                 elif each is not None:
@@ -187,23 +187,23 @@ class DigestComparer:
 
     def _deliver(self, node_id: int, epoch: Epoch, slots: list[int], attempt: int, held: HeldSlots) -> None:
         """Pass a replica's response to the epoch of these slots."""
-        primary, level, equal = self._primary, held.level, held.equal
+        primary, synced_epoch, equal = self._primary, held.level, held.equal
         now = primary.now()
         if epoch.phase is Phase.GATHERING:
-            levels, left_over = self._levels, self._left_over
-            after_loss = {slot for slot in slots if slot in left_over or LEFT_OVER in (level, levels.level(slot))}
+            synced, left_over = self._synced, self._left_over
+            after_loss = {slot for slot in slots if slot in left_over or LEFT_OVER in (synced_epoch, synced.epoch_of(slot))}
             for slot in after_loss:
-                left_over.setdefault(slot, {})[node_id] = attempt, level, equal
+                left_over.setdefault(slot, {})[node_id] = attempt, synced_epoch, equal
                 self._deliver_if_complete(slot, now)
             slots = [slot for slot in slots if slot not in after_loss]
         if slots:
-            primary.heard(epoch, slots, lambda each: each.answered(node_id, attempt, level, now, equal=equal))
+            primary.deliver(epoch, slots, lambda each: each.on_probe_response(node_id, attempt, synced_epoch, now, equal=equal))
 
     def _clear_in_flight(self, node_id: int, slots: Iterable[int]) -> None:
         """Mark comparisons as no longer in flight."""
-        unanswered = self._unanswered[node_id]
+        in_flight = self._in_flight[node_id]
         for slot in slots:
-            unanswered.pop(slot, None)
+            in_flight.pop(slot, None)
 
     def _deliver_if_complete(self, slot: int, now: float) -> None:
         """Once all reachable replicas have responded, pass their responses to the epoch, the most up-to-date first."""
@@ -212,11 +212,11 @@ class DigestComparer:
             node_id for node_id in primary.epochs[slot].acting.active if node_id != primary.own_id and primary.is_linked(node_id)
         ]
         if responses.keys() >= set(others):
-            for node_id, (attempt, level, equal) in sorted(responses.items(), key=lambda item: -item[1][1]):
-                hear = partial(_answer, node_id, attempt, level, now, equal=equal)
-                primary.heard(primary.epochs[slot], (slot,), hear)
+            for node_id, (attempt, synced_epoch, equal) in sorted(responses.items(), key=lambda item: -item[1][1]):
+                event = partial(_on_probe_response, node_id, attempt, synced_epoch, now, equal=equal)
+                primary.deliver(primary.epochs[slot], (slot,), event)
             del self._left_over[slot]
 
 
-def _answer(node_id: int, attempt: int, level: int, now: float, epoch: Epoch, *, equal: bool) -> list[Effect]:
-    return epoch.answered(node_id, attempt, level, now, equal=equal)
+def _on_probe_response(node_id: int, attempt: int, synced_epoch: int, now: float, epoch: Epoch, *, equal: bool) -> list[Effect]:
+    return epoch.on_probe_response(node_id, attempt, synced_epoch, now, equal=equal)

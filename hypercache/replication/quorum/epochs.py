@@ -81,7 +81,7 @@ class Epochs:
     def is_in(self, slot: int, epoch: Epoch) -> bool:
         """Return True if the slot's current epoch is ``epoch`` or a fork of it."""
         found = self.by_slot.get(slot)
-        return found is not None and found.life is epoch.life
+        return found is not None and found.token is epoch.token
 
 
 Tenures = Epochs

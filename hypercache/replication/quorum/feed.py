@@ -69,7 +69,7 @@ class Primary(Protocol):
         """Return the time in seconds."""
         ...
 
-    def ask(self, node_id: int, message: Message, sink: Callable[[Any], None]) -> bool:
+    def request(self, node_id: int, message: Message, sink: Callable[[Any], None]) -> bool:
         """Send a request. ``sink`` gets the response, or None on failure. Returns False if the node is unreachable."""
         ...
 
@@ -77,7 +77,7 @@ class Primary(Protocol):
         """Record that a node has acknowledged changes."""
         ...
 
-    def told(self, slot: int, key: bytes, epoch: Epoch) -> tuple[SentChange, QuorumRecord]:
+    def current_record(self, slot: int, key: bytes, epoch: Epoch) -> tuple[SentChange, QuorumRecord]:
         """Return the key's current state."""
         ...
 
@@ -146,7 +146,7 @@ class QuorumFeed:
         """Send a message within the window. Returns False if the replica is unreachable."""
         number = next(self._numbers)
         self._window.add(number, _Request(on_response))
-        is_sent = self._primary.ask(self._node_id, message, lambda response: self._window.pop(number).on_response(response))
+        is_sent = self._primary.request(self._node_id, message, lambda response: self._window.pop(number).on_response(response))
         if not is_sent:
             self._window.pop(number)
         return is_sent
@@ -206,11 +206,11 @@ class QuorumFeed:
         peer_stamp = acknowledged.of("", key)
         delta = logged_operation(store, key, peer_stamp) if peer_stamp else None
         if delta is not None:
-            acknowledged.told("", key, stamp_in(delta), whole=False)
+            acknowledged.record_sent("", key, stamp_in(delta), is_full_value=False)
             return SentChange(slot, key, stamp_in(delta), epoch), delta
-        change, record = self._primary.told(slot, key, epoch)
+        change, record = self._primary.current_record(slot, key, epoch)
         if store.is_large(key):
-            acknowledged.told("", key, change.stamp, whole=True)
+            acknowledged.record_sent("", key, change.stamp, is_full_value=True)
         elif peer_stamp:
             acknowledged.forget("", key)
         return change, record

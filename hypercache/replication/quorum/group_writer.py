@@ -56,11 +56,11 @@ class GroupWriter:
             group = self._open = self._open or WriteGroup()
             self._pending.add_to_group(group, served)
             if self._local_acks.waits:
-                group.held.clear()
+                group.acks.clear()
                 addition = self._unsynced[group] = object()
                 self._local_acks.then((group,), partial(self._on_durable, group, addition))
             else:
-                group.held[primary.own_id] = 1
+                group.acks[primary.own_id] = 1
         if others:
             primary.track_singly(others)
 
@@ -81,7 +81,7 @@ class GroupWriter:
                 epochs_of[node_id].append(epoch)
         epochs_of.pop(primary.own_id, None)
         quorums = [epoch.quorum for epoch in by_epoch]
-        group.quorums = list({(frozenset(each.active), each.planned, frozenset(each.level)): each for each in quorums}.values())
+        group.quorums = list({(frozenset(each.active), each.planned, frozenset(each.in_sync)): each for each in quorums}.values())
         ready = {node_id: 1 for node_id in epochs_of if primary.feed_to(node_id).is_ready(now) and primary.is_linked(node_id)}
         messages = self._messages(by_epoch, {node_id: tuple(epochs_of[node_id]) for node_id in ready})
         if not messages or not group.is_reached_by({primary.own_id: 1, **ready}):

@@ -27,20 +27,20 @@ if TYPE_CHECKING:
 _MAYBE: Final = "UNKNOWN this node's lease has ended meanwhile; the write may or may not have happened"
 _HAS_KEYS: Final = attrgetter("has_keys")
 _ONLY_KEY: Final = attrgetter("only_key")
-_TOO_LARGE: Final = "ERR a value of a store of level quorum has at most {most} bytes: it travels in one message"
+_TOO_LARGE: Final = "ERR a value of a store of level quorum has at most {max_bytes} bytes: it travels in one message"
 
 
 class QuorumGuard:
     """Holds the replies of one store (`hypercache.resp.contracts.Guard`).
 
     Args:
-        patience: how long a reply may wait, in seconds. One second is added per MiB of the commands.
+        timeout: how long a reply may wait, in seconds. One second is added per MiB of the commands.
     """
 
-    def __init__(self, node: QuorumNode, primary: QuorumPrimary, patience: float) -> None:
+    def __init__(self, node: QuorumNode, primary: QuorumPrimary, timeout: float) -> None:
         self._node = node
         self._primary = primary
-        self._timeout = patience
+        self._timeout = timeout
 
     def hold(self, entries: Sequence[Command], requests: Sequence[list[bytes]], done: Callable[[str | None], None]) -> bool:
         """Hold the replies of commands that have just run. ``done`` is called when they may be sent."""
@@ -75,16 +75,16 @@ def _names_no_key(entry: Command, request: list[bytes]) -> bool:
     return entry.has_keys and not entry.runs_script and not key_positions(entry, request)
 
 
-def bounded(server: ServerContext, call: Call, most: int) -> Call:
+def bounded(server: ServerContext, call: Call, max_bytes: int) -> Call:
     """Wrap ``call`` so that it refuses commands that would create a value too large for one message.
 
-    ``most`` is the maximum value size in bytes.
+    ``max_bytes`` is the maximum value size in bytes.
     """
 
     def within(entry: Command, request: list[bytes]) -> bytes:
-        if sum(map(len, request)) > most:
-            return error(_TOO_LARGE.format(most=most))
-        previous_max, server.value_max_bytes = server.value_max_bytes, min(server.value_max_bytes, most)
+        if sum(map(len, request)) > max_bytes:
+            return error(_TOO_LARGE.format(max_bytes=max_bytes))
+        previous_max, server.value_max_bytes = server.value_max_bytes, min(server.value_max_bytes, max_bytes)
         try:
             return call(entry, request)
         finally:

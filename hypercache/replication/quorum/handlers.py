@@ -40,19 +40,19 @@ class QuorumHandler:
 
     requires_auth = True
 
-    def __init__(self, stores: QuorumStores, message_type: int, name: str, *, answers: bool = True) -> None:
+    def __init__(self, stores: QuorumStores, message_type: int, name: str, *, responds: bool = True) -> None:
         self.message_type = message_type
         self._stores = stores
-        self._name = name  # the request name for `QuorumStores.take`
-        self._answers = answers  # whether the sender expects a response
+        self._name = name  # the request name for `QuorumStores.handle`
+        self._responds = responds  # whether the sender expects a response
 
     def handle(self, context: PeerContext, message: Any) -> Any:
         """Handle a member's message."""
         if not context.member:
-            return GenericError(ErrorCode.NOT_AUTHORIZED, 0, "only members hold slots") if self._answers else None
+            return GenericError(ErrorCode.NOT_AUTHORIZED, 0, "only members hold slots") if self._responds else None
         self._stores.advance(context.now_ms)
-        response = self._stores.take(self._name, context.node_id, message)
-        return response if self._answers else None
+        response = self._stores.handle(self._name, context.node_id, message)
+        return response if self._responds else None
 
 
 class WriteHandler(QuorumHandler, QuorumFastPath):
@@ -72,7 +72,7 @@ class WriteHandler(QuorumHandler, QuorumFastPath):
         if message.latest_ms() < 0:
             return None
         self._stores.advance(now_ms)
-        return self._stores.take("packed", link.node_id, message)
+        return self._stores.handle("packed", link.node_id, message)
 
 
 @implementer(IMessageHandler)
@@ -115,7 +115,7 @@ def quorum_handlers(stores: QuorumStores, leases: LeaseService) -> list[Any]:
         QuorumHandler(stores, QuorumCompare.TYPE, "compare"),
         WriteHandler(stores),
         QuorumHandler(stores, QuorumPull.TYPE, "pull"),
-        QuorumHandler(stores, QuorumLevel.TYPE, "level", answers=False),
+        QuorumHandler(stores, QuorumLevel.TYPE, "level", responds=False),
         LeaseHandler(leases),
         PauseHandler(stores.pause),
         OneWayHandler(QuorumResume, lambda link, message: stores.pause.resume(link.node_id, message.view)),

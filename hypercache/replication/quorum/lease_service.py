@@ -132,7 +132,7 @@ class LeaseRenewer:
 
     Args:
         boot: this node's boot number.
-        desk: handles the request if this node is the leader.
+        service: handles the request if this node is the leader.
         link_to: returns the link to a member, or None while it is unreachable.
     """
 
@@ -141,7 +141,7 @@ class LeaseRenewer:
         stores: QuorumStores,
         boot: int,
         log: Log,
-        desk: LeaseService,
+        service: LeaseService,
         *,
         link_to: Callable[[int], PeerLink | None],
         seconds: float,
@@ -149,7 +149,7 @@ class LeaseRenewer:
         self._stores = stores
         self._boot = boot
         self._log = log
-        self._service = desk
+        self._service = service
         self._link_to = link_to
         self._seconds = seconds
         self._requested_at = 0.0
@@ -168,19 +168,19 @@ class LeaseRenewer:
             return
         self._requested_at, self._in_flight = now, True
 
-        def answered(answer: Any) -> None:
+        def on_response(response: Any) -> None:
             if now == self._requested_at:
                 self._in_flight = False
-            if isinstance(answer, LeaseResponse) and answer.status == Status.SUCCESS:
-                stores.lease.granted(now, answer.lease_ms / 1000)
+            if isinstance(response, LeaseResponse) and response.status == Status.SUCCESS:
+                stores.lease.granted(now, response.lease_ms / 1000)
 
         applied = self._log.applied
         if leader == stores.own_id:
             result = self._service.request(stores.own_id, self._boot, applied)
             if isinstance(result, Deferred):
-                result.addCallback(answered)
+                result.addCallback(on_response)
             else:
-                answered(result)
+                on_response(result)
             return
         link = self._link_to(leader)
         if link is None:
@@ -189,7 +189,7 @@ class LeaseRenewer:
         try:
             link.ask(
                 LeaseRequest(stores.own_id, self._boot, applied),
-                lambda number, answer: answered(answer),
+                lambda number, response: on_response(response),
                 timeout=REQUEST_TIMEOUT_SECONDS,
             )
         except HyperCacheError as error:

@@ -178,13 +178,13 @@ class QuorumStores(Sink):
                 store.mark_created(view)
             if wanted[name].accepted_index != store.accepted:
                 store.accept_loss(view, wanted[name].accepted_index, registered=self.registered and seen)
-            store.become(
+            store.adopt_ring(
                 view,
                 registered=self.registered,
                 first=not was_registered,
                 seen=(seen and was_registered) or new,
                 restarted=restarted,
-                made=new,
+                is_new=new,
                 unsettled=unsettled.get(name, frozenset()),
             )
         for node_id, member in state.members.items():
@@ -229,9 +229,9 @@ class QuorumStores(Sink):
             lease=self._lease_seconds,
             outbox_max=self._outbox_max,
         )
-        for slot, level in self.keeping.epochs_of(name, definition.created_index).items():
-            quorum_store.levels.reach(slot, level)
-        self.keeping.keep(name, quorum_store.levels)
+        for slot, synced_epoch in self.keeping.epochs_of(name, definition.created_index).items():
+            quorum_store.synced.reach(slot, synced_epoch)
+        self.keeping.keep(name, quorum_store.synced)
         return True
 
     def _guard_of(self, store: Store) -> QuorumGuard | None:
@@ -283,7 +283,7 @@ class QuorumStores(Sink):
         link = self._link_to(node_id)
         return link is not None and link.usable and link.boot >= self._boots.get(node_id, 0)
 
-    def ask(self, node_id: int, message: Message, sink: Callable[[Any], None]) -> bool:
+    def request(self, node_id: int, message: Message, sink: Callable[[Any], None]) -> bool:
         """Send a request. ``sink`` gets the response, or None on failure. Returns False if the node is unreachable."""
         if not self.registered or not self.is_linked(node_id):
             return False
@@ -291,19 +291,19 @@ class QuorumStores(Sink):
         assert link is not None
         boot = link.boot
 
-        def answered(number: int, answer: Message | RequestError) -> None:
+        def on_response(number: int, response: Message | RequestError) -> None:
             # A response from an earlier boot of the node no longer proves anything.
-            valid = not isinstance(answer, RequestError) and boot >= self._boots.get(node_id, 0)
-            sink(answer if valid else None)
+            valid = not isinstance(response, RequestError) and boot >= self._boots.get(node_id, 0)
+            sink(response if valid else None)
 
         try:
-            link.ask(message, answered, timeout=REQUEST_TIMEOUT_SECONDS)
+            link.ask(message, on_response, timeout=REQUEST_TIMEOUT_SECONDS)
         except HyperCacheError as error:
             _log.warn("cannot send a request to node {id}: {reason}", id=node_id, reason=error)
             return False
         return True
 
-    def tell(self, node_id: int, message: Message) -> None:
+    def notify(self, node_id: int, message: Message) -> None:
         """Send a one-way message, best effort."""
         link = self._link_to(node_id)
         if link is not None and self.is_linked(node_id):
@@ -355,7 +355,7 @@ class QuorumStores(Sink):
         if self._keyspace.now_ms != now_ms:
             self._keyspace.advance(now_ms)
 
-    def take(self, name: str, node_id: int, message: Any) -> Any:
+    def handle(self, name: str, node_id: int, message: Any) -> Any:
         """Handle a peer's message under the ring version that it names, deferring it until this node has applied that version.
 
         Args:
@@ -391,15 +391,15 @@ class QuorumStores(Sink):
         return not self.registered or message.view > self.version
 
     def _process_deferred(self) -> None:
-        held, self._deferred = self._deferred, []
+        deferred, self._deferred = self._deferred, []
         now = self.seconds()
-        for until, name, node_id, message, response in held:
+        for until, name, node_id, message, response in deferred:
             if now > until:
                 response.callback(_stale("this node has not applied that ring version"))
             elif self._is_early(message):
                 self._deferred.append((until, name, node_id, message, response))
             else:
-                maybeDeferred(self.take, name, node_id, message).chainDeferred(response)
+                maybeDeferred(self.handle, name, node_id, message).chainDeferred(response)
 
     # Periodic work
 
@@ -459,7 +459,7 @@ class QuorumStores(Sink):
             self._links[node_id] = link
             self._record_boot(node_id, link.boot)
             for store in self.stores.values():
-                store.primary.met(node_id)
+                store.primary.on_reconnect(node_id)
 
     def _record_boot(self, node_id: int, boot: int) -> None:
         """Record another node's boot number, and handle a restart."""
@@ -501,7 +501,7 @@ class QuorumStores(Sink):
 
 
 def _pull(store: QuorumStore, node_id: int, message: QuorumPull) -> QuorumRecords:
-    return store.primary.syncing.answer(node_id, message) if not message.kind else store.replica.copy(message)
+    return store.primary.syncing.serve_pull(node_id, message) if not message.kind else store.replica.copy(message)
 
 
 _HANDLERS: Final[dict[str, Callable[[QuorumStore, int, Any], Any]]] = {

@@ -19,8 +19,8 @@ from hypercache.replication.quorum.feed import QuorumFeed, SentChange
 from hypercache.replication.quorum.group_writer import GroupWriter
 from hypercache.replication.quorum.local_ack import LocalAcks
 from hypercache.replication.quorum.model.pending_writes import PendingWrites
-from hypercache.replication.quorum.model.takeover import SETTLED, Confirm, Epoch, Pause, Phase, Probe, Serve, Settle, Take
-from hypercache.replication.quorum.records import rewrite, stamp_of, stamp_of_change, told
+from hypercache.replication.quorum.model.takeover import SETTLED, Confirm, Epoch, Pause, Phase, Probe, Pull, Serve, Settle
+from hypercache.replication.quorum.records import current_record, rewrite, stamp_of, stamp_of_change
 from hypercache.replication.quorum.replica_sync import ReplicaSyncer
 from hypercache.replication.quorum.takeover_pull import TakeoverPuller
 from hypercache.slots import SLOTS, slot_of
@@ -37,7 +37,7 @@ if TYPE_CHECKING:
     from hypercache.wire.messages import QuorumRecord
 
     Release = Callable[[str | None], None]
-    Hear = Callable[[Epoch], list[Effect]]
+    Event = Callable[[Epoch], list[Effect]]
 
 UNKNOWN: Final = "UNKNOWN no majority of the key's replicas has confirmed the write in time; it may or may not have happened"
 TRYAGAIN: Final = "TRYAGAIN the latest change of the key is not with a majority of its replicas yet"
@@ -65,7 +65,7 @@ class QuorumPrimary:
         comparer, puller, syncing: the exchanges with replicas.
     """
 
-    def __init__(self, node: QuorumNode, store: Store, levels: SlotViews, *, outbox_max: int) -> None:
+    def __init__(self, node: QuorumNode, store: Store, synced: SlotViews, *, outbox_max: int) -> None:
         self.own_id = node.own_id
         self.store = store
         self.epoch_groups = Epochs()
@@ -74,11 +74,11 @@ class QuorumPrimary:
         self.owned = bytearray(SLOTS)
         self.unserved = bytearray(SLOTS)
         self.takeovers = 0
-        self.comparer = DigestComparer(self, levels)
+        self.comparer = DigestComparer(self, synced)
         self.puller = TakeoverPuller(self)
         self.syncing = ReplicaSyncer(self)
         self._node = node
-        self._levels = levels
+        self._synced = synced
         self._local_acks = LocalAcks(node)
         self._outbox_max = outbox_max
         self._feeds: dict[int, QuorumFeed] = {}
@@ -103,9 +103,9 @@ class QuorumPrimary:
         """Return True if the node's latest known boot is reachable."""
         return self._node.is_linked(node_id)
 
-    def ask(self, node_id: int, message: Message, sink: Callable[[Any], None]) -> bool:
+    def request(self, node_id: int, message: Message, sink: Callable[[Any], None]) -> bool:
         """Send a request. ``sink`` gets the response, or None on failure. Returns False if the node is unreachable."""
-        return self._node.ask(node_id, message, sink)
+        return self._node.request(node_id, message, sink)
 
     def schedule_send(self) -> None:
         """Send the queued messages at the end of this reactor iteration."""
@@ -116,12 +116,12 @@ class QuorumPrimary:
     def begin(self, slots: Iterable[int], acting: Acting, *, until: float, former: tuple[int, int] | None) -> None:
         """Start taking over slots as their primary (`hypercache.replication.quorum.model.takeover.Epoch`)."""
         self._groups.dissolve_all()
-        by_level: dict[int, list[int]] = {}
+        by_epoch: dict[int, list[int]] = {}
         for slot in slots:
-            by_level.setdefault(self._levels.level(slot), []).append(slot)
+            by_epoch.setdefault(self._synced.epoch_of(slot), []).append(slot)
             self.unserved[slot] = 1
-        for level, some in by_level.items():
-            epoch = Epoch(self.own_id, acting, level=level, until=until, now=self.now(), former=former)
+        for synced_epoch, some in by_epoch.items():
+            epoch = Epoch(self.own_id, acting, synced_epoch=synced_epoch, until=until, now=self.now(), former=former)
             self.epoch_groups.begin(epoch, some)
             self._tick_at[epoch] = epoch.due
             self._execute(epoch, epoch.start())
@@ -157,19 +157,19 @@ class QuorumPrimary:
         self.step_down(list(self.epochs))
         self._fail(overdue)
 
-    def heard(self, epoch: Epoch, slots: Collection[int], hear: Hear) -> None:
+    def deliver(self, epoch: Epoch, slots: Collection[int], event: Event) -> None:
         """Deliver an event to slots of one epoch, and re-evaluate their pending writes if the quorum changes.
 
         Args:
             epoch: their current epoch.
             slots: the slots.
-            hear: applies the event to the given epoch and returns the effects.
+            event: applies the event to the given epoch and returns the effects.
         """
         self._groups.dissolve_all()
         group = self._split(epoch, slots)
-        counted = len(group.quorum.level), group.quorum.planned
-        self._execute(group, hear(group))
-        if (len(group.quorum.level), group.quorum.planned) != counted:
+        counted = len(group.quorum.in_sync), group.quorum.planned
+        self._execute(group, event(group))
+        if (len(group.quorum.in_sync), group.quorum.planned) != counted:
             self._tick_at[group] = group.due
             self._recount(slots)
 
@@ -188,12 +188,12 @@ class QuorumPrimary:
         for effect in effects:
             if isinstance(effect, Probe):
                 self.comparer.probe(slots, epoch, effect)
-            elif isinstance(effect, Take):
+            elif isinstance(effect, Pull):
                 self.puller.add(slots, effect)
                 self.schedule_send()
             elif isinstance(effect, Settle):
                 for slot in slots:
-                    self._levels.reach(slot, epoch.acting.epoch)
+                    self._synced.reach(slot, epoch.acting.epoch)
                 self._local_acks.then([("settled", slot) for slot in slots], partial(self._settled, epoch))
                 self.schedule_send()
             elif isinstance(effect, Serve):
@@ -217,21 +217,21 @@ class QuorumPrimary:
 
     def _settled(self, epoch: Epoch, about: Iterable[tuple[str, int]]) -> None:
         for group, slots in self.epoch_groups.group_current({slot: epoch for _, slot in about}).items():
-            self.heard(group, slots, lambda each: each.heard(self.own_id, each.acting.epoch))
+            self.deliver(group, slots, lambda each: each.record_synced_epoch(self.own_id, each.acting.epoch))
 
     def _confirmed(self, epoch: Epoch, about: Iterable[tuple[str, int]]) -> None:
         for group, slots in self.epoch_groups.group_current({slot: epoch for _, slot in about}).items():
-            self.heard(group, slots, lambda each: each.confirmed(self.own_id))
+            self.deliver(group, slots, lambda each: each.confirmed(self.own_id))
 
     def lost(self, node_id: int) -> None:
         """Handle a node's restart: its earlier acknowledgements no longer prove what it holds."""
         for epoch, slots in list(self.epoch_groups.items()):
             if node_id in epoch.acting.nodes:
-                self.heard(epoch, slots, lambda each: each.heard(node_id, 0))
+                self.deliver(epoch, slots, lambda each: each.record_synced_epoch(node_id, 0))
         self.comparer.lost(node_id)
         self.syncing.lost(node_id)
 
-    def met(self, node_id: int) -> None:
+    def on_reconnect(self, node_id: int) -> None:
         """Handle a node's reconnection."""
         self._tick_at.update((epoch, epoch.due) for epoch, _ in self.epoch_groups.items() if node_id in epoch.acting.nodes)
         feed = self._feeds.get(node_id)
@@ -284,7 +284,7 @@ class QuorumPrimary:
         """Return True if the epoch needs no ticks: it serves, is ready for any plan, and all unsynced replicas are offline."""
         if epoch.phase is not Phase.SERVING or (epoch.acting.planned and not epoch.ready):
             return False
-        return not any(self.is_linked(node_id) for node_id in epoch.acting.nodes if node_id not in epoch.quorum.level)
+        return not any(self.is_linked(node_id) for node_id in epoch.acting.nodes if node_id not in epoch.quorum.in_sync)
 
     def send(self) -> None:
         """Send the messages queued in this reactor iteration."""
@@ -299,11 +299,11 @@ class QuorumPrimary:
         finally:
             self._record_cache.clear()
 
-    def told(self, slot: int, key: bytes, epoch: Epoch) -> tuple[SentChange, QuorumRecord]:
+    def current_record(self, slot: int, key: bytes, epoch: Epoch) -> tuple[SentChange, QuorumRecord]:
         """Return the key's current state for a feed, during `send`."""
         found = self._record_cache.get(key)
         if found is None:
-            record = told(self.store, key)
+            record = current_record(self.store, key)
             found = self._record_cache[key] = SentChange(slot, key, stamp_in(record), epoch), record
         return found
 
@@ -333,7 +333,7 @@ class QuorumPrimary:
     def _write(self, slot: int, key: bytes, stamp: int, epoch: Epoch) -> None:
         """Mark a change as pending until a majority of the replicas, which may include this node, has it."""
         waits = self._local_acks.waits
-        if done := self.pending.write(slot, key, stamp, held=not waits):
+        if done := self.pending.write(slot, key, stamp, is_durable=not waits):
             self.release(done)
         if waits:
             self._local_acks.then((key,), partial(self._on_durable, SentChange(slot, key, stamp, epoch)))
@@ -357,7 +357,7 @@ class QuorumPrimary:
     def supersede(self, slot: int, epoch: Epoch, key: bytes, above: int) -> None:
         """Rewrite the key's local state with a stamp later than another node's stamp ``above``."""
         store = self.store
-        stamp = rewrite(store, key, told(store, key), above)
+        stamp = rewrite(store, key, current_record(store, key), above)
         if self.pending.is_pending(slot, key):
             self._write(slot, key, stamp, epoch)
         self._enqueue(slot, key, epoch)

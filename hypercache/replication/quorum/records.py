@@ -27,10 +27,10 @@ if TYPE_CHECKING:
 if COMPILED:
     from hypercache.core import _compiled
 
-LEVEL_PULL: Final = 0
+SYNC_PULL: Final = 0
 """QuorumPull kinds: by a replica; by a primary that wants later records; by a primary that wants all differences."""
 LATER_PULL: Final = 1
-WHOLE_PULL: Final = 2
+OVERWRITE_PULL: Final = 2
 
 _DELETED: Final = b"\0"
 _STAMP_BYTES: Final = 16
@@ -74,7 +74,7 @@ def packed_write(view: int, store: Store, keys: list[bytes]) -> PackedWrite | No
     elif not any(map(store.is_large, keys)) and sum(map(store.table.size_of, keys)) < _PACKED_MAX_BYTES:
         for key in keys:
             stamp_of_change(store, key)
-        payload = SlotRecords("", tuple([told(store, key) for key in keys])).encode_payload()
+        payload = SlotRecords("", tuple([current_record(store, key) for key in keys])).encode_payload()
     return None if payload is None else PackedWrite(view, len(keys), store.name, payload[_BATCH_HEAD_BYTES:])
 
 
@@ -124,7 +124,7 @@ def digests_of(store: Store, slots: Iterable[int]) -> list[int]:
     return [digest_of(store, slot) if nonempty[slot] else 0 for slot in slots]
 
 
-def told(store: Store, key: bytes) -> QuorumRecord:
+def current_record(store: Store, key: bytes) -> QuorumRecord:
     """Return the key's current state as a record, a tombstone or `NOTHING`."""
     record = store.record(key)
     if record is not None:
@@ -133,7 +133,7 @@ def told(store: Store, key: bytes) -> QuorumRecord:
     return entry(TOMBSTONE if stamp else NOTHING, key, stamp)
 
 
-def known(store: Store, slots: Iterable[int]) -> list[KnownKey]:
+def known_keys(store: Store, slots: Iterable[int]) -> list[KnownKey]:
     """Return the keys and stamps of some slots."""
     return [KnownKey(*halves(stamp_of(store, key)), key) for slot in slots for key in store.slot_keys(slot)]
 
@@ -143,28 +143,28 @@ def stamps_of(store: Store, keys: Iterable[bytes]) -> dict[bytes, int]:
     return {key: stamp_of(store, key) for key in keys}
 
 
-def answer_pull(
-    store: Store, pull: QuorumPull, owed: Callable[[LevelSlot, Mapping[bytes, int]], Iterable[bytes] | None]
+def serve_pull(
+    store: Store, pull: QuorumPull, missing_keys: Callable[[LevelSlot, Mapping[bytes, int]], Iterable[bytes] | None]
 ) -> tuple[list[LevelSlot], tuple[QuorumRecord, ...]]:
     """Return as many of a pull's slots as fit in one response, and their records.
 
-    ``owed`` is called with a slot and the requester's stamps in it. It returns the keys to send, or None to skip the slot.
+    ``missing_keys`` is called with a slot and the requester's stamps in it. It returns the keys to send, or None to skip the slot.
     """
-    theirs: dict[int, dict[bytes, int]] = {}
+    remote: dict[int, dict[bytes, int]] = {}
     for each in pull.records:
-        theirs.setdefault(slot_of(each.key), {})[each.key] = joined(each.hlc, each.origin)
+        remote.setdefault(slot_of(each.key), {})[each.key] = joined(each.hlc, each.origin)
     slots: list[LevelSlot] = []
     records: list[QuorumRecord] = []
     size = 0
     for requested in pull.slots:
         if size > QUORUM_PULL_BYTES:
             break
-        keys = owed(requested, theirs.get(requested.slot, {}))
+        keys = missing_keys(requested, remote.get(requested.slot, {}))
         if keys is None:
             continue
         slots.append(requested)
         for key in keys:
-            records.append(told(store, key))
+            records.append(current_record(store, key))
             size += len(key) + len(records[-1].value) + RECORD_BYTES
     return slots, tuple(records)
 
@@ -188,7 +188,7 @@ def apply_delta(store: Store, record: QuorumRecord, replay: Replay | None) -> No
         store.apply_commands(record.key, commands, record.deadline, stamp_in(record), follows, replay)
 
 
-def take(store: Store, record: QuorumRecord) -> None:
+def apply_if_newer(store: Store, record: QuorumRecord) -> None:
     """Apply a remote record or tombstone if it is newer than the local state."""
     value = value_in(record)
     if value is not None:

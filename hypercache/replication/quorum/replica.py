@@ -17,17 +17,17 @@ from hypercache.limits import (
     QUORUM_PULLS_COUNT,
 )
 from hypercache.replication.quorum.records import (
-    LEVEL_PULL,
-    WHOLE_PULL,
+    OVERWRITE_PULL,
+    SYNC_PULL,
     WRITTEN,
     PackedWrite,
-    answer_pull,
     apply_delta,
+    apply_if_newer,
     digests_of,
-    known,
+    known_keys,
+    serve_pull,
     stamp_of,
     stamps_of,
-    take,
 )
 from hypercache.replication.quorum.slot_columns import digests_of_bytes, slots_as_bytes, slots_of_bytes
 from hypercache.replication.sync.pulls import Pulls, later
@@ -76,7 +76,7 @@ class QuorumReplica:
         takeover_seen_at: when a slot was last added to `in_takeover`, in seconds.
     """
 
-    def __init__(self, node: QuorumNode, keyspace: Keyspace, store: Store, levels: SlotViews) -> None:
+    def __init__(self, node: QuorumNode, keyspace: Keyspace, store: Store, synced: SlotViews) -> None:
         self.skewed = 0
         self.caught_up = bytearray(SLOTS)
         self.in_takeover = bytearray(SLOTS)
@@ -84,40 +84,42 @@ class QuorumReplica:
         self._node = node
         self._keyspace = keyspace
         self._store = store
-        self._levels = levels
+        self._synced = synced
         # The slots to pull from each primary.
         self._pulls: defaultdict[int, Pulls[int]] = defaultdict(partial(Pulls, QUORUM_PULLS_COUNT))
 
     def compare(self, node_id: int, message: QuorumCompare) -> QuorumCompared | GenericError:
         """Report the synced epochs of slots, and whether their digests equal the primary's."""
-        levels, caught_up = self._levels, self.caught_up
+        synced, caught_up = self._synced, self.caught_up
         in_takeover = self.in_takeover
-        lacking: list[int] = []
+        missing: list[int] = []
         held: dict[tuple[int, bool], list[int]] = {}
         for each in message.slots:
-            slots, theirs, epoch = slots_of_bytes(each.slots), digests_of_bytes(each.digests), each.tenure
-            if len(slots) != len(theirs) or max(slots, default=0) >= SLOTS:
+            slots, remote, epoch = slots_of_bytes(each.slots), digests_of_bytes(each.digests), each.tenure
+            if len(slots) != len(remote) or max(slots, default=0) >= SLOTS:
                 return GenericError(ErrorCode.MALFORMED_MESSAGE, 0, "invalid slot, or the numbers of slots and digests differ")
-            for slot, digest, other in zip(slots, digests_of(self._store, slots), theirs, strict=True):
+            for slot, digest, other in zip(slots, digests_of(self._store, slots), remote, strict=True):
                 equal = digest == other
                 if epoch:
                     in_takeover[slot] = 0
                 elif not in_takeover[slot]:
                     in_takeover[slot], self.takeover_seen_at = 1, self._node.seconds()
                 if equal and epoch:
-                    levels.reach(slot, epoch)
+                    synced.reach(slot, epoch)
                     caught_up[slot] = 1
-                level = levels.level(slot)
-                if (level, equal) in held:
-                    held[level, equal].append(slot)
+                synced_epoch = synced.epoch_of(slot)
+                if (synced_epoch, equal) in held:
+                    held[synced_epoch, equal].append(slot)
                 else:
-                    held[level, equal] = [slot]
-                if epoch > level or (not equal and (each.repair or (epoch and not caught_up[slot]))):
-                    lacking.append(slot)
-        self._pulls[node_id].add(LEVEL_PULL, lacking)
+                    held[synced_epoch, equal] = [slot]
+                if epoch > synced_epoch or (not equal and (each.repair or (epoch and not caught_up[slot]))):
+                    missing.append(slot)
+        self._pulls[node_id].add(SYNC_PULL, missing)
         if self._pulls[node_id]:
             self._node.call_later(self._pull, node_id)
-        return QuorumCompared(tuple([HeldSlots(level, equal, slots_as_bytes(slots)) for (level, equal), slots in held.items()]))
+        return QuorumCompared(
+            tuple([HeldSlots(synced_epoch, equal, slots_as_bytes(slots)) for (synced_epoch, equal), slots in held.items()])
+        )
 
     def write(self, node_id: int, message: QuorumWrite) -> QuorumWritten:
         """Apply a primary's writes. The response lists keys that have a later stamp here or need the full value."""
@@ -143,7 +145,7 @@ class QuorumReplica:
             if record.kind == AMENDED:
                 apply_delta(store, record, self._node.replay)
             else:
-                take(store, record)
+                apply_if_newer(store, record)
             held = stamp_of(store, record.key)
             if held > stamp or (record.kind == AMENDED and held != stamp):
                 ahead.append(LaterRecord(index, *halves(held)))
@@ -153,8 +155,8 @@ class QuorumReplica:
         """Like `write`, but without decoding the records if they fit in memory and are simply newer than the local ones."""
         store = self._store
         latest_ms = store.now_ms + _SKEW_MAX_MS
-        is_plain = 0 <= message.latest_ms() < latest_ms and self._keyspace.fits_without_eviction(store, 2 * len(message.data))
-        if is_plain and _compiled.take_records(store, message.slot_records(), latest_ms, None, True) < 0:
+        is_fast_path = 0 <= message.latest_ms() < latest_ms and self._keyspace.fits_without_eviction(store, 2 * len(message.data))
+        if is_fast_path and _compiled.apply_records(store, message.slot_records(), latest_ms, None, True) < 0:
             return WRITTEN
         # Records that are applied already have no further effect.
         return self.write(node_id, message.unpacked())
@@ -170,14 +172,14 @@ class QuorumReplica:
         """Serve a pull by a primary that is taking over, for the slots whose synced epoch matches the request."""
         store = self._store
 
-        def owed(requested: LevelSlot, theirs: Mapping[bytes, int]) -> list[bytes] | None:
-            if self._levels.level(requested.slot) != requested.level:
+        def missing_keys(requested: LevelSlot, remote: Mapping[bytes, int]) -> list[bytes] | None:
+            if self._synced.epoch_of(requested.slot) != requested.level:
                 return None
             # Include keys known only to the requester: the tombstone may be gone here while the slot's floor still covers it.
-            ours = stamps_of(store, (*store.slot_keys(requested.slot), *theirs))
-            return later(ours, theirs) + (later(theirs, ours) if message.kind == WHOLE_PULL else [])
+            local = stamps_of(store, (*store.slot_keys(requested.slot), *remote))
+            return later(local, remote) + (later(remote, local) if message.kind == OVERWRITE_PULL else [])
 
-        slots, records = answer_pull(store, message, owed)
+        slots, records = serve_pull(store, message, missing_keys)
         return QuorumRecords(0, tuple(slots), records)
 
     # Pulling
@@ -195,11 +197,11 @@ class QuorumReplica:
             _, slots = pulls.begin(QUORUM_PULL_SLOTS_COUNT, QUORUM_PULL_KEYS_COUNT, self._store.count_in_slot)
             view = self._node.version
             requested = tuple([LevelSlot(slot, 0) for slot in slots])
-            message = QuorumPull(view, LEVEL_PULL, self._store.name, requested, tuple(known(self._store, slots)))
-            if not self._node.ask(node_id, message, partial(self._pulled, node_id, view, slots)):
+            message = QuorumPull(view, SYNC_PULL, self._store.name, requested, tuple(known_keys(self._store, slots)))
+            if not self._node.request(node_id, message, partial(self._pulled, node_id, view, slots)):
                 pulls.end()
                 # Requeue: a primary does not probe a replica again that is in sync with its epoch.
-                pulls.add(LEVEL_PULL, slots)
+                pulls.add(SYNC_PULL, slots)
                 return
 
     def _pulled(self, node_id: int, view: int, requested: list[int], response: Message | None) -> None:
@@ -208,18 +210,18 @@ class QuorumReplica:
         pulls.end()
         if not isinstance(response, QuorumRecords) or view != self._node.version:
             # The ring versions differed. Requeue, because the primary will not probe a replica that is in sync with its epoch.
-            pulls.add(LEVEL_PULL, requested)
+            pulls.add(SYNC_PULL, requested)
             if view == self._node.version:
                 return
         else:
             for record in response.records:
-                take(self._store, record)
+                apply_if_newer(self._store, record)
             for each in response.slots:
-                self._levels.reach(each.slot, each.level)
+                self._synced.reach(each.slot, each.level)
                 self.caught_up[each.slot] = 1
             if response.slots:
                 self._report_in_sync(node_id, QuorumLevel(view, response.number, self._store.name))
-                pulls.add(LEVEL_PULL, set(requested).difference([each.slot for each in response.slots]))
+                pulls.add(SYNC_PULL, set(requested).difference([each.slot for each in response.slots]))
         self._pull(node_id)
 
     def _report_in_sync(self, node_id: int, message: QuorumLevel) -> None:
@@ -227,7 +229,7 @@ class QuorumReplica:
 
         def done(durable: bool) -> None:
             if durable:
-                self._node.tell(node_id, message)
+                self._node.notify(node_id, message)
 
         if not self._node.keeping.wait(done):
             done(True)

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 from hypercache.replication.quorum.feed import SentChange
 from hypercache.replication.quorum.model.takeover import SETTLED
-from hypercache.replication.quorum.records import answer_pull, stamps_of
+from hypercache.replication.quorum.records import serve_pull, stamps_of
 from hypercache.replication.sync.pulls import later
 from hypercache.slots import SLOTS
 from hypercache.wire.messages import LevelSlot, QuorumRecords
@@ -34,30 +34,32 @@ class ReplicaSyncer:
 
     def lost(self, node_id: int) -> None:
         """Drop the tracked responses of a node that has restarted."""
-        self._rounds = OrderedDict((number, owed) for number, owed in self._rounds.items() if owed[0] != node_id)
+        self._rounds = OrderedDict(
+            (number, missing_keys) for number, missing_keys in self._rounds.items() if missing_keys[0] != node_id
+        )
 
-    def answer(self, node_id: int, message: QuorumPull) -> QuorumRecords:
+    def serve_pull(self, node_id: int, message: QuorumPull) -> QuorumRecords:
         """Send a replica the records it lacks, and supersede the ones it has that are unknown here."""
         primary = self._primary
         store = primary.store
         pending: list[SentChange] = []
         epochs: dict[int, Epoch] = {}
 
-        def owed(requested: LevelSlot, theirs: Mapping[bytes, int]) -> list[bytes] | None:
+        def missing_keys(requested: LevelSlot, remote: Mapping[bytes, int]) -> list[bytes] | None:
             slot = requested.slot
             epoch = primary.epochs.get(slot)
             if epoch is None or epoch.phase not in SETTLED or node_id not in epoch.acting.nodes:
                 return None
             epochs[slot] = epoch
-            for key in later(theirs, stamps_of(store, theirs)):
-                primary.supersede(slot, epoch, key, theirs[key])
-            ours = stamps_of(store, store.slot_keys(slot))
+            for key in later(remote, stamps_of(store, remote)):
+                primary.supersede(slot, epoch, key, remote[key])
+            local = stamps_of(store, store.slot_keys(slot))
             pending.extend(
-                SentChange(slot, key, stamp, epoch) for key, stamp in ours.items() if primary.pending.is_pending(slot, key)
+                SentChange(slot, key, stamp, epoch) for key, stamp in local.items() if primary.pending.is_pending(slot, key)
             )
-            return later(ours, theirs)
+            return later(local, remote)
 
-        answered, records = answer_pull(store, message, owed)
+        answered, records = serve_pull(store, message, missing_keys)
         slots = [LevelSlot(each.slot, epochs[each.slot].acting.epoch) for each in answered]
         self._number += 1
         confirming = frozenset(slot for slot in epochs if primary.comparer.is_confirming(slot, node_id))
@@ -69,12 +71,12 @@ class ReplicaSyncer:
 
     def synced(self, node_id: int, message: QuorumLevel) -> None:
         """Handle a replica's confirmation that it has applied a response."""
-        owed = self._rounds.pop(message.number, None)
-        if owed is None or owed[0] != node_id:
+        missing_keys = self._rounds.pop(message.number, None)
+        if missing_keys is None or missing_keys[0] != node_id:
             return
         primary = self._primary
-        _, epochs, pending, confirming = owed
+        _, epochs, pending, confirming = missing_keys
         for epoch, slots in primary.epoch_groups.group_current(epochs).items():
-            primary.heard(epoch, slots, lambda each: each.heard(node_id, each.acting.epoch))
+            primary.deliver(epoch, slots, lambda each: each.record_synced_epoch(node_id, each.acting.epoch))
             primary.comparer.confirmed(confirming.intersection(slots), node_id)
         primary.acknowledged(node_id, pending)

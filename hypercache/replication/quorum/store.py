@@ -56,7 +56,7 @@ class QuorumStore:
         outbox_max: maximum number of queued keys per replica.
 
     Attributes:
-        levels: the synced epochs of this node's records.
+        synced: the synced epochs of this node's records.
         primary, replica: the two roles.
     """
 
@@ -76,9 +76,9 @@ class QuorumStore:
         self.created = created
         self.accepted = accepted
         self.replicas = replicas
-        self.levels = SlotViews()
-        self.primary = QuorumPrimary(node, store, self.levels, outbox_max=outbox_max)
-        self.replica = QuorumReplica(node, keyspace, store, self.levels)
+        self.synced = SlotViews()
+        self.primary = QuorumPrimary(node, store, self.synced, outbox_max=outbox_max)
+        self.replica = QuorumReplica(node, keyspace, store, self.synced)
         self._node = node
         self._lease = lease
         self._view: View | None = None
@@ -88,7 +88,7 @@ class QuorumStore:
     def mark_created(self, view: View) -> None:
         """Mark this node's slots as in sync, because the store was just created and nothing can be missing."""
         for slot in slots_in(view.has(self.replicas)):
-            self.levels.reach(slot, view.version)
+            self.synced.reach(slot, view.version)
             self.replica.caught_up[slot] = 1
 
     def accept_loss(self, view: View, accepted: int, *, registered: bool) -> None:
@@ -97,11 +97,11 @@ class QuorumStore:
         if not registered:
             return
         for slot in slots_in(view.has(self.replicas)):
-            self.levels.reach(slot, LEFT_OVER)
+            self.synced.reach(slot, LEFT_OVER)
         primary = self.primary
         primary.step_down([slot for slot, epoch in primary.epochs.items() if epoch.phase < Phase.SETTLING])
 
-    def become(
+    def adopt_ring(
         self,
         view: View,
         *,
@@ -109,7 +109,7 @@ class QuorumStore:
         first: bool,
         seen: bool,
         restarted: frozenset[int],
-        made: bool,
+        is_new: bool,
         unsettled: frozenset[int] = frozenset(),
     ) -> None:
         """Adopt a new committed ring.
@@ -120,7 +120,7 @@ class QuorumStore:
             first: whether it was not yet registered in the previous version.
             seen: whether this version directly follows the previous one. Otherwise the primaries in between are unknown.
             restarted: the nodes that have restarted since the previous version.
-            made: whether the store was created in this version.
+            is_new: whether the store was created in this version.
             unsettled: for a recreated store, the slots that this node was still taking over and may need a lease wait for.
         """
         count, version = self.replicas, view.version
@@ -132,7 +132,7 @@ class QuorumStore:
             elif seen:
                 self._discard_epochs(view, planned=True)
             else:
-                self.levels.clear()
+                self.synced.clear()
         former_since: array[int] | None = None
         if before is None or not seen:
             changed = _ALL
@@ -151,16 +151,16 @@ class QuorumStore:
         self._continue_epochs(before, view)
         now = self._node.seconds()
         leases_end = successor_wait(now, self._lease)
-        begun: dict[tuple[Acting, float, tuple[int, int] | None], list[int]] = {}
+        takeovers: dict[tuple[Acting, float, tuple[int, int] | None], list[int]] = {}
         lists = _Lists(view, count)
         primaries = before.primaries_by(count) if before is not None else ()
         for slot in slots_in(mine & ~stays):
             was = primaries[slot] if primaries else NO_NODE
             former = (was, former_since[slot]) if former_since is not None and was not in (NO_NODE, view.own_id) else None
-            until = now if made and slot not in unsettled else leases_end
+            until = now if is_new and slot not in unsettled else leases_end
             active, planned = lists.of(slot)
-            begun.setdefault((Acting(version, version, view.own_id, active, planned), until, former), []).append(slot)
-        for (acting, until, former), slots in begun.items():
+            takeovers.setdefault((Acting(version, version, view.own_id, active, planned), until, former), []).append(slot)
+        for (acting, until, former), slots in takeovers.items():
             primary.begin(slots, acting, until=until, former=former)
         self.replica.resume()
 
@@ -186,15 +186,15 @@ class QuorumStore:
         With ``planned``, the slots that it is about to hold count as held.
         """
         held = view.slots_of(self.replicas) if planned else view.has(self.replicas)
-        for slot in slots_in(int.from_bytes(self.levels.proven) & ~held):
-            self.levels.discard(slot)
+        for slot in slots_in(int.from_bytes(self.synced.proven) & ~held):
+            self.synced.discard(slot)
 
     # Status
 
     def lacking(self, view: View) -> int:
         """Return the number of this node's slots that another live node serves and that have not caught up yet."""
         count = self.replicas
-        full = int.from_bytes(self.replica.caught_up) & int.from_bytes(self.levels.proven)
+        full = int.from_bytes(self.replica.caught_up) & int.from_bytes(self.synced.proven)
         if self._node.seconds() - self.replica.takeover_seen_at > QUORUM_STUCK_LEASES_COUNT * self._lease:
             # The primary has no majority and so nothing to send. That must not keep this node from serving other stores.
             full |= int.from_bytes(self.replica.in_takeover)

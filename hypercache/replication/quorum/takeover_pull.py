@@ -12,7 +12,7 @@ from hypercache.changes.record_codec import stamp_in
 from hypercache.changes.stamps import halves
 from hypercache.limits import QUORUM_PULL_SLOTS_COUNT, QUORUM_PULLS_COUNT
 from hypercache.replication.quorum.model.takeover import Phase
-from hypercache.replication.quorum.records import LATER_PULL, WHOLE_PULL, known, rewrite, stamp_of, take
+from hypercache.replication.quorum.records import LATER_PULL, OVERWRITE_PULL, apply_if_newer, known_keys, rewrite, stamp_of
 from hypercache.replication.sync.pulls import Pulls
 from hypercache.slots import slot_of
 from hypercache.wire.messages import KnownKey, LevelSlot, QuorumPull, QuorumRecord, QuorumRecords
@@ -20,7 +20,7 @@ from hypercache.wire.messages import KnownKey, LevelSlot, QuorumPull, QuorumReco
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from hypercache.replication.quorum.model.takeover import Epoch, Take
+    from hypercache.replication.quorum.model.takeover import Epoch, Pull
     from hypercache.replication.quorum.primary import QuorumPrimary
     from hypercache.wire import Message
 
@@ -31,7 +31,7 @@ class _Rewritten(msgspec.Struct):
     The next replica may have a later change from the same epoch whose stamp is still below the rewritten one.
     """
 
-    level: int  # the replica's synced epoch
+    synced_epoch: int  # the replica's synced epoch
     stamps: dict[bytes, int]
 
 
@@ -40,24 +40,24 @@ class TakeoverPuller:
 
     def __init__(self, primary: QuorumPrimary) -> None:
         self._primary = primary
-        self._takes: dict[int, Take] = {}
+        self._planned_pulls: dict[int, Pull] = {}
         # The slots still to request from each node.
-        self._pulls: defaultdict[int, Pulls[Take]] = defaultdict(partial(Pulls, QUORUM_PULLS_COUNT))
+        self._pulls: defaultdict[int, Pulls[Pull]] = defaultdict(partial(Pulls, QUORUM_PULLS_COUNT))
         self._rewritten: dict[int, _Rewritten] = {}
 
-    def add(self, slots: Iterable[int], effect: Take) -> None:
-        """Queue slots to pull from a replica (`hypercache.replication.quorum.model.takeover.Take`)."""
-        takes = dict.fromkeys(slots, effect)
-        self._takes.update(takes)
-        self._pulls[effect.node].add(effect, takes)
+    def add(self, slots: Iterable[int], effect: Pull) -> None:
+        """Queue slots to pull from a replica (`hypercache.replication.quorum.model.takeover.Pull`)."""
+        planned_pulls = dict.fromkeys(slots, effect)
+        self._planned_pulls.update(planned_pulls)
+        self._pulls[effect.node].add(effect, planned_pulls)
 
     def forget(self, slots: Iterable[int]) -> None:
         """Cancel the pulls of these slots."""
         removed = set(slots)
         for slot in removed.intersection(self._rewritten):
             del self._rewritten[slot]
-        for slot in removed.intersection(self._takes):
-            del self._takes[slot]
+        for slot in removed.intersection(self._planned_pulls):
+            del self._planned_pulls[slot]
         for pulls in self._pulls.values():
             pulls.discard(removed)
 
@@ -67,27 +67,27 @@ class TakeoverPuller:
             while pulls.is_due:
                 self._request(node_id, pulls)
 
-    def _request(self, node_id: int, pulls: Pulls[Take]) -> None:
-        """Request a batch of slots that have the same `Take` effect."""
+    def _request(self, node_id: int, pulls: Pulls[Pull]) -> None:
+        """Request a batch of slots that have the same `Pull` effect."""
         primary = self._primary
         effect, due = pulls.begin(QUORUM_PULL_SLOTS_COUNT)
         # An epoch may have chosen another replica or pull kind since.
-        requested = {slot: self._takes[slot] for slot in due if self._takes.get(slot) == effect}
+        requested = {slot: self._planned_pulls[slot] for slot in due if self._planned_pulls.get(slot) == effect}
         if not requested:
             pulls.end()
             return
-        slots = tuple([LevelSlot(slot, effect.level) for slot in requested])
+        slots = tuple([LevelSlot(slot, effect.synced_epoch) for slot in requested])
         message = QuorumPull(
-            primary.view, WHOLE_PULL if effect.whole else LATER_PULL, primary.store.name, slots, self._known(requested)
+            primary.view, OVERWRITE_PULL if effect.overwrite else LATER_PULL, primary.store.name, slots, self._known(requested)
         )
         epochs = {slot: primary.epochs[slot] for slot in requested}
-        if not primary.ask(node_id, message, partial(self._on_response, effect, primary.view, requested, epochs)):
+        if not primary.request(node_id, message, partial(self._on_response, effect, primary.view, requested, epochs)):
             pulls.end()
             # The epochs try other replicas after their timeout.
             pulls.clear()
 
     def _on_response(
-        self, effect: Take, view: int, requested: dict[int, Take], epochs: dict[int, Epoch], response: Message | None
+        self, effect: Pull, view: int, requested: dict[int, Pull], epochs: dict[int, Epoch], response: Message | None
     ) -> None:
         primary, node_id = self._primary, effect.node
         self._pulls[node_id].end()
@@ -97,42 +97,42 @@ class TakeoverPuller:
                 for each in response.slots
                 if each.slot in requested
                 and primary.epoch_groups.is_in(each.slot, epochs[each.slot])
-                and self._takes.get(each.slot) is requested[each.slot]
-                and primary.epochs[each.slot].phase is Phase.TAKING
+                and self._planned_pulls.get(each.slot) is requested[each.slot]
+                and primary.epochs[each.slot].phase is Phase.PULLING
             }
             for record in response.records:
                 slot = slot_of(record.key)
                 if slot in current:
                     self._adopt(record, slot, effect)
             for epoch, slots in primary.epoch_groups.sorted(current).items():
-                primary.heard(epoch, slots, lambda each: each.taken(node_id, primary.now()))
+                primary.deliver(epoch, slots, lambda each: each.pulled(node_id, primary.now()))
             for slot in current.intersection(self._rewritten):
-                if slot not in primary.epochs or primary.epochs[slot].phase is not Phase.TAKING:
+                if slot not in primary.epochs or primary.epochs[slot].phase is not Phase.PULLING:
                     del self._rewritten[slot]
             answered = {each.slot for each in response.slots}
             if answered:
                 self._pulls[node_id].add(effect, [slot for slot in requested if slot not in answered and slot in primary.epochs])
         primary.schedule_send()
 
-    def _original_stamps(self, slot: int, effect: Take) -> dict[bytes, int]:
+    def _original_stamps(self, slot: int, effect: Pull) -> dict[bytes, int]:
         """Return the original stamps of rewritten keys, which replace the local stamps when comparing with a replica."""
         found = self._rewritten.get(slot)
-        return found.stamps if found is not None and found.level == effect.level else {}
+        return found.stamps if found is not None and found.synced_epoch == effect.synced_epoch else {}
 
-    def _known(self, requested: dict[int, Take]) -> tuple[KnownKey, ...]:
+    def _known(self, requested: dict[int, Pull]) -> tuple[KnownKey, ...]:
         """Return the local keys and stamps to send with a pull."""
-        held = known(self._primary.store, requested)
+        held = known_keys(self._primary.store, requested)
         original = {key: stamp for slot, effect in requested.items() for key, stamp in self._original_stamps(slot, effect).items()}
         return tuple([KnownKey(*halves(original[each.key]), each.key) if each.key in original else each for each in held])
 
-    def _adopt(self, record: QuorumRecord, slot: int, effect: Take) -> None:
+    def _adopt(self, record: QuorumRecord, slot: int, effect: Pull) -> None:
         """Apply a replica's record if it is later, or if the replica's data takes precedence over the local data."""
         store, key, stamp = self._primary.store, record.key, stamp_in(record)
         held, original = stamp_of(store, key), self._original_stamps(slot, effect)
         if stamp > held:
-            take(store, record)
+            apply_if_newer(store, record)
             original.pop(key, None)
-        elif stamp < held and (effect.whole or stamp > original.get(key, held)):
+        elif stamp < held and (effect.overwrite or stamp > original.get(key, held)):
             rewrite(store, key, record, held)
             original[key] = stamp
-            self._rewritten[slot] = _Rewritten(effect.level, original)
+            self._rewritten[slot] = _Rewritten(effect.synced_epoch, original)

@@ -23,33 +23,33 @@ class Backfill:
         sent_bytes: the total size sent.
     """
 
-    __slots__ = ("_accepted", "_done", "_failed", "_unanswered", "keys", "sent_bytes", "store")
+    __slots__ = ("_accepted", "_done", "_failed", "_in_flight", "keys", "sent_bytes", "store")
 
     def __init__(self, store: str, keys: Iterable[bytes], done: Callable[[int, bool], None]) -> None:
         self.store = store
         self.keys = deque(keys)
         self.sent_bytes = 0
         self._done = done
-        self._unanswered = 0
+        self._in_flight = 0
         self._accepted = 0
         self._failed = False
 
     def sent(self, size: int) -> None:
         """Record that a request of ``size`` bytes was sent."""
-        self._unanswered += 1
+        self._in_flight += 1
         self.sent_bytes += size
 
-    def answered(self, *, taken: bool) -> None:
+    def on_response(self, *, accepted: bool) -> None:
         """Record the response to one request."""
-        self._unanswered -= 1
-        if taken:
+        self._in_flight -= 1
+        if accepted:
             self._accepted += 1
         else:
             self._failed = True
             self.keys.clear()
         self.check()
 
-    def give_up(self) -> None:
+    def abort(self) -> None:
         """Fail the backfill because the link is lost."""
         self._failed = True
         self.keys.clear()
@@ -57,10 +57,10 @@ class Backfill:
 
     def check(self) -> None:
         """Call ``done`` if all keys are sent and answered."""
-        if not self.keys and not self._unanswered:
+        if not self.keys and not self._in_flight:
             done, self._done = self._done, _noop
             done(self._accepted, not self._failed)
 
 
-def _noop(taken: int, complete: bool) -> None:
+def _noop(accepted: int, complete: bool) -> None:
     """Replaces ``done`` after its first call."""

@@ -43,24 +43,24 @@ class BatchedAcks:
             # The ack goes out together with the other output of this read.
             self.end(link)
 
-    def watch(self, line: Any) -> None:
+    def watch(self, conn: Any) -> None:
         """Make a connection send its ack soon, unless outgoing traffic carries it first."""
         if not self._watched:
             self._clock.callLater(JOINT_ANSWERS_SECONDS, self._end_watch)
-        self._watched.append(line)
-        line.is_watched = True
+        self._watched.append(conn)
+        conn.is_watched = True
 
     def _end_watch(self) -> None:
         watched, self._watched = self._watched, []
-        for line in watched:
-            line.is_watched = False
-            if line.answer_taken(ANSWERS_DELAY_SECONDS):
-                self.watch(line)
+        for conn in watched:
+            conn.is_watched = False
+            if conn.send_acks(ANSWERS_DELAY_SECONDS):
+                self.watch(conn)
 
     def end(self, link: PeerLink) -> None:
         """Send the link's pending ack now."""
         if link.line is not None:
-            link.line.answer_taken()
+            link.line.send_acks()
         pending = self._open.pop(link, None)
         if pending is not None and not link.ended:
             link.send(RecordsTaken(struct.pack(f">{len(pending.numbers)}I", *pending.numbers)))

@@ -64,7 +64,7 @@ _APPLY: Final = int(Operation.APPLY)
 _RECORDS: Final = int(Operation.RECORDS)
 
 
-Run = Sequence[tuple[bytes, Change]] | KeyBatch
+Batch = Sequence[tuple[bytes, Change]] | KeyBatch
 """The keys covered by one batch message."""
 
 _BACKOFF_MS: Final = Backoff(REPLICATION_RETRY_FIRST_MS, REPLICATION_RETRY_MAX_MS)
@@ -79,8 +79,8 @@ class Sent(msgspec.Struct, frozen=True, gc=False):
     size: int
     stamp: int
     change: Change
-    owed: Backfill | None
-    run: Run = ()
+    backfill: Backfill | None
+    batch: Batch = ()
 
 
 class Feed:
@@ -100,7 +100,7 @@ class Feed:
         overflowed: the outbox overflowed, so an extended peer needs a sync. Anti-entropy resets it.
         wants_acks: whether a caller is waiting for acks.
         refused: number of messages that the peer answered with an error.
-        setbacks: number of messages that the peer may not have applied.
+        failures: number of messages that the peer may not have applied.
         incomplete_flushes: number of flushes with too many keys to send a base peer a deletion for each.
         holds: ``holds(store, key)`` returns whether the peer still needs a key; None if no check is necessary.
         full: ``full(store, count)`` is called with the number of records that the peer had no memory for. They are retried.
@@ -119,7 +119,7 @@ class Feed:
         self.outbox: Outbox[str] = Outbox(outbox_max)
         self.framer = RequestBuilder(extended=extended, max_frame=max_frame)
         self.overflowed = False
-        self.refused = self.setbacks = 0
+        self.refused = self.failures = 0
         self.incomplete_flushes = 0
         self.holds: Callable[[str, bytes], bool] | None = None
         self.full: Callable[[str, int], None] = _noop
@@ -268,7 +268,7 @@ class Feed:
         """Handle the loss of the link: backfills fail, and changes stay queued for the next link."""
         backfills, self._backfills = self._backfills, deque()
         for each in backfills:
-            each.give_up()
+            each.abort()
 
     def linked(self, *, restarted: bool) -> None:
         """Handle a new link: pending retries are sent at once.
@@ -282,14 +282,14 @@ class Feed:
 
     # Sending
 
-    def produce(self, stores: Mapping[str, SourceStore], now_ms: int, first: int, *, beside: bool = True) -> list[Payload]:
+    def produce(self, stores: Mapping[str, SourceStore], now_ms: int, first: int, *, background: bool = True) -> list[Payload]:
         """Build the next requests. The work per call is limited, so call it again while `can_produce`.
 
         Args:
             stores: the stores by name.
             now_ms: Unix milliseconds.
             first: the first of `REPLICATION_SLICE_COUNT` free request numbers.
-            beside: include background traffic. If False, it is sent through `next_background`.
+            background: include background traffic. If False, it is sent through `next_background`.
 
         Returns:
             Payloads with their extensions, or complete frames for a base peer.
@@ -297,12 +297,12 @@ class Feed:
         self._next = first
         if self.retry_at_ms and self._retry_at_ms <= now_ms:
             self._requeue_retries()
-        if beside and self._copy.wanted and len(self._to_retry) < REPLICATION_PUT_OFF_MAX_COUNT:
+        if background and self._copy.wanted and len(self._to_retry) < REPLICATION_PUT_OFF_MAX_COUNT:
             # With that many retries pending, the copy would only be refused.
             self._copy.begin(stores)
         frames: list[Payload] = []
         # Background traffic is interleaved with single-key messages, so it rules out batches.
-        use_batches = self.extended and self.holds is None and not self._traced.held and not (beside and self.has_background)
+        use_batches = self.extended and self.holds is None and not self._traced.traces and not (background and self.has_background)
         use_batches = use_batches and self._batches_fit
         # Limit the keys to what one call would send individually, and the requests to the reserved numbers.
         remaining = REPLICATION_SLICE_COUNT
@@ -310,7 +310,7 @@ class Feed:
             if not self.window.is_open or remaining <= 0 or len(frames) >= REPLICATION_SLICE_COUNT:
                 break
             # Changes have priority, but background traffic gets a fixed share so that it cannot starve.
-            if beside and step % _BACKGROUND_PERIOD == _BACKGROUND_PERIOD - 1 and self._add_background(stores, now_ms, frames):
+            if background and step % _BACKGROUND_PERIOD == _BACKGROUND_PERIOD - 1 and self._add_background(stores, now_ms, frames):
                 continue
             if self._floors:
                 store = stores[self._floors.popitem()[0]]
@@ -326,7 +326,7 @@ class Feed:
                 name, key, change = popped
                 if self.holds is None or self.holds(name, key):
                     self._add(stores[name], key, change, now_ms, frames)
-            elif not (beside and self._add_background(stores, now_ms, frames)):
+            elif not (background and self._add_background(stores, now_ms, frames)):
                 break
         return frames
 
@@ -366,40 +366,40 @@ class Feed:
         sent = self.window.pop(number)
         if not (self.window.requests or self._to_retry):
             self._retries = 0
-        if sent.owed is not None:
-            sent.owed.answered(taken=True)
+        if sent.backfill is not None:
+            sent.backfill.on_response(accepted=True)
         elif sent.operation == _APPLY:
             self._floors_acked[sent.store] = sent.stamp
 
-    def answered(self, number: int, answer: Message | None, now_ms: int) -> None:
-        """Handle the response to a request. ``answer`` is None if none arrived and the outcome is unknown."""
-        if is_success(answer):
+    def on_response(self, number: int, response: Message | None, now_ms: int) -> None:
+        """Handle the response to a request. ``response`` is None if none arrived and the outcome is unknown."""
+        if is_success(response):
             self.acknowledged(number)
             return
         sent = self.window.pop(number)
-        if sent.operation == _RECORDS and not sent.run:
+        if sent.operation == _RECORDS and not sent.batch:
             # It was an ack request, which needs no retry.
             return
-        self.setbacks += 1
-        if is_full(answer):
-            self.full(sent.store, len(sent.run) or 1)
+        self.failures += 1
+        if is_full(response):
+            self.full(sent.store, len(sent.batch) or 1)
         if sent.operation == DELTA_APPLY and self._acknowledged.was_resent(sent.store, sent.key, sent.stamp):
             return
         self._acknowledged.forget(sent.store, sent.key)
-        if sent.run and (answer is None or is_retryable(answer)):
-            for key, change in sent.run:
+        if sent.batch and (response is None or is_retryable(response)):
+            for key, change in sent.batch:
                 self._schedule_retry(Sent(sent.store, key, _SET, 0, 0, change, None), now_ms)
-        elif sent.owed is not None:
-            sent.owed.answered(taken=False)
-            if sent.owed in self._backfills:
-                self._backfills.remove(sent.owed)
-        elif sent.operation in (_EXPIRE, DELTA_APPLY) or (sent.operation == SET_KEPT and not is_full(answer)):
+        elif sent.backfill is not None:
+            sent.backfill.on_response(accepted=False)
+            if sent.backfill in self._backfills:
+                self._backfills.remove(sent.backfill)
+        elif sent.operation in (_EXPIRE, DELTA_APPLY) or (sent.operation == SET_KEPT and not is_full(response)):
             # The peer most likely lacks the base that the message refers to. Send the full record.
             self.changed(sent.store, {sent.key: Change(0, sent.change.stamp, sent.change.floor)})
-        elif answer is None or is_retryable(answer):
+        elif response is None or is_retryable(response):
             self._schedule_retry(sent, now_ms)
         else:
-            self.refused += len(sent.run) or 1
+            self.refused += len(sent.batch) or 1
 
     def retry_now(self, now_ms: int) -> None:
         """Retry refused messages with the next send, without waiting for the back-off."""
@@ -471,11 +471,11 @@ class Feed:
     def _add(
         self, store: SourceStore, key: bytes, change: Change, now_ms: int, frames: list[Payload], backfill: Backfill | None = None
     ) -> None:
-        trace = self._traced.held.pop((store.name, key), None) if self._traced.held else None
+        trace = self._traced.traces.pop((store.name, key), None) if self._traced.traces else None
         acknowledged = self._acknowledged
         # A backfill sends full values, because the peer's copy is known to differ.
-        stands = acknowledged.of(store.name, key) if acknowledged.held and backfill is None else 0
-        framed = self.framer.change(store, key, change, now_ms, self._next, stream=self._stream, trace=trace, stands=stands)
+        base_stamp = acknowledged.of(store.name, key) if acknowledged.stamps and backfill is None else 0
+        framed = self.framer.change(store, key, change, now_ms, self._next, stream=self._stream, trace=trace, base_stamp=base_stamp)
         if framed is None:
             return
         self._send(store.name, key, framed, change, backfill, frames)
@@ -487,8 +487,8 @@ class Feed:
         versions = self._acknowledged
         if request.operation == _DELETE:
             versions.forget(name, key)
-        elif request.is_long or (name, key) in versions.held:
-            versions.told(name, key, request.stamp, whole=request.is_whole)
+        elif request.is_large or (name, key) in versions.stamps:
+            versions.record_sent(name, key, request.stamp, is_full_value=request.is_full_value)
 
     def _add_batch(self, stores: Mapping[str, SourceStore], now_ms: int, frames: list[Payload], max_count: int) -> int:
         """Add the next keys of one store, batching small records. Returns the number of keys."""
@@ -499,7 +499,7 @@ class Feed:
         start = 0
         while start < len(keys):
             if store.conflict_resolver is None:
-                payload, batch, individual, start = encode_records_batch(store, keys, start, self._acknowledged.held)
+                payload, batch, individual, start = encode_records_batch(store, keys, start, self._acknowledged.stamps)
             else:
                 # Version vectors can only be sent in single-record messages.
                 payload, batch, individual, start = b"", [], keys, len(keys)
@@ -517,29 +517,29 @@ class Feed:
         change: Change,
         backfill: Backfill | None,
         frames: list[Payload],
-        run: Run = (),
+        batch: Batch = (),
     ) -> None:
         operation, stamp, payload = framed
         # Count a huge message as half the window, so that others can still be sent.
         size = min(len(payload), self.window.max_bytes // 2)
-        self.window.add(self._next, Sent(store, key, operation, size, stamp, change, backfill, run))
+        self.window.add(self._next, Sent(store, key, operation, size, stamp, change, backfill, batch))
         self._next += 1
         if backfill is not None:
             backfill.sent(len(payload))
         frames.append(payload)
 
 
-def is_success(answer: object) -> bool:
+def is_success(response: object) -> bool:
     """Return True if a response says that the peer has accepted the request."""
-    return isinstance(answer, ReplicateResponse) and answer.status == Status.SUCCESS
+    return isinstance(response, ReplicateResponse) and response.status == Status.SUCCESS
 
 
-def is_full(answer: object) -> bool:
+def is_full(response: object) -> bool:
     """Return True if a response says that the peer has no memory for the records."""
     return (
-        isinstance(answer, ReplicateResponse)
-        and answer.status == Status.RETRY_LATER
-        and answer.error_code == ErrorCode.CLUSTER_FULL
+        isinstance(response, ReplicateResponse)
+        and response.status == Status.RETRY_LATER
+        and response.error_code == ErrorCode.CLUSTER_FULL
     )
 
 
@@ -547,8 +547,8 @@ def _noop(store: str, count: int) -> None:
     """Default `Feed.full` callback that does nothing."""
 
 
-def is_retryable(answer: Message) -> bool:
+def is_retryable(response: Message) -> bool:
     """Return True if a refusal is temporary."""
-    if isinstance(answer, ReplicateResponse):
-        return answer.status == Status.RETRY_LATER
-    return isinstance(answer, GenericError) and answer.error_code in _RETRYABLE
+    if isinstance(response, ReplicateResponse):
+        return response.status == Status.RETRY_LATER
+    return isinstance(response, GenericError) and response.error_code in _RETRYABLE

@@ -29,10 +29,10 @@ if TYPE_CHECKING:
 
 # Plain ints: comparing an enum takes several calls, and these are compared for each message.
 _RECORDS: Final = int(Operation.RECORDS)
-_JOINT_ANSWERS: Final = int(Capability.JOINT_ANSWERS)
+_BATCHED_ACKS: Final = int(Capability.JOINT_ANSWERS)
 
 
-class Gate(Protocol):
+class FailoverFilter(Protocol):
     """Screens the changes of members that have failed (`hypercache.replication.sync.failover.Failover`)."""
 
     def accepts_unit(self, link: PeerLink, parts: Iterable[Part]) -> bool:
@@ -62,7 +62,7 @@ class ReplicateHandler(ReplicationFastPath):
         synced: Callable[[int], None] | None = None,
         joint: BatchedAcks | None = None,
         inbound: InboundStreams | None = None,
-        gate: Gate | None = None,
+        gate: FailoverFilter | None = None,
     ) -> None:
         # A storage node passes a different applier, and has no stores for the compiled core to write to.
         self._applier = applier if isinstance(applier, Applier) else None
@@ -77,7 +77,7 @@ class ReplicateHandler(ReplicationFastPath):
         self, link: PeerLink, name: bytes, size: int, now_ms: int
     ) -> tuple[Any, int, Callable[[Any], bool] | None] | None:
         """Return the compiled core's target for a batch, like `Applier.open_batch`; None if `handle` must process it."""
-        if self._applier is None or self._acks is None or not int(link.capabilities) & _JOINT_ANSWERS:
+        if self._applier is None or self._acks is None or not int(link.capabilities) & _BATCHED_ACKS:
             return None
         try:
             found = self._applier.open_batch(str(name, "utf-8"), size, now_ms)
@@ -92,10 +92,10 @@ class ReplicateHandler(ReplicationFastPath):
         except UnicodeDecodeError:
             return None
 
-    def watch(self, line: Any) -> None:
+    def watch(self, conn: Any) -> None:
         """Ensure timely acks for the messages that the compiled core has applied from a connection."""
         assert self._acks is not None
-        self._acks.watch(line)
+        self._acks.watch(conn)
 
     def stream_of(self, link: PeerLink) -> InboundStream | None:
         """Return the state of a member's units, or None if it sends none."""
@@ -145,7 +145,7 @@ class ReplicateHandler(ReplicationFastPath):
                 acks.end(link)
             return response
         is_batched = is_part or message.operation in (_RECORDS, UNIT)
-        if acks is not None and is_batched and extension.exchange is not None and int(link.capabilities) & _JOINT_ANSWERS:
+        if acks is not None and is_batched and extension.exchange is not None and int(link.capabilities) & _BATCHED_ACKS:
             acks.answer(link, extension.exchange)
             return None
         link.outgoing.patient += 1
@@ -171,7 +171,7 @@ class ReplicateHandler(ReplicationFastPath):
             head = UnitHead.decode(message.key)
         except MalformedMessageError:
             return REFUSED
-        parts = stream.take_parts(head, extension.exchange)
+        parts = stream.pop_parts(head, extension.exchange)
         if parts is None or not stream.is_next(head, link.boot):
             return RETRY_LATER
         if message.value:

@@ -91,7 +91,7 @@ class InboundStream:
             self._parts, self._parts_bytes = {}, 0
         return bool(self._parts)
 
-    def take_parts(self, head: UnitHead, number: int) -> list[Part] | None:
+    def pop_parts(self, head: UnitHead, number: int) -> list[Part] | None:
         """Return the parts of the commit with a request number, or None if one is missing. All stored parts are dropped."""
         staged, self._parts, self._parts_bytes = self._parts, {}, 0
         if head.parts > len(staged):
@@ -109,7 +109,7 @@ class InboundStream:
         """Record that a unit was applied."""
         if boot != self.boot or self.torn:
             # The backlog lacks the changes that arrived outside a unit.
-            self.take_backlog()
+            self.pop_backlog()
             self._since = head.position - 1
             if boot != self.boot:
                 self.boot, self._settled = boot, 0
@@ -137,7 +137,7 @@ class InboundStream:
             if dropped > self._since:
                 self._since = dropped
 
-    def take_backlog(self) -> Backlog:
+    def pop_backlog(self) -> Backlog:
         """Remove and return the backlog. The next unit must stand alone."""
         backlog = Backlog(self._since, self._settled, self._entries)
         self._entries, self._entries_bytes, self._since, self.expected = deque(), 0, self.position, 0

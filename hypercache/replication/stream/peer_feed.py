@@ -31,7 +31,7 @@ class PeerFeed:
 
     Args:
         producer: an `IPushProducer` that is resumed when the link or stream can accept more data.
-        poke: schedules a send by the replicator.
+        schedule_flush: schedules a send by the replicator.
         settled: called with the feed after each success response, which may have opened the window.
         now_ms: returns Unix milliseconds.
 
@@ -46,7 +46,7 @@ class PeerFeed:
         feed: Feed,
         producer: object,
         *,
-        poke: Callable[[], None],
+        schedule_flush: Callable[[], None],
         settled: Callable[[Feed], None],
         now_ms: Callable[[], int],
     ) -> None:
@@ -55,7 +55,7 @@ class PeerFeed:
         self.link: PeerLink | None = None
         self.boot = 0
         self._producer = producer
-        self._poke = poke
+        self._schedule_flush = schedule_flush
         self._settled = settled
         self._now_ms = now_ms
         # None if there is no background traffic, or the link cannot open a stream.
@@ -110,7 +110,7 @@ class PeerFeed:
                 more = self._send_background_inline(link, stores, now_ms)
         elif feed.can_send_changes or feed.retry_at_ms or (feed.can_send_background and stream is None):
             first = link.factory.numbers.take(REPLICATION_SLICE_COUNT + 1)
-            payloads = feed.produce(stores, now_ms, first, beside=stream is None)
+            payloads = feed.produce(stores, now_ms, first, background=stream is None)
             payloads += feed.next_prompt(stores, first + len(payloads))
             if payloads:
                 self._send_requests(link, first, payloads)
@@ -125,16 +125,16 @@ class PeerFeed:
     def _send_unit(
         self, link: PeerLink, feed: UnitFeed, stores: Mapping[str, Store], now_ms: int, positions: tuple[int, int]
     ) -> None:
-        take = link.factory.numbers.take
-        first, payloads = feed.next_unit(now_ms, *positions, take)
+        reserve = link.factory.numbers.take
+        first, payloads = feed.next_unit(now_ms, *positions, reserve)
         if payloads:
             self._send_requests(link, first, payloads)
         if payloads or feed.wants_acks:
-            number = take(1)
+            number = reserve(1)
             if prompt := feed.next_prompt(stores, number):
                 self._send_requests(link, number, prompt)
         if not feed.sends_units:
-            self._poke()
+            self._schedule_flush()
 
     @property
     def is_steady(self) -> bool:
@@ -145,27 +145,27 @@ class PeerFeed:
 
     def _send_requests(self, link: PeerLink, first: int, payloads: Sequence[Payload], stream: Stream | None = None) -> None:
         try:
-            link.request_batch(ReplicateData.TYPE, ReplicateResponse.TYPE, first, payloads, self.answered, stream)
+            link.request_batch(ReplicateData.TYPE, ReplicateResponse.TYPE, first, payloads, self.on_response, stream)
         except RequestError as error:
             for number in range(first, first + len(payloads)):
                 self._failed(number)
             _log.debug("cannot send to {address}: {reason}", address=link.address, reason=error)
 
-    def answered(self, number: int, answer: Message | RequestError) -> None:
+    def on_response(self, number: int, response: Message | RequestError) -> None:
         """Handle the response to a request, or its failure."""
-        if answer.__class__ is ReplicateResponse and answer.status == Status.SUCCESS:
+        if response.__class__ is ReplicateResponse and response.status == Status.SUCCESS:
             self.feed.acknowledged(number)
             self._settled(self.feed)
-        elif isinstance(answer, RequestError):
+        elif isinstance(response, RequestError):
             self._failed(number)
         else:
-            self.feed.answered(number, answer, self._now_ms())
-            self._poke()
+            self.feed.on_response(number, response, self._now_ms())
+            self._schedule_flush()
 
     def _failed(self, number: int) -> None:
         """Handle a request whose outcome is unknown."""
-        self.feed.answered(number, None, self._now_ms())
-        self._poke()
+        self.feed.on_response(number, None, self._now_ms())
+        self._schedule_flush()
 
     # Background traffic
 
@@ -210,7 +210,7 @@ class PeerFeed:
         if code != FINISHED and stream is self._stream:
             self._stream = None
             self._without_stream = True
-            self._poke()
+            self._schedule_flush()
 
     def _end_stream(self) -> None:
         stream, self._stream = self._stream, None
@@ -222,20 +222,20 @@ class PeerFeed:
 class AckWatch:
     """Tracks whether a member has acknowledged everything that was queued for it at one point in time."""
 
-    __slots__ = ("_in_flight", "_setbacks", "peer")
+    __slots__ = ("_failures", "_in_flight", "peer")
 
     def __init__(self, peer: PeerFeed) -> None:
         self.peer = peer
         self._in_flight: frozenset[int] | None = None
-        self._setbacks = 0
+        self._failures = 0
 
     def is_in_sync(self) -> bool:
         """Return True once it has."""
         feed = self.peer.feed
-        if self._in_flight is None or self._setbacks != feed.setbacks:
+        if self._in_flight is None or self._failures != feed.failures:
             if feed.is_behind:
                 return False
             # Everything queued is now in flight.
-            self._in_flight, self._setbacks = frozenset(feed.window.requests), feed.setbacks
+            self._in_flight, self._failures = frozenset(feed.window.requests), feed.failures
         self._in_flight = self._in_flight.intersection(feed.window.requests)
         return not self._in_flight

@@ -173,7 +173,7 @@ class RingReplicator(Sink):
 
     def _has_work(self) -> bool:
         """Return True if there is work even without new changes: a traced change has completed, or a feed has overflowed."""
-        return bool(self.traced.held) or any(map(_IS_OVERFLOWED, self._peers.values()))
+        return bool(self.traced.traces) or any(map(_IS_OVERFLOWED, self._peers.values()))
 
     # Link events
 
@@ -322,7 +322,7 @@ class RingReplicator(Sink):
             # `hypercache.replication.quorum.manager` replicates these.
             return
         self._collected.append((store, whole, deadlines))
-        if self.traced.held:
+        if self.traced.traces:
             self._queue_collected()
 
     def queue_changes(self) -> None:
@@ -349,7 +349,7 @@ class RingReplicator(Sink):
             for peer in self._peers.values():
                 if not peer.feed.extended:
                     peer.feed.changed(name, whole, deadlines)
-            for (traced_store, key), trace in self.traced.held.items():
+            for (traced_store, key), trace in self.traced.traces.items():
                 if traced_store == name and (key in whole or key in deadlines):
                     self._trace(store, key, trace)
 
@@ -468,8 +468,8 @@ class RingReplicator(Sink):
             self._changes.poke()
         if self._collected:
             self._send_collected()
-        if self.traced.held:
-            self.traced.take()
+        if self.traced.traces:
+            self.traced.pop_all()
         now_ms = self._now_ms()
         positions = None
         retry_at_ms = 0
@@ -512,7 +512,7 @@ class RingReplicator(Sink):
             feed.full = partial(self.evict_for, node_id)
         if isinstance(feed, UnitFeed):
             feed.is_resyncing = lambda: self.is_resyncing(node_id)
-        return PeerFeed(node_id, feed, self, poke=self.poke, settled=self._settled, now_ms=self._now_ms)
+        return PeerFeed(node_id, feed, self, schedule_flush=self.poke, settled=self._settled, now_ms=self._now_ms)
 
     def _settled(self, feed: Feed) -> None:
         """Schedule a send after a success response, but only if it unblocks something: a dispatch costs more than a response."""

@@ -21,7 +21,7 @@ from hypercache.changes.record_batches import encode_records_batch
 from hypercache.changes.stamps import milliseconds_of
 from hypercache.changes.units import PART, UNIT, UnitHead, commit_request
 from hypercache.limits import UNIT_DEADLINE_ONLY_MIN_BYTES, UNIT_MAX_BYTES, UNIT_PARTS_MAX_COUNT, UNIT_REFUSALS_MAX_COUNT
-from hypercache.replication.stream.feed import Feed, Run, Sent, is_full, is_retryable, is_success
+from hypercache.replication.stream.feed import Batch, Feed, Sent, is_full, is_retryable, is_success
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -90,7 +90,7 @@ class UnitFeed(Feed):
         self._units: dict[int, _Unit] = {}
         self._sending: _Unit | None = None
         # Units up to this position have failed, and their keys were queued again.
-        self._void = 0
+        self._failed_up_to = 0
         # After a refusal, when the next unit is due, in Unix milliseconds; otherwise 0.
         self._resume_ms = 0
 
@@ -148,7 +148,7 @@ class UnitFeed(Feed):
         self._requeue()
         self._resume_ms = 0
         if restarted:
-            self._acknowledged.held.clear()
+            self._acknowledged.stamps.clear()
         if not self.supported:
             self._mode = _Mode.UNITS
 
@@ -159,17 +159,17 @@ class UnitFeed(Feed):
 
     # Sending
 
-    def next_unit(self, now_ms: int, position: int, settled: int, take: Callable[[int], int]) -> tuple[int, list[Payload]]:
+    def next_unit(self, now_ms: int, position: int, settled: int, reserve: Callable[[int], int]) -> tuple[int, list[Payload]]:
         """Return the next requests of the current or a new unit, and the number of the first. No command may be in progress.
 
         Args:
             now_ms: Unix milliseconds.
             position: as in `UnitHead`.
             settled: as in `UnitHead`.
-            take: reserves consecutive request numbers and returns the first.
+            reserve: reserves consecutive request numbers and returns the first.
         """
         if self._sending is None and self._may_begin(now_ms):
-            self._begin(now_ms, position, settled, take)
+            self._begin(now_ms, position, settled, reserve)
         unit = self._sending
         frames: list[Payload] = []
         if unit is None:
@@ -203,10 +203,10 @@ class UnitFeed(Feed):
         is_due = bool(self.outbox.count or self._floors or self._wants_unit)
         return is_due and self._mode is _Mode.UNITS and not self._resume_ms and self.window.is_open
 
-    def _begin(self, now_ms: int, position: int, settled: int, take: Callable[[int], int]) -> None:
+    def _begin(self, now_ms: int, position: int, settled: int, reserve: Callable[[int], int]) -> None:
         """Turn everything that is queued into a unit, or fall back to single changes if that is too large."""
         stores = self._stores
-        first = take(min(len(self.outbox), UNIT_PARTS_MAX_COUNT) + len(self._floors) + 2)
+        first = reserve(min(len(self.outbox), UNIT_PARTS_MAX_COUNT) + len(self._floors) + 2)
         unit = _Unit(position, first, {}, {name: stores[name].floor for name in self._floors if name in stores}, deque())
         self._floors.clear()
         while (popped := self.outbox.pop_batch(len(self.outbox))) is not None:
@@ -230,15 +230,15 @@ class UnitFeed(Feed):
         unit.add(commit_request(head, milliseconds_of(latest), last_store, last_batch, unit.next_number))
         while unit.singles:
             self._note_version(*unit.singles.pop())
-        self._traced.held.clear()
+        self._traced.traces.clear()
         self._sending, self.window.last_sent, self._wants_unit = unit, position, False
 
     def _encode(self, unit: _Unit, store: Store, keys: Keys, now_ms: int, batches: list[tuple[str, bytes]]) -> bool:
         """Add a store's keys to a unit as parts and ``batches``. Returns False if the unit gets too large."""
-        name, versions, traces = store.name, self._acknowledged, self._traced.held
+        name, versions, traces = store.name, self._acknowledged, self._traced.traces
         singles = keys
         if store.conflict_resolver is None and self._batches_fit:
-            unbatched: Any = {**versions.held, **traces} if traces else versions.held
+            unbatched: Any = {**versions.stamps, **traces} if traces else versions.stamps
             keys = [(key, COPIED if change.follows and _is_small(store, key) else change) for key, change in keys]
             singles, start = [], 0
             while start < len(keys) and unit.size <= UNIT_MAX_BYTES:
@@ -254,7 +254,7 @@ class UnitFeed(Feed):
             if record is not None and not (base or change.follows) and unit.size + record.size > UNIT_MAX_BYTES:
                 return False
             trace = traces.get((name, key))
-            request = self.framer.change(store, key, change, now_ms, unit.next_number, trace=trace, stands=base, flags=PART)
+            request = self.framer.change(store, key, change, now_ms, unit.next_number, trace=trace, base_stamp=base, flags=PART)
             if request is not None:
                 unit.add(request)
                 unit.singles.append((name, key, request))
@@ -284,40 +284,40 @@ class UnitFeed(Feed):
                 self._retries = retries
             return
         self.window.pop(number)
-        if sent.operation == UNIT and sent.stamp > self._void:
+        if sent.operation == UNIT and sent.stamp > self._failed_up_to:
             self.window.last_confirmed = max(self.window.last_confirmed, sent.stamp)
             self._retries = 0
             unit = self._units.pop(sent.stamp, None)
             if unit is not None:
                 self._floors_acked.update(unit.floors)
 
-    def answered(self, number: int, answer: Message | None, now_ms: int) -> None:
-        """Handle the response to a request. ``answer`` is None if none arrived and the outcome is unknown."""
+    def on_response(self, number: int, response: Message | None, now_ms: int) -> None:
+        """Handle the response to a request. ``response`` is None if none arrived and the outcome is unknown."""
         sent = self.window.requests[number]
-        if sent.operation not in (UNIT, PART) or is_success(answer):
-            super().answered(number, answer, now_ms)
+        if sent.operation not in (UNIT, PART) or is_success(response):
+            super().on_response(number, response, now_ms)
             return
-        if sent.stamp > self._void:
+        if sent.stamp > self._failed_up_to:
             unit = self._units.get(sent.stamp)
-            keys: Mapping[str, Run] = {sent.store: sent.run} if unit is None else unit.keys
+            keys: Mapping[str, Batch] = {sent.store: sent.batch} if unit is None else unit.keys
             self._requeue()
-            self._refused(answer, keys, now_ms)
+            self._refused(response, keys, now_ms)
         self.window.pop(number)
 
-    def _refused(self, answer: Message | None, keys: Mapping[str, Run], now_ms: int) -> None:
+    def _refused(self, response: Message | None, keys: Mapping[str, Batch], now_ms: int) -> None:
         """Decide how and when to send the changes of a failed unit again."""
-        if is_full(answer):
+        if is_full(response):
             self._report_full(keys)
         # One store that the member cannot accept must not keep it from getting the others.
-        blocks_others = self._retries >= UNIT_REFUSALS_MAX_COUNT and answer is not None and len(keys) > 1
-        if blocks_others or not (answer is None or is_retryable(answer)):
+        blocks_others = self._retries >= UNIT_REFUSALS_MAX_COUNT and response is not None and len(keys) > 1
+        if blocks_others or not (response is None or is_retryable(response)):
             self._fall_back()
-        elif self.sends_units and (self._retries or is_full(answer)):
+        elif self.sends_units and (self._retries or is_full(response)):
             # The first retry is immediate: most often the member lacked the base of a delta, and now gets the full value.
             self._resume_ms = now_ms + self._backoff_ms(self._retries - 1)
         self._retries += 1
 
-    def _report_full(self, keys: Mapping[str, Run]) -> None:
+    def _report_full(self, keys: Mapping[str, Batch]) -> None:
         """Report the records that the member had no memory for. Stores with a limit of their own are the likely cause."""
         stores = [self._stores[name] for name in keys if name in self._stores]
         for store in [each for each in stores if each.maxmemory] or stores:
@@ -328,17 +328,17 @@ class UnitFeed(Feed):
         """Queue the keys of all unacknowledged units again."""
         units, self._units, self._sending = self._units, {}, None
         in_flight = self.window.requests.values()
-        compiled = [each for each in in_flight if each.operation == UNIT and each.run and each.stamp > self._void]
-        self._void, self.window.last_sent = max(self._void, self.window.last_sent), 0
+        compiled = [each for each in in_flight if each.operation == UNIT and each.batch and each.stamp > self._failed_up_to]
+        self._failed_up_to, self.window.last_sent = max(self._failed_up_to, self.window.last_sent), 0
         if units or compiled:
-            self.setbacks += 1
+            self.failures += 1
             self._wants_unit = True
         for sent in compiled:
-            self._put_back_keys(sent.store, sent.run)
+            self._put_back_keys(sent.store, sent.batch)
         for unit in units.values():
             self._put_back(unit)
             for name, keys in unit.keys.items():
-                for key, _ in keys if self._acknowledged.held else ():
+                for key, _ in keys if self._acknowledged.stamps else ():
                     self._acknowledged.forget(name, key)
 
     def _put_back(self, unit: _Unit) -> None:
@@ -346,13 +346,13 @@ class UnitFeed(Feed):
         for name, keys in unit.keys.items():
             self._put_back_keys(name, keys)
 
-    def _put_back_keys(self, name: str, keys: Run) -> None:
+    def _put_back_keys(self, name: str, keys: Batch) -> None:
         self.changed(name, {key: Change(0, change.stamp, change.floor) if change.follows else change for key, change in keys})
 
 
 def _is_single_change(sent: Sent) -> bool:
     """Return True unless a request belongs to a unit or a backfill, or only asks for acks."""
-    return sent.operation not in (UNIT, PART) and sent.owed is None and bool(sent.stamp or sent.run)
+    return sent.operation not in (UNIT, PART) and sent.backfill is None and bool(sent.stamp or sent.batch)
 
 
 def _is_small(store: Store, key: bytes) -> bool:

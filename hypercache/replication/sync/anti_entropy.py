@@ -144,7 +144,7 @@ class AntiEntropy:
         if not in_sync:
             del self._resyncing[node_id]
             for other in jobs:
-                other.give_up()
+                other.abort()
             peer = self.replicator.peers.get(node_id)
             if peer is not None:
                 # This restarts the sync when the member reconnects.
@@ -180,7 +180,7 @@ class AntiEntropy:
     def _abort_jobs(self, node_id: int) -> None:
         """Abort the jobs with a member that has disconnected."""
         for job in list(self.jobs.get(node_id, ())):
-            job.give_up()
+            job.abort()
 
     def store_names(self) -> list[str]:
         """Return the stores that a member may have: the local ones and those that SELECT creates on demand."""
@@ -223,7 +223,7 @@ class AntiEntropy:
         self.slices.add(apply)
         return result
 
-    def answer_digests(self, request: DigestRequest, settled: int, view: int | None) -> Message | Deferred[Message]:
+    def compare_digests(self, request: DigestRequest, settled: int, view: int | None) -> Message | Deferred[Message]:
         """Report which slots differ.
 
         Args:
@@ -247,10 +247,10 @@ class AntiEntropy:
         self.slices.add(partial(self._compare_some, store, request.slots, settled, tombstone_slots, bytearray(), result))
         return result
 
-    def answer_joint(self, request: JointDigest, settled: int, view: int | None) -> Message:
+    def compare_joint_digest(self, request: JointDigest, settled: int, view: int | None) -> Message:
         """Report immediately whether any slot differs. Slots with too many changes count as different and are compared singly.
 
-        The arguments are those of `answer_digests`.
+        The arguments are those of `compare_digests`.
         """
         slots = numbers_in(request.slots)
         if self._has_older_ring(view) or max(slots, default=0) >= SLOTS or self.awaited(request.store):
@@ -293,7 +293,7 @@ class AntiEntropy:
             result.callback(DigestResponse(bytes(differing)))
         return checked // READS_PER_WRITE
 
-    def answer_pull(self, node_id: int, request: SlotPull, view: int | None) -> SlotPullResponse | Deferred[SlotPullResponse]:
+    def serve_pull(self, node_id: int, request: SlotPull, view: int | None) -> SlotPullResponse | Deferred[SlotPullResponse]:
         """Send a member the records it lacks in some slots. The response lists the records that this node lacks.
 
         ``view`` is the member's ring version.

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from hypercache.replication.sync.job import SyncJob
     from hypercache.ring import View
 
-_SLOTS_AT_ONCE: Final = 4096
+_SLOTS_PER_BATCH: Final = 4096
 """Slots per sync job. The whole job is repeated if its source disconnects."""
 
 
@@ -225,7 +225,7 @@ class CatchUp:
             return
         for source, slots in self._missing.items():
             if source not in self._in_flight and self._anti_entropy.replicator.link_to(source) is not None:
-                some = list(islice(slots_in(slots), _SLOTS_AT_ONCE))
+                some = list(islice(slots_in(slots), _SLOTS_PER_BATCH))
                 self._in_flight[source] = flags_of(some)
                 self._anti_entropy.sync(source, some, self._job_done, stores=self._stores())
         if self._missing:

@@ -72,9 +72,9 @@ def compare(held: Iterable[tuple[int, int]], told: Iterable[KnownRecord], floor:
         told: the peer's entries.
         floor: entries at or below this stamp are ignored.
     """
-    ours = dict(held)
-    theirs = {each.key_hash: joined(each.hlc, each.origin) for each in told}
-    return Difference(set(later(ours, theirs, floor)), later(theirs, ours, floor))
+    local = dict(held)
+    remote = {each.key_hash: joined(each.hlc, each.origin) for each in told}
+    return Difference(set(later(local, remote, floor)), later(remote, local, floor))
 
 
 def wanted_records(wanted: list[int], longest: int = 1 << 32) -> tuple[bool, tuple[WantedRecord, ...]]:

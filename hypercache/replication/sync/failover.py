@@ -108,7 +108,7 @@ class Failover:
         """Whether this node must be marked as not in sync, so that another replica is promoted."""
         return any(failed.outcome is Outcome.BEHIND for failed in self.failed.values())
 
-    def has_whole_units(self, node_id: int) -> bool:
+    def has_complete_units(self, node_id: int) -> bool:
         """Return True if a member has not failed, and all its changes have arrived here in units."""
         return node_id not in self.failed and not self._inbound.is_torn(node_id)
 
@@ -140,7 +140,7 @@ class Failover:
         if stream is None or (node_id in after.syncing and not self._has_restarted(node_id, stream.boot)):
             # It runs an older release, or it is alive and hands its slots over.
             return
-        failed = FailedNode(node_id, stream.boot, before, stream.position, stream.torn, stream.take_backlog())
+        failed = FailedNode(node_id, stream.boot, before, stream.position, stream.torn, stream.pop_backlog())
         self.failed[node_id], stream.screened = failed, True
         failed.awaited = {peer for peer in before.live & after.live - {after.own_id} if _share_slots(before, node_id, peer)}
         failed.timeout = self._clock.callLater(FAILOVER_MAX_SECONDS, self._time_out, failed)
@@ -237,7 +237,7 @@ class Failover:
             return self._response(failed, peer, supplied=False)
         result: Deferred[Message] = Deferred()
         watch = AckWatch(self._replicator.peers[peer])
-        self._poll(failed, watch, watch.peer.feed.setbacks, self._clock.seconds() + FAILOVER_SUPPLY_SECONDS, result)
+        self._poll(failed, watch, watch.peer.feed.failures, self._clock.seconds() + FAILOVER_SUPPLY_SECONDS, result)
         return result
 
     def _response(self, failed: FailedNode, peer: int, *, supplied: bool) -> FailoverResponse:
@@ -265,13 +265,13 @@ class Failover:
         replicator.poke()
         return True
 
-    def _poll(self, failed: FailedNode, watch: AckWatch, setbacks: int, until: float, result: Deferred[Message]) -> None:
+    def _poll(self, failed: FailedNode, watch: AckWatch, failures: int, until: float, result: Deferred[Message]) -> None:
         """Respond once the replica has the keys. One refusal is normal, if it lacks the base of a delta."""
         is_supplied = watch.is_in_sync()
-        if is_supplied or watch.peer.feed.setbacks > setbacks + 1 or self._clock.seconds() >= until:
+        if is_supplied or watch.peer.feed.failures > failures + 1 or self._clock.seconds() >= until:
             result.callback(self._response(failed, watch.peer.node_id, supplied=is_supplied))
         else:
-            self._clock.callLater(_POLL_SECONDS, self._poll, failed, watch, setbacks, until, result)
+            self._clock.callLater(_POLL_SECONDS, self._poll, failed, watch, failures, until, result)
 
 
 def _share_slots(view: View, one: int, other: int) -> bool:

@@ -45,13 +45,13 @@ class SyncHandler:
 
     def __init__(self, request: type[Message], respond: Callable[[PeerContext, Any], Any]) -> None:
         self.message_type = request.TYPE
-        self._answer = respond
+        self._respond = respond
 
     def handle(self, context: PeerContext, message: Message) -> Any:
         """Handle a member's message."""
         if not context.member:
             return GenericError(ErrorCode.NOT_AUTHORIZED, 0, "only members are synced")
-        return self._answer(context, message)
+        return self._respond(context, message)
 
 
 def sync_handlers(
@@ -68,13 +68,13 @@ def sync_handlers(
     def digests(context: PeerContext, message: DigestRequest) -> Any:
         if stale_writes.is_unannounced(context.link):
             return _FAILOVER_FIRST
-        return anti_entropy.answer_digests(message, context.stamp, _view(context))
+        return anti_entropy.compare_digests(message, context.stamp, _view(context))
 
     def pull(context: PeerContext, message: SlotPull) -> Any:
         if stale_writes.is_unannounced(context.link):
             return _FAILOVER_FIRST
         stale_writes.on_pull(context.link, _view(context))
-        return anti_entropy.answer_pull(context.node_id, message, _view(context))
+        return anti_entropy.serve_pull(context.node_id, message, _view(context))
 
     def admit(link: PeerLink, message: SlotRecords) -> bool:
         if not stale_writes.accepts(link, message.store, versions_of(message)):
@@ -85,13 +85,15 @@ def sync_handlers(
 
     return [
         SyncHandler(DigestRequest, digests),
-        SyncHandler(JointDigest, lambda context, message: anti_entropy.answer_joint(message, context.stamp, _view(context))),
+        SyncHandler(
+            JointDigest, lambda context, message: anti_entropy.compare_joint_digest(message, context.stamp, _view(context))
+        ),
         SyncHandler(SlotPull, pull),
         SyncHandler(
             SlotRecords, lambda context, message: anti_entropy.take(applier, message, partial(admit, context.link, message))
         ),
         SyncHandler(FailoverRequest, lambda context, message: failover.answer(context.node_id, message, _view(context) or 0)),
-        SyncHandler(HandoverRequest, lambda context, message: source.answer(context.node_id, _view(context) or 0)),
+        SyncHandler(HandoverRequest, lambda context, message: source.respond(context.node_id, _view(context) or 0)),
     ]
 
 

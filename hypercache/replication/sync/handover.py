@@ -48,7 +48,7 @@ if TYPE_CHECKING:
     from hypercache.wire import Message
 
 _log = Logger()
-_SLOTS_AT_ONCE: Final = 1024
+_SLOTS_PER_BATCH: Final = 1024
 """Slots per comparison. Each batch is served as soon as it is in sync."""
 
 
@@ -179,15 +179,15 @@ class Handover:
         if not slots or source in self._failover.pending:
             return
         if source not in self._timeouts:
-            self._timeouts[source] = self._clock.callLater(HANDOVER_MAX_SECONDS, self._give_up, source, 0)
+            self._timeouts[source] = self._clock.callLater(HANDOVER_MAX_SECONDS, self._time_out, source, 0)
         link = self._anti_entropy.replicator.link_to(source)
         if link is None:
             self._schedule_retry(source)
             return
         extension = Extension(more=More(view=self._ring.view.version))
-        answered = partial(self._on_response, source, slots)
+        on_response = partial(self._on_response, source, slots)
         try:
-            self._requests[source] = link.ask(HandoverRequest(), answered, timeout=HANDOVER_MAX_SECONDS, extension=extension)
+            self._requests[source] = link.ask(HandoverRequest(), on_response, timeout=HANDOVER_MAX_SECONDS, extension=extension)
         except HyperCacheError:
             self._schedule_retry(source)
 
@@ -201,7 +201,7 @@ class Handover:
         if not isinstance(response, HandoverResponse):
             self._schedule_retry(source)
             return
-        is_followed = source == self._followed and self._failover.has_whole_units(source)
+        is_followed = source == self._followed and self._failover.has_complete_units(source)
         if response.told and (is_followed or self._failover.has_stepped_back(source)):
             self.taken += self._settle(source, slots)
         elif response.told:
@@ -211,7 +211,7 @@ class Handover:
 
     def _compare(self, source: int) -> None:
         """Sync the next batch of slots that were not already synced with the old primary."""
-        slots = list(islice(slots_in(self._by_source.get(source, 0)), _SLOTS_AT_ONCE))
+        slots = list(islice(slots_in(self._by_source.get(source, 0)), _SLOTS_PER_BATCH))
         if slots and source not in self._jobs:
             self._jobs[source] = self._anti_entropy.sync(source, slots, self._compared, stores=self._stores(), urgent=True)
 
@@ -230,11 +230,11 @@ class Handover:
         self.compared += count
         self._compare(source)
 
-    def _give_up(self, source: int, pulled: int) -> None:
+    def _time_out(self, source: int, pulled: int) -> None:
         """Time out and serve without the old primary's data, unless its job has progressed beyond ``pulled`` slots."""
         job = self._jobs.get(source)
         if job is not None and job.pulled not in (0, pulled):
-            self._timeouts[source] = self._clock.callLater(HANDOVER_MAX_SECONDS, self._give_up, source, job.pulled)
+            self._timeouts[source] = self._clock.callLater(HANDOVER_MAX_SECONDS, self._time_out, source, job.pulled)
             return
         del self._timeouts[source]
         count = self._settle(source, self._by_source.get(source, 0))

@@ -36,39 +36,39 @@ class HandoverSource:
         self._early: dict[Deferred[Message], tuple[int, int]] = {}
         ring.changed.append(self._ring_changed)
 
-    def answer(self, node_id: int, version: int) -> Deferred[Message]:
+    def respond(self, node_id: int, version: int) -> Deferred[Message]:
         """Respond once the member has been sent all writes that this node accepted.
 
         Args:
             node_id: the member.
             version: the member's ring version. After applying it, this node accepts no more writes for the moved slots.
         """
-        answer: Deferred[Message] = Deferred()
+        response: Deferred[Message] = Deferred()
         if version > self._ring.view.version:
             waiting = [each for each, (member, _) in self._early.items() if member == node_id]
             if len(waiting) > STORES_MAX_COUNT:
-                self._give_up(waiting[0])
-            self._early[answer] = node_id, version
-            self._clock.callLater(HANDOVER_MAX_SECONDS, self._give_up, answer)
+                self._time_out(waiting[0])
+            self._early[response] = node_id, version
+            self._clock.callLater(HANDOVER_MAX_SECONDS, self._time_out, response)
         else:
-            self._begin(node_id, answer)
-        return answer
+            self._begin(node_id, response)
+        return response
 
-    def _give_up(self, answer: Deferred[Message]) -> None:
+    def _time_out(self, response: Deferred[Message]) -> None:
         """Fail a waiting request so that the member retries: the ring did not arrive in time, or too many requests wait."""
-        if self._early.pop(answer, None) is not None:
-            answer.callback(GenericError(ErrorCode.STALE_RING, 0, "this node has not applied that ring version yet"))
+        if self._early.pop(response, None) is not None:
+            response.callback(GenericError(ErrorCode.STALE_RING, 0, "this node has not applied that ring version yet"))
 
     def _ring_changed(self, old: View, new: View) -> None:
-        for answer, (node_id, version) in list(self._early.items()):
+        for response, (node_id, version) in list(self._early.items()):
             if version <= new.version:
-                del self._early[answer]
+                del self._early[response]
                 # Other components apply the new ring later in this iteration. Only after that are no more writes accepted.
-                self._clock.callLater(0, self._begin, node_id, answer)
+                self._clock.callLater(0, self._begin, node_id, response)
 
-    def _begin(self, node_id: int, answer: Deferred[Message]) -> None:
+    def _begin(self, node_id: int, response: Deferred[Message]) -> None:
         if self._changes.script_suspended():
-            self._clock.callLater(_POLL_SECONDS, self._begin, node_id, answer)
+            self._clock.callLater(_POLL_SECONDS, self._begin, node_id, response)
             return
         # Move the writes accepted so far into the feed.
         self._anti_entropy.replicator.queue_changes()
@@ -77,16 +77,16 @@ class HandoverSource:
         acks = AckWatch(peer) if peer is not None and self._ring.view.stores else None
         if acks is not None:
             acks.peer.feed.prompt()
-        self._poll(node_id, answer, self._clock.seconds() + _DRAIN_SECONDS, acks)
+        self._poll(node_id, response, self._clock.seconds() + _DRAIN_SECONDS, acks)
 
-    def _poll(self, node_id: int, answer: Deferred[Message], until: float, acks: AckWatch | None) -> None:
+    def _poll(self, node_id: int, response: Deferred[Message], until: float, acks: AckWatch | None) -> None:
         """Respond once the feed has sent everything."""
         peer = self._anti_entropy.replicator.peers.get(node_id)
         if peer is None or peer.link is None or peer.feed.overflowed or self._anti_entropy.has_missed(node_id):
-            answer.callback(HandoverResponse(False))
+            response.callback(HandoverResponse(False))
         elif not peer.feed.has_unsent if acks is None else acks.is_in_sync():
-            answer.callback(HandoverResponse(True))
+            response.callback(HandoverResponse(True))
         elif self._clock.seconds() >= until:
-            answer.callback(HandoverResponse(False))
+            response.callback(HandoverResponse(False))
         else:
-            self._clock.callLater(_POLL_SECONDS, self._poll, node_id, answer, until, acks)
+            self._clock.callLater(_POLL_SECONDS, self._poll, node_id, response, until, acks)

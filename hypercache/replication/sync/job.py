@@ -99,7 +99,7 @@ class SyncJob:
             self._pulls.add(name, (slot,))
         self._begin()
 
-    def give_up(self) -> None:
+    def abort(self) -> None:
         """Abort the job because the member has disconnected."""
         self._finish(in_sync=False)
 
@@ -118,7 +118,7 @@ class SyncJob:
         if self._may_compare or self._pulls.is_due:
             self._queued = True
             self._anti_entropy.slices.add(self._step, urgent=self._urgent)
-        elif self._digests_in_flight or self._pulls.under_way:
+        elif self._digests_in_flight or self._pulls.in_flight:
             return
         elif self._retry_pulls or self._retry_chunks:
             self._call_later(self._backoff.delay(self._retries), self._retry)
@@ -217,10 +217,10 @@ class SyncJob:
             self._retry_chunks.append((name, slots))
         self._advance()
 
-    def _compare_with(self, name: str, theirs: bytes) -> None:
+    def _compare_with(self, name: str, remote_slots: bytes) -> None:
         """Queue a comparison of the slots that both nodes have, and a pull of those that only one has."""
         own = self._anti_entropy.slots_of(name) & self._slot_bits
-        remote = int.from_bytes(theirs) & self._slot_bits
+        remote = int.from_bytes(remote_slots) & self._slot_bits
         if own != remote:
             self._pulls.add(name, slots_in(own ^ remote))
         if own & remote:

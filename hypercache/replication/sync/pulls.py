@@ -16,10 +16,10 @@ Key = TypeVar("Key", bound=Hashable)
 Kind = TypeVar("Kind", bound=Hashable)
 
 
-def later(ours: Mapping[Key, int], theirs: Mapping[Key, int], floor: int = 0) -> list[Key]:
+def later(local: Mapping[Key, int], remote: Mapping[Key, int], floor: int = 0) -> list[Key]:
     """Return the keys that are missing or older on the other side, ignoring stamps at or below ``floor``."""
-    their_stamp = theirs.get
-    return [key for key, stamp in ours.items() if stamp > floor and stamp > their_stamp(key, 0)]
+    their_stamp = remote.get
+    return [key for key, stamp in local.items() if stamp > floor and stamp > their_stamp(key, 0)]
 
 
 def batch(slots: Iterable[int], slots_max: int, records_max: int = 0, count_in: Callable[[int], int] | None = None) -> list[int]:
@@ -44,7 +44,7 @@ class Pulls(Generic[Kind]):
     def __init__(self, window: int) -> None:
         self._window = window
         self._waiting: dict[Kind, OrderedDict[int, None]] = {}
-        self.under_way = 0
+        self.in_flight = 0
 
     def __len__(self) -> int:
         """Return the number of queued slots."""
@@ -71,7 +71,7 @@ class Pulls(Generic[Kind]):
     @property
     def is_due(self) -> bool:
         """Whether slots are queued and the window is open."""
-        return bool(self._waiting) and self.under_way < self._window
+        return bool(self._waiting) and self.in_flight < self._window
 
     def begin(self, slots_max: int, records_max: int = 0, count_in: Callable[[int], int] | None = None) -> tuple[Kind, list[int]]:
         """Pop the next request, limited as by `batch`. Requires `is_due`. The request is in flight until `end`."""
@@ -81,9 +81,9 @@ class Pulls(Generic[Kind]):
             del waiting[slot]
         if not waiting:
             del self._waiting[kind]
-        self.under_way += 1
+        self.in_flight += 1
         return kind, slots
 
     def end(self) -> None:
         """Record that a request has completed or failed."""
-        self.under_way -= 1
+        self.in_flight -= 1

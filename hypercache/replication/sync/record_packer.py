@@ -31,13 +31,13 @@ class PackedStore(Protocol):
         ...
 
 
-def pack(store: PackedStore, keys: deque[bytes], most: int, longest: int) -> tuple[list[QuorumRecord], list[bytes], int]:
+def pack(store: PackedStore, keys: deque[bytes], max_bytes: int, longest: int) -> tuple[list[QuorumRecord], list[bytes], int]:
     """Pop keys from the left until a message is full, and encode their records or tombstones.
 
     Args:
         store: the source store.
         keys: the keys. Processed keys are removed.
-        most: maximum number of keys to process.
+        max_bytes: maximum number of keys to process.
         longest: maximum total size of the records, in bytes.
 
     Returns:
@@ -45,11 +45,11 @@ def pack(store: PackedStore, keys: deque[bytes], most: int, longest: int) -> tup
     """
     if store.conflict_resolver is not None:
         # Version vectors can only be sent in single-record messages.
-        return [], [keys.popleft() for _ in range(min(most, len(keys)))], 0
+        return [], [keys.popleft() for _ in range(min(max_bytes, len(keys)))], 0
     records: list[QuorumRecord] = []
     large: list[bytes] = []
     size = 0
-    for _ in range(min(most, len(keys))):
+    for _ in range(min(max_bytes, len(keys))):
         key = keys[0]
         record = store.record(key)
         if record is None:

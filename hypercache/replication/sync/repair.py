@@ -223,7 +223,7 @@ class Repair:
                 self._queued += len(slots)
             moved = store.nonempty_slots() & ~view.slots_of(count)
             if moved:
-                self._give_up(store, list(slots_in(moved)), view.primaries_by(count))
+                self._drop_slots(store, list(slots_in(moved)), view.primaries_by(count))
         self._total = self._queued
 
     def _split(self, store: Store, slots: Sequence[int]) -> Iterator[Sequence[int]]:
@@ -239,17 +239,17 @@ class Repair:
             self._compare_singly(members, store, slots)
             return
         same: list[int] = []
-        unanswered = set(members)
+        in_flight = set(members)
 
         def on_response(node_id: int, number: int, response: Message | RequestError) -> None:
             self._open -= 1
-            unanswered.discard(node_id)
+            in_flight.discard(node_id)
             if isinstance(response, DigestResponse) and response.slots == b"\0":
                 same.append(node_id)
             else:
                 # The slots differ, or the member runs an older release without JointDigest.
                 self._compare_singly((node_id,), store, slots)
-            if unanswered:
+            if in_flight:
                 return
             if len(same) == len(members) and self._planned_by is self._replicator.ring.view and not self._mismatches:
                 self._all_in_sync(store, slots)
@@ -390,7 +390,7 @@ class Repair:
 
     # Slots that have moved away
 
-    def _give_up(self, store: Store, slots: list[int], primaries: tuple[int, ...]) -> None:
+    def _drop_slots(self, store: Store, slots: list[int], primaries: tuple[int, ...]) -> None:
         """Drop the slots that this node no longer holds, once their primary has all local data."""
         by_primary: dict[int, list[int]] = {}
         for slot in slots:

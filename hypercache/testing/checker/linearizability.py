@@ -22,8 +22,8 @@ STEPS_MAX_COUNT: Final = 20_000_000
 EXPLAINING_STEPS_MAX_COUNT: Final = 200_000
 """Step limit of the searches that only shorten an explanation."""
 
-_SHOWN_ORDERED: Final = 12
-_SHOWN_STATES: Final = 8
+_REPORTED_OPERATIONS: Final = 12
+_REPORTED_STATES: Final = 8
 
 
 class Violation(msgspec.Struct, frozen=True):
@@ -40,15 +40,15 @@ class Violation(msgspec.Struct, frozen=True):
     length: int  # number of operations invoked before its response
 
     def __str__(self) -> str:
-        shown = [repr(state) for state in self.states[:_SHOWN_STATES]]
-        shown += [f"{len(self.states) - _SHOWN_STATES} more"] * (len(self.states) > _SHOWN_STATES)
+        shown = [repr(state) for state in self.states[:_REPORTED_STATES]]
+        shown += [f"{len(self.states) - _REPORTED_STATES} more"] * (len(self.states) > _REPORTED_STATES)
         lines = [
             f"key {self.key!r} is not linearizable: this answer fits no order of the {self.length} operations asked until then:",
             f"  {self.blocked}",
             f"In one order of all others the key held meanwhile: {', '.join(shown)}",
         ]
         lines.append("The end of that order:" if self.ordered else "No order of others was found, or none was answered.")
-        lines += [f"  {each}" for each in self.ordered[-_SHOWN_ORDERED:]]
+        lines += [f"  {each}" for each in self.ordered[-_REPORTED_OPERATIONS:]]
         if self.waiting:
             lines.append("Under way, or of unknown outcome, and left out of it:")
             lines += [f"  {each}" for each in self.waiting]

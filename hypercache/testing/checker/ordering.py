@@ -20,7 +20,7 @@ from hypercache.errors import UndecidedError
 from hypercache.testing.checker.histories import NEVER, Operation, Outcome
 from hypercache.testing.checker.registers import AllExcept, Effect, Model, States
 
-_PLAIN: Final = object()
+_SIMPLE: Final = object()
 """Represents all states that no operation refers to."""
 
 
@@ -73,9 +73,9 @@ class Search:
         self._is_growing = len({each.call[0] for each, _ in changing}) < 2 and all(effect.grows for _, effect in changing)
         self._is_closed = self._is_growing or is_known
         """Whether it is known which marks can reappear."""
-        self._is_plain = is_known and all(effect.needs is not States.SOME for effect in everything)
+        self._is_simple = is_known and all(effect.needs is not States.SOME for effect in everything)
         """Whether all states without a referenced mark are equivalent."""
-        self._is_exact = self._is_plain and not any(isinstance(effect.needs, AllExcept) for effect in everything)
+        self._is_exact = self._is_simple and not any(isinstance(effect.needs, AllExcept) for effect in everything)
         """Whether such states also satisfy no operation."""
         self._needed = {effect.needs.mark if isinstance(effect.needs, AllExcept) else effect.needs for effect in everything}
         self._idle = [self._is_exact and needs is States.EVERY and not self._is_named(leaves) for needs, leaves, _ in self._effects]
@@ -95,9 +95,9 @@ class Search:
         for number, (operation, effect) in enumerate(zip(self._optional, self._optional_effects, strict=True)):
             for mark in self._produced(effect):
                 self._optional_producers[mark] = self._optional_producers.get(mark, 0) | 1 << number
-            is_plain = self._is_plain and not self._is_named(effect.leaves)
-            call = (operation.call[0], effect.needs) if is_plain else operation.call
-            signature = (is_plain, operation.outcome, call, operation.result)
+            is_simple = self._is_simple and not self._is_named(effect.leaves)
+            call = (operation.call[0], effect.needs) if is_simple else operation.call
+            signature = (is_simple, operation.outcome, call, operation.result)
             self._twins.append(twins.get(signature, -1))
             twins[signature] = number
 
@@ -139,7 +139,7 @@ class Search:
 
     def _is_covered(self, config: _Config) -> bool:
         """Return whether this configuration, or one that subsumes it, was already visited."""
-        state = _PLAIN if self._is_plain and not self._is_named(config.state) else config.state
+        state = _SIMPLE if self._is_simple and not self._is_named(config.state) else config.state
         key = (config.base, config.ordered, state)
         known = self._seen.get(key)
         if known is None:

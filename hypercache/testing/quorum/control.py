@@ -131,7 +131,7 @@ class Leader:
         self._world = world
         self.upto: int | None = None  # the last entry that it has; None for all
         self.replaced: float | None = None  # when it was deposed, in seconds; None while it leads
-        self.desk = LeaseService(self, seconds=LEASE_SECONDS, clock=world.clock)
+        self.service = LeaseService(self, seconds=LEASE_SECONDS, clock=world.clock)
 
     @property
     def state(self) -> ControlState:
@@ -200,7 +200,7 @@ class Control:
         leader = self._former if node in self.misled else self._leader
         message = envelope.message
         if isinstance(message, LeaseRequest):
-            given = leader.desk.request(message.node_id, message.boot, message.applied)
+            given = leader.service.request(message.node_id, message.boot, message.applied)
             assert isinstance(given, Deferred), "a leader grants leases"
             given.addCallback(self._world.answer_to, CONTROL, node, envelope)
             return

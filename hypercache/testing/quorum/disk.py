@@ -34,7 +34,7 @@ class Image(msgspec.Struct, frozen=True):
         """Capture a node's current state."""
         store, levels = node.store, node.levels
         records = {key: store.record(key) or store.tombstone(key) for keys in KEYS.values() for key in keys}
-        return cls({key: held for key, held in records.items() if held}, {slot: levels.level(slot) for slot in KEYS}, node.made)
+        return cls({key: held for key, held in records.items() if held}, {slot: levels.epoch_of(slot) for slot in KEYS}, node.made)
 
 
 _EMPTY: Final = Image({}, {}, 0)

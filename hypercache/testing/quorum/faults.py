@@ -137,7 +137,9 @@ class DataNemesis:
         world = self._world
         for slot, acting in world.control.state.acting.items():
             for nodes in (acting.active, acting.planned):
-                in_sync = [other for other in nodes if other != node.id and world.nodes[other].levels.level(slot) >= acting.epoch]
+                in_sync = [
+                    other for other in nodes if other != node.id and world.nodes[other].levels.epoch_of(slot) >= acting.epoch
+                ]
                 if node.id in nodes and len(in_sync) <= len(nodes) // 2:
                     return False
         return True

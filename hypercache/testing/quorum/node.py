@@ -20,7 +20,7 @@ from hypercache.raft_stores.named_stores import ClusterStores
 from hypercache.replication.quorum.lease_service import LeaseRenewer
 from hypercache.replication.quorum.manager import QuorumStores
 from hypercache.replication.quorum.model.takeover import Epoch
-from hypercache.replication.quorum.records import LEVEL_PULL, PackedWrite, digest_of
+from hypercache.replication.quorum.records import SYNC_PULL, PackedWrite, digest_of
 from hypercache.resp import built_in_commands
 from hypercache.store import Keyspace, Store, built_in_policies
 from hypercache.testing.quorum.control import CONTROL, EPOCH_MS, START_SECONDS, STORE, Entries, ReadyFor, Register, Synced
@@ -230,7 +230,7 @@ class DataNode(Sink):
     @property
     def levels(self) -> SlotViews:
         """The synced epochs of its slots."""
-        return self.quorum.stores[STORE].levels
+        return self.quorum.stores[STORE].synced
 
     @property
     def primary(self) -> QuorumPrimary:
@@ -297,14 +297,14 @@ class DataNode(Sink):
             link = self.links.get(sender)
             if link is not None and link.boot == envelope.boot:
                 link.answered(envelope.number, message)
-        elif self._world.pace and not self._world.faults_stopped and isinstance(message, QuorumPull) and message.kind == LEVEL_PULL:
+        elif self._world.pace and not self._world.faults_stopped and isinstance(message, QuorumPull) and message.kind == SYNC_PULL:
             # Simulate waiting in line after other nodes' transfers.
             self.clock.callLater(self._random.random() * self._world.pace, self._answer, sender, envelope)
         else:
             self._answer(sender, envelope)
 
     def _answer(self, sender: int, envelope: Envelope) -> None:
-        answer: Deferred[Any] = maybeDeferred(self.quorum.take, _ASKED[type(envelope.message)], sender, envelope.message)
+        answer: Deferred[Any] = maybeDeferred(self.quorum.handle, _ASKED[type(envelope.message)], sender, envelope.message)
         if envelope.number:
             answer.addCallback(self._world.answer_to, self.id, sender, envelope)
         answer.addErrback(self._world.fail)

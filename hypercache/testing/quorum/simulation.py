@@ -224,7 +224,7 @@ def _is_well(world: World) -> bool:
             return False
         if len({world.nodes[node].digest(slot) for node in acting.nodes}) > 1:
             return False
-        if any(world.nodes[node].levels.level(slot) < acting.epoch for node in acting.nodes):
+        if any(world.nodes[node].levels.epoch_of(slot) < acting.epoch for node in acting.nodes):
             return False
     return True
 
@@ -232,7 +232,7 @@ def _is_well(world: World) -> bool:
 def _should_be_well(world: World) -> bool:
     """Return whether every slot has a majority of replicas with a synced epoch."""
     for slot, acting in world.control.state.acting.items():
-        proven = [node for node in acting.active if world.nodes[node].levels.level(slot)]
+        proven = [node for node in acting.active if world.nodes[node].levels.epoch_of(slot)]
         if len(proven) <= len(acting.active) // 2:
             return False
     return True
@@ -242,6 +242,6 @@ def _described(world: World) -> str:
     lines = [str(world.control.state)]
     for node in world.nodes.values():
         phases = {slot: (epoch.phase.name, epoch.acting.epoch) for slot, epoch in node.epochs.items()}
-        levels = {slot: node.levels.level(slot) for slot in world.control.state.acting}
+        levels = {slot: node.levels.epoch_of(slot) for slot in world.control.state.acting}
         lines.append(f"node {node.id} boot {node.boot} applied {node.applied}: {phases}, level {levels}")
     return "\n".join(lines)

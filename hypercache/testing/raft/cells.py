@@ -26,7 +26,7 @@ class CellOperation(IntEnum):
     """Read through the log."""
 
 
-class CellAnswer(msgspec.Struct, frozen=True):
+class CellResult(msgspec.Struct, frozen=True):
     """The result of a command or a read."""
 
     done: bool  # False for a failed CAS
@@ -39,9 +39,9 @@ def cell_command(operation: CellOperation, key: int, value: int = 0, expected: i
     return _COMMAND.pack(operation, key, value, expected)
 
 
-def cell_answer(data: bytes) -> CellAnswer:
+def cell_result(data: bytes) -> CellResult:
     """Decode a result of `Cells.apply`."""
-    return CellAnswer(*_ANSWER.unpack(data))
+    return CellResult(*_ANSWER.unpack(data))
 
 
 class _State(msgspec.Struct, array_like=True):
@@ -58,10 +58,10 @@ class Cells:
     def __init__(self, members: Iterable[int]) -> None:
         self._state = _State({}, tuple(sorted(members)), (), ())
 
-    def get(self, key: int) -> CellAnswer:
+    def get(self, key: int) -> CellResult:
         """Return a cell's value and version."""
         value, version = self._state.cells.get(key, (0, 0))
-        return CellAnswer(True, value, version)
+        return CellResult(True, value, version)
 
     def prepare(self, data: bytes) -> bytes:
         """Return the data unchanged."""

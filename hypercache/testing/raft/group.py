@@ -41,7 +41,7 @@ class SimulatedGroup:
         self._settings = settings
         self._machine = machine or (lambda: Cells(self.founders.voters))  # creates an empty state machine
         self._numbers = 0
-        self._asked: dict[int, dict[int, Deferred[Any]]] = {}
+        self._requests: dict[int, dict[int, Deferred[Any]]] = {}
         for node in self.founders.voters:
             self.add(node).found(self.founders)
 
@@ -58,7 +58,7 @@ class SimulatedGroup:
             self._died,
         )
         self.nodes[node_id] = node
-        self._asked[node_id] = {}
+        self._requests[node_id] = {}
         return node
 
     def start(self) -> None:
@@ -97,30 +97,30 @@ class SimulatedGroup:
         meanwhile.
         """
         self._numbers += 1
-        return self._ask(node_id, self._propose, data, self._numbers)
+        return self._request(node_id, self._propose, data, self._numbers)
 
     def read(self, node_id: int) -> Deferred[None]:
         """Wait until a node's state machine may be read. Fails as `Consensus.read` does, or if the node is or goes down."""
-        return self._ask(node_id, self._read, b"", 0)
+        return self._request(node_id, self._read, b"", 0)
 
-    def _ask(
-        self, node_id: int, ask: Callable[[SimulatedNode, bytes, int, Deferred[Any]], None], data: bytes, number: int
+    def _request(
+        self, node_id: int, request: Callable[[SimulatedNode, bytes, int, Deferred[Any]], None], data: bytes, number: int
     ) -> Deferred[Any]:
         node = self.nodes[node_id]
         if not node.alive:
             return fail(NotLeaderError(0))
-        answer: Deferred[Any] = Deferred()
-        self._asked[node_id][id(answer)] = answer
-        node.enter(ask, node, data, number, answer)
-        return answer
+        result_deferred: Deferred[Any] = Deferred()
+        self._requests[node_id][id(result_deferred)] = result_deferred
+        node.enter(request, node, data, number, result_deferred)
+        return result_deferred
 
-    def _propose(self, node: SimulatedNode, data: bytes, number: int, answer: Deferred[bytes]) -> None:
-        node.consensus.propose(numbered(number, data)).addBoth(self._answered, node, number, answer)
+    def _propose(self, node: SimulatedNode, data: bytes, number: int, result_deferred: Deferred[bytes]) -> None:
+        node.consensus.propose(numbered(number, data)).addBoth(self._on_result, node, number, result_deferred)
 
-    def _read(self, node: SimulatedNode, data: bytes, number: int, answer: Deferred[None]) -> None:
-        node.consensus.read().addBoth(self._answered, node, number, answer)
+    def _read(self, node: SimulatedNode, data: bytes, number: int, result_deferred: Deferred[None]) -> None:
+        node.consensus.read().addBoth(self._on_result, node, number, result_deferred)
 
-    def _answered(self, result: Any, node: SimulatedNode, number: int, answer: Deferred[Any]) -> None:
+    def _on_result(self, result: Any, node: SimulatedNode, number: int, result_deferred: Deferred[Any]) -> None:
         try:
             node.points.reach("answer")
         except SimulatedCrash as crash:
@@ -128,8 +128,8 @@ class SimulatedGroup:
             node.die(f"at the point {crash.point!r}")
         if number and isinstance(result, Failure) and isinstance(result.value, BusyError | NotLeaderError):
             self.invariants.refused(number)
-        if self._asked[node.id].pop(id(answer), None) is not None:
-            answer.callback(result)
+        if self._requests[node.id].pop(id(result_deferred), None) is not None:
+            result_deferred.callback(result)
 
     # Node events
 
@@ -142,9 +142,9 @@ class SimulatedGroup:
 
     def _died(self, node: SimulatedNode, reason: str) -> None:
         self.note(f"node {node.id} dies: {reason}")
-        pending, self._asked[node.id] = self._asked[node.id], {}
-        for answer in pending.values():
-            answer.errback(OutcomeUnknownError("the node died"))
+        pending, self._requests[node.id] = self._requests[node.id], {}
+        for result_deferred in pending.values():
+            result_deferred.errback(OutcomeUnknownError("the node died"))
         for callback in self.deaths:
             callback(node, reason)
 

@@ -14,7 +14,7 @@ import msgspec
 
 from hypercache.errors import BusyError, NotLeaderError
 from hypercache.testing.checker.histories import NEVER, Call, Operation, Outcome
-from hypercache.testing.raft.cells import CellAnswer, CellOperation, Cells, cell_answer, cell_command
+from hypercache.testing.raft.cells import CellOperation, CellResult, Cells, cell_command, cell_result
 
 if TYPE_CHECKING:
     from twisted.internet.defer import Deferred
@@ -38,7 +38,7 @@ class CellEvent(msgspec.Struct):
     start: int  # position of the invocation among all events
     ended: float = inf  # response time; infinity for none
     end: int = NEVER  # position of the response
-    answer: CellAnswer | None = None  # None if the outcome is unknown
+    answer: CellResult | None = None  # None if the outcome is unknown
     done: bool = True  # False if it certainly had no effect
 
 
@@ -54,9 +54,9 @@ class CellLoad:
         self._clients = clients
         self._stopped = False
         self._values = 0
-        self._places = 0
+        self._positions = 0
         self._floors = [0] * keys
-        self._shown = [0] * keys
+        self._format = [0] * keys
         self._written: dict[int, tuple[int, int]] = {}
 
     def start(self) -> None:
@@ -70,9 +70,9 @@ class CellLoad:
 
     def _later(self, client: int) -> None:
         group = self._group
-        group.clock.schedule(group.random.expovariate(1.0) * self._think_seconds, self._ask, client)
+        group.clock.schedule(group.random.expovariate(1.0) * self._think_seconds, self._next_operation, client)
 
-    def _ask(self, client: int) -> None:
+    def _next_operation(self, client: int) -> None:
         if self._stopped:
             return
         random = self._group.random
@@ -96,35 +96,35 @@ class CellLoad:
         """Run one operation for a client. Fires when it ends, whatever the outcome."""
         group = self._group
         self._values += 1
-        expected, floor, now = self._shown[key], self._floors[key], group.clock.seconds()
-        event = CellEvent(client, node, operation, key, self._values, expected, now, floor, self._place())
+        expected, floor, now = self._format[key], self._floors[key], group.clock.seconds()
+        event = CellEvent(client, node, operation, key, self._values, expected, now, floor, self._next_position())
         self.history.append(event)
         if operation is None:
             return group.read(node).addCallbacks(self._may_read, self._failed, (event,), {}, (event,))
         command = cell_command(operation, key, event.value, event.expected)
-        return group.propose(node, command).addCallbacks(self._told, self._failed, (event,), {}, (event,))
+        return group.propose(node, command).addCallbacks(self._on_result, self._failed, (event,), {}, (event,))
 
     def operations(self) -> list[Operation]:
         """Return the history for the checker. An unwritten cell reads as None."""
         return [_operation(event) for event in self.history]
 
-    def _place(self) -> int:
-        self._places += 1
-        return self._places
+    def _next_position(self) -> int:
+        self._positions += 1
+        return self._positions
 
     def _may_read(self, _: None, event: CellEvent) -> None:
         cells: Cells = self._group.nodes[event.node].machine.machine  # type: ignore[assignment]
         self._check(event, cells.get(event.key))
 
-    def _told(self, data: bytes, event: CellEvent) -> None:
-        self._check(event, cell_answer(data))
+    def _on_result(self, data: bytes, event: CellEvent) -> None:
+        self._check(event, cell_result(data))
 
     def _failed(self, failure: Failure, event: CellEvent) -> None:
         event.done = not isinstance(failure.value, BusyError | NotLeaderError)
 
-    def _check(self, event: CellEvent, answer: CellAnswer) -> None:
+    def _check(self, event: CellEvent, answer: CellResult) -> None:
         event.answer = answer
-        event.ended, event.end = self._group.clock.seconds(), self._place()
+        event.ended, event.end = self._group.clock.seconds(), self._next_position()
         self.answered += 1
         key, version = event.key, answer.version
         broken = self._group.invariants.broken
@@ -137,7 +137,7 @@ class CellLoad:
             broken(f"not linearizable: {event} shows another value than {self._written[version]}")
         if version > self._floors[key]:
             self._floors[key] = version
-            self._shown[key] = answer.value
+            self._format[key] = answer.value
 
 
 def _operation(event: CellEvent) -> Operation:

@@ -75,7 +75,7 @@ class SimulatedNode:
         self._died = died  # called with the reason when it dies
         self._asleep = False
         self._backlog: list[tuple[Callable[..., Any], tuple[Any, ...]]] = []
-        self._doom: str | None = None
+        self._crash_soon: str | None = None
         self._events = 0
 
     # Life cycle
@@ -89,7 +89,7 @@ class SimulatedNode:
         assert not self.alive
         self.boot += 1
         self.alive = True
-        self._doom = None
+        self._crash_soon = None
         self.time = NodeClock(self._clock, self.offset, self.rate, self.enter)
         self.enter(self._begin)
 
@@ -101,7 +101,7 @@ class SimulatedNode:
             self._invariants.broken(f"node {self.id} finds its disk damaged: {error}")
         except StorageError as error:
             # The disk is full or failing, so the node cannot start until that is repaired.
-            self._doom = repr(error)
+            self._crash_soon = repr(error)
             return
         self.raft = Raft(
             self.id,
@@ -133,7 +133,7 @@ class SimulatedNode:
         return open_raft_storage(self.disk, _CLUSTER_ID, self.id, segment_bytes=self.settings.segment_bytes)
 
     def _journal(self) -> SimulatedJournal:
-        return SimulatedJournal(self._clock, self.enter, self.points, self._disk_seconds, self._told_seconds)
+        return SimulatedJournal(self._clock, self.enter, self.points, self._disk_seconds, self._callback_delay)
 
     def die(self, reason: str) -> None:
         """Crash the node now. Unsynced data may be lost."""
@@ -182,20 +182,20 @@ class SimulatedNode:
         except InvariantError:
             raise
         except Exception as error:  # noqa: BLE001 - a reactor would log this and leave the node in an inconsistent state
-            self._invariants.broken(f"node {self.id} raises {error!r} at {_place_of(error)}")
+            self._invariants.broken(f"node {self.id} raises {error!r} at {_location_of(error)}")
         invariants = self._invariants
         self._events += 1
         if self._events > _EVENTS_MAX_COUNT:
             invariants.broken(f"node {self.id} does not become idle")
         if invariants.violation is not None:
             raise invariants.violation
-        if self._doom is not None:
-            self.die(self._doom)
+        if self._crash_soon is not None:
+            self.die(self._crash_soon)
         elif self.alive:
             invariants.check(self)
 
     def _failed(self, error: BaseException) -> None:
-        self._doom = repr(error)
+        self._crash_soon = repr(error)
         if self._invariants.violation is None and not isinstance(error, StorageError):
             self._invariants.broken(f"node {self.id} gives up: {error!r}")
 
@@ -205,7 +205,7 @@ class SimulatedNode:
         settings = self.settings
         return (settings.disk_seconds + self._random.random() * settings.disk_jitter) * self.slowness
 
-    def _told_seconds(self) -> float:
+    def _callback_delay(self) -> float:
         return self._random.random() * 0.001
 
     def send(self, outbound: Outbound) -> None:
@@ -259,7 +259,7 @@ class SimulatedNode:
         return self.alive and self.consensus.leads
 
 
-def _place_of(error: BaseException) -> str:
+def _location_of(error: BaseException) -> str:
     """Return the file and line at which an exception was raised."""
     frame = traceback.extract_tb(error.__traceback__)[-1]
     return f"{frame.filename}:{frame.lineno}"

@@ -97,7 +97,7 @@ class SimulatedDisk:
 
     def names(self) -> list[str]:
         """Return the names of the files."""
-        self._require_life()
+        self._require_alive()
         return list(self._names)
 
     def size(self, name: str) -> int:
@@ -207,7 +207,7 @@ class SimulatedDisk:
         return self.capacity - sum(len(content.data) for content in self._names.values())
 
     def _content(self, name: str) -> _Content:
-        self._require_life()
+        self._require_alive()
         content = self._names.get(name)
         if content is None:
             raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), name)
@@ -215,14 +215,14 @@ class SimulatedDisk:
 
     def reach(self, name: str) -> None:
         """Pass a crash point."""
-        self._require_life()
+        self._require_alive()
         self.points.reach(name)
 
     def _require_access(self, name: str) -> None:
         if self.denied:
             raise DeniedError(self.denied, os.strerror(self.denied), name)
 
-    def _require_life(self) -> None:
+    def _require_alive(self) -> None:
         if self._dead:
             raise SimulatedCrash("the node is dead")
 

@@ -46,9 +46,9 @@ class FaultScheduler:
 
     def _next(self) -> None:
         if self._kinds:
-            self._clock.schedule(self._pause(), self._strike)
+            self._clock.schedule(self._pause(), self._inject)
 
-    def _strike(self) -> None:
+    def _inject(self) -> None:
         if self.active:
             fault = self._random.choices(self._kinds, self._weights)[0]
             if self._note is not None:

@@ -24,7 +24,7 @@ class SimulatedJournal:
         run: Callable[..., None],
         points: CrashPoints,
         seconds: Callable[[], float],
-        told: Callable[[], float],
+        callback_delay: Callable[[], float],
     ) -> None:
         self._clock = clock
         self._run = run  # runs a call on the node, if it is alive
@@ -32,7 +32,7 @@ class SimulatedJournal:
         # told"``).
         self._points = points
         self._seconds = seconds  # returns the next job's duration
-        self._told = told  # returns the next callback's delay
+        self._callback_delay = callback_delay  # returns the next callback's delay
         self._jobs: deque[tuple[Callable[[], Any], Callable[[Any, BaseException | None], None]]] = deque()
         self._stopped = False
         self._hear_at = 0.0
@@ -65,13 +65,13 @@ class SimulatedJournal:
         self._points.reach("journal worked")
         # Keep the callbacks in order, as a reactor's queue does.
         clock = self._clock
-        self._hear_at = max(self._hear_at, clock.seconds() + self._told())
-        clock.schedule(self._hear_at - clock.seconds(), self._run, self._tell, done, result, failure)
+        self._hear_at = max(self._hear_at, clock.seconds() + self._callback_delay())
+        clock.schedule(self._hear_at - clock.seconds(), self._run, self._complete, done, result, failure)
         self._jobs.popleft()
         if self._jobs:
             clock.schedule(self._seconds(), self._run, self._work)
 
-    def _tell(self, done: Callable[[Any, BaseException | None], None], result: object, failure: Exception | None) -> None:
+    def _complete(self, done: Callable[[Any, BaseException | None], None], result: object, failure: Exception | None) -> None:
         if self._stopped:
             return
         done(result, failure)

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from hypercache.changes.journal import take_changes
+from hypercache.changes.journal import drain_journal
 from hypercache.changes.traced_keys import TracedKeys
 from hypercache.replication.stream.feed import Feed
 from hypercache.store import Keyspace
@@ -226,11 +226,11 @@ class Source:
         self._next = 1
 
     def _before_flush(self, store: Any) -> None:
-        self.feed.changed(store.name, *take_changes(store))
+        self.feed.changed(store.name, *drain_journal(store))
         self.feed.flushed(store.name)
 
     def produce(self) -> list[tuple[int, bytes, Extension]]:
-        self.feed.changed("default", *take_changes(self.store))
+        self.feed.changed("default", *drain_journal(self.store))
         payloads = self.feed.produce(self.keyspace.stores, NOW_MS, self._next)
         self._next += len(payloads)
         return [(event.message.operation, event.message.key, event.extension) for event in opened(payloads)]  # type: ignore[attr-defined]

@@ -91,8 +91,8 @@ class QuorumNode(Node):
         if self._keeps:
             self.persistence = self._read_back(kept)
             self.quorum.keeping = self.persistence.levels
-        self.desk = LeaseService(control, seconds=LEASE_SECONDS, clock=self.clock)
-        keeper = LeaseRenewer(self.quorum, self.identity.boot, control, self.desk, link_to=self.link_to, seconds=LEASE_SECONDS)
+        self.service = LeaseService(control, seconds=LEASE_SECONDS, clock=self.clock)
+        keeper = LeaseRenewer(self.quorum, self.identity.boot, control, self.service, link_to=self.link_to, seconds=LEASE_SECONDS)
         self.quorum.wants_lease = keeper.look
         table = built_in_commands()
         self.server = ServerContext(
@@ -121,7 +121,7 @@ class QuorumNode(Node):
         self.quorum.opened = lambda: self.keyspace.own_slots(self.router.owned)
         poke = self.replication.changes.poke
         for handler in (
-            *quorum_handlers(self.quorum, self.desk),
+            *quorum_handlers(self.quorum, self.service),
             CommandHandler(self.server, table, clock=self.clock, wall=self.wall, after=poke),
         ):
             self.peers.router.add(handler)
@@ -158,7 +158,7 @@ class QuorumNode(Node):
         """This node's state for the quorum store."""
         return self.quorum.stores[STORE]
 
-    def held(self, key: bytes) -> bytes | None:
+    def stored(self, key: bytes) -> bytes | None:
         """Return this node's local value of a key, as a replica or as the primary."""
         record = self.part.store.record(key)
         return None if record is None else record.value

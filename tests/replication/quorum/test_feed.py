@@ -12,7 +12,7 @@ from hypercache.limits import QUORUM_BATCH_BYTES, QUORUM_BATCH_COUNT
 from hypercache.replication.quorum.feed import QuorumFeed, SentChange
 from hypercache.replication.quorum.model.takeover import SETTLED, Epoch, Phase
 from hypercache.replication.quorum.model.views import Acting
-from hypercache.replication.quorum.records import told
+from hypercache.replication.quorum.records import current_record
 from hypercache.slots import slot_of
 from hypercache.testing.quorum.simulation import simulate_data
 from tests.resp.exchange import EngineClient
@@ -22,16 +22,16 @@ from tests.resp.exchange import EngineClient
 def test_changes_from_a_former_epoch_are_not_sent_before_takeover(phase: Phase) -> None:
     store = EngineClient().session.store
     store.put(b"key", b"never acknowledged")
-    epoch = Epoch(1, Acting(6, 6, 1, (1, 2, 3), ()), level=2, until=0.0, now=0.0)
+    epoch = Epoch(1, Acting(6, 6, 1, (1, 2, 3), ()), synced_epoch=2, until=0.0, now=0.0)
     epoch.phase = phase
     sent: list[Any] = []
 
-    def ask(node_id: int, message: Any, sink: Any) -> bool:
+    def request(node_id: int, message: Any, sink: Any) -> bool:
         sent.extend(record.key for record in message.records)
         return True
 
-    primary: Any = SimpleNamespace(epochs={slot_of(b"key"): epoch}, store=store, view=6, ask=ask)
-    primary.told = lambda slot, key, epoch: (SentChange(slot, key, 1, epoch), told(store, key))
+    primary: Any = SimpleNamespace(epochs={slot_of(b"key"): epoch}, store=store, view=6, request=request)
+    primary.current_record = lambda slot, key, epoch: (SentChange(slot, key, 1, epoch), current_record(store, key))
     feed = QuorumFeed(2, primary, limit=10)
     feed.add(slot_of(b"key"), {b"key": COPIED})
     feed.send(0.0)
@@ -45,12 +45,12 @@ def test_returning_primary_does_not_resurrect_overwritten_writes() -> None:
 def told_in_messages(values: dict[bytes, bytes]) -> list[list[bytes]]:
     """Replicate the records and return the keys of each message sent."""
     store = EngineClient().session.store
-    epoch = Epoch(1, Acting(6, 6, 1, (1, 2, 3), ()), level=2, until=0.0, now=0.0)
+    epoch = Epoch(1, Acting(6, 6, 1, (1, 2, 3), ()), synced_epoch=2, until=0.0, now=0.0)
     epoch.phase = Phase.SERVING
     sent: list[list[bytes]] = []
     primary: Any = SimpleNamespace(epochs=dict.fromkeys(map(slot_of, values), epoch), store=store, view=6)
-    primary.ask = lambda node_id, message, sink: not sent.append([record.key for record in message.records])
-    primary.told = lambda slot, key, epoch: (SentChange(slot, key, 1, epoch), told(store, key))
+    primary.request = lambda node_id, message, sink: not sent.append([record.key for record in message.records])
+    primary.current_record = lambda slot, key, epoch: (SentChange(slot, key, 1, epoch), current_record(store, key))
     feed = QuorumFeed(2, primary, limit=10_000)
     for key, value in values.items():
         store.put(key, value)

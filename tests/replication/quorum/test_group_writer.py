@@ -9,7 +9,7 @@ import pytest
 from hypercache.core import COMPILED
 from hypercache.limits import QUORUM_WINDOW_COUNT
 from hypercache.replication.quorum.primary import QuorumPrimary
-from hypercache.replication.quorum.records import PackedWrite, packed_write, told
+from hypercache.replication.quorum.records import PackedWrite, current_record, packed_write
 from hypercache.replication.quorum.replica import QuorumReplica
 from hypercache.resp.replies import OK, bulk
 from hypercache.wire import Status
@@ -30,7 +30,7 @@ def cluster(net: Network) -> Cluster:
 def withhold(primary: QuorumNode, *replicas: QuorumNode) -> list[Any]:
     """Keep the primary's writes from some replicas. Return the list that receives the requests' arguments."""
     withheld: list[Any] = []
-    ask, ids = primary.part.primary.ask, [node.id for node in replicas]
+    ask, ids = primary.part.primary.request, [node.id for node in replicas]
 
     def filtered(node_id: int, message: Any, sink: Any) -> bool:
         if node_id in ids and isinstance(message, (PackedWrite, QuorumWrite)):
@@ -38,7 +38,7 @@ def withhold(primary: QuorumNode, *replicas: QuorumNode) -> list[Any]:
             return True
         return ask(node_id, message, sink)
 
-    primary.part.primary.ask = filtered  # type: ignore[method-assign]
+    primary.part.primary.request = filtered  # type: ignore[method-assign]
     return withheld
 
 
@@ -49,7 +49,7 @@ def test_plain_writes_are_neither_tracked_nor_decoded_singly(cluster: Cluster, m
     client = cluster.primary_of(b"k").client()
     for line in ("mset k 1 {k}2 2", "hset {k}h f v", "expire k 99", "del {k}2"):
         assert not client.run(*line.split()).startswith(b"-")
-    cluster.net.until(lambda: all((node.held(b"k"), node.held(b"{k}2")) == (b"1", None) for node in cluster.nodes))
+    cluster.net.until(lambda: all((node.stored(b"k"), node.stored(b"{k}2")) == (b"1", None) for node in cluster.nodes))
 
 
 def test_a_packed_write_is_a_quorum_write_on_the_wire(cluster: Cluster) -> None:
@@ -59,7 +59,7 @@ def test_a_packed_write_is_a_quorum_write_on_the_wire(cluster: Cluster) -> None:
     keys, store = [b"{k}gone", b"k", b"{k}s"], primary.part.store
     message = packed_write(7, store, keys)
     assert message is not None
-    assert message.encode_frame() == QuorumWrite(7, STORE, tuple(told(store, key) for key in keys)).encode_frame()
+    assert message.encode_frame() == QuorumWrite(7, STORE, tuple(current_record(store, key) for key in keys)).encode_frame()
 
 
 def test_a_read_waits_for_the_group_of_its_key_only(cluster: Cluster) -> None:
@@ -71,7 +71,7 @@ def test_a_read_waits_for_the_group_of_its_key_only(cluster: Cluster) -> None:
     assert other.run("get", "{k}other") == b"$-1\r\n"
     cluster.net.until(lambda: bool(withheld))
     assert (writer.waits, reader.waits) == (True, True)
-    primary.quorum.ask(*withheld[0])
+    primary.quorum.request(*withheld[0])
     cluster.net.until(lambda: not reader.waits)
     assert (writer.replies(), reader.replies()) == (OK, bulk(b"1"))
 
@@ -89,9 +89,9 @@ def test_a_write_completes_if_the_replica_that_got_the_group_stalls(cluster: Clu
     while client.waits:
         assert window or primary.part.primary.pending.count
         while window:
-            primary.quorum.ask(*window.pop(0))
+            primary.quorum.request(*window.pop(0))
         cluster.net.run(0.05)
-    assert (client.replies(), lagging.held(b"k")) == (OK, b"last")
+    assert (client.replies(), lagging.stored(b"k")) == (OK, b"last")
 
 
 def test_a_group_with_a_stamp_from_the_future_is_not_applied_in_part(cluster: Cluster) -> None:
@@ -103,7 +103,7 @@ def test_a_group_with_a_stamp_from_the_future_is_not_applied_in_part(cluster: Cl
     message = packed_write(primary.quorum.version, store, [b"k", b"{k}2"])
     assert message is not None
     assert replica.part.replica.write_packed(primary.id, message).status == Status.RETRY_LATER
-    assert replica.held(b"k") is None
+    assert replica.stored(b"k") is None
 
 
 def test_flush_fails_the_writes_of_a_group_and_leaves_no_tombstone(cluster: Cluster) -> None:

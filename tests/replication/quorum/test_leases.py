@@ -35,15 +35,15 @@ class Log:
         return self.rounds[-1]
 
 
-class Desk:
+class FakeLeaseService:
     def __init__(self) -> None:
         self.clock = Clock()
         self.log = Log()
-        self.desk = LeaseService(self.log, seconds=SECONDS, clock=self.clock)
+        self.service = LeaseService(self.log, seconds=SECONDS, clock=self.clock)
         self.answers: list[LeaseResponse] = []
 
     def ask(self, *, boot: int = 3, applied: int = 7) -> None:
-        answer: Any = self.desk.request(2, boot, applied)
+        answer: Any = self.service.request(2, boot, applied)
         if isinstance(answer, Deferred):
             answer.addCallback(self.answers.append)
         else:
@@ -54,50 +54,50 @@ class Desk:
 
 
 @pytest.fixture
-def desk() -> Desk:
-    return Desk()
+def service() -> FakeLeaseService:
+    return FakeLeaseService()
 
 
-def test_lease_is_granted_after_a_round_that_began_after_the_request(desk: Desk) -> None:
-    desk.ask()
-    assert desk.log.rounds == []
-    desk.clock.advance(0)
-    desk.ask()
-    desk.end_round()
-    assert [answer.lease_ms for answer in desk.answers] == [2000]
+def test_lease_is_granted_after_a_round_that_began_after_the_request(service: FakeLeaseService) -> None:
+    service.ask()
+    assert service.log.rounds == []
+    service.clock.advance(0)
+    service.ask()
+    service.end_round()
+    assert [answer.lease_ms for answer in service.answers] == [2000]
     # The request that arrived mid-round waits for the next round.
-    desk.clock.advance(0)
-    desk.end_round()
-    assert [answer.status for answer in desk.answers] == [Status.SUCCESS] * 2
+    service.clock.advance(0)
+    service.end_round()
+    assert [answer.status for answer in service.answers] == [Status.SUCCESS] * 2
 
 
-def test_node_that_has_not_applied_the_whole_log_gets_no_lease(desk: Desk) -> None:
-    desk.ask(applied=7)
-    desk.clock.advance(0)
+def test_node_that_has_not_applied_the_whole_log_gets_no_lease(service: FakeLeaseService) -> None:
+    service.ask(applied=7)
+    service.clock.advance(0)
     # An entry, committed or not, is appended during the round.
-    desk.log.last_control_index = 8
-    desk.end_round()
-    assert [(answer.status, answer.lease_ms) for answer in desk.answers] == [(Status.RETRY_LATER, 0)]
+    service.log.last_control_index = 8
+    service.end_round()
+    assert [(answer.status, answer.lease_ms) for answer in service.answers] == [(Status.RETRY_LATER, 0)]
 
 
-def test_earlier_boot_gets_no_lease(desk: Desk) -> None:
-    desk.ask(boot=2)
-    desk.clock.advance(0)
-    desk.end_round()
-    assert [answer.lease_ms for answer in desk.answers] == [0]
+def test_earlier_boot_gets_no_lease(service: FakeLeaseService) -> None:
+    service.ask(boot=2)
+    service.clock.advance(0)
+    service.end_round()
+    assert [answer.lease_ms for answer in service.answers] == [0]
 
 
 @pytest.mark.parametrize("when", ["before", "meanwhile", "failed"])
-def test_non_leader_grants_no_lease(desk: Desk, when: str) -> None:
-    desk.log.leads = when != "before"
-    desk.ask()
-    desk.clock.advance(0)
+def test_non_leader_grants_no_lease(service: FakeLeaseService, when: str) -> None:
+    service.log.leads = when != "before"
+    service.ask()
+    service.clock.advance(0)
     if when == "meanwhile":
-        desk.log.leads = False
-        desk.end_round()
+        service.log.leads = False
+        service.end_round()
     elif when == "failed":
-        desk.log.rounds.pop().errback(NotLeaderError(0))
-    assert [(answer.status, answer.error_code) for answer in desk.answers] == [(Status.ERROR, ErrorCode.NOT_LEADER & 0xFF)]
+        service.log.rounds.pop().errback(NotLeaderError(0))
+    assert [(answer.status, answer.error_code) for answer in service.answers] == [(Status.ERROR, ErrorCode.NOT_LEADER & 0xFF)]
 
 
 def entry(kind: int, *, of: int = EntryType.DATA) -> LogEntry:

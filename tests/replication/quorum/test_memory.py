@@ -82,11 +82,11 @@ class Origin:
 
     def __init__(self) -> None:
         self.calls: list[bytes] = []
-        self.held: Deferred[Any] | None = None
+        self.stored: Deferred[Any] | None = None
 
     def load(self, store: str, key: bytes) -> Any:
         self.calls.append(key)
-        return self.held or (None if key.startswith(b"no") else b"of " + key)
+        return self.stored or (None if key.startswith(b"no") else b"of " + key)
 
     def close(self) -> None:
         """Do nothing."""
@@ -107,7 +107,7 @@ def load_into(cluster: Cluster, origin: Origin) -> None:
 
 
 def holders(cluster: Cluster, key: bytes, value: bytes) -> list[QuorumNode]:
-    return [node for node in cluster.nodes if node.clock.alive and node.held(key) == value]
+    return [node for node in cluster.nodes if node.clock.alive and node.stored(key) == value]
 
 
 def test_missing_key_is_loaded_once_and_replicated_before_it_is_returned(cluster: Cluster) -> None:
@@ -134,7 +134,7 @@ def test_missing_key_is_loaded_once_and_replicated_before_it_is_returned(cluster
 def test_loaded_value_does_not_overwrite_a_client_write(cluster: Cluster) -> None:
     origin = Origin()
     load_into(cluster, origin)
-    held = origin.held = Deferred()
+    held = origin.stored = Deferred()
     reader, writer = cluster.nodes[0].client(), cluster.nodes[1].client()
     reader.send("get", "k")
     cluster.net.run(0.1)
@@ -147,7 +147,7 @@ def test_loaded_value_does_not_overwrite_a_client_write(cluster: Cluster) -> Non
 def test_former_primary_discards_a_late_load(cluster: Cluster) -> None:
     origin = Origin()
     load_into(cluster, origin)
-    held = origin.held = Deferred()
+    held = origin.stored = Deferred()
     primary = cluster.primary_of(b"k")
     reader = primary.client()
     reader.send("get", "k")

@@ -32,7 +32,7 @@ def cluster(net: Network) -> Cluster:
 
 
 def is_everywhere(cluster: Cluster, key: bytes, value: bytes) -> bool:
-    return all(node.held(key) == value for node in cluster.nodes if node.clock.alive)
+    return all(node.stored(key) == value for node in cluster.nodes if node.clock.alive)
 
 
 def test_small_change_to_a_large_value_is_replicated_as_a_delta(cluster: Cluster) -> None:

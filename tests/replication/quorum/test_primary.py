@@ -46,7 +46,7 @@ class SlowReplicas:
     def schedule_send(self) -> None:
         """Do nothing, so that requests are sent only on the next tick."""
 
-    def ask(self, node_id: int, message: Any, sink: Callable[[Any], None]) -> bool:
+    def request(self, node_id: int, message: Any, sink: Callable[[Any], None]) -> bool:
         assert isinstance(message, QuorumCompare)
         self.asked += [(node_id, slot) for each in message.slots for slot in slots_of_bytes(each.slots)]
         self.waiting.append((message, sink))
@@ -89,10 +89,10 @@ class Asked:
         node: Any = SlowReplicas()
         self.node = node
         store = Keyspace(origin=1, rng=random.Random(1)).stores["default"]
-        levels = SlotViews()
+        synced = SlotViews()
         for slot in SLOTS:
-            levels.reach(slot, LEVEL)
-        self.primary = QuorumPrimary(node, store, levels, outbox_max=10)
+            synced.reach(slot, LEVEL)
+        self.primary = QuorumPrimary(node, store, synced, outbox_max=10)
         self.primary.begin(SLOTS, Acting(VIEW, VIEW, 1, (1, *REPLICAS)), until=0.0, former=None)
 
     def answer(self, level: int = LEVEL, but: tuple[int, ...] = ()) -> None:

@@ -6,7 +6,7 @@ import random
 
 from hypercache.changes.record_codec import NOTHING, RECORD, TOMBSTONE
 from hypercache.changes.stamps import joined
-from hypercache.replication.quorum.records import digest_of, known, rewrite, stamp_of, take, told
+from hypercache.replication.quorum.records import apply_if_newer, current_record, digest_of, known_keys, rewrite, stamp_of
 from hypercache.slots import slot_of
 from hypercache.store.store import Store
 
@@ -26,19 +26,19 @@ def test_replicated_record_is_identical_at_the_receiver() -> None:
     here, there = store(1), store(2)
     for change in (lambda: here.put(KEY, b"v", here.now_ms + 5), lambda: here.delete(KEY)):
         change()
-        take(there, told(here, KEY))
+        apply_if_newer(there, current_record(here, KEY))
         assert (there.record(KEY), stamp_of(there, KEY)) == (here.record(KEY), stamp_of(here, KEY))
         assert digest_of(there, SLOT) == digest_of(here, SLOT)
-        assert [(each.key, joined(each.hlc, each.origin)) for each in known(there, [SLOT])] == [(KEY, stamp_of(here, KEY))]
+        assert [(each.key, joined(each.hlc, each.origin)) for each in known_keys(there, [SLOT])] == [(KEY, stamp_of(here, KEY))]
 
 
 def test_kind_distinguishes_records_tombstones_and_missing_keys() -> None:
     here = store()
-    assert told(here, KEY).kind == NOTHING
+    assert current_record(here, KEY).kind == NOTHING
     here.put(KEY, b"v")
-    assert told(here, KEY).kind == RECORD
+    assert current_record(here, KEY).kind == RECORD
     here.delete(KEY)
-    assert told(here, KEY).kind == TOMBSTONE
+    assert current_record(here, KEY).kind == TOMBSTONE
 
 
 def test_tombstone_changes_the_digest() -> None:
@@ -55,7 +55,7 @@ def test_rewritten_record_is_newer_than_the_one_it_replaces() -> None:
     there.advance(there.now_ms + 60_000)
     there.put(KEY, b"theirs")
     above = stamp_of(there, KEY)
-    assert rewrite(here, KEY, told(here, KEY), above) > above
+    assert rewrite(here, KEY, current_record(here, KEY), above) > above
     assert here.peek(KEY) == b"mine"
-    rewrite(here, KEY, told(store(), KEY), stamp_of(here, KEY))
+    rewrite(here, KEY, current_record(store(), KEY), stamp_of(here, KEY))
     assert (here.peek(KEY), here.tombstone(KEY) > above) == (None, True)

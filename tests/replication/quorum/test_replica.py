@@ -49,12 +49,12 @@ class Node:
     def call_later(self, function: Callable[..., None], *arguments: Any) -> None:
         function(*arguments)
 
-    def ask(self, node_id: int, message: Any, sink: Callable[[Any], None]) -> bool:
+    def request(self, node_id: int, message: Any, sink: Callable[[Any], None]) -> bool:
         assert node_id == PRIMARY
         self.asked.append((message, sink))
         return True
 
-    def tell(self, node_id: int, message: Any) -> None:
+    def notify(self, node_id: int, message: Any) -> None:
         self.told.append(message)
 
 

@@ -39,7 +39,7 @@ def whole(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 
 def kept_by(cluster: Cluster, key: bytes, value: bytes) -> int:
     """Return how many nodes hold a value."""
-    return sum(node.clock.alive and node.held(key) == value for node in cluster.nodes)
+    return sum(node.clock.alive and node.stored(key) == value for node in cluster.nodes)
 
 
 def test_new_store_serves_every_key_through_every_node(whole: Cluster) -> None:
@@ -64,7 +64,7 @@ def test_a_write_is_answered_when_a_majority_has_it(cluster: Cluster) -> None:
     one, other = cluster.others(primary)
     cluster.net.cut(primary, other)
     assert primary.client().run("set", "k", "v") == b"+OK\r\n"
-    assert (one.held(b"k"), other.held(b"k")) == (b"v", None)
+    assert (one.stored(b"k"), other.stored(b"k")) == (b"v", None)
 
 
 def test_write_without_a_majority_blocks_its_reply_and_reads_of_its_key(cluster: Cluster) -> None:
@@ -91,7 +91,7 @@ def test_timed_out_write_gets_unknown_and_read_gets_tryagain(cluster: Cluster) -
     assert writer.replies() == b""
     assert writer.session.withheld_error.startswith("UNKNOWN ")
     assert reader.replies().startswith(b"-TRYAGAIN")
-    assert primary.held(b"k") == b"new"
+    assert primary.stored(b"k") == b"new"
     cluster.net.heal()
     cluster.settle()
     cluster.served()
@@ -191,23 +191,23 @@ def test_restarted_replica_counts_only_after_it_has_caught_up(cluster: Cluster) 
     keys = [b"key:%d" % number for number in range(60)]
     cluster.net.until(lambda: STORE in again.quorum.stores, 20)
     part = again.part
-    assert not any(part.levels.level(slot) for slot in map(slot_of, keys))
-    while not all(part.levels.level(slot) for slot in map(slot_of, keys)):
+    assert not any(part.synced.epoch_of(slot) for slot in map(slot_of, keys))
+    while not all(part.synced.epoch_of(slot) for slot in map(slot_of, keys)):
         cluster.net.run(0.01)
         for number, key in enumerate(keys):
             # A slot is in sync only once it has all its records.
-            assert not part.levels.level(slot_of(key)) or again.held(key) == b"%d" % number
+            assert not part.synced.epoch_of(slot_of(key)) or again.stored(key) == b"%d" % number
     cluster.settle()
     cluster.served()
-    assert all(part.levels.level(slot) for slot in range(SLOTS))
-    assert [again.held(b"key:%d" % number) for number in range(60)] == [b"%d" % number for number in range(60)]
+    assert all(part.synced.epoch_of(slot) for slot in range(SLOTS))
+    assert [again.stored(b"key:%d" % number) for number in range(60)] == [b"%d" % number for number in range(60)]
 
 
 def test_slot_lost_by_a_majority_is_served_only_by_its_surviving_primary(cluster: Cluster) -> None:
     client = cluster.nodes[0].client()
     mine = next(b"m%d" % number for number in range(100) if cluster.primary_of(b"m%d" % number) is cluster.nodes[0])
-    theirs = next(b"t%d" % number for number in range(100) if cluster.primary_of(b"t%d" % number) is cluster.nodes[1])
-    for key in (mine, theirs):
+    remote = next(b"t%d" % number for number in range(100) if cluster.primary_of(b"t%d" % number) is cluster.nodes[1])
+    for key in (mine, remote):
         assert client.run("set", key, "v") == b"+OK\r\n"
     served = sum(cluster.nodes[0].part.primary.owned)
     for number in (2, 3):
@@ -221,8 +221,8 @@ def test_slot_lost_by_a_majority_is_served_only_by_its_surviving_primary(cluster
     assert cluster.nodes[1].client().run("get", mine) == b"$1\r\nv\r\n"
     for node in cluster.nodes:
         # Every node's error names the recovery command.
-        refused = node.client().run("get", theirs)
-        assert refused.startswith(b"-CLUSTERDOWN 2 of the 3 replicas of hash slot %d have started again" % slot_of(theirs))
+        refused = node.client().run("get", remote)
+        assert refused.startswith(b"-CLUSTERDOWN 2 of the 3 replicas of hash slot %d have started again" % slot_of(remote))
         assert refused.endswith(b"HYPERCACHE.STORE RECOVER sure ACCEPT-LOSS\r\n")
 
 
@@ -285,14 +285,14 @@ def test_expiry_is_a_write_of_the_primary(cluster: Cluster) -> None:
     cluster.net.run(0.2)
     # No reader sees the key gone before the deletion is replicated, and no replica drops it independently.
     assert reader.replies() == b""
-    assert [other.held(b"k") for other in cluster.others(primary)] == [b"v", b"v"]
+    assert [other.stored(b"k") for other in cluster.others(primary)] == [b"v", b"v"]
 
 
 def test_keys_expire_on_all_nodes_without_being_read(whole: Cluster) -> None:
     client = whole.nodes[0].client()
     for number in range(20):
         assert client.run("set", f"key:{number}", number, "px", 300) == b"+OK\r\n"
-    whole.net.until(lambda: not any(node.held(b"key:%d" % number) for node in whole.nodes for number in range(20)))
+    whole.net.until(lambda: not any(node.stored(b"key:%d" % number) for node in whole.nodes for number in range(20)))
     assert client.run("get", "key:3") == b"$-1\r\n"
 
 
@@ -314,7 +314,7 @@ def test_joining_node_has_all_data_before_it_enters_the_ring(cluster: Cluster) -
     for number in range(written):
         key = b"key:%d" % number
         # Each key is already present on its primary.
-        assert cluster.primary_of(key).held(key) == b"%d" % number
+        assert cluster.primary_of(key).stored(key) == b"%d" % number
         assert kept_by(cluster, key, b"%d" % number) >= 2
     assert 0 < sum(newcomer.part.primary.owned) < SLOTS
 
@@ -386,7 +386,7 @@ def test_node_that_missed_a_flush_resurrects_no_keys(cluster: Cluster) -> None:
     cluster.settle()
     cluster.served()
     assert away.client().run("keys", "*") == b"*1\r\n$5\r\nkey:5\r\n"
-    assert not any(node.held(b"key:3") for node in cluster.nodes)
+    assert not any(node.stored(b"key:3") for node in cluster.nodes)
 
 
 def test_replicated_write_without_a_view_is_rejected(whole: Cluster) -> None:
@@ -395,14 +395,14 @@ def test_replicated_write_without_a_view_is_rejected(whole: Cluster) -> None:
     message = ReplicateData(1, 0, STORE, b"other", b"v")
     stamp = one.part.store.next_stamp()
     assert one.applier.apply(message, Extension(stamp=stamp), one.now_ms(), member=True) == NOT_A_MEMBER
-    assert one.held(b"other") is None
+    assert one.stored(b"other") is None
 
 
 @pytest.mark.parametrize(("slots", "digests"), [(b"\0\1\0\2", 1), (b"\0\1", 2), (b"\x40\0", 1), (b"\xff\xff", 1)])
 def test_invalid_slots_and_mismatched_digest_counts_are_rejected(whole: Cluster, slots: bytes, digests: int) -> None:
     one, other = whole.nodes[:2]
     message = QuorumCompare(one.quorum.version, STORE, (ComparedSlots(0, False, slots, bytes(8 * digests)),))
-    refused = one.quorum.take("compare", other.id, message)
+    refused = one.quorum.handle("compare", other.id, message)
     assert isinstance(refused, GenericError)
     assert refused.error_code == ErrorCode.MALFORMED_MESSAGE
 
@@ -422,7 +422,7 @@ def test_request_is_answered_only_under_the_sender_ring_version(whole: Cluster) 
     version = one.quorum.version
 
     def asked(view: int) -> Any:
-        return one.quorum.take("compare", other.id, QuorumCompare(view, STORE, (ComparedSlots(0, False, b"\0\1", bytes(8)),)))
+        return one.quorum.handle("compare", other.id, QuorumCompare(view, STORE, (ComparedSlots(0, False, b"\0\1", bytes(8)),)))
 
     assert isinstance(asked(version), QuorumCompared)
     refused = asked(version - 1)
@@ -447,7 +447,7 @@ def test_request_is_answered_only_under_the_sender_ring_version(whole: Cluster) 
 def test_multi_key_command_is_replicated_atomically(cluster: Cluster) -> None:
     home = cluster.primary_of(b"{t}")
     told: list[tuple[int, dict[bytes, bytes]]] = []
-    ask = home.part.primary.ask
+    ask = home.part.primary.request
 
     def asked(node_id: int, message: Any, sink: Any) -> bool:
         write = message.unpacked() if isinstance(message, PackedWrite) else message
@@ -455,7 +455,7 @@ def test_multi_key_command_is_replicated_atomically(cluster: Cluster) -> None:
             told.append((node_id, {record.key: record.value for record in write.records}))
         return bool(ask(node_id, message, sink))
 
-    home.part.primary.ask = asked
+    home.part.primary.request = asked
     writers = [home.client() for _ in range(20)]
     names = [b"{t}%d" % number for number in range(700)]
     for number, writer in enumerate(writers):

@@ -26,13 +26,13 @@ Held = tuple[bytes, int] | None
 
 
 def holding(origin: int, level: int, held: Held) -> tuple[Keyspace, SlotViews]:
-    keyspace, levels = Keyspace(origin=origin, rng=random.Random(1)), SlotViews()
+    keyspace, synced = Keyspace(origin=origin, rng=random.Random(1)), SlotViews()
     store = keyspace.stores["default"]
     store.dirty, store.expires_alone = {}, False
     if held is not None:
         store.apply_put(KEY, held[0], 0, make_stamp(held[1], 9))
-    levels.reach(SLOT, level)
-    return keyspace, levels
+    synced.reach(SLOT, level)
+    return keyspace, synced
 
 
 def taken_over(own: Held, first: Held, second: Held) -> bytes | None:
@@ -40,13 +40,13 @@ def taken_over(own: Held, first: Held, second: Held) -> bytes | None:
     asked: list[tuple[int, Any, Any]] = []
     node: Any = SimpleNamespace(own_id=1, version=VIEW, keeping=NoPersistence(), seconds=lambda: 0.0, schedule_send=lambda: None)
     node.is_linked = lambda node_id: node_id in replicas
-    node.ask = lambda *question: not asked.append(question)
+    node.request = lambda *question: not asked.append(question)
     replicas = {}
     for node_id, held in ((2, first), (3, second)):
-        keyspace, levels = holding(node_id, 5, held)
-        replicas[node_id] = QuorumReplica(node, keyspace, keyspace.stores["default"], levels)
-    keyspace, levels = holding(1, 2, own)
-    primary = QuorumPrimary(node, keyspace.stores["default"], levels, outbox_max=10)
+        keyspace, synced = holding(node_id, 5, held)
+        replicas[node_id] = QuorumReplica(node, keyspace, keyspace.stores["default"], synced)
+    keyspace, synced = holding(1, 2, own)
+    primary = QuorumPrimary(node, keyspace.stores["default"], synced, outbox_max=10)
     primary.begin([SLOT], Acting(VIEW, VIEW, 1, (1, 2, 3, 4, 5)), until=9.0, former=None)
     primary.send()
     while asked:

@@ -49,9 +49,9 @@ def test_a_prompt_is_never_sent_again(answer: ReplicateResponse) -> None:
     source.feed.prompt()
     assert prompts(source) == [PROMPT]
     source.answer(1)
-    source.feed.answered(NUMBER, answer, 0)
+    source.feed.on_response(NUMBER, answer, 0)
     assert source.feed.is_in_sync
-    assert not source.feed.setbacks
+    assert not source.feed.failures
 
 
 def test_a_base_peer_gets_no_prompt() -> None:

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from hypercache.changes.journal import take_changes
+from hypercache.changes.journal import drain_journal
 from hypercache.changes.outbox import Change
 from hypercache.changes.record_codec import RECORD, TOMBSTONE
 from hypercache.limits import (
@@ -60,7 +60,7 @@ class Source:
             self.feed.emptied(store.name, store.keys(), Change(0, store.next_stamp(), store.floor))
 
     def drain(self) -> None:
-        self.feed.changed("default", *take_changes(self.store))
+        self.feed.changed("default", *drain_journal(self.store))
 
     def produce(self, now_ms: int = NOW_MS) -> list[Any]:
         """Return (operation, key, value, ttl in ms, stamp, follows) for each message sent."""
@@ -75,7 +75,7 @@ class Source:
 
     def answer(self, count: int, answer: Any = DONE, now_ms: int = NOW_MS) -> None:
         for _ in range(count):
-            self.feed.answered(self._unanswered.popleft(), answer, now_ms)
+            self.feed.on_response(self._unanswered.popleft(), answer, now_ms)
 
 
 def told(event: Any) -> tuple[int, bytes, bytes, int, int, int]:

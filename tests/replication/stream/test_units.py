@@ -120,7 +120,7 @@ def test_a_missing_base_fails_the_whole_unit_and_those_after_it(net: Network) ->
     pair.store().put(b"copy of count", b"1")
     pair.commit()
     pair.assert_atomic()
-    assert pair.feed.setbacks == 1
+    assert pair.feed.failures == 1
 
 
 def test_a_small_change_to_a_large_value_stays_a_delta(net: Network) -> None:

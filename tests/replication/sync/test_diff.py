@@ -125,10 +125,10 @@ def test_backfill_completes_once_when_fully_acked() -> None:
     for _ in range(2):
         owed.keys.popleft()
         owed.sent(100)
-    owed.answered(taken=True)
+    owed.on_response(accepted=True)
     assert not ended
-    owed.answered(taken=True)
-    owed.give_up()
+    owed.on_response(accepted=True)
+    owed.abort()
     assert ended == [(2, True)]
     assert owed.sent_bytes == 200
 

@@ -4,8 +4,8 @@ from hypercache.replication.sync.pulls import Pulls, batch, later
 
 
 def test_record_is_sent_if_the_peer_lacks_it_or_has_an_older_one():
-    ours = {"lacking": 5, "earlier": 5, "same": 5, "later": 5}
-    assert later(ours, {"earlier": 4, "same": 5, "later": 6, "theirs": 1}) == ["lacking", "earlier"]
+    local = {"lacking": 5, "earlier": 5, "same": 5, "later": 5}
+    assert later(local, {"earlier": 4, "same": 5, "later": 6, "remote": 1}) == ["lacking", "earlier"]
 
 
 def test_records_at_or_below_the_floor_are_not_sent():

@@ -19,24 +19,24 @@ class SlotQuorum:
     Attributes:
         active: the slot's replicas. A majority of them must have each change.
         planned: the replicas of the pending plan, once a majority of them is also required; empty until then.
-        level: the nodes that are in sync with the primary's epoch. Only these count.
+        in_sync: the nodes that are in sync with the primary's epoch. Only these count.
     """
 
-    __slots__ = ("active", "level", "planned")
+    __slots__ = ("active", "in_sync", "planned")
 
     def __init__(self, active: tuple[int, ...], planned: tuple[int, ...] = ()) -> None:
         self.active = active
         self.planned = planned
-        self.level: set[int] = set()
+        self.in_sync: set[int] = set()
 
-    def reached(self, held: Mapping[int, int]) -> int:
-        """Return the latest stamp that all required majorities have, or 0. ``held`` is each node's latest acknowledged stamp."""
-        stamp = self._reached_by(self.active, held)
-        return min(stamp, self._reached_by(self.planned, held)) if self.planned else stamp
+    def reached(self, acks: Mapping[int, int]) -> int:
+        """Return the latest stamp that all required majorities have, or 0. ``acks`` is each node's latest acknowledged stamp."""
+        stamp = self._reached_by(self.active, acks)
+        return min(stamp, self._reached_by(self.planned, acks)) if self.planned else stamp
 
-    def _reached_by(self, nodes: tuple[int, ...], held: Mapping[int, int]) -> int:
-        level = self.level
-        stamps = sorted([stamp for node, stamp in held.items() if node in nodes and node in level], reverse=True)
+    def _reached_by(self, nodes: tuple[int, ...], acks: Mapping[int, int]) -> int:
+        in_sync = self.in_sync
+        stamps = sorted([stamp for node, stamp in acks.items() if node in nodes and node in in_sync], reverse=True)
         needed = len(nodes) // 2
         return stamps[needed] if len(stamps) > needed else 0
 
@@ -60,10 +60,10 @@ class Overdue(msgspec.Struct, frozen=True):
 
 
 class _Waiter:
-    __slots__ = ("deadline", "left", "place", "token", "wrote")
+    __slots__ = ("deadline", "left", "sequence", "token", "wrote")
 
     def __init__(self, sequence: int, token: object, deadline: float, *, wrote: bool) -> None:
-        self.place = sequence
+        self.sequence = sequence
         self.token = token
         self.deadline = deadline
         self.wrote = wrote
@@ -74,11 +74,11 @@ class _Waiter:
 class _Entry:
     """A key whose latest change has not reached a majority yet."""
 
-    __slots__ = ("held", "stamp", "waiting")
+    __slots__ = ("acks", "stamp", "waiting")
 
     def __init__(self) -> None:
         self.stamp = 0
-        self.held: dict[int, int] = {}
+        self.acks: dict[int, int] = {}
         # (stamp that must reach a majority, waiter), ordered by stamp.
         self.waiting: deque[tuple[int, _Waiter]] = deque()
 
@@ -91,21 +91,21 @@ class WriteGroup:
     Attributes:
         keys: the keys.
         quorums: the distinct quorums of their slots. Empty while more keys may be added.
-        held: 1 for each node that has all the changes.
+        acks: 1 for each node that has all the changes.
     """
 
-    __slots__ = ("held", "keys", "quorums", "waiting")
+    __slots__ = ("acks", "keys", "quorums", "waiting")
 
     def __init__(self) -> None:
         self.keys: set[bytes] = set()
         self.quorums: list[SlotQuorum] = []
-        self.held: dict[int, int] = {}
+        self.acks: dict[int, int] = {}
         # Each waiter, and all the keys that it waits for.
         self.waiting: list[tuple[_Waiter, Collection[bytes]]] = []
 
-    def is_reached_by(self, held: Mapping[int, int]) -> bool:
+    def is_reached_by(self, acks: Mapping[int, int]) -> bool:
         """Return True if these nodes are a majority for every key."""
-        return bool(self.quorums) and all(quorum.reached(held) for quorum in self.quorums)
+        return bool(self.quorums) and all(quorum.reached(acks) for quorum in self.quorums)
 
 
 class PendingWrites:
@@ -126,7 +126,7 @@ class PendingWrites:
         self._quorums: dict[int, SlotQuorum] = {}
         # Keyed by sequence number, which is also the order of their deadlines.
         self._waiters: OrderedDict[int, _Waiter] = OrderedDict()
-        self._places = 0
+        self._sequence = 0
         self.groups: dict[WriteGroup, None] = {}  # the groups that have not reached their majorities
         self.count = 0
 
@@ -161,8 +161,8 @@ class PendingWrites:
         self._quorums.pop(slot, None)
         entries = self._slots.pop(slot, {})
         self.count -= len(entries)
-        sequences = {waiter.place for entry in entries.values() for _, waiter in entry.waiting if waiter.left}
-        return [self._give_up(sequence) for sequence in sorted(sequences)]
+        sequences = {waiter.sequence for entry in entries.values() for _, waiter in entry.waiting if waiter.left}
+        return [self._time_out(sequence) for sequence in sorted(sequences)]
 
     def recount(self, slot: int) -> list[object]:
         """Re-evaluate a slot after its replica lists or in-sync nodes changed. Returns the tokens of released waiters."""
@@ -175,14 +175,14 @@ class PendingWrites:
 
     # Changes
 
-    def write(self, slot: int, key: bytes, stamp: int, *, held: bool = True) -> list[object]:
+    def write(self, slot: int, key: bytes, stamp: int, *, is_durable: bool = True) -> list[object]:
         """Add a local change, or a restamped record. Returns released waiters, which only happens with a single replica.
 
         Args:
             slot: the key's slot, which must be open.
             key: the key.
             stamp: the change's stamp.
-            held: whether the change is already durable here. If not, `acknowledged` is called for this node later.
+            is_durable: whether the change is already durable here. If not, `acknowledged` is called for this node later.
         """
         entries = self._slots.get(slot)
         if entries is None:
@@ -192,10 +192,10 @@ class PendingWrites:
             entry = entries[key] = _Entry()
             self.count += 1
         entry.stamp = stamp
-        if held:
-            entry.held[self._me] = stamp
+        if is_durable:
+            entry.acks[self._me] = stamp
         quorum = self._quorums[slot]
-        if not held or len(quorum.active) > 1 or quorum.planned:
+        if not is_durable or len(quorum.active) > 1 or quorum.planned:
             return []
         done: list[_Waiter] = []
         self._settle(slot, key, quorum, done)
@@ -212,9 +212,9 @@ class PendingWrites:
         """
         entries = self._slots.get(slot)
         entry = entries.get(key) if entries is not None else None
-        if entry is None or stamp <= entry.held.get(node, 0):
+        if entry is None or stamp <= entry.acks.get(node, 0):
             return []
-        entry.held[node] = stamp
+        entry.acks[node] = stamp
         done: list[_Waiter] = []
         self._settle(slot, key, self._quorums[slot], done)
         return _in_order(done)
@@ -239,8 +239,8 @@ class PendingWrites:
 
     def group_acknowledged(self, group: WriteGroup, node: int) -> list[object]:
         """Record that a node holds all changes of a group. Returns the tokens of released waiters."""
-        group.held[node] = 1
-        if group not in self.groups or not group.is_reached_by(group.held):
+        group.acks[node] = 1
+        if group not in self.groups or not group.is_reached_by(group.acks):
             return []
         return self._end_group(group)
 
@@ -256,8 +256,8 @@ class PendingWrites:
         """Drop all groups, because the store is gone. Returns the replies that waited for them."""
         groups, self.groups = self.groups, {}
         self.count -= sum(len(group.keys) for group in groups)
-        sequences = {waiter.place for group in groups for waiter, _ in group.waiting if waiter.left}
-        return [self._give_up(sequence) for sequence in sorted(sequences)]
+        sequences = {waiter.sequence for group in groups for waiter, _ in group.waiting if waiter.left}
+        return [self._time_out(sequence) for sequence in sorted(sequences)]
 
     def _end_group(self, group: WriteGroup) -> list[object]:
         del self.groups[group]
@@ -281,8 +281,8 @@ class PendingWrites:
             names: the same keys without their slots, for the groups. ``keys`` is not read if all changes are in groups.
             wrote: whether the command changed anything.
         """
-        self._places += 1
-        waiter = _Waiter(self._places, token, deadline, wrote=wrote)
+        self._sequence += 1
+        waiter = _Waiter(self._sequence, token, deadline, wrote=wrote)
         if self._slots:
             self._attach(waiter, keys)
         for group in self.groups:
@@ -290,7 +290,7 @@ class PendingWrites:
                 waiter.left += 1
                 group.waiting.append((waiter, names))
         if waiter.left:
-            self._waiters[waiter.place] = waiter
+            self._waiters[waiter.sequence] = waiter
         return waiter.left > 0
 
     def overdue(self, now: float) -> list[Overdue]:
@@ -300,7 +300,7 @@ class PendingWrites:
             if waiter.deadline > now:
                 break
             sequences.append(sequence)
-        return [self._give_up(sequence) for sequence in sequences]
+        return [self._time_out(sequence) for sequence in sequences]
 
     # Internals
 
@@ -321,10 +321,10 @@ class PendingWrites:
         if waiter.left:
             waiter.left -= 1
             if not waiter.left:
-                del self._waiters[waiter.place]
+                del self._waiters[waiter.sequence]
                 done.append(waiter)
 
-    def _give_up(self, sequence: int) -> Overdue:
+    def _time_out(self, sequence: int) -> Overdue:
         waiter = self._waiters.pop(sequence)
         waiter.left = 0
         return Overdue(waiter.token, waiter.wrote)
@@ -332,7 +332,7 @@ class PendingWrites:
     def _settle(self, slot: int, key: bytes, quorum: SlotQuorum, done: list[_Waiter]) -> None:
         """Release the waiters whose change has reached the required majorities."""
         entry = self._slots[slot][key]
-        reached = quorum.reached(entry.held)
+        reached = quorum.reached(entry.acks)
         waiting = entry.waiting
         while waiting and waiting[0][0] <= reached:
             self._count_down(waiting.popleft()[1], done)
@@ -347,5 +347,5 @@ class PendingWrites:
 def _in_order(done: list[_Waiter]) -> list[object]:
     """Return the tokens in the order in which they began to wait."""
     if len(done) > 1:
-        done.sort(key=lambda waiter: waiter.place)
+        done.sort(key=lambda waiter: waiter.sequence)
     return [waiter.token for waiter in done]

@@ -23,7 +23,7 @@ class Phase(IntEnum):
 
     GATHERING = 1
     """Probing the replicas. A replica that responds knows of this primary and rejects former ones."""
-    TAKING = 2
+    PULLING = 2
     """Pulling missing records from replicas."""
     WAITING = 3
     """Data is complete. Waiting for the leases of former primaries to end."""
@@ -51,26 +51,26 @@ class Probe(msgspec.Struct, frozen=True):
     attempt: int
 
 
-class Take(msgspec.Struct, frozen=True):
-    """Effect: pull the slot from a replica, then call `Epoch.taken`.
+class Pull(msgspec.Struct, frozen=True):
+    """Effect: pull the slot from a replica, then call `Epoch.pulled`.
 
     Attributes:
         node: the replica.
-        level: the synced epoch that the replica must still have when it is read.
-        whole: the local data is from an older epoch and loses regardless of stamps: a key that is later here, or exists only here,
-            is rewritten to the replica's state. Otherwise the later stamp of each key wins.
+        synced_epoch: the synced epoch that the replica must still have when it is read.
+        overwrite: the local data is from an older epoch and loses regardless of stamps: a key that is later here, or exists only
+            here, is rewritten to the replica's state. Otherwise the later stamp of each key wins.
     """
 
     node: int
-    level: int
-    whole: bool
+    synced_epoch: int
+    overwrite: bool
 
 
 class Settle(msgspec.Struct, frozen=True):
     """Effect: this node's data now defines the epoch. Mark it in sync in `SlotViews`.
 
-    Then call `Epoch.heard` for this node as for any other: immediately or, if the node waits for the disk, once the data is
-    durable.
+    Then call `Epoch.record_synced_epoch` for this node as for any other: immediately or, if the node waits for the disk,
+    once the data is durable.
     """
 
 
@@ -98,13 +98,13 @@ class Ready(msgspec.Struct, frozen=True):
     view: int
 
 
-Effect = Probe | Take | Settle | Serve | Pause | Confirm | Ready
+Effect = Probe | Pull | Settle | Serve | Pause | Confirm | Ready
 
 
-class _Answer(msgspec.Struct, frozen=True):
+class _Response(msgspec.Struct, frozen=True):
     """A replica's response to a probe."""
 
-    level: int
+    synced_epoch: int
     equal: bool
 
 
@@ -113,7 +113,7 @@ class Epoch:
 
     Args:
         acting: the slot's primary and replicas in this epoch.
-        level: the synced epoch of this node's records; 0 if they prove nothing.
+        synced_epoch: the synced epoch of this node's records; 0 if they prove nothing.
         until: when all leases of former primaries have ended (`leases.successor_wait`), in seconds.
         now: the current time, in seconds.
         former: the former primary and its epoch, if it can confirm that it has stepped down; otherwise None.
@@ -124,7 +124,7 @@ class Epoch:
         quorum: the nodes whose acknowledgements count.
         phase: the current phase.
         ready: the view for which `Ready` was emitted; 0 for none.
-        life: an identity token that all forks share (`fork`).
+        token: an identity token that all forks share (`fork`).
     """
 
     def __init__(
@@ -132,7 +132,7 @@ class Epoch:
         me: int,
         acting: Acting,
         *,
-        level: int,
+        synced_epoch: int,
         until: float,
         now: float,
         former: tuple[int, int] | None = None,
@@ -142,16 +142,16 @@ class Epoch:
         self.quorum = SlotQuorum(acting.active)
         self.phase = Phase.GATHERING
         self.ready = 0
-        self.life = object()
+        self.token = object()
         self._me = me
-        self._level = level
+        self._synced_epoch = synced_epoch
         self._until = until
         self._former = former
         self._retry = retry
         self._now = self._requested_at = now
         self._attempt = 1
-        self._answers: dict[int, _Answer] = {}
-        self._takes: list[Take] = []
+        self._responses: dict[int, _Response] = {}
+        self._planned_pulls: list[Pull] = []
         # Nodes that have all the data that was here when a majority of the planned nodes was first in sync.
         self._confirmed: set[int] = set()
 
@@ -165,16 +165,16 @@ class Epoch:
         """Number of replicas without a synced epoch if the rest are no majority, so that a loss must be accepted; else 0."""
         if self.phase is not Phase.GATHERING:
             return 0
-        count = sum(not answer.level for answer in self._answers.values()) + (not self._level)
+        count = sum(not response.synced_epoch for response in self._responses.values()) + (not self._synced_epoch)
         return count if 2 * (len(self.acting.active) - count) <= len(self.acting.active) else 0
 
     def fork(self) -> Epoch:
         """Return an independent copy, for slots whose state diverges from the others'."""
         other = copy(self)
         other.quorum = SlotQuorum(self.quorum.active, self.quorum.planned)
-        other.quorum.level.update(self.quorum.level)
-        other._answers = self._answers.copy()
-        other._takes = self._takes.copy()
+        other.quorum.in_sync.update(self.quorum.in_sync)
+        other._responses = self._responses.copy()
+        other._planned_pulls = self._planned_pulls.copy()
         other._confirmed = self._confirmed.copy()
         return other
 
@@ -190,57 +190,57 @@ class Epoch:
 
     # Events
 
-    def answered(self, node: int, attempt: int, level: int, now: float, *, equal: bool) -> list[Effect]:
+    def on_probe_response(self, node: int, attempt: int, synced_epoch: int, now: float, *, equal: bool) -> list[Effect]:
         """Handle the response to a probe.
 
         Args:
             node: the replica.
             attempt: the probe's attempt number.
-            level: the replica's synced epoch.
+            synced_epoch: the replica's synced epoch.
             now: the current time, in seconds.
             equal: whether its data equals this node's at the time of the probe.
         """
         self._now = now
-        if self._former == (node, level):
+        if self._former == (node, synced_epoch):
             # The former primary has stepped down, and it had waited out earlier leases before settling its own epoch.
             self._until = 0.0
             if self.phase is Phase.WAITING:
                 return self._settle()
         if self.phase is Phase.GATHERING:
             if node in self.acting.active and attempt == self._attempt:
-                self._answers[node] = _Answer(level, equal)
+                self._responses[node] = _Response(synced_epoch, equal)
             return self._gathered()
-        return self.heard(node, level)
+        return self.record_synced_epoch(node, synced_epoch)
 
-    def taken(self, node: int, now: float) -> list[Effect]:
-        """Record that the records requested by `Take` have been applied."""
-        if self.phase is not Phase.TAKING or self._takes[0].node != node:
+    def pulled(self, node: int, now: float) -> list[Effect]:
+        """Record that the records requested by `Pull` have been applied."""
+        if self.phase is not Phase.PULLING or self._planned_pulls[0].node != node:
             return []
         self._now = self._requested_at = now
-        self._takes.pop(0)
-        return self._take_next()
+        self._planned_pulls.pop(0)
+        return self._pull_next()
 
-    def heard(self, node: int, level: int) -> list[Effect]:
+    def record_synced_epoch(self, node: int, synced_epoch: int) -> list[Effect]:
         """Record a node's synced epoch from any response. Its acknowledgements count while that is this epoch.
 
-        The caller must call `PendingWrites.recount` if `quorum.level` has changed.
+        The caller must call `PendingWrites.recount` if `quorum.synced_epoch` has changed.
         """
         quorum = self.quorum
         if self.phase not in SETTLED:
             return []
-        if level != self.acting.epoch:
+        if synced_epoch != self.acting.epoch:
             # The node has restarted and can no longer prove what it holds.
-            quorum.level.discard(node)
+            quorum.in_sync.discard(node)
             self._confirmed.discard(node)
             return []
-        if node in quorum.level or node not in self.acting.nodes:
+        if node in quorum.in_sync or node not in self.acting.nodes:
             return []
-        quorum.level.add(node)
+        quorum.in_sync.add(node)
         return self._progress(node)
 
     def confirmed(self, node: int) -> list[Effect]:
         """Record that a node has, without restarting, received all data that was here when `Confirm` was emitted."""
-        if not self.quorum.planned or node not in self.quorum.level:
+        if not self.quorum.planned or node not in self.quorum.in_sync:
             return []
         self._confirmed.add(node)
         return self._report()
@@ -251,7 +251,7 @@ class Epoch:
         before, self.acting = self.acting, acting
         quorum = self.quorum
         quorum.active = acting.active
-        quorum.level.intersection_update(acting.nodes)
+        quorum.in_sync.intersection_update(acting.nodes)
         if acting.planned != before.planned:
             quorum.planned = ()
             self._confirmed.clear()
@@ -272,7 +272,7 @@ class Epoch:
         if now - self._requested_at < self._retry:
             return []
         self._requested_at = now
-        if self.phase is Phase.TAKING:
+        if self.phase is Phase.PULLING:
             # The source may be down. Start again with the replicas that respond.
             return self._begin_again()
         return list(self._probes())
@@ -281,26 +281,26 @@ class Epoch:
 
     @property
     def _is_in_sync(self) -> bool:
-        return is_majority(self.quorum.level, self.acting.active)
+        return is_majority(self.quorum.in_sync, self.acting.active)
 
     def _probes(self) -> list[Probe]:
         """Return probes for the nodes whose response is still needed in this phase."""
         if self.phase is Phase.GATHERING:
             return [
-                Probe(node, False, self._attempt) for node in self.acting.active if node != self._me and node not in self._answers
+                Probe(node, False, self._attempt) for node in self.acting.active if node != self._me and node not in self._responses
             ]
         if self.phase in SETTLED:
-            level = self.quorum.level
-            return [Probe(node, True, self._attempt) for node in self.acting.nodes if node != self._me and node not in level]
+            in_sync = self.quorum.in_sync
+            return [Probe(node, True, self._attempt) for node in self.acting.nodes if node != self._me and node not in in_sync]
         if self.phase is Phase.WAITING and self._until and self._former is not None:
             return [Probe(self._former[0], False, self._attempt)]
         return []
 
     def _begin_again(self) -> list[Effect]:
         self.phase = Phase.GATHERING
-        self._takes.clear()
+        self._planned_pulls.clear()
         # The responses refer to local data that has changed since.
-        self._answers.clear()
+        self._responses.clear()
         self._attempt += 1
         return [*self._probes(), *self._gathered()]
 
@@ -308,24 +308,26 @@ class Epoch:
         """Choose the replicas to pull from, once a majority has responded."""
         if self.phase is not Phase.GATHERING:
             return []
-        answers = {node: answer for node, answer in self._answers.items() if answer.level}
-        counted = set(answers)
-        if self._level:
+        responses = {node: response for node, response in self._responses.items() if response.synced_epoch}
+        counted = set(responses)
+        if self._synced_epoch:
             counted.add(self._me)
         if not is_majority(counted, self.acting.active):
             return []
         # Everything acknowledged in or before the latest epoch is on a majority that is in sync with that epoch. Any other data on
         # the remaining replicas was never acknowledged or has been overwritten, and must not win by its stamp.
-        latest = max(answer.level for answer in (*answers.values(), _Answer(self._level, True)))
-        sources = [node for node, answer in answers.items() if answer.level == latest and not answer.equal]
-        whole = self._level < latest and not any(answer.level == latest and answer.equal for answer in answers.values())
-        self._takes = [Take(node, latest, whole and not index) for index, node in enumerate(sources)]
-        self.phase = Phase.TAKING
-        return self._take_next()
+        latest = max(response.synced_epoch for response in (*responses.values(), _Response(self._synced_epoch, True)))
+        sources = [node for node, response in responses.items() if response.synced_epoch == latest and not response.equal]
+        overwrite = self._synced_epoch < latest and not any(
+            response.synced_epoch == latest and response.equal for response in responses.values()
+        )
+        self._planned_pulls = [Pull(node, latest, overwrite and not index) for index, node in enumerate(sources)]
+        self.phase = Phase.PULLING
+        return self._pull_next()
 
-    def _take_next(self) -> list[Effect]:
-        if self._takes:
-            return [self._takes[0]]
+    def _pull_next(self) -> list[Effect]:
+        if self._planned_pulls:
+            return [self._planned_pulls[0]]
         self.phase = Phase.WAITING
         return self._settle() if self._now >= self._until else list(self._probes())
 
@@ -344,10 +346,10 @@ class Epoch:
         if self.phase is Phase.SERVING and acting.planned:
             if quorum.planned:
                 joined = [node] if node in acting.planned and node not in self._confirmed else []
-            elif is_majority(quorum.level, acting.planned):
+            elif is_majority(quorum.in_sync, acting.planned):
                 # From now on every change also needs a majority of the planned nodes. Some of them may lack earlier changes.
                 quorum.planned = acting.planned
-                joined = [each for each in acting.planned if each in quorum.level]
+                joined = [each for each in acting.planned if each in quorum.in_sync]
             else:
                 joined = []
             effects += [Confirm(each) for each in joined if each is not None]
@@ -361,5 +363,5 @@ class Epoch:
         return [Ready(self.ready)]
 
 
-Tenure = Epoch
-"""The name used by earlier releases."""
+Tenure, Take = Epoch, Pull
+"""The names used by earlier releases."""

@@ -2,7 +2,7 @@
 
 A slot's *view* is a number that grows with every committed change of its replica lists or its primary. Its *epoch* is the view in
 which its primary took over; it stays the same if only the lists change. A replica is *in sync* with an epoch once it holds all that
-the epoch's primary began with, and nothing unknown to that primary. The code calls a replica's synced epoch its `level`.
+the epoch's primary began with, and nothing unknown to that primary. Messages call a synced epoch `level`.
 """
 
 from __future__ import annotations
@@ -53,25 +53,25 @@ class SlotViews:
         changed: journal of changed slots and their new epochs, consumed by persistence; None without persistence.
     """
 
-    __slots__ = ("_levels", "changed", "proven")
+    __slots__ = ("_synced", "changed", "proven")
 
     def __init__(self, slots: int = SLOTS) -> None:
         self.changed: dict[int, int] | None = None
         self.proven = bytearray(slots)
-        self._levels = array("Q", bytes(8 * slots))
+        self._synced = array("Q", bytes(8 * slots))
 
-    def level(self, slot: int) -> int:
+    def epoch_of(self, slot: int) -> int:
         """Return the slot's synced epoch, or 0 if this node cannot prove that it has all acknowledged writes."""
-        return self._levels[slot]
+        return self._synced[slot]
 
     def reach(self, slot: int, epoch: int) -> None:
         """Mark the slot as in sync with an epoch, as confirmed by its primary or because this node settled as the primary."""
-        if epoch > self._levels[slot]:
+        if epoch > self._synced[slot]:
             self._set(slot, epoch)
 
     def discard(self, slot: int) -> None:
         """Clear the synced epoch of a slot whose records were dropped or that this node no longer holds."""
-        if self._levels[slot]:
+        if self._synced[slot]:
             self._set(slot, 0)
 
     def clear(self) -> None:
@@ -81,10 +81,10 @@ class SlotViews:
 
     def levels(self) -> Iterator[tuple[int, int]]:
         """Yield (slot, synced epoch) for all slots that have one, for persistence."""
-        return ((slot, level) for slot, level in enumerate(self._levels) if level)
+        return ((slot, epoch) for slot, epoch in enumerate(self._synced) if epoch)
 
-    def _set(self, slot: int, level: int) -> None:
-        self._levels[slot] = level
-        self.proven[slot] = bool(level)
+    def _set(self, slot: int, epoch: int) -> None:
+        self._synced[slot] = epoch
+        self.proven[slot] = bool(epoch)
         if self.changed is not None:
-            self.changed[slot] = level
+            self.changed[slot] = epoch

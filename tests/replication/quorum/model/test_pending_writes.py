@@ -13,7 +13,7 @@ SLOT = 7
 def pending_of(active: tuple[int, ...], planned: tuple[int, ...] = (), level: tuple[int, ...] = ()) -> PendingWrites:
     pending = PendingWrites(ME)
     quorum = SlotQuorum(active, planned)
-    quorum.level.update(level or (*active, *planned))
+    quorum.in_sync.update(level or (*active, *planned))
     pending.open(SLOT, quorum)
     return pending
 
@@ -38,11 +38,11 @@ def test_single_node_does_not_wait() -> None:
 
 def test_primary_counts_only_once_its_own_write_is_durable() -> None:
     pending = pending_of((ME, A, B))
-    assert pending.write(SLOT, b"k", 100, held=False) == []
+    assert pending.write(SLOT, b"k", 100, is_durable=False) == []
     pending.hold([(SLOT, b"k")], "w", 5.0, wrote=True)
     assert pending.acknowledged(SLOT, b"k", A, 100) == []
     assert pending.acknowledged(SLOT, b"k", ME, 100) == ["w"]
-    pending.write(SLOT, b"k", 200, held=False)
+    pending.write(SLOT, b"k", 200, is_durable=False)
     pending.hold([(SLOT, b"k")], "x", 5.0, wrote=True)
     pending.acknowledged(SLOT, b"k", A, 200)
     assert pending.acknowledged(SLOT, b"k", B, 200) == ["x"]
@@ -51,12 +51,12 @@ def test_primary_counts_only_once_its_own_write_is_durable() -> None:
 def test_replica_counts_only_once_it_is_in_sync() -> None:
     pending = PendingWrites(ME)
     quorum = SlotQuorum((ME, A, B))
-    quorum.level.add(ME)
+    quorum.in_sync.add(ME)
     pending.open(SLOT, quorum)
     pending.write(SLOT, b"k", 100)
     pending.hold([(SLOT, b"k")], "w", 5.0, wrote=True)
     assert pending.acknowledged(SLOT, b"k", A, 100) == []
-    quorum.level.add(A)
+    quorum.in_sync.add(A)
     assert pending.recount(SLOT) == ["w"]
 
 
@@ -115,14 +115,14 @@ def test_multi_key_reply_waits_for_all_keys() -> None:
 def test_waiters_are_released_in_arrival_order() -> None:
     pending = PendingWrites(ME)
     quorum = SlotQuorum((ME, A, B))
-    quorum.level.add(ME)
+    quorum.in_sync.add(ME)
     pending.open(SLOT, quorum)
     for number in range(5):
         pending.write(SLOT, b"%d" % (number % 3), 100 + number)
         pending.hold([(SLOT, b"%d" % (number % 3))], number, 5.0, wrote=True)
     for number in range(5):
         pending.acknowledged(SLOT, b"%d" % (number % 3), A, 100 + number)
-    quorum.level.add(A)
+    quorum.in_sync.add(A)
     assert pending.recount(SLOT) == [0, 1, 2, 3, 4]
 
 
@@ -184,6 +184,6 @@ def test_more_than_half_is_a_majority(nodes: tuple[int, ...], enough: bool) -> N
 def test_exactly_half_is_not_a_majority() -> None:
     assert not is_majority((ME, A), (ME, A, B, C))
     quorum = SlotQuorum((ME, A, B, C))
-    quorum.level.update((ME, A, B, C))
+    quorum.in_sync.update((ME, A, B, C))
     assert quorum.reached({ME: 100, A: 100}) == 0
     assert quorum.reached({ME: 100, A: 100, B: 90}) == 90

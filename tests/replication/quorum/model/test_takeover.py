@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from hypercache.replication.quorum.model.takeover import Confirm, Effect, Epoch, Pause, Phase, Probe, Ready, Serve, Settle, Take
+from hypercache.replication.quorum.model.takeover import Confirm, Effect, Epoch, Pause, Phase, Probe, Pull, Ready, Serve, Settle
 from hypercache.replication.quorum.model.views import Acting
 
 ME, A, B, C, D = 1, 2, 3, 4, 5
@@ -17,13 +17,13 @@ L = 10
 def epoch_of(
     active: tuple[int, ...] = (ME, A, B), *, level: int = L, until: float = 0.0, former: tuple[int, int] | None = None
 ) -> Epoch:
-    return Epoch(ME, Acting(T, T, ME, active), level=level, until=until, now=0.0, former=former, retry=0.5)
+    return Epoch(ME, Acting(T, T, ME, active), synced_epoch=level, until=until, now=0.0, former=former, retry=0.5)
 
 
 def gather(epoch: Epoch, *answers: tuple[int, int, bool]) -> list[Effect]:
     effects: list[Effect] = []
     for node, level, equal in answers:
-        effects = epoch.answered(node, epoch._attempt, level, 0.0, equal=equal)
+        effects = epoch.on_probe_response(node, epoch._attempt, level, 0.0, equal=equal)
     return effects
 
 
@@ -33,13 +33,13 @@ def serving(active: tuple[int, ...] = (ME, A, B)) -> Epoch:
     others = active[1 : len(active) // 2 + 1]
     gather(epoch, *((node, L, True) for node in others))
     for node in (ME, *others):
-        epoch.heard(node, T)
+        epoch.record_synced_epoch(node, T)
     assert epoch.serves
     return epoch
 
 
-def takes(effects: list[Effect]) -> list[Take]:
-    return [effect for effect in effects if isinstance(effect, Take)]
+def planned_pulls(effects: list[Effect]) -> list[Pull]:
+    return [effect for effect in effects if isinstance(effect, Pull)]
 
 
 def test_takeover_starts_by_probing_all_replicas() -> None:
@@ -51,10 +51,10 @@ def test_primary_settles_on_an_equal_majority_and_serves_after_its_acks() -> Non
     epoch.start()
     effects = gather(epoch, (A, L, True))
     assert effects == [Settle(), Probe(A, True, 1), Probe(B, True, 1)]
-    assert epoch.heard(ME, T) == []
+    assert epoch.record_synced_epoch(ME, T) == []
     assert not epoch.serves
-    assert epoch.answered(A, 1, T, 0.1, equal=True) == [Serve()]
-    assert epoch.quorum.level == {ME, A}
+    assert epoch.on_probe_response(A, 1, T, 0.1, equal=True) == [Serve()]
+    assert epoch.quorum.in_sync == {ME, A}
 
 
 def test_one_replica_is_no_majority_of_five() -> None:
@@ -62,37 +62,37 @@ def test_one_replica_is_no_majority_of_five() -> None:
     epoch.start()
     assert gather(epoch, (A, L, True)) == []
     assert Settle() in gather(epoch, (B, L, True))
-    assert epoch.heard(ME, T) == epoch.heard(A, T) == []
-    assert epoch.heard(B, T) == [Serve()]
+    assert epoch.record_synced_epoch(ME, T) == epoch.record_synced_epoch(A, T) == []
+    assert epoch.record_synced_epoch(B, T) == [Serve()]
 
 
 def test_a_single_replica_serves_alone() -> None:
     epoch = epoch_of((ME,))
     assert epoch.start() == [Settle()]
-    assert epoch.heard(ME, T) == [Serve()]
+    assert epoch.record_synced_epoch(ME, T) == [Serve()]
 
 
 def test_primary_counts_itself_only_once_its_data_is_durable() -> None:
     epoch = epoch_of()
     epoch.start()
     gather(epoch, (A, L, True))
-    assert epoch.heard(A, T) == []
-    assert epoch.heard(B, T) == [Serve()]
-    assert ME not in epoch.quorum.level
+    assert epoch.record_synced_epoch(A, T) == []
+    assert epoch.record_synced_epoch(B, T) == [Serve()]
+    assert ME not in epoch.quorum.in_sync
 
 
 def test_replica_with_the_same_synced_epoch_is_merged() -> None:
     epoch = epoch_of()
     epoch.start()
-    assert takes(gather(epoch, (A, L, False))) == [Take(A, L, False)]
-    assert Settle() in epoch.taken(A, 0.1)
+    assert planned_pulls(gather(epoch, (A, L, False))) == [Pull(A, L, False)]
+    assert Settle() in epoch.pulled(A, 0.1)
 
 
 def test_replica_with_an_older_synced_epoch_is_ignored() -> None:
     epoch = epoch_of()
     epoch.start()
     effects = gather(epoch, (A, L - 5, False))
-    assert takes(effects) == []
+    assert planned_pulls(effects) == []
     assert Settle() in effects
 
 
@@ -100,9 +100,9 @@ def test_newer_synced_epoch_overrides_local_data_regardless_of_stamps() -> None:
     epoch = epoch_of((ME, A, B, C, D), level=L - 5)
     epoch.start()
     effects = gather(epoch, (A, L, False), (B, L, False))
-    assert takes(effects) == [Take(A, L, True)]
-    assert takes(epoch.taken(A, 0.1)) == [Take(B, L, False)]
-    assert Settle() in epoch.taken(B, 0.1)
+    assert planned_pulls(effects) == [Pull(A, L, True)]
+    assert planned_pulls(epoch.pulled(A, 0.1)) == [Pull(B, L, False)]
+    assert Settle() in epoch.pulled(B, 0.1)
 
 
 @pytest.mark.parametrize("level", [0, L])
@@ -111,7 +111,7 @@ def test_node_without_a_synced_epoch_does_not_count_toward_a_majority(level: int
     epoch.start()
     assert gather(epoch, (A, 0, False)) == []
     effects = gather(epoch, (B, L, False))
-    assert bool(takes(effects)) is bool(level)
+    assert bool(planned_pulls(effects)) is bool(level)
 
 
 def test_primary_detects_when_too_many_replicas_lost_their_state() -> None:
@@ -157,8 +157,8 @@ def test_takeover_restarts_if_its_source_goes_silent() -> None:
     assert epoch.tick(0.4) == []
     assert epoch.tick(0.6) == [Probe(A, False, 2), Probe(B, False, 2)]
     # Responses from the earlier attempt no longer count.
-    assert epoch.answered(A, 1, L, 0.7, equal=True) == []
-    assert Settle() in epoch.answered(B, 2, L, 0.7, equal=True)
+    assert epoch.on_probe_response(A, 1, L, 0.7, equal=True) == []
+    assert Settle() in epoch.on_probe_response(B, 2, L, 0.7, equal=True)
 
 
 def test_unanswered_probes_are_resent() -> None:
@@ -171,15 +171,15 @@ def test_unanswered_probes_are_resent() -> None:
 
 def test_replica_that_lost_its_state_stops_counting() -> None:
     epoch = serving()
-    epoch.heard(A, 0)
-    assert epoch.quorum.level == {ME}
+    epoch.record_synced_epoch(A, 0)
+    assert epoch.quorum.in_sync == {ME}
     assert epoch.serves
 
 
 def test_non_replica_never_counts() -> None:
     epoch = serving()
-    assert epoch.heard(D, T) == []
-    assert D not in epoch.quorum.level
+    assert epoch.record_synced_epoch(D, T) == []
+    assert D not in epoch.quorum.in_sync
 
 
 def test_planned_nodes_count_and_are_confirmed_once_a_majority_is_in_sync() -> None:
@@ -187,9 +187,9 @@ def test_planned_nodes_count_and_are_confirmed_once_a_majority_is_in_sync() -> N
     effects = epoch.changed(Acting(T + 1, T, ME, (ME, A, B), (B, C, D)))
     assert {effect.node for effect in effects if isinstance(effect, Probe)} == {B, C, D}
     assert epoch.serves
-    assert epoch.heard(C, T) == []
+    assert epoch.record_synced_epoch(C, T) == []
     assert not epoch.quorum.planned
-    assert epoch.heard(D, T) == [Confirm(C), Confirm(D)]
+    assert epoch.record_synced_epoch(D, T) == [Confirm(C), Confirm(D)]
     assert list(epoch.quorum.planned) == [B, C, D]
     assert epoch.confirmed(C) == []
     assert epoch.confirmed(D) == [Ready(T + 1)]
@@ -199,7 +199,7 @@ def test_planned_nodes_count_and_are_confirmed_once_a_majority_is_in_sync() -> N
 def test_primary_confirms_itself_if_it_stays_in_the_plan() -> None:
     epoch = serving()
     epoch.changed(Acting(T + 1, T, ME, (ME, A, B), (ME, C, D)))
-    assert epoch.heard(C, T) == [Confirm(ME), Confirm(C)]
+    assert epoch.record_synced_epoch(C, T) == [Confirm(ME), Confirm(C)]
     assert epoch.confirmed(ME) == []
     assert epoch.confirmed(C) == [Ready(T + 1)]
 
@@ -207,15 +207,15 @@ def test_primary_confirms_itself_if_it_stays_in_the_plan() -> None:
 def test_node_that_lost_its_state_is_not_confirmed() -> None:
     epoch = serving()
     epoch.changed(Acting(T + 1, T, ME, (ME, A, B), (ME, C, D)))
-    epoch.heard(C, T)
-    epoch.heard(C, 0)
+    epoch.record_synced_epoch(C, T)
+    epoch.record_synced_epoch(C, 0)
     assert epoch.confirmed(C) == []
 
 
 def test_activating_a_plan_does_not_pause_serving() -> None:
     epoch = serving()
     epoch.changed(Acting(T + 1, T, ME, (ME, A, B), (ME, C, D)))
-    epoch.heard(C, T)
+    epoch.record_synced_epoch(C, T)
     epoch.confirmed(ME)
     epoch.confirmed(C)
     effects = epoch.changed(Acting(T + 2, T, ME, (ME, C, D)))
@@ -228,11 +228,11 @@ def test_activating_a_plan_does_not_pause_serving() -> None:
 def test_abandoned_plan_leaves_the_active_list_unchanged() -> None:
     epoch = serving()
     epoch.changed(Acting(T + 1, T, ME, (ME, A, B), (ME, C, D)))
-    epoch.heard(C, T)
+    epoch.record_synced_epoch(C, T)
     epoch.changed(Acting(T + 2, T, ME, (ME, A, B)))
     assert epoch.serves
     assert epoch.quorum.planned == ()
-    assert epoch.quorum.level == {ME, A}
+    assert epoch.quorum.in_sync == {ME, A}
     assert epoch.ready == 0
 
 
@@ -241,7 +241,7 @@ def test_primary_pauses_if_new_lists_have_no_synced_majority() -> None:
     effects = epoch.changed(Acting(T + 1, T, ME, (ME, C, D)))
     assert Pause() in effects
     assert not epoch.serves
-    assert epoch.heard(C, T) == [Serve()]
+    assert epoch.record_synced_epoch(C, T) == [Serve()]
 
 
 def test_list_change_restarts_a_takeover() -> None:

@@ -11,10 +11,10 @@ BOOTS = {1: 4, 2: 7}
 
 def test_synced_epoch_never_decreases_unless_discarded() -> None:
     views = SlotViews()
-    assert views.level(3) == 0
+    assert views.epoch_of(3) == 0
     views.reach(3, 9)
     views.reach(3, 5)
-    assert views.level(3) == 9
+    assert views.epoch_of(3) == 9
     assert list(views.levels()) == [(3, 9)]
     views.discard(3)
     assert list(views.levels()) == []
