@@ -288,6 +288,11 @@ BLOCKED_PRIORITY_SECONDS: Final = 0.25
 """How long a command that removes data waits at most for blocked clients to be served first, e.g. by a node that has died."""
 
 EMPTYING_SLICE_COUNT: Final = 512
+TAG_MAX_BYTES: Final = 256
+KEY_TAGS_MAX_COUNT: Final = 32
+# An invalidation examines this many keys between two checks of its time slice. In a raft store, one log entry has at most as many.
+INVALIDATION_STEP_COUNT: Final = 64
+INVALIDATION_ENTRY_COUNT: Final = 256
 FORWARDS_MAX_COUNT: Final = 65_536
 # Bytes of forwarded commands in flight: those that fit into a batch, and larger ones. A single command may exceed the limit.
 FORWARD_MAX_BYTES: Final = 64 * MIB

@@ -72,6 +72,7 @@ if TYPE_CHECKING:
     from hypercache.store.store import Store
     from hypercache.store.tombstones import Tombstones
     from hypercache.values.encoding_limits import Packing
+    from hypercache.values.tags import Tagged
     from hypercache.wire.decoder import Decoder
     from hypercache.wire.kinds import Count, Entries, Fixed, Length, Number
     from hypercache.wire.messages import CommandReply
@@ -89,6 +90,7 @@ if TYPE_CHECKING:
     tombstones: list[contracts.TombstonesLike] = [instance(Tombstones)]
     missing_keys: list[contracts.MissingKeysLike] = [instance(MissingKeys)]
     fill_leases: list[contracts.FillLeasesLike] = [instance(FillLeases)]
+    tagged: list[contracts.TaggedLike] = [instance(Tagged)]
     operation_log: list[contracts.OperationLogLike] = [instance(OperationLog)]
     guard: list[contracts.GuardLike] = [instance(Guards), instance(QuorumGuard), instance(LogGuard)]
     store_log: list[contracts.StoreLogLike] = [instance(_StoreLog), instance(RefusingLog)]

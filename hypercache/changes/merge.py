@@ -4,11 +4,14 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Protocol
 
+from msgspec.structs import replace
+
 from hypercache.changes.stamps import hlc_of, origin_of
 from hypercache.changes.version_vectors import Version, decide
-from hypercache.limits import VALUE_MAX_BYTES, VECTOR_NODES_MAX_COUNT
+from hypercache.limits import KEY_TAGS_MAX_COUNT, VALUE_MAX_BYTES, VECTOR_NODES_MAX_COUNT
 from hypercache.slots import slot_of
-from hypercache.values import Encoded
+from hypercache.values import Encoded, encoded
+from hypercache.values.tags import Tagged, pack_tags, split_tags, unpack_tags
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -95,7 +98,10 @@ class ConflictResolver:
         self.conflicts += 1
         if self._count is not None:
             self._count(self.conflicts)
-        if self._resolver is None or Encoded in (type(earlier.value), type(later.value)):
+        (earlier, earlier_tags), (later, later_tags) = _split_tags(earlier), _split_tags(later)
+        # The merged value may depend on both versions, so either one's tags must invalidate it.
+        tags = {*earlier_tags, *later_tags}
+        if self._resolver is None or Encoded in (type(earlier.value), type(later.value)) or len(tags) > KEY_TAGS_MAX_COUNT:
             return None
         try:
             merged = self._resolver.resolve(store, key, earlier, later)
@@ -106,7 +112,15 @@ class ConflictResolver:
             self.failures += 1
             self._report(problem)
             return None
-        return merged
+        if not tags or merged.value is None:
+            return merged
+        return replace(merged, value=encoded(Tagged(bytes(merged.value), pack_tags(tags))))
+
+
+def _split_tags(version: Version) -> tuple[Version, list[bytes]]:
+    """Return a version without its tags, and the tags."""
+    value, tag_list = (None, b"") if version.value is None else split_tags(version.value)
+    return (replace(version, value=value), unpack_tags(tag_list)) if tag_list else (version, [])
 
 
 def receive(store: VersionedStore, key: bytes, told: Version, *, relay: bool) -> None:

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 _IDEMPOTENT: Final = frozenset(("set", "setex", "psetex", "mset", "hmset"))
 """Idempotent writes: running them twice gives the same state and the same reply."""
 _CONDITIONS: Final = frozenset((b"NX", b"XX", b"GET", b"IFEQ", b"IFNE", b"IFDEQ", b"IFDNE", b"IFLEASE"))
-_FLUSHES: Final = frozenset(("flushall", "flushdb", "swapdb"))
+_FLUSHES: Final = frozenset(("flushall", "flushdb", "hypercache.tag|invalidate", "swapdb"))
 _FALLBACK: Final = (
     (b"get", 2, (b"readonly",), 1, 1, 1),
     (b"set", -3, (b"write",), 1, 1, 1),

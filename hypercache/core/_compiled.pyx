@@ -26,7 +26,7 @@ from random import Random
 from sys import intern
 
 from hypercache.core.handlers import CommandFastPath, QuorumFastPath, RaftFastPath, ReplicationFastPath
-from hypercache.limits import DELTA_VALUE_MIN_BYTES
+from hypercache.limits import DELTA_VALUE_MIN_BYTES, KEY_TAGS_MAX_COUNT as _KEY_TAGS_MAX_COUNT, TAG_MAX_BYTES as _TAG_MAX_BYTES
 from hypercache.values.rdb import VERSION as _DUMP_VERSION, VERSION_MAX as _DUMP_VERSION_MAX
 from hypercache.values.registry import COMPACT_MAX_BYTES as _MOST_BYTES, COMPACT_MAX_COUNT as _MOST_COUNT, stand_in
 from hypercache.values.hashes import Hash
@@ -35,6 +35,7 @@ from hypercache.values.sets import Set
 from hypercache.values.members import bytes_cost, drawn
 from hypercache.values.sorted_sets import Row as Pairs, SortedSet
 from hypercache.values.streams import ENTRY_BYTES, LAST, PENDING_BYTES, UNKNOWN, ZERO, Group as StreamGroup, Node as StreamNode, Pending, Stream, trim_limit
+from hypercache.values.tags import TAGGED as _TAGGED, Tagged
 from hypercache.values import Encoded, compacted, decoded, free_step, measured, type_coded, type_of
 
 # Indexed by type code.
@@ -48,6 +49,7 @@ include "table/table.pxi"
 include "table/eviction.pxi"
 include "table/expiry.pxi"
 include "table/lazy_flush.pxi"
+include "table/tags.pxi"
 include "commands/bit_kernels.pxi"
 include "engine/reply_buffer.pxi"
 include "table/log_format.pxi"
@@ -62,6 +64,7 @@ include "engine/engine.pxi"
 include "commands/strings.pxi"
 include "encodings/packed.pxi"
 include "encodings/dict.pxi"
+include "table/tag_index.pxi"
 include "encodings/score_index.pxi"
 include "encodings/chunk_list.pxi"
 include "encodings/packed_to_python.pxi"

@@ -77,6 +77,15 @@ class FillLeasesLike(Protocol):
     def discard(self, key: bytes) -> None: ...
 
 
+class TaggedLike(Protocol):
+    """A value and its tag list."""
+
+    @property
+    def value(self) -> Any: ...
+    @property
+    def tags(self) -> bytes: ...
+
+
 class OperationLogLike(Protocol):
     """The commands that changed large values."""
 

@@ -11,6 +11,7 @@ from hypercache.errors import CommandError
 from hypercache.limits import OUTPUT_BUFFER_MAX_BYTES, RAFT_ANSWER_MAX_BYTES, RAFT_VALUE_MAX_BYTES
 from hypercache.resp import CommandTable, ServerContext, built_in_commands
 from hypercache.resp.execution import run_at
+from hypercache.resp.execution.tag_invalidation import expire_tagged
 from hypercache.resp.placement import key_positions
 from hypercache.resp.replies import OK, error
 from hypercache.resp.stats.slowlog_monitor import CommandMonitor
@@ -103,7 +104,7 @@ class _Session:
 @cache
 def logged_commands() -> CommandTable:
     """Return the command table for log entries. It keeps no statistics, so all appliers share it."""
-    return built_in_commands().extended([run_at.at])
+    return built_in_commands().extended([run_at.at, expire_tagged])
 
 
 class Applier:

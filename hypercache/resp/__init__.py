@@ -27,6 +27,7 @@ _COMMAND_MODULES: Final = (
     "commands.keys.keys",
     "commands.keys.keyspace",
     "commands.keys.expiry",
+    "commands.keys.tags",
     "commands.types.strings",
     "commands.types.fill_leases",
     "commands.types.hashes",

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from decimal import Decimal
 from typing import Final
 
 import msgspec
 
 from hypercache.errors import CommandError
+from hypercache.limits import KEY_TAGS_MAX_COUNT, TAG_MAX_BYTES
 
 INT64_MAX: Final = (1 << 63) - 1
 INT64_MIN: Final = -(1 << 63)
@@ -193,7 +194,7 @@ COMPARISONS: Final = frozenset((b"IFEQ", b"IFNE", b"IFDEQ", b"IFDNE"))
 
 GETEX_OPTIONS: Final = frozenset((b"PERSIST", *EXPIRY_UNITS))
 MSETEX_OPTIONS: Final = frozenset((b"NX", b"XX", b"KEEPTTL", *EXPIRY_UNITS))
-SET_OPTIONS: Final = MSETEX_OPTIONS | COMPARISONS | {b"GET", b"IFLEASE"}
+SET_OPTIONS: Final = MSETEX_OPTIONS | COMPARISONS | {b"GET", b"IFLEASE", b"TAGS"}
 
 
 class SetOptions(msgspec.Struct, gc=False):
@@ -205,6 +206,7 @@ class SetOptions(msgspec.Struct, gc=False):
     returns_old: bool = False  # whether GET is given
     expiry: bytes = b""  # KEEPTTL, PERSIST or one of `EXPIRY_UNITS`
     time: bytes = b""  # the argument of the expiry option
+    tags: tuple[bytes, ...] = ()  # sorted and distinct
 
     def deadline(self, now_ms: int, name: str) -> int:
         """Return the deadline, or 0 if none is given. Raises CommandError, naming the command ``name``, if the time is invalid."""
@@ -226,6 +228,8 @@ def set_options(args: Sequence[bytes], at: int, allowed: frozenset[bytes]) -> Se
             options.returns_old = True
         elif option == b"IFLEASE":
             options.lease = _argument(words)
+        elif option == b"TAGS":
+            options.tags = tags_option(words)
         elif option in (b"NX", b"XX") or option in COMPARISONS:
             options.condition = _exclusive(options.condition, option)
             if option in COMPARISONS:
@@ -235,6 +239,24 @@ def set_options(args: Sequence[bytes], at: int, allowed: frozenset[bytes]) -> Se
             if option in EXPIRY_UNITS:
                 options.time = _argument(words)
     return options
+
+
+def tags_option(words: Iterator[bytes]) -> tuple[bytes, ...]:
+    """Consume ``numtags tag [tag …]``, and return the tags as `checked_tags` does."""
+    count = parse_int(_argument(words))
+    if count < 1:
+        raise CommandError("ERR numtags should be greater than 0")
+    return checked_tags([_argument(words) for _ in range(count)])
+
+
+def checked_tags(given: Iterable[bytes], *, of_key: bool = True) -> tuple[bytes, ...]:
+    """Return the distinct tags, sorted. Raises CommandError if one is too long, or there are too many for the tags ``of_key``."""
+    tags = tuple(sorted(set(given)))
+    if any(len(tag) > TAG_MAX_BYTES for tag in tags):
+        raise CommandError(f"ERR a tag has at most {TAG_MAX_BYTES} bytes")
+    if of_key and len(tags) > KEY_TAGS_MAX_COUNT:
+        raise CommandError(f"ERR a key has at most {KEY_TAGS_MAX_COUNT} tags")
+    return tags
 
 
 def _exclusive(earlier: bytes, option: bytes) -> bytes:

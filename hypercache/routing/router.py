@@ -51,7 +51,7 @@ if TYPE_CHECKING:
     from hypercache.replication.sync.groups import SyncGroups
     from hypercache.resp import ServerContext
     from hypercache.resp.session import Session
-    from hypercache.resp.table import Command, Part
+    from hypercache.resp.table import Command, Part, Shares
     from hypercache.ring import View
     from hypercache.routing.pending_batch import Call, Done
     from hypercache.store import Store
@@ -255,6 +255,12 @@ class Router:
         pending = PendingBatch(1, call, lambda replies: done(b"".join(replies)), self._clock.seconds() + self._timeout)  # type: ignore[arg-type]
         pending.settle()
         self.scatter_gather.run(session, CommandTask(session.server.table.commands["flushall"], request, pending, 0))
+
+    def run_on_primaries(self, session: Session, entry: Command, shares: Shares, call: Call, done: Callable[[bytes], None]) -> None:
+        """Run the scatter-gather steps of a command on the primaries of the selected store, even if it has only one."""
+        pending = PendingBatch(1, call, lambda replies: done(b"".join(replies)), self._clock.seconds() + self._timeout)  # type: ignore[arg-type]
+        pending.settle()
+        self.scatter_gather.run_round(session, CommandTask(entry, [], pending, 0), shares, self._timeout)
 
     @property
     def has_peers(self) -> bool:

@@ -39,12 +39,13 @@ def _cannot_flush(name: str, done: Callable[[bytes], None]) -> None:
 
 
 class FlushOptions(NamedTuple):
-    """The collaborators and the limit of flushes."""
+    """The collaborators and the limit of flushes and other writes to a whole store."""
 
     # Flushes a quorum store through Raft. Takes the store's name and a callback for the reply.
     flush_quorum_store: Callable[[str, Callable[[bytes], None]], None] = _cannot_flush
     is_backlogged: Callable[[], bool] = bool  # returns whether replication of this node's changes is lagging
     skew_max_ms: int = int(CLOCK_SKEW_MAX_SECONDS * 1000)  # the maximum clock skew between nodes
+    changed: Callable[[], object] = bool  # called after this node has run its own part, to replicate the changes
 
 
 class ScatterGather:
@@ -87,10 +88,13 @@ class ScatterGather:
             session.server.report_failure(entry.name, failure)
             task.answer(INTERNAL_ERROR)
             return
-        self._run_round(session, task, shares, task.sink.deadline - self._clock.seconds())
+        self.run_round(session, task, shares, task.sink.deadline - self._clock.seconds())
 
-    def _run_round(self, session: Session, task: CommandTask, shares: Shares, timeout: float) -> None:
+    def run_round(self, session: Session, task: CommandTask, shares: Shares, timeout: float) -> None:
         """Query all nodes and merge their replies. Repeat if the merge requests another round, with ``timeout`` seconds each."""
+        if self._router.halted:
+            task.refuse(self._router.halted)
+            return
 
         def on_replies(replies: list[bytes]) -> None:
             try:
@@ -102,7 +106,7 @@ class ScatterGather:
                 task.answer(joined)
             elif not session.closing:
                 task.sink.deadline = self._clock.seconds() + timeout
-                self._clock.callLater(0, self._run_round, session, task, joined, timeout)
+                self._clock.callLater(0, self.run_round, session, task, joined, timeout)
 
         self._query_primaries(session, task, shares.entry, shares.arguments, on_replies)
 
@@ -200,10 +204,11 @@ class ScatterGather:
     ) -> None:
         """Query every primary about its slots. Retry after a delay if they did not all use the same ring.
 
-        A Redis Cluster client queries each node itself, so it gets only this node's part.
+        A Redis Cluster client queries each node itself, so it gets only this node's part. A write always goes to all primaries.
         """
         store: Any = session.store
-        nodes = {self._router.view.own_id} if session.clustered else set(self._router.primaries(store))
+        is_local = session.clustered and "write" not in entry.flags
+        nodes = {self._router.view.own_id} if is_local else set(self._router.primaries(store))
         if 0 in nodes and not self._router.version and self._clock.seconds() < task.sink.deadline:
             self._clock.callLater(FORWARD_RETRY_MAX_SECONDS, self._query_primaries, session, task, entry, arguments, callback)
             return
@@ -302,7 +307,12 @@ class ScatterGather:
         def done(replies: list[bytes]) -> None:
             task.answer(replies[0])
 
-        replies = run_here(store, [task.entry], [task.request], task.sink.call, done)
+        def call(entry: Command, request: list[bytes]) -> bytes:
+            reply = task.sink.call(entry, request)
+            self._options.changed()
+            return reply
+
+        replies = run_here(store, [task.entry], [task.request], call, done)
         if replies is not None:
             done(replies)
 

@@ -53,7 +53,7 @@ def expire_fields(store: Store, limit: int = STEP_COUNT) -> int:
             due.delete(key)
             if type(value) is LingeringHash:
                 value.__class__ = Hash  # type: ignore[assignment]
-                store.table.put(key, value, store.table.deadline(key) or 0, store.table.stamp_of(key))
+                store.table.put(key, value, store.table.deadline(key) or 0, store.table.stamp_of(key), True)
         elif parts.soonest(value) > store.now_ms:
             due.put(key, b"", parts.soonest(value), 0)
         else:
@@ -128,7 +128,7 @@ def _revise(store: Store, key: bytes, value: Any, by: Sequence[bytes]) -> None:
     stamp = follows + 1 if store._expires_alone and store._histories is None and dirty is not None else table.next_stamp()
     if value:
         linger(store, key, value)
-        table.put(key, value, table.deadline(key) or 0, stamp)
+        table.put(key, value, table.deadline(key) or 0, stamp, True)
         watch_fields(store, key, value)
         if dirty is not None and store._histories is None and measured(value) >= DELTA_VALUE_MIN_BYTES:
             store.operation_log.note(key, follows, stamp, by)

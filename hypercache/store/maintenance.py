@@ -201,9 +201,12 @@ def _remember_expired(store: Store, key: bytes, stamp: int) -> None:
 
 
 def _evict(store: Store, key: bytes) -> None:
-    """Evict an existing key. With a storage tier, this does not count as a deletion."""
+    """Evict an existing key. With a storage tier, this does not count as a deletion.
+
+    A tagged key is always deleted, because an invalidation finds only the keys in memory.
+    """
     backing = store._backing
-    if backing is None:
+    if backing is None or store.table.tags(key):
         store._delete(key)
         return
     mark = store.table.stamp_of(key) + 1

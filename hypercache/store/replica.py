@@ -16,6 +16,7 @@ from hypercache.store import field_expiry
 from hypercache.store.table import ORIGIN_BITS, ORIGIN_MASK, STAMP_STEP
 from hypercache.values import Encoded, encoded, measured
 from hypercache.values.overlays import StringOverlay
+from hypercache.values.tags import split_tags, with_tags
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -212,7 +213,7 @@ def apply_commands(
         return None
     if type(value) is not bytes:
         field_expiry.watch_fields(store, key, value)
-    return store.apply_put(key, value, deadline, stamp)
+    return store.apply_put(key, with_tags(value, store.table.tags(key)), deadline, stamp)
 
 
 def apply_flush(store: Store, stamp: int) -> None:
@@ -232,8 +233,11 @@ def apply_flush(store: Store, stamp: int) -> None:
 def put_received(store: Store, key: bytes, value: Any, deadline: int, stamp: int) -> None:
     """Store a remote record. If nodes expire keys independently, an expired record leaves only a tombstone."""
     if type(value) is Encoded:
-        value = store.table.decode(value)
-        field_expiry.watch_fields(store, key, value)
+        value, tag_list = split_tags(value)
+        if type(value) is Encoded:
+            value = store.table.decode(value)
+            field_expiry.watch_fields(store, key, value)
+        value = with_tags(value, tag_list)
     store.table.observe(stamp)
     if deadline and deadline <= store.now_ms and store._expires_alone:
         bury(store, key, stamp)

@@ -70,7 +70,7 @@ def dump_slot(store: Store, slot: int) -> tuple[bytes, int]:
     table: Any = store.table
     now_ms = store.now_ms
     data, count, others = rdb_entries(table, slot, now_ms) if COMPILED else (b"", 0, table.keys(slot, now_ms))
-    entries = [file_entry(key, table.deadline(key), encode_value(table.get(key))) for key in others]
+    entries = [file_entry(key, table.deadline(key), encode_value(table.get(key)), table.tags(key)) for key in others]
     return b"".join((data, *entries)), count + len(entries)
 
 

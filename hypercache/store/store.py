@@ -25,7 +25,7 @@ from hypercache.limits import (
     WATCH_HANDOVER_SECONDS,
 )
 from hypercache.slots import SLOTS, slot_of
-from hypercache.store import clock_correction, field_expiry, maintenance, replica, slot_ops, versioned
+from hypercache.store import clock_correction, field_expiry, maintenance, replica, slot_ops, tagging, versioned
 from hypercache.store.eviction import NO_EVICTION, EvictionPolicy, code_of
 from hypercache.store.fill_leases import FillLeases
 from hypercache.store.histories import Histories
@@ -36,6 +36,7 @@ from hypercache.store.table import NEVER, STAMP_STEP, TICK_MS, new_table
 from hypercache.store.tombstones import Tombstones
 from hypercache.values import encoded, measured
 from hypercache.values.overlays import StringOverlay
+from hypercache.values.tags import without_tags
 
 if TYPE_CHECKING:
     import random
@@ -589,21 +590,24 @@ class Store:
 
     # Writing
 
-    def put(self, key: bytes, value: Any, deadline: int = 0) -> None:
-        """Set a record with a new stamp. ``deadline`` is in Unix milliseconds; 0 applies the store's default `ttl_ms`."""
+    def put(self, key: bytes, value: Any, deadline: int = 0, *, modifies: bool = False) -> None:
+        """Set a record with a new stamp. ``deadline`` is in Unix milliseconds; 0 applies the store's default `ttl_ms`.
+
+        A `hypercache.values.tags.Tagged` value sets the key's tags. Any other removes them, unless it ``modifies`` the old value.
+        """
         table = self.table
         if self._ttl_ms and not deadline:
             deadline = table.now_ms + self._ttl_ms
         if self._conflict_resolver is not None:
             self._advance_vector(key)
-        new = table.put(key, value, deadline, table.next_stamp())
+        new = table.put(key, value, deadline, table.next_stamp(), modifies)
         if new and self._tombstones.count:
             self._tombstones.discard(slot_of(key), key)
         if table.dirty is not None:
             table.dirty[key] = 0
         if new and self._events is not None:
             self._events.happened(self, "n", "new", key)
-        if type(value) is not bytes:
+        if type(value) is not bytes and type(value := without_tags(value)) is not bytes:
             field_expiry.watch_fields(self, key, value)
             if self.awaited is not None:
                 self.awaited.changed(self, key)
@@ -617,7 +621,7 @@ class Store:
         return field_expiry.copy_on_write(self, key, self.get(key))
 
     def replace(self, key: bytes, value: Any, by: Sequence[bytes] | None = None) -> None:
-        """Set a value and keep the key's deadline, if it has one.
+        """Set a value and keep the key's deadline and tags.
 
         Args:
             key: the key.
@@ -630,10 +634,10 @@ class Store:
             field_expiry.linger(self, key, value)
         logs_deltas = self.dirty is not None and self._conflict_resolver is None
         if by is None or not logs_deltas or (len(value) if type(value) is bytes else measured(value)) < DELTA_VALUE_MIN_BYTES:
-            self.put(key, value, deadline)
+            self.put(key, value, deadline, modifies=True)
             return
         follows = self.table.stamp_of(key)
-        self.put(key, value, deadline)
+        self.put(key, value, deadline, modifies=True)
         if follows:
             self.operation_log.note(key, follows, self.stamp, by)
 
@@ -777,9 +781,9 @@ class Store:
         self._invalidate_marks()
 
     def load(self, key: bytes, value: Any, deadline: int) -> None:
-        """Insert a record from a snapshot, without a stamp, into a store that is being loaded."""
-        self.table.put(key, value, deadline, 0)
-        if type(value) is not bytes:
+        """Insert a record from a snapshot, without a stamp, into a store that is being loaded. An existing key keeps its tags."""
+        self.table.put(key, value, deadline, 0, True)
+        if type(value := without_tags(value)) is not bytes:
             field_expiry.watch_fields(self, key, value)
 
     # Operations that other modules implement
@@ -831,6 +835,13 @@ class Store:
     slot_keys = slot_ops.slot_keys
 
     correct = clock_correction.correct
+
+    tags = tagging.tags
+    set_tags = tagging.set_tags
+    hand_over_tags = tagging.hand_over_tags
+    tag_cursor = tagging.tag_cursor
+    scan_tags = tagging.scan_tags
+    tag_stats = tagging.tag_stats
 
     current = field_expiry.current
     expire_fields = field_expiry.expire_fields

@@ -17,7 +17,9 @@ from xxhash import xxh64_intdigest
 
 from hypercache.core import COMPILED
 from hypercache.slots import SLOTS, slot_of
+from hypercache.store.tag_index import TagIndex
 from hypercache.values import decoded, measured, type_of
+from hypercache.values.tags import Tagged, with_tags
 
 if TYPE_CHECKING:
     import random
@@ -46,7 +48,7 @@ TABLE_BYTES: Final = 10_000
 """Approximate size of an empty table."""
 
 DEADLINES_SLACK_COUNT: Final = 1024
-_RECORDS: Final = ("_slots", "_uses", "_all", "_expiring", "_deadlines", "used_bytes")
+_RECORDS: Final = ("_slots", "_uses", "_all", "_expiring", "_deadlines", "_tagged", "used_bytes")
 
 USES_FIRST: Final = 5
 """Initial LFU counter. As in Redis, it keeps a new key from being evicted at once."""
@@ -153,6 +155,7 @@ class Table:
         self._all, self._expiring = Pool(self._random), Pool(self._random)
         # Min-heap. Entries that no longer match their key's deadline are ignored.
         self._deadlines: list[tuple[int, bytes]] = []
+        self._tagged: TagIndex | None = None
 
     def report_writes(self, missing: MissingKeys) -> None:
         """Call ``missing.discard`` with each key that is written in one of ``missing.slots``."""
@@ -204,8 +207,31 @@ class Table:
         return self._slots[slot_of(key)].get(key, (None,))[0]
 
     def record(self, key: bytes) -> tuple[Any, int, int] | None:
-        """Return (value, deadline, stamp), or None if the key is missing."""
-        return self._slots[slot_of(key)].get(key)
+        """Return (value, deadline, stamp), or None if the key is missing. A value with tags is a `Tagged`."""
+        record = self._slots[slot_of(key)].get(key)
+        return record if record is None or self._tagged is None else (with_tags(record[0], self.tags(key)), *record[1:])
+
+    def tags(self, key: bytes) -> bytes:
+        """Return a record's tag list (`hypercache.values.tags`); empty if the key is missing."""
+        return b"" if self._tagged is None else self._tagged.tags_of(key)
+
+    def swap_tag_entries(self, first: bytes, second: bytes) -> None:
+        """Swap the entries of two keys in the tag index, if they have the same tags."""
+        if self.tags(first) and self.tags(first) == self.tags(second):
+            self.tag_index.swap(first, second)
+
+    @property
+    def tag_index(self) -> TagIndex:
+        """The tag index, which is created on first use. Its memory is part of `used_bytes`."""
+        if self._tagged is None:
+            self._tagged = TagIndex(self._random.getrandbits(53))
+        return self._tagged
+
+    def _set_tags(self, key: bytes, tag_list: bytes, *, modifies: bool = False) -> None:
+        index = self.tag_index
+        self.used_bytes -= index.used_bytes
+        index.set(key, tag_list, modifies=modifies)
+        self.used_bytes += index.used_bytes
 
     def stamp_of(self, key: bytes) -> int:
         """Return a record's stamp, or 0 if the key is missing."""
@@ -222,8 +248,16 @@ class Table:
         use = self._uses.get(key)
         return 0 if use is None else use.size
 
-    def put(self, key: bytes, value: Any, deadline: int, stamp: int) -> bool:
-        """Set a record; return whether the key is new."""
+    def put(self, key: bytes, value: Any, deadline: int, stamp: int, modifies: bool = False) -> bool:
+        """Set a record; return whether the key is new.
+
+        A `Tagged` value sets the tags. Any other value removes them, unless the write ``modifies`` the previous value.
+        """
+        if type(value) is Tagged:
+            self._set_tags(key, value.tags, modifies=modifies)
+            value = value.value
+        elif not modifies and self.tags(key):
+            self._set_tags(key, b"")
         slot = slot_of(key)
         if self._missing is not None and self._missing.slots[slot]:
             self._missing.discard(key)
@@ -236,7 +270,8 @@ class Table:
             self.used_bytes -= self.size_of(key)
         self._set(slot, key, (value, deadline, stamp))
         # The size is stored, because the value may later change in place.
-        self._uses[key].size = RECORD_BYTES + len(key) + (len(value) if type(value) is bytes else measured(value))
+        value_bytes = len(value) if type(value) is bytes else measured(value)
+        self._uses[key].size = RECORD_BYTES + len(key) + value_bytes + len(self.tags(key))
         self.used_bytes += self.size_of(key)
         return new
 
@@ -273,6 +308,8 @@ class Table:
             return False
         slot = slot_of(key)
         self.used_bytes -= use.size
+        if self.tags(key):
+            self._set_tags(key, b"")
         records = self._slots[slot]
         if records.pop(key)[1]:
             self._expiring.remove(key)
@@ -421,7 +458,7 @@ class Table:
 
     def freeze(self) -> Frozen:
         """Return a snapshot of the records."""
-        return Frozen([(key, type_of(value).copy(value), *rest) for key, value, *rest in self._rows()])
+        return Frozen([(key, with_tags(type_of(value).copy(value), self.tags(key)), *rest) for key, value, *rest in self._rows()])
 
     def empty(self) -> None:
         """Remove all records."""

@@ -201,7 +201,7 @@ def _write_libraries(source: Connection, writer: RdbWriter, report: Report) -> N
 
 
 def _for_redis(key: Key, report: Report) -> bytes:
-    """Encode a key for Redis 7.0, which has neither field TTLs nor our plug-ins' types."""
+    """Encode a key for Redis 7.0, which has no tags, field TTLs or types of our plug-ins."""
     pieces = [key.value[:1], key.value[1:]]
     if key.value[0] == _MODULE_TYPE:
         report.counts["keys"] -= 1
@@ -216,6 +216,8 @@ def _for_redis(key: Key, report: Report) -> bytes:
             return b""
         report.omit("the hash was exported without the TTLs of its fields", key.name)
         pieces = rdb.encode_value(Hash(live))
+    if key.tags:
+        report.omit("the key was exported without its tags", key.name)
     return rdb.file_entry(key.name, key.deadline, pieces)
 
 

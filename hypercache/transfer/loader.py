@@ -12,6 +12,8 @@ from hypercache.transfer.connection import CommandParser, ReplyError, pack
 from hypercache.transfer.rdb_file import Database, Key, Library, Strings, Unsupported
 
 if TYPE_CHECKING:
+    from collections.abc import Sequence
+
     from hypercache.transfer.connection import Connection
     from hypercache.transfer.rdb_file import Entry
     from hypercache.transfer.report import Report
@@ -97,7 +99,7 @@ class Loader:
     def load(self, entry: Entry) -> None:
         """Write an entry of an RDB file. Auxiliary fields are ignored."""
         if isinstance(entry, Key):
-            self.restore(entry.name, entry.deadline and entry.deadline + self.shift_ms, entry.dump())
+            self.restore(entry.name, entry.deadline and entry.deadline + self.shift_ms, entry.dump(), entry.tags)
         elif isinstance(entry, Strings):
             self.report.counts.update({"keys": entry.count, "expired keys": entry.expired})
             self.add(entry.commands, entry.count)
@@ -113,13 +115,14 @@ class Loader:
             else:
                 self.report.counts["function libraries"] += 1
 
-    def restore(self, key: bytes, deadline: int, dump: bytes) -> None:
+    def restore(self, key: bytes, deadline: int, dump: bytes, tags: Sequence[bytes] = ()) -> None:
         """Write a key from its DUMP payload, unless it has expired."""
         if deadline and deadline <= now_ms():
             self.report.counts["expired keys"] += 1
             return
         self.report.counts["keys"] += 1
-        self.add(pack(b"RESTORE", key, deadline, dump, b"REPLACE", *([b"ABSTTL"] if deadline else [])))
+        options = [*([b"ABSTTL"] if deadline else []), *([b"TAGS", b"%d" % len(tags), *tags] if tags else [])]
+        self.add(pack(b"RESTORE", key, deadline, dump, b"REPLACE", *options))
 
     def add(self, commands: bytes, count: int = 1) -> None:
         """Queue encoded commands. Each must be safe to repeat, and have its key as the first argument."""

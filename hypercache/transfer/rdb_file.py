@@ -13,10 +13,11 @@ from typing import TYPE_CHECKING, BinaryIO, Final
 import msgspec
 
 from hypercache.core import COMPILED
-from hypercache.errors import TransferError
+from hypercache.errors import MalformedMessageError, TransferError
 from hypercache.limits import KIB, TRANSFER_BATCH_BYTES, VALUE_MAX_BYTES
 from hypercache.values import rdb
 from hypercache.values.listpack import PackedError
+from hypercache.values.tags import unpack_tags
 
 if COMPILED:
     from hypercache.core._compiled import crc64, rdb_string_commands
@@ -24,7 +25,7 @@ else:
     from hypercache.values.crc64 import crc64
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Callable, Iterator, Sequence
 
 RDB_HEADER: Final = b"REDIS%04d" % rdb.VERSION
 BACKUP_HEADER: Final = b"HCBACK001"
@@ -64,6 +65,7 @@ class Key(msgspec.Struct, frozen=True, gc=False):
     deadline: int  # Unix milliseconds; 0 for none
     value: bytes  # the type byte, then the value
     version: int
+    tags: Sequence[bytes] = ()
 
     def dump(self) -> bytes:
         """Return the payload for RESTORE."""
@@ -204,7 +206,8 @@ class RdbReader(rdb.Reader):
         if code == _DATABASE:
             return Database(self.length())
         if code == _AUXILIARY:
-            return Field(self.string(), self.string())
+            field = Field(self.string(), self.string())
+            return self._tagged_key(field.value) if field.name == rdb.TAGS_FIELD else field
         if code == rdb.LIBRARY:
             return Library(self.string())
         if code in (_SIZES, _SLOT_INFO, _MODULE_DATA):
@@ -230,6 +233,17 @@ class RdbReader(rdb.Reader):
             if reason
             else Key(name, deadline, bytes((code,)) + self._buffer[begin : self.at], self.version)
         )
+
+    def _tagged_key(self, tag_list: bytes) -> Entry:
+        """Read the key that follows its tags."""
+        code = self.take(1)[0]
+        key = None if code == _AUXILIARY else self._entry(code)
+        if not isinstance(key, Key):
+            raise PackedError("tags are not followed by a key")
+        try:
+            return msgspec.structs.replace(key, tags=unpack_tags(tag_list))
+        except MalformedMessageError as error:
+            raise PackedError(str(error)) from None
 
     def _skip_value(self, code: int) -> str:
         """Pass over a value. Return the reason if HyperCache cannot hold it."""

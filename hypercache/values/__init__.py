@@ -9,6 +9,7 @@ from hypercache.values.sets import SET
 from hypercache.values.sorted_sets import SORTED_SET
 from hypercache.values.streams import STREAM
 from hypercache.values.strings import STRING
+from hypercache.values.tags import TAGGED
 
 __all__ = [
     "EXPIRING_HASH",
@@ -18,6 +19,7 @@ __all__ = [
     "SORTED_SET",
     "STREAM",
     "STRING",
+    "TAGGED",
     "Encoded",
     "ValueType",
     "compacted",

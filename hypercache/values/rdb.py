@@ -44,7 +44,10 @@ _ID: Final = struct.Struct(">QQ")
 _MS: Final = struct.Struct("<q")
 _UNKNOWN: Final = (1 << 64) - 1
 LIBRARY: Final = 245
+AUXILIARY: Final = 250
 EXPIRY_MS: Final = 252
+TAGS_FIELD: Final = b"hypercache-tags"
+"""Auxiliary field: the tag list of the next key (`hypercache.values.tags`)."""
 _PLAIN: Final = 1
 _PACKED: Final = 2
 MODULE_STRING: Final = 5
@@ -160,10 +163,11 @@ def dump(value: Any, checksum: Callable[[bytes], int]) -> bytes:
     return with_footer(encode_value(value), checksum)
 
 
-def file_entry(key: bytes, deadline: int, pieces: Sequence[bytes]) -> bytes:
+def file_entry(key: bytes, deadline: int, pieces: Sequence[bytes], tag_list: bytes = b"") -> bytes:
     """Return a key's entry in an RDB file. ``pieces`` is the result of `encode_value`."""
+    tags = bytes((AUXILIARY,)) + encode_string(TAGS_FIELD) + encode_string(tag_list) if tag_list else b""
     expiry = bytes((EXPIRY_MS,)) + _MS.pack(deadline) if deadline else b""
-    return b"".join((expiry, pieces[0], encode_string(key), *pieces[1:]))
+    return b"".join((tags, expiry, pieces[0], encode_string(key), *pieces[1:]))
 
 
 def dump_libraries(texts: Iterable[bytes], checksum: Callable[[bytes], int]) -> bytes:

@@ -104,6 +104,8 @@ class Capability(IntFlag):
     """Runs conditional SET, DELEX, MSETEX, XDELEX and the other small data commands of Redis 8 and Valkey 9."""
     FILL_LEASES = DRAINING
     """Runs HYPERCACHE.FETCH and HYPERCACHE.RELEASE."""
+    TAGS = DRAINING
+    """Stores the tags of records."""
     UNSHARDED = DRAINING
     """Supports unsharded stores."""
     ZONES = DRAINING

@@ -11,6 +11,7 @@ from xxhash import xxh64_intdigest
 
 from hypercache.slots import SLOTS, slot_of
 from hypercache.store.table import CLOCK_SHIFT, NEVER, ORIGIN_BITS, STAMP_STEP, TICK_MS, USES_FIRST
+from hypercache.values.tags import Tagged, pack_tags
 from tests.core.tables import NOW_MS, ORIGIN, SPLIT_COUNT, TAG, fill, new_table, rows_of, settle
 from tests.store import counters
 
@@ -431,3 +432,18 @@ def test_due_lists_keys_without_removing_them(table: Table) -> None:
     assert set(table.due(1000, owned)) == {key for key in keys[:51] if owned[slot_of(key)]}
     assert table.count == table.volatile == 100
     assert table.soonest <= NOW_MS - 50
+
+
+@pytest.mark.parametrize("removal", ["expiry", "flush"])
+def test_the_memory_of_the_tag_index_is_counted_and_freed(table: Table, removal: str) -> None:
+    empty = table.used_bytes
+    for number in range(5000):
+        table.put(b"%d" % number, Tagged(b"v", pack_tags([b"all", b"%d" % number])), NOW_MS + 1, table.next_stamp())
+    assert (table.tag_index.tag_count, table.tag_index.entry_count) == (5001, 10_000)
+    assert table.used_bytes - sum(table.size_of(b"%d" % number) for number in range(5000)) >= table.tag_index.used_bytes > 80_000
+    table.advance(NOW_MS + 1)
+    if removal == "flush":
+        table.empty()
+    while table.expire(1000, False)[0] or table.release(1000):
+        pass
+    assert (table.tag_index.tag_count, table.tag_index.entry_count, table.used_bytes) == (0, 0, empty)

@@ -11,6 +11,7 @@ import pytest
 from hypercache.core import COMPILED, REASON
 from hypercache.slots import slot_of
 from hypercache.store.table import ORIGIN_BITS, STAMP_STEP
+from hypercache.values.tags import Tagged, pack_tags, unpack_tags
 from tests.core.tables import NOW_MS, new_table, rows_of, settle, take_all
 from tests.store.counters import Counter
 
@@ -26,6 +27,7 @@ KEYS: Final = {
 }
 # Sizes around the allocator's rounding steps and its mmap threshold.
 SIZES: Final = [0, 0, 3, 3, 4, 5, 20, 21, 30, 100, 1000, 130_990, 131_050, 131_072, 135_100, 135_168, 139_264, 200_000]
+TAGS: Final = [b"", b"a", b"ab", b"b", b"t" * 256]
 OBJECTS: Final = [Counter(most) for most in range(3)]
 
 
@@ -62,6 +64,18 @@ class Pair:
     def put_100(self) -> None:
         value = self.rng.choice(OBJECTS) if self.rng.random() < 0.1 else self.rng.randbytes(1) * self.rng.choice(SIZES)
         self.same("put", self.key(), value, self.deadline(), self.stamp())
+
+    def put_tagged_60(self) -> None:
+        value = self.rng.choice([b"v", b"v" * 300_000, *OBJECTS])
+        if self.rng.random() < 0.7:
+            value = Tagged(value, pack_tags(self.rng.sample(TAGS, self.rng.randint(1, 3))))
+        self.same("put", self.key(), value, self.deadline(), self.stamp(), self.rng.random() < 0.5)
+
+    def swap_tag_entries_10(self) -> None:
+        first, second = self.rng.sample(self.keys, 2)
+        if record := self.same("record", first):
+            self.same("put", second, *record)
+        self.same("swap_tag_entries", first, second)
 
     def put_many_1(self) -> None:
         """Write enough keys to split a leaf."""
@@ -122,7 +136,7 @@ class Pair:
         others = new_table("python"), new_table("compiled")
         for table, other in zip(self.both, others, strict=True):
             for number, key in enumerate(self.keys[::3]):
-                other.put(key, b"adopted", number % 5, 0)
+                other.put(key, b"adopted" if number % 7 else Tagged(b"", pack_tags(TAGS[:2])), number % 5, 0)
             table.adopt(other)
 
     def freeze_5(self) -> None:
@@ -156,7 +170,11 @@ class Pair:
         self.same("slots")
         rows = rows_of(self.python)
         assert rows_of(self.compiled) == rows
+        tagged = {tag: [row[0] for row in rows if tag in unpack_tags(self.python.tags(row[0]))] for tag in TAGS}
         for table in self.both:
+            index = table.tag_index
+            assert {tag: sorted(index.scan(tag, 1 << 32, 1 << 30, index.sequence)[1]) for tag in TAGS} == tagged
+            assert (index.tag_count, index.entry_count) == (sum(map(bool, tagged.values())), sum(map(len, tagged.values())))
             assert (table.count, table.volatile) == (len(rows), sum(bool(row[2]) for row in rows))
             assert table.soonest <= min((row[2] for row in rows if row[2]), default=1 << 63)
             for expiring, there in ((False, table.count), (True, table.volatile)):

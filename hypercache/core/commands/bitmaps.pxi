@@ -123,7 +123,7 @@ cdef bint patch(Engine engine, StringLookup* text, size_t place, Argument* piece
     memcpy(buffer + place, piece.ptr, piece.size)
     if out != NULL:
         add_number(out, c":", value.size)
-    engine.set(text.found.key, &value, text.found.deadline, text.found.slot, text.found.hashed)
+    engine.set(text.found.key, &value, text.found.deadline, text.found.slot, text.found.hashed, 0, True)
     return True
 
 
@@ -285,7 +285,7 @@ cdef bint run_on_fields(Engine engine, Argument* a, int count, bint may_write, S
         add_number(out, c":", <int64_t>(old if field.step == SET else number))
     if changed:
         value.ptr, value.size = <const char*>buffer, size
-        engine.set(text.found.key, &value, text.found.deadline, text.found.slot, text.found.hashed)
+        engine.set(text.found.key, &value, text.found.deadline, text.found.slot, text.found.hashed, 0, True)
     return True
 
 

@@ -245,7 +245,7 @@ cdef bint run_hyperloglog(Engine engine, Request* request, Argument* a, OutputBu
         add_number(out, c":", estimate(counts))
         return True
     if changed or op == PFMERGE:
-        engine.set(&a[1], &text, 0 if records[0] == NULL else deadline_of(records[0]), request.slot, request.hashed)
+        engine.set(&a[1], &text, 0 if records[0] == NULL else deadline_of(records[0]), request.slot, request.hashed, 0, True)
     if op == PFADD:
         add_number(out, c":", changed)
     else:

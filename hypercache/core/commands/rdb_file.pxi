@@ -30,7 +30,7 @@ def rdb_entries(Table table not None, uint32_t slot, int64_t now_ms):
                     continue
                 add(&out, b"\xfc", 1)
                 add(&out, <char*>&deadline, 8)
-            if add_rdb_value(record, True, &out):
+            if not tags_of(record).size and add_rdb_value(record, True, &out):
                 count += 1
             else:
                 out.size = begin

@@ -190,9 +190,7 @@ cdef bint run_on_sets(Engine engine, Request* request, Argument* a, OutputBuffer
     for i in range(<int>keys):
         count_read(engine, &found[i])
     if op in (SINTERSTORE, SUNIONSTORE, SDIFFSTORE):
-        # Overwriting the destination also clears its TTL.
-        target.deadline = 0
-        store_packed(engine, &target, &builder, SET_CODE)
+        store_packed(engine, &target, &builder, SET_CODE, False)
     return True
 
 

@@ -198,6 +198,5 @@ cdef bint sort_members(Engine engine, int op, Argument* a, int count, OutputBuff
     engine.table.hits += sorting.hits
     engine.table.misses += sorting.misses
     if sorting.target != NULL:
-        target.deadline = 0
-        store_packed(engine, &target, &made, LIST_CODE)
+        store_packed(engine, &target, &made, LIST_CODE, False)
     return True

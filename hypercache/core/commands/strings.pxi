@@ -107,7 +107,7 @@ cdef bint change_string(Engine engine, Request* request, Argument* a, OutputBuff
         if not size:
             return False
         value.ptr, value.size = engine.core.scratch + 64, size
-        engine.set(&a[1], &value, deadline, request.slot, request.hashed)
+        engine.set(&a[1], &value, deadline, request.slot, request.hashed, 0, True)
         add_bulk(out, value.ptr, value.size)
         return True
     if record != NULL and not to_int64(value_ptr(record), record.value_size, &number):
@@ -120,7 +120,7 @@ cdef bint change_string(Engine engine, Request* request, Argument* a, OutputBuff
         return False
     number += by
     value.ptr, value.size = text, format_int64(number, text)
-    engine.set(&a[1], &value, deadline, request.slot, request.hashed)
+    engine.set(&a[1], &value, deadline, request.slot, request.hashed, 0, True)
     add_number(out, c":", number)
     return True
 
@@ -134,7 +134,7 @@ cdef bint append_string(Engine engine, Request* request, Argument* a, Record* re
         memcpy(engine.core.scratch, value_ptr(record), before)
     memcpy(engine.core.scratch + before, a[2].ptr, a[2].size)
     value.ptr, value.size = engine.core.scratch, before + a[2].size
-    engine.set(&a[1], &value, deadline, request.slot, request.hashed)
+    engine.set(&a[1], &value, deadline, request.slot, request.hashed, 0, True)
     add_number(out, c":", value.size)
     return True
 
@@ -281,11 +281,12 @@ cdef bint run_on_many(Engine engine, Request* request, Argument* a, OutputBuffer
 
 
 cdef bint set_with_options(Engine engine, Request* request, Argument* a, OutputBuffer* out) except -1:
-    """Run ``SET key value [NX|XX] [GET] [EX s|PX ms|EXAT s|PXAT ms|KEEPTTL]``."""
+    """Run ``SET key value [NX|XX] [GET] [EX s|PX ms|EXAT s|PXAT ms|KEEPTTL] [TAGS numtags tag ...]``."""
     cdef int i = 3, condition = 0
     cdef bint answers = False, keeps = False, expires = False
-    cdef int64_t deadline = 0
+    cdef int64_t deadline = 0, tag_count = 0
     cdef Record* record = NULL
+    cdef Argument tags
     while i < request.count:
         if is_word(&a[i], b"NX", 2) and condition >= 0:
             condition = 1
@@ -298,6 +299,12 @@ cdef bint set_with_options(Engine engine, Request* request, Argument* a, OutputB
         elif i + 1 < request.count and not keeps and not expires and parse_expiry(engine, &a[i], &a[i + 1], &deadline):
             expires = True
             i += 1
+        elif i + 1 < request.count and is_word(&a[i], b"TAGS", 4) and to_int64(a[i + 1].ptr, a[i + 1].size, &tag_count):
+            if engine.core.lacks_features or a[2].size > INLINE_MAX_BYTES or not 0 < tag_count <= request.count - i - 2:
+                return False
+            if not build_tag_list(&a[i + 2], <int>tag_count, engine.core.scratch, &tags):
+                return False
+            i += 1 + <int>tag_count
         else:
             return False
         i += 1
@@ -314,7 +321,10 @@ cdef bint set_with_options(Engine engine, Request* request, Argument* a, OutputB
         return True
     if keeps and record != NULL:
         deadline = deadline_of(record)
-    engine.set(&a[1], &a[2], deadline, request.slot, request.hashed)
+    if tag_count:
+        set_tagged(engine.table, &a[1], &a[2], &tags, deadline, request.slot, request.hashed)
+    else:
+        engine.set(&a[1], &a[2], deadline, request.slot, request.hashed)
     if not answers:
         add(out, b"+OK\r\n", 5)
     return True

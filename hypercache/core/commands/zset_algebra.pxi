@@ -205,15 +205,18 @@ cdef bint store_members(Engine engine, Argument* a, Member* members, int count) 
         if not splice(&builder, builder.size, 0, &members[i].string, &members[i].score):
             return False
         builder.count += 2
-    return put_sorted_set(engine, &a[1], slot, hashed, &builder, 0)
+    return put_sorted_set(engine, &a[1], slot, hashed, &builder, NULL)
 
 
-cdef bint put_sorted_set(Engine engine, Argument* key, uint32_t slot, uint64_t hashed, PackedBuilder* builder, int64_t deadline) except -1:
-    """Store a sorted set, or delete the key if it is empty. Return False if that would need a tombstone or end a fill lease."""
+cdef bint put_sorted_set(Engine engine, Argument* key, uint32_t slot, uint64_t hashed, PackedBuilder* builder, Record* modified) except -1:
+    """Store a sorted set, or delete the key if it is empty. Return False if that would need a tombstone or end a fill lease.
+
+    The key keeps the deadline and the tags of `modified`, which is its record or NULL.
+    """
     cdef Argument text
     if builder.count:
         finish(builder, ZSET_CODE, &text)
-        engine.set(key, &text, deadline, slot, hashed, PACKED)
+        engine.set(key, &text, 0 if modified == NULL else deadline_of(modified), slot, hashed, PACKED, modified != NULL)
     elif engine.table.is_leased(key, slot):
         return False
     elif engine.table.find_in(slot, hashed, key.ptr, key.size) != NULL:
@@ -313,7 +316,7 @@ cdef bint pop_scored(Engine engine, Request* request, Argument* a, OutputBuffer*
         add_bulk(out, taken[0].string.ptr, taken[0].string.size)
         reply_score(engine, taken[0].score, out)
     cut_members(&builder, members, &span)
-    if not put_sorted_set(engine, &a[i], source.key.slot, source.key.hashed, &builder, deadline_of(source.record)):
+    if not put_sorted_set(engine, &a[i], source.key.slot, source.key.hashed, &builder, source.record):
         out.size = replies
         return False
     engine.table.misses += i - first

@@ -884,15 +884,16 @@ cdef class Engine:
         return True
 
     cdef inline int set(
-        self, Argument* key, Argument* value, int64_t deadline, uint32_t slot, uint64_t hashed, uint32_t kind=0
+        self, Argument* key, Argument* value, int64_t deadline, uint32_t slot, uint64_t hashed, uint32_t kind=0, bint modifies=False
     ) except -1:
-        """Write a value with a new stamp."""
+        """Write a value with a new stamp. The key loses its tags, unless the command ``modifies`` its value."""
         cdef Table table = self.table
         if value.size <= INLINE_MAX_BYTES:
-            return table.set(key, value, deadline, slot, hashed, kind)
+            return table.set(key, value, deadline, slot, hashed, kind, modifies)
         # `put` stores it as an object.
         table.clock += 1
-        return table.note_set(key, slot, table.put(bytes_of(key), self.reader.bytes_of(value), deadline, stamp_from(table.clock, table.own)))
+        stamp = stamp_from(table.clock, table.own)
+        return table.note_set(key, slot, table.put(bytes_of(key), self.reader.bytes_of(value), deadline, stamp, modifies))
 
     cdef inline void count_lookup(self, Record* record) noexcept:
         if record == NULL:

@@ -148,6 +148,7 @@ cdef bint handle_base_set(PeerConnection conn, Frame* frame) except -1:
         slot_of(key.ptr, key.size),
         hash_of(key.ptr, key.size),
         0,
+        False,
     )
     conn.out.size = conn.complete_size
     add(&conn.out, PyBytes_AS_STRING(conn.success_frame), PyBytes_GET_SIZE(conn.success_frame))

@@ -101,7 +101,7 @@ def run_simple_sets(Table table not None, list requests not None, Py_ssize_t pos
         for i in range(count):
             prefetch_record(&table.root, sought[i].slot, sought[i].hashed)
         for i in range(count):
-            table.set(&keys[i], &values[i], 0, sought[i].slot, sought[i].hashed, 0)
+            table.set(&keys[i], &values[i], 0, sought[i].slot, sought[i].hashed, 0, False)
         pos += count
     return pos
 

@@ -19,8 +19,8 @@ cdef uint64_t TYPED_CLOCK = <uint64_t>1 << 63
 
 cdef inline int encode_record(OutputBuffer* out, Record* record, uint64_t own) except -1:
     """Append a record with an inline value."""
-    cdef size_t key_bytes = key_size(record), value_bytes = value_size(record)
-    cdef bint typed = record.value_size & PACKED != 0
+    cdef size_t key_bytes = key_size(record), value_bytes = serialized_size(record)
+    cdef bint typed = is_typed(record)
     cdef uint8_t* ptr = <uint8_t*>reserve(out, ENTRY_HEAD_BYTES + key_bytes + value_bytes)
     hc_put32(ptr, <uint32_t>key_bytes)
     hc_put32(ptr + 4, <uint32_t>value_bytes)
@@ -28,8 +28,7 @@ cdef inline int encode_record(OutputBuffer* out, Record* record, uint64_t own) e
     hc_put64(ptr + 9, record.clock | (TYPED_CLOCK if typed else 0))
     hc_put64(ptr + 17, origin_of(record, own))
     hc_put64(ptr + 25, <uint64_t>deadline_of(record))
-    # Key and value are contiguous.
-    memcpy(ptr + ENTRY_HEAD_BYTES, key_ptr(record), key_bytes + value_bytes)
+    serialize_record(record, ptr + ENTRY_HEAD_BYTES)
     out.size += ENTRY_HEAD_BYTES + key_bytes + value_bytes
     return 0
 
@@ -108,7 +107,7 @@ cdef bint encode_key(RecordBatch* batch, store, Table table, bytes key, change, 
             add_deleted(&batch.deletions, key, stamp, evicted)
             batch.count += 1
         return True
-    if record.value_size == OBJECT or value_size(record) >= longest:
+    if record.value_size == OBJECT or value_size(record) + tags_of(record).size >= longest:
         return False
     encode_record(&batch.records, record, table.own)
     batch.count += 1

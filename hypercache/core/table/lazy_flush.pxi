@@ -111,7 +111,7 @@ cdef bint reinsert(Table table, Record* record, uint32_t slot, bint as_copy, Py_
         if copy != NULL:
             memcpy(copy, record, size_of(record))
             used[0] += record_memory(record)
-    if copy == NULL or not reserve_bucket(node, used):
+    if copy == NULL or not reserve_bucket(node, used) or (extension_of(copy) != NULL and not reserve_tags(table, tags_of(copy))):
         if as_copy and copy != NULL:
             used[0] -= record_memory(copy)
             free(copy)
@@ -120,6 +120,9 @@ cdef bint reinsert(Table table, Record* record, uint32_t slot, bint as_copy, Py_
     if as_copy and copy.value_size == OBJECT:
         Py_INCREF(value_of(copy))
     copy.key_size &= ~<uint32_t>AFTER_SNAPSHOT
+    if extension_of(copy) != NULL:
+        extension_of(copy).sequence = 0
+        table.tagged.link(copy, NULL)
     add_entry(<uint64_t*>node.ptr, node.size, <uint64_t>copy | hashed >> 48 << 48)
     table.changes += 1
     path.nodes[SLOT_DEPTH].version = table.changes

@@ -122,7 +122,7 @@ cdef inline uint64_t ttl_ns(int64_t deadline, uint64_t clock) noexcept nogil:
 
 cdef bint add_frame(FrameWriter* frames, Record* record, uint64_t own) except -1:
     """Append the frame of a record. Return False if Python must encode it."""
-    cdef size_t key_bytes = key_size(record), value_bytes = value_size(record), size
+    cdef size_t key_bytes = key_size(record), value_bytes = serialized_size(record), size
     cdef uint8_t* ptr
     if record.value_size == OBJECT or value_bytes > LOG_VALUE_MAX_BYTES:
         return False
@@ -138,14 +138,13 @@ cdef bint add_frame(FrameWriter* frames, Record* record, uint64_t own) except -1
     hc_put32(ptr + 1, frames.count)
     hc_put64(ptr + 5, record.clock)
     hc_put64(ptr + 13, origin_of(record, own))
-    ptr[21] = SET_TYPED_RECORD if record.value_size & PACKED else SET_RECORD
+    ptr[21] = SET_TYPED_RECORD if is_typed(record) else SET_RECORD
     ptr[22] = frames.store_size
     hc_put32(ptr + 23, <uint32_t>key_bytes)
     hc_put32(ptr + 27, <uint32_t>value_bytes)
     hc_put64(ptr + 31, ttl_ns(deadline_of(record), record.clock))
     memcpy(ptr + RECORD_HEAD_BYTES, frames.store, frames.store_size)
-    # Key and value are contiguous.
-    memcpy(ptr + RECORD_HEAD_BYTES + frames.store_size, key_ptr(record), key_bytes + value_bytes)
+    serialize_record(record, ptr + RECORD_HEAD_BYTES + frames.store_size)
     hc_put32(ptr - 4, <uint32_t>crc32_of(ptr, size))
     frames.count += 1
     return True
@@ -380,12 +379,15 @@ cdef class RecordApplier:
         """Like `apply`, with the key's slot and hash already computed."""
         cdef Table table = self.table
         cdef Record* record
+        cdef Argument value, tags
+        cdef uint32_t kind = 0
+        value.ptr, value.size, tags.size = key + size, value_bytes, 0
         if not clock and not origin:
             return 0
         if operation == SET_RECORD or operation == SET_TYPED_RECORD:
-            if operation == SET_TYPED_RECORD and not is_packed(key + size, value_bytes):
+            if operation == SET_TYPED_RECORD and not parse_typed(&value, &tags, &kind):
                 return 0
-            if value_bytes > INLINE_MAX_BYTES:
+            if value.size > INLINE_MAX_BYTES:
                 # Stored as a Python object.
                 return 0
             if deadline and deadline <= table.now:
@@ -406,7 +408,7 @@ cdef class RecordApplier:
         if clock > table.clock:
             table.clock = clock
         if operation != DELETE_RECORD:
-            table.write(key, size, key + size, value_bytes, PACKED if operation == SET_TYPED_RECORD else 0, deadline, clock, origin, slot, hashed)
+            table.write(key, size, value.ptr, value.size, kind, deadline, clock, origin, slot, hashed, &tags if tags.size else NULL, False)
             if self.has_tombstones:
                 self.tombstones.discard(slot, PyBytes_FromStringAndSize(key, size))
             return APPLIED

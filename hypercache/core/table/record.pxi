@@ -11,6 +11,10 @@
 #
 #   key_size:    bit 31 AFTER_SNAPSHOT, bit 30 FOREIGN, bit 29 EXPIRES, bits 0-28 the length
 #   value_size:  bit 31 PACKED, bits 0-30 the length; all ones means OBJECT
+#
+# No flag is left for tags. A record with tags is *extended*: it is FOREIGN with the origin `EXTENSION_MARK`, and continues with
+#
+#   | Extension, with the real origin | tag list (tags.pxi) | positions (tag_index.pxi) |
 
 cdef packed struct Record:
     uint64_t clock     # upper half of the stamp
@@ -143,6 +147,17 @@ cdef extern from *:
     PyObject* hc_resize(PyObject* text, Py_ssize_t size) noexcept
 
 
+cdef packed struct Extension:
+    uint64_t origin
+    uint64_t sequence  # when the value was tagged (`TagIndex.sequence`)
+    uint16_t tags_size
+    uint8_t tag_count
+
+# A record whose origin really has this value is extended too, with an empty tag list.
+cdef extern from *:
+    const uint64_t EXTENSION_MARK "UINT64_MAX"
+
+
 cdef packed struct ObjectRef:
     # An owned reference to a Python object, and its memory use when it was stored. The object may have changed in place since.
     PyObject* value
@@ -181,8 +196,25 @@ cdef inline size_t tail_size(uint32_t flags) noexcept nogil:
     return (8 if flags & EXPIRES else 0) + (8 if flags & FOREIGN else 0)
 
 
+cdef inline Extension* extension_of(Record* record) noexcept nogil:
+    """Return a record's extension, or NULL if it has none."""
+    cdef char* end
+    cdef uint64_t origin
+    if not record.key_size & FOREIGN:
+        return NULL
+    end = value_ptr(record) + value_size(record) + tail_size(record.key_size)
+    memcpy(&origin, end - 8, 8)
+    return <Extension*>end if origin == EXTENSION_MARK else NULL
+
+
+cdef inline size_t extension_size(size_t tags_size, size_t tag_count) noexcept nogil:
+    return sizeof(Extension) + tags_size + tag_count * sizeof(uint32_t)
+
+
 cdef inline size_t size_of(Record* record) noexcept nogil:
-    return HEAD_BYTES + key_size(record) + value_size(record) + tail_size(record.key_size)
+    cdef size_t size = HEAD_BYTES + key_size(record) + value_size(record) + tail_size(record.key_size)
+    cdef Extension* extension = extension_of(record)
+    return size if extension == NULL else size + extension_size(extension.tags_size, extension.tag_count)
 
 
 cdef inline ObjectRef object_ref_of(Record* record) noexcept nogil:
@@ -211,6 +243,8 @@ cdef inline uint64_t origin_of(Record* record, uint64_t own) noexcept nogil:
     cdef uint64_t origin = own
     if record.key_size & FOREIGN:
         memcpy(&origin, value_ptr(record) + value_size(record) + (8 if record.key_size & EXPIRES else 0), 8)
+        if origin == EXTENSION_MARK:
+            return extension_of(record).origin
     return origin
 
 
@@ -266,7 +300,7 @@ cdef int lazy_free_step(list lazy_free) except -1:
     cdef PyObject* text
     cdef Py_ssize_t size
     value = lazy_free.pop()
-    if type(value) in _LARGE:
+    if type(value) in _LARGE or type(value) is TagIndex:
         if value.shed(LAZY_FREE_STEP_COUNT):
             lazy_free.append(value)
         return 0

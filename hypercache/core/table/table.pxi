@@ -10,6 +10,7 @@
 #     flushed ---> detached trees that may still have live records (lazy_flush.pxi)
 #     garbage ---> detached trees waiting to be freed
 #     lazy_free -> large values waiting to be freed
+#     tagged ----> the records of each tag (tag_index.pxi)
 #
 #   Record.used, LRU:  | 0 | time of last access, in 64 ms ticks: 31 bits      |
 #   Record.used, LFU:  | 1 | minute of last access: 23 bits | counter: 8 bits  |
@@ -73,6 +74,8 @@ cdef class Table:
     cdef list flushed, garbage
     # Large removed values, to be freed in steps.
     cdef list lazy_free
+    # None until it is needed.
+    cdef TagIndex tagged
     # Whether `release` has freed records and is still returning their memory to the system.
     cdef bint is_shrinking
     # Clock hand of eviction: the leaf and bucket after the last sample.
@@ -208,7 +211,26 @@ cdef class Table:
         cdef Record* record = self.find(key)
         if record == NULL:
             return None
-        return value_of(record), deadline_of(record), stamp_from(record.clock, origin_of(record, self.own))
+        return tagged_value_of(record), deadline_of(record), stamp_from(record.clock, origin_of(record, self.own))
+
+    def tags(self, bytes key not None):
+        """Return a record's tag list; empty if the key is absent."""
+        cdef Record* record = self.find(key)
+        cdef Argument tags
+        if record == NULL:
+            return b""
+        tags = tags_of(record)
+        return bytes_of(&tags)
+
+    def swap_tag_entries(self, bytes first not None, bytes second not None):
+        """Swap the entries of two keys in the tag index, if they have the same tags."""
+        tags = self.tags(first)
+        if tags and tags == self.tags(second):
+            self.tagged.swap(self.find(first), self.find(second))
+
+    @property
+    def tag_index(self):
+        return tag_index_of(self)
 
     def stamp_of(self, bytes key not None):
         """Return a record's stamp, or 0 if the key is absent."""
@@ -225,9 +247,11 @@ cdef class Table:
         cdef Record* record = self.find(key)
         return 0 if record == NULL else record_memory(record) + 2 * sizeof(uint64_t)
 
-    def put(self, bytes key not None, value not None, int64_t deadline, stamp):
+    def put(self, bytes key not None, value not None, int64_t deadline, stamp, bint modifies=False):
         """Set a record; return whether the key is new."""
         cdef const char* at
+        cdef Argument tag_list
+        cdef Argument* tags = NULL
         cdef size_t size = PyBytes_GET_SIZE(key)
         cdef uint64_t clock = stamp >> 64
         cdef uint64_t origin = stamp & 0xFFFFFFFFFFFFFFFF
@@ -235,19 +259,26 @@ cdef class Table:
         cdef ObjectRef held
         cdef char[COMPACT_BUFFER_BYTES] room
         cdef Argument packed
+        cdef uint64_t hashed
         cdef int new
         at = PyBytes_AS_STRING(key)
-        slot = slot_of(at, size)
+        slot, hashed = slot_of(at, size), hash_of(at, size)
+        if type(value) is not bytes and type(value) is Tagged:
+            value, given = value.value, value.tags
+            view_bytes(given, &tag_list)
+            if count_tags(tag_list) < 0:
+                raise ValueError("the tag list is damaged")
+            tags = &tag_list
         if type(value) is bytes and PyBytes_GET_SIZE(value) <= INLINE_MAX_BYTES:
             return self.write(
-                at, size, PyBytes_AS_STRING(value), PyBytes_GET_SIZE(value), 0, deadline, clock, origin, slot, hash_of(at, size)
+                at, size, PyBytes_AS_STRING(value), PyBytes_GET_SIZE(value), 0, deadline, clock, origin, slot, hashed, tags, modifies
             ) == 1
         if type(value) is not bytes and pack(value, room, &packed):
-            return self.write(at, size, packed.ptr, packed.size, PACKED, deadline, clock, origin, slot, hash_of(at, size)) == 1
+            return self.write(at, size, packed.ptr, packed.size, PACKED, deadline, clock, origin, slot, hashed, tags, modifies) == 1
         text = None if type(value) is bytes else compacted(value)
         if text is not None:
             return self.write(
-                at, size, PyBytes_AS_STRING(text), PyBytes_GET_SIZE(text), PACKED, deadline, clock, origin, slot, hash_of(at, size)
+                at, size, PyBytes_AS_STRING(text), PyBytes_GET_SIZE(text), PACKED, deadline, clock, origin, slot, hashed, tags, modifies
             ) == 1
         if type(value) is bytes:
             held.weight = allocation_size(PyBytes_GET_SIZE(value) + BYTES_HEAD)
@@ -255,7 +286,7 @@ cdef class Table:
             value = to_large(value)
             held.weight = collection_memory(value)
         held.value = <PyObject*>value
-        new = self.write(at, size, <const char*>&held, sizeof(ObjectRef), OBJECT, deadline, clock, origin, slot, hash_of(at, size))
+        new = self.write(at, size, <const char*>&held, sizeof(ObjectRef), OBJECT, deadline, clock, origin, slot, hashed, tags, modifies)
         Py_INCREF(value)
         return new == 1
 
@@ -603,6 +634,8 @@ cdef class Table:
         restore_all(other)
         self.empty()
         self.root = other.root
+        discard_tag_index(self)
+        self.tagged, other.tagged = other.tagged, None
         other.root = Node(NULL, NEVER, 0, 0, 0, 0)
         self.garbage += other.garbage
         other.garbage = []
@@ -628,6 +661,7 @@ cdef class Table:
         """Swap the records of two tables, with their metadata. Open snapshots of both stay valid."""
         cdef int moved = (other.reader != NULL) - (self.reader != NULL)
         self.root, other.root = other.root, self.root
+        self.tagged, other.tagged = other.tagged, self.tagged
         self.bytes_used, other.bytes_used = other.bytes_used, self.bytes_used
         self.changes, other.changes = other.changes, self.changes
         self.expiring_from, other.expiring_from = other.expiring_from, self.expiring_from
@@ -663,6 +697,7 @@ cdef class Table:
         if not fork(&tree.root, 0, &used) or not fork(child_at(&tree.root, slot >> 7), 1, &used):
             free_subtree(&tree.root, 0, -1, &used, NO_MINIMUM, None)
             raise MemoryError
+        unindex_below(self, node)
         group = child_at(&self.root, slot >> 7)
         path.nodes[0] = &self.root
         path.nodes[1] = group
@@ -761,10 +796,13 @@ cdef class Table:
         uint64_t origin,
         uint32_t slot,
         uint64_t hashed,
+        Argument* tags,
+        bint modifies,
     ) except -1:
         """Set a record. Return 1 if the key is new, otherwise 0.
 
-        Key and value must not point into the record being replaced. ``kind`` is 0 for a string, `PACKED` or `OBJECT`.
+        Key and value must not point into the record being replaced, unless it is extended. ``kind`` is 0 for a string, `PACKED` or
+        `OBJECT`. ``tags`` is a valid tag list. If it is NULL, the record has no tags, or keeps them if the write ``modifies`` it.
         """
         cdef Path path
         cdef Py_ssize_t used = 0
@@ -776,7 +814,8 @@ cdef class Table:
         cdef uint32_t flags = <uint32_t>size | (EXPIRES if deadline else 0) | (FOREIGN if origin != self.own else 0)
         cdef size_t whole = HEAD_BYTES + size + length + tail_size(flags)
         cdef bint younger = self.reader != NULL and not (<Snapshot>self.reader).passed(slot, hashed)
-        cdef uint32_t stamp_of_use
+        cdef Argument tag_list
+        cdef bint is_extended = tags != NULL or origin == EXTENSION_MARK
         if size > KEY_MAX_BYTES or length >= PACKED:
             raise OverflowError("a key or a value is too long")
         if self.missing_slots is not None and PyByteArray_AS_STRING(self.missing_slots)[slot]:
@@ -790,19 +829,29 @@ cdef class Table:
             raise MemoryError
         node = path.nodes[path.last]
         entry = entry_of(node, hashed, key, size) if node.ptr != NULL else NULL
+        tag_list.ptr, tag_list.size = NULL, 0
         if entry != NULL:
             old = record_in(entry[0])
             had = 1 if old.key_size & EXPIRES else 0
-            if (
-                old.value_size != OBJECT
+            if extension_of(old) != NULL:
+                if modifies:
+                    tag_list, is_extended = tags_of(old), True
+            elif (
+                not is_extended
+                and old.value_size != OBJECT
                 and kind != OBJECT
                 and allocation_size(size_of(old)) == allocation_size(whole)
                 and (not younger or old.key_size & AFTER_SNAPSHOT)
             ):
                 record = old
+        if is_extended:
+            if tags != NULL:
+                tag_list = tags[0]
+            flags |= FOREIGN
+            whole = HEAD_BYTES + size + length + tail_size(flags) + extension_size(tag_list.size, count_tags(tag_list))
         if record == NULL:
             record = <Record*>hc_alloc(usable_size(whole))
-            if record == NULL or (entry == NULL and not reserve_bucket(node, &used)):
+            if record == NULL or (entry == NULL and not reserve_bucket(node, &used)) or (is_extended and not reserve_tags(self, tag_list)):
                 free(record)
                 shrink_path(&path, &used)
                 self.account(used)
@@ -817,7 +866,9 @@ cdef class Table:
         record.clock = clock
         record.value_size = OBJECT if kind == OBJECT else <uint32_t>length | kind
         memcpy(value_ptr(record), value, length)
-        set_tail(record, deadline, origin)
+        set_tail(record, deadline, EXTENSION_MARK if is_extended else origin)
+        if is_extended:
+            extend_record(self, record, origin, tag_list, old, modifies)
         if record != old:
             used += record_memory(record)
         if entry == NULL:
@@ -843,12 +894,16 @@ cdef class Table:
             self.retire_record(old, younger)
         return 1 if entry == NULL else 0
 
-    cdef inline int set(self, Argument* key, Argument* value, int64_t deadline, uint32_t slot, uint64_t hashed, uint32_t kind) except -1:
+    cdef inline int set(
+        self, Argument* key, Argument* value, int64_t deadline, uint32_t slot, uint64_t hashed, uint32_t kind, bint modifies
+    ) except -1:
         """Write an inline value with a new stamp and mark the key dirty."""
         self.clock += 1
         if not deadline and self.overwrite(key, value, kind, slot, hashed):
             return self.note_set(key, slot, False)
-        return self.note_set(key, slot, self.write(key.ptr, key.size, value.ptr, value.size, kind, deadline, self.clock, self.own, slot, hashed))
+        return self.note_set(
+            key, slot, self.write(key.ptr, key.size, value.ptr, value.size, kind, deadline, self.clock, self.own, slot, hashed, NULL, modifies)
+        )
 
     cdef inline int note_set(self, Argument* key, uint32_t slot, bint new) except -1:
         if new and self.deleted_by_slot:
@@ -947,6 +1002,8 @@ cdef class Table:
         if entry == NULL:
             raise KeyError(PyBytes_FromStringAndSize(key, size))
         record = old = record_in(entry[0])
+        if extension_of(old) != NULL or origin == EXTENSION_MARK:
+            return rewrite_record(self, old, slot, hashed, deadline, clock, origin)
         had = 1 if old.key_size & EXPIRES else 0
         flags = old.key_size & (KEY_MAX_BYTES | AFTER_SNAPSHOT) | (EXPIRES if deadline else 0) | (FOREIGN if origin != self.own else 0)
         whole = HEAD_BYTES + key_size(old) + value_size(old) + tail_size(flags)
@@ -1026,6 +1083,8 @@ cdef class Table:
 
     cdef inline void retire_record(self, Record* record, bint needed) noexcept:
         """Free a removed record, or give it to the active snapshot if that still needs it."""
+        if extension_of(record) != NULL:
+            unindex_record(self, record)
         if needed and not record.key_size & AFTER_SNAPSHOT:
             (<Snapshot>self.reader).save(record)
         else:
@@ -1076,6 +1135,7 @@ cdef class Table:
     cdef DetachedTree detach(self):
         """Detach the index and return it. The active snapshot continues in the detached tree."""
         cdef DetachedTree tree = DetachedTree()
+        discard_tag_index(self)
         tree.root = self.root
         self.root = Node(NULL, NEVER, 0, 0, 0, 0)
         if self.reader != NULL:

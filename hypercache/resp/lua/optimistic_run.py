@@ -30,6 +30,7 @@ from hypercache.values.sets import Set
 from hypercache.values.sorted_sets import SortedSet
 from hypercache.values.stream_overlay import StreamOverlay
 from hypercache.values.streams import Stream
+from hypercache.values.tags import with_tags
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping
@@ -156,7 +157,8 @@ class Draft:
             value = self._base.peek(key)
             if value is not None:
                 overlay = _OVERLAYS.get(type_of(value).values) if key in self._large else None
-                changed.load(key, (overlay or type_of(value).copy)(value), self._base.deadline(key) or 0)
+                copied = with_tags((overlay or type_of(value).copy)(value), self._base.tags(key))
+                changed.load(key, copied, self._base.deadline(key) or 0)
         value = changed.peek(key)
         if type(value) is bytes:
             if entry.name in _ON_STRING_RANGES and changed.is_large(key):

@@ -90,7 +90,12 @@ class RoutingWiring:
             tracer=tracer,
             handover=sharding.handover,
             quorum=sharding.quorum,
-            flush=FlushOptions(stores.empty, replication.replicator.is_backlogged, int(settings.replication.clock_skew_max * 1000)),
+            flush=FlushOptions(
+                stores.empty,
+                replication.replicator.is_backlogged,
+                int(settings.replication.clock_skew_max * 1000),
+                replication.changes.look,
+            ),
             may_be_outdated=self._may_be_outdated,
             is_consistent_with=replication.is_consistent_with,
         )

@@ -11,6 +11,7 @@ from hypercache.errors import BackendRefusedError
 from hypercache.raft_stores.command_replay import Replayer
 from hypercache.storage_tier.write_behind.queue import Kind, QueuedChange
 from hypercache.values import decoded, encoded
+from hypercache.values.tags import split_tags, with_tags
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -33,7 +34,10 @@ def merge_deltas(changes: Sequence[QueuedChange]) -> StoredRecord:
     if not deltas:
         return first.record
     replay = Replayer(_report).replay
-    value = None if first.record.value is None else decoded(first.record.value)
+    if first.record.value is None:
+        raise error
+    data, tag_list = split_tags(first.record.value)
+    value = decoded(data)
     for each in deltas:
         if value is None or each.follows != stamp:
             raise error
@@ -42,7 +46,7 @@ def merge_deltas(changes: Sequence[QueuedChange]) -> StoredRecord:
         stamp = each.record.stamp
     if value is None:
         raise error
-    return replace(deltas[-1].record, value=encoded(value))
+    return replace(deltas[-1].record, value=encoded(with_tags(value, tag_list)))
 
 
 def _report(command: str, failure: Exception) -> None:

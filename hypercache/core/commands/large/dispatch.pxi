@@ -112,7 +112,7 @@ cdef bint outgrow(Engine engine, Request* request, Argument* a, Record* record, 
         return False
     engine.count_lookup(record)
     table.clock += 1
-    if table.put(key, value, deadline, stamp_from(table.clock, table.own)) and table.deleted_by_slot:
+    if table.put(key, value, deadline, stamp_from(table.clock, table.own), True) and table.deleted_by_slot:
         table.deleted.discard(request.slot, key)
     if table.dirty is not None:
         table.dirty[key] = 0
@@ -148,7 +148,7 @@ cdef int commit_in_place(
             follows = stamp_from(record.clock, origin_of(record, table.own))
     table.clock += 1
     if table.flushed or table.reader != NULL or record.key_size & FOREIGN or (packs and is_small_again(count, weight)):
-        table.put(bytes_of(key), value, deadline_of(record), stamp_from(table.clock, table.own))
+        table.put(bytes_of(key), value, deadline_of(record), stamp_from(table.clock, table.own), True)
     else:
         held = object_ref_of(record)
         table.account(<Py_ssize_t>(weight - held.weight))

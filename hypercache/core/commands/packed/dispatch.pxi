@@ -211,7 +211,7 @@ cdef bint change_packed(Engine engine, Request* request, Argument* a, Record* re
             finish(&builder, code, &text)
         elif text.ptr[0] == HASH_CODE:
             engine.store.unwatch_fields(bytes_of(&a[1]))
-        engine.set(&a[1], &text, deadline, request.slot, request.hashed, PACKED)
+        engine.set(&a[1], &text, deadline, request.slot, request.hashed, PACKED, True)
         return True
     remove_key(engine, &a[1], request.slot, request.hashed)
     return True

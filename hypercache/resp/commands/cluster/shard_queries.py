@@ -7,7 +7,9 @@ assignment refuses, because a slot would be counted twice or not at all.
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, TypeVar
+
+import msgspec
 
 from hypercache.errors import CommandError
 from hypercache.levels import QUORUM
@@ -15,6 +17,7 @@ from hypercache.limits import DUMP_PAGE_BYTES, FLUSH_AHEAD_MAX_SECONDS
 from hypercache.resp.arguments import parse_int
 from hypercache.resp.array_reply import ArrayBuilder
 from hypercache.resp.execution.incremental import run_to_completion
+from hypercache.resp.execution.tag_invalidation import Invalidation, Progress, invalidate_logged, invalidate_slice
 from hypercache.resp.glob import Glob
 from hypercache.resp.replies import OK, array, bulk, bulk_or_nil, integer
 from hypercache.resp.table import Command, Walk, command, container
@@ -26,6 +29,8 @@ if TYPE_CHECKING:
 
     from hypercache.resp.contracts import StoreLike
     from hypercache.resp.session import Session
+
+_Decoded = TypeVar("_Decoded")
 
 OTHER_RING: Final = "TRYAGAIN this node has a different ring version"
 NOT_SERVED: Final = "TRYAGAIN hash slot {slot} of the store is being taken over"
@@ -153,6 +158,30 @@ def share_flush(session: Session, args: list[bytes]) -> bytes:
     return OK
 
 
+def _decoded(argument: bytes, kind: type[_Decoded]) -> _Decoded:
+    try:
+        return msgspec.msgpack.decode(argument, type=kind)
+    except msgspec.MsgspecError as cause:
+        raise CommandError(f"ERR malformed invalidation: {cause}") from None
+
+
+@_command(f"{SHARE}|invalidate", 5, "write idempotent", "Invalidates tagged keys for one time slice.", wants=lambda request: "TAGS")
+def share_invalidate(session: Session, args: list[bytes]) -> bytes:
+    """Reply with this node's `Progress`: ``version invalidation earlier-progress``."""
+    invalidation, earlier = _decoded(args[3], Invalidation), _decoded(args[4], list[Progress])
+    progress = invalidate_slice(session, invalidation, earlier, args[2], _owned(session, args[2]))
+    _owned(session, args[2])
+    return bulk(msgspec.msgpack.encode(progress))
+
+
+@_command(f"{SHARE}|invalidatelogged", 3, "write idempotent", "Invalidates tagged keys of a raft store.", answers_later=True)
+def share_invalidate_logged(session: Session, args: list[bytes]) -> None:
+    """Run a whole invalidation for a proxy."""
+    if session.store.log is None:
+        raise CommandError(OTHER_RING)
+    session.later = partial(invalidate_logged, session, _decoded(args[2], Invalidation))
+
+
 def stores_to_flush(session: Session, which: bytes) -> Iterable[StoreLike]:
     """Return the stores to flush: the selected one for ``store``, or all of level `async` for ``all``."""
     if which != b"all":
@@ -163,7 +192,7 @@ def stores_to_flush(session: Session, which: bytes) -> Iterable[StoreLike]:
 share = container(
     SHARE,
     "Internal commands that query a node's share of a store.",
-    (share_count, share_keys, share_dump, share_random, share_clock, share_flush),
+    (share_count, share_keys, share_dump, share_random, share_clock, share_flush, share_invalidate, share_invalidate_logged),
     arity=-3,
     group=_GROUP,
 )

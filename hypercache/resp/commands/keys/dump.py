@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from hypercache.core import COMPILED
 from hypercache.errors import CommandError, MalformedMessageError
-from hypercache.resp.arguments import SYNTAX_ERROR, parse_int
+from hypercache.resp.arguments import SYNTAX_ERROR, parse_int, tags_option
 from hypercache.resp.commands.cluster.shard_queries import dump_slots, reads_all_keys, share_dump
 from hypercache.resp.commands.keys.keys import look_up
 from hypercache.resp.pubsub.keyspace_events import notify
@@ -21,6 +21,7 @@ if COMPILED:
     from hypercache.core._compiled import crc64 as crc64
 else:
     from hypercache.values.crc64 import crc64 as crc64
+from hypercache.values.tags import pack_tags, with_tags
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -46,6 +47,8 @@ def dump_(session: Session, args: list[bytes]) -> bytes:
 
 def _required_feature(request: Sequence[bytes]) -> str:
     payload = request[3]
+    if b"TAGS" in map(bytes.upper, request[4:]):
+        return "TAGS"
     if is_recent(payload):
         return "RECENT_DUMPS"
     return "FIELDS" if has_deadlines(payload) else "" if is_string(payload) else "TYPES"
@@ -60,29 +63,30 @@ def _required_feature(request: Sequence[bytes]) -> str:
     access="OW update",
     needs=Needs.KEY,
     wants=_required_feature,
-    syntax="&key #ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME:#seconds] [FREQ:#frequency]",
+    syntax="&key #ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME:#seconds] [FREQ:#frequency] [TAGS:tags={#numtags tag...}]",
 )
 def restore_(session: Session, args: list[bytes]) -> bytes:
-    """Create a key from a dump: ``RESTORE key milliseconds value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ uses]``."""
+    """Create a key from a dump. A dump has no tags, so that Redis can load it; the option TAGS supplies them."""
     store = session.store
     replaces = absolute = False
     given: dict[bytes, int] = {}
-    i = 4
-    while i < len(args):
-        option = args[i].upper()
+    tags: Sequence[bytes] = ()
+    words = iter(args[4:])
+    for word in words:
+        option = word.upper()
         if option == b"REPLACE":
             replaces = True
         elif option == b"ABSTTL":
             absolute = True
-        elif option in (b"IDLETIME", b"FREQ") and i + 1 < len(args) and given.keys() <= {option}:
-            i += 1
-            given[option] = number = parse_int(args[i])
+        elif option in (b"IDLETIME", b"FREQ") and given.keys() <= {option} and (argument := next(words, None)) is not None:
+            given[option] = number = parse_int(argument)
             if number < 0 or (option == b"FREQ" and number > 255):
                 bounds = ">= 0" if option == b"IDLETIME" else ">= 0 and <= 255"
                 raise CommandError(f"ERR Invalid {option.decode()} value, must be {bounds}")
+        elif option == b"TAGS":
+            tags = tags_option(words)
         else:
             raise CommandError(SYNTAX_ERROR)
-        i += 1
     if not replaces and store.contains(args[1]):
         raise CommandError("BUSYKEY Target key name already exists.")
     ttl_ms = parse_int(args[2])
@@ -99,7 +103,7 @@ def restore_(session: Session, args: list[bytes]) -> bytes:
         if store.delete(args[1]):
             notify(session, "g", "del", args[1])
         return OK
-    store.put(args[1], value, deadline)
+    store.put(args[1], with_tags(value, pack_tags(tags)), deadline)
     store.set_use(args[1], idle_seconds=given.get(b"IDLETIME"), frequency=given.get(b"FREQ"))
     notify(session, "g", "restore", args[1])
     return OK

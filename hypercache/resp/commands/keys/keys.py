@@ -15,6 +15,7 @@ from hypercache.resp.replies import OK, ONE, ZERO, integer, nil, simple, text
 from hypercache.resp.table import Needs, command, container
 from hypercache.slots import slot_of
 from hypercache.values import type_of
+from hypercache.values.tags import with_tags
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -148,10 +149,12 @@ def touch(session: Session, args: list[bytes]) -> bytes:
 
 
 def _move(store: StoreLike, source: bytes, target_store: StoreLike, target: bytes, name: str) -> None:
-    """Move a record and its deadline to another key. ``name`` is the prefix of the keyspace events."""
+    """Move a value, its deadline and its tags to another key. ``name`` is the prefix of the keyspace events."""
     value = store.peek(source)
     assert value is not None
-    target_store.put(target, value, store.deadline(source) or 0)
+    target_store.put(target, with_tags(value, store.tags(source)), store.deadline(source) or 0)
+    if target_store is store:
+        store.hand_over_tags(source, target)
     store.delete(source)
     if store.events is not None:
         store.events.happened(store, "g", f"{name}_from", source)
@@ -245,7 +248,8 @@ def copy(session: Session, args: list[bytes]) -> bytes:
     value = session.store.get(args[1])
     if value is None or (target_store.contains(args[2]) and not replace):
         return ZERO
-    target_store.put(args[2], type_of(value).copy(value), session.store.deadline(args[1]) or 0)
+    copied = with_tags(type_of(value).copy(value), session.store.tags(args[1]))
+    target_store.put(args[2], copied, session.store.deadline(args[1]) or 0)
     if session.store.events is not None:
         session.store.events.happened(target_store, "g", "copy_to", args[2])
     return ONE

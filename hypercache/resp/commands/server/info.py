@@ -74,6 +74,7 @@ def _memory(server: ServerContext) -> Mapping[str, str | int | float]:
     peak = server.keyspace.peak_bytes
     limit = server.keyspace.maxmemory
     libraries = [] if server.libraries is None else server.libraries.all().values()
+    tags = [store.tag_stats() for store in server.keyspace.all_stores()]
     return {
         "used_memory": used,
         "used_memory_human": human(used),
@@ -87,6 +88,9 @@ def _memory(server: ServerContext) -> Mapping[str, str | int | float]:
         "number_of_cached_scripts": len(server.scripting.scripts),
         "number_of_functions": sum(len(library.functions) for library in libraries),
         "number_of_libraries": len(libraries),
+        "number_of_tags": sum(count for count, _, _ in tags),
+        "number_of_tag_entries": sum(entries for _, entries, _ in tags),
+        "used_memory_tags": sum(size for _, _, size in tags),
         "maxmemory": limit,
         "maxmemory_human": human(limit),
         "maxmemory_policy": _setting(server, "maxmemory-policy"),

@@ -30,6 +30,7 @@ from hypercache.resp.replies import EMPTY_BULK, OK, ONE, ZERO, Pieces, bulk, bul
 from hypercache.resp.reply_limit import check_repeats
 from hypercache.resp.table import Command, Needs, Walk, command, newer_command
 from hypercache.values.overlays import StringOverlay
+from hypercache.values.tags import Tagged, pack_tags
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -129,6 +130,8 @@ def _access_of_set(request: Sequence[bytes]) -> str:
 
 def _feature_of_set(request: Sequence[bytes]) -> str:
     options = _options_of_set(request)
+    if options.tags:
+        return "TAGS"
     if options.lease is not None:
         return "FILL_LEASES"
     return "NEWER_COMMANDS" if options.condition in COMPARISONS else ""
@@ -144,10 +147,13 @@ def _feature_of_set(request: Sequence[bytes]) -> str:
     needs=Needs.NOTHING,
     options=_READING_OPTIONS,
     wants=_feature_of_set,
-    syntax=f"&key value [condition=(NX|XX|{_COMPARISON_SYNTAX})] [IFLEASE:token] [GET] {_EXPIRY_SYNTAX}",
+    syntax=(
+        f"&key value [condition=(NX|XX|{_COMPARISON_SYNTAX})] [IFLEASE:token] [GET] {_EXPIRY_SYNTAX} "
+        "[TAGS:tags={#numtags tag...}]"
+    ),
 )
 def set_(session: Session, args: list[bytes]) -> bytes:
-    """Set a value: ``SET key value [condition] [IFLEASE token] [GET] [EX s|PX ms|EXAT s|PXAT ms|KEEPTTL]``."""
+    """Set a value: ``SET key value [condition] [IFLEASE token] [GET] [EX s|PX ms|EXAT s|PXAT ms|KEEPTTL] [TAGS numtags tag …]``."""
     store = session.store
     key, value = args[1], args[2]
     if len(args) == 3:
@@ -167,12 +173,10 @@ def set_(session: Session, args: list[bytes]) -> bytes:
             # The client has a newer value than the one that is being computed.
             store.leases.discard(key)
         return bulk_or_nil(session.resp, old)
-    if options.lease is not None and not issuer_for(session).may_fill(store, key, options.lease, ()):
+    if options.lease is not None and not issuer_for(session).may_fill(store, key, options.lease, options.tags):
         return bulk_or_nil(session.resp, old)
-    if options.expiry == b"KEEPTTL":
-        store.replace(key, value)
-    else:
-        store.put(key, value, deadline)
+    stored = Tagged(value, pack_tags(options.tags)) if options.tags else value
+    store.put(key, stored, store.deadline(key) or 0 if options.expiry == b"KEEPTTL" else deadline)
     notify(session, "$", "set", key)
     if deadline:
         notify(session, "g", "expire", key)

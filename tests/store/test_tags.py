@@ -1,0 +1,115 @@
+"""Tags travel with their record: in encodings, replication, snapshots and backups."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from hypercache.changes.merge import ConflictResolver
+from hypercache.changes.outbox import Change
+from hypercache.changes.record_batches import encode_batch_in_python, encode_records_batch, take_records
+from hypercache.changes.version_vectors import Version
+from hypercache.core import COMPILED
+from hypercache.errors import MalformedMessageError
+from hypercache.raft_stores.command_replay import Replayer
+from hypercache.resp.replies import bulks
+from hypercache.slots import slot_of
+from hypercache.storage_tier.records import StoredRecord
+from hypercache.storage_tier.write_behind.delta_merge import merge_deltas
+from hypercache.storage_tier.write_behind.queue import Kind, QueuedChange
+from hypercache.transfer.rdb_file import parse_entries
+from hypercache.values import Encoded, decoded, encoded
+from hypercache.values.hashes import Hash
+from hypercache.values.tags import Tagged, pack_tags
+from hypercache.wire.messages import QuorumRecord, SlotRecords
+from tests.store.stores import NOW, make, stamp_at
+
+TAGS = pack_tags([b"b", b"", b"a"])
+VALUES = {"string": b"v", "empty": b"", "hash": Hash([(b"field", b"value")])}
+APPEND = bulks([b"APPEND", b"k", b"w"])
+
+
+@pytest.mark.parametrize("value", VALUES.values(), ids=VALUES)
+def test_a_replica_gets_the_tags(value: Any) -> None:
+    primary, replica, other = make(replicating=True), make(), make()
+    primary.put(b"k", Tagged(value, TAGS), NOW + 5)
+    record, keys = primary.record(b"k"), [(b"k", Change(0, primary.stamp, 0))]
+    batch = encode_records_batch(primary, keys, 0, ())[0]
+    assert batch == encode_batch_in_python(primary, keys, 0, ())[0]
+    assert replica.apply_put(b"k", record.value, record.deadline, record.stamp)
+    assert (replica.record(b"k"), replica.tags(b"k"), replica.tag_stats()[:2]) == (record, TAGS, (3, 3))
+    assert not COMPILED or (take_records(other, batch, NOW, None), other.record(b"k")) == (-1, record)
+
+
+@pytest.mark.parametrize(
+    "data",
+    [
+        b"\7",
+        b"\7\0\0\0v",
+        b"\7\0\3\0\1a",
+        b"\7\0\3\0\2a\0v",
+        b"\7\0\1\0\0v",
+        b"\7\0\6\0\1a\0\1a\0v",
+        b"\7\0\6\0\1b\0\1a\0v",
+        b"\7\0\3\0\1a\7\0\3\0\1a\0v",
+        b"\7\1\3\1\1" + bytes(257) + b"\0v",
+        b"\7\0\x63" + pack_tags(bytes((number,)) for number in range(33)) + b"\0v",
+    ],
+    ids=range(10),
+)
+def test_damaged_tags_are_rejected(data: bytes) -> None:
+    store = make()
+    batch = SlotRecords("s", (QuorumRecord(5, NOW << 16 | 1 << 63, 3, 0, b"k", data),)).encode_payload()
+    assert take_records(store, batch, NOW, None) == 0
+    with pytest.raises(MalformedMessageError):
+        store.apply_put(b"k", Encoded(data), 0, stamp_at(1))
+    assert not len(store)
+
+
+def test_a_delta_keeps_the_tags() -> None:
+    store, base = make(), encoded(Tagged(b"v", TAGS))
+    store.apply_put(b"k", base, 0, stamp_at(1))
+    assert store.apply_commands(b"k", APPEND, 0, stamp_at(2), stamp_at(1), Replayer(pytest.fail).replay)
+    queued = [
+        QueuedChange(0, StoredRecord("s", b"k", base, 0, 1)),
+        QueuedChange(0, StoredRecord("s", b"k", APPEND, 0, 2), Kind.DELTA, 1),
+    ]
+    assert decoded(merge_deltas(queued).value) == store.record(b"k").held == Tagged(b"vw", TAGS)
+
+
+def test_a_resolver_sees_plain_values_and_its_result_has_the_tags_of_both() -> None:
+    class Joining:
+        def resolve(self, store: str, key: bytes, earlier: Version, later: Version) -> Version:
+            return Version(earlier.value + later.value, 0, later.stamp, later.vector)
+
+    versions = [Version(encoded(Tagged(tag, pack_tags([tag]))), 0, stamp_at(1), {}) for tag in (b"a", b"b")]
+    merged = ConflictResolver("joining", Joining(), pytest.fail).resolve("s", b"k", *versions)
+    assert decoded(merged.value) == Tagged(b"ab", pack_tags([b"a", b"b"]))
+
+
+def test_a_backup_page_has_the_tags_of_each_key() -> None:
+    store = make()
+    store.put(b"{x}plain", b"v")
+    for name, value in VALUES.items():
+        store.put(b"{x}" + name.encode(), Tagged(value, TAGS), NOW + 5)
+    data, count = store.dump_slot(slot_of(b"x"))
+    found = {key.name[3:].decode(): (key.deadline, list(key.tags)) for key in parse_entries(data)}
+    assert (count, found) == (4, {"plain": (0, []), **dict.fromkeys(VALUES, (NOW + 5, [b"", b"a", b"b"]))})
+
+
+def test_eviction_deletes_a_tagged_key_from_the_storage_tier_too() -> None:
+    class Backing:
+        solo = False
+
+        def keeps(self, slot: int, key: bytes) -> bool:
+            return False
+
+    store = make("lru", replicating=True)
+    store.backing = Backing()
+    store.put(b"tagged", Tagged(b"v", TAGS))
+    store.put(b"plain", b"v")
+    store.dirty.clear()
+    assert store.evict_among(b"\1" * 16384, 2) == 2
+    assert (store.is_evicted(b"plain"), store.is_evicted(b"tagged"), store.tag_stats()) == (True, False, (0, 0, 0))
+    assert store.tombstone(b"tagged")
