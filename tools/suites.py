@@ -96,7 +96,7 @@ Some would connect to ports and hosts that they take for granted: they reach the
 A node says that it is one of a cluster, and is to be tried as any other client sees it.
 """
 
-TAGS: Final = "-slow -needs:repl"
+TAGS: Final = "-slow -ipv6 -needs:repl"
 UNIT_SECONDS: Final = 1200
 JOIN_SECONDS: Final = 120
 OPENED: Final = ("acl", "acl-v2", "auth", "info", "limits", "pubsubshard")

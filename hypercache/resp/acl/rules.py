@@ -143,7 +143,7 @@ def _merge_selectors(rules: Iterable[bytes]) -> list[bytes]:
     merged: list[bytes] = []
     unclosed: list[bytes] = []
     for rule in rules:
-        if rule.startswith(b"(") and not rule.endswith(b")"):
+        if not unclosed and rule.startswith(b"(") and not rule.endswith(b")"):
             unclosed = [rule]
         elif unclosed:
             unclosed.append(rule)

@@ -223,7 +223,7 @@ class Users:
         if keeper is None:
             users = {name: rules for name, rules in self.agreed.items() if name not in change.drop}
             self.take(users | {name: rules for name, _, rules in change.put})
-            session.closing = session.closing or session.account is GONE
+            session.closing = session.closing or _must_close(session)
             self._changing.discard(session)
             return reply()
 
@@ -231,7 +231,7 @@ class Users:
             self._changing.discard(session)
             done(reply() if outcome == OK else outcome)
             client = self._server.clients.get(session.client_id)
-            if session.account is GONE and client is not None:
+            if client is not None and _must_close(session):
                 client.finish()
 
         session.later = lambda done: keeper.change(change, make, partial(on_reply, done))
@@ -264,7 +264,7 @@ class Users:
             if account is self.default and (self.is_open or not self.settled):
                 session.authenticated = self.is_open
             client.refresh_session()
-            if account.permissions is not None and not _subscriptions_allowed(session, account.permissions):
+            if _must_close(session):
                 self._disconnect(client)
             elif account.permissions is not None and session.blocked is not None:
                 self._unblock_if_denied(session.blocked, account.permissions)
@@ -288,8 +288,12 @@ class Users:
             client.kill()
 
 
-def _subscriptions_allowed(session: Session, rights: Permissions) -> bool:
-    return all(rights.may_subscribe(name, is_pattern=kind == PATTERN) for kind, name in session.channels)
+def _must_close(session: Session) -> bool:
+    """Return whether a client's user was deleted, or has lost access to one of its subscriptions."""
+    permissions = session.account.permissions
+    if permissions is None:
+        return session.account is GONE
+    return not all(permissions.may_subscribe(name, is_pattern=kind == PATTERN) for kind, name in session.channels)
 
 
 def _password_matches(user: User, password: bytes) -> bool:

@@ -107,6 +107,7 @@ class Executor:
             permissions = None
         denial = None if permissions is None else permissions.denial(entry, request, selected_store(session))
         if denial is not None:
+            session.last_command = entry.name
             session.server.users.denials.add(session, denial.reason, denial.name)
             return self._refuse(entry, denial.line())
         if session.server.halts and entry.name not in _WHILE_BUSY and "allow_busy" not in entry.flags:

@@ -163,6 +163,11 @@ class FunctionCache:
         self._library_of: dict[str, tuple[Library, LibraryFunction]] = {}
         self._scripts: dict[bytes, Script] = {}
 
+    @property
+    def used_bytes(self) -> int:
+        """Memory used by functions, excluding the runtime's baseline."""
+        return 0 if self._runtime is None else self._runtime.used_bytes
+
     def load(self, name: str, code: bytes) -> tuple[LibraryFunction, ...]:
         """Run a library's code and return the functions that it registers. Raises CommandError if it fails."""
         from hypercache.scripting.runtime import ScriptError

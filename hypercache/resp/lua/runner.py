@@ -191,13 +191,14 @@ class Scripting:
         internal = self._script_session()
         before = internal.store
         internal.store, internal.resp, internal.last_ms = session.store, 2, session.last_ms
+        internal.no_touch = session.no_touch
         script, request = run.script, run.request
         self._run = run
         try:
             result = script.runtime.run(script.body, session.resp, int(request[2]), request[3:], named=script.named)
         finally:
             self._run = None
-            internal.store, internal.resp = before, 2
+            internal.store, internal.resp, internal.no_touch = before, 2, False
             if run.read and session.tracking is not None:
                 session.tracking.reads(session.store, request[3 : 3 + int(request[2])])
         reply: bytes = result[0] if type(result) is tuple else result

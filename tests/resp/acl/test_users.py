@@ -71,6 +71,26 @@ def test_subscriber_is_disconnected_when_it_loses_channel_access(listens: tuple[
     assert door.clients[1].killed is ends
 
 
+def test_subscriber_that_revokes_its_own_channel_gets_the_reply_and_is_closed() -> None:
+    client = Door(1).clients[0]
+    client.run("hello", 3)
+    client.run("subscribe", "news")
+    assert client.run("acl", "setuser", "default", "resetchannels") == OK
+    assert client.session.closing
+
+
+def test_acl_log_shows_the_denied_command_in_the_client_info() -> None:
+    door = Door(2)
+    rules(door, "setuser u on nopass")
+    door.clients[1].run("auth", "u", "x")
+    door.clients[1].run("get", "k")
+    assert b" cmd=get " in rules(door, "log")
+
+
+def test_nested_selector_is_refused() -> None:
+    assert rules(Door(1), "setuser u (+ping (+del )").startswith(b"-ERR Error in ACL SETUSER modifier '(+ping (+del )'")
+
+
 def test_internal_commands_require_full_permissions() -> None:
     door = Door(1)
     rules(door, "setuser u on nopass +@all allchannels ~a")

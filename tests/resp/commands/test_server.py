@@ -328,3 +328,11 @@ def test_blocking_commands_return_at_once_in_a_script(line: str, reply: bytes) -
 )
 def test_script_errors_that_changed_after_redis_7_0_have_their_current_text(script: str, text: bytes) -> None:
     assert EngineClient().run("EVAL", script, 0).startswith(b"-ERR " + text)
+
+
+def test_script_of_a_no_touch_client_does_not_touch_keys() -> None:
+    client = EngineClient()
+    client.raw(b"SET k v\r\nCLIENT NO-TOUCH ON\r\n")
+    client.now_ms += 60_000
+    client.run("EVAL", "return redis.call('get', KEYS[1])", 1, "k")
+    assert client.run("OBJECT", "IDLETIME", "k") == b":60\r\n"

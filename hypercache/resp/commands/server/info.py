@@ -85,6 +85,8 @@ def _memory(server: ServerContext) -> Mapping[str, str | int | float]:
         "used_memory_lua": server.scripting.scripts.used_bytes,
         "used_memory_lua_human": human(server.scripting.scripts.used_bytes),
         "used_memory_vm_eval": server.scripting.scripts.used_bytes,
+        "used_memory_vm_functions": server.scripting.functions.used_bytes,
+        "used_memory_vm_total": server.scripting.scripts.used_bytes + server.scripting.functions.used_bytes,
         "number_of_cached_scripts": len(server.scripting.scripts),
         "number_of_functions": sum(len(library.functions) for library in libraries),
         "number_of_libraries": len(libraries),
