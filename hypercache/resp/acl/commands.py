@@ -47,7 +47,12 @@ def _check_count(args: list[bytes], max_args: int) -> None:
         raise CommandError(f"ERR unknown subcommand or wrong number of arguments for '{subcommand}'. Try ACL HELP.")
 
 
-@_write_subcommand("setuser", "Creates and modifies an ACL user and its rules.", syntax="username [rule...]")
+@_write_subcommand(
+    "setuser",
+    "Creates and modifies an ACL user and its rules.",
+    syntax="username [rule...]",
+    complexity="O(N + C) for N rules and C connections, after a Raft commit",
+)
 def setuser(session: Session, args: list[bytes]) -> bytes | None:
     """Create or modify a user: ``SETUSER name [rule …]``."""
     if _SPACE.search(args[2]):
@@ -60,7 +65,12 @@ def setuser(session: Session, args: list[bytes]) -> bytes | None:
     return users.change(session, lambda: Change(put=(users.changed(name, args[3:]),)))
 
 
-@_write_subcommand("deluser", "Deletes ACL users, and terminates their connections.", syntax="username...")
+@_write_subcommand(
+    "deluser",
+    "Deletes ACL users, and terminates their connections.",
+    syntax="username...",
+    complexity="O(N * C) for N users and C connections, after a Raft commit",
+)
 def deluser(session: Session, args: list[bytes]) -> bytes | None:
     """Delete users and reply with the number deleted."""
     users = session.server.users
@@ -76,7 +86,9 @@ def deluser(session: Session, args: list[bytes]) -> bytes | None:
     return users.change(session, make, lambda: integer(len(deleted)))
 
 
-@_subcommand("getuser", 3, "Lists the ACL rules of a user.", syntax="username", direct="quiet")
+@_subcommand(
+    "getuser", 3, "Lists the ACL rules of a user.", syntax="username", direct="quiet", complexity="O(N) for N rules of the user"
+)
 def getuser(session: Session, args: list[bytes]) -> bytes:
     account = session.server.users.get(args[2])
     if account is None:
@@ -112,23 +124,31 @@ def line_of(name: str, user: User) -> bytes:
     return b"user %b %b" % (name.encode(), user.format())
 
 
-@_subcommand("list", 2, "Dumps the effective rules in ACL file format.", direct="quiet")
+@_subcommand("list", 2, "Dumps the effective rules in ACL file format.", direct="quiet", complexity="O(N) for N rules of all users")
 def list_(session: Session, args: list[bytes]) -> bytes:
     return bulks([line_of(name, user) for name, user in session.server.users.all()])
 
 
-@_subcommand("users", 2, "Lists all ACL users.", direct="quiet")
+@_subcommand("users", 2, "Lists all ACL users.", direct="quiet", complexity="O(N log N) for N users")
 def users(session: Session, args: list[bytes]) -> bytes:
     return array([text(name) for name, _ in session.server.users.all()])
 
 
-@_subcommand("whoami", 2, "Returns the authenticated username of the current connection.", _FLAGS, direct="quiet")
+@_subcommand(
+    "whoami", 2, "Returns the authenticated username of the current connection.", _FLAGS, direct="quiet", complexity="O(1)"
+)
 def whoami(session: Session, args: list[bytes]) -> bytes:
     return nil(session.resp) if session.account is NODE else text(session.account.name)
 
 
 @_subcommand(
-    "cat", -2, "Lists the ACL categories, or the commands inside a category.", _FLAGS, syntax="[categoryname]", direct="quiet"
+    "cat",
+    -2,
+    "Lists the ACL categories, or the commands inside a category.",
+    _FLAGS,
+    syntax="[categoryname]",
+    direct="quiet",
+    complexity="O(N) for N commands",
 )
 def cat(session: Session, args: list[bytes]) -> bytes:
     """List the categories, or the commands in one category."""
@@ -150,6 +170,7 @@ def cat(session: Session, args: list[bytes]) -> bytes:
     _FLAGS,
     syntax="[#bits]",
     direct="quiet",
+    complexity="O(1)",
 )
 def genpass(session: Session, args: list[bytes]) -> bytes:
     """Generate a password: ``GENPASS [bits]``."""
@@ -165,7 +186,12 @@ def genpass(session: Session, args: list[bytes]) -> bytes:
 
 
 @_subcommand(
-    "log", -2, "Lists recent security events generated due to ACL rules.", syntax="[operation=(#count|RESET)]", direct="quiet"
+    "log",
+    -2,
+    "Lists recent security events generated due to ACL rules.",
+    syntax="[operation=(#count|RESET)]",
+    direct="quiet",
+    complexity="O(N) for N returned entries",
 )
 def log(session: Session, args: list[bytes]) -> bytes:
     """List this node's recent ACL denials: ``LOG [count|RESET]``."""
@@ -185,6 +211,7 @@ def log(session: Session, args: list[bytes]) -> bytes:
     since="7.0.0",
     syntax="username command [arg...]",
     direct="quiet",
+    complexity="O(N * P) for N keys and P patterns of the user",
 )
 def dryrun(session: Session, args: list[bytes]) -> bytes:
     """Check whether a user may run a command: ``DRYRUN name command [argument …]``."""
@@ -209,7 +236,12 @@ _NO_FILE: Final = (
 )
 
 
-@_write_subcommand("load", "Reloads the rules from the configured ACL file.", 2)
+@_write_subcommand(
+    "load",
+    "Reloads the rules from the configured ACL file.",
+    2,
+    complexity="O(N + C) for N rules and C connections, after a Raft commit",
+)
 def load(session: Session, args: list[bytes]) -> bytes | None:
     """Replace the users on all nodes with those in this node's ACL file."""
     users = session.server.users
@@ -222,7 +254,7 @@ def load(session: Session, args: list[bytes]) -> bytes | None:
     return users.change(session, lambda: users.replaced(found))
 
 
-@_subcommand("save", 2, "Saves the effective ACL rules in the configured ACL file.")
+@_subcommand("save", 2, "Saves the effective ACL rules in the configured ACL file.", complexity="O(N) for N rules of all users")
 def save(session: Session, args: list[bytes]) -> bytes:
     """Write the users to this node's ACL file."""
     users = session.server.users

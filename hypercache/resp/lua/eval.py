@@ -153,6 +153,7 @@ def fetch_from_peers(session: Session, digests: Sequence[bytes], then: Callable[
     _SINCE,
     syntax="script #numkeys [&key...] [arg...]",
     key_specs="RW access update @2 keynum",
+    complexity="That of the script",
 )
 def eval_(session: Session, args: list[bytes]) -> bytes | None:
     """Run a script: ``EVAL script numkeys key … argument …``."""
@@ -165,6 +166,7 @@ def eval_(session: Session, args: list[bytes]) -> bytes | None:
     "7.0.0",
     syntax="script #numkeys [&key...] [arg...]",
     key_specs="RO access @2 keynum",
+    complexity="That of the script",
 )
 def eval_ro(session: Session, args: list[bytes]) -> bytes | None:
     return _evaluate(session, args, reads_only=True)
@@ -176,6 +178,7 @@ def eval_ro(session: Session, args: list[bytes]) -> bytes | None:
     _SINCE,
     syntax="sha1 #numkeys [&key...] [arg...]",
     key_specs="RW access update @2 keynum",
+    complexity="That of the script",
 )
 def evalsha(session: Session, args: list[bytes]) -> bytes | None:
     """Run a cached script by its digest."""
@@ -188,6 +191,7 @@ def evalsha(session: Session, args: list[bytes]) -> bytes | None:
     "7.0.0",
     syntax="sha1 #numkeys [&key...] [arg...]",
     key_specs="RO access @2 keynum",
+    complexity="That of the script",
 )
 def evalsha_ro(session: Session, args: list[bytes]) -> bytes | None:
     return _evaluate_sha(session, args, reads_only=True)
@@ -235,6 +239,7 @@ def _run_on_peers(session: Session, entry: Command, *arguments: bytes, reply: by
     syntax="script",
     tips="request_policy:all_nodes response_policy:all_succeeded",
     direct="reload",
+    complexity="O(N) for N bytes of code",
 )
 @forward_from_proxy
 def load(session: Session, args: list[bytes]) -> bytes | None:
@@ -257,6 +262,7 @@ def load(session: Session, args: list[bytes]) -> bytes | None:
     syntax="sha1...",
     tips="request_policy:all_shards response_policy:agg_logical_and",
     direct="quiet",
+    complexity="O(N) for N digests",
 )
 @forward_from_proxy
 def exists(session: Session, args: list[bytes]) -> bytes | None:
@@ -280,6 +286,7 @@ def exists(session: Session, args: list[bytes]) -> bytes | None:
     since=_SINCE,
     syntax="[async=(ASYNC|SYNC)]",
     tips="request_policy:all_nodes response_policy:all_succeeded",
+    complexity="O(N) for N scripts",
 )
 @forward_from_proxy
 def flush(session: Session, args: list[bytes]) -> bytes | None:
@@ -321,6 +328,7 @@ def kill_anywhere(session: Session, kind: bytes) -> bytes | None:
     "Terminates the running script.",
     since=_SINCE,
     tips="request_policy:all_shards response_policy:one_succeeded",
+    complexity="O(1)",
 )
 @forward_from_proxy
 def kill(session: Session, args: list[bytes]) -> bytes | None:
@@ -338,7 +346,9 @@ script_between = container(
 )
 
 
-@_command("script|debug", 3, "noscript", "Sets the debug mode of scripts.", since="3.2.0", syntax="mode=(YES|SYNC|NO)")
+@_command(
+    "script|debug", 3, "noscript", "Sets the debug mode of scripts.", since="3.2.0", syntax="mode=(YES|SYNC|NO)", complexity="O(1)"
+)
 def debug(session: Session, args: list[bytes]) -> bytes:
     """Accept only NO, because there is no debugger."""
     if args[2].upper() not in (b"YES", b"SYNC", b"NO"):

@@ -77,7 +77,14 @@ _changes_libraries = partial(
 )
 
 
-@_changes_libraries("function|load", -3, f"{_FLAGS} denyoom", "Creates a library.", syntax="[REPLACE] function-code")
+@_changes_libraries(
+    "function|load",
+    -3,
+    f"{_FLAGS} denyoom",
+    "Creates a library.",
+    syntax="[REPLACE] function-code",
+    complexity="O(N) for N bytes of code",
+)
 @forward_from_proxy
 def load(session: Session, args: list[bytes]) -> None:
     """Create a library: ``LOAD [REPLACE] code``."""
@@ -106,7 +113,9 @@ def load(session: Session, args: list[bytes]) -> None:
     session.later = start
 
 
-@_changes_libraries("function|delete", 3, _FLAGS, "Deletes a library and its functions.", syntax="library-name")
+@_changes_libraries(
+    "function|delete", 3, _FLAGS, "Deletes a library and its functions.", syntax="library-name", complexity="O(N) for N functions"
+)
 @forward_from_proxy
 def delete(session: Session, args: list[bytes]) -> None:
     libraries = _libraries(session)
@@ -116,7 +125,14 @@ def delete(session: Session, args: list[bytes]) -> None:
     session.later = partial(libraries.change, drop=[name], of_all=session.clustered)
 
 
-@_changes_libraries("function|flush", -2, _FLAGS, "Deletes all libraries and functions.", syntax="[async=(ASYNC|SYNC)]")
+@_changes_libraries(
+    "function|flush",
+    -2,
+    _FLAGS,
+    "Deletes all libraries and functions.",
+    syntax="[async=(ASYNC|SYNC)]",
+    complexity="O(N) for N functions",
+)
 @forward_from_proxy
 def flush(session: Session, args: list[bytes]) -> bytes | None:
     """Delete all libraries: ``FLUSH [ASYNC|SYNC]``."""
@@ -139,6 +155,7 @@ def flush(session: Session, args: list[bytes]) -> bytes | None:
     syntax="[LIBRARYNAME:library-name-pattern] [WITHCODE]",
     tips="nondeterministic_output_order",
     direct="quiet",
+    complexity="O(N) for N functions",
 )
 @forward_from_proxy
 def list_(session: Session, args: list[bytes]) -> bytes:
@@ -193,6 +210,7 @@ def _function_reply(resp: int, function: LibraryFunction) -> bytes:
     _WHILE_BUSY,
     "Terminates the running function.",
     tips="request_policy:all_shards response_policy:one_succeeded",
+    complexity="O(1)",
 )
 @forward_from_proxy
 def kill(session: Session, args: list[bytes]) -> bytes | None:
@@ -207,6 +225,7 @@ def kill(session: Session, args: list[bytes]) -> bytes | None:
     "Describes the running function.",
     tips="request_policy:all_shards response_policy:special nondeterministic_output",
     direct="quiet",
+    complexity="O(N) for N functions",
 )
 @forward_from_proxy
 def stats(session: Session, args: list[bytes]) -> bytes:
@@ -238,7 +257,12 @@ def _call(session: Session, args: list[bytes], *, reads_only: bool) -> bytes | N
 
 
 @runs_script(
-    "fcall", "Invokes a function.", "7.0.0", syntax="function #numkeys [&key...] [arg...]", key_specs="RW access update @2 keynum"
+    "fcall",
+    "Invokes a function.",
+    "7.0.0",
+    syntax="function #numkeys [&key...] [arg...]",
+    key_specs="RW access update @2 keynum",
+    complexity="That of the function",
 )
 def fcall(session: Session, args: list[bytes]) -> bytes | None:
     """Call a function: ``FCALL function numkeys key … argument …``."""
@@ -251,6 +275,7 @@ def fcall(session: Session, args: list[bytes]) -> bytes | None:
     "7.0.0",
     syntax="function #numkeys [&key...] [arg...]",
     key_specs="RO access @2 keynum",
+    complexity="That of the function",
 )
 def fcall_ro(session: Session, args: list[bytes]) -> bytes | None:
     return _call(session, args, reads_only=True)
@@ -259,7 +284,7 @@ def fcall_ro(session: Session, args: list[bytes]) -> bytes | None:
 _POLICIES: Final = (b"FLUSH", b"APPEND", b"REPLACE")
 
 
-@_command("function|dump", 2, _FLAGS, "Dumps all libraries.", direct="quiet")
+@_command("function|dump", 2, _FLAGS, "Dumps all libraries.", direct="quiet", complexity="O(N) for N bytes of code")
 @forward_from_proxy
 def dump(session: Session, args: list[bytes]) -> bytes:
     return bulk(dump_libraries([library.code for library in _libraries(session).all().values()], crc64))
@@ -271,6 +296,7 @@ def dump(session: Session, args: list[bytes]) -> bytes:
     f"{_FLAGS} denyoom",
     "Restores libraries from a dump.",
     syntax="serialized-value [policy=(FLUSH|APPEND|REPLACE)]",
+    complexity="O(N) for N bytes of code",
 )
 @forward_from_proxy
 def restore(session: Session, args: list[bytes]) -> None:

@@ -65,25 +65,53 @@ def _unsubscribe_command(name: str, kind: int, since: str, summary: str, **more:
     return command(name, -1, _FLAGS, summary, keys=keys, group=_GROUP, since=since, channels="leave", **more)(unsubscribe)
 
 
-subscribe = _subscribe_command("subscribe", CHANNEL, "2.0.0", "Listens for messages published to channels.", syntax="channel...")
+subscribe = _subscribe_command(
+    "subscribe",
+    CHANNEL,
+    "2.0.0",
+    "Listens for messages published to channels.",
+    syntax="channel...",
+    complexity="O(N) for N channels",
+)
 psubscribe = _subscribe_command(
     "psubscribe",
     PATTERN,
     "2.0.0",
     "Listens for messages published to channels that match patterns.",
     syntax="pattern={~pattern}...",
+    complexity="O(N) for N patterns",
 )
 ssubscribe = _subscribe_command(
-    "ssubscribe", SHARD, "7.0.0", "Listens for messages published to shard channels.", syntax="shardchannel..."
+    "ssubscribe",
+    SHARD,
+    "7.0.0",
+    "Listens for messages published to shard channels.",
+    syntax="shardchannel...",
+    complexity="O(N) for N channels",
 )
 unsubscribe = _unsubscribe_command(
-    "unsubscribe", CHANNEL, "2.0.0", "Stops listening to messages posted to channels.", syntax="[channel...]"
+    "unsubscribe",
+    CHANNEL,
+    "2.0.0",
+    "Stops listening to messages posted to channels.",
+    syntax="[channel...]",
+    complexity="O(N) for N channels",
 )
 punsubscribe = _unsubscribe_command(
-    "punsubscribe", PATTERN, "2.0.0", "Stops listening to messages posted to channels that match patterns.", syntax="[~pattern...]"
+    "punsubscribe",
+    PATTERN,
+    "2.0.0",
+    "Stops listening to messages posted to channels that match patterns.",
+    syntax="[~pattern...]",
+    complexity="O(N) for N patterns",
 )
 sunsubscribe = _unsubscribe_command(
-    "sunsubscribe", SHARD, "7.0.0", "Stops listening to messages posted to shard channels.", syntax="[shardchannel...]"
+    "sunsubscribe",
+    SHARD,
+    "7.0.0",
+    "Stops listening to messages posted to shard channels.",
+    syntax="[shardchannel...]",
+    complexity="O(N) for N channels",
 )
 
 
@@ -99,6 +127,7 @@ _command = partial(command, group=_GROUP)
     channels="publish",
     cluster_wide=True,
     syntax="channel message",
+    complexity="O(N + P) for N receivers and P patterns",
 )
 def publish(session: Session, args: list[bytes]) -> bytes:
     """Publish to subscribers on all nodes and reply with their number."""
@@ -115,6 +144,7 @@ def publish(session: Session, args: list[bytes]) -> bytes:
     channels="publish",
     cluster_wide=True,
     syntax="shardchannel message",
+    complexity="O(N) for N receivers",
 )
 def spublish(session: Session, args: list[bytes]) -> bytes:
     return integer(session.server.channels.publish(SHARD, args[1], args[2]))
@@ -140,29 +170,55 @@ def _subscriber_counts(session: Session, args: list[bytes], kind: int) -> bytes:
     return array([part for name in args[2:] for part in (bulk(name), integer(channels.count((kind, name), here=here)))])
 
 
-@_subcommand("channels", -2, "2.8.0", "Returns the active channels.", syntax="[~pattern]", direct="quiet")
+@_subcommand(
+    "channels", -2, "2.8.0", "Returns the active channels.", syntax="[~pattern]", direct="quiet", complexity="O(N) for N channels"
+)
 def pubsub_channels(session: Session, args: list[bytes]) -> bytes:
     return _list_channels(session, args, CHANNEL)
 
 
-@_subcommand("shardchannels", -2, "7.0.0", "Returns the active shard channels.", syntax="[~pattern]", direct="quiet")
+@_subcommand(
+    "shardchannels",
+    -2,
+    "7.0.0",
+    "Returns the active shard channels.",
+    syntax="[~pattern]",
+    direct="quiet",
+    complexity="O(N) for N channels",
+)
 def pubsub_shardchannels(session: Session, args: list[bytes]) -> bytes:
     return _list_channels(session, args, SHARD)
 
 
-@_subcommand("numsub", -2, "2.8.0", "Returns a count of subscribers to channels.", syntax="[channel...]", direct="quiet")
+@_subcommand(
+    "numsub",
+    -2,
+    "2.8.0",
+    "Returns a count of subscribers to channels.",
+    syntax="[channel...]",
+    direct="quiet",
+    complexity="O(N) for N channels",
+)
 def pubsub_numsub(session: Session, args: list[bytes]) -> bytes:
     return _subscriber_counts(session, args, CHANNEL)
 
 
 @_subcommand(
-    "shardnumsub", -2, "7.0.0", "Returns the count of subscribers of shard channels.", syntax="[shardchannel...]", direct="quiet"
+    "shardnumsub",
+    -2,
+    "7.0.0",
+    "Returns the count of subscribers of shard channels.",
+    syntax="[shardchannel...]",
+    direct="quiet",
+    complexity="O(N) for N channels",
 )
 def pubsub_shardnumsub(session: Session, args: list[bytes]) -> bytes:
     return _subscriber_counts(session, args, SHARD)
 
 
-@_subcommand("numpat", 2, "2.8.0", "Returns a count of unique pattern subscriptions.", direct="quiet")
+@_subcommand(
+    "numpat", 2, "2.8.0", "Returns a count of unique pattern subscriptions.", direct="quiet", complexity="O(N) for N patterns"
+)
 def pubsub_numpat(session: Session, args: list[bytes]) -> bytes:
     return integer(len(session.server.channels.names(PATTERN, here=session.clustered)))
 

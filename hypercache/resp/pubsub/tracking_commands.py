@@ -32,7 +32,12 @@ def redirect_of(session: Session) -> int:
 
 
 @client_command(
-    "getredir", 2, "Returns the client ID to which the connection's tracking notifications are redirected.", "6.0.0", direct="quiet"
+    "getredir",
+    2,
+    "Returns the client ID to which the connection's tracking notifications are redirected.",
+    "6.0.0",
+    direct="quiet",
+    complexity="O(1)",
 )
 def client_getredir(session: Session, args: list[bytes]) -> bytes:
     """Reply with the client ID of the redirect target, 0 if there is none, or -1 if tracking is off."""
@@ -40,7 +45,12 @@ def client_getredir(session: Session, args: list[bytes]) -> bytes:
 
 
 @client_command(
-    "trackinginfo", 2, "Returns information about server-assisted client-side caching for the connection.", "6.2.0", direct="quiet"
+    "trackinginfo",
+    2,
+    "Returns information about server-assisted client-side caching for the connection.",
+    "6.2.0",
+    direct="quiet",
+    complexity="O(N) for N prefixes",
 )
 def client_trackinginfo(session: Session, args: list[bytes]) -> bytes:
     tracking = session.tracking
@@ -66,7 +76,12 @@ def client_trackinginfo(session: Session, args: list[bytes]) -> bytes:
 
 
 @client_command(
-    "caching", 3, "Instructs the server whether to track the keys in the next request.", "6.0.0", syntax="mode=(YES|NO)"
+    "caching",
+    3,
+    "Instructs the server whether to track the keys in the next request.",
+    "6.0.0",
+    syntax="mode=(YES|NO)",
+    complexity="O(1)",
 )
 def client_caching(session: Session, args: list[bytes]) -> bytes:
     """Set whether the reads of the next command or transaction are tracked."""
@@ -92,6 +107,7 @@ def client_caching(session: Session, args: list[bytes]) -> bytes:
     "Controls server-assisted client-side caching for the connection.",
     "6.0.0",
     syntax="status=(ON|OFF) [REDIRECT:#client-id] [PREFIX:prefix++] [BCAST] [OPTIN] [OPTOUT] [NOLOOP]",
+    complexity="O(N) for N prefixes, each checked for overlaps",
 )
 def client_tracking(session: Session, args: list[bytes]) -> bytes | None:
     """Enable or disable invalidation messages for the keys that the client reads, or for key prefixes."""

@@ -62,6 +62,7 @@ def _latency(
     "Returns the latest latency samples for all events.",
     tips="request_policy:all_nodes response_policy:special nondeterministic_output",
     direct="quiet",
+    complexity="O(N) for N events",
 )
 def latency_latest(session: Session, args: list[bytes]) -> bytes:
     """Reply with the latest and the maximum sample of each event."""
@@ -76,6 +77,7 @@ def latency_latest(session: Session, args: list[bytes]) -> bytes:
     syntax="event",
     tips="request_policy:all_nodes response_policy:special nondeterministic_output",
     direct="quiet",
+    complexity="O(1)",
 )
 def latency_history(session: Session, args: list[bytes]) -> bytes:
     samples = session.server.monitor.latencies.events.get(args[2].decode(errors="replace"), ())
@@ -89,6 +91,7 @@ def latency_history(session: Session, args: list[bytes]) -> bytes:
     syntax="[event...]",
     tips="request_policy:all_nodes response_policy:all_succeeded",
     direct="quiet",
+    complexity="O(N) for N events",
 )
 def latency_reset(session: Session, args: list[bytes]) -> bytes:
     """Reset the named events, or all, and reply with their number."""
@@ -102,6 +105,7 @@ def latency_reset(session: Session, args: list[bytes]) -> bytes:
     "Returns a human-readable latency analysis report.",
     tips="request_policy:all_nodes response_policy:special nondeterministic_output",
     direct="quiet",
+    complexity="O(1)",
 )
 def latency_doctor(session: Session, args: list[bytes]) -> bytes:
     """Reply with a summary of the events and pointers to further data."""
@@ -125,6 +129,7 @@ def latency_doctor(session: Session, args: list[bytes]) -> bytes:
     syntax="[command...]",
     tips="request_policy:all_nodes response_policy:special nondeterministic_output",
     direct="quiet",
+    complexity="O(N) for N described commands",
 )
 def latency_histogram(session: Session, args: list[bytes]) -> bytes:
     """Reply with call counts and cumulative histograms in microseconds, for the named commands or all."""

@@ -245,7 +245,14 @@ _FLAGS: Final = "admin loading stale"
 _command = partial(command, group="server", since="2.2.12")
 
 
-@_command("monitor", 1, "admin noscript loading stale", "Listens for all requests received by the server.", since="1.0.0")
+@_command(
+    "monitor",
+    1,
+    "admin noscript loading stale",
+    "Listens for all requests received by the server.",
+    since="1.0.0",
+    complexity="O(1)",
+)
 def monitor(session: Session, args: list[bytes]) -> bytes:
     session.server.monitor.watch(session)
     return OK
@@ -259,6 +266,7 @@ def monitor(session: Session, args: list[bytes]) -> bytes:
     syntax="[#count]",
     tips="request_policy:all_nodes nondeterministic_output",
     direct="quiet",
+    complexity="O(N) for N returned entries",
 )
 def slowlog_get(session: Session, args: list[bytes]) -> bytes:
     """Reply with the latest slow commands: ``SLOWLOG GET [count]``."""
@@ -284,6 +292,7 @@ def _latest(log: CommandLog, count: int) -> bytes:
     "Returns the number of entries in the slow log.",
     tips="request_policy:all_nodes response_policy:agg_sum nondeterministic_output",
     direct="quiet",
+    complexity="O(1)",
 )
 def slowlog_len(session: Session, args: list[bytes]) -> bytes:
     return integer(len(session.server.monitor.slow.entries))
@@ -296,6 +305,7 @@ def slowlog_len(session: Session, args: list[bytes]) -> bytes:
     "Clears all entries from the slow log.",
     tips="request_policy:all_nodes response_policy:all_succeeded",
     direct="quiet",
+    complexity="O(N) for N entries",
 )
 def slowlog_reset(session: Session, args: list[bytes]) -> bytes:
     session.server.monitor.slow.entries.clear()

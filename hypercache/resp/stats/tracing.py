@@ -94,6 +94,7 @@ class CommandTracer(Protocol):
     "Traces the connection's next command under the caller's span.",
     group="connection",
     since="7.0.0",
+    complexity="O(1)",
 )
 def trace(session: Session, args: list[bytes]) -> bytes:
     """Set a W3C traceparent for the connection's next command. ``OFF`` clears it."""

@@ -137,3 +137,8 @@ def test_command_docs_reports_the_complexity() -> None:
 )
 def test_keys_and_names_are_found_in_subcommands_and_scripts_too(command: tuple[str, ...], answer: list[Any]) -> None:
     assert answers(EngineClient(), "COMMAND", *command) == answer
+
+
+def test_every_public_command_states_its_complexity() -> None:
+    entries = [each for entry in EngineClient().server.table.commands.values() for each in (entry, *entry.subcommands.values())]
+    assert [entry.name for entry in entries if not (entry.complexity or entry.between_nodes)] == []

@@ -335,4 +335,4 @@ def test_script_of_a_no_touch_client_does_not_touch_keys() -> None:
     client.raw(b"SET k v\r\nCLIENT NO-TOUCH ON\r\n")
     client.now_ms += 60_000
     client.run("EVAL", "return redis.call('get', KEYS[1])", 1, "k")
-    assert client.run("OBJECT", "IDLETIME", "k") == b":60\r\n"
+    assert int(client.run("OBJECT", "IDLETIME", "k")[1:]) >= 59

@@ -80,7 +80,14 @@ def _command(name: str, arity: int, flags: str, summary: str, **more: Any) -> Ca
     return declare
 
 
-@_command("cluster|slots", 2, _FLAGS, "Returns the mapping of slots to nodes.", tips="nondeterministic_output")
+@_command(
+    "cluster|slots",
+    2,
+    _FLAGS,
+    "Returns the mapping of slots to nodes.",
+    tips="nondeterministic_output",
+    complexity="O(N + S) for N members and S slots",
+)
 def slots(session: Session, args: list[bytes]) -> bytes:
     return _cached_reply(session, _topology(session), "slots", _slots)
 
@@ -110,7 +117,15 @@ def _shards(resp: int, topology: Topology) -> bytes:
     return array(shards)
 
 
-@_command("cluster|shards", 2, _FLAGS, "Returns the mapping of slots to shards.", since="7.0.0", tips="nondeterministic_output")
+@_command(
+    "cluster|shards",
+    2,
+    _FLAGS,
+    "Returns the mapping of slots to shards.",
+    since="7.0.0",
+    tips="nondeterministic_output",
+    complexity="O(N + S) for N members and S slots",
+)
 def shards(session: Session, args: list[bytes]) -> bytes:
     """Reply with every node and its primary slots."""
     return _cached_reply(session, _topology(session), "shards", _shards)
@@ -152,7 +167,14 @@ def _standalone_line(node: TopologyNode, version: int) -> str:
     return f"{own} {node.host}:{node.plain_port}@{node.cluster_port} myself,slave {master} 0 0 {version} connected"
 
 
-@_command("cluster|nodes", 2, _FLAGS, "Returns the nodes as lines of text.", tips="nondeterministic_output")
+@_command(
+    "cluster|nodes",
+    2,
+    _FLAGS,
+    "Returns the nodes as lines of text.",
+    tips="nondeterministic_output",
+    complexity="O(N + S) for N members and S slots",
+)
 def nodes(session: Session, args: list[bytes]) -> bytes:
     """Reply with one line per node, including its primary slots."""
     topology = _topology(session)
@@ -182,7 +204,14 @@ def _info(resp: int, topology: Topology) -> bytes:
     return verbatim(resp, "".join(f"{name}:{value}\r\n" for name, value in fields.items()))
 
 
-@_command("cluster|info", 2, _FLAGS, "Returns information about the cluster.", tips="nondeterministic_output")
+@_command(
+    "cluster|info",
+    2,
+    _FLAGS,
+    "Returns information about the cluster.",
+    tips="nondeterministic_output",
+    complexity="O(N + S) for N members and S slots",
+)
 def info(session: Session, args: list[bytes]) -> bytes:
     """Reply with slot and node counts. The epoch fields contain the ring version."""
     return _info(session.resp, _topology(session))
@@ -191,19 +220,27 @@ def info(session: Session, args: list[bytes]) -> bytes:
 # Nodes
 
 
-@_command("cluster|myid", 2, _FLAGS, "Returns the id of this node.")
+@_command("cluster|myid", 2, _FLAGS, "Returns the id of this node.", complexity="O(1)")
 def myid(session: Session, args: list[bytes]) -> bytes:
     """Reply with this node's ID as 40 hexadecimal digits."""
     return bulk(format_node_id(_topology(session).own_id))
 
 
-@_command("cluster|myshardid", 2, _FLAGS, "Returns the id of this node's shard.", since="7.2.0")
+@_command("cluster|myshardid", 2, _FLAGS, "Returns the id of this node's shard.", since="7.2.0", complexity="O(1)")
 def myshardid(session: Session, args: list[bytes]) -> bytes:
     """Reply with this node's ID, because each shard is a single node."""
     return bulk(format_node_id(_topology(session).own_id))
 
 
-@_command("cluster|links", 2, _FLAGS, "Returns the links between nodes.", since="7.0.0", tips="nondeterministic_output")
+@_command(
+    "cluster|links",
+    2,
+    _FLAGS,
+    "Returns the links between nodes.",
+    since="7.0.0",
+    tips="nondeterministic_output",
+    complexity="O(N) for N members",
+)
 def links(session: Session, args: list[bytes]) -> bytes:
     """Reply with the links to other nodes: one bidirectional link per peer."""
     return array(
@@ -230,7 +267,14 @@ def _check_known(session: Session, hex_id: bytes) -> None:
 
 
 @_command(
-    "cluster|replicas", 3, _ADMIN, "Lists the replicas of a node.", since="5.0.0", syntax="node-id", tips="nondeterministic_output"
+    "cluster|replicas",
+    3,
+    _ADMIN,
+    "Lists the replicas of a node.",
+    since="5.0.0",
+    syntax="node-id",
+    tips="nondeterministic_output",
+    complexity="O(N) for N members",
 )
 def replicas(session: Session, args: list[bytes]) -> bytes:
     """Reply with an empty list, because every node is a primary."""
@@ -238,13 +282,29 @@ def replicas(session: Session, args: list[bytes]) -> bytes:
     return array([])
 
 
-@_command("cluster|slaves", 3, _ADMIN, "Lists the replicas of a node.", syntax="node-id", tips="nondeterministic_output")
+@_command(
+    "cluster|slaves",
+    3,
+    _ADMIN,
+    "Lists the replicas of a node.",
+    syntax="node-id",
+    tips="nondeterministic_output",
+    complexity="O(N) for N members",
+)
 def slaves(session: Session, args: list[bytes]) -> bytes:
     _check_known(session, args[2])
     return array([])
 
 
-@_command("cluster|count-failure-reports", 3, _ADMIN, "Counts failure reports.", syntax="node-id", tips="nondeterministic_output")
+@_command(
+    "cluster|count-failure-reports",
+    3,
+    _ADMIN,
+    "Counts failure reports.",
+    syntax="node-id",
+    tips="nondeterministic_output",
+    complexity="O(1)",
+)
 def count_failure_reports(session: Session, args: list[bytes]) -> bytes:
     """Reply with 0: failure reports go to the leader, and members do not count them."""
     _check_known(session, args[2])
@@ -254,12 +314,12 @@ def count_failure_reports(session: Session, args: list[bytes]) -> bytes:
 # Keys
 
 
-@_command("cluster|keyslot", 3, _FLAGS, "Returns the slot of a key.", syntax="key")
+@_command("cluster|keyslot", 3, _FLAGS, "Returns the slot of a key.", syntax="key", complexity="O(N) for a key of N bytes")
 def keyslot(session: Session, args: list[bytes]) -> bytes:
     return integer(slot_of(args[2]))
 
 
-@_command("cluster|countkeysinslot", 3, _FLAGS, "Counts the keys in a slot.", syntax="#slot")
+@_command("cluster|countkeysinslot", 3, _FLAGS, "Counts the keys in a slot.", syntax="#slot", complexity="O(1)")
 def countkeysinslot(session: Session, args: list[bytes]) -> bytes:
     """Count this node's keys in a slot of the selected store."""
     slot = parse_int(args[2])
@@ -268,7 +328,15 @@ def countkeysinslot(session: Session, args: list[bytes]) -> bytes:
     return integer(session.store.count_in_slot(slot))
 
 
-@_command("cluster|getkeysinslot", 4, _FLAGS, "Returns keys in a slot.", syntax="#slot #count", tips="nondeterministic_output")
+@_command(
+    "cluster|getkeysinslot",
+    4,
+    _FLAGS,
+    "Returns keys in a slot.",
+    syntax="#slot #count",
+    tips="nondeterministic_output",
+    complexity="O(N) for N keys in the slot",
+)
 def getkeysinslot(session: Session, args: list[bytes]) -> bytes:
     """List this node's keys in a slot of the selected store."""
     slot, count = parse_int(args[2]), parse_int(args[3])
@@ -295,25 +363,38 @@ def _unsupported(name: str, arity: int, hint: str, **more: Any) -> Command:
 
 
 _UNSUPPORTED: Final = (
-    _unsupported("addslots", -3, _WEIGHTS, syntax="#slot..."),
-    _unsupported("addslotsrange", -4, _WEIGHTS, syntax="start-slot_end-slot={#start-slot #end-slot}..."),
-    _unsupported("bumpepoch", 2, _EPOCHS, tips="nondeterministic_output"),
-    _unsupported("delslots", -3, _WEIGHTS, syntax="#slot..."),
-    _unsupported("delslotsrange", -4, _WEIGHTS, syntax="start-slot_end-slot={#start-slot #end-slot}..."),
+    _unsupported("addslots", -3, _WEIGHTS, syntax="#slot...", complexity="O(1)"),
+    _unsupported("addslotsrange", -4, _WEIGHTS, syntax="start-slot_end-slot={#start-slot #end-slot}...", complexity="O(1)"),
+    _unsupported("bumpepoch", 2, _EPOCHS, tips="nondeterministic_output", complexity="O(1)"),
+    _unsupported("delslots", -3, _WEIGHTS, syntax="#slot...", complexity="O(1)"),
+    _unsupported("delslotsrange", -4, _WEIGHTS, syntax="start-slot_end-slot={#start-slot #end-slot}...", complexity="O(1)"),
     _unsupported(
         "failover",
         -2,
         "the first live node of a slot is its primary; HYPERCACHE.NODE DRAIN moves a node's slots away",
         syntax="[options=(FORCE|TAKEOVER)]",
+        complexity="O(1)",
     ),
-    _unsupported("flushslots", 2, _WEIGHTS),
-    _unsupported("forget", 3, "use HYPERCACHE.NODE REMOVE", syntax="node-id"),
-    _unsupported("meet", -4, "start the new node with --join HOST:PORT", syntax="ip #port [#cluster_bus_port]"),
-    _unsupported("replicate", 3, "every node holds replicas; set their number with HYPERCACHE.STORE CREATE", syntax="node-id"),
-    _unsupported("reset", -2, "use HYPERCACHE.NODE LEAVE", syntax="[hard_soft=(HARD|SOFT)]"),
-    _unsupported("saveconfig", 2, "every change is saved when it is committed"),
-    _unsupported("set-config-epoch", 3, _EPOCHS, syntax="#config-epoch"),
-    _unsupported("setslot", -4, _WEIGHTS, syntax="#slot subcommand=(IMPORTING:node-id|MIGRATING:node-id|NODE:node-id|STABLE)"),
+    _unsupported("flushslots", 2, _WEIGHTS, complexity="O(1)"),
+    _unsupported("forget", 3, "use HYPERCACHE.NODE REMOVE", syntax="node-id", complexity="O(1)"),
+    _unsupported("meet", -4, "start the new node with --join HOST:PORT", syntax="ip #port [#cluster_bus_port]", complexity="O(1)"),
+    _unsupported(
+        "replicate",
+        3,
+        "every node holds replicas; set their number with HYPERCACHE.STORE CREATE",
+        syntax="node-id",
+        complexity="O(1)",
+    ),
+    _unsupported("reset", -2, "use HYPERCACHE.NODE LEAVE", syntax="[hard_soft=(HARD|SOFT)]", complexity="O(1)"),
+    _unsupported("saveconfig", 2, "every change is saved when it is committed", complexity="O(1)"),
+    _unsupported("set-config-epoch", 3, _EPOCHS, syntax="#config-epoch", complexity="O(1)"),
+    _unsupported(
+        "setslot",
+        -4,
+        _WEIGHTS,
+        syntax="#slot subcommand=(IMPORTING:node-id|MIGRATING:node-id|NODE:node-id|STABLE)",
+        complexity="O(1)",
+    ),
 )
 
 cluster = container(
@@ -371,19 +452,19 @@ cluster = container(
 # Connection flags
 
 
-@_declare("readonly", 1, "loading stale fast", "Enables reads from replicas.", belongs="connection")
+@_declare("readonly", 1, "loading stale fast", "Enables reads from replicas.", belongs="connection", complexity="O(1)")
 def readonly(session: Session, args: list[bytes]) -> bytes:
     session.readonly = True
     return OK
 
 
-@_declare("readwrite", 1, "loading stale fast", "Disables reads from replicas.", belongs="connection")
+@_declare("readwrite", 1, "loading stale fast", "Disables reads from replicas.", belongs="connection", complexity="O(1)")
 def readwrite(session: Session, args: list[bytes]) -> bytes:
     session.readonly = False
     return OK
 
 
-@_declare("asking", 1, "fast", "Precedes a command that was redirected by -ASK.", belongs="connection")
+@_declare("asking", 1, "fast", "Precedes a command that was redirected by -ASK.", belongs="connection", complexity="O(1)")
 def asking(session: Session, args: list[bytes]) -> bytes:
     """Set the ASKING flag. HyperCache itself never replies with -ASK."""
     session.asking = True

@@ -27,12 +27,25 @@ def _overrides(session: Session) -> Overrides:
     return overrides
 
 
-@_command("hypercache.config|list", 2, _ADMIN, "Lists the parameters that override the settings of all nodes.")
+@_command(
+    "hypercache.config|list",
+    2,
+    _ADMIN,
+    "Lists the parameters that override the settings of all nodes.",
+    complexity="O(N) for N parameters",
+)
 def list_(session: Session, args: list[bytes]) -> bytes:
     return mapping(session.resp, [(text(name), text(value)) for name, value in _overrides(session).all().items()])
 
 
-@_command("hypercache.config|reset", -3, _ADMIN, "Returns parameters to the settings of each node.", syntax="parameter...")
+@_command(
+    "hypercache.config|reset",
+    -3,
+    _ADMIN,
+    "Returns parameters to the settings of each node.",
+    syntax="parameter...",
+    complexity="O(N) for N parameters",
+)
 def reset(session: Session, args: list[bytes]) -> bytes | None:
     """Remove overrides and reply with their number: ``RESET parameter [parameter …]``."""
     return confirmed(session, integer(_overrides(session).reset([arg.decode("utf-8", "replace") for arg in args[2:]])))

@@ -36,7 +36,7 @@ def _node_id(argument: bytes) -> int:
 _command = partial(command, group=_GROUP, since="7.0.0")
 
 
-@_command("hypercache.node|list", 2, "loading stale", "Lists the members.")
+@_command("hypercache.node|list", 2, "loading stale", "Lists the members.", complexity="O(N) for N members")
 def list_(session: Session, args: list[bytes]) -> bytes:
     """List the members known to this node."""
     return array(
@@ -61,25 +61,39 @@ def list_(session: Session, args: list[bytes]) -> bytes:
     )
 
 
-@_command("hypercache.node|remove", 3, _ADMIN, "Permanently removes a member.")
+@_command(
+    "hypercache.node|remove", 3, _ADMIN, "Permanently removes a member.", complexity="One Raft commit; data moves in the background"
+)
 def remove(session: Session, args: list[bytes]) -> None:
     """Permanently remove a member, dead or alive. Replies once it is removed."""
     session.later = partial(_members(session).remove, _node_id(args[2]))
 
 
-@_command("hypercache.node|leave", 2, _ADMIN, "Permanently removes this node from the cluster.")
+@_command(
+    "hypercache.node|leave",
+    2,
+    _ADMIN,
+    "Permanently removes this node from the cluster.",
+    complexity="One Raft commit; data moves in the background",
+)
 def leave(session: Session, args: list[bytes]) -> None:
     """Permanently remove this node from the cluster, then stop it."""
     session.later = partial(_members(session).remove, 0)
 
 
-@_command("hypercache.node|transfer", 3, _ADMIN, "Transfers the Raft leadership.")
+@_command("hypercache.node|transfer", 3, _ADMIN, "Transfers the Raft leadership.", complexity="One Raft election")
 def transfer(session: Session, args: list[bytes]) -> None:
     """Transfer leadership to another voter. Only the leader accepts this."""
     session.later = partial(_members(session).transfer, _node_id(args[2]))
 
 
-@_command("hypercache.node|weight", 4, _ADMIN, "Sets a member's weight in the ring.")
+@_command(
+    "hypercache.node|weight",
+    4,
+    _ADMIN,
+    "Sets a member's weight in the ring.",
+    complexity="One Raft commit; data moves in the background",
+)
 def weight(session: Session, args: list[bytes]) -> None:
     """Set a member's number of virtual nodes. Replies once the change is committed, before the data has moved."""
     vnodes = parse_int(args[3])
@@ -88,7 +102,9 @@ def weight(session: Session, args: list[bytes]) -> None:
     session.later = partial(_members(session).weigh, _node_id(args[2]), vnodes)
 
 
-@_command("hypercache.node|drain", 3, _ADMIN, "Moves a member's data away.")
+@_command(
+    "hypercache.node|drain", 3, _ADMIN, "Moves a member's data away.", complexity="One Raft commit; data moves in the background"
+)
 def drain(session: Session, args: list[bytes]) -> None:
     """Set a member's weight to 0. Replies once the change is committed, before the data has moved."""
     session.later = partial(_members(session).weigh, _node_id(args[2]), 0)

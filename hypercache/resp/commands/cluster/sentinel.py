@@ -91,19 +91,19 @@ def _describe_master(session: Session, name: str) -> bytes:
     return _describe(session, name, primary, ("master",), more)
 
 
-@_by_name("sentinel|get-master-addr-by-name", summary="Returns the address of a store's primary.")
+@_by_name("sentinel|get-master-addr-by-name", summary="Returns the address of a store's primary.", complexity="O(N) for N members")
 def get_master_addr_by_name(session: Session, args: list[bytes]) -> bytes:
     """Reply with the host and port, or with nil, which makes the client ask the next node."""
     primary = _primary(session, _name(session, args[2]))
     return null_array(session.resp) if primary is None else array([text(primary.host), text(str(primary.port))])
 
 
-@_by_name("sentinel|master", summary="Returns the state of a store's primary.")
+@_by_name("sentinel|master", summary="Returns the state of a store's primary.", complexity="O(N) for N members")
 def master(session: Session, args: list[bytes]) -> bytes:
     return _describe_master(session, _name(session, args[2]))
 
 
-@_command("sentinel|masters", 2, _FLAGS, "Returns the primaries of all stores.")
+@_command("sentinel|masters", 2, _FLAGS, "Returns the primaries of all stores.", complexity="O(N) for N stores")
 def masters(session: Session, args: list[bytes]) -> bytes:
     """List each store, and the default store again under each of its configured names: redis-py searches this list."""
     if is_stack_exchange(session):
@@ -142,26 +142,32 @@ def _label(node: Instance) -> str:
     return f"[{node.host}]:{node.port}" if ":" in node.host else f"{node.host}:{node.port}"
 
 
-replicas = _by_name("sentinel|replicas", flags=f"{_FLAGS} no_multi", summary="Returns a store's replicas.", since="5.0.0")(
-    _list_replicas
-)
-slaves = _by_name("sentinel|slaves", flags=f"{_FLAGS} no_multi", summary="Returns a store's replicas.")(_list_replicas)
+replicas = _by_name(
+    "sentinel|replicas",
+    flags=f"{_FLAGS} no_multi",
+    summary="Returns a store's replicas.",
+    since="5.0.0",
+    complexity="O(N) for N members",
+)(_list_replicas)
+slaves = _by_name(
+    "sentinel|slaves", flags=f"{_FLAGS} no_multi", summary="Returns a store's replicas.", complexity="O(N) for N members"
+)(_list_replicas)
 
 
-@_by_name("sentinel|sentinels", summary="Returns the other nodes.")
+@_by_name("sentinel|sentinels", summary="Returns the other nodes.", complexity="O(N) for N members")
 def sentinels(session: Session, args: list[bytes]) -> bytes:
     """List the other nodes. Their names are their addresses, which older versions of go-redis connect to."""
     _name(session, args[2])
     return array([_describe(session, _label(each), each, ("sentinel",), {}) for each in _other_nodes(session)])
 
 
-@_command("sentinel|myid", 2, _FLAGS, "Returns the id of this node.", since="6.2.0")
+@_command("sentinel|myid", 2, _FLAGS, "Returns the id of this node.", since="6.2.0", complexity="O(1)")
 def myid(session: Session, args: list[bytes]) -> bytes:
     cluster = session.server.sentinel.cluster
     return bulk(format_node_id(_own_instance(session).node_id if cluster is None else cluster.own_id))
 
 
-@_by_name("sentinel|ckquorum", summary="Checks whether a majority of the voters is reachable.")
+@_by_name("sentinel|ckquorum", summary="Checks whether a majority of the voters is reachable.", complexity="O(N) for N members")
 def ckquorum(session: Session, args: list[bytes]) -> bytes:
     quorum = _quorum(session)
     if quorum.reachable < quorum.majority:
@@ -175,6 +181,7 @@ def ckquorum(session: Session, args: list[bytes]) -> bytes:
     summary="Makes another node a store's primary.",
     belongs="",
     wants=lambda request: "UNSHARDED",
+    complexity="One Raft commit; data moves in the background",
 )
 def failover(session: Session, args: list[bytes]) -> None:
     sentinel = session.server.sentinel

@@ -124,14 +124,28 @@ def _request(args: list[bytes]) -> StoreRequest:
 _command = partial(command, group=_GROUP, since="7.0.0")
 
 
-@_command("hypercache.store|create", -3, _ADMIN, "Creates a store on every member.", wants=_wants_unsharded)
+@_command(
+    "hypercache.store|create",
+    -3,
+    _ADMIN,
+    "Creates a store on every member.",
+    wants=_wants_unsharded,
+    complexity="One Raft commit; data moves in the background",
+)
 def create(session: Session, args: list[bytes]) -> None:
     """Create a store: ``CREATE name [option value …]``. The usage text lists the options."""
     request = _request(args)
     _then_await_switch(session, request.name, partial(_stores(session).create, request))
 
 
-@_command("hypercache.store|set", 5, _ADMIN, "Chooses whether a store is sharded.", wants=lambda _: "UNSHARDED")
+@_command(
+    "hypercache.store|set",
+    5,
+    _ADMIN,
+    "Chooses whether a store is sharded.",
+    wants=lambda _: "UNSHARDED",
+    complexity="One Raft commit; data moves in the background",
+)
 def set_(session: Session, args: list[bytes]) -> None:
     """Choose whether a store is sharded: ``SET name SHARDING auto|on|off``."""
     if args[3].upper() != b"SHARDING":
@@ -157,7 +171,9 @@ def used(session: Session, args: list[bytes]) -> None:
     session.later = lambda done: stores.record_use(name, cross_slot=args[3].upper() == b"CROSS-SLOT", done=done)
 
 
-@_command("hypercache.store|drop", 3, _ADMIN, "Drops a store on every member.")
+@_command(
+    "hypercache.store|drop", 3, _ADMIN, "Drops a store on every member.", complexity="One Raft commit; data moves in the background"
+)
 def drop(session: Session, args: list[bytes]) -> None:
     """Drop a store and its data."""
     session.later = partial(session.server.database_map.change, session, partial(_stores(session).drop, _name(args[2])))
@@ -173,7 +189,13 @@ def _map(session: Session, argument: bytes, name: str) -> None:
     session.later = partial(server.database_map.change, session, partial(stores.map, number, name))
 
 
-@_command("hypercache.store|map", 4, _ADMIN, "Makes a database number select a store on every member.")
+@_command(
+    "hypercache.store|map",
+    4,
+    _ADMIN,
+    "Makes a database number select a store on every member.",
+    complexity="O(N) for N connections, after a Raft commit",
+)
 def map_(session: Session, args: list[bytes]) -> None:
     """Map a database number to a named store: ``MAP number name``."""
     if not args[3]:
@@ -181,12 +203,24 @@ def map_(session: Session, args: list[bytes]) -> None:
     _map(session, args[2], _name(args[3]))
 
 
-@_command("hypercache.store|unmap", 3, _ADMIN, "Removes the mapping of a database number.")
+@_command(
+    "hypercache.store|unmap",
+    3,
+    _ADMIN,
+    "Removes the mapping of a database number.",
+    complexity="O(N) for N connections, after a Raft commit",
+)
 def unmap(session: Session, args: list[bytes]) -> None:
     _map(session, args[2], "")
 
 
-@_command("hypercache.store|recover", 4, _ADMIN, "Accepts that a store lost data.")
+@_command(
+    "hypercache.store|recover",
+    4,
+    _ADMIN,
+    "Accepts that a store lost data.",
+    complexity="One Raft commit; data moves in the background",
+)
 def recover(session: Session, args: list[bytes]) -> None:
     """Accept the surviving replicas of a quorum store as complete: ``RECOVER name ACCEPT-LOSS``."""
     if args[3].upper() != b"ACCEPT-LOSS":
@@ -194,12 +228,12 @@ def recover(session: Session, args: list[bytes]) -> None:
     session.later = partial(_stores(session).recover, _name(args[2]))
 
 
-@_command("hypercache.store|list", 2, "loading stale", "Lists the stores.")
+@_command("hypercache.store|list", 2, "loading stale", "Lists the stores.", complexity="O(N) for N stores")
 def list_(session: Session, args: list[bytes]) -> bytes:
     return array([text(facts.request.name) for facts in _stores(session).all()])
 
 
-@_command("hypercache.store|info", 3, "loading stale", "Describes a store.")
+@_command("hypercache.store|info", 3, "loading stale", "Describes a store.", complexity="O(N) for N stores")
 def info(session: Session, args: list[bytes]) -> bytes:
     """Reply with a store's definition and its statistics on this node."""
     stores, name = _stores(session), _numbered_or_named(session, args[2])

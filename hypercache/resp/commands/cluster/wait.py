@@ -252,6 +252,7 @@ _command = partial(command, group="generic")
     syntax="#numreplicas #timeout",
     tips="request_policy:all_shards response_policy:agg_min",
     direct="quiet",
+    complexity="O(N) messages for N nodes, shared by concurrent clients",
 )
 def wait(session: Session, args: list[bytes]) -> bytes | None:
     """Wait for replicas: ``WAIT numreplicas milliseconds``. Replies with their number, at once if there can be none."""

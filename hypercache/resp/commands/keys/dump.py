@@ -39,6 +39,7 @@ _command = partial(command, group="generic", keys=(1, 1, 1), since="2.6.0")
     "Returns a serialized representation of the value stored at a key.",
     syntax="&key",
     tips="nondeterministic_output",
+    complexity="O(N) for N bytes in the values",
 )
 def dump_(session: Session, args: list[bytes]) -> bytes:
     value = look_up(session, args[1])
@@ -64,6 +65,7 @@ def _required_feature(request: Sequence[bytes]) -> str:
     needs=Needs.KEY,
     wants=_required_feature,
     syntax="&key #ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME:#seconds] [FREQ:#frequency] [TAGS:tags={#numtags tag...}]",
+    complexity="O(N) for N bytes in the values",
 )
 def restore_(session: Session, args: list[bytes]) -> bytes:
     """Create a key from a dump. A dump has no tags, so that Redis can load it; the option TAGS supplies them."""
@@ -146,6 +148,7 @@ def _dump_shares(session: Session, args: list[bytes]) -> Shares:
     shares=_dump_shares,
     reaches=reads_all_keys,
     syntax="#first-slot #count",
+    complexity="O(N) for N keys in the returned slots",
 )
 def dumpslots(session: Session, args: list[bytes]) -> bytes:
     """Reply with the store's name, the next slot (0 at the end), and for each node the number of keys and their entries."""

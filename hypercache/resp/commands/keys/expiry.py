@@ -85,6 +85,7 @@ EXPIRE = _setter(
     seconds=True,
     relative=True,
     syntax="&key #seconds [condition=(NX|XX|GT|LT)]",
+    complexity="O(1)",
 )
 PEXPIRE = _setter(
     "pexpire",
@@ -93,6 +94,7 @@ PEXPIRE = _setter(
     seconds=False,
     relative=True,
     syntax="&key #milliseconds [condition=(NX|XX|GT|LT)]",
+    complexity="O(1)",
 )
 EXPIREAT = _setter(
     "expireat",
@@ -101,6 +103,7 @@ EXPIREAT = _setter(
     seconds=True,
     relative=False,
     syntax="&key @unix-time-seconds [condition=(NX|XX|GT|LT)]",
+    complexity="O(1)",
 )
 PEXPIREAT = _setter(
     "pexpireat",
@@ -109,6 +112,7 @@ PEXPIREAT = _setter(
     seconds=False,
     relative=False,
     syntax="&key @unix-time-milliseconds [condition=(NX|XX|GT|LT)]",
+    complexity="O(1)",
 )
 
 
@@ -138,6 +142,7 @@ TTL = _getter(
     relative=True,
     syntax="&key",
     tips="nondeterministic_output",
+    complexity="O(1)",
 )
 PTTL = _getter(
     "pttl",
@@ -147,9 +152,16 @@ PTTL = _getter(
     relative=True,
     syntax="&key",
     tips="nondeterministic_output",
+    complexity="O(1)",
 )
 EXPIRETIME = _getter(
-    "expiretime", "7.0.0", "Returns the expiration time of a key as a Unix timestamp.", seconds=True, relative=False, syntax="&key"
+    "expiretime",
+    "7.0.0",
+    "Returns the expiration time of a key as a Unix timestamp.",
+    seconds=True,
+    relative=False,
+    syntax="&key",
+    complexity="O(1)",
 )
 PEXPIRETIME = _getter(
     "pexpiretime",
@@ -158,6 +170,7 @@ PEXPIRETIME = _getter(
     seconds=False,
     relative=False,
     syntax="&key",
+    complexity="O(1)",
 )
 
 
@@ -172,6 +185,7 @@ PEXPIRETIME = _getter(
     access="RW update",
     needs=Needs.KEY,
     syntax="&key",
+    complexity="O(1)",
 )
 def persist(session: Session, args: list[bytes]) -> bytes:
     """Remove a key's deadline. Replies with 1 if it had one."""

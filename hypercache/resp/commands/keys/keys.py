@@ -68,6 +68,7 @@ _command = partial(command, group=_GROUP)
     joiner=added,
     syntax="&key...",
     tips="request_policy:multi_shard response_policy:agg_sum",
+    complexity="O(N) for N keys, plus the time to free their values",
 )
 def del_(session: Session, args: list[bytes]) -> bytes:
     return integer(sum([_delete(session, key) for key in args[1:]]))
@@ -85,6 +86,7 @@ def del_(session: Session, args: list[bytes]) -> bytes:
     joiner=added,
     syntax="&key...",
     tips="request_policy:multi_shard response_policy:agg_sum",
+    complexity="O(N) for N keys, plus the time to free their values",
 )
 def unlink(session: Session, args: list[bytes]) -> bytes:
     """Same as DEL: a value is a single object, and freeing it is too fast to be worth deferring."""
@@ -102,6 +104,7 @@ def unlink(session: Session, args: list[bytes]) -> bytes:
     joiner=added,
     syntax="&key...",
     tips="request_policy:multi_shard response_policy:agg_sum",
+    complexity="O(N) for N keys",
 )
 def exists(session: Session, args: list[bytes]) -> bytes:
     """Count the keys that exist. A key named twice counts twice."""
@@ -122,6 +125,7 @@ def exists(session: Session, args: list[bytes]) -> bytes:
     access="RO",
     needs=Needs.KEY,
     syntax="&key",
+    complexity="O(1)",
 )
 def type_(session: Session, args: list[bytes]) -> bytes:
     """Reply with the type name, or ``none`` for a missing key."""
@@ -141,6 +145,7 @@ def type_(session: Session, args: list[bytes]) -> bytes:
     joiner=added,
     syntax="&key...",
     tips="request_policy:multi_shard response_policy:agg_sum",
+    complexity="O(N) for N keys",
 )
 def touch(session: Session, args: list[bytes]) -> bytes:
     """Update the keys' LRU/LFU state and reply with the number that exist."""
@@ -169,6 +174,7 @@ def _move(store: StoreLike, source: bytes, target_store: StoreLike, target: byte
     keys=(1, 2, 1),
     access="RW access delete, OW update",
     syntax="&key &newkey",
+    complexity="At most O(N) for N bytes in the value",
 )
 def rename(session: Session, args: list[bytes]) -> bytes:
     """Rename a key, overwriting the destination."""
@@ -187,6 +193,7 @@ def rename(session: Session, args: list[bytes]) -> bytes:
     keys=(1, 2, 1),
     access="RW access delete, OW insert",
     syntax="&key &newkey",
+    complexity="At most O(N) for N bytes in the value",
 )
 def renamenx(session: Session, args: list[bytes]) -> bytes:
     """Rename a key if the destination does not exist."""
@@ -227,6 +234,7 @@ def _copy_databases(request: Sequence[bytes]) -> list[bytes]:
     access="RO access, OW update",
     syntax="&source &destination [DB:#destination-db] [REPLACE]",
     databases=_copy_databases,
+    complexity="O(N) for N bytes in the values",
 )
 def copy(session: Session, args: list[bytes]) -> bytes:
     """Copy a record: ``COPY source destination [DB number] [REPLACE]``."""
@@ -263,6 +271,7 @@ def copy(session: Session, args: list[bytes]) -> bytes:
     keys=(1, 1, 1),
     syntax="&key #db",
     databases=lambda request: request[2:],
+    complexity="At most O(N) for N bytes in the value",
 )
 def move(session: Session, args: list[bytes]) -> bytes:
     """Move a key to another numbered store, unless it exists there."""
@@ -279,7 +288,13 @@ _object = partial(command, group=_GROUP, keys=(2, 2, 1), since="2.2.3", access="
 
 
 @_object(
-    "object|encoding", 3, "readonly", "Returns the internal encoding of a value.", syntax="&key", tips="nondeterministic_output"
+    "object|encoding",
+    3,
+    "readonly",
+    "Returns the internal encoding of a value.",
+    syntax="&key",
+    tips="nondeterministic_output",
+    complexity="O(1) for a string, at most O(N) for N elements",
 )
 def object_encoding(session: Session, args: list[bytes]) -> bytes:
     value = look_up(session, args[2])
@@ -294,6 +309,7 @@ def object_encoding(session: Session, args: list[bytes]) -> bytes:
     since="4.0.0",
     syntax="&key",
     tips="nondeterministic_output",
+    complexity="O(1)",
 )
 def object_freq(session: Session, args: list[bytes]) -> bytes:
     """Reply with the access counter, which only LFU policies maintain."""
@@ -305,7 +321,15 @@ def object_freq(session: Session, args: list[bytes]) -> bytes:
     return integer(frequency)
 
 
-@_object("object|idletime", 3, "readonly", "Returns the time since the last access.", syntax="&key", tips="nondeterministic_output")
+@_object(
+    "object|idletime",
+    3,
+    "readonly",
+    "Returns the time since the last access.",
+    syntax="&key",
+    tips="nondeterministic_output",
+    complexity="O(1)",
+)
 def object_idletime(session: Session, args: list[bytes]) -> bytes:
     if look_up(session, args[2]) is None:
         return nil(session.resp)
@@ -314,7 +338,15 @@ def object_idletime(session: Session, args: list[bytes]) -> bytes:
     return integer(session.store.idle_seconds(args[2]) or 0)
 
 
-@_object("object|refcount", 3, "readonly", "Returns the reference count of a value.", syntax="&key", tips="nondeterministic_output")
+@_object(
+    "object|refcount",
+    3,
+    "readonly",
+    "Returns the reference count of a value.",
+    syntax="&key",
+    tips="nondeterministic_output",
+    complexity="O(1)",
+)
 def object_refcount(session: Session, args: list[bytes]) -> bytes:
     """Emulate Redis, which shares small integers between keys unless an LRU or LFU policy is active."""
     value = look_up(session, args[2])

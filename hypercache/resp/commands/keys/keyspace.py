@@ -55,6 +55,7 @@ _command = partial(command, group="server", belongs="keyspace dangerous")
     belongs="",
     shares=_random_shares,
     tips="request_policy:all_shards nondeterministic_output",
+    complexity="O(1) expected",
 )
 def randomkey(session: Session, args: list[bytes]) -> bytes:
     return bulk_or_nil(session.resp, session.store.random_key())
@@ -103,6 +104,7 @@ def _walk_keys(session: Session, args: list[bytes]) -> Walk:
     steps=_walk_keys,
     syntax="~pattern",
     tips="request_policy:all_shards nondeterministic_output_order",
+    complexity="O(N) for N keys, in steps between other commands",
 )
 def keys(session: Session, args: list[bytes]) -> bytes:
     return run_to_completion(_walk_keys(session, args))
@@ -186,6 +188,7 @@ def _walk_scan(session: Session, args: list[bytes]) -> Walk:
     steps=_walk_scan,
     syntax="#cursor [MATCH:~pattern] [COUNT:#count] [TYPE:type]",
     tips="request_policy:special nondeterministic_output",
+    complexity="O(N) for a COUNT of N, rounded up to whole slots",
 )
 def scan(session: Session, args: list[bytes]) -> bytes:
     return run_to_completion(_walk_scan(session, args))
@@ -207,6 +210,7 @@ def _size_shares(session: Session, args: list[bytes]) -> Shares:
     belongs="keyspace",
     shares=_size_shares,
     tips="request_policy:all_shards response_policy:agg_sum",
+    complexity="O(1) on a single node; in a cluster, each primary adds up its slots",
 )
 def dbsize(session: Session, args: list[bytes]) -> bytes:
     return integer(len(session.store))
@@ -227,6 +231,7 @@ def check_flush(args: list[bytes]) -> None:
     flushes="store",
     syntax="[async=(ASYNC|SYNC)]",
     tips="request_policy:all_shards response_policy:all_succeeded",
+    complexity="O(1) on each node; memory is freed in the background",
 )
 def flushdb(session: Session, args: list[bytes]) -> bytes:
     check_flush(args)
@@ -242,6 +247,7 @@ def flushdb(session: Session, args: list[bytes]) -> bytes:
     flushes="all",
     syntax="[async=(ASYNC|SYNC)]",
     tips="request_policy:all_shards response_policy:all_succeeded",
+    complexity="O(N) for N stores on each node; memory is freed in the background",
 )
 def flushall(session: Session, args: list[bytes]) -> bytes | None:
     """Flush every store except quorum and Raft stores. A Raft store is flushed if it is the selected one."""
@@ -269,6 +275,7 @@ def flushall(session: Session, args: list[bytes]) -> bytes | None:
     syntax="#index1 #index2",
     direct="reload",
     databases=lambda request: request[1:],
+    complexity="O(1), or O(N) for N keys with persistence or replicas",
 )
 def swapdb(session: Session, args: list[bytes]) -> bytes:
     """Swap two stores. In a cluster, both must be unsharded, so that one node swaps all their keys."""

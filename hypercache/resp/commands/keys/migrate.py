@@ -215,6 +215,7 @@ def _parse(args: list[bytes]) -> _MigrateRequest:
     ),
     tips="nondeterministic_output",
     key_specs="RW access delete @3, RW access delete incomplete @KEYS/-2 all",
+    complexity="O(N) for N bytes in the values",
 )
 def migrate(session: Session, args: list[bytes]) -> bytes | None:
     """Move keys to another server.

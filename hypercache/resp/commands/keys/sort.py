@@ -190,6 +190,7 @@ _command = partial(command, group=_GROUP, belongs="set sortedset list dangerous"
         "[STORE:&destination]"
     ),
     key_specs="RO access @1, RO access @?, OW update @?",
+    complexity="O(N log N) for N elements",
 )
 def sort(session: Session, args: list[bytes]) -> bytes:
     """Reply with the sorted elements, or store them.
@@ -209,6 +210,7 @@ def sort(session: Session, args: list[bytes]) -> bytes:
     reaches=_pattern_acl_error,
     syntax="&key [BY:~pattern] [LIMIT:offset_count={#offset #count}] [GET:~pattern++] [order=(ASC|DESC)] [sorting=ALPHA]",
     key_specs="RO access @1, RO access @?",
+    complexity="O(N log N) for N elements",
 )
 def sort_ro(session: Session, args: list[bytes]) -> bytes:
     """SORT without the STORE option."""

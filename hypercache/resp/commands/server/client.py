@@ -101,17 +101,17 @@ def describe(client: Client, asked: Sequence[bytes] = ()) -> str:
     )
 
 
-@client_command("id", 2, "Returns the unique client ID of the connection.", "5.0.0", direct="quiet")
+@client_command("id", 2, "Returns the unique client ID of the connection.", "5.0.0", direct="quiet", complexity="O(1)")
 def client_id(session: Session, args: list[bytes]) -> bytes:
     return integer(session.client_id)
 
 
-@client_command("getname", 2, "Returns the name of the connection.", "2.6.9", direct="quiet")
+@client_command("getname", 2, "Returns the name of the connection.", "2.6.9", direct="quiet", complexity="O(1)")
 def client_getname(session: Session, args: list[bytes]) -> bytes:
     return bulk(session.name) if session.name else nil(session.resp)
 
 
-@client_command("setname", 3, "Sets the connection name.", "2.6.9", syntax="connection-name", direct="quiet")
+@client_command("setname", 3, "Sets the connection name.", "2.6.9", syntax="connection-name", direct="quiet", complexity="O(1)")
 def client_setname(session: Session, args: list[bytes]) -> bytes:
     check_name(args[2])
     session.name = args[2]
@@ -125,6 +125,7 @@ def client_setname(session: Session, args: list[bytes]) -> bytes:
     "7.2.0",
     syntax="attr=(LIB-NAME:libname|LIB-VER:libver)",
     direct="quiet",
+    complexity="O(1)",
 )
 def client_setinfo(session: Session, args: list[bytes]) -> bytes:
     attribute = args[2].upper()
@@ -149,7 +150,15 @@ def client_capa(session: Session, args: list[bytes]) -> bytes:
     return OK
 
 
-@client_command("info", 2, "Returns information about the connection.", "6.2.0", tips="nondeterministic_output", direct="reload")
+@client_command(
+    "info",
+    2,
+    "Returns information about the connection.",
+    "6.2.0",
+    tips="nondeterministic_output",
+    direct="reload",
+    complexity="O(1)",
+)
 def client_info(session: Session, args: list[bytes]) -> bytes:
     client = session.server.clients.get(session.client_id)
     return verbatim(session.resp, describe(client, args) if client is not None and client.session is session else "")
@@ -163,6 +172,7 @@ def client_info(session: Session, args: list[bytes]) -> bytes:
     syntax=FILTER_SYNTAX,
     tips="nondeterministic_output",
     direct="reload",
+    complexity="O(N) for N connections, or for N given IDs",
 )
 def client_list(session: Session, args: list[bytes]) -> bytes:
     chosen = matching_clients(session, args[2:], skip_me=False)
@@ -176,6 +186,7 @@ def client_list(session: Session, args: list[bytes]) -> bytes:
     "Terminates open connections.",
     flags=_ADMIN,
     syntax=f"filter=(ip:port|new-format={{{FILTER_SYNTAX}}})",
+    complexity="O(N) for N connections, or for N given IDs",
 )
 def client_kill(session: Session, args: list[bytes]) -> bytes:
     """Close connections by address or by filters."""
@@ -199,7 +210,9 @@ def _kill(session: Session, clients: list[Client]) -> None:
             client.kill()
 
 
-@client_command("pause", -3, "Suspends commands processing.", "3.0.0", _ADMIN, syntax="#timeout [mode=(WRITE|ALL)]")
+@client_command(
+    "pause", -3, "Suspends commands processing.", "3.0.0", _ADMIN, syntax="#timeout [mode=(WRITE|ALL)]", complexity="O(1)"
+)
 def client_pause(session: Session, args: list[bytes]) -> bytes:
     """Pause all commands, or only writes, for a number of milliseconds."""
     timeout = parse_int(args[2], "timeout is not an integer or out of range")
@@ -218,13 +231,15 @@ def client_pause(session: Session, args: list[bytes]) -> bytes:
     return OK
 
 
-@client_command("unpause", 2, "Resumes processing commands from paused clients.", "6.2.0", _ADMIN)
+@client_command("unpause", 2, "Resumes processing commands from paused clients.", "6.2.0", _ADMIN, complexity="O(1)")
 def client_unpause(session: Session, args: list[bytes]) -> bytes:
     session.server.pause_until_ms = 0
     return OK
 
 
-@client_command("reply", 3, "Instructs the server whether to reply to commands.", "3.2.0", syntax="on_off_skip=(ON|OFF|SKIP)")
+@client_command(
+    "reply", 3, "Instructs the server whether to reply to commands.", "3.2.0", syntax="on_off_skip=(ON|OFF|SKIP)", complexity="O(1)"
+)
 def client_reply(session: Session, args: list[bytes]) -> bytes:
     mode = args[2].lower()
     if mode == b"on":
@@ -246,7 +261,14 @@ def _switch(argument: bytes) -> bool:
 
 
 @client_command(
-    "no-evict", 3, "Sets the client eviction mode of the connection.", "7.0.0", _ADMIN, syntax="enabled=(ON|OFF)", direct="quiet"
+    "no-evict",
+    3,
+    "Sets the client eviction mode of the connection.",
+    "7.0.0",
+    _ADMIN,
+    syntax="enabled=(ON|OFF)",
+    direct="quiet",
+    complexity="O(1)",
 )
 def client_no_evict(session: Session, args: list[bytes]) -> bytes:
     """Record the flag. Clients are never evicted for memory anyway."""
@@ -260,6 +282,7 @@ def client_no_evict(session: Session, args: list[bytes]) -> bytes:
     "Controls whether commands sent by the client affect the LRU/LFU of accessed keys.",
     "7.2.0",
     syntax="enabled=(ON|OFF)",
+    complexity="O(1)",
 )
 def client_no_touch(session: Session, args: list[bytes]) -> bytes:
     session.no_touch = _switch(args[2])
@@ -273,6 +296,7 @@ def client_no_touch(session: Session, args: list[bytes]) -> bytes:
     "5.0.0",
     _ADMIN,
     syntax="#client-id [timeout_error=(TIMEOUT|ERROR)]",
+    complexity="O(1)",
 )
 def client_unblock(session: Session, args: list[bytes]) -> bytes:
     """Unblock a client with a timeout reply or an error. Replies with 1 if it was blocked."""

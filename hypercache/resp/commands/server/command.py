@@ -105,7 +105,7 @@ def _entry_of(session: Session, args: list[bytes]) -> Command:
 _command = partial(command, group="server", belongs="connection")
 
 
-@_command("command|count", 2, _FLAGS, "Returns a count of commands.", since="2.8.13", direct="quiet")
+@_command("command|count", 2, _FLAGS, "Returns a count of commands.", since="2.8.13", direct="quiet", complexity="O(1)")
 def command_count(session: Session, args: list[bytes]) -> bytes:
     return integer(len(session.server.table.commands))
 
@@ -119,6 +119,7 @@ def command_count(session: Session, args: list[bytes]) -> bytes:
     syntax="[command-name...]",
     tips="nondeterministic_output_order",
     direct="quiet",
+    complexity="O(N) for N described commands",
 )
 def command_info_command(session: Session, args: list[bytes]) -> bytes:
     """Describe the named commands, or all."""
@@ -147,6 +148,7 @@ def _cached(session: Session, entry: Command, describe: Callable[[int, Command],
     syntax="[command-name...]",
     tips="nondeterministic_output_order",
     direct="quiet",
+    complexity="O(N) for N described commands",
 )
 def command_docs(session: Session, args: list[bytes]) -> bytes:
     """Reply with the documentation of the named commands, or of all."""
@@ -167,6 +169,7 @@ def command_docs(session: Session, args: list[bytes]) -> bytes:
     syntax="[FILTERBY:filterby=(MODULE:module-name|ACLCAT:category|PATTERN:~pattern)]",
     tips="nondeterministic_output_order",
     direct="quiet",
+    complexity="O(N) for N commands",
 )
 def command_list(session: Session, args: list[bytes]) -> bytes:
     """List command names, optionally filtered by pattern, category or module."""
@@ -196,6 +199,7 @@ def command_list(session: Session, args: list[bytes]) -> bytes:
     since="2.8.13",
     syntax="command [arg...]",
     direct="quiet",
+    complexity="O(N) for N arguments",
 )
 def command_getkeys(session: Session, args: list[bytes]) -> bytes:
     inner = args[2:]
@@ -210,6 +214,7 @@ def command_getkeys(session: Session, args: list[bytes]) -> bytes:
     since="7.0.0",
     syntax="command [arg...]",
     direct="quiet",
+    complexity="O(N) for N arguments",
 )
 def command_getkeysandflags(session: Session, args: list[bytes]) -> bytes:
     """Reply with the keys of a complete command, each with its access flags."""

@@ -56,6 +56,7 @@ _command = partial(command, group=_GROUP)
     "Returns the server's liveliness response.",
     syntax="[message]",
     tips="request_policy:all_shards response_policy:all_succeeded",
+    complexity="O(1)",
 )
 def ping(session: Session, args: list[bytes]) -> bytes:
     """Reply with PONG, or echo the argument."""
@@ -66,13 +67,18 @@ def ping(session: Session, args: list[bytes]) -> bytes:
     return bulk(args[1]) if len(args) == 2 else PONG
 
 
-@_command("echo", 2, "fast", "Returns the given string.", syntax="message", direct="quiet")
+@_command("echo", 2, "fast", "Returns the given string.", syntax="message", direct="quiet", complexity="O(1)")
 def echo(session: Session, args: list[bytes]) -> bytes:
     return bulk(args[1])
 
 
 @_command(
-    "auth", -2, "noscript loading stale fast no_auth allow_busy", "Authenticates the connection.", syntax="[username] password"
+    "auth",
+    -2,
+    "noscript loading stale fast no_auth allow_busy",
+    "Authenticates the connection.",
+    syntax="[username] password",
+    complexity="O(N) for N passwords of the user",
 )
 def auth(session: Session, args: list[bytes]) -> bytes:
     """Authenticate: ``AUTH [username] password``."""
@@ -96,6 +102,7 @@ def auth(session: Session, args: list[bytes]) -> bytes:
     since="6.0.0",
     syntax="[arguments={#protover [AUTH:username_password={username password}] [SETNAME:clientname]}]",
     direct="reload",
+    complexity="O(1)",
 )
 def hello(session: Session, args: list[bytes]) -> bytes:
     """Choose the protocol version: ``HELLO [2|3 [AUTH user password] [SETNAME name]]``."""
@@ -143,6 +150,7 @@ def hello(session: Session, args: list[bytes]) -> bytes:
     syntax="#index",
     direct="reload",
     databases=lambda request: request[1:],
+    complexity="O(1)",
 )
 def select(session: Session, args: list[bytes]) -> bytes | None:
     stores, name = session.server.stores, args[1]
@@ -187,13 +195,20 @@ def _select_named(session: Session, name: str, number: int) -> bool:
     return True
 
 
-@_command("quit", -1, "noscript loading stale fast no_auth allow_busy", "Closes the connection.")
+@_command("quit", -1, "noscript loading stale fast no_auth allow_busy", "Closes the connection.", complexity="O(1)")
 def quit_(session: Session, args: list[bytes]) -> bytes:
     session.closing = True
     return OK
 
 
-@_command("reset", 1, "noscript loading stale fast no_auth allow_busy", "Resets the connection.", since="6.2.0")
+@_command(
+    "reset",
+    1,
+    "noscript loading stale fast no_auth allow_busy",
+    "Resets the connection.",
+    since="6.2.0",
+    complexity="O(N) for N subscriptions and watched keys",
+)
 def reset(session: Session, args: list[bytes]) -> bytes:
     session.reset()
     return simple(b"RESET")

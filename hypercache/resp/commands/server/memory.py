@@ -39,6 +39,7 @@ _command = partial(command, group=_GROUP, since="4.0.0")
     access="RO",
     needs=Needs.KEY,
     syntax="&key [SAMPLES:#count]",
+    complexity="O(1) for a string, at most O(N) for N elements",
 )
 def memory_usage(session: Session, args: list[bytes]) -> bytes:
     if len(args) not in (3, 5) or (len(args) == 5 and args[3].upper() != b"SAMPLES"):
@@ -64,6 +65,7 @@ def _process_memory(session: Session) -> Mapping[str, str | int | float]:
     "Returns details about memory usage.",
     tips="request_policy:all_shards response_policy:special nondeterministic_output",
     direct="quiet",
+    complexity="O(N) for N stores",
 )
 def memory_stats(session: Session, args: list[bytes]) -> bytes:
     """Reply with the memory usage of the stores and the process."""
@@ -96,6 +98,7 @@ def memory_stats(session: Session, args: list[bytes]) -> bytes:
     "Outputs a memory problems report.",
     tips="request_policy:all_shards response_policy:special nondeterministic_output",
     direct="quiet",
+    complexity="O(N) for N stores",
 )
 def memory_doctor(session: Session, args: list[bytes]) -> bytes:
     keyspace, process = session.keyspace, _process_memory(session)
@@ -126,13 +129,19 @@ def memory_doctor(session: Session, args: list[bytes]) -> bytes:
     "",
     "Returns the allocator statistics.",
     tips="request_policy:all_shards response_policy:special nondeterministic_output",
+    complexity="O(1)",
 )
 def memory_malloc_stats(session: Session, args: list[bytes]) -> bytes:
     return bulk(b"Stats not supported for the current allocator")
 
 
 @_command(
-    "memory|purge", 2, "", "Asks the allocator to release memory.", tips="request_policy:all_shards response_policy:all_succeeded"
+    "memory|purge",
+    2,
+    "",
+    "Asks the allocator to release memory.",
+    tips="request_policy:all_shards response_policy:all_succeeded",
+    complexity="O(N) for N pages of free memory",
 )
 def memory_purge(session: Session, args: list[bytes]) -> bytes:
     """Return free heap memory to the operating system, if the C library supports it (glibc)."""

@@ -31,6 +31,7 @@ _command = partial(command, group=_GROUP)
     since="2.8.12",
     belongs="admin dangerous",
     direct="quiet",
+    complexity="O(N) for N members",
 )
 def role(session: Session, args: list[bytes]) -> bytes:
     """Reply with ``master``, because every node accepts writes, unless the client expects the actual role."""
@@ -67,7 +68,16 @@ def is_standalone(session: Session) -> bool:
     return mode == "always" or is_stack_exchange(session) or _DETECTS_CLUSTER.fullmatch(session.library_name) is not None
 
 
-@_command("lolwut", -1, "readonly fast", "Returns the Redis version.", since="5.0.0", syntax="[VERSION:#version]", direct="quiet")
+@_command(
+    "lolwut",
+    -1,
+    "readonly fast",
+    "Returns the Redis version.",
+    since="5.0.0",
+    syntax="[VERSION:#version]",
+    direct="quiet",
+    complexity="O(1)",
+)
 def lolwut(session: Session, args: list[bytes]) -> bytes:
     """Reply with the version and no artwork, as Redis 7 does."""
     return verbatim(session.resp, f"Redis ver. {session.server.redis_version}\n")
@@ -91,6 +101,7 @@ def _refuses_module(name: str, arity: int, summary: str, since: str = "4.0.0", *
     since="4.0.0",
     tips="nondeterministic_output_order",
     direct="quiet",
+    complexity="O(1)",
 )
 def module_list(session: Session, args: list[bytes]) -> bytes:
     """Reply with an empty list, so that clients assume no Redis module features."""
@@ -102,15 +113,16 @@ module = container(
     "A container for module commands.",
     (
         module_list,
-        _refuses_module("load", -3, "Loads a module.", syntax="path [arg...]"),
+        _refuses_module("load", -3, "Loads a module.", syntax="path [arg...]", complexity="O(1)"),
         _refuses_module(
             "loadex",
             -3,
             "Loads a module using extended parameters.",
             "7.0.0",
             syntax="path [CONFIG:configs={name value}++] [ARGS:args={arg}...]",
+            complexity="O(1)",
         ),
-        _refuses_module("unload", 3, "Unloads a module.", syntax="name"),
+        _refuses_module("unload", 3, "Unloads a module.", syntax="name", complexity="O(1)"),
     ),
     group=_GROUP,
     since="4.0.0",

@@ -69,7 +69,9 @@ def _ready_to_save(session: Session, *modes: str) -> Persistence:
 _command = partial(command, group=_GROUP)
 
 
-@_command("save", 1, _ADMIN, "Synchronously saves the stores to disk.")
+@_command(
+    "save", 1, _ADMIN, "Synchronously saves the stores to disk.", complexity="O(N) for N keys, in steps between other commands"
+)
 def save(session: Session, args: list[bytes]) -> None:
     """Write a snapshot and reply when it is complete. Other clients are served meanwhile."""
     saving = _ready_to_save(session, "snapshot", "log")
@@ -82,7 +84,14 @@ def save(session: Session, args: list[bytes]) -> None:
     session.later = start
 
 
-@_command("bgsave", -1, _ADMIN, "Asynchronously saves the stores to disk.", syntax="[SCHEDULE]")
+@_command(
+    "bgsave",
+    -1,
+    _ADMIN,
+    "Asynchronously saves the stores to disk.",
+    syntax="[SCHEDULE]",
+    complexity="O(1); the snapshot takes O(N) for N keys, in the background",
+)
 def bgsave(session: Session, args: list[bytes]) -> bytes:
     """Start a snapshot: ``BGSAVE [SCHEDULE]``."""
     if len(args) > 2 or (len(args) == 2 and args[1].upper() != b"SCHEDULE"):
@@ -95,7 +104,13 @@ def bgsave(session: Session, args: list[bytes]) -> bytes:
     return simple(b"Background saving scheduled" if running else b"Background saving started")
 
 
-@_command("bgrewriteaof", 1, _ADMIN, "Asynchronously replaces the log by a snapshot.")
+@_command(
+    "bgrewriteaof",
+    1,
+    _ADMIN,
+    "Asynchronously replaces the log by a snapshot.",
+    complexity="O(1); the snapshot takes O(N) for N keys, in the background",
+)
 def bgrewriteaof(session: Session, args: list[bytes]) -> bytes:
     """Start a snapshot that replaces the log."""
     saving = _ready_to_save(session, "log")
@@ -114,6 +129,7 @@ def bgrewriteaof(session: Session, args: list[bytes]) -> bytes:
     belongs="admin dangerous",
     tips="nondeterministic_output",
     direct="quiet",
+    complexity="O(1)",
 )
 def lastsave(session: Session, args: list[bytes]) -> bytes:
     """Reply with the time of the last snapshot in Unix seconds."""
@@ -127,6 +143,7 @@ def lastsave(session: Session, args: list[bytes]) -> bytes:
     "admin noscript loading stale no_multi allow_busy",
     "Saves the stores to disk and stops the node.",
     syntax="[nosave_save=(NOSAVE|SAVE)] [NOW] [FORCE] [ABORT]",
+    complexity="O(N) for N keys, in steps between other commands",
 )
 def shutdown(session: Session, args: list[bytes]) -> bytes:
     """Stop the node: ``SHUTDOWN [NOSAVE|SAVE] [NOW] [FORCE]``. Replies only on error."""

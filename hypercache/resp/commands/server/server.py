@@ -32,6 +32,7 @@ _command = partial(command, group=_GROUP)
     syntax="[section...]",
     tips="request_policy:all_shards response_policy:special nondeterministic_output",
     direct="quiet",
+    complexity="O(S + C) for S stores, and C commands in the statistics sections",
 )
 def info(session: Session, args: list[bytes]) -> bytes:
     """Reply with the default or the named INFO sections."""
@@ -40,7 +41,14 @@ def info(session: Session, args: list[bytes]) -> bytes:
 
 
 @_command(
-    "time", 1, "loading stale fast", "Returns the server time.", since="2.6.0", tips="nondeterministic_output", direct="quiet"
+    "time",
+    1,
+    "loading stale fast",
+    "Returns the server time.",
+    since="2.6.0",
+    tips="nondeterministic_output",
+    direct="quiet",
+    complexity="O(1)",
 )
 def time(session: Session, args: list[bytes]) -> bytes:
     seconds, microseconds = divmod(session.server.microseconds(), 1_000_000)
@@ -55,6 +63,7 @@ def time(session: Session, args: list[bytes]) -> bytes:
     since="2.0.0",
     syntax="parameter={parameter}...",
     direct="quiet",
+    complexity="O(N * P) for N parameters and P patterns",
 )
 def config_get(session: Session, args: list[bytes]) -> bytes:
     """Reply with the settings whose names match any of the patterns."""
@@ -81,6 +90,7 @@ def config_get(session: Session, args: list[bytes]) -> bytes:
     syntax="parameter_value={parameter value}...",
     tips="request_policy:all_nodes response_policy:all_succeeded",
     direct="reload",
+    complexity="O(N) for N parameters",
 )
 def config_set(session: Session, args: list[bytes]) -> bytes | None:
     """Change parameters atomically: the cluster-wide ones on all nodes, and the others on this one."""
@@ -92,7 +102,7 @@ def config_set(session: Session, args: list[bytes]) -> bytes | None:
     return confirmed(session, OK) if overrides is not None and overrides.share(words[::2]) else OK
 
 
-@_command("config|resetstat", 2, _ADMIN, "Resets the server's statistics.", since="2.0.0")
+@_command("config|resetstat", 2, _ADMIN, "Resets the server's statistics.", since="2.0.0", complexity="O(N) for N commands")
 def config_resetstat(session: Session, args: list[bytes]) -> bytes:
     server = session.server
     server.settle()
@@ -106,7 +116,7 @@ def config_resetstat(session: Session, args: list[bytes]) -> bytes:
     return OK
 
 
-@_command("config|rewrite", 2, _ADMIN, "Persists the configuration to file.", since="2.8.0")
+@_command("config|rewrite", 2, _ADMIN, "Persists the configuration to file.", since="2.8.0", complexity="O(1)")
 def config_rewrite(session: Session, args: list[bytes]) -> bytes:
     """Refuse: the configuration file, including its comments, belongs to the operator."""
     raise CommandError("ERR The server does not rewrite its configuration file; put the setting into it")
@@ -140,6 +150,7 @@ config = container(
     belongs="connection",
     subcommands=COMMAND_SUBCOMMANDS,
     tips="nondeterministic_output_order",
+    complexity="O(N) for N commands",
 )
 def command_command(session: Session, args: list[bytes]) -> bytes | None:
     """Reply as COMMAND INFO does for all commands."""

@@ -84,7 +84,7 @@ def name_after_select(session: Session, argument: bytes, before: str) -> str:
 _command = partial(command, group=_GROUP)
 
 
-@_command("multi", 1, _FLAGS, "Starts a transaction.", since="1.2.0")
+@_command("multi", 1, _FLAGS, "Starts a transaction.", since="1.2.0", complexity="O(1)")
 def multi(session: Session, args: list[bytes]) -> bytes:
     if session.transaction is not None:
         raise CommandError("ERR MULTI calls can not be nested")
@@ -92,7 +92,15 @@ def multi(session: Session, args: list[bytes]) -> bytes:
     return OK
 
 
-@_command("discard", 1, _FLAGS, "Discards a transaction.", since="2.0.0", direct="reload")
+@_command(
+    "discard",
+    1,
+    _FLAGS,
+    "Discards a transaction.",
+    since="2.0.0",
+    direct="reload",
+    complexity="O(N) for N queued commands and watched keys",
+)
 def discard(session: Session, args: list[bytes]) -> bytes:
     """Discard the transaction and unwatch all keys."""
     if session.transaction is None:
@@ -102,7 +110,15 @@ def discard(session: Session, args: list[bytes]) -> bytes:
     return OK
 
 
-@_command("unwatch", 1, _FLAGS, "Forgets about watched keys of a transaction.", since="2.2.0", direct="quiet")
+@_command(
+    "unwatch",
+    1,
+    _FLAGS,
+    "Forgets about watched keys of a transaction.",
+    since="2.2.0",
+    direct="quiet",
+    complexity="O(N) for N watched keys",
+)
 def unwatch(session: Session, args: list[bytes]) -> bytes:
     session.watched = {}
     return OK
@@ -118,6 +134,7 @@ def unwatch(session: Session, args: list[bytes]) -> bytes:
     access="RO",
     syntax="&key...",
     direct="quiet",
+    complexity="O(N) for N keys",
 )
 def watch(session: Session, args: list[bytes]) -> bytes | None:
     """Make EXEC abort if one of the keys changes before it."""
@@ -144,7 +161,14 @@ def watch(session: Session, args: list[bytes]) -> bytes | None:
     return None
 
 
-@_command("exec", 1, "noscript loading stale skip_slowlog", "Executes all commands in a transaction.", since="1.2.0")
+@_command(
+    "exec",
+    1,
+    "noscript loading stale skip_slowlog",
+    "Executes all commands in a transaction.",
+    since="1.2.0",
+    complexity="That of the queued commands",
+)
 def exec_(session: Session, args: list[bytes]) -> bytes | None:
     """Run the queued commands and return their replies, or nil if a watched key has changed."""
     transaction, session.transaction = session.transaction, None

@@ -107,6 +107,7 @@ def xadd_options(args: list[bytes]) -> tuple[Trim, bool, int]:
         " id_or_auto=(auto_id=*|id) field_value={field value}..."
     ),
     tips="nondeterministic_output",
+    complexity="O(1), plus O(N) for N trimmed entries",
 )
 def xadd(session: Session, args: list[bytes]) -> bytes:
     """Add an entry: ``XADD key [NOMKSTREAM] [MAXLEN|MINID [=|~] threshold [LIMIT count]] *|id field value …``."""
@@ -159,6 +160,7 @@ def _next_id(value: Stream, wanted: Id, *, choose: bool) -> Id | None:
     access="RW delete",
     syntax="&key trim={strategy=(MAXLEN|MINID) [operator=(equal==|approximately=~)] threshold [LIMIT:#count]}",
     tips="nondeterministic_output",
+    complexity="O(N) for N trimmed entries",
 )
 def xtrim(session: Session, args: list[bytes]) -> bytes:
     """Remove the oldest entries: ``XTRIM key MAXLEN|MINID [=|~] threshold [LIMIT count]``."""
@@ -186,6 +188,7 @@ def xtrim(session: Session, args: list[bytes]) -> bytes:
     "Returns the number of messages after removing them from a stream.",
     access="RW delete",
     syntax="&key id...",
+    complexity="O(M log N) for M given IDs and N entries",
 )
 def xdel(session: Session, args: list[bytes]) -> bytes:
     """Delete entries and reply with the number deleted."""
@@ -198,7 +201,9 @@ def xdel(session: Session, args: list[bytes]) -> bytes:
     return integer(deleted)
 
 
-@stream_command("xlen", 2, "readonly fast", "Returns the number of messages in a stream.", access="RO", syntax="&key")
+@stream_command(
+    "xlen", 2, "readonly fast", "Returns the number of messages in a stream.", access="RO", syntax="&key", complexity="O(1)"
+)
 def xlen(session: Session, args: list[bytes]) -> bytes:
     value = look_up(session, args[1], Stream)
     return integer(0 if value is None else len(value))
@@ -218,7 +223,12 @@ def _range(session: Session, args: list[bytes], first: bytes, last: bytes, *, re
 
 
 @stream_command(
-    "xrange", -4, "readonly", "Returns the messages from a stream within a range of IDs.", syntax="&key start end [COUNT:#count]"
+    "xrange",
+    -4,
+    "readonly",
+    "Returns the messages from a stream within a range of IDs.",
+    syntax="&key start end [COUNT:#count]",
+    complexity="O(log N + M) for N entries and M returned ones",
 )
 def xrange(session: Session, args: list[bytes]) -> bytes:
     """Reply with the entries in an ID range: ``XRANGE key first last [COUNT count]``."""
@@ -231,6 +241,7 @@ def xrange(session: Session, args: list[bytes]) -> bytes:
     "readonly",
     "Returns the messages from a stream within a range of IDs in reverse order.",
     syntax="&key end start [COUNT:#count]",
+    complexity="O(log N + M) for N entries and M returned ones",
 )
 def xrevrange(session: Session, args: list[bytes]) -> bytes:
     return _range(session, args, args[3], args[2], reverse=True)
@@ -243,6 +254,7 @@ def xrevrange(session: Session, args: list[bytes]) -> bytes:
     "An internal command for replicating stream values.",
     access="RW update",
     syntax="&key last-id [ENTRIESADDED:#entries_added] [MAXDELETEDID:max_deleted_entry_id]",
+    complexity="O(1)",
 )
 def xsetid(session: Session, args: list[bytes]) -> bytes:
     """Set a stream's metadata: ``XSETID key last-id [ENTRIESADDED count] [MAXDELETEDID id]``."""

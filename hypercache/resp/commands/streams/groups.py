@@ -79,7 +79,13 @@ def _group_of(session: Session, key: bytes, name: bytes) -> tuple[Stream, Group]
     return value, group
 
 
-@_group("create", -5, "Creates a consumer group.", syntax="&key groupname id=(id|new_id=$) [MKSTREAM] [ENTRIESREAD:#entries_read]")
+@_group(
+    "create",
+    -5,
+    "Creates a consumer group.",
+    syntax="&key groupname id=(id|new_id=$) [MKSTREAM] [ENTRIESREAD:#entries_read]",
+    complexity="O(1)",
+)
 def xgroup_create(session: Session, args: list[bytes]) -> bytes:
     """Create a group: ``XGROUP CREATE key group id|$ [MKSTREAM] [ENTRIESREAD count]``."""
     mkstream, read = _options(args, creates=True)
@@ -99,6 +105,7 @@ def xgroup_create(session: Session, args: list[bytes]) -> bytes:
     -5,
     "Sets the last-delivered ID of a consumer group.",
     syntax="&key groupname id=(id|new_id=$) [ENTRIESREAD:#entries_read]",
+    complexity="O(1)",
 )
 def xgroup_setid(session: Session, args: list[bytes]) -> bytes:
     """Set a group's last delivered ID: ``XGROUP SETID key group id|$ [ENTRIESREAD count]``."""
@@ -110,7 +117,7 @@ def xgroup_setid(session: Session, args: list[bytes]) -> bytes:
     return OK
 
 
-@_group("destroy", 4, "Destroys a consumer group.", syntax="&key groupname")
+@_group("destroy", 4, "Destroys a consumer group.", syntax="&key groupname", complexity="O(N) for N pending entries of the group")
 def xgroup_destroy(session: Session, args: list[bytes]) -> bytes:
     value = _stream_of(session, args[2])
     if not value.destroy_group(args[3]):
@@ -119,7 +126,9 @@ def xgroup_destroy(session: Session, args: list[bytes]) -> bytes:
     return ONE
 
 
-@_group("createconsumer", 5, "Creates a consumer in a consumer group.", "6.2.0", syntax="&key groupname consumername")
+@_group(
+    "createconsumer", 5, "Creates a consumer in a consumer group.", "6.2.0", syntax="&key groupname consumername", complexity="O(1)"
+)
 def xgroup_createconsumer(session: Session, args: list[bytes]) -> bytes:
     """Create a consumer. Replies with 1 if it is new."""
     value, group = _group_of(session, args[2], args[3])
@@ -130,7 +139,13 @@ def xgroup_createconsumer(session: Session, args: list[bytes]) -> bytes:
     return ONE
 
 
-@_group("delconsumer", 5, "Deletes a consumer from a consumer group.", syntax="&key groupname consumername")
+@_group(
+    "delconsumer",
+    5,
+    "Deletes a consumer from a consumer group.",
+    syntax="&key groupname consumername",
+    complexity="O(N log M) for N pending entries of the consumer and M of the group",
+)
 def xgroup_delconsumer(session: Session, args: list[bytes]) -> bytes:
     """Delete a consumer and reply with the number of its pending entries."""
     value, group = _group_of(session, args[2], args[3])
@@ -175,6 +190,7 @@ xgroup = container(
     "Returns the number of messages that were acknowledged by the consumer group.",
     access="RW update",
     syntax="&key group id...",
+    complexity="O(M log N) for M given IDs and N entries",
 )
 def xack(session: Session, args: list[bytes]) -> bytes:
     """Acknowledge entries and reply with the number that were pending."""
@@ -195,6 +211,7 @@ def xack(session: Session, args: list[bytes]) -> bytes:
     "Returns the information and entries from a stream consumer group's pending entries list.",
     syntax="&key group [filters={[IDLE:#min-idle-time] start end #count [consumer]}]",
     tips="nondeterministic_output",
+    complexity="O(N) for N pending entries of the group",
 )
 def xpending(session: Session, args: list[bytes]) -> bytes:
     """List pending entries: ``XPENDING key group [[IDLE milliseconds] first last count [consumer]]``."""
@@ -298,6 +315,7 @@ class _Claim:
         "[JUSTID] [LASTID:id]"
     ),
     tips="nondeterministic_output",
+    complexity="O(M log N) for M given IDs and N entries",
 )
 def xclaim(session: Session, args: list[bytes]) -> bytes:
     """Claim pending entries: ``XCLAIM key group consumer idle-milliseconds id … [option …]``."""
@@ -347,6 +365,7 @@ def xclaim(session: Session, args: list[bytes]) -> bytes:
     access="RW delete",
     syntax="&key group consumer min-idle-time start [COUNT:#count] [JUSTID]",
     tips="nondeterministic_output",
+    complexity="O(M log N) for a COUNT of M and N pending entries",
 )
 def xautoclaim(session: Session, args: list[bytes]) -> bytes:
     """Claim idle pending entries: ``XAUTOCLAIM key group consumer idle-milliseconds first [COUNT count] [JUSTID]``."""

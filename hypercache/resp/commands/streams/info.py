@@ -38,7 +38,12 @@ def _counts(resp: int, value: Stream, group: Group) -> dict[str, bytes]:
 
 
 @_info(
-    "consumers", 4, "Returns a list of the consumers in a consumer group.", syntax="&key groupname", tips="nondeterministic_output"
+    "consumers",
+    4,
+    "Returns a list of the consumers in a consumer group.",
+    syntax="&key groupname",
+    tips="nondeterministic_output",
+    complexity="O(N) for N consumers",
 )
 def xinfo_consumers(session: Session, args: list[bytes]) -> bytes:
     group = _stream(session, args[2]).groups.get(args[3])
@@ -56,7 +61,7 @@ def xinfo_consumers(session: Session, args: list[bytes]) -> bytes:
     )
 
 
-@_info("groups", 3, "Returns a list of the consumer groups of a stream.", syntax="&key")
+@_info("groups", 3, "Returns a list of the consumer groups of a stream.", syntax="&key", complexity="O(N) for N groups")
 def xinfo_groups(session: Session, args: list[bytes]) -> bytes:
     value, resp = _stream(session, args[2]), session.resp
     return array(
@@ -111,7 +116,13 @@ def _full_group(resp: int, value: Stream, name: bytes, group: Group, count: int 
     )
 
 
-@_info("stream", -3, "Returns information about a stream.", syntax="&key [FULL:full={[COUNT:#count]}]")
+@_info(
+    "stream",
+    -3,
+    "Returns information about a stream.",
+    syntax="&key [FULL:full={[COUNT:#count]}]",
+    complexity="O(1), or with FULL O(N) for N returned entries and consumers",
+)
 def xinfo_stream(session: Session, args: list[bytes]) -> bytes:
     """Describe a stream: ``XINFO STREAM key [FULL [COUNT count]]``."""
     value, resp = _stream(session, args[2]), session.resp

@@ -145,6 +145,7 @@ def last_ids(session: Session, args: list[bytes]) -> bytes:
     blocks=Blocks("stream", _seconds_of, shared=True, settle=_resolve_last_ids),
     syntax="[COUNT:#count] [BLOCK:#milliseconds] STREAMS:streams={&key... id...}",
     key_specs="RO access @STREAMS/1 streams",
+    complexity="O(log N + M) per stream, for N entries and M returned ones",
 )
 def xread(session: Session, args: list[bytes]) -> bytes:
     """Reply with the entries after the given IDs. The engine does the blocking."""
@@ -179,6 +180,7 @@ def xread(session: Session, args: list[bytes]) -> bytes:
     blocks=Blocks("stream", _seconds_of, shared=True, gone="UNBLOCKED the stream key no longer exists"),
     syntax=("GROUP:group_consumer={group consumer} [COUNT:#count] [BLOCK:#milliseconds] [NOACK] STREAMS:streams={&key... id...}"),
     key_specs="RO access @STREAMS/4 streams",
+    complexity="O(M log N) per stream, for N entries and M returned ones",
 )
 def xreadgroup(session: Session, args: list[bytes]) -> bytes:
     """Deliver new entries to a consumer, or replay its pending entries. The engine does the blocking."""

@@ -197,6 +197,7 @@ _command = partial(command, group=_GROUP, keys=(1, 1, 1))
         "write_operation=(SET:encoding_offset_value={encoding #offset #value}|INCRBY:encoding_offset_increment={encoding "
         "#offset #increment})})...]"
     ),
+    complexity="O(N) for N operations",
 )
 def bitfield(session: Session, args: list[bytes]) -> bytes:
     return _run(session, args, read_only=False)
@@ -209,6 +210,7 @@ def bitfield(session: Session, args: list[bytes]) -> bytes:
     "Performs arbitrary read-only bitfield integer operations on strings.",
     since="6.0.0",
     syntax="&key [GET:encoding_offset={encoding #offset}++]",
+    complexity="O(N) for N operations",
 )
 def bitfield_ro(session: Session, args: list[bytes]) -> bytes:
     return _run(session, args, read_only=True)

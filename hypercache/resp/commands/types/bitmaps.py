@@ -44,6 +44,7 @@ _command = partial(command, group=_GROUP, keys=_KEY)
     "Sets or clears the bit at offset of the string value.",
     since="2.2.0",
     syntax="&key #offset #value",
+    complexity="O(1); at most the length of the string if it grows or is copied",
 )
 def setbit(session: Session, args: list[bytes]) -> bytes:
     """Set a bit and reply with its old value."""
@@ -68,7 +69,7 @@ def setbit(session: Session, args: list[bytes]) -> bytes:
     return ONE if byte & mask else ZERO
 
 
-@_command("getbit", 3, "readonly fast", "Returns a bit value by offset.", since="2.2.0", syntax="&key #offset")
+@_command("getbit", 3, "readonly fast", "Returns a bit value by offset.", since="2.2.0", syntax="&key #offset", complexity="O(1)")
 def getbit(session: Session, args: list[bytes]) -> bytes:
     """Reply with a bit. Bits past the end of the string are 0."""
     offset = parse_bit_offset(session, args[2])
@@ -106,6 +107,7 @@ def _count(value: bytes, low: int, high: int) -> Walk:
     "Counts the number of set bits in a string.",
     since="2.6.0",
     syntax="&key [index={#start #end [index_unit=(BYTE|BIT)]}]",
+    complexity="O(N) for N bytes in the range",
 )
 def bitcount(session: Session, args: list[bytes]) -> bytes | None:
     """Count set bits: ``BITCOUNT key [start end [BYTE|BIT]]``."""
@@ -140,6 +142,7 @@ def _run(session: Session, args: list[bytes], size: int, walk: Walk) -> bytes | 
     "Finds the first set or clear bit in a string.",
     since="2.8.7",
     syntax="&key #bit [index={#start [end_index={#end [index_unit=(BYTE|BIT)]}]}]",
+    complexity="O(N) for N bytes in the range",
 )
 def bitpos(session: Session, args: list[bytes]) -> bytes | None:
     """Find a bit: ``BITPOS key bit [start [end [BYTE|BIT]]]``."""
@@ -195,6 +198,7 @@ def _find(value: bytes, bit: int, low: int, high: int, not_found: int) -> Walk:
     since="2.6.0",
     access="OW update, RO access",
     syntax="operation &destkey &key...",
+    complexity="O(N) for N bytes in all source strings",
 )
 def bitop(session: Session, args: list[bytes]) -> bytes | None:
     """Combine strings and reply with the result's length: ``BITOP AND|OR|XOR|NOT destination key …``."""

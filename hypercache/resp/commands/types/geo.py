@@ -58,6 +58,7 @@ def _length(meters: float) -> bytes:
     "Adds one or more members to a geospatial index.",
     access="RW update",
     syntax="&key [condition=(NX|XX)] [change=CH] longitude_latitude_member={%longitude %latitude member}...",
+    complexity="O(M log N) for M given members and N in the set",
 )
 def geoadd(session: Session, args: list[bytes]) -> bytes:
     """Add locations: ``GEOADD key [NX|XX] [CH] longitude latitude member …``."""
@@ -77,7 +78,12 @@ def _scores(session: Session, key: bytes) -> Mapping[bytes, float]:
 
 
 @_command(
-    "geopos", -2, "readonly", "Returns the longitude and latitude of members from a geospatial index.", syntax="&key member..."
+    "geopos",
+    -2,
+    "readonly",
+    "Returns the longitude and latitude of members from a geospatial index.",
+    syntax="&key member...",
+    complexity="O(N) for N given members",
 )
 def geopos(session: Session, args: list[bytes]) -> bytes:
     value = _scores(session, args[1])
@@ -91,7 +97,14 @@ def geopos(session: Session, args: list[bytes]) -> bytes:
     )
 
 
-@_command("geohash", -2, "readonly", "Returns members from a geospatial index as geohash strings.", syntax="&key member...")
+@_command(
+    "geohash",
+    -2,
+    "readonly",
+    "Returns members from a geospatial index as geohash strings.",
+    syntax="&key member...",
+    complexity="O(N) for N given members",
+)
 def geohash_(session: Session, args: list[bytes]) -> bytes:
     """Reply with the standard geohash strings of members."""
     value = _scores(session, args[1])
@@ -106,6 +119,7 @@ def geohash_(session: Session, args: list[bytes]) -> bytes:
     "readonly",
     "Returns the distance between two members of a geospatial index.",
     syntax="&key member1 member2 [unit=(M|KM|FT|MI)]",
+    complexity="O(1)",
 )
 def geodist(session: Session, args: list[bytes]) -> bytes:
     """Reply with the distance between two members: ``GEODIST key member member [unit]``."""
@@ -277,6 +291,7 @@ def _geosearch(session: Session, args: list[bytes], first: int, *, stores: bool)
         "unit=(M|KM|FT|MI)}|box={BYBOX:%width %height unit=(M|KM|FT|MI)}) [order=(ASC|DESC)] [count={COUNT:#count [ANY]}]"
         " [WITHCOORD] [WITHDIST] [WITHHASH]"
     ),
+    complexity="O(log N + C + M log M) for N members, C in the cells that cover the area, and M matches",
 )
 def geosearch(session: Session, args: list[bytes]) -> bytes:
     return _geosearch(session, args, 1, stores=False)
@@ -295,6 +310,7 @@ def geosearch(session: Session, args: list[bytes]) -> bytes:
         "by=(circle={BYRADIUS:%radius unit=(M|KM|FT|MI)}|box={BYBOX:%width %height unit=(M|KM|FT|MI)}) [order=(ASC|DESC)]"
         " [count={COUNT:#count [ANY]}] [STOREDIST]"
     ),
+    complexity="O(log N + C + M log M) for N members, C in the cells that cover the area, and M matches",
 )
 def geosearchstore(session: Session, args: list[bytes]) -> bytes:
     return _geosearch(session, args, 2, stores=True)
@@ -361,6 +377,7 @@ georadius = _radius(
         "[ANY]}] [order=(ASC|DESC)] [STORE:&key] [STOREDIST:&key]"
     ),
     key_specs="RO access @1, OW update @STORE/6, OW update @STOREDIST/6",
+    complexity="O(log N + C + M log M) for N members, C in the cells that cover the area, and M matches",
 )
 georadius_ro = _radius(
     "georadius_ro",
@@ -373,6 +390,7 @@ georadius_ro = _radius(
         "[ANY]}] [order=(ASC|DESC)]"
     ),
     key_specs="RO access @1",
+    complexity="O(log N + C + M log M) for N members, C in the cells that cover the area, and M matches",
 )
 georadiusbymember = _radius(
     "georadiusbymember",
@@ -385,6 +403,7 @@ georadiusbymember = _radius(
         "[order=(ASC|DESC)] [STORE:&key] [STOREDIST:&key]"
     ),
     key_specs="RO access @1, OW update @STORE/5, OW update @STOREDIST/5",
+    complexity="O(log N + C + M log M) for N members, C in the cells that cover the area, and M matches",
 )
 georadiusbymember_ro = _radius(
     "georadiusbymember_ro",
@@ -396,4 +415,5 @@ georadiusbymember_ro = _radius(
         "&key member %radius unit=(M|KM|FT|MI) [WITHCOORD] [WITHDIST] [WITHHASH] [count={COUNT:#count [ANY]}] [order=(ASC|DESC)]"
     ),
     key_specs="RO access @1",
+    complexity="O(log N + C + M log M) for N members, C in the cells that cover the area, and M matches",
 )

@@ -251,6 +251,7 @@ HEXPIRE = _setter(
     seconds=True,
     relative=True,
     syntax="&key #seconds [condition=(NX|XX|GT|LT)] FIELDS:fields={#numfields field...}",
+    complexity="O(N log M) for N given fields and M fields with a TTL",
 )
 HPEXPIRE = _setter(
     "hpexpire",
@@ -258,6 +259,7 @@ HPEXPIRE = _setter(
     seconds=False,
     relative=True,
     syntax="&key #milliseconds [condition=(NX|XX|GT|LT)] FIELDS:fields={#numfields field...}",
+    complexity="O(N log M) for N given fields and M fields with a TTL",
 )
 HEXPIREAT = _setter(
     "hexpireat",
@@ -265,6 +267,7 @@ HEXPIREAT = _setter(
     seconds=True,
     relative=False,
     syntax="&key @unix-time-seconds [condition=(NX|XX|GT|LT)] FIELDS:fields={#numfields field...}",
+    complexity="O(N log M) for N given fields and M fields with a TTL",
 )
 HPEXPIREAT = _setter(
     "hpexpireat",
@@ -272,6 +275,7 @@ HPEXPIREAT = _setter(
     seconds=False,
     relative=False,
     syntax="&key @unix-time-milliseconds [condition=(NX|XX|GT|LT)] FIELDS:fields={#numfields field...}",
+    complexity="O(N log M) for N given fields and M fields with a TTL",
 )
 
 
@@ -300,6 +304,7 @@ HTTL = _getter(
     seconds=True,
     relative=True,
     syntax="&key FIELDS:fields={#numfields field...}",
+    complexity="O(N) for N given fields",
 )
 HPTTL = _getter(
     "hpttl",
@@ -307,6 +312,7 @@ HPTTL = _getter(
     seconds=False,
     relative=True,
     syntax="&key FIELDS:fields={#numfields field...}",
+    complexity="O(N) for N given fields",
 )
 HEXPIRETIME = _getter(
     "hexpiretime",
@@ -314,6 +320,7 @@ HEXPIRETIME = _getter(
     seconds=True,
     relative=False,
     syntax="&key FIELDS:fields={#numfields field...}",
+    complexity="O(N) for N given fields",
 )
 HPEXPIRETIME = _getter(
     "hpexpiretime",
@@ -321,6 +328,7 @@ HPEXPIRETIME = _getter(
     seconds=False,
     relative=False,
     syntax="&key FIELDS:fields={#numfields field...}",
+    complexity="O(N) for N given fields",
 )
 
 
@@ -330,6 +338,7 @@ HPEXPIRETIME = _getter(
     "write fast",
     "Removes the expiration time for each specified field",
     syntax="&key FIELDS:fields={#numfields field...}",
+    complexity="O(N log M) for N given fields and M fields with a TTL",
 )
 def hpersist(session: Session, args: list[bytes]) -> bytes:
     """Remove the deadlines of fields and reply with a status per field."""
@@ -356,6 +365,7 @@ def hpersist(session: Session, args: list[bytes]) -> bytes:
     "8.0.0",
     "RW access delete",
     syntax="&key FIELDS:fields={#numfields field...}",
+    complexity="O(N log M) for N given fields and M fields with a TTL",
 )
 def hgetdel(session: Session, args: list[bytes]) -> bytes:
     """Reply with the values of fields and delete them."""
@@ -379,6 +389,7 @@ def hgetdel(session: Session, args: list[bytes]) -> bytes:
         "&key [expiration=(EX:#seconds|PX:#milliseconds|EXAT:@unix-time-seconds|PXAT:@unix-time-milliseconds|PERSIST)] "
         "FIELDS:fields={#numfields field...}"
     ),
+    complexity="O(N log M) for N given fields and M fields with a TTL",
 )
 def hgetex(session: Session, args: list[bytes]) -> bytes:
     """Get fields and change their expiry: ``HGETEX key [EX s|PX ms|EXAT s|PXAT ms|PERSIST] FIELDS numfields field …``."""
@@ -406,6 +417,7 @@ def hgetex(session: Session, args: list[bytes]) -> bytes:
         "[expiration=(EX:#seconds|PX:#milliseconds|EXAT:@unix-time-seconds|PXAT:@unix-time-milliseconds|KEEPTTL)] "
         "FIELDS:fields={#numfields data={field value}...}"
     ),
+    complexity="O(N log M) for N given fields and M fields with a TTL",
 )
 def hsetex(session: Session, args: list[bytes]) -> bytes:
     """Set fields: ``HSETEX key [FNX|FXX] [EX s|PX ms|EXAT s|PXAT ms|KEEPTTL] FIELDS numfields field value [field value …]``."""

@@ -52,6 +52,7 @@ def _set(session: Session, args: list[bytes], name: str) -> int:
     "Creates or modifies the value of a field in a hash.",
     access="RW update",
     syntax="&key field_value={field value}...",
+    complexity="O(N) for N given fields",
 )
 def hset(session: Session, args: list[bytes]) -> bytes:
     """Set fields and reply with the number of new ones."""
@@ -59,7 +60,13 @@ def hset(session: Session, args: list[bytes]) -> bytes:
 
 
 @_command(
-    "hmset", -4, _WRITE, "Sets the values of multiple fields.", access="RW update", syntax="&key field_value={field value}..."
+    "hmset",
+    -4,
+    _WRITE,
+    "Sets the values of multiple fields.",
+    access="RW update",
+    syntax="&key field_value={field value}...",
+    complexity="O(N) for N given fields",
 )
 def hmset(session: Session, args: list[bytes]) -> bytes:
     _set(session, args, "hmset")
@@ -73,6 +80,7 @@ def hmset(session: Session, args: list[bytes]) -> bytes:
     "Sets the value of a field in a hash only when the field doesn't exist.",
     access="RW insert",
     syntax="&key field value",
+    complexity="O(1)",
 )
 def hsetnx(session: Session, args: list[bytes]) -> bytes:
     value = own(session, args[1], Hash)
@@ -85,53 +93,102 @@ def hsetnx(session: Session, args: list[bytes]) -> bytes:
     return ONE
 
 
-@_command("hget", 3, _READ, "Returns the value of a field in a hash.", syntax="&key field")
+@_command("hget", 3, _READ, "Returns the value of a field in a hash.", syntax="&key field", complexity="O(1)")
 def hget(session: Session, args: list[bytes]) -> bytes:
     value = look_up(session, args[1], Hash)
     return bulk_or_nil(session.resp, None if value is None else value.get(args[2]))
 
 
-@_command("hmget", -3, _READ, "Returns the values of all fields in a hash.", syntax="&key field...")
+@_command(
+    "hmget", -3, _READ, "Returns the values of all fields in a hash.", syntax="&key field...", complexity="O(N) for N given fields"
+)
 def hmget(session: Session, args: list[bytes]) -> bytes:
     value = _fields(session, args[1])
     check_repeats(session, args[2:], lambda field: len(value.get(field) or b""))
     return array([bulk_or_nil(session.resp, value.get(field)) for field in args[2:]])
 
 
-@_command("hgetall", 2, "readonly", "Returns all fields and values in a hash.", syntax="&key", tips="nondeterministic_output_order")
+@_command(
+    "hgetall",
+    2,
+    "readonly",
+    "Returns all fields and values in a hash.",
+    syntax="&key",
+    tips="nondeterministic_output_order",
+    complexity="O(N) for N fields in the hash",
+)
 def hgetall(session: Session, args: list[bytes]) -> bytes:
     value = _fields(session, args[1])
     return mapping(session.resp, [(bulk(field), bulk(data)) for field, data in value.items()])
 
 
-@_command("hkeys", 2, "readonly", "Returns all fields in a hash.", syntax="&key", tips="nondeterministic_output_order")
+@_command(
+    "hkeys",
+    2,
+    "readonly",
+    "Returns all fields in a hash.",
+    syntax="&key",
+    tips="nondeterministic_output_order",
+    complexity="O(N) for N fields in the hash",
+)
 def hkeys(session: Session, args: list[bytes]) -> bytes:
     return bulks(list(_fields(session, args[1])))
 
 
-@_command("hvals", 2, "readonly", "Returns all values in a hash.", syntax="&key", tips="nondeterministic_output_order")
+@_command(
+    "hvals",
+    2,
+    "readonly",
+    "Returns all values in a hash.",
+    syntax="&key",
+    tips="nondeterministic_output_order",
+    complexity="O(N) for N fields in the hash",
+)
 def hvals(session: Session, args: list[bytes]) -> bytes:
     return bulks(list(_fields(session, args[1]).values()))
 
 
-@_command("hlen", 2, _READ, "Returns the number of fields in a hash.", access="RO", syntax="&key")
+@_command(
+    "hlen",
+    2,
+    _READ,
+    "Returns the number of fields in a hash.",
+    access="RO",
+    syntax="&key",
+    complexity="O(1), plus the fields that have expired since the last access",
+)
 def hlen(session: Session, args: list[bytes]) -> bytes:
     return integer(len(_fields(session, args[1])))
 
 
-@_command("hexists", 3, _READ, "Determines whether a field exists in a hash.", access="RO", syntax="&key field")
+@_command("hexists", 3, _READ, "Determines whether a field exists in a hash.", access="RO", syntax="&key field", complexity="O(1)")
 def hexists(session: Session, args: list[bytes]) -> bytes:
     return ONE if args[2] in _fields(session, args[1]) else ZERO
 
 
-@_command("hstrlen", 3, _READ, "Returns the length of the value of a field.", since="3.2.0", access="RO", syntax="&key field")
+@_command(
+    "hstrlen",
+    3,
+    _READ,
+    "Returns the length of the value of a field.",
+    since="3.2.0",
+    access="RO",
+    syntax="&key field",
+    complexity="O(1)",
+)
 def hstrlen(session: Session, args: list[bytes]) -> bytes:
     """Reply with the length of a field's value, or 0 if it is missing."""
     return integer(len(_fields(session, args[1]).get(args[2], b"")))
 
 
 @_command(
-    "hdel", -3, "write fast", "Deletes one or more fields and their values from a hash.", access="RW delete", syntax="&key field..."
+    "hdel",
+    -3,
+    "write fast",
+    "Deletes one or more fields and their values from a hash.",
+    access="RW delete",
+    syntax="&key field...",
+    complexity="O(N) for N given fields",
 )
 def hdel(session: Session, args: list[bytes]) -> bytes:
     """Delete fields and reply with the number deleted."""
@@ -142,7 +199,14 @@ def hdel(session: Session, args: list[bytes]) -> bytes:
     return integer(removed)
 
 
-@_command("hincrby", 4, _WRITE, "Increments the integer value of a field in a hash by a number.", syntax="&key field #increment")
+@_command(
+    "hincrby",
+    4,
+    _WRITE,
+    "Increments the integer value of a field in a hash by a number.",
+    syntax="&key field #increment",
+    complexity="O(1)",
+)
 def hincrby(session: Session, args: list[bytes]) -> bytes:
     increment = parse_int(args[3])
     value = own(session, args[1], Hash)
@@ -163,6 +227,7 @@ def hincrby(session: Session, args: list[bytes]) -> bytes:
     "Increments the floating point value of a field by a number.",
     since="2.6.0",
     syntax="&key field %increment",
+    complexity="O(1)",
 )
 def hincrbyfloat(session: Session, args: list[bytes]) -> bytes:
     """Add to a number, with the precision of Redis' long double."""
@@ -190,6 +255,7 @@ def hincrbyfloat(session: Session, args: list[bytes]) -> bytes:
     since="2.8.0",
     syntax="&key #cursor [MATCH:~pattern] [COUNT:#count] [NOVALUES]",
     tips="nondeterministic_output",
+    complexity="O(N) for a COUNT of N; small collections are returned in one call",
 )
 def hscan(session: Session, args: list[bytes]) -> bytes:
     """Reply with the next cursor, a batch of fields and, unless NOVALUES is given, their values."""
@@ -204,6 +270,7 @@ def hscan(session: Session, args: list[bytes]) -> bytes:
     since="6.2.0",
     syntax="&key [options={#count [WITHVALUES]}]",
     tips="nondeterministic_output",
+    complexity="O(N) for N returned fields",
 )
 def hrandfield(session: Session, args: list[bytes]) -> bytes:
     """Reply with random fields: ``HRANDFIELD key [count [WITHVALUES]]``."""

@@ -35,6 +35,7 @@ _command = partial(command, group="hyperloglog", since="2.8.9")
     keys=(1, 1, 1),
     access="RW insert",
     syntax="&key [element...]",
+    complexity="O(N) for N given elements",
 )
 def pfadd(session: Session, args: list[bytes]) -> bytes:
     """Add elements. Replies with 1 if the HyperLogLog changed."""
@@ -81,6 +82,7 @@ def _merged(session: Session, keys: list[bytes]) -> tuple[bytes, bool]:
     keys=(1, -1, 1),
     access="RW access",
     syntax="&key...",
+    complexity="O(N) for N keys",
 )
 def pfcount(session: Session, args: list[bytes]) -> bytes:
     """Reply with the estimated cardinality of the union of the keys."""
@@ -104,6 +106,7 @@ def _cached_estimate(value: bytes) -> int:
     keys=(1, -1, 1),
     access="RW access insert, RO access",
     syntax="&destkey &sourcekey...",
+    complexity="O(N) for N bytes in the values",
 )
 def pfmerge(session: Session, args: list[bytes]) -> bytes:
     """Merge all keys, including the destination, into the destination."""
@@ -113,7 +116,7 @@ def pfmerge(session: Session, args: list[bytes]) -> bytes:
     return OK
 
 
-@_command("pfselftest", 1, "admin", "Tests the HyperLogLog implementation.")
+@_command("pfselftest", 1, "admin", "Tests the HyperLogLog implementation.", complexity="O(1)")
 def pfselftest(session: Session, args: list[bytes]) -> bytes:
     """Reply with OK if the estimate for a few thousand elements is within 3 standard errors."""
     registers = bytearray(hll.REGISTERS_COUNT)
@@ -134,6 +137,7 @@ def pfselftest(session: Session, args: list[bytes]) -> bytes:
     keys=(2, 2, 1),
     access="RW access",
     syntax="subcommand &key",
+    complexity="O(1)",
 )
 def pfdebug(session: Session, args: list[bytes]) -> bytes:
     """Inspect or convert the encoding, for tests: ``PFDEBUG GETREG|ENCODING|TODENSE key``."""

@@ -130,6 +130,7 @@ def ranges_of(pairs: list[tuple[int, int]]) -> list[Match]:
     group="string",
     since="7.0.0",
     syntax="&key1 &key2 [LEN] [IDX] [MINMATCHLEN:#len] [WITHMATCHLEN]",
+    complexity="O(N * M) for strings of N and M bytes",
 )
 def lcs(session: Session, args: list[bytes]) -> bytes:
     """Reply with the longest common subsequence of two strings, its length, or its ranges."""

@@ -88,12 +88,28 @@ def _push(session: Session, args: list[bytes], *, left: bool, only_there: bool =
     return integer(count)
 
 
-@_command("lpush", -3, _WRITE, "Prepends one or more elements to a list.", access="RW insert", syntax="&key element...")
+@_command(
+    "lpush",
+    -3,
+    _WRITE,
+    "Prepends one or more elements to a list.",
+    access="RW insert",
+    syntax="&key element...",
+    complexity="O(N) for N given elements",
+)
 def lpush(session: Session, args: list[bytes]) -> bytes:
     return _push(session, args, left=True)
 
 
-@_command("rpush", -3, _WRITE, "Appends one or more elements to a list.", access="RW insert", syntax="&key element...")
+@_command(
+    "rpush",
+    -3,
+    _WRITE,
+    "Appends one or more elements to a list.",
+    access="RW insert",
+    syntax="&key element...",
+    complexity="O(N) for N given elements",
+)
 def rpush(session: Session, args: list[bytes]) -> bytes:
     return _push(session, args, left=False)
 
@@ -106,6 +122,7 @@ def rpush(session: Session, args: list[bytes]) -> bytes:
     since="2.2.0",
     access="RW insert",
     syntax="&key element...",
+    complexity="O(N) for N given elements",
 )
 def lpushx(session: Session, args: list[bytes]) -> bytes:
     """Prepend elements to an existing list."""
@@ -120,6 +137,7 @@ def lpushx(session: Session, args: list[bytes]) -> bytes:
     since="2.2.0",
     access="RW insert",
     syntax="&key element...",
+    complexity="O(N) for N given elements",
 )
 def rpushx(session: Session, args: list[bytes]) -> bytes:
     """Append elements to an existing list."""
@@ -162,24 +180,38 @@ def positive(argument: bytes, refusal: str = _NOT_POSITIVE) -> int:
     "Returns the first elements in a list after removing it.",
     access="RW access delete",
     syntax="&key [#count]",
+    complexity="O(N) for N returned elements",
 )
 def lpop(session: Session, args: list[bytes]) -> bytes:
     return _pop(session, args, left=True)
 
 
 @_command(
-    "rpop", -2, "write fast", "Returns and removes the last elements of a list.", access="RW access delete", syntax="&key [#count]"
+    "rpop",
+    -2,
+    "write fast",
+    "Returns and removes the last elements of a list.",
+    access="RW access delete",
+    syntax="&key [#count]",
+    complexity="O(N) for N returned elements",
 )
 def rpop(session: Session, args: list[bytes]) -> bytes:
     return _pop(session, args, left=False)
 
 
-@_command("llen", 2, "readonly fast", "Returns the length of a list.", access="RO", syntax="&key")
+@_command("llen", 2, "readonly fast", "Returns the length of a list.", access="RO", syntax="&key", complexity="O(1)")
 def llen(session: Session, args: list[bytes]) -> bytes:
     return integer(len(look_up(session, args[1], List) or ()))
 
 
-@_command("lindex", 3, "readonly", "Returns an element from a list by its index.", syntax="&key #index")
+@_command(
+    "lindex",
+    3,
+    "readonly",
+    "Returns an element from a list by its index.",
+    syntax="&key #index",
+    complexity="O(N) for N elements between the index and the nearer end; whole chunks are skipped",
+)
 def lindex(session: Session, args: list[bytes]) -> bytes:
     """Reply with one element. A negative index counts from the tail."""
     value = look_up(session, args[1], List)
@@ -189,7 +221,14 @@ def lindex(session: Session, args: list[bytes]) -> bytes:
     return bulk(value[index]) if -len(value) <= index < len(value) else nil(session.resp)
 
 
-@_command("lrange", 4, "readonly", "Returns a range of elements from a list.", syntax="&key #start #stop")
+@_command(
+    "lrange",
+    4,
+    "readonly",
+    "Returns a range of elements from a list.",
+    syntax="&key #start #stop",
+    complexity="O(D + N) for N returned elements at a distance D from the nearer end",
+)
 def lrange(session: Session, args: list[bytes]) -> bytes:
     first, last = parse_int(args[2]), parse_int(args[3])
     value = look_up(session, args[1], List)
@@ -203,6 +242,7 @@ def lrange(session: Session, args: list[bytes]) -> bytes:
     "Sets the value of an element in a list by its index.",
     access="RW update",
     syntax="&key #index element",
+    complexity="O(N) for N elements between the index and the nearer end; whole chunks are skipped",
 )
 def lset(session: Session, args: list[bytes]) -> bytes:
     value = own(session, args[1], List)
@@ -224,6 +264,7 @@ def lset(session: Session, args: list[bytes]) -> bytes:
     since="2.2.0",
     access="RW insert",
     syntax="&key where=(BEFORE|AFTER) pivot element",
+    complexity="O(N) for N elements in the list",
 )
 def linsert(session: Session, args: list[bytes]) -> bytes:
     where = args[2].upper()
@@ -238,7 +279,15 @@ def linsert(session: Session, args: list[bytes]) -> bytes:
     return integer(len(value))
 
 
-@_command("lrem", 4, "write", "Removes elements from a list.", access="RW delete", syntax="&key #count element")
+@_command(
+    "lrem",
+    4,
+    "write",
+    "Removes elements from a list.",
+    access="RW delete",
+    syntax="&key #count element",
+    complexity="O(N) for N elements in the list",
+)
 def lrem(session: Session, args: list[bytes]) -> bytes:
     count = parse_int(args[2])
     value = own(session, args[1], List)
@@ -248,7 +297,15 @@ def lrem(session: Session, args: list[bytes]) -> bytes:
     return integer(removed)
 
 
-@_command("ltrim", 4, "write", "Removes elements from both ends a list.", access="RW delete", syntax="&key #start #stop")
+@_command(
+    "ltrim",
+    4,
+    "write",
+    "Removes elements from both ends a list.",
+    access="RW delete",
+    syntax="&key #start #stop",
+    complexity="O(N) for N removed elements",
+)
 def ltrim(session: Session, args: list[bytes]) -> bytes:
     first, last = parse_int(args[2]), parse_int(args[3])
     value = own(session, args[1], List)
@@ -267,6 +324,7 @@ def ltrim(session: Session, args: list[bytes]) -> bytes:
     "Returns the index of matching elements in a list.",
     since="6.0.6",
     syntax="&key element [RANK:#rank] [COUNT:#num-matches] [MAXLEN:#len]",
+    complexity="O(N) for N elements in the list",
 )
 def lpos(session: Session, args: list[bytes]) -> bytes:
     """Reply with the indexes of matching elements: ``LPOS key element [RANK rank] [COUNT count] [MAXLEN length]``."""
@@ -348,6 +406,7 @@ def _move_command(
     "Returns an element after popping it from one list and pushing it to another.",
     "6.2.0",
     syntax="&source &destination wherefrom=(LEFT|RIGHT) whereto=(LEFT|RIGHT)",
+    complexity="O(1)",
 )
 def lmove(session: Session, args: list[bytes]) -> bytes:
     from_left, to_left = _is_left(args[3]), _is_left(args[4])
@@ -361,6 +420,7 @@ def lmove(session: Session, args: list[bytes]) -> bytes:
     "Returns the last element of a list after removing and pushing it to another list.",
     "1.2.0",
     syntax="&source &destination",
+    complexity="O(1)",
 )
 def rpoplpush(session: Session, args: list[bytes]) -> bytes:
     """Move the last element of a list to the head of another."""
@@ -375,6 +435,7 @@ def rpoplpush(session: Session, args: list[bytes]) -> bytes:
     "6.2.0",
     waits("list", 5),
     syntax="&source &destination wherefrom=(LEFT|RIGHT) whereto=(LEFT|RIGHT) %timeout",
+    complexity="O(1)",
 )
 def blmove(session: Session, args: list[bytes]) -> bytes:
     """LMOVE with a timeout. The engine does the blocking."""
@@ -391,6 +452,7 @@ def blmove(session: Session, args: list[bytes]) -> bytes:
     "2.2.0",
     waits("list", 3),
     syntax="&source &destination %timeout",
+    complexity="O(1)",
 )
 def brpoplpush(session: Session, args: list[bytes]) -> bytes:
     """RPOPLPUSH with a timeout. The engine does the blocking."""
@@ -425,14 +487,14 @@ def _blocking_pop(name: str, summary: str, **more: Any) -> Callable[[CommandFunc
     )
 
 
-@_blocking_pop("blpop", "Removes and returns the first element in a list.", syntax="&key... %timeout")
+@_blocking_pop("blpop", "Removes and returns the first element in a list.", syntax="&key... %timeout", complexity="O(K) for K keys")
 def blpop(session: Session, args: list[bytes]) -> bytes:
     """Pop the head of the first non-empty list. The engine does the blocking."""
     parse_timeout(args[-1])
     return _pop_first(session, args[1:-1], None, left=True)
 
 
-@_blocking_pop("brpop", "Removes and returns the last element in a list.", syntax="&key... %timeout")
+@_blocking_pop("brpop", "Removes and returns the last element in a list.", syntax="&key... %timeout", complexity="O(K) for K keys")
 def brpop(session: Session, args: list[bytes]) -> bytes:
     """Pop the tail of the first non-empty list. The engine does the blocking."""
     parse_timeout(args[-1])
@@ -476,6 +538,7 @@ def _mpop(session: Session, args: list[bytes], index: int) -> bytes:
     access="RW access delete",
     syntax="#numkeys &key... where=(LEFT|RIGHT) [COUNT:#count]",
     key_specs="RW access delete @1 keynum",
+    complexity="O(K + N) for K keys and N returned elements",
 )
 def lmpop(session: Session, args: list[bytes]) -> bytes:
     return _mpop(session, args, 1)
@@ -493,6 +556,7 @@ def lmpop(session: Session, args: list[bytes]) -> bytes:
     blocks=waits("list", 1),
     syntax="%timeout #numkeys &key... where=(LEFT|RIGHT) [COUNT:#count]",
     key_specs="RW access delete @2 keynum",
+    complexity="O(K + N) for K keys and N returned elements",
 )
 def blmpop(session: Session, args: list[bytes]) -> bytes:
     """LMPOP with a timeout. The engine does the blocking."""

@@ -29,7 +29,15 @@ _GROUP: Final = "set"
 _command = partial(command, group=_GROUP, keys=(1, 1, 1))
 
 
-@_command("sadd", -3, "write denyoom fast", "Adds one or more members to a set.", access="RW insert", syntax="&key member...")
+@_command(
+    "sadd",
+    -3,
+    "write denyoom fast",
+    "Adds one or more members to a set.",
+    access="RW insert",
+    syntax="&key member...",
+    complexity="O(N) for N given members",
+)
 def sadd(session: Session, args: list[bytes]) -> bytes:
     """Add members and reply with the number of new ones."""
     value = own(session, args[1], Set)
@@ -41,7 +49,15 @@ def sadd(session: Session, args: list[bytes]) -> bytes:
     return integer(added)
 
 
-@_command("srem", -3, "write fast", "Removes one or more members from a set.", access="RW delete", syntax="&key member...")
+@_command(
+    "srem",
+    -3,
+    "write fast",
+    "Removes one or more members from a set.",
+    access="RW delete",
+    syntax="&key member...",
+    complexity="O(N) for N given members",
+)
 def srem(session: Session, args: list[bytes]) -> bytes:
     """Remove members and reply with the number removed."""
     value = own(session, args[1], Set)
@@ -51,12 +67,20 @@ def srem(session: Session, args: list[bytes]) -> bytes:
     return integer(removed)
 
 
-@_command("scard", 2, "readonly fast", "Returns the number of members in a set.", access="RO", syntax="&key")
+@_command("scard", 2, "readonly fast", "Returns the number of members in a set.", access="RO", syntax="&key", complexity="O(1)")
 def scard(session: Session, args: list[bytes]) -> bytes:
     return integer(len(look_up(session, args[1], Set) or ()))
 
 
-@_command("sismember", 3, "readonly fast", "Determines whether a member belongs to a set.", access="RO", syntax="&key member")
+@_command(
+    "sismember",
+    3,
+    "readonly fast",
+    "Determines whether a member belongs to a set.",
+    access="RO",
+    syntax="&key member",
+    complexity="O(1)",
+)
 def sismember(session: Session, args: list[bytes]) -> bytes:
     return ONE if args[2] in (look_up(session, args[1], Set) or ()) else ZERO
 
@@ -68,13 +92,22 @@ def sismember(session: Session, args: list[bytes]) -> bytes:
     "Determines whether multiple members belong to a set.",
     since="6.2.0",
     syntax="&key member...",
+    complexity="O(N) for N given members",
 )
 def smismember(session: Session, args: list[bytes]) -> bytes:
     value: Collection[bytes] = look_up(session, args[1], Set) or ()
     return array([ONE if member in value else ZERO for member in args[2:]])
 
 
-@_command("smembers", 2, "readonly", "Returns all members of a set.", syntax="&key", tips="nondeterministic_output_order")
+@_command(
+    "smembers",
+    2,
+    "readonly",
+    "Returns all members of a set.",
+    syntax="&key",
+    tips="nondeterministic_output_order",
+    complexity="O(N) for N members in the set",
+)
 def smembers(session: Session, args: list[bytes]) -> bytes:
     value = look_up(session, args[1], Set)
     return _set_reply(session, [] if value is None else value.shown(session.server.packing))
@@ -92,6 +125,7 @@ def _set_reply(session: Session, members: Sequence[bytes]) -> bytes:
     since="2.8.0",
     syntax="&key #cursor [MATCH:~pattern] [COUNT:#count]",
     tips="nondeterministic_output",
+    complexity="O(N) for a COUNT of N; small collections are returned in one call",
 )
 def sscan(session: Session, args: list[bytes]) -> bytes:
     return scan(session, args, Set, lambda value: value, lambda value, member: (member,))
@@ -104,6 +138,7 @@ def sscan(session: Session, args: list[bytes]) -> bytes:
     "Returns one or more random members from a set.",
     syntax="&key [#count]",
     tips="nondeterministic_output",
+    complexity="O(N) for N returned members",
 )
 def srandmember(session: Session, args: list[bytes]) -> bytes:
     """Reply with random members: ``SRANDMEMBER key [count]``."""
@@ -131,6 +166,7 @@ def srandmember(session: Session, args: list[bytes]) -> bytes:
     access="RW access delete",
     syntax="&key [#count]",
     tips="nondeterministic_output",
+    complexity="O(N) for N returned members",
 )
 def spop(session: Session, args: list[bytes]) -> bytes:
     """Pop random members: ``SPOP key [count]``."""
@@ -156,6 +192,7 @@ def spop(session: Session, args: list[bytes]) -> bytes:
     keys=(1, 2, 1),
     access="RW access delete, RW insert",
     syntax="&source &destination member",
+    complexity="O(1)",
 )
 def smove(session: Session, args: list[bytes]) -> bytes:
     _, source, target, member = args
@@ -228,20 +265,49 @@ def _store_command(name: str, summary: str, combine: Combine, **more: Any) -> Co
 
 
 sinter = _combine_command(
-    "sinter", "Returns the intersect of multiple sets.", _intersection, syntax="&key...", tips="nondeterministic_output_order"
+    "sinter",
+    "Returns the intersect of multiple sets.",
+    _intersection,
+    syntax="&key...",
+    tips="nondeterministic_output_order",
+    complexity="O(N * K) for K sets, of which the smallest has N members",
 )
 sunion = _combine_command(
-    "sunion", "Returns the union of multiple sets.", _union, syntax="&key...", tips="nondeterministic_output_order"
+    "sunion",
+    "Returns the union of multiple sets.",
+    _union,
+    syntax="&key...",
+    tips="nondeterministic_output_order",
+    complexity="O(N) for N members in all sets",
 )
 sdiff = _combine_command(
-    "sdiff", "Returns the difference of multiple sets.", _difference, syntax="&key...", tips="nondeterministic_output_order"
+    "sdiff",
+    "Returns the difference of multiple sets.",
+    _difference,
+    syntax="&key...",
+    tips="nondeterministic_output_order",
+    complexity="O(N * K) for K sets, of which the first has N members",
 )
 sinterstore = _store_command(
-    "sinterstore", "Stores the intersect of multiple sets in a key.", _intersection, syntax="&destination &key..."
+    "sinterstore",
+    "Stores the intersect of multiple sets in a key.",
+    _intersection,
+    syntax="&destination &key...",
+    complexity="O(N * K) for K sets, of which the smallest has N members",
 )
-sunionstore = _store_command("sunionstore", "Stores the union of multiple sets in a key.", _union, syntax="&destination &key...")
+sunionstore = _store_command(
+    "sunionstore",
+    "Stores the union of multiple sets in a key.",
+    _union,
+    syntax="&destination &key...",
+    complexity="O(N) for N members in all sets",
+)
 sdiffstore = _store_command(
-    "sdiffstore", "Stores the difference of multiple sets in a key.", _difference, syntax="&destination &key..."
+    "sdiffstore",
+    "Stores the difference of multiple sets in a key.",
+    _difference,
+    syntax="&destination &key...",
+    complexity="O(N * K) for K sets, of which the first has N members",
 )
 
 
@@ -268,6 +334,7 @@ def counted(args: list[bytes], index: int, refusal: str = "numkeys should be gre
     find_keys=counted_keys(1),
     syntax="#numkeys &key... [LIMIT:#limit]",
     key_specs="RO access @1 keynum",
+    complexity="O(N * K) for K sets, of which the smallest has N members",
 )
 def sintercard(session: Session, args: list[bytes]) -> bytes:
     """Reply with the size of an intersection: ``SINTERCARD numkeys key … [LIMIT limit]``."""

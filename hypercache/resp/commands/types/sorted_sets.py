@@ -82,6 +82,7 @@ def _add(session: Session, args: list[bytes], pairs: list[tuple[float, bytes]], 
     "Adds one or more members to a sorted set, or updates their scores.",
     access="RW update",
     syntax="&key [condition=(NX|XX)] [comparison=(GT|LT)] [change=CH] [increment=INCR] score_member={%score member}...",
+    complexity="O(M log N) for M given members and N in the set",
 )
 def zadd(session: Session, args: list[bytes]) -> bytes:
     """Set scores: ``ZADD key [NX|XX] [GT|LT] [CH] [INCR] score member …``."""
@@ -102,12 +103,27 @@ def zadd(session: Session, args: list[bytes]) -> bytes:
     return _add(session, args, pairs, options)
 
 
-@_command("zincrby", 4, "write denyoom fast", "Increments the score of a member in a sorted set.", syntax="&key #increment member")
+@_command(
+    "zincrby",
+    4,
+    "write denyoom fast",
+    "Increments the score of a member in a sorted set.",
+    syntax="&key #increment member",
+    complexity="O(log N) for N members",
+)
 def zincrby(session: Session, args: list[bytes]) -> bytes:
     return _add(session, args, [(parse_double(args[2]), args[3])], {b"INCR"})
 
 
-@_command("zrem", -3, "write fast", "Removes one or more members from a sorted set.", access="RW delete", syntax="&key member...")
+@_command(
+    "zrem",
+    -3,
+    "write fast",
+    "Removes one or more members from a sorted set.",
+    access="RW delete",
+    syntax="&key member...",
+    complexity="O(M log N) for M given members and N in the set",
+)
 def zrem(session: Session, args: list[bytes]) -> bytes:
     """Remove members and reply with the number removed."""
     value = own(session, args[1], SortedSet)
@@ -117,12 +133,14 @@ def zrem(session: Session, args: list[bytes]) -> bytes:
     return integer(removed)
 
 
-@_command("zcard", 2, "readonly fast", "Returns the number of members in a sorted set.", access="RO", syntax="&key")
+@_command(
+    "zcard", 2, "readonly fast", "Returns the number of members in a sorted set.", access="RO", syntax="&key", complexity="O(1)"
+)
 def zcard(session: Session, args: list[bytes]) -> bytes:
     return integer(len(look_up(session, args[1], SortedSet) or ()))
 
 
-@_command("zscore", 3, "readonly fast", "Returns the score of a member in a sorted set.", syntax="&key member")
+@_command("zscore", 3, "readonly fast", "Returns the score of a member in a sorted set.", syntax="&key member", complexity="O(1)")
 def zscore(session: Session, args: list[bytes]) -> bytes:
     value = look_up(session, args[1], SortedSet)
     score = None if value is None else value.get(args[2])
@@ -136,6 +154,7 @@ def zscore(session: Session, args: list[bytes]) -> bytes:
     "Returns the score of one or more members in a sorted set.",
     since="6.2.0",
     syntax="&key member...",
+    complexity="O(N) for N given members",
 )
 def zmscore(session: Session, args: list[bytes]) -> bytes:
     value = look_up(session, args[1], SortedSet)
@@ -164,6 +183,7 @@ def _rank(session: Session, args: list[bytes], *, reverse: bool) -> bytes:
     "Returns the index of a member in a sorted set ordered by ascending scores.",
     since="2.0.0",
     syntax="&key member [WITHSCORE]",
+    complexity="O(log N + B) for N members in B index blocks",
 )
 def zrank(session: Session, args: list[bytes]) -> bytes:
     """Reply with a member's rank: ``ZRANK key member [WITHSCORE]``."""
@@ -177,6 +197,7 @@ def zrank(session: Session, args: list[bytes]) -> bytes:
     "Returns the index of a member in a sorted set ordered by descending scores.",
     since="2.0.0",
     syntax="&key member [WITHSCORE]",
+    complexity="O(log N + B) for N members in B index blocks",
 )
 def zrevrank(session: Session, args: list[bytes]) -> bytes:
     return _rank(session, args, reverse=True)
@@ -190,6 +211,7 @@ def zrevrank(session: Session, args: list[bytes]) -> bytes:
     since="2.8.0",
     syntax="&key #cursor [MATCH:~pattern] [COUNT:#count]",
     tips="nondeterministic_output",
+    complexity="O(N) for a COUNT of N; small collections are returned in one call",
 )
 def zscan(session: Session, args: list[bytes]) -> bytes:
     """Reply with the next cursor and a batch of members with their scores."""
@@ -204,6 +226,7 @@ def zscan(session: Session, args: list[bytes]) -> bytes:
     since="6.2.0",
     syntax="&key [options={#count [WITHSCORES]}]",
     tips="nondeterministic_output",
+    complexity="O(N) for N returned members",
 )
 def zrandmember(session: Session, args: list[bytes]) -> bytes:
     """Reply with random members: ``ZRANDMEMBER key [count [WITHSCORES]]``."""
@@ -304,6 +327,7 @@ zrange = _range_command(
     None,
     reverse=None,
     syntax="&key start stop [sortby=(BYSCORE|BYLEX)] [REV] [LIMIT:offset_count={#offset #count}] [WITHSCORES]",
+    complexity="O(log N + B + M) for M returned members, and N members in B index blocks",
 )
 zrevrange = _range_command(
     "zrevrange",
@@ -312,6 +336,7 @@ zrevrange = _range_command(
     by_rank,
     reverse=True,
     syntax="&key #start #stop [WITHSCORES]",
+    complexity="O(log N + B + M) for M returned members, and N members in B index blocks",
 )
 zrangebyscore = _range_command(
     "zrangebyscore",
@@ -320,6 +345,7 @@ zrangebyscore = _range_command(
     by_score,
     reverse=False,
     syntax="&key %min %max [WITHSCORES] [LIMIT:offset_count={#offset #count}]",
+    complexity="O(log N + B + M) for M returned members, and N members in B index blocks",
 )
 zrevrangebyscore = _range_command(
     "zrevrangebyscore",
@@ -328,6 +354,7 @@ zrevrangebyscore = _range_command(
     by_score,
     reverse=True,
     syntax="&key %max %min [WITHSCORES] [LIMIT:offset_count={#offset #count}]",
+    complexity="O(log N + B + M) for M returned members, and N members in B index blocks",
 )
 zrangebylex = _range_command(
     "zrangebylex",
@@ -336,6 +363,7 @@ zrangebylex = _range_command(
     by_lex,
     reverse=False,
     syntax="&key min max [LIMIT:offset_count={#offset #count}]",
+    complexity="O(log N + B + M) for M returned members, and N members in B index blocks",
 )
 zrevrangebylex = _range_command(
     "zrevrangebylex",
@@ -344,6 +372,7 @@ zrevrangebylex = _range_command(
     by_lex,
     reverse=True,
     syntax="&key max min [LIMIT:offset_count={#offset #count}]",
+    complexity="O(log N + B + M) for M returned members, and N members in B index blocks",
 )
 
 
@@ -356,6 +385,7 @@ zrevrangebylex = _range_command(
     since="6.2.0",
     access="OW update, RO access",
     syntax="&dst &src min max [sortby=(BYSCORE|BYLEX)] [REV] [LIMIT:offset_count={#offset #count}]",
+    complexity="O(B + M log N) for M members in the range, and N members in B index blocks",
 )
 def zrangestore(session: Session, args: list[bytes]) -> bytes:
     query = _parse_range_query(args, 5, None, reverse=None, stores=True)
@@ -374,10 +404,20 @@ def _count_command(name: str, since: str, summary: str, find: FindRange, **more:
 
 
 zcount = _count_command(
-    "zcount", "2.0.0", "Returns the count of members that have scores within a range.", by_score, syntax="&key %min %max"
+    "zcount",
+    "2.0.0",
+    "Returns the count of members that have scores within a range.",
+    by_score,
+    syntax="&key %min %max",
+    complexity="O(log N + B) for N members in B index blocks",
 )
 zlexcount = _count_command(
-    "zlexcount", "2.8.9", "Returns the number of members within a lexicographical range.", by_lex, syntax="&key min max"
+    "zlexcount",
+    "2.8.9",
+    "Returns the number of members within a lexicographical range.",
+    by_lex,
+    syntax="&key min max",
+    complexity="O(log N + B) for N members in B index blocks",
 )
 
 
@@ -398,13 +438,28 @@ def _remove_command(name: str, since: str, summary: str, find: FindRange, **more
 
 
 zremrangebyrank = _remove_command(
-    "zremrangebyrank", "2.0.0", "Removes members within a range of indexes.", by_rank, syntax="&key #start #stop"
+    "zremrangebyrank",
+    "2.0.0",
+    "Removes members within a range of indexes.",
+    by_rank,
+    syntax="&key #start #stop",
+    complexity="O(B + M log N) for M members in the range, and N members in B index blocks",
 )
 zremrangebyscore = _remove_command(
-    "zremrangebyscore", "1.2.0", "Removes members within a range of scores.", by_score, syntax="&key %min %max"
+    "zremrangebyscore",
+    "1.2.0",
+    "Removes members within a range of scores.",
+    by_score,
+    syntax="&key %min %max",
+    complexity="O(B + M log N) for M members in the range, and N members in B index blocks",
 )
 zremrangebylex = _remove_command(
-    "zremrangebylex", "2.8.9", "Removes members within a lexicographical range.", by_lex, syntax="&key min max"
+    "zremrangebylex",
+    "2.8.9",
+    "Removes members within a lexicographical range.",
+    by_lex,
+    syntax="&key min max",
+    complexity="O(B + M log N) for M members in the range, and N members in B index blocks",
 )
 
 
@@ -438,6 +493,7 @@ def _pop(session: Session, args: list[bytes], *, highest: bool) -> bytes:
     since="5.0.0",
     access="RW access delete",
     syntax="&key [#count]",
+    complexity="O(M log N) for M returned members and N in the set",
 )
 def zpopmin(session: Session, args: list[bytes]) -> bytes:
     return _pop(session, args, highest=False)
@@ -451,6 +507,7 @@ def zpopmin(session: Session, args: list[bytes]) -> bytes:
     since="5.0.0",
     access="RW access delete",
     syntax="&key [#count]",
+    complexity="O(M log N) for M returned members and N in the set",
 )
 def zpopmax(session: Session, args: list[bytes]) -> bytes:
     return _pop(session, args, highest=True)
@@ -488,10 +545,18 @@ def _blocking_pop(name: str, summary: str, *, highest: bool, **more: Any) -> Com
 
 
 bzpopmin = _blocking_pop(
-    "bzpopmin", "Removes and returns the member with the lowest score, or waits for one.", highest=False, syntax="&key... %timeout"
+    "bzpopmin",
+    "Removes and returns the member with the lowest score, or waits for one.",
+    highest=False,
+    syntax="&key... %timeout",
+    complexity="O(K + log N) for K keys and N members",
 )
 bzpopmax = _blocking_pop(
-    "bzpopmax", "Removes and returns the member with the highest score, or waits for one.", highest=True, syntax="&key... %timeout"
+    "bzpopmax",
+    "Removes and returns the member with the highest score, or waits for one.",
+    highest=True,
+    syntax="&key... %timeout",
+    complexity="O(K + log N) for K keys and N members",
 )
 
 
@@ -515,6 +580,7 @@ def _mpop(session: Session, args: list[bytes], index: int) -> bytes:
     access="RW access delete",
     syntax="#numkeys &key... where=(MIN|MAX) [COUNT:#count]",
     key_specs="RW access delete @1 keynum",
+    complexity="O(K + M log N) for K keys, M returned members and N in the set",
 )
 def zmpop(session: Session, args: list[bytes]) -> bytes:
     """Pop members from the first non-empty sorted set."""
@@ -533,6 +599,7 @@ def zmpop(session: Session, args: list[bytes]) -> bytes:
     blocks=waits("zset", 1),
     syntax="%timeout #numkeys &key... where=(MIN|MAX) [COUNT:#count]",
     key_specs="RW access delete @2 keynum",
+    complexity="O(K + M log N) for K keys, M returned members and N in the set",
 )
 def bzmpop(session: Session, args: list[bytes]) -> bytes:
     """ZMPOP with a timeout. The engine does the blocking."""

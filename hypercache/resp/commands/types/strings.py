@@ -85,7 +85,7 @@ def check_length(session: Session, length: int) -> None:
 _command = partial(command, group=_GROUP, keys=_KEY)
 
 
-@_command("get", 2, "readonly fast", "Returns the string value of a key.", syntax="&key")
+@_command("get", 2, "readonly fast", "Returns the string value of a key.", syntax="&key", complexity="O(1)")
 def get(session: Session, args: list[bytes]) -> bytes:
     return bulk_or_nil(session.resp, read(session, args[1]))
 
@@ -151,6 +151,7 @@ def _feature_of_set(request: Sequence[bytes]) -> str:
         f"&key value [condition=(NX|XX|{_COMPARISON_SYNTAX})] [IFLEASE:token] [GET] {_EXPIRY_SYNTAX} "
         "[TAGS:tags={#numtags tag...}]"
     ),
+    complexity="O(1), or O(N) for a value of N bytes that a condition compares",
 )
 def set_(session: Session, args: list[bytes]) -> bytes:
     """Set a value: ``SET key value [condition] [IFLEASE token] [GET] [EX s|PX ms|EXAT s|PXAT ms|KEEPTTL] [TAGS numtags tag …]``."""
@@ -184,7 +185,14 @@ def set_(session: Session, args: list[bytes]) -> bytes:
 
 
 @_command(
-    "digest", 2, "readonly fast", "Returns the XXH3 hash of a string value.", since="8.4.0", wants=newer_command, syntax="&key"
+    "digest",
+    2,
+    "readonly fast",
+    "Returns the XXH3 hash of a string value.",
+    since="8.4.0",
+    wants=newer_command,
+    syntax="&key",
+    complexity="O(N) for N bytes in the value",
 )
 def digest(session: Session, args: list[bytes]) -> bytes:
     value = read(session, args[1])
@@ -218,6 +226,7 @@ def _delete_if(session: Session, key: bytes, comparison: bytes | None, operand: 
     options=dict.fromkeys(sorted(COMPARISONS), Needs.VALUE),
     wants=newer_command,
     syntax=f"&key [condition=({_COMPARISON_SYNTAX})]",
+    complexity="O(1), or O(N) for a value of N bytes that a condition compares",
 )
 def delex(session: Session, args: list[bytes]) -> bytes:
     """Delete a key: ``DELEX key [IFEQ value|IFNE value|IFDEQ digest|IFDNE digest]``."""
@@ -237,6 +246,7 @@ def delex(session: Session, args: list[bytes]) -> bytes:
     access="RM delete",
     wants=newer_command,
     syntax="&key value",
+    complexity="O(1), or O(N) for a value of N bytes that a condition compares",
 )
 def delifeq(session: Session, args: list[bytes]) -> bytes:
     """Valkey's form of ``DELEX key IFEQ value``."""
@@ -250,6 +260,7 @@ def delifeq(session: Session, args: list[bytes]) -> bytes:
     "Returns the string value of a key after setting its expiration time.",
     since="6.2.0",
     syntax="&key [expiration=(EX:#seconds|PX:#milliseconds|EXAT:@unix-time-seconds|PXAT:@unix-time-milliseconds|PERSIST)]",
+    complexity="O(1)",
 )
 def getex(session: Session, args: list[bytes]) -> bytes:
     """Get a value and change its expiry: ``GETEX key [EX s|PX ms|EXAT s|PXAT ms|PERSIST]``."""
@@ -275,6 +286,7 @@ def getex(session: Session, args: list[bytes]) -> bytes:
     since="6.2.0",
     access="RW access delete",
     syntax="&key",
+    complexity="O(1)",
 )
 def getdel(session: Session, args: list[bytes]) -> bytes:
     value = session.store.get(args[1])
@@ -291,6 +303,7 @@ def getdel(session: Session, args: list[bytes]) -> bytes:
     "write denyoom fast",
     "Returns the previous string value of a key after setting it to a new value.",
     syntax="&key value",
+    complexity="O(1)",
 )
 def getset(session: Session, args: list[bytes]) -> bytes:
     """Set a value, clear its deadline, and reply with the old value."""
@@ -310,6 +323,7 @@ def getset(session: Session, args: list[bytes]) -> bytes:
     access="OW insert",
     needs=Needs.KEY,
     syntax="&key value",
+    complexity="O(1)",
 )
 def setnx(session: Session, args: list[bytes]) -> bytes:
     if session.store.contains(args[1]):
@@ -336,6 +350,7 @@ def _set_expiring(session: Session, args: list[bytes], name: str, *, seconds: bo
     access="OW update",
     needs=Needs.NOTHING,
     syntax="&key #seconds value",
+    complexity="O(1)",
 )
 def setex(session: Session, args: list[bytes]) -> bytes:
     return _set_expiring(session, args, "setex", seconds=True)
@@ -350,6 +365,7 @@ def setex(session: Session, args: list[bytes]) -> bytes:
     access="OW update",
     needs=Needs.NOTHING,
     syntax="&key #milliseconds value",
+    complexity="O(1)",
 )
 def psetex(session: Session, args: list[bytes]) -> bytes:
     return _set_expiring(session, args, "psetex", seconds=False)
@@ -364,6 +380,7 @@ def psetex(session: Session, args: list[bytes]) -> bytes:
     joiner=merge_in_key_order,
     syntax="&key...",
     tips="request_policy:multi_shard",
+    complexity="O(N) for N keys",
 )
 def mget(session: Session, args: list[bytes]) -> bytes:
     """Reply with the values of several keys. A key of another type yields nil."""
@@ -395,6 +412,7 @@ def _pairs(args: list[bytes], name: str) -> list[tuple[bytes, bytes]]:
     joiner=all_ok,
     syntax="key_value={&key value}...",
     tips="request_policy:multi_shard response_policy:all_succeeded",
+    complexity="O(N) for N keys",
 )
 def mset(session: Session, args: list[bytes]) -> bytes:
     put = session.store.put
@@ -415,6 +433,7 @@ def mset(session: Session, args: list[bytes]) -> bytes:
     needs=Needs.KEY,
     syntax="key_value={&key value}...",
     tips="request_policy:multi_shard response_policy:agg_min",
+    complexity="O(N) for N keys",
 )
 def msetnx(session: Session, args: list[bytes]) -> bytes:
     """Set several values, or none if any of the keys exists."""
@@ -447,16 +466,30 @@ def _counter(name: str, summary: str, sign: int, **more: Any) -> Command:
     return command(name, 2, "write denyoom fast", summary, keys=_KEY, group=_GROUP, **more)(step)
 
 
-INCR = _counter("incr", "Increments the integer value of a key by one.", 1, syntax="&key")
-DECR = _counter("decr", "Decrements the integer value of a key by one.", -1, syntax="&key")
+INCR = _counter("incr", "Increments the integer value of a key by one.", 1, syntax="&key", complexity="O(1)")
+DECR = _counter("decr", "Decrements the integer value of a key by one.", -1, syntax="&key", complexity="O(1)")
 
 
-@_command("incrby", 3, "write denyoom fast", "Increments the integer value of a key by a number.", syntax="&key #increment")
+@_command(
+    "incrby",
+    3,
+    "write denyoom fast",
+    "Increments the integer value of a key by a number.",
+    syntax="&key #increment",
+    complexity="O(1)",
+)
 def incrby(session: Session, args: list[bytes]) -> bytes:
     return _increment(session, args[1], parse_int(args[2]))
 
 
-@_command("decrby", 3, "write denyoom fast", "Decrements a number from the integer value of a key.", syntax="&key #decrement")
+@_command(
+    "decrby",
+    3,
+    "write denyoom fast",
+    "Decrements a number from the integer value of a key.",
+    syntax="&key #decrement",
+    complexity="O(1)",
+)
 def decrby(session: Session, args: list[bytes]) -> bytes:
     amount = parse_int(args[2])
     if amount == INT64_MIN:
@@ -471,6 +504,7 @@ def decrby(session: Session, args: list[bytes]) -> bytes:
     "Increments the floating point value of a key by a number.",
     since="2.6.0",
     syntax="&key %increment",
+    complexity="O(1)",
 )
 def incrbyfloat(session: Session, args: list[bytes]) -> bytes:
     """Add to a number, with the precision of Redis' long double."""
@@ -491,6 +525,7 @@ def incrbyfloat(session: Session, args: list[bytes]) -> bytes:
     since="2.0.0",
     access="RW insert",
     syntax="&key value",
+    complexity="O(N) for N written bytes; at most the length of the string if it is copied",
 )
 def append(session: Session, args: list[bytes]) -> bytes:
     """Append to a string, creating it if necessary, and reply with its length."""
@@ -507,7 +542,16 @@ def _length_of(session: Session, key: bytes) -> int:
     return len(value if type(value) is bytes else missing_string(value))
 
 
-@_command("strlen", 2, "readonly fast", "Returns the length of a string value.", since="2.2.0", access="RO", syntax="&key")
+@_command(
+    "strlen",
+    2,
+    "readonly fast",
+    "Returns the length of a string value.",
+    since="2.2.0",
+    access="RO",
+    syntax="&key",
+    complexity="O(1)",
+)
 def strlen(session: Session, args: list[bytes]) -> bytes:
     return integer(len(read(session, args[1]) or b""))
 
@@ -533,13 +577,28 @@ def _large_substring(value: bytes, low: int, high: int) -> Walk:
     return pieces
 
 
-@_command("getrange", 4, "readonly", "Returns a substring of the string stored at a key.", since="2.4.0", syntax="&key #start #end")
+@_command(
+    "getrange",
+    4,
+    "readonly",
+    "Returns a substring of the string stored at a key.",
+    since="2.4.0",
+    syntax="&key #start #end",
+    complexity="O(N) for N bytes in the range",
+)
 def getrange(session: Session, args: list[bytes]) -> bytes | None:
     """Reply with a substring. Both ends are inclusive."""
     return _range(session, args)
 
 
-@_command("substr", 4, "readonly", "Returns a substring from a string value.", syntax="&key #start #end")
+@_command(
+    "substr",
+    4,
+    "readonly",
+    "Returns a substring from a string value.",
+    syntax="&key #start #end",
+    complexity="O(N) for N bytes in the range",
+)
 def substr(session: Session, args: list[bytes]) -> bytes | None:
     """The old name of GETRANGE."""
     return _range(session, args)
@@ -553,6 +612,7 @@ def substr(session: Session, args: list[bytes]) -> bytes | None:
     since="2.2.0",
     access="RW update",
     syntax="&key #offset value",
+    complexity="O(N) for N written bytes; at most the length of the string if it is copied",
 )
 def setrange(session: Session, args: list[bytes]) -> bytes:
     """Overwrite part of a string, padding with zero bytes, and reply with its length."""

@@ -165,6 +165,7 @@ zunion = _combine_command(
     _union,
     syntax="#numkeys &key... [WEIGHTS:#weight...] [AGGREGATE:aggregate=(SUM|MIN|MAX)] [WITHSCORES]",
     key_specs="RO access @1 keynum",
+    complexity="O(N + M log M) for N members in all sets and M in the result",
 )
 zinter = _combine_command(
     "zinter",
@@ -172,6 +173,7 @@ zinter = _combine_command(
     _intersection,
     syntax="#numkeys &key... [WEIGHTS:#weight...] [AGGREGATE:aggregate=(SUM|MIN|MAX)] [WITHSCORES]",
     key_specs="RO access @1 keynum",
+    complexity="O(N * K + M log M) for K sets, N members in the smallest and M in the result",
 )
 zdiff = _combine_command(
     "zdiff",
@@ -179,6 +181,7 @@ zdiff = _combine_command(
     _difference,
     syntax="#numkeys &key... [WITHSCORES]",
     key_specs="RO access @1 keynum",
+    complexity="O(N * K + M log M) for K sets, N members in the first and M in the result",
 )
 zunionstore = _store_command(
     "zunionstore",
@@ -187,6 +190,7 @@ zunionstore = _store_command(
     _union,
     syntax="&destination #numkeys &key... [WEIGHTS:#weight...] [AGGREGATE:aggregate=(SUM|MIN|MAX)]",
     key_specs="OW update @1, RO access @2 keynum",
+    complexity="O(N + M log M) for N members in all sets and M in the result",
 )
 zinterstore = _store_command(
     "zinterstore",
@@ -195,6 +199,7 @@ zinterstore = _store_command(
     _intersection,
     syntax="&destination #numkeys &key... [WEIGHTS:#weight...] [AGGREGATE:aggregate=(SUM|MIN|MAX)]",
     key_specs="OW update @1, RO access @2 keynum",
+    complexity="O(N * K + M log M) for K sets, N members in the smallest and M in the result",
 )
 zdiffstore = _store_command(
     "zdiffstore",
@@ -203,6 +208,7 @@ zdiffstore = _store_command(
     _difference,
     syntax="&destination #numkeys &key...",
     key_specs="OW update @1, RO access @2 keynum",
+    complexity="O(N * K + M log M) for K sets, N members in the first and M in the result",
 )
 
 
@@ -216,6 +222,7 @@ zdiffstore = _store_command(
     since="7.0.0",
     syntax="#numkeys &key... [LIMIT:#limit]",
     key_specs="RO access @1 keynum",
+    complexity="O(N * K) for K sets, of which the smallest has N members",
 )
 def zintercard(session: Session, args: list[bytes]) -> bytes:
     """Reply with the size of an intersection: ``ZINTERCARD numkeys key … [LIMIT limit]``."""
