@@ -1,7 +1,7 @@
 """HyperCache: a distributed cache that speaks RESP to clients and its own binary protocol between nodes.
 
-The public API is `Client`, the embedded `Node`, and `listen`, `connect` and `Message` for custom services. Each is imported on
-first use.
+The public API is `Client`, the embedded `Node`, and `listen`, `connect` and `Message` for custom services. `cached` and
+`invalidate_tags` need redis-py, so ``import *`` and `dir` omit them. Each is imported on first use.
 """
 
 from importlib import import_module
@@ -11,6 +11,8 @@ from hypercache.former_names import install
 from hypercache.version import __version__
 
 if TYPE_CHECKING:
+    from hypercache.caching import cached as cached
+    from hypercache.caching import invalidate_tags as invalidate_tags
     from hypercache.client import Client
     from hypercache.roles.custom_links import connect, listen
     from hypercache.roles.embedded import Node
@@ -22,7 +24,9 @@ _MODULES = {
     "Client": "hypercache.client",
     "Message": "hypercache.wire",
     "Node": "hypercache.roles.embedded",
+    "cached": "hypercache.caching",
     "connect": "hypercache.roles.custom_links",
+    "invalidate_tags": "hypercache.caching",
     "listen": "hypercache.roles.custom_links",
 }
 
@@ -37,4 +41,4 @@ def __getattr__(name: str) -> Any:
 
 
 def __dir__() -> list[str]:
-    return sorted({*globals(), *_MODULES})
+    return sorted({*globals(), *__all__})

@@ -129,6 +129,11 @@ def test_a_framework_of_python_works(server, name, tmp_path):
     run(server, tmp_path, PYTHON, HERE / "cases.py", name=name)
 
 
+@needs_python
+def test_the_django_backend_works(single, tmp_path):
+    run(Server(f"redis://{single.resp}/0", {}), tmp_path, PYTHON, HERE / "django_backend.py", PYTHONPATH=str(HERE.parents[1]))
+
+
 @needs_node_js
 @pytest.mark.parametrize("name", NODE_CASES)
 def test_a_framework_of_node_js_works(server, name, tmp_path):

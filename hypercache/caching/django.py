@@ -1,0 +1,104 @@
+"""A Django cache backend: ``"BACKEND": "hypercache.caching.django.HyperCache"``."""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+from functools import cache
+from typing import Any
+
+from hypercache.caching.fill import Duration, Fill, Policy, invalidation
+from hypercache.caching.keys import Tag, Tags, tag_list
+from hypercache.caching.transports import AsyncioTransport, SharedState, SyncTransport, run_sync
+from hypercache.limits import CACHED_LEASE_SECONDS
+
+try:
+    from django.core.cache.backends.base import DEFAULT_TIMEOUT
+    from django.core.cache.backends.redis import RedisCache
+except ModuleNotFoundError:
+    # Only Django creates a backend, but documentation tools import this module without it.
+    DEFAULT_TIMEOUT, RedisCache = object(), object
+
+
+@cache
+def _state_of(servers: tuple[str, ...]) -> SharedState:
+    """Django creates a backend for each thread and task. Those for the same servers wait for a key together."""
+    return SharedState()
+
+
+class HyperCache(RedisCache):  # type: ignore[misc]
+    """Django's Redis backend with fill leases and tags. ``OPTIONS["lease"]`` is the longest time that a default may take."""
+
+    def __init__(self, server: str | list[str], params: dict[str, Any]) -> None:
+        options = dict(params.get("OPTIONS", {}))
+        self._lease = options.pop("lease", CACHED_LEASE_SECONDS)
+        super().__init__(server, {**params, "OPTIONS": options})
+        self._shared = _state_of(tuple(self._servers))
+
+    def get_or_set(
+        self,
+        key: str,
+        default: Any,
+        timeout: Any = DEFAULT_TIMEOUT,
+        version: int | None = None,
+        *,
+        stale: Duration = 0,
+        tags: Tags = (),
+    ) -> Any:
+        """Return the cached value, or store and return ``default``. If that is callable, one of all concurrent callers calls it.
+
+        For ``stale`` seconds after ``timeout``, the others get the old value while one recomputes it.
+        """
+
+        async def compute() -> Any:
+            return default() if callable(default) else default
+
+        if self.get_backend_timeout(timeout) == 0:
+            return super().get_or_set(key, default, timeout, version)
+        fill = self._fill(SyncTransport, key, timeout, version, stale)
+        value = run_sync(fill.get(compute, lambda: self._make_tags(tags)))
+        # As in Django, a value that another caller has set meanwhile wins.
+        return self.get(key, value, version) if fill.was_overtaken else value
+
+    async def aget_or_set(
+        self,
+        key: str,
+        default: Any,
+        timeout: Any = DEFAULT_TIMEOUT,
+        version: int | None = None,
+        *,
+        stale: Duration = 0,
+        tags: Tags = (),
+    ) -> Any:
+        """Like `get_or_set`. ``default`` may also be a coroutine function."""
+
+        async def compute() -> Any:
+            value = default() if callable(default) else default
+            return await value if inspect.isawaitable(value) else value
+
+        if self.get_backend_timeout(timeout) == 0:
+            value = await self.aget(key, self._missing_key, version)
+            return await compute() if value is self._missing_key else value
+        fill = self._fill(AsyncioTransport, key, timeout, version, stale)
+        value = await fill.get(compute, lambda: self._make_tags(tags))
+        return await self.aget(key, value, version) if fill.was_overtaken else value
+
+    def invalidate_tags(self, *tags: Tag, stale: Duration = 0) -> int:
+        """Delete the keys with one of these tags, or let them expire within ``stale`` seconds. Return their number."""
+        return int(self._cache.get_client(write=True).execute_command(*invalidation(self._make_tags(tags), stale)))
+
+    async def ainvalidate_tags(self, *tags: Tag, stale: Duration = 0) -> int:
+        """Like `invalidate_tags`."""
+        return await asyncio.to_thread(self.invalidate_tags, *tags, stale=stale)
+
+    def _fill(
+        self, transport: type[SyncTransport | AsyncioTransport], key: str, timeout: Any, version: int | None, stale: Duration
+    ) -> Fill:
+        key = self.make_and_validate_key(key, version=version)
+        policy = Policy.of(self.get_backend_timeout(timeout), stale, self._lease, self._cache._serializer, fail_open=False)
+        return Fill(transport(self._cache.get_client(key, write=True), self._shared), policy, key)
+
+    def _make_tags(self, tags: Tags) -> list[Tag]:
+        """Apply ``KEY_PREFIX``, so that sites which share a store do not invalidate each other's keys."""
+        prefix = f"{self.key_prefix}:" if self.key_prefix else ""
+        return [prefix + tag if isinstance(tag, str) else prefix.encode() + tag for tag in tag_list(tags)]

@@ -1,0 +1,193 @@
+"""The decorator `cached` with redis-py and a real node."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import socket
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+from datetime import timedelta
+from typing import TYPE_CHECKING, Any
+
+import pytest
+import redis
+import redis.asyncio
+from redis.backoff import NoBackoff
+from redis.retry import Retry
+
+from hypercache import cached, invalidate_tags
+from tests.conftest import PATIENCE_SECONDS, NodeProcess, wait_until
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+pytestmark = [pytest.mark.trial, pytest.mark.process]
+
+
+@pytest.fixture(scope="module")
+def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProcess]:
+    options = ("--resp", "0", "--listen", "0", "--admin", "off", "--set", "resp_cluster.listen=0")
+    process = NodeProcess(tmp_path_factory.mktemp("node"), *options)
+    try:
+        yield process.wait_ready()
+    finally:
+        process.kill()
+
+
+@pytest.fixture
+def client(node: NodeProcess) -> Iterator[redis.Redis]:
+    with redis.Redis(port=node.resp_port, socket_timeout=PATIENCE_SECONDS) as connected:
+        connected.flushall()
+        yield connected
+
+
+def active_leases(client: redis.Redis) -> int:
+    return int(client.info("stats")["fill_leases_active"])
+
+
+def connect(module: Any, node: NodeProcess, kind: str) -> Any:
+    if kind == "cluster":
+        return module.RedisCluster(host="127.0.0.1", port=node.cluster_clients_port)
+    return module.Redis(port=node.resp_port, protocol=3 if kind == "resp3" else 2, decode_responses=kind != "resp2")
+
+
+@pytest.mark.usefixtures("client")
+@pytest.mark.parametrize("kind", ["resp2", "resp3", "decoding", "cluster"])
+def test_results_are_cached_and_invalidated(node: NodeProcess, kind: str) -> None:
+    calls = []
+    with closing(connect(redis, node, kind)) as client:
+
+        @cached(client, ttl=timedelta(minutes=1), stale=30, tags=["all", "user:{number}"])
+        def find(number: int) -> bytes | None:
+            calls.append(number)
+            return b"\xff" if number else None
+
+        assert [find(0), find(1), find(0), find(number=1), calls] == [None, b"\xff", None, b"\xff", [0, 1]]
+        assert 60_000 < client.pttl(find.key(1)) <= 90_000
+        assert [find.invalidate(0), find.invalidate(0), find.invalidate_tags("user:1")] == [True, False, 1]
+        assert [find(0), find(1), calls] == [None, b"\xff", [0, 1, 0, 1]]
+        assert invalidate_tags("all", client=client) == 2
+
+
+@pytest.mark.parametrize("kind", ["resp2", "resp3", "cluster", "default"])
+def test_concurrent_tasks_compute_once(node: NodeProcess, client: redis.Redis, kind: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("HYPERCACHE_URL", f"redis://{node.resp}")
+    calls = []
+
+    async def main() -> None:
+        own = None if kind == "default" else connect(redis.asyncio, node, kind)
+
+        @cached(own, ttl=60, tags=lambda number: f"n:{number}", serializer=json)
+        async def square(number: int) -> int:
+            calls.append(number)
+            while not client.info("clients")["blocked_clients"]:
+                await asyncio.sleep(0.01)
+            return number * number
+
+        # More tasks than the client's pool has connections.
+        assert await asyncio.wait_for(asyncio.gather(*[square(3) for _ in range(150)]), PATIENCE_SECONDS) == [9] * 150
+        assert (calls, client.get(square.key(3))) == ([3], b"9")
+        assert [await square.invalidate_tags("n:3"), await square.invalidate(3)] == [1, False]
+        if own is not None:
+            assert await invalidate_tags("n:3", client=own) == 0
+            await own.aclose()
+
+    asyncio.run(main())
+
+
+def test_threads_wait_on_one_connection_and_take_over_after_an_exception(client: redis.Redis) -> None:
+    calls = []
+
+    @cached(client, ttl=60)
+    def report() -> str:
+        calls.append(threading.get_ident())
+        wait_until(lambda: client.info("clients")["blocked_clients"] == 1, what="a waiter")
+        if len(calls) == 1:
+            raise LookupError
+        return "done"
+
+    with ThreadPoolExecutor(8) as pool:
+        futures = [pool.submit(report) for _ in range(8)]
+    assert sorted(repr(each.exception() or each.result()) for each in futures) == [*["'done'"] * 7, "LookupError()"]
+    assert len(calls) == 2
+
+
+def test_stale_result_is_served_while_one_caller_recomputes(client: redis.Redis) -> None:
+    seen = []
+
+    @cached(client, ttl=60, stale=60, tags="t")
+    def version() -> int:
+        seen.append(version() if seen else None)
+        return len(seen)
+
+    assert version() == 1
+    assert version.invalidate_tags("t", stale=60) == 1
+    assert [version(), version(), seen] == [2, 2, [None, 1]]
+
+
+@pytest.mark.parametrize("by", ["arguments", "tag"])
+def test_result_that_was_invalidated_while_it_was_computed_is_not_stored(client: redis.Redis, by: str) -> None:
+    @cached(client, ttl=None, tags="t")
+    def read() -> str:
+        read.invalidate() if by == "arguments" else read.invalidate_tags("t")
+        return "outdated"
+
+    assert (read(), client.exists(read.key()), active_leases(client)) == ("outdated", 0, 0)
+
+
+@pytest.mark.parametrize("moment", ["fetching", "computing"])
+def test_cancellation_releases_the_lease(node: NodeProcess, client: redis.Redis, moment: str) -> None:
+    async def main() -> None:
+        async with redis.asyncio.Redis(port=node.resp_port) as own:
+            computing = asyncio.Event()
+
+            @cached(own, ttl=60, lease=60)
+            async def slow() -> None:
+                computing.set()
+                await asyncio.Future()
+
+            released = client.info("stats")["fill_leases_released"]
+            task = asyncio.ensure_future(slow())
+            await (computing.wait() if moment == "computing" else asyncio.sleep(0))
+            task.cancel()
+            await asyncio.wait(asyncio.all_tasks() - {asyncio.current_task()})
+            await asyncio.gather(*asyncio.all_tasks() - {asyncio.current_task()})
+            assert (task.cancelled(), client.info("stats")["fill_leases_released"]) == (True, released + 1)
+
+    asyncio.run(main())
+
+
+def test_failure_to_store_releases_the_lease(client: redis.Redis) -> None:
+    with pytest.raises(TypeError, match="not JSON serializable"):
+        cached(client, ttl=60, name="f", serializer=json)(lambda: object())()
+    with pytest.raises(redis.ResponseError, match="tag"):
+        cached(client, ttl=60, name="f", tags="x" * 1000)(lambda: 1)()
+    assert active_leases(client) == 0
+
+
+def test_undecodable_value_is_recomputed(client: redis.Redis) -> None:
+    function = cached(client, ttl=60, name="f", serializer=json)(lambda: 1)
+    client.set(function.key(), "garbage")
+    assert (function(), client.get(function.key())) == (1, b"1")
+
+
+def test_caller_stops_waiting_for_a_lease_that_does_not_end(client: redis.Redis) -> None:
+    function = cached(client, ttl=60, lease=0.1, name="f")(lambda: 1)
+    client.execute_command("HYPERCACHE.FETCH", function.key(), 60_000)
+    assert (function(), client.exists(function.key())) == (1, 0)
+
+
+def test_outage_is_logged_once_but_a_wrong_password_is_raised(node: NodeProcess, caplog: pytest.LogCaptureFixture) -> None:
+    with socket.socket() as reserved:
+        reserved.bind(("127.0.0.1", 0))
+        down = redis.Redis("127.0.0.1", reserved.getsockname()[1], retry=Retry(NoBackoff(), 0))
+        function = cached(down, ttl=60, name="f")(lambda: 1)
+        assert (function(), function(), len(caplog.records)) == (1, 1, 1)
+        for call in (function.invalidate, cached(down, ttl=60, name="f", fail_open=False)(lambda: 1)):
+            with pytest.raises(redis.ConnectionError):
+                call()
+    stranger = redis.Redis(port=node.resp_port, username="nobody", password="wrong", retry=Retry(NoBackoff(), 0))
+    with stranger, pytest.raises(redis.AuthenticationError):
+        cached(stranger, ttl=60, name="f")(lambda: 1)()

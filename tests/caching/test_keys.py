@@ -1,0 +1,127 @@
+"""The decorator `cached` without a server: keys, arguments and introspection."""
+
+from __future__ import annotations
+
+import dataclasses
+import enum
+import inspect
+import os
+import pickle
+import subprocess
+import sys
+import typing
+from datetime import UTC, date, datetime, timedelta
+from decimal import Decimal
+from pathlib import PurePosixPath
+from typing import Any
+from uuid import UUID
+
+import pytest
+import redis.asyncio
+
+from hypercache import cached, invalidate_tags
+from hypercache.caching.fill import invalidation
+
+
+@cached(ttl=1)
+def lookup(value: Any, page: int = 1, **filters: Any) -> str:
+    """Look it up."""
+    return "found"
+
+
+@dataclasses.dataclass
+class Shop:
+    name: str
+
+    @cached(ttl=1)
+    async def price(self, item: int = 0) -> int:
+        return item
+
+
+class Color(enum.IntEnum):
+    RED = 1
+
+
+class Row:
+    def __cache_key__(self) -> int:
+        return 1
+
+
+def test_key_does_not_depend_on_how_arguments_are_passed() -> None:
+    assert lookup.key(1) == lookup.key(1, 1) == lookup.key(page=1, value=1) != lookup.key(1, 2)
+    assert lookup.key({"a": 1, "b": 2}, x=1, y=2) == lookup.key({"b": 2, "a": 1}, y=2, x=1)
+    assert lookup.key(1).startswith(f"{__name__}.lookup:")
+
+
+def test_different_values_have_different_keys() -> None:
+    values = [
+        *(None, "None", 1, 1.0, True, "1", b"1", Decimal(1), Color.RED, Row(), Row, UUID(int=1), PurePosixPath("1")),
+        *((1,), [1], {1}, {1: 1}, (1, 2), ((1,), 2), ("1,2",), ("1", "2"), ("1','2",), Shop("a"), Shop("b"), "\udc80"),
+        *(date(2020, 1, 1), datetime(2020, 1, 1), datetime(2020, 1, 1, tzinfo=UTC), timedelta(1)),
+    ]
+    assert len({lookup.key(value) for value in values}) == len(values)
+
+
+def test_keys_are_equal_in_another_process_which_imports_no_reactor() -> None:
+    program = (
+        "import sys, hypercache, hypercache.caching.django\n"
+        "print(hypercache.cached(ttl=1, name='f')(lambda value: 0).key({'a', 'b', 'c', 'd', 'e'}))\n"
+        "assert 'twisted' not in sys.modules\n"
+    )
+    environment = {**os.environ, "PYTHONHASHSEED": "1"}
+    output = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True, env=environment).stdout
+    assert output.strip() == cached(ttl=1, name="f")(lambda value: 0).key(set("edcba"))
+
+
+def test_object_without_a_stable_identity_needs_key_or_ignore() -> None:
+    def query(session: object, number: int = 1) -> None: ...
+
+    with pytest.raises(TypeError, match="cannot derive a cache key from a object; use key= or ignore="):
+        cached(ttl=1)(query).key(object())
+    for function in (cached(ttl=1, ignore="session")(query), cached(ttl=1, key=lambda session, number: number)(query)):
+        assert function.key(object()) == function.key(object(), 1) != function.key(object(), 2)
+
+
+def test_methods_bind_their_instance() -> None:
+    assert Shop("a").price.key(1) == Shop.price.key(Shop("a"), 1) != Shop("b").price.key(1)
+    assert list(inspect.signature(Shop("a").price).parameters) == ["item"]
+
+
+def test_wrapper_looks_like_the_function() -> None:
+    assert (lookup.__name__, lookup.__doc__, lookup.__module__) == ("lookup", "Look it up.", __name__)
+    assert typing.get_type_hints(lookup) == {"value": Any, "page": int, "filters": Any, "return": str}
+    assert [inspect.iscoroutinefunction(each) for each in (lookup, Shop.price, Shop("a").price)] == [False, True, True]
+    assert pickle.loads(pickle.dumps(lookup)) is lookup
+    assert pickle.loads(pickle.dumps(Shop("a").price)).key() == Shop("a").price.key()
+
+
+@pytest.mark.parametrize(
+    ("arguments", "message"),
+    [
+        ({"ttl": 0}, "ttl must be a positive number of seconds, not 0"),
+        ({"ttl": float("nan")}, "ttl must be a positive"),
+        ({"ttl": 1, "stale": timedelta(seconds=-1)}, "stale must be a non-negative"),
+        ({"ttl": None, "stale": 1}, "stale requires a ttl"),
+        ({"ttl": 1, "lease": 61}, "lease must be at most 60 seconds"),
+        ({"ttl": 1, "tags": ["user:{user.id}"]}, "has no parameter 'user'"),
+        ({"ttl": 1, "ignore": ["self"]}, "has no parameter 'self'"),
+    ],
+)
+def test_invalid_arguments_are_refused_at_decoration(arguments: dict[str, Any], message: str) -> None:
+    with pytest.raises(ValueError, match=message):
+        cached(**arguments)(lookup.__wrapped__)
+
+
+def test_misuse_is_refused() -> None:
+    with pytest.raises(TypeError, match="is a generator"):
+        cached(ttl=1, name="f")(lambda: (yield))
+    with pytest.raises(ValueError, match="pass name="):
+        cached(ttl=1)(lambda: 0)
+    with pytest.raises(TypeError, match="needs a synchronous client"):
+        cached(redis.asyncio.Redis(), ttl=1, name="f")(lambda: 0)()
+    with pytest.raises(ValueError, match="at least one tag"):
+        invalidate_tags()
+
+
+def test_tag_named_stale_is_not_sent_as_the_option() -> None:
+    assert invalidation(["a", "stale", "5"], 0)[2:] == ("a", "5", "stale")

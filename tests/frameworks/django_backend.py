@@ -1,0 +1,74 @@
+"""The Django backend `hypercache.caching.django.HyperCache`, in the frameworks' environment: ``django_backend.py URL``."""
+
+import asyncio
+import sys
+import time
+from concurrent.futures import ThreadPoolExecutor
+
+import redis
+from django.conf import settings
+from django.core.cache import cache, caches
+
+URL = sys.argv[1]
+CLIENT = redis.Redis.from_url(URL)
+BACKEND = {"BACKEND": "hypercache.caching.django.HyperCache", "LOCATION": URL, "OPTIONS": {"lease": 20, "socket_timeout": 20}}
+BUILT_IN = {"BACKEND": "django.core.cache.backends.redis.RedisCache", "LOCATION": URL}
+
+
+def has_waiter() -> bool:
+    return bool(CLIENT.info("clients")["blocked_clients"])
+
+
+def behaves_like_the_built_in_backend() -> None:
+    assert [cache.get_or_set("n", 41), cache.get_or_set("n", 0), cache.incr("n"), caches["built_in"].get("n")] == [41, 41, 42, 42]
+    assert [cache.get_or_set("none", lambda: None), cache.get_or_set("none", 1)] == [None, None]
+    assert [cache.get_or_set("n", "other", version=2), cache.get("n", version=2)] == ["other", "other"]
+    assert [cache.get_or_set("zero", 1, timeout=0), cache.has_key("zero")] == [1, False]
+    cache.get_or_set("forever", 1, timeout=None)
+    assert (CLIENT.ttl(":1:forever"), 280 < CLIENT.ttl(":1:none") <= 300) == (-1, True)
+    assert cache.get_or_set("raced", lambda: cache.set("raced", "set") or "computed") == "set"
+    assert [cache.get_or_set("deleted", lambda: cache.delete("deleted") or "outdated"), cache.get("deleted")] == ["outdated", None]
+
+
+def threads_compute_once() -> None:
+    calls = []
+
+    def render() -> str:
+        calls.append(1)
+        while not has_waiter():
+            time.sleep(0.01)
+        return "page"
+
+    with ThreadPoolExecutor(8) as pool:
+        assert list(pool.map(lambda _: cache.get_or_set("page", render), range(8))) == ["page"] * 8
+    assert len(calls) == 1
+
+
+def tags_belong_to_the_key_prefix() -> None:
+    for each in (cache, caches["other"]):
+        each.get_or_set("article", "old", stale=60, tags=["articles"])
+    assert (cache.invalidate_tags("articles", stale=60), caches["other"].get_or_set("article", "new", stale=60)) == (1, "old")
+    assert cache.get_or_set("article", lambda: cache.get_or_set("article", "", stale=60) + " and new", stale=60) == "old and new"
+
+
+async def tasks_compute_once() -> None:
+    calls = []
+
+    async def render() -> str:
+        calls.append(1)
+        while not has_waiter():
+            await asyncio.sleep(0.01)
+        return "page"
+
+    assert await asyncio.gather(*[cache.aget_or_set("async", render, tags="t") for _ in range(50)]) == ["page"] * 50
+    assert (len(calls), await cache.ainvalidate_tags("t"), await cache.aget_or_set("async", "new", 0)) == (1, 1, "new")
+
+
+if __name__ == "__main__":
+    settings.configure(CACHES={"default": BACKEND, "other": {**BACKEND, "KEY_PREFIX": "other"}, "built_in": BUILT_IN})
+    cache.clear()
+    behaves_like_the_built_in_backend()
+    threads_compute_once()
+    tags_belong_to_the_key_prefix()
+    asyncio.run(tasks_compute_once())
+    assert "twisted" not in sys.modules
