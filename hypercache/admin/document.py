@@ -18,6 +18,7 @@ _TITLES: Final = {
     "Links": {"links": Section((metrics.STATES, metrics.UNFINISHED, *metrics.LINKS.metrics))},
     "Clients": {"clients": metrics.CLIENTS, "commands": metrics.COMMANDS},
     "Stores": {"stores": metrics.STORES},
+    "Fill leases": {"fill_leases": metrics.FILL_LEASES},
     "Replication": {"replication": metrics.REPLICATION},
     "Raft, and stores of level quorum": {"raft": metrics.RAFT, "quorum": metrics.QUORUM},
     "Storage nodes": {"storage": metrics.STORAGE},

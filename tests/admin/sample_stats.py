@@ -81,6 +81,12 @@ FIGURES: dict[str, Any] = {
         "writes": 58,
         "disk_full": 0,
     },
+    "fill_leases": {
+        f"fill_leases_{name}": number
+        for number, name in enumerate(
+            ("active", "granted", "filled", "rejected", "released", "timed_out", "refused", "stale_hits"), 901
+        )
+    },
     "quorum": {
         "quorum_slots": 71,
         "quorum_serving": 72,

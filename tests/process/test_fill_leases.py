@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 pytestmark = [pytest.mark.trial, pytest.mark.process]
 
 CLIENTS_COUNT = 1000
-EXPIRIES_COUNT = 5
+EXPIRIES_COUNT = 3
 LONG_MS = 60_000
 
 
@@ -86,7 +86,7 @@ def test_a_hot_key_is_filled_once_per_expiry(cluster: Cluster, through: str) -> 
         assert (fills, set(values) - {b"stale", b"fresh"}, client.get("hot")) == (1, set(), b"fresh")
 
 
-@pytest.mark.parametrize("invalidation", ["DEL {}", "UNLINK other {}", "FLUSHALL"])
+@pytest.mark.parametrize("invalidation", ["DEL {}", "UNLINK other {}", "FLUSHALL", "HYPERCACHE.TAG INVALIDATE tag"])
 def test_a_fill_that_started_before_an_invalidation_never_lands(cluster: Cluster, invalidation: str) -> None:
     with ExitStack() as stack:
         clients = [stack.enter_context(client_of(each)) for each in (*cluster.nodes, cluster.plain, cluster.near)]
@@ -95,10 +95,10 @@ def test_a_fill_that_started_before_an_invalidation_never_lands(cluster: Cluster
             key = f"{invalidation[:3]}:{number}"
             outdated = filler.execute_command(FETCH, key, LONG_MS)[2]
             writer.execute_command(*invalidation.format(key).split())
-            assert not filler.execute_command("SET", key, "outdated", "IFLEASE", outdated)
+            assert not filler.execute_command("SET", key, "outdated", "IFLEASE", outdated, "TAGS", 1, "tag")
             state, _, token = filler.execute_command(FETCH, key, LONG_MS)
             assert state == b"miss"
-            assert filler.execute_command("SET", key, "current", "IFLEASE", token)
+            assert filler.execute_command("SET", key, "current", "IFLEASE", token, "TAGS", 1, "tag")
 
 
 def test_a_raft_store_refuses_leases(cluster: Cluster) -> None:

@@ -183,7 +183,7 @@ WRITES = [
     [
         *((state, write) for state in (b"miss", b"stale") for write in WRITES),
         *((b"miss", write) for write in ("INCR k", "HSET k f v", "RPUSH k v; LPOP k", "XADD k * f v")),
-        *((b"stale", write) for write in ("PERSIST k", "GETEX k PX 500", "RENAME k other", "MOVE k 1")),
+        *((b"stale", write) for write in ("PERSIST k", "GETEX k PX 500", "RENAME k other", "MOVE k 1", "HYPERCACHE.TAG ADD k t")),
     ],
 )
 def test_every_write_ends_the_lease(net: Net, client: Client, state: bytes, write: str) -> None:
