@@ -97,6 +97,7 @@ A node says that it is one of a cluster, and is to be tried as any other client 
 """
 
 TAGS: Final = "-slow -ipv6 -needs:repl"
+TEST_SECONDS: Final = 600
 UNIT_SECONDS: Final = 1200
 JOIN_SECONDS: Final = 120
 OPENED: Final = ("acl", "acl-v2", "auth", "info", "limits", "pubsubshard")
@@ -259,9 +260,10 @@ def run_tcl(suite: Suite, wanted: Sequence[str], known: Collection[str], start: 
     for unit in wanted or units_of(suite, source):
         with start("always" if unit in ALWAYS_SYNCED else "everysec") as port:
             command = ["./runtest", "--host", "127.0.0.1", "--port", str(port), "--baseport", str(free_port()), "--durable"]
+            command += ["--tags", TAGS, "--timeout", str(TEST_SECONDS)]
             written = WORK / f"{suite.package}-{unit.replace('/', '-')}.txt"
             with written.open("w") as output:
-                limited = ["timeout", "--foreground", str(UNIT_SECONDS), *command, "--tags", TAGS, *skipped, "--single", unit]
+                limited = ["timeout", "--foreground", str(UNIT_SECONDS), *command, *skipped, "--single", unit]
                 ended = subprocess.run(limited, cwd=source, stdout=output, stderr=output, check=False)
         lines = COLOURS.sub("", written.read_text(errors="replace")).splitlines()
         passed = sum(line.startswith("[ok]") for line in lines)

@@ -44,6 +44,7 @@ FEATURES: Final[Mapping[str, Feature]] = {
     "FIELD_OPTIONS": Feature("repeated options and options after FIELDS", Capability.FIELD_OPTIONS, _DATA_ROLES),
     "RECENT_DUMPS": Feature("dumps of Redis 8.6 or Valkey 9 and later", Capability.FIELD_OPTIONS, _DATA_ROLES),
     "NEWER_COMMANDS": Feature("newer commands and options of Redis and Valkey", Capability.NEWER_COMMANDS, (NodeType.CACHE,)),
+    "STREAM_REFERENCES": Feature("XDELEX, XACKDEL and their trimming options", Capability.STREAM_REFERENCES, _DATA_ROLES),
     "TAGS": Feature("tags", Capability.TAGS, _DATA_ROLES),
     "FUNCTIONS": Feature("function libraries", Capability.TYPES, (NodeType.CACHE,)),
     "RAFT_COMMANDS": Feature("newer commands in raft stores", Capability.TYPES, (NodeType.CACHE,)),

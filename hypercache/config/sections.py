@@ -128,6 +128,8 @@ class EncodingSettings(_Section, frozen=True):
     zset_max_listpack_entries: Annotated[int, Spec(max=_INT_MAX)] = 128
     zset_max_listpack_value: Annotated[int, Spec(unit="bytes", max=_INT_MAX)] = 64
     set_max_intset_entries: Annotated[int, Spec(max=_INT_MAX)] = 512
+    set_max_listpack_entries: Annotated[int, Spec(max=_INT_MAX)] = 128
+    set_max_listpack_value: Annotated[int, Spec(unit="bytes", max=_INT_MAX)] = 64
     list_max_listpack_size: Annotated[int, Spec(min=-5, max=_INT_MAX)] = -2
     stream_node_max_entries: Annotated[int, Spec(max=_INT_MAX)] = 100
     stream_node_max_bytes: Annotated[int, Spec(unit="bytes", max=_INT_MAX)] = 4096

@@ -170,7 +170,7 @@ class ProxyRouter(Router):
                     to_primaries.setdefault(primaries[0], []).append(piece)
                 elif entry.runs_script and not key_positions(entry, request):
                     self._anywhere.send(session, [piece])
-                elif may_split(entry):
+                elif may_split(entry, request):
                     self._spread(session, piece, primaries, [], to_primaries)
                 else:
                     piece.refuse(cross_slot_error(session))

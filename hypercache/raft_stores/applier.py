@@ -39,6 +39,7 @@ class _Server:
     redis_version = ServerContext.redis_version
     router = auto_sharding = None
     steps = None
+    uses_legacy_rules = False
     unsupported: Final[Mapping[str, str]] = {}  # the proposer of an entry has checked its features
 
     def __init__(self, table: CommandTable, value_max_bytes: int, report_failure: Callable[[str, Exception], None]) -> None:
@@ -117,8 +118,9 @@ class Applier:
         self._session: Any = _Session(self._server)
         self._answer_bytes = 0
 
-    def begin(self, seed: int) -> None:
+    def begin(self, seed: int, *, uses_legacy_rules: bool = False) -> None:
         """Start an entry with the leader's 64-bit random seed."""
+        self._server.uses_legacy_rules = uses_legacy_rules
         self._server.draw(seed)
         self._answer_bytes = 0
 

@@ -19,6 +19,13 @@ from hypercache.resp.replies import OK
 Unit = tuple[int, int, list[list[bytes]]]
 """The store's number (the index of the entry that created it), the RESP version of the replies, and the commands."""
 
+CURRENT_RULES: Final[Unit] = (0, 2, [])
+"""The first unit of a batch that was proposed when all members had this release. No store has the number 0.
+
+A batch without it must have exactly the effect that it has in release c86b21b, because members compare digests of their values.
+The rules differ in when stream commands create a consumer, and in how they count a group's read entries.
+"""
+
 _ARRAY: Final = struct.Struct(">BI")
 _ARRAY_32: Final = 0xDD
 _encode: Final = msgspec.msgpack.Encoder().encode

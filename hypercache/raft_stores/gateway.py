@@ -18,7 +18,7 @@ from hypercache.limits import (
     RAFT_GATHER_BYTES,
     RAFT_GATHER_SECONDS,
 )
-from hypercache.raft_stores.batches import batch_entry, decode_answer, encode_unit
+from hypercache.raft_stores.batches import CURRENT_RULES, batch_entry, decode_answer, encode_unit
 from hypercache.raft_stores.evictions import eviction
 from hypercache.raft_stores.read_sets import log_mark
 
@@ -43,6 +43,9 @@ _Writer = tuple[int, "Callable[[Sequence[bytes] | str], None]"]
 
 _NOBODY: Final[_Writer] = (1, lambda replies: None)
 """The placeholder writer of an eviction unit."""
+
+_CURRENT_RULES: Final = encode_unit(*CURRENT_RULES)
+_RULES_WRITER: Final[_Writer] = (0, lambda replies: None)
 
 _FIRST_WRITES: Final = frozenset(
     (
@@ -163,8 +166,11 @@ class Gateway:
             self._held.cancel()
             self._held = None
         evicted = self._evictions(counts)
-        result = self._log.propose(batch_entry([*evicted.values(), *units]))
-        result.addBoth(self._returned, runs, evicted, [_NOBODY] * len(evicted) + writers)
+        units, writers = [*evicted.values(), *units], [_NOBODY] * len(evicted) + writers
+        if "NEWER_COMMANDS" not in self.unsupported():
+            units.insert(0, _CURRENT_RULES)
+            writers.insert(0, _RULES_WRITER)
+        self._log.propose(batch_entry(units)).addBoth(self._returned, runs, evicted, writers)
 
     def _evictions(self, counts: Mapping[int, int]) -> dict[int, bytes]:
         """Return, by store, the eviction unit to apply before this many commands."""

@@ -19,7 +19,7 @@ from hypercache.cluster_state.state import Level, StoreDefinition
 from hypercache.errors import ConfigurationError, MalformedMessageError
 from hypercache.limits import RAFT_SNAPSHOT_PIECE_BYTES
 from hypercache.raft_stores.applier import Applier
-from hypercache.raft_stores.batches import decode_batch, encode_answer
+from hypercache.raft_stores.batches import CURRENT_RULES, decode_batch, encode_answer
 from hypercache.raft_stores.snapshot_chunks import END, frame, frames
 from hypercache.resp.execution.refusing_log import RefusingLog as RefusingLog
 from hypercache.resp.replies import error
@@ -153,7 +153,7 @@ class RaftStores:
             _log.error("{fault}", fault=exc)
             return b""
         applier = self._applier
-        applier.begin(seed)
+        applier.begin(seed, uses_legacy_rules=not units or units[0] != CURRENT_RULES)
         replies = []
         for number, resp, requests in units:
             store = self._by_number.get(number)

@@ -43,6 +43,7 @@ _COMMAND_MODULES: Final = (
     "commands.streams.entries",
     "commands.streams.reads",
     "commands.streams.groups",
+    "commands.streams.deletion",
     "commands.streams.info",
     "commands.types.bitmaps",
     "commands.types.bitfield",

@@ -70,6 +70,7 @@ class ServerContext:
     """The node's state as seen by commands, available as `Session.server`."""
 
     redis_version = REDIS_VERSION
+    uses_legacy_rules = False  # true only for some Raft log entries (`hypercache.raft_stores.batches.CURRENT_RULES`)
     table: CommandTable  # the node's commands; set once the table is built
     parameters: Parameters  # the settings for CONFIG GET and SET; set during wiring
 

@@ -73,15 +73,21 @@ def has_complete_key_groups(entry: Command, count: int) -> bool:
     return not first or ((count + last if last < 0 else last) - first + 1) % step == 0
 
 
-def may_split(entry: Command) -> bool:
-    """Return True if a command may be split across nodes."""
-    return entry.joiner is not None
+def may_split(entry: Command, request: Sequence[bytes]) -> bool:
+    """Return True if a request may be split across nodes."""
+    return entry.joiner is not None and not (entry.is_indivisible is not None and entry.is_indivisible(request))
 
 
 def split(entry: Command, request: list[bytes], primaries: Sequence[int]) -> dict[int, Part]:
-    """Split a command by the primary of each key's slot. Node 0 stands for slots without a primary."""
+    """Split a command by the primary of each key's slot. Node 0 stands for slots without a primary.
+
+    In a command without fixed key positions, the argument before the first key must be the number of keys.
+    """
     first, _, width = entry.keys
     keys = key_positions(entry, request)
+    has_numkeys = not first and len(keys) > 1
+    if has_numkeys:
+        first, width = keys[0], keys[1] - keys[0]
     rest = request[keys[-1] + width :] if keys else []
     parts: dict[int, Part] = {}
     for key_index, i in enumerate(keys):
@@ -91,9 +97,10 @@ def split(entry: Command, request: list[bytes], primaries: Sequence[int]) -> dic
             part = parts[node] = Part(request[:first], [])
         part.request.extend(request[i : i + width])
         part.places.append(key_index)
-    if rest:
-        for part in parts.values():
-            part.request.extend(rest)
+    for part in parts.values():
+        part.request.extend(rest)
+        if has_numkeys:
+            part.request[first - 1] = b"%d" % len(part.places)
     return parts
 
 

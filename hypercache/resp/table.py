@@ -56,7 +56,7 @@ class Blocks(msgspec.Struct, frozen=True):
         kind: the value type that the command waits for.
         seconds: returns a request's timeout: 0 for forever, None if the request does not block or is invalid.
         shared: whether new data serves all waiters instead of only the first.
-        gone: the error text if an awaited key is deleted or changes type; empty to keep waiting.
+        needs_key: whether the command is also retried when an awaited key is deleted or changes type, so that it can fail.
         settle: for requests that depend on the time of the call, such as ``XREAD … $``. Returns a query to run first, and a
             function that builds a time-independent request from its reply. Returns None if the request needs no such step.
         optional: whether requests without a timeout are ordinary commands, which are forwarded together with others.
@@ -66,7 +66,7 @@ class Blocks(msgspec.Struct, frozen=True):
     kind: str
     seconds: Callable[[Sequence[bytes]], float | None]
     shared: bool = False
-    gone: str = ""
+    needs_key: bool = False
     settle: Callable[[list[bytes]], tuple[list[bytes], Callable[[bytes], list[bytes]]] | None] | None = None
     optional: bool = False
     empty_replies: frozenset[bytes] = frozenset((NIL2, NIL3, null_array(2)))
@@ -123,6 +123,7 @@ class Command(msgspec.Struct):
         needs: the key state that must be loaded before the command runs.
         options: optional arguments that raise ``needs``, such as GET for SET.
         joiner: combines the replies of a split command, which allows keys in several slots. If None, all keys must share a slot.
+        is_indivisible: if only some requests of a command with a ``joiner`` may be split, returns True for the others.
         blocks: the blocking behaviour; None for a non-blocking command.
         answers_later: whether this data command may defer its reply through `Session.later`.
         runs_script: whether it runs a script. Such a command may take long and never enters a Raft log.
@@ -209,6 +210,7 @@ class Command(msgspec.Struct):
     may_span: bool = False
     sees_queues: bool = False
     complexity: str = ""
+    is_indivisible: Callable[[Sequence[bytes]], bool] | None = None
 
     def __post_init__(self) -> None:
         # A plug-in may pass malformed keys; the plug-in loader reports that.
@@ -233,7 +235,7 @@ class Command(msgspec.Struct):
         # Whether the function can be called without special handling, unless the command blocks.
         others = self.steps is not None or self.answers_later or self.runs_script or self.everywhere or self.cluster_wide
         self.only_runs = self.has_keys and not (self.touches_session or self.subcommands or others)
-        has_atomic_keys = self.has_keys and not (self.only_key or self.joiner or self.channels)
+        has_atomic_keys = self.has_keys and not (self.only_key or (self.joiner and not self.is_indivisible) or self.channels)
         reaches_further = self.runs_script or self.reaches is not None or (self.databases is not None and not self.touches_session)
         self.may_span = has_atomic_keys or reaches_further or self.name == "exec"
         if self.everywhere:
@@ -302,6 +304,7 @@ def command(
     between_nodes: bool = False,
     syntax: str = "",
     complexity: str = "",
+    is_indivisible: Callable[[Sequence[bytes]], bool] | None = None,
     tips: str = "",
     key_specs: str = "",
     direct: Literal["", "quiet", "reload"] = "",
@@ -343,6 +346,7 @@ def command(
             between_nodes=between_nodes,
             syntax=syntax,
             complexity=complexity,
+            is_indivisible=is_indivisible,
             tips=tips,
             key_specs=key_specs,
             direct=direct,

@@ -437,10 +437,10 @@ class Router:
                     remote.setdefault(node, []).append(task)
             elif not key_positions(entry, request) or (not redirects and self.owned(store) is None):
                 here.append(task)
-            elif session.forwarded and not may_split(entry) and store.level == ASYNC:
+            elif session.forwarded and not may_split(entry, request) and store.level == ASYNC:
                 # The sender already, or still, sees the store as unsharded. It retries until both nodes agree.
                 task.refuse(self._moved(0, primaries[0]))
-            elif redirects or not may_split(entry):
+            elif redirects or not may_split(entry, request):
                 task.refuse(cross_slot_error(session))
             else:
                 self._spread(session, task, primaries, here, remote)

@@ -34,8 +34,9 @@ from hypercache.store.operation_log import OperationLog
 from hypercache.store.replica import Record
 from hypercache.store.table import NEVER, STAMP_STEP, TICK_MS, new_table
 from hypercache.store.tombstones import Tombstones
-from hypercache.values import encoded, measured
+from hypercache.values import measured
 from hypercache.values.overlays import StringOverlay
+from hypercache.values.registry import encoded_for_digest
 from hypercache.values.tags import without_tags
 
 if TYPE_CHECKING:
@@ -509,7 +510,7 @@ class Store:
     def content_mark(self, key: bytes) -> bytes:
         """Return a digest of the key's value and deadline, empty if it is not live. It is the same on every member."""
         found = None if self._expires_now(key) else self.table.record(key)
-        return b"" if found is None else b"%d %d" % (found[1], xxh3_128_intdigest(encoded(found[0])))
+        return b"" if found is None else b"%d %d" % (found[1], xxh3_128_intdigest(encoded_for_digest(found[0])))
 
     def idle_seconds(self, key: bytes) -> int | None:
         """Return the seconds since the key was last accessed, or None if it is not live."""

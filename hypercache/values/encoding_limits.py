@@ -13,6 +13,8 @@ class Packing(msgspec.Struct):
     zset_max_listpack_entries: int = 128
     zset_max_listpack_value: int = 64
     set_max_intset_entries: int = 512
+    set_max_listpack_entries: int = 128
+    set_max_listpack_value: int = 64
     list_max_listpack_size: int = -2
     list_compress_depth: int = 0
     stream_node_max_entries: int = 100

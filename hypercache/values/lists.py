@@ -9,12 +9,14 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from hypercache.errors import MalformedMessageError
+from hypercache.values.encoding_limits import Packing
 from hypercache.values.members import bytes_cost, cost_of
 from hypercache.values.registry import ValueType, register
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
+_LISTPACK_BYTES: Final = 4096  # the limit if ``list-max-listpack-size`` is -1
 _EMPTY_BYTES: Final = 700
 _strings: Final = msgspec.msgpack.Decoder(list[bytes])
 
@@ -81,6 +83,14 @@ class List(deque[bytes]):
         return removed
 
 
+def _encoding(value: List, packing: Packing) -> str:
+    limit = packing.list_max_listpack_size
+    max_bytes = _LISTPACK_BYTES << (-limit - 1 if limit < 0 else 1)
+    # A listpack has a header of 7 bytes, and at least 2 more for each element.
+    small = len(value) <= (max_bytes // 2 if limit < 0 else max(1, limit))
+    return "listpack" if small and 7 + 2 * len(value) + sum(map(len, value)) <= max_bytes else "quicklist"
+
+
 def _decode(data: bytes) -> List:
     try:
         return List(_strings.decode(data))
@@ -97,7 +107,7 @@ LIST: Final = register(
         decode=_decode,
         copy=List,
         measure=lambda value: value.size,
-        encoding=lambda value, packing: "quicklist",
+        encoding=_encoding,
         compacts=lambda value: True,
     )
 )

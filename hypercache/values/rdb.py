@@ -402,7 +402,7 @@ def _stream(reader: Reader, version: int) -> Stream:
             consumer = _new(reader.string(), group.consumers)
             group.consumers[consumer] = Consumer(reader.milliseconds())
             if version > 2:
-                reader.milliseconds()
+                group.consumers[consumer].active_ms = reader.milliseconds()
             for _ in range(reader.length()):
                 entry = reader.id()
                 group.deliver(entry, consumer, pending.pop(entry))

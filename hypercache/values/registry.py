@@ -53,6 +53,8 @@ class ValueType(msgspec.Struct, frozen=True):
         compacts: returns whether a small value may be stored serialized and decoded on each access.
         encoding: returns the reply to OBJECT ENCODING, given Redis' encoding limits.
         parts: how parts of a value expire; None if they cannot.
+        encode_for_digest: serializes only the state that all releases have, if ``encode`` includes more. Raft logs contain
+            digests of values, so every release must compute the same ones.
     """
 
     name: str
@@ -65,6 +67,7 @@ class ValueType(msgspec.Struct, frozen=True):
     encoding: Callable[[Any, Packing], str]
     compacts: Callable[[Any], bool] = lambda value: False
     parts: Parts | None = None
+    encode_for_digest: Callable[[Any], bytes] | None = None
 
 
 _by_class: Final[dict[type, ValueType]] = {}
@@ -111,6 +114,14 @@ def encoded(value: Any) -> bytes:
         return value
     kind = type_of(value)
     return Encoded(bytes((kind.code,)) + kind.encode(value))
+
+
+def encoded_for_digest(value: Any) -> bytes:
+    """Like `encoded`, but the result is the same in every release and may be incomplete."""
+    kind = None if type(value) is bytes or type(value) is Encoded else type_of(value)
+    if kind is None or kind.encode_for_digest is None:
+        return encoded(value)
+    return Encoded(bytes((kind.code,)) + kind.encode_for_digest(value))
 
 
 def compacted(value: Any) -> bytes | None:

@@ -77,6 +77,13 @@ class Set(Members):
         return sorted(self, key=int) if self.is_intset(packing) else list(self)
 
 
+def _encoding(value: Set, packing: Packing) -> str:
+    if value.is_intset(packing):
+        return "intset"
+    small = len(value) <= packing.set_max_listpack_entries and all(len(each) <= packing.set_max_listpack_value for each in value)
+    return "listpack" if small else "hashtable"
+
+
 def _decode(data: bytes) -> Set:
     try:
         members = _strings.decode(data)
@@ -97,7 +104,7 @@ SET: Final = register(
         decode=_decode,
         copy=Set,
         measure=lambda value: value.size,
-        encoding=lambda value, packing: "intset" if value.is_intset(packing) else "hashtable",
+        encoding=_encoding,
         compacts=lambda value: value.has_canonical_encoding,
     )
 )

@@ -50,7 +50,7 @@ def _group_overlay(base: Group) -> Group:
         return copies.setdefault(id(pending), copy(pending))
 
     def consumer_overlay(consumer: Consumer) -> Consumer:
-        overlay: Any = Consumer(consumer.seen_ms)
+        overlay: Any = copy(consumer)
         overlay.pending = _DeliveriesOverlay(consumer.pending, pending_copy)
         return overlay  # type: ignore[no-any-return]
 

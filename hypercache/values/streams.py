@@ -6,6 +6,7 @@ As in Redis, entries are stored in nodes of limited size, and an approximate tri
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
+from itertools import islice
 from operator import itemgetter
 from typing import TYPE_CHECKING, Final, TypeVar
 
@@ -16,7 +17,7 @@ from hypercache.values.members import bytes_cost
 from hypercache.values.registry import ValueType, register
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
+    from collections.abc import Callable, Iterator, Sequence
 
     from hypercache.values.encoding_limits import Packing
 
@@ -32,6 +33,9 @@ ZERO: Final[Id] = (0, 0)
 LAST: Final[Id] = ((1 << 64) - 1, (1 << 64) - 1)
 UNKNOWN: Final = -1
 """A group's ``entries_read`` if it cannot be determined."""
+
+NEVER_ACTIVE: Final = -1
+"""A consumer's ``active_ms`` until it gets its first entry."""
 
 ENTRY_BYTES: Final = 200
 PENDING_BYTES: Final = 400
@@ -128,13 +132,20 @@ class Deliveries(dict[Id, Pending]):
 
 
 class Consumer:
-    """A consumer in a group."""
+    """A consumer in a group. Times are in Unix milliseconds."""
 
-    __slots__ = ("pending", "seen_ms")
+    __slots__ = ("active_ms", "pending", "polled_ms", "seen_ms")
 
     def __init__(self, seen_ms: int) -> None:
-        self.seen_ms = seen_ms  # last activity, in Unix milliseconds
+        self.seen_ms = seen_ms  # its creation, or its last read or claim that was a write
+        self.polled_ms = seen_ms  # its last read or claim that found nothing; this is replicated only with the whole value
+        self.active_ms = seen_ms  # when an entry last became pending for it, or `NEVER_ACTIVE`
         self.pending = Deliveries()  # its unacknowledged entries
+
+    @property
+    def attempt_ms(self) -> int:
+        """The time of its last read or claim, successful or not."""
+        return max(self.seen_ms, self.polled_ms)
 
 
 class PendingTotal:
@@ -163,6 +174,7 @@ class Group:
         consumer = self.consumers.get(name)
         if consumer is None:
             consumer = self.consumers[name] = Consumer(now_ms)
+            consumer.active_ms = NEVER_ACTIVE
         consumer.seen_ms = now_ms
         return consumer
 
@@ -315,6 +327,33 @@ class Stream:
         del self.nodes[:removed_nodes]
         return removed
 
+    def trim_entries(self, most: int | None, lowest: Id | None, may_remove: Callable[[Id], bool], limit: int) -> list[Id]:
+        """Like an exact `trim`, but skip the entries that ``may_remove`` rejects. Return the ids that were removed."""
+        removed: list[Id] = []
+        number = 0
+        while number < len(self.nodes):
+            ids = self.nodes[number].ids
+            is_excess = self._count - len(ids) >= most if most is not None else ids[-1] < (lowest or ZERO)
+            if limit and len(removed) + len(ids) > limit:
+                break
+            if most is not None:
+                chosen = list(islice(filter(may_remove, ids), max(0, self._count - most)))
+            else:
+                chosen = list(filter(may_remove, ids[: bisect_left(ids, lowest or ZERO)]))
+            removed += chosen
+            if len(chosen) == len(ids):
+                self._remove(self._writable(number), 0, len(ids))
+                del self.nodes[number]
+            else:
+                if chosen:
+                    node = self._writable(number)
+                    for entry in chosen:
+                        self._remove(node, bisect_left(node.ids, entry), 1)
+                number += 1
+            if not is_excess:
+                break
+        return removed
+
     def _writable(self, number: int) -> Node:
         """Return a node in order to change it."""
         return self.nodes[number]
@@ -358,6 +397,14 @@ class Stream:
             self.pending_total.count -= len(group.pending)
         return group is not None
 
+    def is_referenced(self, entry: Id) -> bool:
+        """Return whether some group has yet to read or acknowledge an entry."""
+        return any(entry > group.last_id or entry in group.pending for group in self.groups.values())
+
+    def drop_references(self, entry: Id) -> bool:
+        """Remove an entry from the pending lists of all groups. Return whether it was in any."""
+        return sum(group.settle(entry) for group in self.groups.values()) > 0
+
     def has_gap_from(self, entry: Id) -> bool:
         """Return whether an entry at or after an id may have been deleted by XDEL."""
         return bool(self._count) and self.deleted_id != ZERO and self.first_id <= self.deleted_id >= entry
@@ -368,7 +415,7 @@ class Stream:
             return 0
         if entry == self.last_id or (not self._count and entry <= self.last_id):
             return self.added
-        if entry > self.last_id:
+        if entry > self.last_id or ZERO != entry < self.deleted_id:
             return UNKNOWN
         if self.deleted_id == ZERO or self.deleted_id < self.first_id:
             if entry < self.first_id:
@@ -379,8 +426,8 @@ class Stream:
 
     def lag(self, group: Group) -> int | None:
         """Return the number of entries that a group has yet to read, or None if that is unknown."""
-        if not self.added:
-            return 0
+        if not self._count or max(group.last_id, self.deleted_id) < self.first_id:
+            return self._count
         read = group.entries_read
         if read == UNKNOWN or self.has_gap_from(group.last_id):
             read = self.place_of(group.last_id)
@@ -403,10 +450,28 @@ class _Stream(msgspec.Struct, array_like=True):
     groups: list[_Group]
 
 
-_decoder: Final = msgspec.msgpack.Decoder(_Stream)
+class _TimedStream(_Stream):
+    """Adds the last attempt and activity of each consumer, in the order of ``groups``. Release c86b21b ignores the field."""
+
+    times: list[tuple[int, int]] | None = None
+
+
+_decoder: Final = msgspec.msgpack.Decoder(_TimedStream)
 
 
 def _encode(value: Stream) -> bytes:
+    consumers = [each for _, group in by_name(value.groups) for _, each in by_name(group.consumers)]
+    if all(each.attempt_ms == each.active_ms == each.seen_ms for each in consumers):
+        return _encode_without_times(value)
+    times = [(each.attempt_ms, each.active_ms) for each in consumers]
+    return msgspec.msgpack.encode([*msgspec.structs.astuple(_untimed(value)), times])
+
+
+def _encode_without_times(value: Stream) -> bytes:
+    return msgspec.msgpack.encode(_untimed(value))
+
+
+def _untimed(value: Stream) -> _Stream:
     groups = [
         _Group(
             name,
@@ -417,7 +482,7 @@ def _encode(value: Stream) -> bytes:
         )
         for name, group in by_name(value.groups)
     ]
-    return msgspec.msgpack.encode(_Stream(value.last_id, value.deleted_id, value.added, value.nodes, groups))
+    return _Stream(value.last_id, value.deleted_id, value.added, value.nodes, groups)
 
 
 def _decode(data: bytes) -> Stream:
@@ -432,6 +497,10 @@ def _decode(data: bytes) -> Stream:
                 group.consumers[name] = Consumer(seen_ms)
             for entry, pending in each.pending:
                 group.deliver(entry, pending.consumer, pending)
+        if found.times is not None:
+            consumers = [consumer for group in stream.groups.values() for consumer in group.consumers.values()]
+            for consumer, times in zip(consumers, found.times, strict=True):
+                consumer.polled_ms, consumer.active_ms = times
     except (msgspec.MsgspecError, KeyError, ValueError) as error:
         raise MalformedMessageError(f"an encoded stream is damaged: {error}") from None
     return stream
@@ -458,5 +527,6 @@ STREAM: Final = register(
         copy=lambda value: _decode(_encode(value)),
         measure=lambda value: value.size,
         encoding=lambda value, packing: "stream",
+        encode_for_digest=_encode_without_times,
     )
 )

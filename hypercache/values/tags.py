@@ -18,11 +18,11 @@ import msgspec
 
 from hypercache.errors import MalformedMessageError
 from hypercache.limits import KEY_TAGS_MAX_COUNT, TAG_MAX_BYTES
-from hypercache.values.registry import Encoded, ValueType, decoded, encoded, measured, register, type_of
+from hypercache.values.registry import Encoded, ValueType, decoded, encoded, encoded_for_digest, measured, register, type_of
 from hypercache.values.strings import STRING
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Callable, Iterable
 
 _CODE: Final = 7
 _SIZE_BYTES: Final = 2
@@ -90,8 +90,8 @@ def _split(data: bytes, offset: int) -> tuple[bytes, bytes]:
     return data[end + 1 :] if data[end] == STRING.code else Encoded(memoryview(data)[end:]), tag_list
 
 
-def _encode(tagged: Tagged) -> bytes:
-    value = encoded(tagged.value)
+def _encode(tagged: Tagged, encode: Callable[[Any], bytes] = encoded) -> bytes:
+    value = encode(tagged.value)
     code = bytes((STRING.code,)) if type(value) is bytes else b""
     return b"".join((len(tagged.tags).to_bytes(_SIZE_BYTES), tagged.tags, code, value))
 
@@ -111,5 +111,6 @@ TAGGED: Final = register(
         copy=lambda tagged: Tagged(type_of(tagged.value).copy(tagged.value), tagged.tags),
         measure=lambda tagged: len(tagged.tags) + (len(tagged.value) if type(tagged.value) is bytes else measured(tagged.value)),
         encoding=lambda tagged, packing: type_of(tagged.value).encoding(tagged.value, packing),
+        encode_for_digest=lambda tagged: _encode(tagged, encoded_for_digest),
     )
 )

@@ -101,7 +101,9 @@ class Capability(IntFlag):
     FIELD_OPTIONS = DRAINING
     """Accepts the options of HEXPIRE, HGETEX and HSETEX in any order."""
     NEWER_COMMANDS = DRAINING
-    """Runs conditional SET, DELEX, MSETEX, XDELEX and the other small data commands of Redis 8 and Valkey 9."""
+    """Runs conditional SET, DELEX, MSETEX and the other small data commands of Redis 8 and Valkey 9."""
+    STREAM_REFERENCES = DRAINING
+    """Replays XDELEX, XACKDEL, and trims with KEEPREF, DELREF or ACKED."""
     FILL_LEASES = DRAINING
     """Runs HYPERCACHE.FETCH and HYPERCACHE.RELEASE."""
     TAGS = DRAINING

@@ -39,7 +39,10 @@ def in_mixed_cluster(client: EngineClient) -> EngineClient:
         (Member(2, "", capabilities=CAPABILITIES), set()),
         (old(), set(FEATURES)),
         (old(state=MemberState.DOWN), set(FEATURES)),
-        (old(NodeKind.STORAGE), {"TYPES", "FIELDS", "FIELD_OPTIONS", "RECENT_DUMPS", "TAGS", "DATABASE_RULES", "USERS"}),
+        (
+            old(NodeKind.STORAGE),
+            {"TYPES", "FIELDS", "FIELD_OPTIONS", "RECENT_DUMPS", "STREAM_REFERENCES", "TAGS", "DATABASE_RULES", "USERS"},
+        ),
         (old(NodeKind.PROXY), {"DATABASE_MAP", "UNSHARDED", "DATABASE_RULES", "USERS"}),
         (Member(2, "", extended=False), set()),
         (Member(1, "", capabilities=FIRST_RELEASE), set()),

@@ -6,7 +6,8 @@ A server is found through its environment variable, or on the PATH. Without it t
 from __future__ import annotations
 
 import random
-from contextlib import closing
+import re
+from contextlib import ExitStack, closing
 from typing import TYPE_CHECKING, Final
 
 import pytest
@@ -16,6 +17,7 @@ from tests.conftest import NEWER_SERVERS, newer_server, redis_server
 from tests.resp.data_commands import expanded, words
 from tests.resp.exchange import SocketClient
 from tests.resp.families import LATER
+from tests.resp.families.newer import NEWER_STREAMS, NEWER_STRINGS
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -41,6 +43,16 @@ OTHERS: Final = [
     )
     for each in template.split("|")
     for line in expanded(each)
+]
+VALKEY_ONLY: Final = [
+    words(line)
+    for template in (
+        "delifeq <K L S> <v x>",
+        "set S v",
+        "zscan Z 0 noscores",
+        "hsetex K <nx xx> <fnx fxx keepttl> fields 1 <a d> 1",
+    )
+    for line in expanded(template)
 ]
 NOISE: Final = "nx xx gt lt fnx fxx keepttl persist ex pxat fields 0 -1 x 9223372036854775807 2147483648"
 STATES: Final = [
@@ -89,16 +101,83 @@ def any_command(rng: random.Random, *, malformed: bool) -> list[bytes]:
             del command[at - 1 : at + rng.randrange(3)]
             command[1:2] = ["K"]
         else:
-            command.insert(at, rng.choice(NOISE.split()))
+            # HSETEX accepts Valkey's NX and XX, which Redis refuses.
+            command.insert(at, rng.choice(NOISE.split()[2 if command[0] == "hsetex" else 0 :]))
     return [word.encode() for word in command]
 
 
-def test_the_sequences_have_every_newer_command() -> None:
+def stream_command(rng: random.Random, top: int) -> str:
+    """Return a command that reads, acknowledges or removes entries of a stream whose IDs are at most ``top``."""
+    group, policy = rng.choice("gh"), rng.choice(("", "keepref", "delref", "acked", "acked"))
+    ids = " ".join(str(rng.randint(1, top)) for _ in range(3))
+    # An approximate MINID may remove one more node than in Redis, which also counts the node's deleted entries.
+    size = rng.randint(0, top)
+    trim = rng.choice((f"minid {size}", f"maxlen {size}", f"maxlen ~ {size}", f"maxlen ~ {size} limit {rng.randrange(9)}"))
+    return rng.choice(
+        (
+            f"xreadgroup group {group} {rng.choice('ab')} count {rng.randint(1, 9)} {rng.choice(('', 'noack'))} streams K >",
+            f"xreadgroup group {group} c count 9 streams K {rng.choice('>0')}",
+            f"xack K {group} {ids}",
+            f"xackdel K {group} {policy} ids 3 {ids}",
+            f"xdelex K {policy} ids 3 {ids}",
+            f"xtrim K {trim} {policy}",
+            f"xadd K {policy} {trim} {top} f v",
+            f"xautoclaim K {group} d 0 0 count 2",
+            "xread streams K +",
+        )
+    )
+
+
+def comparable(reply: bytes) -> bytes:
+    """Remove the times from a reply, except for the -1 of a consumer that was never active."""
+    return re.sub(rb"(idle|inactive)\r\n:\d+", rb"\1", reply)
+
+
+def events_of(subscriber: SocketClient) -> list[bytes]:
+    """Return the keyspace events since the last call."""
+    first = subscriber.run("ping")
+    return [] if b"pong" in first else [first, *iter(subscriber.reply, b"*2\r\n$4\r\npong\r\n$0\r\n\r\n")]
+
+
+@pytest.mark.parametrize("classes", ["", "EA"], ids=["compiled", "with events"])
+def test_newer_data_commands_match_redis(start_node: Callable[..., NodeProcess], tmp_path: Path, seed: int, classes: str) -> None:
+    rng = random.Random(seed)
+    stream_reads = [*NEWER_STREAMS.reads, "xinfo consumers K g", "xinfo consumers K h"]
+    sequences = [
+        ([*family.preparations(state), request], family.reads)
+        for family in (NEWER_STRINGS, NEWER_STREAMS)
+        for state in family.states
+        for request in family.requests()
+    ]
+    for _ in range(SEQUENCES_COUNT):
+        lines = ["xgroup create K g 0 mkstream", "xgroup create K h 0", *(f"xadd K {number} f v" for number in range(1, 15))]
+        lines += [stream_command(rng, 15 + number) for number in range(COMMANDS_COUNT)]
+        sequences.append(([line.encode().split() for line in lines], tuple(stream_reads)))
+    with redis_server(newer_server("Redis"), tmp_path) as port, ExitStack() as stack:
+        servers = [[stack.enter_context(closing(SocketClient(each))) for _ in range(2)] for each in (start_node().resp_port, port)]
+        for client, subscriber in servers:
+            client.run("config", "set", "stream-node-max-entries", 4, "notify-keyspace-events", classes)
+            subscriber.run("psubscribe", "__keyevent*")
+        for commands, reads in sequences:
+            got, expected = (
+                (
+                    [comparable(client.run(*each)) for each in ([b"flushall"], *commands, *map(words, reads))],
+                    # MSETEX publishes its two events in the order of SET, as Valkey does.
+                    (sorted if commands[-1][0] == b"msetex" else list)(events_of(subscriber)),
+                )
+                for client, subscriber in servers
+            )
+            assert got == expected, commands
+
+
+def test_the_sequences_have_every_newer_data_command() -> None:
     rng = random.Random(1)
     table = built_in_commands()
     entries = [each for entry in table.commands.values() for each in (entry, *entry.subcommands.values())]
-    newer = {each.name for each in entries if tuple(map(int, each.since.split("."))) >= (7, 2) and each.group != "cluster"}
-    assert newer <= {entry.name for _ in range(5000) if (entry := table.resolve(any_command(rng, malformed=False))) is not None}
+    on_keys = [each for each in entries if each.has_keys and not each.name.startswith("hypercache.")]
+    newer = {each.name for each in on_keys if tuple(map(int, each.since.split("."))) >= (7, 2)}
+    requests = [*(any_command(rng, malformed=False) for _ in range(5000)), *NEWER_STRINGS.requests(), *NEWER_STREAMS.requests()]
+    assert newer <= {entry.name for request in (*requests, *VALKEY_ONLY) if (entry := table.resolve(request)) is not None}
 
 
 @pytest.mark.parametrize("level", ["async", "raft"])
@@ -117,6 +196,9 @@ def test_newer_commands_are_answered_as_the_peer_does(
                 for command in ([b"del", b"K", b"L", b"Z"], *STATES[number % len(STATES)]):
                     client.run(*command)
             # Redis and Valkey disagree on which malformed commands are errors. HyperCache follows Redis.
-            for command in [any_command(rng, malformed=name == "Redis") for _ in range(COMMANDS_COUNT)]:
+            commands = [any_command(rng, malformed=name == "Redis") for _ in range(COMMANDS_COUNT)]
+            if name == "Valkey":
+                commands += rng.sample(VALKEY_ONLY, 4)
+            for command in commands:
                 got, expected = ([client.run(*each) for each in (command, *READS)] for client in (ours, theirs))
                 assert got == expected, command

@@ -10,7 +10,7 @@ from twisted.logger import globalLogPublisher
 from hypercache.cluster_state.entries import split_entry
 from hypercache.errors import BusyError, NotLeaderError, OutcomeUnknownError, StorageError
 from hypercache.limits import EXPIRY_TICK_SECONDS, RAFT_APPEND_MAX_BYTES, RAFT_COMMAND_MAX_BYTES
-from hypercache.raft_stores.batches import batch_entry, decode_batch, encode_unit
+from hypercache.raft_stores.batches import CURRENT_RULES, batch_entry, decode_batch, encode_unit
 from hypercache.raft_stores.gateway import BUSY, NO_LEADER, UNKNOWN
 from hypercache.raft_stores.maintenance import RaftMaintenance
 from hypercache.resp import RequestParser, Session, engine_for
@@ -44,7 +44,8 @@ class Another:
 
 
 def units(node: RaftNode) -> list[list[tuple[int, int, list[list[bytes]]]]]:
-    return [decode_batch(split_entry(entry)[3]) for entry in node.log.entries[1:]]
+    batches = [decode_batch(split_entry(entry)[3]) for entry in node.log.entries[1:]]
+    return [[unit for unit in batch if unit != CURRENT_RULES] for batch in batches]
 
 
 def test_writes_of_one_iteration_share_a_proposal_and_get_their_own_replies() -> None:

@@ -244,7 +244,7 @@ def test_digests_are_proposed_while_a_member_is_older() -> None:
     node.gateway.unsupported = lambda: {"READ_SETS": "ERR"}
     mark = node.store().content_mark(b"k")
     node.run("eval", ADD_TO_FIELD, 0)
-    [(_, _, [proposed])] = decode_batch(split_entry(node.log.entries[-1])[3])
+    [_, (_, _, [proposed])] = decode_batch(split_entry(node.log.entries[-1])[3])
     assert mark in proposed
 
 

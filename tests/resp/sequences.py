@@ -6,8 +6,9 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
+from hypercache.resp import built_in_commands
 from tests.resp.data_commands import COMMANDS
-from tests.resp.exchange import request
+from tests.resp.exchange import EngineClient, request
 from tests.resp.families import FAMILIES
 
 if TYPE_CHECKING:
@@ -34,6 +35,7 @@ _MISPLACED_INSIDE: Final = ([b"multi"], [b"exec"], [b"exec", b"x"], [b"discard"]
 _MISPLACED_OUTSIDE: Final = _MISPLACED_INSIDE[1:]
 _RELATIVE: Final = frozenset((b"ex", b"px", b"bylex"))
 _LENGTHENING: Final = frozenset((b"setbit", b"getbit", b"bitfield", b"bitfield_ro", b"setrange"))
+_TABLE: Final = built_in_commands()
 _OFFSET_MAX: Final = 1_000_000
 SCRIPT: Final = b"return redis.call(unpack(ARGV))"
 CATCHING: Final = b"local a = redis.pcall(unpack(ARGV)) return {a, redis.call('exists', KEYS[1])}"
@@ -53,6 +55,9 @@ class Sent(msgspec.Struct, frozen=True):
 
 def _is_steady(args: list[bytes]) -> bool:
     if not args or args[0].lower() in LEFT_OUT | _DRAWING | _FRAMING or any(each.lower() in _RELATIVE for each in args[2:]):
+        return False
+    # Redis 7.0 checks their ranges only if the key is a string.
+    if args[0] in (b"bitcount", b"bitpos") and EngineClient(table=_TABLE).run(*args).startswith(b"-"):
         return False
     # With COUNT, Redis uses a partial quicksort, so the order of equidistant members is arbitrary.
     if args[0].lower().startswith(b"geo") and b"count" in map(bytes.lower, args):

@@ -96,5 +96,5 @@ def test_counts_are_added_and_an_error_of_one_part_is_the_reply() -> None:
 
 
 def test_only_per_key_commands_may_be_split() -> None:
-    allowed = {name for name, entry in TABLE.commands.items() if placement.may_split(entry) and not name.startswith("hypercache.")}
-    assert allowed == {"mget", "mset", "del", "unlink", "exists", "touch"}
+    allowed = {name for name, entry in TABLE.commands.items() if entry.joiner and not name.startswith("hypercache.")}
+    assert allowed == {"mget", "mset", "msetex", "del", "unlink", "exists", "touch"}

@@ -120,7 +120,8 @@ def test_deleting_a_stream_unblocks_group_readers_but_not_xread(asked: int, slic
     pass_time(net, 0.05)
     writer.run("DEL", key)
     pass_time(net, slices * BLOCKED_SLICE_SECONDS + 0.05)
-    assert (reader.replies(), other.replies()) == (b"-UNBLOCKED the stream key no longer exists\r\n", b"")
+    assert reader.replies().startswith(b"-NOGROUP No such key")
+    assert other.replies() == b""
     writer.run("XADD", key, "5-1", "f", "v")
     pass_time(net, 0.05)
     assert b"5-1" in other.replies()

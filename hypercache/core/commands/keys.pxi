@@ -68,7 +68,7 @@ cdef bint reply_encoding(Engine engine, Argument* key, OutputBuffer* out) except
     cdef KeyLookup found
     cdef PackedReader value
     cdef Argument text
-    cdef const char* name = b"quicklist"
+    cdef const char* name = b"listpack"
     cdef int64_t number = 0
     cdef size_t longest
     cdef int code, maximum
@@ -83,19 +83,25 @@ cdef bint reply_encoding(Engine engine, Argument* key, OutputBuffer* out) except
         code = value_ptr(found.record)[0]
         if not LIST_CODE <= code <= HASH_CODE or not open_record(found.record, code, &value):
             return False
-        if code == SET_CODE:
-            name = b"hashtable" if has_non_integer(&value) or value.count > packing.set_max_intset_entries else b"intset"
-        elif code != LIST_CODE:
-            maximum = packing.hash_max_listpack_entries if code == HASH_CODE else packing.zset_max_listpack_entries
-            longest = packing.hash_max_listpack_value if code == HASH_CODE else packing.zset_max_listpack_value
-            name = b"listpack"
-            if <int>value.count // 2 > maximum:
+        if code == LIST_CODE:
+            # A packed list is always below the default limit of 8 KiB.
+            if packing.list_max_listpack_size > -2:
+                return False
+        elif code == SET_CODE and value.count <= packing.set_max_intset_entries and not has_non_integer(&value):
+            name = b"intset"
+        else:
+            if code == SET_CODE:
+                maximum, longest = packing.set_max_listpack_entries, packing.set_max_listpack_value
+            else:
+                maximum = packing.hash_max_listpack_entries if code == HASH_CODE else packing.zset_max_listpack_entries
+                longest = packing.hash_max_listpack_value if code == HASH_CODE else packing.zset_max_listpack_value
+            if <int>value.count // (1 if code == SET_CODE else 2) > maximum:
                 value.count, longest = 0, 0
-                name = b"hashtable" if code == HASH_CODE else b"skiplist"
+                name = b"skiplist" if code == ZSET_CODE else b"hashtable"
             while value.count:
                 next_string(&value, &text)
                 if text.size > longest:
-                    name = b"hashtable" if code == HASH_CODE else b"skiplist"
+                    name = b"skiplist" if code == ZSET_CODE else b"hashtable"
                     break
                 if code == ZSET_CODE:
                     next_score(&value)

@@ -25,15 +25,15 @@ cdef int put_pending(object deliveries, tuple entry, object pending) except -1:
 cdef int deliver(object value, object group, bytes name, list found, int64_t now) except -1:
     """Mark entries as pending for a consumer."""
     cdef tuple entry
-    cdef bint sure = value.deleted_id == ZERO and group.entries_read != UNKNOWN
+    cdef bint sure = value.deleted_id == ZERO and group.entries_read != UNKNOWN and group.last_id >= (<list>(<list>value.nodes)[0].ids)[0]
     consumer = (<dict>group.consumers).get(name)
     if consumer is None:
         consumer = group.consumer(name, now)
-    consumer.seen_ms = now
+    consumer.seen_ms = consumer.active_ms = now
     for entry, _ in found:
         if sure:
             group.entries_read += 1
-        elif group.entries_read != UNKNOWN and not value.has_gap_from(entry):
+        elif group.entries_read != UNKNOWN and group.last_id >= value.first_id and not value.has_gap_from(group.last_id):
             group.entries_read += 1
         elif value.added:
             group.entries_read = value.place_of(entry)
@@ -44,6 +44,15 @@ cdef int deliver(object value, object group, bytes name, list found, int64_t now
         put_pending(consumer.pending, entry, pending)
     group.total.count += len(found)
     return 0
+
+
+cdef bint note_attempt(object group, bytes name, int64_t now) except -1:
+    """Record a consumer's read or claim. Return False if the consumer does not exist; Python creates it."""
+    consumer = (<dict>group.consumers).get(name)
+    if consumer is None:
+        return False
+    consumer.polled_ms = now
+    return True
 
 
 cdef tuple row_of(object value, tuple entry):
@@ -127,6 +136,7 @@ cdef int transfer_pending(object group, tuple entry, object pending, bytes name,
     """Transfer a pending entry to a consumer, or renew it if that consumer already has it."""
     count = pending.count + counts
     consumer = group.consumer(name, now)
+    consumer.active_ms = now
     if pending.consumer == name:
         pending.time_ms, pending.count = now, count
         return 0
@@ -170,6 +180,8 @@ cdef bint claim(Engine engine, Request* request, Argument* a, Record* record, ob
             # Python applies the output limit.
             return False
     name = bytes_of(&a[3])
+    if not note_attempt(group, name, now):
+        return False
     for entry in ids:
         if searches and (tried == 10 * maximum or len(found) + len(gone) == maximum):
             behind = entry

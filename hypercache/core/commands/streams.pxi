@@ -274,7 +274,7 @@ cdef bint read_stream(Engine engine, Request* request, Argument* a, OutputBuffer
             return not waits and redeliver(engine, &one, &a[2], key, record, value, group, maximum, out)
         after = group.last_id
     found = entries_after(value, after, maximum)
-    if not found and waits:
+    if not found and (waits or (op == XREADGROUP and not note_attempt(group, bytes_of(&a[3]), table.now))):
         return False
     table.hits += 1
     if not found:

@@ -189,13 +189,15 @@ cdef bint run_xinfo(Engine engine, int part, Request* request, Argument* a, Outp
         add_number(out, c"*", len(<dict>group.consumers))
         for name in sorted(<dict>group.consumers):
             consumer = (<dict>group.consumers)[name]
-            add_map_header(engine, 3, out)
+            add_map_header(engine, 4, out)
             add_field_name(b"name", out)
             add_bulk(out, PyBytes_AS_STRING(name), PyBytes_GET_SIZE(name))
             add_field_name(b"pending", out)
             add_number(out, c":", len(<dict>consumer.pending))
             add_field_name(b"idle", out)
-            add_number(out, c":", max(<int64_t>0, engine.table.now - <int64_t>consumer.seen_ms))
+            add_number(out, c":", max(<int64_t>0, engine.table.now - max(<int64_t>consumer.seen_ms, <int64_t>consumer.polled_ms)))
+            add_field_name(b"inactive", out)
+            add_number(out, c":", -1 if consumer.active_ms == -1 else max(<int64_t>0, engine.table.now - <int64_t>consumer.active_ms))
     engine.table.hits += 1
     engine.table.count_use(record)
     return True

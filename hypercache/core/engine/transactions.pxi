@@ -221,6 +221,7 @@ cdef bint run_exec(Engine engine, OutputBuffer* out) except -1:
     count_command(engine, engine.core.exec_op)
     engine.core.queued -= queue.count
     run_queue(engine, queue, out)
+    engine.last_op = engine.core.exec_op
     return True
 
 

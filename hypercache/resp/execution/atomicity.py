@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from hypercache.resp.arguments import is_integer
-from hypercache.resp.placement import key_positions, only_slot
+from hypercache.resp.placement import key_positions, may_split, only_slot
 from hypercache.slots import slot_of
 
 if TYPE_CHECKING:
@@ -48,6 +48,8 @@ def unit_of(session: Session, entry: Command, request: list[bytes]) -> Unit:
 
 def spans_slots(session: Session, entry: Command, unit: Unit) -> bool:
     """Return True if a request's unit accesses several slots. The watched keys of a transaction count."""
+    if entry.name != "exec" and may_split(*unit[0]):
+        return False
     slots = {atomic_slot(*each) for each in unit}
     if entry.name == "exec" and unit:
         slots.update(slot_of(key) for _, key in session.watched)

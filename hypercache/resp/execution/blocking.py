@@ -56,13 +56,15 @@ _GRACE_SECONDS: Final = 0.05
 class Waiter:
     """Base class of the entries in a key's wait queue."""
 
-    __slots__ = ("_done", "gone", "kind", "since", "store_keys", "timer", "waiting")
+    __slots__ = ("_done", "kind", "needs_key", "since", "store_keys", "timer", "waiting")
 
-    def __init__(self, waiting: WaitQueues, store_keys: list[Place], kind: str, gone: bytes, done: Callable[[bytes], None]) -> None:
+    def __init__(
+        self, waiting: WaitQueues, store_keys: list[Place], kind: str, done: Callable[[bytes], None], *, needs_key: bool
+    ) -> None:
         self.waiting = waiting
         self.store_keys = store_keys
         self.kind = kind
-        self.gone = gone  # the reply if a key is deleted or changes type; empty to keep waiting
+        self.needs_key = needs_key  # whether it is also served when a key is deleted or changes type
         self.timer: Any = None  # the timeout call; None to wait forever
         self.since = 0.0  # the reactor time at which its first client blocked; the order of the queue
         self._done: Callable[[bytes], None] | None = done
@@ -82,7 +84,7 @@ class Waiter:
     @property
     def awaits_deletion(self) -> bool:
         """Whether a missing key may end the wait."""
-        return bool(self.gone) or self.kind == FILL
+        return self.needs_key or self.kind == FILL
 
     @property
     def over(self) -> bool:
@@ -122,7 +124,7 @@ class BlockedClient(Waiter):
         blocks = entry.blocks
         assert blocks is not None, "only blocking commands wait"
         store_keys = [(session.store, key) for key in dict.fromkeys(request[i] for i in key_positions(entry, request))]
-        super().__init__(waiting, store_keys, blocks.kind, error(blocks.gone) if blocks.gone else b"", done)
+        super().__init__(waiting, store_keys, blocks.kind, done, needs_key=blocks.needs_key)
         self.session = session
         self.entry = entry
         self.request = request
@@ -162,7 +164,7 @@ class RemoteWaiter(Waiter):
     __slots__ = ("origin_link",)
 
     def __init__(self, waiting: WaitQueues, asker: object, store_key: Place, kind: str, done: Callable[[bytes], None]) -> None:
-        super().__init__(waiting, [store_key], kind, ONE if kind == NON_CONSUMING_TYPE else b"", done)
+        super().__init__(waiting, [store_key], kind, done, needs_key=kind == NON_CONSUMING_TYPE)
         self.origin_link = asker  # the link to that node
 
 
@@ -192,6 +194,11 @@ class WaitQueues:
         self._sweep: Any = None
         # The keys that the current sweep has not checked yet.
         self._unswept: Iterator[Place] = iter(())
+
+    @property
+    def key_counts(self) -> tuple[int, int]:
+        """The number of keys with waiters, and of those whose deletion ends a wait."""
+        return len(self._queues), len(self._deletion_waiters)
 
     @property
     def timed(self) -> int:
@@ -467,11 +474,12 @@ class WaitQueues:
             if local and waiter.kind == FILL:
                 # The previous waiter may have taken the lease.
                 kind = kind_of(*store_key)
-            if not satisfies(kind, waiter.kind):
-                if waiter.gone:
-                    waiter.end(waiter.gone)
-            elif isinstance(waiter, RemoteWaiter):
-                if local:
+            if not satisfies(kind, waiter.kind) and not waiter.needs_key:
+                continue
+            if isinstance(waiter, RemoteWaiter):
+                if not satisfies(kind, waiter.kind):
+                    waiter.end(ONE)
+                elif local:
                     self._notify(waiter, store_key)
                     # Notify all Raft members at once. If they took turns, each would wait for the other.
                     if store_key[0].log is None and waiter.kind != FILL:

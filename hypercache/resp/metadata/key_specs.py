@@ -17,6 +17,7 @@ _FINDERS: Final[dict[str, tuple[str, dict[str, int]]]] = {
     "all": ("range", {"lastkey": -1, "keystep": 1, "limit": 0}),
     "streams": ("range", {"lastkey": -1, "keystep": 1, "limit": 2}),
     "keynum": ("keynum", {"keynumidx": 0, "firstkey": 1, "keystep": 1}),
+    "keynum-pairs": ("keynum", {"keynumidx": 0, "firstkey": 1, "keystep": 2}),
 }
 
 

@@ -199,4 +199,5 @@ def _packing(packing: Packing) -> list[Parameter]:
         _number(field.replace("_", "-"), packing, field, -5 if field == "list_max_listpack_size" else 0)
         for field in packing.__struct_fields__
     ]
-    return [*limits, *(_alias(each, each.name.replace("listpack", "ziplist")) for each in limits if "listpack" in each.name)]
+    renamed = [each for each in limits if "listpack" in each.name and not each.name.startswith("set-")]
+    return [*limits, *(_alias(each, each.name.replace("listpack", "ziplist")) for each in renamed)]

@@ -9,6 +9,7 @@ from tests.resp.families.geo import GEO
 from tests.resp.families.hashes import HASHES
 from tests.resp.families.hyperloglogs import HYPERLOGLOGS
 from tests.resp.families.lists import LISTS
+from tests.resp.families.newer import NEWER_STREAMS, NEWER_STRINGS
 from tests.resp.families.sets import SETS
 from tests.resp.families.sorted_sets import SORTED_SETS, TEXT_RANGES
 from tests.resp.families.sorting import SORTING
@@ -26,5 +27,5 @@ FAMILIES: Final = {
     "hyperloglogs": HYPERLOGLOGS,
 }
 
-LATER: Final = {"fields": FIELDS}
+LATER: Final = {"fields": FIELDS, "newer strings": NEWER_STRINGS, "newer streams": NEWER_STREAMS}
 """Families that the redis-server used by the tests does not support."""

@@ -63,6 +63,8 @@ def _clients(server: ServerContext) -> Mapping[str, str | int | float]:
         "blocked_clients": server.clients.paused + (0 if server.waiting is None else server.waiting.blocked),
         "clients_in_timeout_table": 0 if server.waiting is None else server.waiting.timed,
         "tracking_clients": len(server.trackers),
+        "total_blocking_keys": 0 if server.waiting is None else server.waiting.key_counts[0],
+        "total_blocking_keys_on_nokey": 0 if server.waiting is None else server.waiting.key_counts[1],
         "paused_reason": "client_pause" if paused_ms else "none",
         "paused_actions": ("write" if server.pause_writes_only else "all") if paused_ms else "none",
         "paused_timeout_milliseconds": paused_ms,

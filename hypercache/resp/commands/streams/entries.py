@@ -10,6 +10,7 @@ import msgspec
 from hypercache.errors import CommandError
 from hypercache.resp.arguments import SYNTAX_ERROR, parse_int
 from hypercache.resp.commands.streams.ids import entries_reply, id_text, parse_id, parse_range
+from hypercache.resp.pubsub.keyspace_events import notify
 from hypercache.resp.replies import EMPTY_ARRAY, OK, ZERO, bulk, integer, nil, null_array
 from hypercache.resp.table import command
 from hypercache.resp.typed import changed, look_up, own
@@ -17,28 +18,36 @@ from hypercache.values.streams import LAST, Id, Stream, id_after, trim_limit
 from hypercache.values.streams import ZERO as FIRST_ID
 
 if TYPE_CHECKING:
+    from collections.abc import Sequence
+
     from hypercache.resp.session import Session
 
 _BOTH: Final = "ERR syntax error, MAXLEN and MINID options at the same time are not compatible"
 
 
+REFERENCE_POLICIES: Final = (b"KEEPREF", b"DELREF", b"ACKED")
+"""What a removal does if consumer groups refer to an entry: keep its pending ID, remove that too, or keep the entry."""
+
+POLICY_SYNTAX: Final = "[condition=(KEEPREF|DELREF|ACKED)]"
+
 stream_command = partial(command, group="stream", keys=(1, 1, 1), since="5.0.0")
 
 
 class Trim(msgspec.Struct):
-    """Trim options: ``MAXLEN|MINID [=|~] threshold [LIMIT count]``. The first two fields are passed to `Stream.trim`."""
+    """Trim options: ``MAXLEN|MINID [=|~] threshold [LIMIT count] [KEEPREF|DELREF|ACKED]``."""
 
     max_length: int | None = None
     min_id: Id | None = None
     inexact: bool = False  # approximate trimming (``~``)
     limit: int = -1  # maximum number of entries to remove; -1 if not given
+    policy: bytes = b""  # one of `REFERENCE_POLICIES`; empty if not given
 
     @property
     def is_given(self) -> bool:
         """Whether a trimming strategy was given."""
         return self.max_length is not None or self.min_id is not None
 
-    def read(self, args: list[bytes], at: int) -> int:
+    def read(self, args: Sequence[bytes], at: int) -> int:
         """Parse one option and return the index after it, or the same index if it is not a trim option."""
         option, remaining = args[at].upper(), len(args) - at - 1
         if option in (b"MAXLEN", b"MINID") and remaining:
@@ -60,6 +69,9 @@ class Trim(msgspec.Struct):
             if self.limit < 0:
                 raise CommandError("ERR The LIMIT argument must be >= 0.")
             return at + 2
+        if option in REFERENCE_POLICIES and not self.policy:
+            self.policy = option
+            return at + 1
         return at
 
     def check(self) -> None:
@@ -69,19 +81,32 @@ class Trim(msgspec.Struct):
         if self.limit >= 0 and not self.inexact:
             raise CommandError("ERR syntax error, LIMIT cannot be used without the special ~ option")
 
-    def apply(self, session: Session, value: Stream) -> int:
-        """Trim the stream and return the number of entries removed."""
+    def apply(self, session: Session, value: Stream) -> list[bytes]:
+        """Trim the stream. Return the options with which a replica repeats exactly this trim; none if nothing was removed."""
         if not self.is_given:
-            return 0
+            return []
         limit = self.limit
         if not self.inexact:
             limit = 0
         elif limit < 0:
             limit = trim_limit(session.server.packing)
-        return value.trim(self.max_length, self.min_id, whole_nodes=self.inexact, limit=limit)
+        if self.policy in (b"", b"KEEPREF"):
+            count = value.trim(self.max_length, self.min_id, whole_nodes=self.inexact, limit=limit)
+            return [b"maxlen", b"%d" % len(value)] if count else []
+        # Each entry is visited anyway, so that ``~`` only enables the limit, as in Redis.
+        if self.policy == b"ACKED":
+            removed = value.trim_entries(self.max_length, self.min_id, lambda entry: not value.is_referenced(entry), limit)
+        else:
+            removed = value.trim_entries(self.max_length, self.min_id, lambda entry: True, limit)
+            for entry in removed:
+                value.drop_references(entry)
+        if not removed:
+            return []
+        end = id_after(removed[-1])
+        return [*((b"maxlen", b"0") if end is None else (b"minid", id_text(end))), self.policy]
 
 
-def xadd_options(args: list[bytes]) -> tuple[Trim, bool, int]:
+def xadd_options(args: Sequence[bytes]) -> tuple[Trim, bool, int]:
     """Parse the options of XADD. Return the trim options, whether to create a missing stream, and the index of the ID."""
     trim, creates = Trim(), True
     i = 2
@@ -96,21 +121,31 @@ def xadd_options(args: list[bytes]) -> tuple[Trim, bool, int]:
     return trim, creates, i
 
 
+def _feature_of_trim(request: Sequence[bytes]) -> str:
+    """Return the feature that an XADD or XTRIM needs. Their options have the same syntax."""
+    try:
+        return "STREAM_REFERENCES" if xadd_options(request)[0].policy else "TYPES"
+    except CommandError:
+        return "TYPES"
+
+
 @stream_command(
     "xadd",
     -5,
     "write denyoom fast",
     "Appends a new message to a stream.",
     access="RW update",
+    wants=_feature_of_trim,
     syntax=(
-        "&key [NOMKSTREAM] [trim={strategy=(MAXLEN|MINID) [operator=(equal==|approximately=~)] threshold [LIMIT:#count]}]"
+        f"&key [NOMKSTREAM] {POLICY_SYNTAX}"
+        " [trim={strategy=(MAXLEN|MINID) [operator=(equal==|approximately=~)] threshold [LIMIT:#count]}]"
         " id_or_auto=(auto_id=*|id) field_value={field value}..."
     ),
     tips="nondeterministic_output",
     complexity="O(1), plus O(N) for N trimmed entries",
 )
 def xadd(session: Session, args: list[bytes]) -> bytes:
-    """Add an entry: ``XADD key [NOMKSTREAM] [MAXLEN|MINID [=|~] threshold [LIMIT count]] *|id field value …``."""
+    """Add an entry: ``XADD key [NOMKSTREAM] [trim option …] *|id field value …``."""
     trim, creates, i = xadd_options(args)
     if i == len(args):
         trim.check()
@@ -138,8 +173,9 @@ def xadd(session: Session, args: list[bytes]) -> bytes:
         raise CommandError("ERR The ID specified in XADD is equal or smaller than the target stream top item")
     value.add(entry, fields, session.server.packing)
     trimmed = trim.apply(session, value)
-    delta = [b"xadd", args[1], *([b"maxlen", b"%d" % len(value)] if trimmed else []), id_text(entry), *fields]
-    changed(session, args[1], value, "t", "xadd", delta)
+    changed(session, args[1], value, "t", "xadd", [b"xadd", args[1], *trimmed, id_text(entry), *fields])
+    if trimmed:
+        notify(session, "t", "xtrim", args[1])
     return bulk(id_text(entry))
 
 
@@ -158,12 +194,13 @@ def _next_id(value: Stream, wanted: Id, *, choose: bool) -> Id | None:
     "write",
     "Deletes messages from the beginning of a stream.",
     access="RW delete",
-    syntax="&key trim={strategy=(MAXLEN|MINID) [operator=(equal==|approximately=~)] threshold [LIMIT:#count]}",
+    wants=_feature_of_trim,
+    syntax=f"&key trim={{strategy=(MAXLEN|MINID) [operator=(equal==|approximately=~)] threshold [LIMIT:#count] {POLICY_SYNTAX}}}",
     tips="nondeterministic_output",
     complexity="O(N) for N trimmed entries",
 )
 def xtrim(session: Session, args: list[bytes]) -> bytes:
-    """Remove the oldest entries: ``XTRIM key MAXLEN|MINID [=|~] threshold [LIMIT count]``."""
+    """Remove the oldest entries: ``XTRIM key MAXLEN|MINID [=|~] threshold [LIMIT count] [KEEPREF|DELREF|ACKED]``."""
     trim = Trim()
     i = 2
     while i < len(args):
@@ -175,10 +212,12 @@ def xtrim(session: Session, args: list[bytes]) -> bytes:
         raise CommandError("ERR syntax error, XTRIM must be called with a trimming strategy")
     trim.check()
     value = own(session, args[1], Stream)
-    removed = 0 if value is None else trim.apply(session, value)
-    if value is not None and removed:
-        changed(session, args[1], value, "t", "xtrim", [b"xtrim", args[1], b"maxlen", b"%d" % len(value)])
-    return integer(removed)
+    if value is None:
+        return ZERO
+    length = len(value)
+    if trimmed := trim.apply(session, value):
+        changed(session, args[1], value, "t", "xtrim", [b"xtrim", args[1], *trimmed])
+    return integer(length - len(value))
 
 
 @stream_command(

@@ -30,6 +30,20 @@ def _text(argument: bytes) -> str:
     return argument.decode("utf-8", "surrogateescape")
 
 
+def note_empty_attempt(session: Session, key: bytes, value: Stream, group_name: bytes, name: bytes) -> None:
+    """Record a consumer's read or claim that found nothing, creating the consumer if necessary.
+
+    For an existing consumer this is not a write: polling must not cause replication, abort transactions or wake blocked clients.
+    """
+    group = value.groups[group_name]
+    if name in group.consumers:
+        group.consumers[name].polled_ms = session.store.now_ms
+    elif not session.server.uses_legacy_rules:
+        group.consumer(name, session.store.now_ms)
+        delta = with_fixed_time(session, [b"xgroup", b"createconsumer", key, group_name, name])
+        changed(session, key, value, "t", NEW_CONSUMER, delta)
+
+
 # XGROUP
 
 
@@ -346,13 +360,15 @@ def xclaim(session: Session, args: list[bytes]) -> bytes:
             pending = Pending(b"", claim.now_ms, 0)
         elif idle_ms and claim.now_ms - pending.time_ms < idle_ms:
             continue
-        group.consumer(args[3], claim.now_ms)
+        group.consumer(args[3], claim.now_ms).active_ms = claim.now_ms
         count = claim.count if claim.count >= 0 else pending.count + (not claim.just_ids)
         group.deliver(entry, args[3], Pending(args[3], claim.time_ms, count))
         found.append(bulk(id_text(entry)) if claim.just_ids else entry_reply((entry, fields)))
         touched = True
     if touched:
-        changed(session, args[1], value, "t", event, with_fixed_time(session, args))
+        changed(session, args[1], value, "t", event if found else "", with_fixed_time(session, args))
+    if not found:
+        note_empty_attempt(session, args[1], value, args[2], args[3])
     return array(found)
 
 
@@ -399,9 +415,11 @@ def xautoclaim(session: Session, args: list[bytes]) -> bytes:
             group.settle(entry)
             deleted.append(bulk(id_text(entry)))
         elif not idle_ms or now_ms - pending.time_ms >= idle_ms:
-            group.consumer(args[3], now_ms)
+            group.consumer(args[3], now_ms).active_ms = now_ms
             group.deliver(entry, args[3], Pending(args[3], now_ms, pending.count + (not just_ids)))
             found.append(bulk(id_text(entry)) if just_ids else entry_reply((entry, fields)))
     if found or deleted:
-        changed(session, args[1], value, "t", event, with_fixed_time(session, args))
+        changed(session, args[1], value, "t", event if found else "", with_fixed_time(session, args))
+    if not found:
+        note_empty_attempt(session, args[1], value, args[2], args[3])
     return array([bulk(id_text(cursor)), array(found), array(deleted)])

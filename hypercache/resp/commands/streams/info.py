@@ -12,7 +12,7 @@ from hypercache.resp.execution.run_at import read_time
 from hypercache.resp.replies import array, bulk, described, integer, nil
 from hypercache.resp.table import Command, CommandFunction, command, container
 from hypercache.resp.typed import look_up
-from hypercache.values.streams import UNKNOWN, Group, Stream, by_name
+from hypercache.values.streams import NEVER_ACTIVE, UNKNOWN, Group, Stream, by_name
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -54,7 +54,13 @@ def xinfo_consumers(session: Session, args: list[bytes]) -> bytes:
     return array(
         [
             described(
-                session.resp, {"name": bulk(name), "pending": len(consumer.pending), "idle": max(0, now_ms - consumer.seen_ms)}
+                session.resp,
+                {
+                    "name": bulk(name),
+                    "pending": len(consumer.pending),
+                    "idle": max(0, now_ms - consumer.attempt_ms),
+                    "inactive": NEVER_ACTIVE if consumer.active_ms == NEVER_ACTIVE else max(0, now_ms - consumer.active_ms),
+                },
             )
             for name, consumer in by_name(group.consumers)
         ]
@@ -91,7 +97,8 @@ def _full_group(resp: int, value: Stream, name: bytes, group: Group, count: int 
             resp,
             {
                 "name": bulk(consumer_name),
-                "seen-time": consumer.seen_ms,
+                "seen-time": consumer.attempt_ms,
+                "active-time": consumer.active_ms,
                 "pel-count": len(consumer.pending),
                 "pending": array(
                     [

@@ -10,6 +10,7 @@ import msgspec
 
 from hypercache.errors import CommandError
 from hypercache.resp.arguments import SYNTAX_ERROR, parse_int
+from hypercache.resp.commands.streams.groups import note_empty_attempt
 from hypercache.resp.commands.streams.ids import NEW_CONSUMER, entries_reply, entry_reply, id_text, parse_id
 from hypercache.resp.execution.run_at import with_fixed_time
 from hypercache.resp.replies import array, bulk, bulks, mapping, null_array
@@ -60,7 +61,8 @@ def _parse(args: Sequence[bytes]) -> _ReadOptions:
         elif option == b"STREAMS" and remaining:
             reading.first = i + 1
             if remaining % 2:
-                raise CommandError("ERR Unbalanced XREAD list of streams: for each stream key an ID or '$' must be specified.")
+                name, ids = ("xreadgroup", "an ID or '>'") if grouped else ("xread", "an ID, '+', or '$'")
+                raise CommandError(f"ERR Unbalanced '{name}' list of streams: for each stream key {ids} must be specified.")
         elif option == b"GROUP" and remaining >= 2:
             if not grouped:
                 raise CommandError("ERR The GROUP option is only supported by XREADGROUP. You called XREAD instead.")
@@ -126,6 +128,11 @@ def _resolve_last_ids(request: list[bytes]) -> tuple[list[bytes], Callable[[byte
     return [_LAST_IDS.encode(), *(key for key, _ in pairs)], settle
 
 
+def _feature_of_xread(request: Sequence[bytes]) -> str:
+    keys = _keys_of(request)
+    return "NEWER_COMMANDS" if keys and b"+" in request[keys[-1] + 1 :] else ""
+
+
 _command = partial(command, group="stream", since="5.0.0")
 
 
@@ -143,12 +150,13 @@ def last_ids(session: Session, args: list[bytes]) -> bytes:
     "Returns messages from multiple streams with IDs greater than the ones requested, or waits for some.",
     find_keys=_keys_of,
     blocks=Blocks("stream", _seconds_of, shared=True, settle=_resolve_last_ids),
+    wants=_feature_of_xread,
     syntax="[COUNT:#count] [BLOCK:#milliseconds] STREAMS:streams={&key... id...}",
     key_specs="RO access @STREAMS/1 streams",
     complexity="O(log N + M) per stream, for N entries and M returned ones",
 )
 def xread(session: Session, args: list[bytes]) -> bytes:
-    """Reply with the entries after the given IDs. The engine does the blocking."""
+    """Reply with the entries after the given IDs, or the last entry for ``+``. The engine does the blocking."""
     reading = _parse(args)
     wanted: list[tuple[bytes, Stream | None, Id | None]] = []
     for key, given in _pairs(args, reading):
@@ -157,8 +165,11 @@ def xread(session: Session, args: list[bytes]) -> bytes:
             raise CommandError(
                 "ERR The > ID can be specified only when calling XREADGROUP using the GROUP <group> <consumer> option."
             )
-        after = (FIRST_ID if value is None else value.last_id) if given == b"$" else parse_id(given)
-        wanted.append((key, value, id_after(after)))
+        if given == b"+":
+            begin = None if value is None else value.top_id
+        else:
+            begin = id_after((FIRST_ID if value is None else value.last_id) if given == b"$" else parse_id(given))
+        wanted.append((key, value, begin))
     found, repeats = [], Repeats(session)
     for key, value, begin in wanted:
         if value is not None and begin is not None and value.top_id >= begin and len(value):
@@ -177,7 +188,7 @@ def xread(session: Session, args: list[bytes]) -> bytes:
     "Returns new or historical messages from a stream for a consumer in a group, or waits for some.",
     find_keys=_keys_of,
     access="RO access",
-    blocks=Blocks("stream", _seconds_of, shared=True, gone="UNBLOCKED the stream key no longer exists"),
+    blocks=Blocks("stream", _seconds_of, shared=True, needs_key=True),
     syntax=("GROUP:group_consumer={group consumer} [COUNT:#count] [BLOCK:#milliseconds] [NOACK] STREAMS:streams={&key... id...}"),
     key_specs="RO access @STREAMS/4 streams",
     complexity="O(M log N) per stream, for N entries and M returned ones",
@@ -193,10 +204,11 @@ def xreadgroup(session: Session, args: list[bytes]) -> bytes:
         if value is None or group is None:
             shown = [text.decode("utf-8", "surrogateescape") for text in (key, reading.group)]
             raise CommandError(f"NOGROUP No such key '{shown[0]}' or consumer group '{shown[1]}' in XREADGROUP with GROUP option")
-        if given == b"$":
+        if given in (b"$", b"+"):
+            sign = given.decode()
             raise CommandError(
-                "ERR The $ ID is meaningless in the context of XREADGROUP: you want to read the history of this consumer by "
-                "specifying a proper ID, or use the > ID to get new messages. The $ ID would just return an empty result set."
+                f"ERR The {sign} ID is meaningless in the context of XREADGROUP: you want to read the history of this consumer by "
+                f"specifying a proper ID, or use the > ID to get new messages. The {sign} ID would just return an empty result set."
             )
         wanted.append((key, value, group, None if given == b">" else parse_id(given)))
     if len(wanted) > 1:
@@ -209,13 +221,11 @@ def xreadgroup(session: Session, args: list[bytes]) -> bytes:
     found = []
     for key, value, group, after in wanted:
         if after is None and not (len(value) and value.top_id > group.last_id):
+            note_empty_attempt(session, key, value, reading.group, reading.consumer)
             continue
         event = "" if reading.consumer in group.consumers else NEW_CONSUMER
         group.consumer(reading.consumer, session.store.now_ms)
-        if after is None:
-            entries = _deliver(value, group, reading, session.store.now_ms)
-        else:
-            entries = _history(session, value, group, reading, after)
+        entries = _deliver(session, value, group, reading) if after is None else _history(session, value, group, reading, after)
         found.append((key, entries))
         options = [b"noack"] if reading.silent else []
         prefix = [b"xreadgroup", b"group", reading.group, reading.consumer, b"count", b"%d" % reading.count, *options]
@@ -224,18 +234,25 @@ def xreadgroup(session: Session, args: list[bytes]) -> bytes:
     return _reply(session, found)
 
 
-def _deliver(value: Stream, group: Group, reading: _ReadOptions, now_ms: int) -> bytes:
+def _deliver(session: Session, value: Stream, group: Group, reading: _ReadOptions) -> bytes:
     """Return the next entries and mark them as pending."""
     begin = id_after(group.last_id)
     entries = value.range(begin, count=reading.count) if begin is not None else []
+    now_ms = session.store.now_ms
     for entry, _ in entries:
-        if group.entries_read != UNKNOWN and not value.has_gap_from(entry):
+        # The counter becomes invalid if entries that the group has not read were trimmed or deleted.
+        if session.server.uses_legacy_rules:
+            is_next = not value.has_gap_from(entry)
+        else:
+            is_next = group.last_id >= value.first_id and not value.has_gap_from(group.last_id)
+        if group.entries_read != UNKNOWN and is_next:
             group.entries_read += 1
         elif value.added:
             group.entries_read = value.place_of(entry)
         group.last_id = entry
         if not reading.silent:
             group.deliver(entry, reading.consumer, Pending(reading.consumer, now_ms, 1))
+            group.consumers[reading.consumer].active_ms = now_ms
     return entries_reply(entries)
 
 

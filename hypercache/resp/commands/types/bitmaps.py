@@ -24,6 +24,8 @@ _GROUP: Final = "bitmap"
 _KEY: Final = (1, 1, 1)
 _BAD_OFFSET: Final = "bit offset is not an integer or out of range"
 _TRIES_COUNT: Final = 3
+_COMPOUND_OPERATIONS: Final = {b"DIFF": 2, b"DIFF1": 2, b"ANDOR": 2, b"ONE": 1}
+"""The BITOP operations that are built from AND, OR and XOR, each with its minimum number of source keys."""
 
 
 def parse_bit_offset(session: Session, argument: bytes) -> int:
@@ -111,19 +113,14 @@ def _count(value: bytes, low: int, high: int) -> Walk:
 )
 def bitcount(session: Session, args: list[bytes]) -> bytes | None:
     """Count set bits: ``BITCOUNT key [start end [BYTE|BIT]]``."""
+    if len(args) not in (2, 4, 5):
+        raise CommandError(SYNTAX_ERROR)
+    start, end = (parse_int(args[2]), parse_int(args[3])) if len(args) > 2 else (0, -1)
+    by_bits = _counts_bits(args, 4)
     value = session.store.get(args[1])
     if type(value) is not bytes:
         missing_string(value)
         return ZERO
-    if len(args) == 2:
-        return _run(session, args, len(value), _count(value, 0, len(value) * 8))
-    if len(args) not in (4, 5):
-        raise CommandError(SYNTAX_ERROR)
-    start, end = parse_int(args[2]), parse_int(args[3])
-    if start < 0 and end < 0 and start > end:
-        # Redis replies before it parses the unit.
-        return ZERO
-    by_bits = _counts_bits(args, 4)
     low, high = slice_bounds(start, end, len(value) * 8 if by_bits else len(value))
     if not by_bits:
         low, high = low * 8, high * 8
@@ -149,10 +146,6 @@ def bitpos(session: Session, args: list[bytes]) -> bytes | None:
     bit = parse_int(args[2])
     if bit not in (0, 1):
         raise CommandError("ERR The bit argument must be 1 or 0.")
-    value = session.store.get(args[1])
-    if type(value) is not bytes:
-        missing_string(value)
-        return MINUS_ONE if bit else ZERO
     if len(args) > 6:
         raise CommandError(SYNTAX_ERROR)
     start = parse_int(args[3]) if len(args) > 3 else 0
@@ -161,6 +154,10 @@ def bitpos(session: Session, args: list[bytes]) -> bytes | None:
     if len(args) > 4:
         by_bits = _counts_bits(args, 5)
         end = parse_int(args[4])
+    value = session.store.get(args[1])
+    if type(value) is not bytes:
+        missing_string(value)
+        return MINUS_ONE if bit else ZERO
     length = len(value) * 8 if by_bits else len(value)
     # Unlike in other commands, two offsets before the start select the first position.
     low = max(0, start + length if start < 0 else start)
@@ -197,16 +194,19 @@ def _find(value: bytes, bit: int, low: int, high: int, not_found: int) -> Walk:
     keys=(2, -1, 1),
     since="2.6.0",
     access="OW update, RO access",
-    syntax="operation &destkey &key...",
+    wants=lambda request: "NEWER_COMMANDS" if request[1].upper() in _COMPOUND_OPERATIONS else "",
+    syntax="operation=(AND|OR|XOR|NOT|DIFF|DIFF1|ANDOR|ONE) &destkey &key...",
     complexity="O(N) for N bytes in all source strings",
 )
 def bitop(session: Session, args: list[bytes]) -> bytes | None:
-    """Combine strings and reply with the result's length: ``BITOP AND|OR|XOR|NOT destination key …``."""
+    """Combine strings and reply with the result's length: ``BITOP operation destination key …``."""
     operation = args[1].upper()
-    if operation not in OPERATIONS:
+    if operation not in OPERATIONS and operation not in _COMPOUND_OPERATIONS:
         raise CommandError(SYNTAX_ERROR)
     if operation == b"NOT" and len(args) != 4:
         raise CommandError("ERR BITOP NOT must be called with a single source key.")
+    if len(args) - 3 < _COMPOUND_OPERATIONS.get(operation, 0):
+        raise CommandError(f"ERR BITOP {operation.decode()} must be called with at least two source keys.")
     values = _values(session.store.get, args[3:])
     return _run(session, args, sum(map(len, values)), _combine(session, operation, args[2], args[3:], values))
 
@@ -215,10 +215,26 @@ def _values(get: Callable[[bytes], bytes | None], keys: list[bytes]) -> list[byt
     return [value if type(value) is bytes else missing_string(value) for value in map(get, keys)]
 
 
+def _result_of(operation: bytes, values: list[bytes]) -> bytes:
+    """Apply a BITOP operation."""
+    if operation in OPERATIONS:
+        return combined(operation, values)
+    first, *rest = values
+    if operation == b"ONE":
+        in_any, in_several = first, b""
+        for value in rest:
+            in_several = combined(b"OR", [in_several, combined(b"AND", [in_any, value])])
+            in_any = combined(b"OR", [in_any, value])
+        return combined(b"XOR", [in_any, in_several])
+    others = combined(b"OR", rest)
+    in_both = combined(b"AND", [first, others])
+    return in_both if operation == b"ANDOR" else combined(b"XOR", [first if operation == b"DIFF" else others, in_both])
+
+
 def _combine(session: Session, operation: bytes, target: bytes, keys: list[bytes], values: list[bytes]) -> Walk:
     """Combine the values and store the result. Retry if a source key changed in the meantime."""
     for _ in range(_TRIES_COUNT):
-        result: bytes = yield partial(combined, operation, values)
+        result: bytes = yield partial(_result_of, operation, values)
         # Peek, so that each key counts as accessed only once.
         now = _values(session.store.peek, keys)
         if all(map(_is_same, values, now)):
@@ -226,7 +242,7 @@ def _combine(session: Session, operation: bytes, target: bytes, keys: list[bytes
         values = now
     else:
         # The sources keep changing, so compute without yielding.
-        result = combined(operation, values)
+        result = _result_of(operation, values)
     length = len(result)
     if length:
         session.store.put(target, result)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.errors import CommandError
-from hypercache.resp.arguments import EXPIRY_UNITS, parse_int
+from hypercache.resp.arguments import EXPIRY_UNITS, SYNTAX_ERROR, parse_int
 from hypercache.resp.execution.run_at import read_time
 from hypercache.resp.pubsub.keyspace_events import notify
 from hypercache.resp.replies import ONE, ZERO, array, bulk_or_nil, integer
@@ -27,6 +27,7 @@ _ABSENT: Final = -2
 _NEVER: Final = -1
 _REFUSED, _DONE, _DELETED = range(3)
 _CONDITIONS: Final = frozenset((b"NX", b"XX", b"GT", b"LT"))
+_KEY_CONDITIONS: Final = frozenset((b"NX", b"XX"))
 _NO_FIELDS: Final = "ERR Mandatory argument FIELDS is missing or not at the right position"
 _ONE_EXPIRY: Final = "ERR Only one of EX, PX, EXAT, PXAT or {} arguments can be specified"
 _FIELDS_TWICE: Final = "ERR FIELDS keyword specified multiple times"
@@ -37,6 +38,8 @@ _FIELDS_MAX_COUNT: Final = (1 << 31) - 1
 def _required_feature(request: Sequence[bytes]) -> str:
     """Return the feature that the cluster needs for a write. Earlier releases refuse repeated and trailing options."""
     words = [word.upper() for word in request[2:7]]
+    if request[0].upper() == b"HSETEX" and _has_key_condition(request):
+        return "NEWER_COMMANDS"
     if b"FIELDS" not in words:
         return "FIELD_OPTIONS"
     i = words.index(b"FIELDS")
@@ -44,6 +47,13 @@ def _required_feature(request: Sequence[bytes]) -> str:
     width = 2 if request[0].upper() == b"HSETEX" else 1
     trails = count.isdigit() and len(count) <= len(b"%d" % _FIELDS_MAX_COUNT) and int(count) * width < len(rest)
     return "FIELD_OPTIONS" if trails or len(set(words[:i])) < i else "FIELDS"
+
+
+def _has_key_condition(request: Sequence[bytes]) -> bool:
+    try:
+        return not _KEY_CONDITIONS.isdisjoint(_ex_options(list(request), 0, sets=True)[0])
+    except CommandError:
+        return False
 
 
 def _field_command(
@@ -132,15 +142,15 @@ def _expire_options(args: list[bytes]) -> tuple[bytes, list[bytes]]:
     return b"".join(conditions), fields
 
 
-def _ex_options(args: list[bytes], now_ms: int, *, sets: bool) -> tuple[bytes, bytes, int, list[bytes]]:
+def _ex_options(args: list[bytes], now_ms: int, *, sets: bool) -> tuple[set[bytes], bytes, int, list[bytes]]:
     """Parse the arguments of HSETEX (``sets``) or HGETEX, which may come in any order.
 
-    Returns the condition (FNX, FXX or empty), the expiry option (or empty), the deadline (or 0), and the fields. For HSETEX each
+    Returns the conditions (NX, XX, FNX, FXX), the expiry option (or empty), the deadline (or 0), and the fields. For HSETEX each
     field is followed by its value.
     """
     name, keeps = ("hsetex", b"KEEPTTL") if sets else ("hgetex", b"PERSIST")
-    condition = expiry = b""
-    moment, i = 0, 2
+    conditions: set[bytes] = set()
+    expiry, moment, i = b"", 0, 2
     fields: list[bytes] = []
     while i < len(args):
         option = args[i].upper()
@@ -152,9 +162,13 @@ def _ex_options(args: list[bytes], now_ms: int, *, sets: bool) -> tuple[bytes, b
             fields = _field_block(args, i, "invalid number of fields", 1 + sets)
             i += 1 + len(fields)
         elif sets and option in (b"FNX", b"FXX"):
-            if condition:
+            if conditions - _KEY_CONDITIONS:
                 raise CommandError("ERR Only one of FXX or FNX arguments can be specified")
-            condition = option
+            conditions.add(option)
+        elif sets and option in _KEY_CONDITIONS:
+            conditions.add(option)
+            if conditions >= _KEY_CONDITIONS:
+                raise CommandError(SYNTAX_ERROR)
         elif option == keeps or option in EXPIRY_UNITS:
             if expiry:
                 raise CommandError(_ONE_EXPIRY.format(keeps.decode()))
@@ -170,7 +184,7 @@ def _ex_options(args: list[bytes], now_ms: int, *, sets: bool) -> tuple[bytes, b
         i += 1
     if not fields:
         raise CommandError(_FIELDS_MISSING)
-    return condition, expiry, moment, fields
+    return conditions, expiry, moment, fields
 
 
 # Commands
@@ -413,21 +427,23 @@ def hgetex(session: Session, args: list[bytes]) -> bytes:
     "Set the value of one or more fields of a given hash key, and optionally set their expiration.",
     "8.0.0",
     syntax=(
-        "&key [condition=(FNX|FXX)] "
+        "&key [key-condition=(NX|XX)] [condition=(FNX|FXX)] "
         "[expiration=(EX:#seconds|PX:#milliseconds|EXAT:@unix-time-seconds|PXAT:@unix-time-milliseconds|KEEPTTL)] "
         "FIELDS:fields={#numfields data={field value}...}"
     ),
     complexity="O(N log M) for N given fields and M fields with a TTL",
 )
 def hsetex(session: Session, args: list[bytes]) -> bytes:
-    """Set fields: ``HSETEX key [FNX|FXX] [EX s|PX ms|EXAT s|PXAT ms|KEEPTTL] FIELDS numfields field value [field value …]``."""
-    condition, expiry, moment, pairs = _ex_options(args, session.store.now_ms, sets=True)
+    """Set fields: ``HSETEX key [NX|XX] [FNX|FXX] [EX s|PX ms|EXAT s|PXAT ms|KEEPTTL] FIELDS numfields field value …``."""
+    conditions, expiry, moment, pairs = _ex_options(args, session.store.now_ms, sets=True)
     value = own(session, args[1], Hash)
+    if (b"NX" if value else b"XX") in conditions:
+        return ZERO
     if value is None:
         value = Hash()
     fields = list(dict.fromkeys(pairs[::2]))
     exists = [field in value for field in fields]
-    if (condition == b"FNX" and any(exists)) or (condition == b"FXX" and not all(exists)):
+    if (b"FNX" in conditions and any(exists)) or (b"FXX" in conditions and not all(exists)):
         return ZERO
     if moment and moment <= session.store.now_ms:
         notify(session, "h", "hset", args[1])

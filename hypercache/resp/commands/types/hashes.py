@@ -259,7 +259,9 @@ def hincrbyfloat(session: Session, args: list[bytes]) -> bytes:
 )
 def hscan(session: Session, args: list[bytes]) -> bytes:
     """Reply with the next cursor, a batch of fields and, unless NOVALUES is given, their values."""
-    return scan(session, args, Hash, lambda value: value.fields, lambda value, field: (field, value[field]), knows_novalues=True)
+    return scan(
+        session, args, Hash, lambda value: value.fields, lambda value, field: (field, value[field]), members_option=b"NOVALUES"
+    )
 
 
 @_command(

@@ -20,7 +20,7 @@ _SMALL_COUNT: Final = 128
 """A collection up to this size is returned in one reply, as Redis does for its packed encodings."""
 
 _DEFAULTS: Final = (10, Glob(b"*"), False)
-"""Default count, pattern and NOVALUES flag."""
+"""Default count, pattern and whether only the members are returned."""
 
 _Value = TypeVar("_Value")
 
@@ -32,14 +32,17 @@ def scan(
     members_of: Callable[[_Value], Members],
     expand: Callable[[_Value, bytes], Iterable[bytes]],
     *,
-    knows_novalues: bool = False,
+    members_option: bytes = b"",
 ) -> bytes:
-    """Run ``… key cursor [MATCH pattern] [COUNT count]``. ``expand`` returns the reply elements for one member."""
+    """Run ``… key cursor [MATCH pattern] [COUNT count]``. ``expand`` returns the reply elements for one member.
+
+    ``members_option`` is the option, if any, that asks for the members alone.
+    """
     cursor = parse_cursor(args[2])
     value = look_up(session, args[1], kind)
     if value is None:
         return array([bulk(b"0"), bulks([])])
-    count, pattern, members_only = _options(args, knows_novalues=knows_novalues)
+    count, pattern, members_only = _options(args, members_option)
     members = members_of(value)
     cursor, found = members.scan(cursor, max(count, _SMALL_COUNT) if len(members) <= _SMALL_COUNT else count)
     if not pattern.matches_all:
@@ -49,17 +52,17 @@ def scan(
     )
 
 
-def _options(args: list[bytes], *, knows_novalues: bool) -> tuple[int, Glob, bool]:
+def _options(args: list[bytes], members_option: bytes) -> tuple[int, Glob, bool]:
     if len(args) == 3:
         return _DEFAULTS
     count, pattern, members_only = 10, b"*", False
     words = iter(args[3:])
     for name in map(bytes.upper, words):
-        if name == b"NOVALUES":
-            if not knows_novalues:
-                raise CommandError(NOVALUES_ERROR)
+        if name and name == members_option:
             members_only = True
             continue
+        if name == b"NOVALUES":
+            raise CommandError(NOVALUES_ERROR)
         argument = next(words, None)
         if argument is None or name not in (b"COUNT", b"MATCH"):
             raise CommandError(SYNTAX_ERROR)

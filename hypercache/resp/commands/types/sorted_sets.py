@@ -209,13 +209,20 @@ def zrevrank(session: Session, args: list[bytes]) -> bytes:
     "readonly",
     "Iterates over members and scores of a sorted set.",
     since="2.8.0",
-    syntax="&key #cursor [MATCH:~pattern] [COUNT:#count]",
+    syntax="&key #cursor [MATCH:~pattern] [COUNT:#count] [NOSCORES]",
     tips="nondeterministic_output",
     complexity="O(N) for a COUNT of N; small collections are returned in one call",
 )
 def zscan(session: Session, args: list[bytes]) -> bytes:
     """Reply with the next cursor and a batch of members with their scores."""
-    return scan(session, args, SortedSet, lambda value: value.members, lambda value, member: (member, b"%.17g" % value[member]))
+    return scan(
+        session,
+        args,
+        SortedSet,
+        lambda value: value.members,
+        lambda value, member: (member, b"%.17g" % value[member]),
+        members_option=b"NOSCORES",
+    )
 
 
 @_command(

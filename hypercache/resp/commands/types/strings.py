@@ -12,8 +12,10 @@ from hypercache.limits import WORK_AT_ONCE_BYTES
 from hypercache.resp.arguments import (
     COMPARISONS,
     GETEX_OPTIONS,
+    INT32_MAX,
     INT64_MAX,
     INT64_MIN,
+    MSETEX_OPTIONS,
     SET_OPTIONS,
     SetOptions,
     absolute_deadline,
@@ -115,6 +117,12 @@ def _condition_holds(session: Session, key: bytes, options: SetOptions) -> bool:
     return options.condition.endswith(b"NE")
 
 
+def _end_outdated_fill(session: Session, key: bytes) -> None:
+    """End the lease on a missing key after a refused write: the client has a newer value than the one that is being computed."""
+    if session.store.leases.get(key) is not None and not session.store.contains(key):
+        session.store.leases.discard(key)
+
+
 def _options_of_set(request: Sequence[bytes]) -> SetOptions:
     """Return the options of a SET that has not been validated yet. An invalid request has none, because it fails anyway."""
     try:
@@ -170,9 +178,8 @@ def set_(session: Session, args: list[bytes]) -> bytes:
         if type(old) is not bytes:
             missing_string(old)
     if options.condition and not _condition_holds(session, key, options):
-        if options.lease is None and store.leases.get(key) is not None and not store.contains(key):
-            # The client has a newer value than the one that is being computed.
-            store.leases.discard(key)
+        if options.lease is None:
+            _end_outdated_fill(session, key)
         return bulk_or_nil(session.resp, old)
     if options.lease is not None and not issuer_for(session).may_fill(store, key, options.lease, options.tags):
         return bulk_or_nil(session.resp, old)
@@ -443,6 +450,63 @@ def msetnx(session: Session, args: list[bytes]) -> bytes:
     for key, value in pairs:
         session.store.put(key, value)
         notify(session, "$", "set", key)
+    return ONE
+
+
+def _msetex_keys(request: Sequence[bytes]) -> range:
+    """Return the key indexes of an MSETEX. Raises CommandError if ``numkeys`` is invalid."""
+    count = parse_int(request[1], "invalid numkeys value")
+    if not 0 < count <= INT32_MAX:
+        raise CommandError("ERR invalid numkeys value")
+    if 2 + 2 * count > len(request):
+        raise CommandError("ERR wrong number of key-value pairs")
+    return range(2, 2 + 2 * count, 2)
+
+
+def _find_msetex_keys(request: Sequence[bytes]) -> Sequence[int]:
+    try:
+        return _msetex_keys(request)
+    except CommandError:
+        return ()
+
+
+def _is_conditional_msetex(request: Sequence[bytes]) -> bool:
+    return any(word.upper() in (b"NX", b"XX") for word in request[2 + 2 * len(_find_msetex_keys(request)) :])
+
+
+@_command(
+    "msetex",
+    -4,
+    "write denyoom",
+    "Sets the string values of one or more keys, with a common condition and expiration time.",
+    keys=(0, 0, 0),
+    find_keys=_find_msetex_keys,
+    since="8.4.0",
+    access="OW update",
+    needs=Needs.NOTHING,
+    options=dict.fromkeys((b"NX", b"XX", b"KEEPTTL"), Needs.KEY),
+    joiner=lambda parts, replies: ONE,
+    is_indivisible=_is_conditional_msetex,
+    wants=newer_command,
+    syntax=f"#numkeys data={{&key value}}... [condition=(NX|XX)] {_EXPIRY_SYNTAX}",
+    tips="request_policy:multi_shard response_policy:all_succeeded",
+    key_specs="OW update @1 keynum-pairs",
+    complexity="O(N) for N keys",
+)
+def msetex(session: Session, args: list[bytes]) -> bytes:
+    """Set all values or none: ``MSETEX numkeys key value … [NX|XX] [EX s|PX ms|EXAT s|PXAT ms|KEEPTTL]``."""
+    store, keys = session.store, _msetex_keys(args)
+    options = set_options(args, keys.stop, MSETEX_OPTIONS)
+    deadline = options.deadline(store.now_ms, "msetex")
+    if options.condition and not all(_condition_holds(session, args[i], options) for i in keys):
+        for i in keys:
+            _end_outdated_fill(session, args[i])
+        return ZERO
+    for i in keys:
+        store.put(args[i], args[i + 1], store.deadline(args[i]) or 0 if options.expiry == b"KEEPTTL" else deadline)
+        notify(session, "$", "set", args[i])
+        if deadline:
+            notify(session, "g", "expire", args[i])
     return ONE
 
 

@@ -8,6 +8,7 @@ import pytest
 
 from tests.resp.commands.types.test_strings_against_redis import Pair
 from tests.resp.families import FAMILIES
+from tests.resp.families.newer import has_changed_since_7_0
 
 if TYPE_CHECKING:
     from tests.resp.families.family import Family
@@ -30,6 +31,10 @@ def test_every_command_in_every_state_answers_as_redis_does(redis_port: int, nam
     for args in family.requests():
         before = [[b"flushall"], *family.preparations(state)]
         for each, expected, got in pair.all([*before, args, *reads])[len(before) :]:
+            # Redis 7.0 has no listpack encoding for lists and sets.
+            is_new_encoding = name in ("lists", "sets") and got == b"$8\r\nlistpack\r\n"
+            if is_new_encoding or has_changed_since_7_0(args, each, got):
+                continue
             if shown(family, each, expected) != shown(family, each, got):
                 differences.append(f"{args} → {each}: {got!r} is not {expected!r}")
                 break

@@ -1,0 +1,108 @@
+"""Consumer times, lag and the reference policies of streams. The expected replies are those of Redis 8.8."""
+
+from __future__ import annotations
+
+import msgspec
+import pytest
+
+from hypercache.values import Encoded, decoded, encoded
+from tests.raft_stores.raft_log import RaftNode
+from tests.resp.commands.types.test_hash_expiry import run
+from tests.resp.exchange import EngineClient
+
+SETUP = (
+    *(f"xadd s {number} f v" for number in range(1, 5)),
+    *("xgroup create s g 0", "xgroup create s h 0", "xreadgroup group g a count 3 streams s >"),
+    *("xreadgroup group h a count 3 streams s >", "xack s g 2 3", "xack s h 2"),
+)
+"""Entry 1 is pending in both groups, 2 in none, 3 only in ``h``, and 4 is unread."""
+
+
+@pytest.fixture
+def client() -> EngineClient:
+    client = EngineClient()
+    for line in SETUP:
+        run(client, line)
+    return client
+
+
+def ids_in(reply: str) -> str:
+    return " ".join(word.removesuffix("-0") for word in reply.split() if word.endswith("-0"))
+
+
+@pytest.mark.parametrize(
+    ("line", "reply", "entries", "pending_in_h"),
+    [
+        ("xdelex s ids 3 1 1 9", "1 -1 -1", "2 3 4", "1 3"),
+        ("xdelex s delref ids 2 1 4", "1 1", "2 3", "3"),
+        ("xdelex s ids 4 1 2 3 4 acked", "2 1 2 2", "1 3 4", "1 3"),
+        ("xdelex s ids 2 1 x", "-ERR Invalid stream ID specified as stream command argument", "1 2 3 4", "1 3"),
+        ("xackdel s g ids 2 1 2", "1 -1", "2 3 4", "1 3"),
+        ("xackdel s g delref ids 1 1", "1", "2 3 4", "3"),
+        ("xackdel s h acked ids 2 1 3", "2 1", "1 2 4", ""),
+        ("xackdel s none ids 1 1", "-1", "1 2 3 4", "1 3"),
+        ("xtrim s maxlen 2 keepref", "2", "3 4", "1 3"),
+        ("xtrim s maxlen ~ 2 delref", "2", "3 4", "3"),
+        ("xtrim s minid 9 acked", "1", "1 3 4", "1 3"),
+        ("xadd s acked maxlen 1 5 f v", "5-0", "1 3 4 5", "1 3"),
+    ],
+)
+def test_removal_follows_the_reference_policy(client: EngineClient, line: str, reply: str, entries: str, pending_in_h: str) -> None:
+    client.server.set_unsupported({"STREAM_REFERENCES": "ERR too new"})
+    assert run(client, line) == "-ERR too new"
+    client.server.set_unsupported({})
+    assert run(client, line) == reply
+    assert (ids_in(run(client, "xrange s - +")), ids_in(run(client, "xpending s h - + 9"))) == (entries, pending_in_h)
+
+
+def test_xread_plus_returns_the_last_entry_that_exists(client: EngineClient) -> None:
+    run(client, "xdel s 4")
+    assert run(client, "xread count 5 streams s none + +") == "s 3-0 f v"
+
+
+def test_lag_reaches_zero_after_unread_entries_were_trimmed(client: EngineClient) -> None:
+    for line in ("xgroup destroy s h", "xadd s 5 f v", "xadd s maxlen 1 6 f v"):
+        run(client, line)
+    assert run(client, "xinfo groups s").endswith("lag 1")
+    run(client, "xreadgroup group g a streams s >")
+    assert run(client, "xinfo groups s").endswith("entries-read 6 lag 0")
+
+
+@pytest.mark.parametrize("attempt", ["xreadgroup group g {} streams s >", "xclaim s g {} 99 1", "xautoclaim s g {} 99 0"])
+def test_an_empty_attempt_resets_idle_but_not_inactive_and_is_no_write(client: EngineClient, attempt: str) -> None:
+    run(client, "xreadgroup group g a streams s >")
+    store = client.session.store
+    client.now_ms += 10
+    run(client, attempt.format("b"))
+    mark = store.mark(b"s")
+    client.now_ms += 10
+    run(client, attempt.format("a"))
+    assert store.mark(b"s") == mark
+    client.now_ms += 5
+    run(client, "copy s t")
+    assert run(client, "xinfo consumers t g") == "name a pending 2 idle 5 inactive 25 name b pending 0 idle 15 inactive -1"
+
+
+def test_a_stream_without_consumer_times_loads_and_has_the_same_digest(client: EngineClient) -> None:
+    run(client, "xgroup createconsumer s g b")
+    store = client.session.store
+    data, digest = encoded(store.peek(b"s")), store.content_mark(b"s")
+    *released_fields, _ = msgspec.msgpack.decode(data[1:])
+    released = Encoded(data[:1] + msgspec.msgpack.encode(released_fields))
+    store.put(b"s", decoded(released))
+    assert (encoded(store.peek(b"s")), store.content_mark(b"s")) == (released, digest)
+    assert run(client, "xinfo consumers s g").endswith("name b pending 0 idle 0 inactive 0")
+
+
+@pytest.mark.parametrize(("unsupported", "consumers", "read"), [({}, 2, 6), ({"NEWER_COMMANDS": "ERR"}, 1, 4)])
+def test_a_raft_store_keeps_the_legacy_rules_while_an_older_member_may_apply_its_log(
+    unsupported: dict[str, str], consumers: int, read: int
+) -> None:
+    node = RaftNode()
+    node.create()
+    node.run("select", "accounts")
+    node.gateway.unsupported = lambda: unsupported
+    for line in (*SETUP, "xadd s 5 f v", "xadd s maxlen 1 6 f v", *(f"xreadgroup group g {name} streams s >" for name in "ab")):
+        node.run(*line.split())
+    group = node.store().peek(b"s").groups[b"g"]
+    assert (len(group.consumers), group.entries_read) == (consumers, read)
