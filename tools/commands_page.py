@@ -3,9 +3,10 @@
 
 from __future__ import annotations
 
+import re
 import tomllib
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from hypercache.resp import built_in_commands
 from hypercache.resp.acl.catalogue import ABSENT
@@ -39,6 +40,7 @@ DIFFERENCES = {
     "acl|deluser": "closes the users' connections on all nodes",
     "acl|log": "lists the denials on this node, including those in scripts that it ran",
     "acl|setuser": "applies to [all nodes](../guide/users.md) and is not allowed in a transaction",
+    "bitop": "also has the operations DIFF, DIFF1, ANDOR and ONE",
     "client|capa": "records `redirect` for CLIENT LIST, but no client is redirected, because every node accepts writes",
     "client|list": "and CLIENT KILL have the filters of Valkey 9, and cover this node's clients",
     "client|pause": "pauses only this node's clients; `quorum` and `raft` stores keep expiring keys",
@@ -54,10 +56,13 @@ DIFFERENCES = {
     "hlen": "never counts expired fields; Redis counts them until it removes them",
     "hotkeys|start": "tracks the commands that this node runs, and [slows it down](../guide/operating.md#hot-keys) meanwhile",
     "hrandfield": "with a negative count returns at most 2^24 fields; SRANDMEMBER and ZRANDMEMBER have the same limit",
+    "hsetex": "also has Valkey's NX and XX, which concern the key",
     "latency|latest": "reports command and expiry events",
     "migrate": "finds its keys on any node, and resends a key that changes during the transfer",
     "module|list": "is empty and MODULE LOAD is refused; use [plug-ins](../guide/plugins.md) instead",
     "monitor": "shows the commands of this node's clients",
+    "msetex": "needs one slot if it has NX or XX",
+    "object|encoding": "names the encoding that Redis would choose for a new value with the same content",
     "object|freq": "needs an LFU policy, as in Redis",
     "publish": "reaches and counts the subscribers on all nodes",
     "role": "returns master, because every node accepts writes, [except to Sentinel clients](../guide/high-availability.md#roles)",
@@ -65,6 +70,7 @@ DIFFERENCES = {
     "script|debug": "accepts only NO; there is no debugger",
     "script|load": "makes the script available on all nodes",
     "sentinel|masters": "lists the stores: every node is a [Sentinel](../guide/high-availability.md#sentinel) on its client port",
+    "set": "has the conditions IFEQ, IFNE, IFDEQ and IFDNE. Digests are those of Redis",
     "slowlog|get": "lists the commands that this node ran",
     "subscribe": "is confirmed when [all nodes know](../guide/clients.md#changes-that-concern-all-nodes) the subscription",
     "swapdb": "works only on a single node without a storage tier, and only for `async` stores",
@@ -74,6 +80,13 @@ DIFFERENCES = {
         "also aborts EXEC if the key's primary changes, or if a store has more than 32 MiB of watched missing keys. "
         "In a `raft` store, it misses writes that commit during EXEC itself and restore both the value and the TTL"
     ),
+    "xadd": "and XTRIM have KEEPREF, DELREF and ACKED",
+    "xinfo|consumers": (
+        "may show a longer `idle` after a failover or restart, because a read that finds nothing is not a write. "
+        "DUMP omits `inactive`, so that Redis 7.0 can restore the stream"
+    ),
+    "zscan": "also has Valkey's NOSCORES",
+    "zscore": "and others print scores with 17 digits, as Redis 7.0 does: `3.1000000000000001` is the same double as `3.1`",
 }
 
 MISSING = {
@@ -87,7 +100,7 @@ MISSING = {
 HEAD = """
 # Commands
 
-HyperCache implements the commands of Redis 7, plus the hash field expiry commands of Redis 8. Any node or proxy accepts any
+HyperCache implements the commands of Redis 7.4, and the small ones of Redis 8 and Valkey 9. Any node or proxy accepts any
 command, and the tables show where it runs. "One slot" means that the keys must share a hash slot (use a `{hash tag}`), or the
 command fails with `-CROSSSLOT` on a [sharded store](../guide/stores.md#sharded-and-unsharded-stores).
 Differences from Redis are listed below each table.
@@ -102,7 +115,8 @@ HyperCache adds [HYPERCACHE.FETCH, HYPERCACHE.RELEASE and `SET … IFLEASE`](../
 TESTS = """
 ## Redis test suites
 
-The [test suites](../internals/testing.md#the-redis-and-redis-py-suites) of Redis 7.0 and redis-py pass on one node, except for:
+The [test suites](../internals/testing.md#the-redis-and-redis-py-suites) of Redis 8.0, Valkey 9 and redis-py pass on one node,
+except for these differences. `tools/differences.toml` names every test.
 """
 
 
@@ -129,6 +143,16 @@ def display_name(entry: Command) -> str:
     return entry.name.upper().replace("|", " ")
 
 
+def sample_of(difference: dict[str, Any]) -> str:
+    """Return the shortest name of the tests that fail because of a difference, and whether there are more."""
+    names = [name for suite in ("tests", "redis", "valkey") for name in difference.get(suite, ())]
+    shortest = min(names, key=lambda name: (name.startswith("/"), len(name)))
+    # A regular expression stands for several tests, and is shown up to its first operator.
+    shown = re.split(r"[(|$]|\.\*", shortest.lstrip("/^"))[0] + "…" if shortest.startswith("/") else shortest
+    suite = "Valkey: " if difference.keys() == {"reason", "valkey"} else ""
+    return f"{suite}`{shown.rpartition('::')[2]}`{' and others' if len(names) > 1 else ''}"
+
+
 def page() -> str:
     """Return the page."""
     table = built_in_commands().commands.values()
@@ -152,9 +176,8 @@ def page() -> str:
         lines += [*differing, ""] if differing else []
     lines += ["## Unsupported commands", "", "| commands | reason |", "|---|---|"]
     lines += [f"| {', '.join(names.split())} | {reason} |" for reason, names in MISSING.items()]
-    lines += ["", *TESTS.strip().splitlines(), "", "| tests | reason |", "|---|---|"]
-    for each in tomllib.loads(EXPECTED_FAILURES.read_text())["difference"]:
-        lines.append(f"| {', '.join(each['tests'])} | {each['reason']} |")
+    lines += ["", *TESTS.strip().splitlines(), "", "| difference and reason | tests |", "|---|---|"]
+    lines += [f"| {each['reason']} | {sample_of(each)} |" for each in tomllib.loads(EXPECTED_FAILURES.read_text())["difference"]]
     return "\n".join(lines) + "\n"
 
 
