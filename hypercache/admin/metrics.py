@@ -1,6 +1,6 @@
 """Declarations of all metrics in `/metrics`: name, type, key in `/stats` and help text.
 
-The tables in docs/reference/metrics.md are generated from them (`hypercache.admin.document`).
+The tables in docs/reference/metrics.md are generated from them by tools/marked_tables.py.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ class MetricSpec(msgspec.Struct, frozen=True):
     help: str
 
     @property
-    def shown(self) -> str:
+    def exposed_name(self) -> str:
         """The name as it appears in `/metrics`."""
         return f"{self.name}_total" if self.kind is Kind.COUNTER else self.name
 

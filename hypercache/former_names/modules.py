@@ -3,6 +3,7 @@
 from typing import Final
 
 MOVED: Final = {
+    "admin.document": "admin.metrics",
     "admin.exposition": "admin.prometheus",
     "admin.figures": "admin.metrics",
     "auth": "net.auth",
