@@ -36,7 +36,7 @@ def run(rounds: int, quick: bool) -> list[Row]:
     source = CuckooFilter(count)
     there = [b"key:%012d" % number for number in range(count)]
     filling = _rate(lambda: [source.add(hash_of(key)) for key in there], count)
-    view, sent = _told(source)
+    view, sent = _received_view(source)
     absent = [b"other:%012d" % number for number in range(lookups)]
     present = there[:: count // lookups][:lookups]
     contains = source.levels[0].contains
@@ -67,7 +67,7 @@ def run(rounds: int, quick: bool) -> list[Row]:
     return rows
 
 
-def _told(source: CuckooFilter) -> tuple[FilterView, int]:
+def _received_view(source: CuckooFilter) -> tuple[FilterView, int]:
     """Transfer the filter to a view. Return the view and the bytes transferred."""
     view = FilterView(_FrozenClock())
     link: Any = _Link()
@@ -76,7 +76,7 @@ def _told(source: CuckooFilter) -> tuple[FilterView, int]:
         sequence += 1
         data = cursor.take(source, 0, first=sequence == 1)
         size += len(data)
-        view.take(link, FilterUpdate(sequence, WHOLE, "default", data))
+        view.on_update(link, FilterUpdate(sequence, WHOLE, "default", data))
     return view, size
 
 

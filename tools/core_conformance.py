@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from hypercache.persistence.stores.fsync_guard import LogGuard
     from hypercache.proxy.batches import Batches
     from hypercache.proxy.forwarding import ProxyForwarding
-    from hypercache.proxy.router import ProxyRouter, _Followed
+    from hypercache.proxy.router import ProxyRouter, _ChangeToken
     from hypercache.raft_stores.gateway import _StoreLog
     from hypercache.raft_stores.stores import RefusingLog
     from hypercache.replication.quorum.guard import QuorumGuard
@@ -124,7 +124,7 @@ if TYPE_CHECKING:
     server: list[contracts.ServerLike] = [instance(ServerContext)]
     client_protocol: list[contracts.ClientProtocolLike] = [instance(ClientProtocol)]
     ring: list[contracts.RingLike] = [instance(RingView)]
-    handover: list[contracts.HandoverLike] = [instance(SyncGroups), instance(_Followed)]
+    handover: list[contracts.HandoverLike] = [instance(SyncGroups), instance(_ChangeToken)]
     router: list[contracts.RouterLike] = [instance(Router), instance(ProxyRouter)]
     forwarding: list[contracts.ForwardingLike] = [instance(Forwarding), instance(ProxyForwarding)]
     bundles: list[contracts.BundlesLike] = [instance(Bundles)]

@@ -10,7 +10,7 @@ from prometheus_client.exposition import choose_encoder
 from prometheus_client.registry import Collector
 from prometheus_client.utils import floatToGoString
 
-from hypercache.admin import metrics as figures
+from hypercache.admin import metrics as specs
 from hypercache.admin.metrics import Kind, MetricSpec, Section
 
 if TYPE_CHECKING:
@@ -38,40 +38,40 @@ def _family(spec: MetricSpec, *labels: str, **value: float) -> Any:
 class NodeCollector(Collector):
     """Converts the statistics of `/stats` to Prometheus metrics at each scrape."""
 
-    def __init__(self, metrics: MessageMetrics, figures: Callable[[], dict[str, Any]]) -> None:
+    def __init__(self, metrics: MessageMetrics, stats: Callable[[], dict[str, Any]]) -> None:
         self._metrics = metrics
-        self._stats = figures
+        self._stats = stats
 
     def collect(self) -> Iterator[Metric]:
         """Yield all metrics."""
         stats = self._stats()
         node = stats["node"]
         yield InfoMetricFamily(
-            figures.INFO.name, "The node's identity.", value={key: str(node[key]) for key in ("name", "id", "version")}
+            specs.INFO.name, "The node's identity.", value={key: str(node[key]) for key in ("name", "id", "version")}
         )
-        yield _family(figures.BOOT, value=node["boot"])
-        yield _family(figures.RESTING, value=node.get("resting", 0))
-        for name, section in figures.SECTIONS.items():
+        yield _family(specs.BOOT, value=node["boot"])
+        yield _family(specs.RESTING, value=node.get("resting", 0))
+        for name, section in specs.SECTIONS.items():
             if name in stats:
                 yield from _section_metrics(section, stats[name])
         if "commands" in stats:
             yield from _command_metrics(stats["commands"])
-        paths = GaugeMetricFamily(figures.COMPILED.name, figures.COMPILED.help, labels=("path", "reason"))
+        paths = GaugeMetricFamily(specs.COMPILED.name, specs.COMPILED.help, labels=("path", "reason"))
         for path, state in stats.get("paths", {}).items():
-            paths.add_metric((path, state["reason"]), state[figures.COMPILED.key])
+            paths.add_metric((path, state["reason"]), state[specs.COMPILED.key])
         yield paths
         links = stats["links"]
-        states = _family(figures.STATES, "state")
+        states = _family(specs.STATES, "state")
         for state, count in links["states"].items():
             states.add_metric((state,), count)
         yield states
-        yield _family(figures.UNFINISHED, value=links["unfinished_bytes"])
-        for spec in figures.LINKS.metrics:
+        yield _family(specs.UNFINISHED, value=links["unfinished_bytes"])
+        for spec in specs.LINKS.metrics:
             yield _family(spec, value=getattr(self._metrics, spec.key))
         yield from self._message_metrics()
 
     def _message_metrics(self) -> Iterator[Metric]:
-        families = [_family(spec, figures.MESSAGES.label) for spec in figures.MESSAGES.metrics]
+        families = [_family(spec, specs.MESSAGES.label) for spec in specs.MESSAGES.metrics]
         sent, received, errors, round_trips, handling = families
         for name, meter in self._metrics:
             label = (name,)
@@ -95,10 +95,10 @@ def _section_metrics(section: Section, stats: Mapping[str, Any]) -> Iterator[Met
 
 
 def _command_metrics(commands: Mapping[str, Mapping[str, Any]]) -> Iterator[Metric]:
-    families = [_family(spec, figures.COMMANDS.label) for spec in figures.COMMANDS.metrics]
+    families = [_family(spec, specs.COMMANDS.label) for spec in specs.COMMANDS.metrics]
     *counters, seconds = families
     for name, stats in commands.items():
-        for spec, family in zip(figures.COMMANDS.metrics, counters, strict=False):
+        for spec, family in zip(specs.COMMANDS.metrics, counters, strict=False):
             family.add_metric((name,), stats[spec.key])
         seconds.add_metric((name,), list(stats["within"].items()), stats["seconds"])
     yield from families
@@ -114,12 +114,12 @@ def _add_histogram(family: HistogramMetricFamily, label: tuple[str], latency: La
 class Exposition:
     """Renders `/metrics` and `/stats`: the node's statistics and the process metrics."""
 
-    def __init__(self, metrics: MessageMetrics, figures: Callable[[], dict[str, Any]]) -> None:
+    def __init__(self, metrics: MessageMetrics, stats: Callable[[], dict[str, Any]]) -> None:
         # A private registry, so that several nodes can run in one process.
         self._registry = CollectorRegistry(auto_describe=False)
         self._metrics = metrics
-        self._stats = figures
-        self._registry.register(NodeCollector(metrics, figures))
+        self._stats = stats
+        self._registry.register(NodeCollector(metrics, stats))
         for collector in (ProcessCollector, PlatformCollector, GCCollector):
             collector(registry=self._registry)
 

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Protocol
 from twisted.internet.defer import Deferred, succeed
 from twisted.logger import Logger
 
+from hypercache.cluster.members import is_intact_member
 from hypercache.cluster_state.commands import AddMember, Code, Outcome, SetMemberState, decode_outcome, proposal
 from hypercache.cluster_state.state import ControlState, MemberState, format_node
 from hypercache.errors import HyperCacheError, MalformedMessageError
@@ -58,19 +59,7 @@ class Admission:
 
     def knows(self, link: PeerLink, node_id: int) -> bool:
         """Return True if the joining node is already a member and has not lost its data."""
-        member = self._plane.state.members.get(node_id)
-        if member is None or member.state is MemberState.REJOINING:
-            return False
-        greeting = link.greeting
-        if greeting is None:
-            return not member.extended
-        # A node with an earlier boot number, or with no cluster id, has lost the entries that it acknowledged (rule 14).
-        return bool(greeting.cluster_id) and greeting.boot >= member.boot
-
-    def has_left(self, node_id: int) -> bool:
-        """Return True if the node was removed from the cluster."""
-        state = self._plane.state
-        return node_id in state.removed and node_id not in state.members
+        return is_intact_member(self._plane.state, link, node_id)
 
     def expelled(self) -> None:
         """Handle a member's report that this node was removed. A removed node no longer receives the log."""
@@ -87,12 +76,12 @@ class Admission:
 
     def leave(self, node_id: int) -> Deferred[NodeLeaveResponse]:
         """Remove a member permanently. The Deferred fires once the member is removed, or with the refusal."""
-        if self.has_left(node_id):
+        if self.state.has_left(node_id):
             return succeed(NodeLeaveResponse(Status.SUCCESS, 0))
         command = SetMemberState(node_id, MemberState.LEAVING, "its removal was requested")
         done: Deferred[NodeLeaveResponse] = Deferred()
 
-        def answered(response: bytes) -> None:
+        def on_response(response: bytes) -> None:
             outcome = decode_outcome(response)
             if outcome.code is not Code.OK:
                 _log.warn("cannot remove node {node}: {reason}", node=self._plane.state.format_nodes(node_id), reason=outcome.text)
@@ -106,7 +95,7 @@ class Admission:
             failure.trap(HyperCacheError)
             done.callback(NodeLeaveResponse(Status.RETRY_LATER, 0))
 
-        self._plane.propose(proposal(command)).addCallbacks(answered, failed)
+        self._plane.propose(proposal(command)).addCallbacks(on_response, failed)
         return done
 
     def settle(self, state: ControlState) -> None:
@@ -119,7 +108,7 @@ class Admission:
         for done in self._leaving.pop(node_id, ()):
             done.callback(NodeLeaveResponse(Status.SUCCESS, 0))
 
-    def accounts(self, links: Iterable[PeerLink]) -> list[AddMember]:
+    def describe_members(self, links: Iterable[PeerLink]) -> list[AddMember]:
         """Return an AddMember command for each linked member, built from its authenticated Hello."""
         members = self._plane.state.members
         found = []
@@ -127,16 +116,16 @@ class Admission:
             known, greeting = members.get(link.node_id), link.greeting
             # A node whose Hello has no cluster id has lost its data, and must be admitted again first.
             if known is not None and greeting is not None and greeting.cluster_id:
-                found.append(self._account(greeting, known.address))
+                found.append(self._describe(greeting, known.address))
         return found
 
     def _command(self, link: PeerLink, node_id: int, address: str, node_type: int, capabilities: int) -> AddMember:
         greeting = link.greeting
         if greeting is None:
             return AddMember(node_id, address, node_type, capabilities, extended=False, max_nodes=self._max_nodes, vnodes=0)
-        return self._account(greeting, address)
+        return self._describe(greeting, address)
 
-    def _account(self, greeting: Hello | HelloReply, address: str) -> AddMember:
+    def _describe(self, greeting: Hello | HelloReply, address: str) -> AddMember:
         return AddMember(
             greeting.node_id,
             # The address in an authenticated Hello takes precedence.

@@ -34,10 +34,10 @@ class Connector:
         self.seeds = {format_address(*parse_address(address)): 0 for address in join}
         self._membership = membership
         self._dialer = dialer
-        self._reaches: dict[str, Reconnector] = {}
+        self._reconnectors: dict[str, Reconnector] = {}
         self._stopped = False
         # The link on which this node has a pending join request, while it has no cluster id.
-        self._asked: PeerLink | None = None
+        self._pending_join: PeerLink | None = None
         self._maintenance = PeriodicTask(self._maintain, clock, rests=True)
 
     def start(self) -> None:
@@ -48,13 +48,13 @@ class Connector:
         """Stop dialling, and close the outbound links gracefully."""
         self._stopped = True
         self._maintenance.stop()
-        for reconnector in self._reaches.values():
+        for reconnector in self._reconnectors.values():
             reconnector.stop()
-        self._reaches.clear()
+        self._reconnectors.clear()
 
     def renew(self, link: PeerLink) -> None:
         """Replace an outbound link whose credentials expire soon."""
-        for reconnector in self._reaches.values():
+        for reconnector in self._reconnectors.values():
             if reconnector.link is link:
                 reconnector.renew()
 
@@ -91,20 +91,20 @@ class Connector:
         # A process that lost its node id to a duplicate dials no peers.
         targets = {} if self._membership.identity.duplicate else self._targets()
         linked = set(self._membership.links())
-        for address, reconnector in list(self._reaches.items()):
+        for address, reconnector in list(self._reconnectors.items()):
             if address not in targets and reconnector.link not in linked:
                 # The node has an inbound link, changed its address, or was removed.
-                del self._reaches[address]
+                del self._reconnectors[address]
                 reconnector.stop()
         # Dial one address per node at a time: two links to the same node would replace each other.
-        busy = {targets.get(address, 0) for address in self._reaches} - {0}
+        busy = {targets.get(address, 0) for address in self._reconnectors} - {0}
         for address, node_id in targets.items():
-            if address not in self._reaches and node_id not in busy:
+            if address not in self._reconnectors and node_id not in busy:
                 if node_id:
                     busy.add(node_id)
                 # Any node is accepted at a seed address.
                 expected_id = 0 if address in self.seeds else node_id
-                reconnector = self._reaches[address] = Reconnector(address, expected_id, self._dialer, self._introduce)
+                reconnector = self._reconnectors[address] = Reconnector(address, expected_id, self._dialer, self._introduce)
                 member = self._membership.member(node_id)
                 reconnector.sent_hello = member is not None and member.extended
                 reconnector.start()
@@ -115,7 +115,7 @@ class Connector:
             raise LinkLostError("this node is shutting down")
         membership = self._membership
         identity = membership.identity
-        response = await self._ask(link)
+        response = await self._request_join(link)
         if handle_duplicate_response(identity, link, response):
             raise LinkLostError("another process is running with this node id")
         if response.status != Status.SUCCESS:
@@ -143,7 +143,7 @@ class Connector:
         if not link.member:
             raise PassingError(link.ending)
 
-    async def _ask(self, link: PeerLink) -> NodeJoinResponse:
+    async def _request_join(self, link: PeerLink) -> NodeJoinResponse:
         """Send a join request over a link and return the response.
 
         A Hello without a cluster id declares that the node has no cluster data (consistency.md, rule 14). Such a node therefore
@@ -154,14 +154,14 @@ class Connector:
         if membership.identity.cluster_id and link.own_greeting is not None and not link.own_greeting.cluster_id:
             raise PassingError("this node has joined the cluster since it sent Hello")
         if not membership.identity.cluster_id:
-            if self._asked is not None:
+            if self._pending_join is not None:
                 raise PassingError("a join request to another member is pending")
-            self._asked = link
+            self._pending_join = link
         try:
             response: NodeJoinResponse = await link.request(membership.join_request(), timeout=JOIN_TIMEOUT_SECONDS)
         finally:
-            if self._asked is link:
-                self._asked = None
+            if self._pending_join is link:
+                self._pending_join = None
         return response
 
 

@@ -118,10 +118,10 @@ class ControlPlane:
         self._founding: Any = None
         check_bootstrap(settings.cluster)
         if not founding_wait(settings, identity):
-            self._found_or_find()
+            self._found_or_recover()
             self.founding_decided.callback(None)
 
-    def _found_or_find(self, *, chosen: bool = False) -> None:
+    def _found_or_recover(self, *, chosen: bool = False) -> None:
         """Recover the cluster from disk, or found one if no seed is set or the seeds have ``chosen`` this node (rule 13)."""
         identity, join = self._identity, self._settings.cluster.join
         if not identity.cluster_id:
@@ -159,11 +159,6 @@ class ControlPlane:
             storage.save_snapshot(first, ())
             self._recovered = Recovered(recovered.hard_state, first, recovered.entries)
 
-    def last_users(self) -> Mapping[str, bytes] | None:
-        """Return the ACL users of `last_state`."""
-        state = self.last_state()
-        return None if state is None else state.users
-
     def last_state(self) -> ControlState | None:
         """Return the ACL users and the database mapping in the recovered log, before it is replayed; None if there is no log."""
         if self._storage is None or self._recovered is None:
@@ -184,9 +179,9 @@ class ControlPlane:
         """Start the Raft group over the membership's links, now or as soon as this node has joined."""
         self._membership = membership
         if self._identity.cluster_id:
-            self._take_part()
+            self._start_group()
         else:
-            membership.adopted = self._take_part
+            membership.adopted = self._start_group
         if not self.founding_decided.called:
             seconds, cluster = founding_wait(self._settings, self._identity), self._identity.expected_cluster
             _log.info("founding cluster {id} in {seconds:g} s unless one of its members connects", id=cluster, seconds=seconds)
@@ -196,8 +191,8 @@ class ControlPlane:
     def found(self) -> None:
         """Found the cluster now. Call after `attach`, and only if the node has no cluster."""
         try:
-            self._found_or_find(chosen=True)
-            self._take_part()
+            self._found_or_recover(chosen=True)
+            self._start_group()
         except (HyperCacheError, OSError) as error:
             self._failed(error)
         self._end_founding_wait()
@@ -235,7 +230,7 @@ class ControlPlane:
             leave_handler(self.admission),
         ]
 
-    def _take_part(self) -> None:
+    def _start_group(self) -> None:
         membership = self._membership
         assert membership is not None
         self.consensus = consensus = self._open_group()
@@ -243,24 +238,23 @@ class ControlPlane:
         self._reconciler = reconciler = Reconciler(
             consensus,
             lambda: self.state,
-            self._own,
-            linked_members=self._accounts,
+            self._describe_self,
+            linked_members=self._linked_members,
             clock=self._clock,
             last_received=self.last_received,
-            send=self._tell,
+            send=self._send,
             policy=Policy(settings.raft.voters, settings.raft.out_after, databases=settings.resp.databases),
             detector=FailureDetector(interval=settings.cluster.heartbeat),
             interval=settings.cluster.heartbeat,
             sharding=Sharding(settings.cluster.sharding),
             zone=membership.facts.zone,
+            data=self.data,
+            # Until a member's restart is committed it looks in sync, and this node may have compared with an empty copy.
+            is_in_sync=lambda: self.boot_barrier.all_known() and self.data.is_in_sync(),
+            is_fit=lambda: self._stepping_back is None and self.data.is_fit(),
+            is_drained=lambda: self._drained,
+            suspects_changed=self._suspects_changed,
         )
-        reconciler.plans.stats = self.data.plan_stats
-        # Until a member's restart is committed it looks in sync, and this node may have compared with an empty copy.
-        reconciler.is_in_sync = lambda: self.boot_barrier.all_known() and self.data.is_in_sync()
-        reconciler.is_fit = lambda: self._stepping_back is None and self.data.is_fit()
-        reconciler.suspects_changed = self._suspects_changed
-        reconciler.is_drained = lambda: self._drained
-        reconciler.hand_over = self.data.hand_over
         consensus.changed = self._changed
         membership.authority = self.admission
         consensus.start()
@@ -375,7 +369,7 @@ class ControlPlane:
         if self._reconciler is None or not self.leader or known is None or not known.may_be_primary or not self._has_successor():
             done.callback(False)
             return done
-        done.addTimeout(STEP_DOWN_SECONDS, self._clock).addErrback(_not_in_time)
+        done.addTimeout(STEP_DOWN_SECONDS, self._clock).addErrback(_false_on_timeout)
         self._reconciler.propose_own_update()
         return done
 
@@ -408,7 +402,7 @@ class ControlPlane:
             done.callback(None)
             return done
         self._resigning = done
-        done.addTimeout(RAFT_RESIGN_SECONDS, self._clock).addErrback(_too_slow)
+        done.addTimeout(RAFT_RESIGN_SECONDS, self._clock).addErrback(_ignore_timeout)
         return done
 
     def propose(self, data: bytes) -> Deferred[bytes]:
@@ -423,8 +417,8 @@ class ControlPlane:
         """Return the proposals in this node's log after an index (`Consensus.proposals_after`)."""
         return None if self.consensus is None else self.consensus.proposals_after(index, max_count)
 
-    def _accounts(self) -> list[AddMember]:
-        return self.admission.accounts(self._member_links())
+    def _linked_members(self) -> list[AddMember]:
+        return self.admission.describe_members(self._member_links())
 
     def _member_links(self) -> list[PeerLink]:
         return [] if self._membership is None else self._membership.links()
@@ -455,7 +449,7 @@ class ControlPlane:
         self.admission.settle(state)
         self.boot_barrier.changed()
         own = self._identity.node_id
-        if own in state.removed and own not in state.members:
+        if state.has_left(own):
             self.end_membership()
         elif own in state.members and state.members[own].state is MemberState.LEAVING and not state.in_ring(own):
             self._drain()
@@ -503,7 +497,7 @@ class ControlPlane:
         """Handle a new link to a member."""
         if self.consensus is not None:
             self.consensus.lost(link.node_id)
-            self._state_pusher.greet(link)
+            self._state_pusher.link_up(link)
 
     def link_down(self, link: PeerLink) -> None:
         """Handle the loss of a link to a member."""
@@ -549,7 +543,7 @@ class ControlPlane:
         self._report_suspects()
         self._log_leadership()
 
-    def _own(self) -> FoundCluster:
+    def _describe_self(self) -> FoundCluster:
         membership = self._membership
         assert membership is not None
         identity, facts = self._identity, membership.facts
@@ -601,7 +595,7 @@ class ControlPlane:
 
     def _reported(self, sender: int, report: PlanReport) -> None:
         if self._reconciler is not None:
-            self._reconciler.plans.take(sender, report)
+            self._reconciler.plans.record(sender, report)
             if report.slots_done >= report.slots_total:
                 self._reconciler.schedule_check()
 
@@ -610,15 +604,15 @@ class ControlPlane:
         link = self._link_to(node_id)
         if link is None:
             return None
-        heard: float = link.last_received
-        return heard if link.unanswered_since is None else min(heard, link.unanswered_since)
+        received: float = link.last_received
+        return received if link.unanswered_since is None else min(received, link.unanswered_since)
 
     def last_received(self, node_id: int) -> float | None:
         """Return the clock time of a member's last traffic; None if it is not linked."""
         link = self._link_to(node_id)
         return None if link is None else link.last_received
 
-    def _tell(self, node_id: int, message: Message) -> None:
+    def _send(self, node_id: int, message: Message) -> None:
         link = self._link_to(node_id)
         if link is not None and link.extended:
             link.send(message)
@@ -630,11 +624,11 @@ def _must_rejoin(reason: str) -> ConfigurationError:
     )
 
 
-def _too_slow(failure: Failure) -> None:
+def _ignore_timeout(failure: Failure) -> None:
     """Ignore a timeout: the remaining voters elect a leader themselves."""
     failure.trap(defer.TimeoutError)
 
 
-def _not_in_time(failure: Failure) -> bool:
+def _false_on_timeout(failure: Failure) -> bool:
     failure.trap(defer.TimeoutError)
     return False

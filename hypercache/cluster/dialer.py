@@ -78,16 +78,16 @@ class Dialer:
         """Return the retry delay after this many consecutive failures."""
         return self._backoff.jittered(failures, self._rng)
 
-    async def open(self, address: str, meant_id: int, *, base_peer: bool, endpoint: Any = None) -> PeerLink:
+    async def open(self, address: str, expected_id: int, *, base_peer: bool, endpoint: Any = None) -> PeerLink:
         """Open a link and return it after the handshake.
 
-        ``meant_id`` is the expected node id, or 0 for any. With ``base_peer``, no Hello is sent. ``endpoint`` replaces the TCP
+        ``expected_id`` is the expected node id, or 0 for any. With ``base_peer``, no Hello is sent. ``endpoint`` replaces the TCP
         connection to the address. Raises HelloUnsupportedError if the peer does not support Hello, and another HyperCacheError for
         other failures.
         """
         host, port = parse_address(address)
         link = PeerLink(self._factory, dialled=True)
-        link.expected_peer = ExpectedPeer(address, meant_id)
+        link.expected_peer = ExpectedPeer(address, expected_id)
         factory: Any = _OneLink(link)
         if self._secure is not None:
             factory = self._secure(factory, host)
@@ -120,14 +120,14 @@ class Reconnector:
     def __init__(
         self,
         address: str,
-        meant_id: int,
+        expected_id: int,
         dialer: Dialer,
         introduce: Callable[[PeerLink, str], Coroutine[Deferred[Any], Any, None]],
     ) -> None:
         self.address = address
         self.link: PeerLink | None = None  # None while disconnected
         self.sent_hello = False  # the peer has sent Hello before, so never fall back to the base protocol
-        self._expected_id = meant_id  # the expected node id; 0 for any
+        self._expected_id = expected_id  # the expected node id; 0 for any
         self._dialer = dialer
         # Takes a connected link and its address, and joins the link to the cluster. Fails if that is refused.
         self._introduce = introduce
@@ -135,15 +135,15 @@ class Reconnector:
         # When the link was lost, and the errors logged since. Attempts may alternate between several errors.
         self._missing_since = 0.0
         self._reported: deque[str] = deque(maxlen=_REASONS_COUNT)
-        self._keeping: Deferred[None] = Deferred()
-        self._gone: Deferred[None] = Deferred()
+        self._task: Deferred[None] = Deferred()
+        self._link_lost: Deferred[None] = Deferred()
         self._renewing = False
         self._stopped = False
 
     def start(self) -> None:
         """Connect, and reconnect whenever the link is lost."""
-        self._keeping = ensureDeferred(self._keep())
-        self._keeping.addErrback(lambda failure: failure.trap(CancelledError))
+        self._task = ensureDeferred(self._reconnect())
+        self._task.addErrback(lambda failure: failure.trap(CancelledError))
 
     def stop(self) -> None:
         """Stop reconnecting, and close the current link gracefully."""
@@ -151,7 +151,7 @@ class Reconnector:
         if self.link is not None:
             self.link.retire("it is no longer needed")
         else:
-            self._keeping.cancel()
+            self._task.cancel()
 
     def renew(self) -> None:
         """Open a second link to replace the current one, whose credentials expire soon."""
@@ -161,7 +161,7 @@ class Reconnector:
             renewal.addErrback(self._report)
             renewal.addBoth(self._renewed)
 
-    async def _keep(self) -> None:
+    async def _reconnect(self) -> None:
         clock = self._dialer.reactor
         failures = 0
         self._missing_since = clock.seconds()
@@ -174,9 +174,9 @@ class Reconnector:
                 if failures > 1:
                     self._report(Failure())
             else:
-                self._gone = Deferred()
+                self._link_lost = Deferred()
                 self._follow(link)
-                await self._gone
+                await self._link_lost
                 failures = 1
                 self._missing_since = clock.seconds()
                 self._reported.clear()
@@ -218,7 +218,7 @@ class Reconnector:
     def _lost(self, _: object, link: PeerLink) -> None:
         if self.link is link:
             self.link = None
-            self._gone.callback(None)
+            self._link_lost.callback(None)
 
     def _report(self, failure: Failure) -> None:
         """Log each distinct connection error once. Transient errors, common while nodes join, are logged only if they persist."""

@@ -87,7 +87,7 @@ class FailureDetector:
         known = self._nodes
         self._nodes = {node: known.get(node) or _Arrivals(now, first, self._window) for node in nodes}
 
-    def heard(self, node: int, now: float) -> None:
+    def record_arrival(self, node: int, now: float) -> None:
         """Record traffic from a monitored node. Ignored unless it is later than the last arrival."""
         arrivals = self._nodes.get(node)
         if arrivals is None or now <= arrivals.last:

@@ -26,13 +26,13 @@ class SenderCheckedHandler:
 
     requires_auth = True
 
-    def __init__(self, message: type[Message], answer: Callable[[PeerContext, Any], Any]) -> None:
+    def __init__(self, message: type[Message], respond: Callable[[PeerContext, Any], Any]) -> None:
         self.message_type = message.TYPE
-        self._answer = answer
+        self._respond = respond
 
     def handle(self, context: PeerContext, message: Any) -> Any:
         """Handle the message, unless its ``node_id`` does not match the link."""
-        return check_sender(context.link, message.node_id) or self._answer(context, message)
+        return check_sender(context.link, message.node_id) or self._respond(context, message)
 
 
 def membership_handlers(membership: Membership) -> list[object]:

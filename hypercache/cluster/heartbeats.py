@@ -61,8 +61,8 @@ class Heartbeats:
         # Per link, the number of consecutive heartbeat intervals without traffic.
         self._silent: dict[PeerLink, int] = {}
         # Per link, when the last heartbeat response arrived.
-        self._answered: WeakKeyDictionary[PeerLink, float] = WeakKeyDictionary()
-        self._rest = idle_detector_of(clock)
+        self._responded_at: WeakKeyDictionary[PeerLink, float] = WeakKeyDictionary()
+        self._idle_detector = idle_detector_of(clock)
         self._beats = self._last_load = 0
         self._beat = PeriodicTask(self._send, clock)
 
@@ -76,7 +76,7 @@ class Heartbeats:
 
     def _send(self) -> None:
         self._beats += 1
-        send_to_all = not self._rest.is_on or not self._beats % REST_HEARTBEATS_COUNT
+        send_to_all = not self._idle_detector.is_on or not self._beats % REST_HEARTBEATS_COUNT
         if send_to_all:
             self._last_load = self._load()
         message = Heartbeat(self._membership.identity.node_id, int(self._wall() * 1e9), self._last_load)
@@ -89,13 +89,13 @@ class Heartbeats:
                 self._silent[link] = known.get(link, 0) + 1
             if silence > self._silence and 2 * self._silent.get(link, 0) * self._interval > self._silence:
                 link.cut(f"nothing was received for {self._silence:g} seconds")
-            elif send_to_all or silence >= self._interval or link.last_received == self._answered.get(link):
+            elif send_to_all or silence >= self._interval or link.last_received == self._responded_at.get(link):
                 if link.unanswered_since is None:
                     link.unanswered_since = now
-                link.request(message).addCallbacks(self._note_answer, _unanswered, callbackArgs=(link,))
+                link.request(message).addCallbacks(self._on_response, _unanswered, callbackArgs=(link,))
 
-    def _note_answer(self, _: object, link: PeerLink) -> None:
-        self._answered[link] = link.last_received
+    def _on_response(self, _: object, link: PeerLink) -> None:
+        self._responded_at[link] = link.last_received
         link.unanswered_since = None
 
 

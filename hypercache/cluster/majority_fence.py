@@ -49,7 +49,7 @@ class MajorityFence:
         self._groups = groups
         self._clock = clock
         self._silence = silence
-        self._heard: dict[int, float] = {}  # by other voter, the time of its last traffic; it outlasts the link
+        self._last_contact: dict[int, float] = {}  # by other voter, the time of its last traffic; it outlasts the link
         self._holding = False
         self._reading: Deferred[None] | None = None
 
@@ -80,12 +80,14 @@ class MajorityFence:
     def _contact_until(self) -> float:
         """Return the time at which the majority will have been silent for too long; infinity if that does not matter."""
         if not self._is_needed():
-            self._heard = {}
+            self._last_contact = {}
             return inf
         voters, own, now = self._group.state.voters, self._ring.own_id, self._clock.seconds()
-        self._heard = {node: self._group.last_contact(node) or self._heard.get(node, now) for node in voters if node != own}
+        self._last_contact = {
+            node: self._group.last_contact(node) or self._last_contact.get(node, now) for node in voters if node != own
+        }
         others = len(voters) // 2 + 1 - (own in voters)
-        return sorted(self._heard.values())[-others] + self._silence if 0 < others <= len(self._heard) else inf
+        return sorted(self._last_contact.values())[-others] + self._silence if 0 < others <= len(self._last_contact) else inf
 
     def _confirmed(self, _: None, reading: Deferred[None]) -> None:
         if reading is self._reading:

@@ -48,7 +48,7 @@ class MemberCommands:
         self._clock.callLater(0, self._remove, leaving, done)
 
     def _remove(self, node_id: int, done: Callable[[bytes], None]) -> None:
-        def answered(response: NodeLeaveResponse) -> None:
+        def on_response(response: NodeLeaveResponse) -> None:
             if response.status == Status.SUCCESS:
                 done(OK)
             elif response.status == Status.RETRY_LATER:
@@ -56,8 +56,8 @@ class MemberCommands:
             else:
                 done(error(f"ERR node {node_id} is not a member, or is the last voter; see the node's log"))
 
-        self._warn_of_fewer_copies(node_id)
-        self._plane.admission.leave(node_id).addCallback(answered)
+        self._warn_of_fewer_replicas(node_id)
+        self._plane.admission.leave(node_id).addCallback(on_response)
 
     def transfer(self, node_id: int, done: Callable[[bytes], None]) -> None:
         """Transfer leadership to another voter. ``done`` is called later with the reply."""
@@ -76,7 +76,7 @@ class MemberCommands:
         self._clock.callLater(0, self._weigh, SetWeight(node_id, vnodes), done)
 
     def _weigh(self, command: SetWeight, done: Callable[[bytes], None]) -> None:
-        def answered(response: bytes) -> None:
+        def on_response(response: bytes) -> None:
             outcome = decode_outcome(response)
             done(OK if outcome.ok else error(f"ERR {outcome.text}"))
 
@@ -84,10 +84,10 @@ class MemberCommands:
             done(error(refusal_line(failure, UNKNOWN)))
 
         if not command.vnodes:
-            self._warn_of_fewer_copies(command.node_id)
-        self._log.propose(proposal(command)).addCallbacks(answered, failed)
+            self._warn_of_fewer_replicas(command.node_id)
+        self._log.propose(proposal(command)).addCallbacks(on_response, failed)
 
-    def _warn_of_fewer_copies(self, node_id: int) -> None:
+    def _warn_of_fewer_replicas(self, node_id: int) -> None:
         state = self._plane.state
         remaining = len(state.ring) - 1
         if state.in_ring(node_id) and 0 < remaining < state.longest_list():

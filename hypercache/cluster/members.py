@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 import msgspec
 import xxhash
 
+from hypercache.cluster_state.state import MemberState
 from hypercache.wire import Capability, NodeType
 
 if TYPE_CHECKING:
@@ -67,6 +68,17 @@ def node_hash(node_id: int) -> int:
     return xxhash.xxh64_intdigest(node_id.to_bytes(8, "big"))
 
 
+def is_intact_member(state: ControlState, link: PeerLink, node_id: int) -> bool:
+    """Return True if a joining node is already a member and has not lost its data."""
+    member, greeting = state.members.get(node_id), link.greeting
+    if member is None or member.state is MemberState.REJOINING:
+        return False
+    if greeting is None:
+        return not member.extended
+    # A node with an earlier boot number, or with no cluster id, has lost the entries that it acknowledged (rule 14).
+    return bool(greeting.cluster_id) and greeting.boot >= member.boot
+
+
 class LinkWatcher(Protocol):
     """An observer of the links to members."""
 
@@ -92,9 +104,6 @@ class MembershipAuthority(Protocol):
 
     def admit(self, link: PeerLink, request: NodeJoinRequest, address: str) -> Deferred[NodeJoinResponse]:
         """Propose a node as a member. The Deferred fires with the join response and never fails."""
-
-    def has_left(self, node_id: int) -> bool:
-        """Return True if the node was removed from the cluster."""
 
     def expelled(self) -> None:
         """Handle a member's report that this node was removed."""

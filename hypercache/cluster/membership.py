@@ -89,13 +89,13 @@ class Membership:
         # Weights in the active ring; None without consensus.
         self._weights: dict[int, int] | None = None
         self._stopped = False
-        self._joining = Connector(self, join, dialer=dialer, clock=clock)
+        self._connector = Connector(self, join, dialer=dialer, clock=clock)
         self._clock = clock
         self._rng = rng
         self._max_nodes = max_nodes  # member limit, including this node
-        if not identity.cluster_id and not self._joining.seeds and facts.node_type != NodeType.CACHE:
+        if not identity.cluster_id and not self._connector.seeds and facts.node_type != NodeType.CACHE:
             raise ConfigurationError("only a cache node can found a cluster; pass --join HOST:PORT of a member")
-        if founds and not identity.cluster_id and not self._joining.seeds:
+        if founds and not identity.cluster_id and not self._connector.seeds:
             # Only a node without seed addresses founds a cluster (consistency.md, rule 13).
             identity.adopt_cluster(identity.expected_cluster or rng.randrange(1, 1 << 64))
             _log.info("founded cluster {id}", id=identity.cluster_id)
@@ -104,15 +104,15 @@ class Membership:
 
     def start(self) -> None:
         """Start dialling."""
-        if self.identity.clustered or self._joining.seeds:
+        if self.identity.clustered or self._connector.seeds:
             self._expects_members()
-        self._joining.start()
+        self._connector.start()
 
     def stop(self) -> Deferred[Any]:
         """Stop dialling and close the links gracefully. The Deferred fires when the last link is closed or aborted."""
         self._stopped = True
         links = self.links()
-        self._joining.stop()
+        self._connector.stop()
         for link in links:
             link.retire("this node is shutting down")
         return DeferredList([link.when_lost() for link in links])
@@ -137,13 +137,13 @@ class Membership:
 
     def use_seeds(self, addresses: Iterable[str], *, keep: bool = False) -> None:
         """Replace the seed addresses, or add to them with ``keep``. Invalid addresses are ignored."""
-        seeds = self._joining.seeds
+        seeds = self._connector.seeds
         given = {address: seeds.get(address, 0) for address in sorted(map(_dialable, addresses)) if address}
-        self._joining.seeds = seeds | given if keep else given
+        self._connector.seeds = seeds | given if keep else given
 
     async def link_through(self, endpoint: Any, member: Member) -> None:
         """Link a member over a tunnel. Raises HyperCacheError if that fails."""
-        await self._joining.link_through(endpoint, member)
+        await self._connector.link_through(endpoint, member)
 
     # Outgoing messages
 
@@ -214,7 +214,7 @@ class Membership:
             self.greeted(link, link.negotiation.greeting)
         expected = link.expected_peer
         if expected is not None:
-            self._joining.identified(expected.address, link.node_id)
+            self._connector.identified(expected.address, link.node_id)
         if link.node_id == self.identity.node_id:
             return reject_own_id(self.identity, self.facts.cluster_address, link)
         self.has_met_peer = True
@@ -223,7 +223,7 @@ class Membership:
         refusal = self._compare_history(link)
         if refusal is not None:
             return refusal
-        if link.dialled and self.authority is not None and self.authority.has_left(link.node_id):
+        if link.dialled and self.authority is not None and self.authority.state.has_left(link.node_id):
             # After `hypercache recover` it would accept a join request, because its own state still lists this node.
             return "it was removed from the cluster"
         incumbent = self._members.get(link.node_id)
@@ -335,7 +335,7 @@ class Membership:
         """Make a link's peer a member. ``link.node_id`` must be set. The peer's Hello overrides the address and the role."""
         if not link.connected_now:
             return
-        if self.authority is not None and self.authority.has_left(link.node_id):
+        if self.authority is not None and self.authority.state.has_left(link.node_id):
             link.lose("it was removed from the cluster")
             return
         if link.greeting is not None:
@@ -362,9 +362,9 @@ class Membership:
         link.member = True
         link.when_lost().addCallback(self._lost, member, link)
         if link.relay:
-            _log.warn("node {node} cannot be reached directly; node {id} relays the link", node=_shown(link), id=link.relay)
+            _log.warn("node {node} cannot be reached directly; node {id} relays the link", node=_peer_name(link), id=link.relay)
         else:
-            _log.info("node {node} at {address} is linked", node=_shown(link), address=link.address)
+            _log.info("node {node} at {address} is linked", node=_peer_name(link), address=link.address)
         update = self.ring()
         for each in self.links() if self.version != version else [link]:
             each.send(update)
@@ -376,7 +376,7 @@ class Membership:
     def renew(self, link: PeerLink) -> None:
         """Handle a link whose credentials expire soon: the dialling side reconnects if it has newer ones."""
         if link.dialled and self.provider.key_id() != link.key_id:
-            self._joining.renew(link)
+            self._connector.renew(link)
 
     # Internals
 
@@ -390,11 +390,11 @@ class Membership:
             return None
         own, theirs = self._history(), History.from_nonce(greeting.nonce)
         is_cache = greeting.node_type == NodeType.CACHE
-        if not identity.cluster_id and not self._joining.seeds and is_cache and theirs.clustered:
+        if not identity.cluster_id and not self._connector.seeds and is_cache and theirs.clustered:
             address = _dialable(greeting.cluster_address)
             if address:
                 _log.info("cluster {id} exists already: joining it at {address}", id=greeting.cluster_id, address=address)
-                self._joining.seeds[address] = 0
+                self._connector.seeds[address] = 0
                 self.found_member()
         # Every member of a cluster was admitted by it, so a founder that has admitted nobody shares its log with no cache node.
         is_alone = self.authority is not None and not own.clustered and self.facts.node_type == NodeType.CACHE
@@ -421,7 +421,7 @@ class Membership:
     def _lost(self, _: object, member: Member, link: PeerLink) -> None:
         if member.link is link:
             member.link = None
-            _log.info("node {node} at {address} is disconnected", node=_shown(link), address=link.address)
+            _log.info("node {node} at {address} is disconnected", node=_peer_name(link), address=link.address)
             self._watcher.link_down(link)
 
     def _replace(self, old: PeerLink, new: PeerLink) -> None:
@@ -467,7 +467,7 @@ def _dialable(host: str) -> str:
         return ""
 
 
-def _shown(link: PeerLink) -> str:
+def _peer_name(link: PeerLink) -> str:
     return format_node(link.node_id, link.greeting.name if link.greeting is not None else "")
 
 

@@ -161,11 +161,11 @@ class MonitoredCluster:
         if primary is None or not orders:
             return None
         best = max(orders, key=lambda order: (len(set(order[:count]).intersection(holders)), order[1:2] == (primary.node_id,)))
-        return view.table.places.index(view.table.orders.index(best))
+        return view.table.list_index.index(view.table.orders.index(best))
 
     def _reaches(self, node: int) -> bool:
-        heard = self._control.last_received(node)
-        return node == self.own_id or (heard is not None and self._clock.seconds() - heard <= self._silence)
+        received = self._control.last_received(node)
+        return node == self.own_id or (received is not None and self._clock.seconds() - received <= self._silence)
 
     def _view(self, store: str) -> View:
         return self._ring.view.of(store) if is_async(self._control.state, store) else self._ring.committed

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 from twisted.internet.defer import Deferred, succeed
 from twisted.logger import Logger
 
+from hypercache.cluster.members import is_intact_member
 from hypercache.cluster_state.state import ControlState, MemberState, NodeKind, decode_state
 from hypercache.errors import MalformedMessageError
 from hypercache.net.peers.handlers import OneWayHandler
@@ -46,9 +47,9 @@ class ClusterObserver:
 
     def handlers(self) -> list[Any]:
         """Return the handler for ClusterState messages."""
-        return [OneWayHandler(ClusterState, lambda link, message: self.told(link.node_id, message))]
+        return [OneWayHandler(ClusterState, lambda link, message: self.receive_state(link.node_id, message))]
 
-    def told(self, sender: int, message: ClusterState) -> None:
+    def receive_state(self, sender: int, message: ClusterState) -> None:
         """Apply a member's ClusterState message if it is newer than the known state."""
         if message.version <= self.state.version:
             return
@@ -72,7 +73,7 @@ class ClusterObserver:
         own = state.members.get(self._identity.node_id)
         # A proxy stops while it still has its links, so that its clients get their replies. The leader waits for that.
         proxy_leaves = own is not None and own.node_type == NodeKind.PROXY and own.state is MemberState.LEAVING
-        if proxy_leaves or self.has_left(self._identity.node_id):
+        if proxy_leaves or state.has_left(self._identity.node_id):
             self.expelled()
 
     # Interface for the cluster port
@@ -94,20 +95,11 @@ class ClusterObserver:
         if not self.state.version and greeting is not None:
             # No state was received since startup. Accept a peer with this node's cluster id, which sends the state next.
             return 0 != greeting.cluster_id == self._identity.cluster_id
-        member = self.state.members.get(node_id)
-        if member is None or member.state is MemberState.REJOINING:
-            return False
-        if greeting is None:
-            return not member.extended
-        return bool(greeting.cluster_id) and greeting.boot >= member.boot
+        return is_intact_member(self.state, link, node_id)
 
     def admit(self, link: PeerLink, request: NodeJoinRequest, address: str) -> Deferred[NodeJoinResponse]:
         """Respond with RETRY_LATER. The joining node also tries other members."""
         return succeed(NodeJoinResponse(Status.RETRY_LATER, 0, 0))
-
-    def has_left(self, node_id: int) -> bool:
-        """Return True if the node was removed from the cluster."""
-        return node_id in self.state.removed and node_id not in self.state.members
 
     def expelled(self) -> None:
         """Record that this node was removed from the cluster."""

@@ -26,19 +26,20 @@ class PlanReports:
         self,
         node_id: int,
         state: Callable[[], ControlState],
+        stats: Callable[[int], PlanStats | None],
         *,
         clock: Any,
         send: Callable[[int, Message], None],
         interval: float,  # seconds between reports; the heartbeat interval
     ) -> None:
         # Takes a plan's index and returns this node's progress, or None if it is not known yet.
-        self.stats: Callable[[int], PlanStats | None] = empty_plan_stats
+        self.stats = stats
         self._node_id = node_id
         self._state = state
         self._clock = clock
         self._send = send  # sends a message to a member, best effort
         # A report outlasts one or two lost successors.
-        self._life = max(PLAN_REPORT_SECONDS, 3 * interval)
+        self._max_age = max(PLAN_REPORT_SECONDS, 3 * interval)
         self._reports: dict[int, tuple[float, PlanProgress]] = {}
 
     def send(self, leader: int) -> None:
@@ -58,7 +59,7 @@ class PlanReports:
                 ),
             )
 
-    def take(self, sender: int, report: PlanReport) -> None:
+    def record(self, sender: int, report: PlanReport) -> None:
         """Record a member's report under its committed boot number."""
         member = self._state().members.get(sender)
         if member is not None:
@@ -74,7 +75,7 @@ class PlanReports:
         self._reports = {
             sender: (received_at, progress)
             for sender, (received_at, progress) in self._reports.items()
-            if now - received_at <= self._life and progress.plan == plan and sender in state.members
+            if now - received_at <= self._max_age and progress.plan == plan and sender in state.members
         }
         found = {sender: progress for sender, (_, progress) in self._reports.items()}
         own = self._own()
@@ -93,8 +94,3 @@ class PlanReports:
         stats = self.stats(state.plan.index)
         view = state.ring_version if state.has_quorum else 0
         return None if stats is None else PlanProgress(state.plan.index, member.boot, *stats, view)
-
-
-def empty_plan_stats(plan: int) -> PlanStats | None:
-    """Return the progress of a node that stores no data, and so has nothing to wait for."""
-    return 0, 0, 0, 0

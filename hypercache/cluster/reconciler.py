@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from twisted.logger import Logger
 
+from hypercache.cluster.data_plane import DataPlane
 from hypercache.cluster.failure_detector import FailureDetector
 from hypercache.cluster.plan_reports import PlanReports
 from hypercache.cluster_state.commands import (
@@ -48,7 +49,6 @@ if TYPE_CHECKING:
 
     from hypercache.wire.schema import Message
 
-    HandOver = Callable[[Callable[[], Deferred[bytes]]], Deferred[bytes]]
 
 _log = Logger()
 _TIMER_SLACK_SECONDS: Final = 0.001
@@ -88,26 +88,30 @@ class Reconciler:
         interval: float = HEARTBEAT_INTERVAL_SECONDS,
         sharding: Sharding = Sharding.AUTO,
         zone: str = "",
+        data: DataPlane | None = None,
+        is_in_sync: Callable[[], bool] = lambda: True,
+        is_fit: Callable[[], bool] = lambda: True,
+        is_drained: Callable[[], bool] = lambda: True,
+        suspects_changed: Callable[[frozenset[int]], None] = lambda _: None,
     ) -> None:
         self.suspects: frozenset[int] = frozenset()
+        self._data = data or DataPlane()
         # The nodes' progress on the current rebalancing plan.
-        self.plans = PlanReports(group.raft.node_id, state, clock=clock, send=send, interval=interval)
+        self.plans = PlanReports(group.raft.node_id, state, self._data.plan_stats, clock=clock, send=send, interval=interval)
         # Returns whether this boot of the node has all the data that the active ring assigns to it (consistency.md, rule 6).
-        self.is_in_sync: Callable[[], bool] = always_true
+        self.is_in_sync = is_in_sync
         # Returns whether the node is eligible to be a primary: False if it is about to stop or is cut off from other nodes.
-        self.is_fit: Callable[[], bool] = always_true
+        self.is_fit = is_fit
         # Returns whether this node, while leaving the cluster, has closed its clients.
-        self.is_drained: Callable[[], bool] = always_true
-        # Calls a function that proposes a planned change of primaries, at a suitable moment, and returns its result.
-        self.hand_over: HandOver = propose_now
+        self.is_drained = is_drained
         # Called with the set of suspects whenever it changes.
-        self.suspects_changed: Callable[[frozenset[int]], None] = ignore_suspects
+        self.suspects_changed = suspects_changed
         self._group = group
         self._state = state
         self._own = own  # describes this node and its cluster: id, address, boot
         self._linked_members = linked_members  # describes the linked members, from their Hello
         self._clock = clock
-        self._last_heard = last_received  # returns the clock time of a member's last traffic; None if it is not linked
+        self._last_received = last_received  # returns the clock time of a member's last traffic; None if it is not linked
         self._send = send  # sends a message to a member, best effort
         self._policy = policy or Policy()
         self._detector = detector or FailureDetector(interval=interval)
@@ -206,7 +210,7 @@ class Reconciler:
             match={
                 node: 0 if progress.state is ProgressState.SNAPSHOT else progress.match for node, progress in raft.progress.items()
             },
-            heard={node for node in state.members if node not in self.suspects and self._is_linked(node)},
+            reachable={node for node in state.members if node not in self.suspects and self._is_linked(node)},
             suspects=self.suspicions(),
             down_seconds={node: now - since for node, since in self._down_since.items()},
             progress=self.plans.progress(),
@@ -230,9 +234,9 @@ class Reconciler:
         watched = [node_id for node_id in self._state().members if node_id != own]
         self._detector.watch(watched, now)
         for node_id in watched:
-            last_received = self._last_heard(node_id)
+            last_received = self._last_received(node_id)
             if last_received is not None:
-                self._detector.heard(node_id, last_received)
+                self._detector.record_arrival(node_id, last_received)
         before, self.suspects = self.suspects, self._detector.suspects(now)
         if self.suspects != before:
             self.suspects_changed(self.suspects)
@@ -269,7 +273,7 @@ class Reconciler:
         zone = self._zone if known.zone != self._zone and supports_zones(state) else None
         if own.cluster_client_address not in (None, known.cluster_client_address) or zone is not None:
             return UpdateMember(own.node_id, cluster_client_address=own.cluster_client_address, zone=zone)
-        if known.said_vnodes != own.vnodes:
+        if known.configured_vnodes != own.vnodes:
             return SetWeight(own.node_id, own.vnodes, said=True)
         if known.configured_sharding is not self._sharding and is_supported(state):
             return SetDefaultSharding(own.node_id, self._sharding)
@@ -330,7 +334,7 @@ class Reconciler:
         )
 
     def _is_linked(self, node_id: int) -> bool:
-        return node_id == self._group.raft.node_id or self._last_heard(node_id) is not None
+        return node_id == self._group.raft.node_id or self._last_received(node_id) is not None
 
     def _change(self, action: ChangeGroup) -> None:
         try:
@@ -338,14 +342,14 @@ class Reconciler:
         except HyperCacheError as error:
             self._warn_once(f"cannot change the Raft group to {action}: {error}")
         else:
-            shown = self._state().format_nodes
-            voters, learners = shown(*action.voters), shown(*action.learners) or "none"
+            format_nodes = self._state().format_nodes
+            voters, learners = format_nodes(*action.voters), format_nodes(*action.learners) or "none"
             _log.info("changing the Raft group: voters {voters}; learners {learners}", voters=voters, learners=learners)
 
     def _propose(self, command: Command) -> None:
         self._busy = True
         propose = partial(self._group.propose, proposal(command))
-        result = self.hand_over(propose) if _may_move_primaries(command) else propose()
+        result = self._data.hand_over(propose) if _may_move_primaries(command) else propose()
         result.addCallback(self._on_result, command)
         result.addErrback(self._failed, command)
 
@@ -390,20 +394,6 @@ def _may_move_primaries(command: Command) -> bool:
     if isinstance(command, SetMemberState):
         return command.was is MemberState.DOWN and command.state is MemberState.UP
     return isinstance(command, MemberLevel) or (isinstance(command, EndPlan) and command.done)
-
-
-def propose_now(propose: Callable[[], Deferred[bytes]]) -> Deferred[bytes]:
-    """Propose without preparation."""
-    return propose()
-
-
-def ignore_suspects(suspects: frozenset[int]) -> None:
-    """Default for ``suspects_changed``: do nothing."""
-
-
-def always_true() -> bool:
-    """Return True: a node that stores no data is always in sync."""
-    return True
 
 
 def _describe(command: Command, state: ControlState) -> str:

@@ -27,27 +27,27 @@ class StatePusher:
         self._links = links
         self._clock = clock
         # The last encoded state and its message, shared by all links.
-        self._told = ControlState()
+        self._encoded_state = ControlState()
         self._message = ClusterState(0, b"")
-        self._soon: Any = None
+        self._timer: Any = None
 
-    def greet(self, link: PeerLink) -> None:
+    def link_up(self, link: PeerLink) -> None:
         """Send the state to a newly linked member."""
         if link.extended and self._state().cluster_id:
             self._send(link)
 
     def changed(self) -> None:
         """Schedule a push. Changes within one reactor iteration are coalesced."""
-        if self._soon is None:
-            self._soon = self._clock.callLater(0, self._tell)
+        if self._timer is None:
+            self._timer = self._clock.callLater(0, self._push)
 
     def stop(self) -> None:
         """Cancel the scheduled push."""
-        if self._soon is not None and self._soon.active():
-            self._soon.cancel()
+        if self._timer is not None and self._timer.active():
+            self._timer.cancel()
 
-    def _tell(self) -> None:
-        self._soon = None
+    def _push(self) -> None:
+        self._timer = None
         state = self._state()
         for link in self._links():
             if link.extended and not state.in_group(link.node_id):
@@ -66,6 +66,6 @@ class StatePusher:
 
     def _current(self) -> ClusterState:
         state = self._state()
-        if state is not self._told:
-            self._told, self._message = state, ClusterState(state.version, encode_state(state))
+        if state is not self._encoded_state:
+            self._encoded_state, self._message = state, ClusterState(state.version, encode_state(state))
         return self._message

@@ -25,8 +25,8 @@ _NOWHERE: Final = ("", "")
 class ClusterTopology:
     """One node's view of the cluster topology.
 
-    The addresses that a node advertises override the cluster state, which may be stale or still empty. ``reached_at`` returns this
-    node's client address and its address for Redis Cluster clients; if it is None, the state is used.
+    The addresses that a node advertises override the cluster state, which may be stale or still empty. ``own_addresses`` returns
+    this node's client address and its address for Redis Cluster clients; if it is None, the state is used.
     """
 
     def __init__(
@@ -34,7 +34,7 @@ class ClusterTopology:
         ring: RingView,
         state: Callable[[], ControlState],
         links: Callable[[], Sequence[PeerLink]],
-        reached_at: Callable[[], ClientAddresses] | None = None,
+        own_addresses: Callable[[], ClientAddresses] | None = None,
         store: str = DEFAULT_STORE,
     ) -> None:
         self._store = store
@@ -43,9 +43,9 @@ class ClusterTopology:
         self._ring = ring
         self._state = state
         self._links = links
-        self._reached_at = reached_at
-        self._shown: dict[tuple[str, int], bytes] = {}
-        self._shown_of: tuple[object, object, object] = (None, None, None)
+        self._own_addresses = own_addresses
+        self._replies: dict[tuple[str, int], bytes] = {}
+        self._replies_for: tuple[object, object, object] = (None, None, None)
 
     @property
     def version(self) -> int:
@@ -61,16 +61,16 @@ class ClusterTopology:
     def reply_cache(self) -> MutableMapping[tuple[str, int], bytes]:
         """Cache of encoded replies, cleared when the view, the state or an address changes."""
         view, state, moved = self._ring.view, self._state(), self._moved()
-        if self._shown_of[0] is not view or self._shown_of[1] is not state or self._shown_of[2] != moved:
-            self._shown, self._shown_of = {}, (view, state, moved)
-        return self._shown
+        if self._replies_for[0] is not view or self._replies_for[1] is not state or self._replies_for[2] != moved:
+            self._replies, self._replies_for = {}, (view, state, moved)
+        return self._replies
 
     def of(self, store: str) -> ClusterTopology:
         """Return the topology for the clients of a store."""
         if store == self._store:
             return self
         if store not in self._others:
-            self._others[store] = ClusterTopology(self._ring, self._state, self._links, self._reached_at, store)
+            self._others[store] = ClusterTopology(self._ring, self._state, self._links, self._own_addresses, store)
         return self._others[store]
 
     def nodes(self) -> list[TopologyNode]:
@@ -115,7 +115,7 @@ class ClusterTopology:
     def _moved(self) -> dict[int, ClientAddresses]:
         """Return the advertised addresses that override the state: this node's, and those of peers that have moved."""
         members = self._state().members
-        moved = {} if self._reached_at is None else {self.own_id: self._reached_at()}
+        moved = {} if self._own_addresses is None else {self.own_id: self._own_addresses()}
         for link in self._links():
             member, greeting = members.get(link.node_id), link.greeting
             if member is not None and greeting is not None and greeting.client_address != member.client_address:
@@ -125,7 +125,7 @@ class ClusterTopology:
 
     def _plain_port(self) -> int:
         """Return this node's ordinary client port if Redis Cluster clients use a different one, else 0."""
-        client_address, cluster_client_address = _NOWHERE if self._reached_at is None else self._reached_at()
+        client_address, cluster_client_address = _NOWHERE if self._own_addresses is None else self._own_addresses()
         return _parsed(client_address)[1] if cluster_client_address else 0
 
     def _node(self, member: Member, linked: set[int], moved: Mapping[int, ClientAddresses]) -> TopologyNode:

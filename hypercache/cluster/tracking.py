@@ -29,20 +29,20 @@ class RemoteTracking:
     def __init__(self, trackers: Trackers) -> None:
         self._trackers = trackers
         # The prefixes sent over each link.
-        self._told: dict[PeerLink, frozenset[bytes]] = {}
-        trackers.watchers.append(self._look)
+        self._sent: dict[PeerLink, frozenset[bytes]] = {}
+        trackers.watchers.append(self._prefixes_changed)
 
     # Links and the ring
 
     def link_up(self, link: PeerLink) -> None:
         """Send the tracked prefixes to a newly linked node."""
         if link.capabilities & Capability.TYPES:
-            self._told[link] = frozenset()
-            self._tell(link)
+            self._sent[link] = frozenset()
+            self._send_prefixes(link)
 
     def link_down(self, link: PeerLink) -> None:
         """Invalidate the clients' caches, because changes on that node may be missed."""
-        self._told.pop(link, None)
+        self._sent.pop(link, None)
         if self._trackers.elsewhere.count or self._trackers.prefixes:
             self._trackers.forget(everybody=bool(self._trackers.prefixes))
 
@@ -58,26 +58,26 @@ class RemoteTracking:
 
     # Incoming messages
 
-    def take(self, link: PeerLink, message: Invalidate) -> None:
+    def on_invalidate(self, link: PeerLink, message: Invalidate) -> None:
         """Handle an invalidation of keys that were read on another node."""
         if message.slot != _WHOLE_STORE:
             self._trackers.changes(message.store, [each.key for each in message.keys], elsewhere=True)
         elif self._trackers.elsewhere.has(message.store):
             self._trackers.forget()
 
-    def heard(self, message: bytes) -> None:
+    def on_tracked_keys(self, message: bytes) -> None:
         """Handle a list of changed keys that match a tracked prefix."""
         self._trackers.broadcast([text_of(each) for each in elements(message)])
 
     # Outgoing messages
 
-    def _look(self) -> None:
-        for link in self._told:
-            self._tell(link)
+    def _prefixes_changed(self) -> None:
+        for link in self._sent:
+            self._send_prefixes(link)
 
-    def _tell(self, link: PeerLink) -> None:
+    def _send_prefixes(self, link: PeerLink) -> None:
         prefixes = self._trackers.prefixes.keys()
-        sent = self._told[link]
+        sent = self._sent[link]
         if prefixes != sent:
-            self._told[link] = frozenset(prefixes)
+            self._sent[link] = frozenset(prefixes)
             send_interests([link], [((PREFIX, prefix), int(prefix in prefixes)) for prefix in prefixes ^ sent])

@@ -101,7 +101,7 @@ _RULES: Final[Mapping[type, Callable[[ControlState, Any, int, int], Effect]]] = 
     UpdateMember: lambda state, command, index, when_ms: members.update(state, command),
     SetMemberState: lambda state, command, index, when_ms: members.set_state(state, command, when_ms),
     RemoveMember: lambda state, command, index, when_ms: members.remove(state, command),
-    MemberLevel: lambda state, command, index, when_ms: rings.member_level(state, command),
+    MemberLevel: lambda state, command, index, when_ms: rings.mark_in_sync(state, command),
     SetWeight: lambda state, command, index, when_ms: rings.set_weight(state, command),
     CreateStore: lambda state, command, index, when_ms: definitions.create_store(state, command, index),
     AcceptLoss: lambda state, command, index, when_ms: definitions.accept_loss(state, command, index),

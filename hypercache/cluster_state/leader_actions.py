@@ -31,7 +31,7 @@ class Policy(msgspec.Struct, frozen=True):
     voters: int = RAFT_VOTERS_MAX_COUNT  # maximum number of voters, at most 7
     # How long a node may be down before it loses its vote and its slots to other nodes.
     out_after_seconds: float = RAFT_OUT_AFTER_SECONDS
-    level_entries: int = RAFT_LEVEL_ENTRIES_COUNT  # a follower at most this many entries short of the commit index is in sync
+    max_lag_entries: int = RAFT_LEVEL_ENTRIES_COUNT  # a follower at most this many entries short of the commit index is in sync
     databases: int = DATABASES_COUNT  # the number of numbered stores
 
 
@@ -46,7 +46,7 @@ class GroupView(msgspec.Struct, frozen=True):
     configured: int = 0  # that configuration's index; a follower without it may know no configuration, and then grants no vote
     commit: int = 0
     match: Mapping[int, int] = {}  # each follower's match index; 0 while it receives a snapshot
-    heard: Collection[int] = frozenset()  # the members that are linked and not suspected
+    reachable: Collection[int] = frozenset()  # the members that are linked and not suspected
     suspects: Mapping[int, Collection[int]] = {}  # each suspected node, with the nodes that suspect it
     down_seconds: Mapping[int, float] = {}  # how long this leader has seen each member down or rejoining
     progress: Mapping[int, PlanProgress] = {}  # recent progress reports on the current plan
@@ -69,19 +69,19 @@ def next_action(state: ControlState, view: GroupView, policy: Policy) -> LeaderA
         # The founder is not a member until its own entry is applied. A removed leader's proposals are ignored, so it can only leave
         # the Raft configuration.
         return _change_group(state, view, policy) if view.node_id in state.removed else None
-    seen = RingView(view.heard, view.down_seconds, policy.out_after_seconds, view.progress, policy.databases)
+    ring_view = RingView(view.reachable, view.down_seconds, policy.out_after_seconds, view.progress, policy.databases)
     return (
-        _judge_members(state, view, policy)
+        _update_member_state(state, view, policy)
         or _change_group(state, view, policy)
-        or next_ring_action(state, seen)
-        or _let_go(state, view)
+        or next_ring_action(state, ring_view)
+        or _remove_drained(state, view)
     )
 
 
 # Member states
 
 
-def _judge_members(state: ControlState, view: GroupView, policy: Policy) -> SetMemberState | MemberLevel | None:
+def _update_member_state(state: ControlState, view: GroupView, policy: Policy) -> SetMemberState | MemberLevel | None:
     for node_id in sorted(state.members):
         member = state.members[node_id]
         leaves = member.state is MemberState.LEAVING
@@ -113,23 +113,23 @@ def _must_catch_up(state: ControlState, member: Member) -> bool:
 
 def _majority_suspects(state: ControlState, view: GroupView, node_id: int) -> bool:
     """Return True if a majority of the other voters that are up suspects the node."""
-    judges = [voter for voter in view.voters if voter != node_id and not _is_down(state, voter)]
+    others = [voter for voter in view.voters if voter != node_id and not _is_down(state, voter)]
     reporters = view.suspects.get(node_id, ())
-    return sum(judge in reporters for judge in judges) > len(judges) // 2
+    return sum(voter in reporters for voter in others) > len(others) // 2
 
 
 def _serves(view: GroupView, policy: Policy, member: Member) -> bool:
     """Return True if a member can be marked up: it is reachable and, if it is a cache node, its log is in sync."""
     if member.node_id == view.node_id:
         return True
-    return member.node_id in view.heard and (not member.may_vote or _is_in_sync(view, policy, member.node_id))
+    return member.node_id in view.reachable and (not member.may_vote or _is_in_sync(view, policy, member.node_id))
 
 
 def _is_in_sync(view: GroupView, policy: Policy, node_id: int) -> bool:
     if node_id == view.node_id:
         return True
     match = view.match.get(node_id, 0)
-    return match > 0 and match >= view.configured and match + policy.level_entries >= view.commit
+    return match > 0 and match >= view.configured and match + policy.max_lag_entries >= view.commit
 
 
 def _is_down(state: ControlState, node_id: int) -> bool:
@@ -148,10 +148,10 @@ def _change_group(state: ControlState, view: GroupView, policy: Policy) -> Chang
     # has a new node, and `ControlState.learners` names all non-voters that may have acknowledged an entry (consistency.md, rule
     # 14).
     learners = {each for each in view.learners if each in belongs}
-    learners |= {each for each in belongs if each in view.heard and each not in view.voters}
+    learners |= {each for each in belongs if each in view.reachable and each not in view.voters}
     if learners != set(view.learners):
         return ChangeGroup(view.voters, tuple(sorted(learners)))
-    voters = _wanted_voters(state, view, policy, belongs)
+    voters = _desired_voters(state, view, policy, belongs)
     if not voters or voters == set(view.voters):
         return None
     learners = {each for each in (*view.voters, *view.learners) if each in belongs and each not in voters}
@@ -163,27 +163,27 @@ def _belongs(state: ControlState, view: GroupView, member: Member) -> bool:
     if member.state is not MemberState.LEAVING:
         return member.state in _BELONGS
     needed = state.in_ring(member.node_id) or member.node_id in view.draining
-    return needed and (member.node_id == view.node_id or member.node_id in view.heard)
+    return needed and (member.node_id == view.node_id or member.node_id in view.reachable)
 
 
-def _wanted_voters(state: ControlState, view: GroupView, policy: Policy, belongs: Collection[int]) -> set[int]:
+def _desired_voters(state: ControlState, view: GroupView, policy: Policy, belongs: Collection[int]) -> set[int]:
     """Return the desired voters: an odd number, spread over the zones, with preference for the current voters."""
     present = [voter for voter in view.voters if voter in belongs]
     out = {voter for voter in present if view.down_seconds.get(voter, -1.0) >= policy.out_after_seconds}
-    stay = _worthiest(state, view, (voter for voter in present if voter not in out))
-    ready = _worthiest(
-        state, view, (each for each in view.learners if _lives(state, view, each) and _is_in_sync(view, policy, each))
+    stay = _by_preference(state, view, (voter for voter in present if voter not in out))
+    ready = _by_preference(
+        state, view, (each for each in view.learners if _is_alive(state, view, each) and _is_in_sync(view, policy, each))
     )
     limit = min(policy.voters, RAFT_VOTERS_MAX_COUNT)
     wanted = choose_voters(state, [*stay, *ready], _odd(min(limit, len(stay) + len(ready))))
-    if out and _deaths_survived(state, view, wanted) <= _deaths_survived(state, view, present):
+    if out and _failures_tolerated(state, view, wanted) <= _failures_tolerated(state, view, present):
         # No node can replace the voters that are out, so they stay.
         wanted = present
     # A change to voters without a live majority would block the log until they have one.
-    return set(wanted) if _deaths_survived(state, view, wanted) >= 0 else set()
+    return set(wanted) if _failures_tolerated(state, view, wanted) >= 0 else set()
 
 
-def _worthiest(state: ControlState, view: GroupView, nodes: Iterable[int]) -> list[int]:
+def _by_preference(state: ControlState, view: GroupView, nodes: Iterable[int]) -> list[int]:
     """Sort nodes by preference as voters: the leader, then nodes that are up, then the longest log."""
     return sorted(nodes, key=lambda node: (node != view.node_id, _is_down(state, node), -view.match.get(node, 0), node))
 
@@ -193,22 +193,22 @@ def _odd(count: int) -> int:
     return count if count <= 2 else count - 1 + count % 2
 
 
-def _lives(state: ControlState, view: GroupView, node_id: int) -> bool:
-    return node_id == view.node_id or (node_id in view.heard and not _is_down(state, node_id))
+def _is_alive(state: ControlState, view: GroupView, node_id: int) -> bool:
+    return node_id == view.node_id or (node_id in view.reachable and not _is_down(state, node_id))
 
 
-def _deaths_survived(state: ControlState, view: GroupView, voters: Collection[int]) -> int:
+def _failures_tolerated(state: ControlState, view: GroupView, voters: Collection[int]) -> int:
     """Return how many more voters can fail without losing the majority; negative if it is lost already."""
-    return sum(_lives(state, view, voter) for voter in voters) - (len(voters) // 2 + 1)
+    return sum(_is_alive(state, view, voter) for voter in voters) - (len(voters) // 2 + 1)
 
 
-def _let_go(state: ControlState, view: GroupView) -> RemoveMember | None:
+def _remove_drained(state: ControlState, view: GroupView) -> RemoveMember | None:
     """Remove a leaving member once it has no slots and no clients and is out of the Raft group."""
     if state.plan is not None or view.changing:
         return None
     for node_id in sorted(state.members):
         leaves = state.members[node_id].state is MemberState.LEAVING and not state.in_ring(node_id)
-        if node_id in view.draining and node_id in view.heard:
+        if node_id in view.draining and node_id in view.reachable:
             continue
         if leaves and not state.in_group(node_id) and node_id not in view.voters and node_id not in view.learners:
             return RemoveMember(node_id)

@@ -20,7 +20,7 @@ class ControlMachine:
     def __init__(self, state: ControlState | None = None) -> None:
         self.state = state or ControlState()
         # Called with the old and the new state after each change.
-        self.changed: Callable[[ControlState, ControlState], None] = _nobody
+        self.changed: Callable[[ControlState, ControlState], None] = lambda *_: None
         self._forgotten: list[int] = []
 
     def apply(self, index: int, when_ms: int, command: bytes) -> bytes:
@@ -63,7 +63,3 @@ class ControlMachine:
         before, self.state = self.state, state
         if state is not before:
             self.changed(before, state)
-
-
-def _nobody(before: ControlState, after: ControlState) -> None:
-    """Default for ``changed``: do nothing."""

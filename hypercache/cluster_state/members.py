@@ -47,7 +47,7 @@ def found(state: ControlState, command: FoundCluster, index: int, when_ms: int) 
     if effect.code is not Code.OK or state.cluster_id:
         return effect
     # The cluster has no data yet, so the founder is in sync.
-    synced = msgspec.structs.replace(effect.state.members[founder.node_id], level_boot=founder.boot)
+    synced = msgspec.structs.replace(effect.state.members[founder.node_id], synced_boot=founder.boot)
     founded = msgspec.structs.replace(
         _with(effect.state, synced),
         cluster_id=command.cluster_id,
@@ -64,7 +64,7 @@ def found(state: ControlState, command: FoundCluster, index: int, when_ms: int) 
 
 def add(state: ControlState, command: AddMember, index: int, when_ms: int) -> Effect:
     """Add a member, or record its restart (consistency.md, rules 13 and 14)."""
-    error = _fault(command)
+    error = _description_error(command)
     if error:
         return refused(state, Code.INVALID, error)
     if command.extended and not _knows_ring(state, command):
@@ -84,7 +84,7 @@ def add(state: ControlState, command: AddMember, index: int, when_ms: int) -> Ef
         rejoining = _in_state(known, MemberState.REJOINING, "it came back without its log", when_ms)
         return Effect(_with(state, rejoining), Code.REJOIN, f"node {command.node_id} must leave the Raft group first; try again")
     vnodes, configured = _weights(known, command)
-    member = msgspec.structs.replace(_member(command, index, when_ms), vnodes=vnodes, said_vnodes=configured, zone=known.zone)
+    member = msgspec.structs.replace(_member(command, index, when_ms), vnodes=vnodes, configured_vnodes=configured, zone=known.zone)
     return Effect(_with(state, member), forget=(command.node_id,))
 
 
@@ -174,7 +174,7 @@ def _restarted(state: ControlState, known: Member, command: AddMember) -> Effect
                 boot=command.boot,
                 extended=command.extended,
                 vnodes=vnodes,
-                said_vnodes=configured,
+                configured_vnodes=configured,
                 gone=False,
             ),
         )
@@ -183,8 +183,8 @@ def _restarted(state: ControlState, known: Member, command: AddMember) -> Effect
 
 def _weights(known: Member, command: AddMember) -> tuple[int, int]:
     """Return a member's effective weight and its configured weight. A changed configured weight becomes effective."""
-    if command.vnodes in (0, known.said_vnodes):
-        return known.vnodes, known.said_vnodes
+    if command.vnodes in (0, known.configured_vnodes):
+        return known.vnodes, known.configured_vnodes
     return command.vnodes, command.vnodes
 
 
@@ -202,7 +202,7 @@ def _member(command: AddMember, index: int, when_ms: int) -> Member:
         since_index=index,
         changed_ms=when_ms,
         vnodes=command.vnodes,
-        said_vnodes=command.vnodes,
+        configured_vnodes=command.vnodes,
     )
 
 
@@ -238,7 +238,7 @@ def _too_long(text: str) -> bool:
     return len(text.encode()) > MEMBER_TEXT_MAX_BYTES
 
 
-def _fault(command: AddMember) -> str:
+def _description_error(command: AddMember) -> str:
     """Validate a node's description; return the error text, or an empty string."""
     if not 0 < command.node_id < _ID_END:
         return f"{command.node_id} is not a valid node id"

@@ -23,9 +23,9 @@ def recovered_state(state: ControlState, survivor: int, *, index: int, history: 
     ``index`` is the log index of the recovery. The new ``history`` makes the handshake refuse all nodes that have the old log.
     """
     own = state.members[survivor]
-    vnodes = own.vnodes or own.said_vnodes or VNODES_COUNT
+    vnodes = own.vnodes or own.configured_vnodes or VNODES_COUNT
     members = {node_id: member for node_id, member in state.members.items() if member.node_type == NodeKind.STORAGE}
-    members[survivor] = replace(own, state=MemberState.UP, reason="recovered", gone=False, vnodes=vnodes, level_boot=own.boot)
+    members[survivor] = replace(own, state=MemberState.UP, reason="recovered", gone=False, vnodes=vnodes, synced_boot=own.boot)
     stores = {
         name: replace(store, accepted_index=index) if store.level is Level.QUORUM else store for name, store in state.stores.items()
     }

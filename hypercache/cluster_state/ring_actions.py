@@ -44,9 +44,9 @@ class PlanProgress(msgspec.Struct, frozen=True):
 class RingView(msgspec.Struct, frozen=True):
     """The leader's view of the nodes that own slots or could own them."""
 
-    heard: Collection[int]  # the members that are linked and not suspected
+    reachable: Collection[int]  # the members that are linked and not suspected
     # How long the leader has seen each member down or rejoining. Other members are absent.
-    away_seconds: Mapping[int, float]
+    down_seconds: Mapping[int, float]
     out_after_seconds: float  # a node that is unavailable this long loses its slots
     progress: Mapping[int, PlanProgress]  # recent progress reports
     databases: int = DATABASES_COUNT  # the number of numbered stores
@@ -73,23 +73,18 @@ def desired_ring(state: ControlState, view: RingView) -> tuple[RingMember, ...]:
     wanted = tuple(
         RingMember(node_id, member.vnodes)
         for node_id, member in sorted(state.members.items())
-        if _should_hold(member) and (_stays(view, member) if state.in_ring(node_id) else _may_come(view, member))
+        if member.may_own_slots and (_stays(view, member) if state.in_ring(node_id) else _may_join(view, member))
     )
     return with_zones(state, wanted) or state.ring
 
 
-def _should_hold(member: Member) -> bool:
-    """Return True if the operator's settings call for a member to own slots."""
-    return member.may_vote and member.vnodes > 0 and member.state is not MemberState.LEAVING
-
-
 def _stays(view: RingView, member: Member) -> bool:
     """Return True if a node in the ring keeps its slots. The grace period keeps a restart from moving data."""
-    return view.away_seconds.get(member.node_id, 0.0) < view.out_after_seconds
+    return view.down_seconds.get(member.node_id, 0.0) < view.out_after_seconds
 
 
-def _may_come(view: RingView, member: Member) -> bool:
-    return member.state is MemberState.UP and member.node_id in view.heard
+def _may_join(view: RingView, member: Member) -> bool:
+    return member.state is MemberState.UP and member.node_id in view.reachable
 
 
 def _begin(state: ControlState, view: RingView) -> BeginPlan | None:
@@ -102,7 +97,7 @@ def _begin(state: ControlState, view: RingView) -> BeginPlan | None:
         return None
     # Wait until an unavailable node returns or is out. A plan with it would be aborted, and one without it may move data
     # needlessly.
-    if not all(_may_come(view, state.members[each.node_id]) for each in wanted):
+    if not all(_may_join(view, state.members[each.node_id]) for each in wanted):
         return None
     return BeginPlan(_reason(state, wanted, layout), encode_plan(PlanData(wanted, layout)))
 
@@ -135,7 +130,7 @@ def _is_lost(state: ControlState, view: RingView, target: Sequence[RingMember]) 
     members = state.members
     for each in target:
         member = members.get(each.node_id)
-        if member is None or not _should_hold(member) or not member.is_alive:
+        if member is None or not member.may_own_slots or not member.is_alive:
             return True
     kept = {each.node_id for each in target}
     # Each new leader restarts the down timers, so a node counts as back only if it is alive.
@@ -180,7 +175,7 @@ def _reason(state: ControlState, wanted: Sequence[RingMember], layout: Layout) -
     before = {each.node_id: each.vnodes for each in state.ring}
     after = {each.node_id: each.vnodes for each in wanted}
     parts = [f"{state.name_of(node_id)} joins" for node_id in after if node_id not in before]
-    parts += [f"{state.name_of(node_id)} {_going(state, node_id)}" for node_id in before if node_id not in after]
+    parts += [f"{state.name_of(node_id)} {_why_removed(state, node_id)}" for node_id in before if node_id not in after]
     parts += [
         f"{state.name_of(node_id)} has weight {vnodes} instead of {before[node_id]}"
         for node_id, vnodes in after.items()
@@ -195,7 +190,7 @@ def _reason(state: ControlState, wanted: Sequence[RingMember], layout: Layout) -
     return ", ".join(parts).encode()[:MEMBER_TEXT_MAX_BYTES].decode(errors="ignore")
 
 
-def _going(state: ControlState, node_id: int) -> str:
+def _why_removed(state: ControlState, node_id: int) -> str:
     member = state.members.get(node_id)
     if member is None:
         return "was removed"

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from hypercache.cluster_state.state import ControlState, Member, RingMember
 
 
-def member_level(state: ControlState, command: MemberLevel) -> Effect:
+def mark_in_sync(state: ControlState, command: MemberLevel) -> Effect:
     """Mark a boot of a member as in sync, or clear the mark."""
     known = state.members.get(command.node_id)
     if known is None:
@@ -28,9 +28,9 @@ def member_level(state: ControlState, command: MemberLevel) -> Effect:
     if command.boot != known.boot or known.state is MemberState.REJOINING:
         return refused(state, Code.STALE, f"node {known.node_id} was in sync in boot {command.boot}, but has restarted")
     if not command.level:
-        demoted = msgspec.structs.replace(known, level_boot=0)
+        demoted = msgspec.structs.replace(known, synced_boot=0)
         return Effect(msgspec.structs.replace(state, members={**state.members, known.node_id: demoted}))
-    return Effect(_with_level(state, [(known.node_id, command.boot)]))
+    return Effect(_with_in_sync(state, [(known.node_id, command.boot)]))
 
 
 def set_weight(state: ControlState, command: SetWeight) -> Effect:
@@ -44,10 +44,10 @@ def set_weight(state: ControlState, command: SetWeight) -> Effect:
         return refused(state, Code.INVALID, f"node {known.node_id} is not a cache node, and holds no slots")
     if not command.vnodes and is_last_holder(state, known):
         return refused(state, Code.LAST, f"node {known.node_id} is the last one that can hold data, and cannot be drained")
-    configured = command.vnodes if command.said else known.said_vnodes
-    if command.said and known.said_vnodes == command.vnodes:
+    configured = command.vnodes if command.said else known.configured_vnodes
+    if command.said and known.configured_vnodes == command.vnodes:
         return Effect(state)
-    updated = msgspec.structs.replace(known, vnodes=command.vnodes, said_vnodes=configured)
+    updated = msgspec.structs.replace(known, vnodes=command.vnodes, configured_vnodes=configured)
     if updated == known:
         return Effect(state)
     return Effect(msgspec.structs.replace(state, members={**state.members, known.node_id: updated}))
@@ -88,18 +88,14 @@ def end_plan(state: ControlState, command: EndPlan) -> Effect:
     if restarted:
         # The node may have lost the slots that it gained, and their previous owners are about to drop them.
         return refused(state, Code.STALE, f"node {restarted} has restarted since it received its slots for plan {plan.index}")
-    synced = _with_level(state, command.level)
+    synced = _with_in_sync(state, command.level)
     return Effect(msgspec.structs.replace(synced, plan=None, ring=target, layout=target_layout_of(state)))
 
 
 def is_last_holder(state: ControlState, leaving: Member) -> bool:
     """Return True if no other member could own slots after this one leaves."""
     others = (member for member in state.members.values() if member.node_id != leaving.node_id)
-    return _may_hold(leaving) and not any(_may_hold(member) for member in others)
-
-
-def _may_hold(member: Member) -> bool:
-    return member.may_vote and member.vnodes > 0 and member.state is not MemberState.LEAVING
+    return leaving.may_own_slots and not any(member.may_own_slots for member in others)
 
 
 def _non_member(state: ControlState, target: Iterable[RingMember]) -> int:
@@ -108,11 +104,11 @@ def _non_member(state: ControlState, target: Iterable[RingMember]) -> int:
     return next((each.node_id for each in target if each.node_id not in members or not members[each.node_id].may_vote), 0)
 
 
-def _with_level(state: ControlState, boots: Iterable[tuple[int, int]]) -> ControlState:
+def _with_in_sync(state: ControlState, boots: Iterable[tuple[int, int]]) -> ControlState:
     """Return the state with the given members marked in sync, except those that have restarted since."""
     members = dict(state.members)
     for node_id, boot in boots:
         known = members.get(node_id)
-        if known is not None and boot == known.boot != known.level_boot:
-            members[node_id] = msgspec.structs.replace(known, level_boot=boot)
+        if known is not None and boot == known.boot != known.synced_boot:
+            members[node_id] = msgspec.structs.replace(known, synced_boot=boot)
     return state if members == state.members else msgspec.structs.replace(state, members=members)

@@ -77,7 +77,7 @@ class Use(IntEnum):
 
 
 class Member(msgspec.Struct, frozen=True):
-    """A node of the cluster."""
+    """A node of the cluster. Snapshots and messages contain the fields' encoded names, which must never change."""
 
     node_id: int  # never changes
     address: str  # its cluster address; empty if it cannot be dialled
@@ -92,8 +92,9 @@ class Member(msgspec.Struct, frozen=True):
     changed_ms: int = 0  # when its state last changed, Unix milliseconds by the leader's clock
     reason: str = ""  # human-readable reason for its state
     vnodes: int = VNODES_COUNT  # its weight in virtual nodes; 0 if it should own no slots
-    said_vnodes: int = 0  # the last configured weight that it reported; 0 before the first report
-    level_boot: int = 0  # the boot whose data is known to be in sync; 0 for none
+    # The last configured weight that it reported; 0 before the first report.
+    configured_vnodes: int = msgspec.field(default=0, name="said_vnodes")
+    synced_boot: int = msgspec.field(default=0, name="level_boot")  # the boot whose data is known to be in sync; 0 for none
     gone: bool = False  # it is leaving and dead, so no node waits for its data
     cluster_client_address: str = ""  # address for Redis Cluster clients; empty to use `client_address`
     configured_sharding: Sharding = Sharding.AUTO  # the last `cluster.sharding` that it reported
@@ -105,9 +106,14 @@ class Member(msgspec.Struct, frozen=True):
         return self.extended and self.node_type == NodeKind.CACHE
 
     @property
+    def may_own_slots(self) -> bool:
+        """Whether it has a weight and is not leaving."""
+        return self.may_vote and self.vnodes > 0 and self.state is not MemberState.LEAVING
+
+    @property
     def wants_slots(self) -> bool:
         """Whether it should own slots: it is a cache node that is neither drained nor leaving."""
-        return self.may_vote and self.state is not MemberState.LEAVING and bool(self.vnodes or not self.said_vnodes)
+        return self.may_vote and self.state is not MemberState.LEAVING and bool(self.vnodes or not self.configured_vnodes)
 
     @property
     def is_alive(self) -> bool:
@@ -117,7 +123,7 @@ class Member(msgspec.Struct, frozen=True):
     @property
     def is_in_sync(self) -> bool:
         """Whether its current boot is known to have all its data (consistency.md, rule 6)."""
-        return self.level_boot == self.boot != 0
+        return self.synced_boot == self.boot != 0
 
     @property
     def may_be_primary(self) -> bool:
@@ -209,6 +215,10 @@ class ControlState(msgspec.Struct, frozen=True):
     def format_nodes(self, *nodes: int) -> str:
         """Format nodes for a log line, each with its name and id."""
         return ", ".join(format_node(node_id, self.members[node_id].name if node_id in self.members else "") for node_id in nodes)
+
+    def has_left(self, node_id: int) -> bool:
+        """Return True if a node was removed from the cluster."""
+        return node_id in self.removed and node_id not in self.members
 
     def in_group(self, node_id: int) -> bool:
         """Return True if a node is a voter or a learner."""

@@ -50,20 +50,20 @@ class ProxyBatch(ForwardedBatch):
         entries: Sequence[Command],
         requests: Sequence[list[bytes]],
         pending: PendingBatch,
-        places: Sequence[int],
+        indexes: Sequence[int],
         written: Collection[bytes] = (),
     ) -> None:
-        super().__init__(session, entries, requests, pending, places)
+        super().__init__(session, entries, requests, pending, indexes)
         self._batches = batches
         self._node = node
         self._written = written  # written keys, for invalidation
 
-    def answered(self, answer: Message | RequestError) -> bool:
+    def answered(self, response: Message | RequestError) -> bool:
         """Handle a plain successful response (`ForwardedBatch.answered`)."""
-        if answer.__class__ is not CommandReply:
+        if response.__class__ is not CommandReply:
             return False
         self._batches.forwarding.delivered(self._node, self.session, self._written)
-        return super().answered(answer)
+        return super().answered(response)
 
 
 class GetBatch(ProxyBatch):
@@ -83,9 +83,9 @@ class GetBatch(ProxyBatch):
         self._joined: dict[int, list[CommandTask]] = {}
         lane.update(dict.fromkeys(keys, self))
 
-    def join(self, key: bytes, piece: CommandTask) -> None:
+    def join(self, key: bytes, task: CommandTask) -> None:
         """Make a GET wait for this batch's reply for the same key."""
-        self._joined.setdefault(self.keys.index(key), []).append(piece)
+        self._joined.setdefault(self.keys.index(key), []).append(task)
 
     def commands(self) -> bytes:
         """Return the encoded commands."""
@@ -97,17 +97,17 @@ class GetBatch(ProxyBatch):
     def tasks(self) -> list[CommandTask]:
         """Return the individual commands. No further GETs can join."""
         self._close()
-        pieces = super().tasks()
+        tasks = super().tasks()
         for index, joined in self._joined.items():
-            pieces[index].sink = _FanOutSink(self._pending, joined, self._batches)
-        return pieces
+            tasks[index].sink = _FanOutSink(self._pending, joined, self._batches)
+        return tasks
 
-    def answered(self, answer: Message | RequestError) -> bool:
+    def answered(self, response: Message | RequestError) -> bool:
         """Handle a plain successful response if no other GET has joined (`ForwardedBatch.answered`)."""
         if self._joined:
             return False
         self._close()
-        return super().answered(answer)
+        return super().answered(response)
 
     def _close(self) -> None:
         # This may also remove a newer batch's entry for a key, which only costs an extra request.
@@ -160,9 +160,9 @@ class Batches:
             self.forwarding.send_forwarded_batch(first, forwarded_batch)
             return True
         for node in set(nodes):
-            places = [place for place, each in enumerate(nodes) if each == node]
-            forwarded_batch = GetBatch(self, node, session, entries, requests, pending, places)
-            forwarded_batch.open([keys[place] for place in places], lane, self.number)
+            indexes = [index for index, each in enumerate(nodes) if each == node]
+            forwarded_batch = GetBatch(self, node, session, entries, requests, pending, indexes)
+            forwarded_batch.open([keys[index] for index in indexes], lane, self.number)
             self.forwarding.send_forwarded_batch(node, forwarded_batch)
         return True
 
@@ -180,8 +180,10 @@ class Batches:
             return False
         written = {request[entry.only_key] for entry, request in zip(entries, requests, strict=True) if "write" in entry.flags}
         self.number += 1
-        for node, places in nodes.items():
-            self.forwarding.send_forwarded_batch(node, ProxyBatch(self, node, session, entries, requests, pending, places, written))
+        for node, indexes in nodes.items():
+            self.forwarding.send_forwarded_batch(
+                node, ProxyBatch(self, node, session, entries, requests, pending, indexes, written)
+            )
         return True
 
     def _join(
@@ -202,8 +204,8 @@ class Batches:
             return False
         self.waiting += len(keys)
         self.joined += len(keys)
-        for place, (found, key, request) in enumerate(zip(in_flight, keys, requests, strict=True)):
-            found.join(key, CommandTask(self._get, request, pending, place))
+        for index, (found, key, request) in enumerate(zip(in_flight, keys, requests, strict=True)):
+            found.join(key, CommandTask(self._get, request, pending, index))
         return True
 
     def writes(self, store: str, keys: Iterable[bytes]) -> None:
@@ -262,8 +264,8 @@ class _FanOutSink:
         self.call: Callable[[Command, list[bytes]], bytes] = pending.call
         self.deadline: float = pending.deadline
 
-    def put(self, place: int, reply: bytes) -> None:
+    def put(self, index: int, reply: bytes) -> None:
         self._batches.waiting -= len(self._joined)
-        self._pending.put(place, reply)
-        for piece in self._joined:
-            piece.answer(reply)
+        self._pending.put(index, reply)
+        for task in self._joined:
+            task.answer(reply)

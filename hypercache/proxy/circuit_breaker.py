@@ -42,12 +42,12 @@ class CircuitBreakers:
         failures: int = BREAKER_FAILURES_COUNT,
         backoff: float = BREAKER_BACKOFF_SECONDS,
         backoff_max: float = BREAKER_BACKOFF_MAX_SECONDS,
-        patience: float = FORWARD_TIMEOUT_SECONDS,
+        probe_timeout: float = FORWARD_TIMEOUT_SECONDS,
     ) -> None:
         self._seconds: Callable[[], float] = clock.seconds
         self._failures = failures  # consecutive failures that open a breaker; 0 disables them
         self._backoff = Backoff(backoff, max(backoff, backoff_max))
-        self._timeout = patience  # timeout of the half-open probe, in seconds
+        self._timeout = probe_timeout  # timeout of the half-open probe, in seconds
         self.failing_nodes: dict[int, _BreakerState] = {}  # nodes that have failed since their last response
         # `opened`: how often a breaker opened.
         # `refused`: requests rejected by open breakers.
@@ -55,41 +55,41 @@ class CircuitBreakers:
 
     def is_open(self, node: int) -> bool:
         """Return whether a node's breaker is open."""
-        trouble = self.failing_nodes.get(node)
-        return trouble is not None and trouble.until > self._seconds()
+        state = self.failing_nodes.get(node)
+        return state is not None and state.until > self._seconds()
 
     def allows(self, node: int) -> bool:
         """Return whether a request may be sent to a node. Call this once per request."""
-        trouble = self.failing_nodes.get(node)
-        if trouble is None or not trouble.until:
+        state = self.failing_nodes.get(node)
+        if state is None or not state.until:
             return True
         now = self._seconds()
-        if now < trouble.until:
+        if now < state.until:
             self.refused += 1
             return False
         # This request is the probe. The breaker stays open for others until its outcome is known.
-        trouble.tried = now
-        trouble.until = now + self._timeout
+        state.tried = now
+        state.until = now + self._timeout
         return True
 
     def failed(self, node: int, began: float) -> None:
         """Record a request that got no response or could not be sent. ``began`` is its start in reactor time."""
         if not self._failures:
             return
-        trouble = self.failing_nodes.get(node)
-        if trouble is None:
-            trouble = self.failing_nodes[node] = _BreakerState(began, 0)
-        trouble.since = min(trouble.since, began)
-        trouble.failures += 1
+        state = self.failing_nodes.get(node)
+        if state is None:
+            state = self.failing_nodes[node] = _BreakerState(began, 0)
+        state.since = min(state.since, began)
+        state.failures += 1
         now = self._seconds()
-        if trouble.until:
-            if trouble.tried and began >= trouble.tried:
-                trouble.tried = 0.0
-                trouble.retries += 1
-                trouble.until = now + self._backoff.delay(trouble.retries)
-        elif trouble.failures >= self._failures and now - trouble.since >= BREAKER_GRACE_SECONDS:
+        if state.until:
+            if state.tried and began >= state.tried:
+                state.tried = 0.0
+                state.retries += 1
+                state.until = now + self._backoff.delay(state.retries)
+        elif state.failures >= self._failures and now - state.since >= BREAKER_GRACE_SECONDS:
             self.opened += 1
-            trouble.until = now + self._backoff.delay(trouble.retries)
+            state.until = now + self._backoff.delay(state.retries)
 
     def succeeded(self, node: int) -> None:
         """Close a node's breaker after a response or a new link."""

@@ -50,12 +50,12 @@ class ProxyForwarding(Forwarding):
         self._wrote = wrote
         self._is_unsharded = is_unsharded
 
-    def send(self, node: int, session: Session, pieces: Sequence[CommandTask], flags: int = 0) -> None:
+    def send(self, node: int, session: Session, tasks: Sequence[CommandTask], flags: int = 0) -> None:
         """Forward commands in order, unless the node's breaker is open (`Forwarding.send`)."""
         if self._breakers.allows(node):
-            super().send(node, session, pieces, flags)
+            super().send(node, session, tasks, flags)
         else:
-            refuse(pieces, self._open_error(node, session))
+            refuse(tasks, self._open_error(node, session))
 
     def send_forwarded_batch(self, node: int, forwarded_batch: ForwardedBatch) -> None:
         """Forward a batch, unless the node's breaker is open (`Forwarding.send_forwarded_batch`)."""
@@ -83,25 +83,25 @@ class ProxyForwarding(Forwarding):
             self._breakers.failed(node, self._seconds())
         return link
 
-    def take(self, node: int, session: Session, pieces: list[CommandTask], answer: Message | RequestError) -> None:
+    def handle_response(self, node: int, session: Session, tasks: list[CommandTask], response: Message | RequestError) -> None:
         """Handle a node's response or failure: update its breaker and report the written keys."""
-        if isinstance(answer, DeadlineError):
+        if isinstance(response, DeadlineError):
             self._breakers.failed(node, self._seconds() - self._timeout)
-        elif isinstance(answer, LinkLostError):
+        elif isinstance(response, LinkLostError):
             self._breakers.failed(node, self._seconds())
         else:
             self._breakers.succeeded(node)
-        written = written_keys(pieces)
+        written = written_keys(tasks)
         if written:
             self._wrote(session, written)
-        super().take(node, session, pieces, answer)
+        super().handle_response(node, session, tasks, response)
 
 
-def written_keys(pieces: Iterable[CommandTask]) -> set[bytes]:
+def written_keys(tasks: Iterable[CommandTask]) -> set[bytes]:
     """Return the keys that commands write."""
     written: set[bytes] = set()
-    for piece in pieces:
-        if "write" in piece.entry.flags:
-            request = piece.request
-            written.update([request[index] for index in key_positions(piece.entry, request)])
+    for task in tasks:
+        if "write" in task.entry.flags:
+            request = task.request
+            written.update([request[index] for index in key_positions(task.entry, request)])
     return written

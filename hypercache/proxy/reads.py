@@ -39,7 +39,7 @@ class ReadOptions(msgspec.Struct):
 
     policies: ReadPolicies
     choice: ReplicaChooser
-    speeds: LatencyTracker
+    latencies: LatencyTracker
     coalesce: bool = True  # whether concurrent reads of a key share one request
     near: NearCache | None = None  # None if disabled
     filters: FilterView | None = None  # the nodes' key filters; None if disabled
@@ -50,7 +50,7 @@ class ReadOptions(msgspec.Struct):
     @property
     def is_forward_only(self) -> bool:
         """Whether every read is simply forwarded to its primary."""
-        return (self.near, self.filters, self.budget) == (None, None, None) and not self.policies.reads_copies
+        return (self.near, self.filters, self.budget) == (None, None, None) and not self.policies.reads_replicas
 
 
 class InFlightRead:
@@ -59,7 +59,6 @@ class InFlightRead:
     __slots__ = (
         "_reads",
         "call",
-        "copies",
         "deadline",
         "done",
         "key",
@@ -67,6 +66,7 @@ class InFlightRead:
         "near",
         "node",
         "number",
+        "replicas",
         "sent_at",
         "session",
         "slot",
@@ -74,11 +74,11 @@ class InFlightRead:
         "waiting",
     )
 
-    def __init__(self, reads: ProxyReads, lane: _Lane, session: Session, piece: CommandTask, slot: int, node: int) -> None:
+    def __init__(self, reads: ProxyReads, lane: _Lane, session: Session, task: CommandTask, slot: int, node: int) -> None:
         self._reads = reads
         self.lane = lane
         self.session = session
-        self.key = piece.request[1]
+        self.key = task.request[1]
         self.slot = slot
         self.node = node
         # The link on which the request was sent, or None if the reply must not be cached.
@@ -87,15 +87,15 @@ class InFlightRead:
         self.sent_at = 0.0  # reactor time of the request
         self.number = 0  # increasing sequence number
         self.done = False
-        self.copies: tuple[int, ...] = ()
-        self.waiting = [piece]
+        self.replicas: tuple[int, ...] = ()
+        self.waiting = [task]
         # `call` and `deadline` are those of the first GET.
-        self.call: Callable[[Command, list[bytes]], bytes] = piece.sink.call
-        self.deadline: float = piece.sink.deadline
+        self.call: Callable[[Command, list[bytes]], bytes] = task.sink.call
+        self.deadline: float = task.sink.deadline
 
-    def put(self, place: int, reply: bytes) -> None:
+    def put(self, index: int, reply: bytes) -> None:
         """Handle a reply."""
-        self._reads.on_reply(self, place, reply)
+        self._reads.on_reply(self, index, reply)
 
 
 class _Lane:
@@ -117,14 +117,14 @@ class ProxyReads:
 
     def __init__(
         self,
-        means: ReadOptions,
+        options: ReadOptions,
         *,
         clock: Any,
         primary_of: Callable[[Any, int], int],
         get: Command,
         send_hedge: Callable[[int, Session, CommandTask], None],
     ) -> None:
-        self.means = means
+        self.options = options
         self._clock = clock
         self._seconds: Callable[[], float] = clock.seconds
         # Returns a slot's primary, given the store, whose replica count matters.
@@ -136,18 +136,18 @@ class ProxyReads:
         # Heap of flights by the time at which they are hedged.
         self._due: list[tuple[float, int, InFlightRead]] = []
         self._timer: Any = None
-        self._filters = means.filters
-        self._is_timed = means.budget is not None or means.policies.reads_copies
+        self._filters = options.filters
+        self._is_timed = options.budget is not None or options.policies.reads_replicas
         self.number = 0  # sequence number of the last flight
         # Counters.
-        self.joined = self.filtered = self.hedged = self.hedge_wins = self.copy_reads = 0
+        self.joined = self.filtered = self.hedged = self.hedge_wins = self.replica_reads = 0
 
     def serve_near(
         self, session: Session, entries: Sequence[Command], requests: Sequence[list[bytes]], pending: PendingBatch
     ) -> bool:
         """Serve a batch of GETs entirely from the near cache. Return False if that is not possible."""
-        near, store, get = self.means.near, session.store, self._get
-        if near is None or not near.serves(store) or self.means.policies.of(store.name) != PRIMARY:
+        near, store, get = self.options.near, session.store, self._get
+        if near is None or not near.serves(store) or self.options.policies.of(store.name) != PRIMARY:
             return False
         if any(entry is not get for entry in entries):
             return False
@@ -158,7 +158,7 @@ class ProxyReads:
         return True
 
     def serve(
-        self, session: Session, piece: CommandTask, slot: int, primary: int, view: View, count: int
+        self, session: Session, task: CommandTask, slot: int, primary: int, view: View, count: int
     ) -> tuple[int, CommandTask] | None:
         """Serve a GET locally, or decide where to send it.
 
@@ -166,42 +166,42 @@ class ProxyReads:
         A node other than the primary means a replica read.
         """
         store: Any = session.store
-        name, key, means = store.name, piece.request[1], self.means
-        near = means.near if means.near is not None and means.near.serves(store) else None
-        policy = means.policies.of(name)
+        name, key, options = store.name, task.request[1], self.options
+        near = options.near if options.near is not None and options.near.serves(store) else None
+        policy = options.policies.of(name)
         if near is not None and policy == PRIMARY:
             reply = near.get(name, key, session.resp)
             if reply is not None:
-                piece.answer(reply)
+                task.answer(reply)
                 return None
         lane = self._lanes.get((name, session.resp))
         if lane is None:
             lane = self._lanes[name, session.resp] = _Lane(name)
         flight = lane.flights.get(key)
         if flight is not None:
-            if means.coalesce and flight.number > session.seen:
-                self._join(flight, piece)
+            if options.coalesce and flight.number > session.seen:
+                self._join(flight, task)
                 return None
             # The flight is about to be replaced, so a write could no longer invalidate it.
             flight.source = None
         node = primary
         if policy != PRIMARY and not self._is_recent(name, key):
-            node = means.choice.choose(policy, primary, view.holders(slot, count), view.live)
+            node = options.choice.choose(policy, primary, view.holders(slot, count), view.live)
         elif policy == PRIMARY and self._filters is not None and not self._filters.may_contain(primary, name, key):
             self.filtered += 1
-            piece.answer(NIL2 if session.resp == 2 else NIL3)
+            task.answer(NIL2 if session.resp == 2 else NIL3)
             return None
         elif policy == PRIMARY and near is not None:
-            return node, self._start_flight(lane, session, piece, slot, node, near, view, count)
+            return node, self._start_flight(lane, session, task, slot, node, near, view, count)
         if node != primary:
-            self.copy_reads += 1
-        return node, self._start_flight(lane, session, piece, slot, node, None, view, count)
+            self.replica_reads += 1
+        return node, self._start_flight(lane, session, task, slot, node, None, view, count)
 
     def _start_flight(
         self,
         lane: _Lane,
         session: Session,
-        piece: CommandTask,
+        task: CommandTask,
         slot: int,
         node: int,
         near: NearCache | None,
@@ -210,12 +210,12 @@ class ProxyReads:
     ) -> CommandTask:
         """Start a flight and return the request to send."""
         self.number += 1
-        flight = InFlightRead(self, lane, session, piece, slot, node)
+        flight = InFlightRead(self, lane, session, task, slot, node)
         flight.number = self.number
         lane.flights[flight.key] = flight
         if self._is_timed or near is not None:
             flight.sent_at = self._seconds()
-        budget = self.means.budget
+        budget = self.options.budget
         if budget is not None:
             budget.earn()
             if not self._is_recent(lane.store, flight.key):
@@ -224,15 +224,15 @@ class ProxyReads:
             flight.near = True
             flight.source = near.source_of(node)
             return CommandTask(near_get, near_request(flight.key), flight, _FIRST)
-        return CommandTask(piece.entry, piece.request, flight, _FIRST)
+        return CommandTask(task.entry, task.request, flight, _FIRST)
 
-    def _join(self, flight: InFlightRead, piece: CommandTask) -> None:
+    def _join(self, flight: InFlightRead, task: CommandTask) -> None:
         if self._waiting >= FORWARDS_MAX_COUNT:
-            piece.refuse(BUSY)
+            task.refuse(BUSY)
             return
         self._waiting += 1
         self.joined += 1
-        flight.waiting.append(piece)
+        flight.waiting.append(task)
 
     def mark_retried(self, flight: InFlightRead) -> None:
         """Mark a flight as retried: its node and start time are no longer known."""
@@ -241,17 +241,17 @@ class ProxyReads:
 
     # Replies
 
-    def on_reply(self, flight: InFlightRead, place: int, reply: bytes) -> None:
+    def on_reply(self, flight: InFlightRead, index: int, reply: bytes) -> None:
         """Handle the reply to a flight's first or hedged request."""
-        if place == _HEDGE:
+        if index == _HEDGE:
             if flight.done or reply.startswith(b"-"):
                 return
             self.hedge_wins += 1
         else:
             if flight.sent_at and self._is_timed and not reply.startswith(b"-"):
-                self.means.speeds.record(flight.node, self._seconds() - flight.sent_at)
+                self.options.latencies.record(flight.node, self._seconds() - flight.sent_at)
             if flight.near:
-                reply = self._keep(flight, reply)
+                reply = self._cache_reply(flight, reply)
             if self._filters is not None and reply in _NILS:
                 self._filters.missed(flight.node, flight.lane.store)
             if flight.done:
@@ -261,28 +261,28 @@ class ProxyReads:
             del flight.lane.flights[flight.key]
         waiting = flight.waiting
         self._waiting -= len(waiting) - 1
-        for piece in waiting:
-            piece.answer(reply)
+        for task in waiting:
+            task.answer(reply)
 
-    def _keep(self, flight: InFlightRead, reply: bytes) -> bytes:
+    def _cache_reply(self, flight: InFlightRead, reply: bytes) -> bytes:
         """Cache a HYPERCACHE.NEAR reply if it is still valid, and return the GET reply for the clients."""
         try:
-            answer = NearReply.parse(reply)
-        except MalformedMessageError as fault:
-            _log.error("node {node} sent a malformed reply to a read: {fault}", node=flight.node, fault=fault)
+            parsed = NearReply.parse(reply)
+        except MalformedMessageError as malformed:
+            _log.error("node {node} sent a malformed reply to a read: {fault}", node=flight.node, malformed=malformed)
             return _INTERNAL_ERROR
-        if answer is None:
+        if parsed is None:
             return reply
-        near = self.means.near
+        near = self.options.near
         if near is not None and flight.source is not None and self._primary_of(flight.session.store, flight.slot) == flight.node:
-            near.fill(flight.node, flight.source, flight.lane.store, flight.key, answer, flight.sent_at)
-        return answer.reply
+            near.fill(flight.node, flight.source, flight.lane.store, flight.key, parsed, flight.sent_at)
+        return parsed.reply
 
     # Writes
 
     def writes(self, store: str, keys: Iterable[bytes]) -> None:
         """Invalidate cached and in-flight reads of written keys. Call this before the client sees the write's reply."""
-        near, recent = self.means.near, self.means.recent
+        near, recent = self.options.near, self.options.recent
         for resp in (2, 3):
             lane = self._lanes.get((store, resp))
             if lane is not None and lane.flights:
@@ -302,21 +302,21 @@ class ProxyReads:
                 for flight in lane.flights.values():
                     flight.source = None
                 lane.flights.clear()
-        if self.means.near is not None:
-            self.means.near.flushed(store)
+        if self.options.near is not None:
+            self.options.near.flushed(store)
 
     # Hedging
 
     def _is_recent(self, store: str, key: bytes) -> bool:
-        return self.means.recent is not None and self.means.recent.may_contain(store, key)
+        return self.options.recent is not None and self.options.recent.may_contain(store, key)
 
     def _schedule_hedge(self, flight: InFlightRead, node: int, holders: tuple[int, ...], live: frozenset[int]) -> None:
         """Schedule a hedged request to another replica in case the reply is slow."""
-        threshold = self.means.speeds.threshold(node)
+        threshold = self.options.latencies.threshold(node)
         if threshold is None:
             return
-        flight.copies = tuple(each for each in holders if each != node and each in live)
-        if not flight.copies:
+        flight.replicas = tuple(each for each in holders if each != node and each in live)
+        if not flight.replicas:
             return
         due = flight.sent_at + threshold
         heappush(self._due, (due, flight.number, flight))
@@ -337,10 +337,10 @@ class ProxyReads:
             self._timer = self._clock.callLater(max(0.0, due[0][0] - now), self._hedge_due)
 
     def _hedge(self, flight: InFlightRead) -> None:
-        means = self.means
-        assert means.budget is not None, "hedges are only scheduled with a budget"
-        node = means.choice.another(flight.node, flight.copies, frozenset(flight.copies))
-        if not node or not means.budget.spend():
+        options = self.options
+        assert options.budget is not None, "hedges are only scheduled with a budget"
+        node = options.choice.another(flight.node, flight.replicas, frozenset(flight.replicas))
+        if not node or not options.budget.spend():
             return
         self.hedged += 1
         self._send_hedge(node, flight.session, CommandTask(self._get, [b"GET", flight.key], flight, _HEDGE))
@@ -352,11 +352,11 @@ class ProxyReads:
 
     def stats(self) -> dict[str, int]:
         """Return the counters for INFO and metrics."""
-        budget = self.means.budget
+        budget = self.options.budget
         return {
             "reads_joined": self.joined,
             "reads_filtered": self.filtered,
-            "reads_of_copies": self.copy_reads,
+            "reads_of_copies": self.replica_reads,
             "hedges": self.hedged,
             "hedge_wins": self.hedge_wins,
             "hedges_denied": 0 if budget is None else budget.denied,

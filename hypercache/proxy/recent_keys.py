@@ -7,12 +7,12 @@ from typing import Any
 
 
 class RecentKeys:
-    """Remembers keys for one to two periods of ``seconds``. Above ``most`` keys, every key matches for that time."""
+    """Remembers keys for one to two periods of ``seconds``. Above ``max_keys`` keys, every key matches for that time."""
 
-    def __init__(self, clock: Any, *, seconds: float, most: int) -> None:
+    def __init__(self, clock: Any, *, seconds: float, max_keys: int) -> None:
         self._now: Callable[[], float] = clock.seconds
         self._period = seconds
-        self._max_keys = most
+        self._max_keys = max_keys
         self._newer: set[tuple[str, bytes]] = set()
         self._older: set[tuple[str, bytes]] = set()
         self._rotated_at = self._now()
@@ -20,7 +20,7 @@ class RecentKeys:
 
     def add(self, store: str, keys: Iterable[bytes]) -> None:
         """Remember keys of a store."""
-        self._turn()
+        self._rotate()
         if len(self._newer) >= self._max_keys:
             self._overflow_until = self._now() + 2 * self._period
             self._newer.clear()
@@ -28,11 +28,11 @@ class RecentKeys:
 
     def may_contain(self, store: str, key: bytes) -> bool:
         """Return whether a key may have been written recently."""
-        self._turn()
+        self._rotate()
         pair = (store, key)
         return pair in self._newer or pair in self._older or self._now() < self._overflow_until
 
-    def _turn(self) -> None:
+    def _rotate(self) -> None:
         now = self._now()
         if now - self._rotated_at >= self._period:
             self._older = self._newer if now - self._rotated_at < 2 * self._period else set()

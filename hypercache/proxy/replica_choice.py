@@ -39,7 +39,7 @@ class ReadPolicies:
             self._named[store] = policy
 
     @property
-    def reads_copies(self) -> bool:
+    def reads_replicas(self) -> bool:
         """Whether any store allows reads from replicas."""
         return {self._default, *self._named.values()} != {PRIMARY}
 
@@ -119,16 +119,16 @@ class HedgeBudget:
 class ReplicaChooser:
     """Chooses the replica to read from. ``usable`` returns whether a node is linked and its breaker is closed."""
 
-    def __init__(self, speeds: LatencyTracker, usable: Callable[[int], bool]) -> None:
-        self._speeds = speeds
+    def __init__(self, latencies: LatencyTracker, usable: Callable[[int], bool]) -> None:
+        self._latencies = latencies
         self._usable = usable
-        self._turn = 0
+        self._next = 0
 
     def choose(self, policy: str, primary: int, holders: Iterable[int], live: frozenset[int]) -> int:
         """Return the node to read from under a policy. ``live`` is the set of in-sync nodes."""
         if policy == NEAREST:
             nodes = [node for node in holders if node in live and self._usable(node)]
-            return self._speeds.fastest(nodes) if nodes else primary
+            return self._latencies.fastest(nodes) if nodes else primary
         return self.another(primary, holders, live) or primary
 
     def another(self, primary: int, holders: Iterable[int], live: frozenset[int]) -> int:
@@ -136,5 +136,5 @@ class ReplicaChooser:
         nodes = [node for node in holders if node != primary and node in live and self._usable(node)]
         if not nodes:
             return 0
-        self._turn += 1
-        return nodes[self._turn % len(nodes)]
+        self._next += 1
+        return nodes[self._next % len(nodes)]

@@ -37,7 +37,7 @@ _NO_COPY: Final = "CLUSTERDOWN the hedged read failed"
 class ProxyRouter(Router):
     """Routes commands to the nodes that own their keys.
 
-    ``replicas`` is the default number of replicas per slot. ``means`` configures reads of async stores. ``anywhere`` forwards
+    ``replicas`` is the default number of replicas per slot. ``options`` configures reads of async stores. ``any_node`` forwards
     commands on Raft stores.
     """
 
@@ -51,8 +51,8 @@ class ProxyRouter(Router):
         link_to: Callable[[int], PeerLink | None],
         clock: Any,
         breakers: CircuitBreakers,
-        means: ReadOptions,
-        anywhere: AnyNode,
+        options: ReadOptions,
+        any_node: AnyNode,
         get: Command,
         timeout: float = FORWARD_TIMEOUT_SECONDS,
         tracer: Tracer | None = None,
@@ -65,19 +65,19 @@ class ProxyRouter(Router):
             self._retry_later,
             breakers=breakers,
             clock=clock,
-            wrote=self._answered,
+            wrote=self._on_written,
             timeout=timeout,
             tracer=tracer,
             is_unsharded=self.is_unsharded,
         )
         self._hedges = Forwarding(link_to, _fail_hedge, timeout=timeout)
-        self._anywhere = anywhere
+        self._any_node = any_node
         self._get = get
         # The batch fast path; None if reads need more than plain forwarding.
-        self.batches = Batches(self.forwarding, get, coalesce=means.coalesce) if means.is_forward_only else None
+        self.batches = Batches(self.forwarding, get, coalesce=options.coalesce) if options.is_forward_only else None
         self.forward_queue = Bundles(self.forwarding, clock, timeout, self.batches).queue
-        self._followed = _Followed()
-        self.reads = ProxyReads(means, clock=clock, primary_of=self._primary_of, get=get, send_hedge=self._send_hedge)
+        self._token = _ChangeToken()
+        self.reads = ProxyReads(options, clock=clock, primary_of=self._primary_of, get=get, send_hedge=self._send_hedge)
 
     def run(
         self, session: Session, entries: Sequence[Command], requests: Sequence[list[bytes]], call: Call, done: Done
@@ -85,20 +85,20 @@ class ProxyRouter(Router):
         """Forward commands to the owners of their keys (`hypercache.resp.contracts.Router`)."""
         store: Any = session.store
         if store.level == RAFT:
-            pending = PendingBatch(len(entries), call, done, self._anywhere.deadline())
+            pending = PendingBatch(len(entries), call, done, self._any_node.deadline())
             pairs = enumerate(zip(entries, requests, strict=True))
-            self._anywhere.send(session, [CommandTask(entry, request, pending, place) for place, (entry, request) in pairs])
+            self._any_node.send(session, [CommandTask(entry, request, pending, index) for index, (entry, request) in pairs])
             return pending.settle()
         flushed = "all" if entries[0].name == batch.name and _writes_unlisted_keys(session, requests[0]) else entries[0].flushes
         emptied = None if flushed == "all" else store.name
 
-        def answered(replies: list[bytes] | bytes) -> None:
+        def on_reply(replies: list[bytes] | bytes) -> None:
             if flushed:
                 self._flushes(emptied)
             session.seen = self._last_read_number()
             done(replies)
 
-        pending = PendingBatch(len(entries), call, answered, self._clock.seconds() + self._timeout)
+        pending = PendingBatch(len(entries), call, on_reply, self._clock.seconds() + self._timeout)
         replies = self._spread_out(session, entries, requests, pending)
         if replies is not None:
             session.seen = self._last_read_number()
@@ -107,7 +107,7 @@ class ProxyRouter(Router):
     @property
     def ownership_inputs(self) -> tuple[Ring, Any]:
         """The objects that determine the primaries of async stores (`Router.ownership_inputs`)."""
-        return self._ring, self._followed
+        return self._ring, self._token
 
     def fast_path_primaries(self, session: Session) -> tuple[int, ...]:
         """Return the primary of each slot if the compiled core may forward single-key commands, otherwise an empty tuple."""
@@ -118,7 +118,7 @@ class ProxyRouter(Router):
 
     def run_on_any(self, session: Session, entry: Command, request: list[bytes], done: Callable[[bytes], None]) -> None:
         """Forward a command to any cache node."""
-        self._anywhere.ask(session, entry, request, done)
+        self._any_node.request(session, entry, request, done)
 
     def _route_single_key(
         self, session: Session, entries: Sequence[Command], requests: Sequence[list[bytes]], pending: PendingBatch
@@ -131,7 +131,7 @@ class ProxyRouter(Router):
             return self.reads.serve_near(session, entries, requests, pending)
         return self.batches.run(session, entries, requests, pending, self.primaries(store))
 
-    def follow(self, replicas: int) -> None:
+    def set_replicas(self, replicas: int) -> None:
         """Adopt the cluster's default number of replicas per slot."""
         if replicas != self._replicas:
             self._replicas, self._seen = replicas, None
@@ -139,68 +139,68 @@ class ProxyRouter(Router):
 
     def refresh_engines(self) -> None:
         """Make the compiled engines reload what they have cached about their stores."""
-        self._followed.waiting = object()
+        self._token.waiting = object()
 
-    def _dispatch(self, session: Session, pieces: Sequence[CommandTask]) -> None:
+    def _dispatch(self, session: Session, tasks: Sequence[CommandTask]) -> None:
         """Send each command to its node, preserving the order per node."""
         store: Any = session.store
         primaries = self.primaries(store)
         if not (self.version or primaries[0]):
             # The proxy has not received the ring yet.
-            self._retry_later(session, list(pieces))
+            self._retry_later(session, list(tasks))
             return
         view, count = self.view.of(store.name), self.count_of(store)
         is_async = store.level == ASYNC
-        written = written_keys(pieces) if is_async else set()
+        written = written_keys(tasks) if is_async else set()
         # Tracking clients must read from the primary, which sends the invalidations.
         served = is_async and self.batches is None and session.tracking is None
         if view.unsharded:
             if not primaries[0]:
-                refuse(pieces, NO_PRIMARY)
+                refuse(tasks, NO_PRIMARY)
                 return
             # A write without a fixed key may change keys that it does not name.
-            served = served and all(each.entry.only_key or "write" not in each.entry.flags for each in pieces)
+            served = served and all(each.entry.only_key or "write" not in each.entry.flags for each in tasks)
         to_primaries: dict[int, list[CommandTask]] = {}
         to_replicas: dict[int, list[CommandTask]] = {}
-        for piece in pieces:
-            entry, request = piece.entry, piece.request
+        for task in tasks:
+            entry, request = task.entry, task.request
             slot = only_slot(entry, request)
             if slot < 0:
                 if view.unsharded:
-                    to_primaries.setdefault(primaries[0], []).append(piece)
+                    to_primaries.setdefault(primaries[0], []).append(task)
                 elif entry.runs_script and not key_positions(entry, request):
-                    self._anywhere.send(session, [piece])
+                    self._any_node.send(session, [task])
                 elif may_split(entry, request):
-                    self._spread(session, piece, primaries, [], to_primaries)
+                    self._spread(session, task, primaries, [], to_primaries)
                 else:
-                    piece.refuse(cross_slot_error(session))
+                    task.refuse(cross_slot_error(session))
                 continue
             primary = primaries[slot]
             if not primary:
-                piece.refuse(DOWN.format(slot=slot))
+                task.refuse(DOWN.format(slot=slot))
             elif not served or entry is not self._get or request[1] in written:
-                to_primaries.setdefault(primary, []).append(piece)
-            elif piece.attempts:
-                if isinstance(piece.sink, InFlightRead):
-                    self.reads.mark_retried(piece.sink)
-                to_primaries.setdefault(primary, []).append(piece)
+                to_primaries.setdefault(primary, []).append(task)
+            elif task.attempts:
+                if isinstance(task.sink, InFlightRead):
+                    self.reads.mark_retried(task.sink)
+                to_primaries.setdefault(primary, []).append(task)
             else:
-                sent = self.reads.serve(session, piece, slot, primary, view, count)
+                sent = self.reads.serve(session, task, slot, primary, view, count)
                 if sent is not None:
-                    node, piece = sent
-                    (to_primaries if node == primary else to_replicas).setdefault(node, []).append(piece)
-        for node, node_pieces in to_primaries.items():
-            self.forwarding.send(node, session, node_pieces)
-        for node, node_pieces in to_replicas.items():
-            self.forwarding.send(node, session, node_pieces, CommandFlag.READ_REPLICA)
+                    node, task = sent
+                    (to_primaries if node == primary else to_replicas).setdefault(node, []).append(task)
+        for node, node_tasks in to_primaries.items():
+            self.forwarding.send(node, session, node_tasks)
+        for node, node_tasks in to_replicas.items():
+            self.forwarding.send(node, session, node_tasks, CommandFlag.READ_REPLICA)
 
-    def _answered(self, session: Session, written: Iterable[bytes]) -> None:
+    def _on_written(self, session: Session, written: Iterable[bytes]) -> None:
         """Invalidate written keys after a node has answered, or the outcome has become unknown."""
         store: Any = session.store
         if store.level == ASYNC:
             self._writes(store.name, written)
-            if self.reads.means.filters is not None:
-                self.reads.means.filters.wrote(store.name, written)
+            if self.reads.options.filters is not None:
+                self.reads.options.filters.wrote(store.name, written)
 
     def _writes(self, store: str, keys: Iterable[bytes]) -> None:
         if self.batches is not None:
@@ -219,19 +219,19 @@ class ProxyRouter(Router):
 
     def stats(self) -> dict[str, int]:
         """Return the counters for INFO and metrics."""
-        figures = self.reads.stats()
+        stats = self.reads.stats()
         if self.batches is not None:
-            figures["reads_joined"] += self.batches.joined
-        return figures
+            stats["reads_joined"] += self.batches.joined
+        return stats
 
     def _primary_of(self, store: Any, slot: int) -> int:
         return self.primaries(store)[slot]
 
-    def _send_hedge(self, node: int, session: Session, piece: CommandTask) -> None:
-        self._hedges.send(node, session, [piece], CommandFlag.READ_REPLICA)
+    def _send_hedge(self, node: int, session: Session, task: CommandTask) -> None:
+        self._hedges.send(node, session, [task], CommandFlag.READ_REPLICA)
 
 
-class _Followed:
+class _ChangeToken:
     """Holds an object that the compiled core checks for changes."""
 
     def __init__(self) -> None:
@@ -247,6 +247,6 @@ def _writes_unlisted_keys(session: Session, request: list[bytes]) -> bool:
     return any(entry is not None and (entry.flushes or entry.name == "select") for entry in entries)
 
 
-def _fail_hedge(session: Session, pieces: list[CommandTask]) -> None:
+def _fail_hedge(session: Session, tasks: list[CommandTask]) -> None:
     """Fail a hedged read instead of retrying it."""
-    refuse(pieces, _NO_COPY)
+    refuse(tasks, _NO_COPY)

@@ -46,9 +46,9 @@ class ClusterClient:
     """Sends cluster-wide commands to cache nodes. Waits up to ``timeout`` seconds for a change to reach the proxy."""
 
     def __init__(
-        self, anywhere: AnyNode, table: CommandTable, keyspace: Keyspace, observer: ClusterObserver, *, clock: Any, timeout: float
+        self, any_node: AnyNode, table: CommandTable, keyspace: Keyspace, observer: ClusterObserver, *, clock: Any, timeout: float
     ) -> None:
-        self._anywhere = anywhere
+        self._any_node = any_node
         self._table = table
         self._session = _InternalSession(keyspace.by_name(DEFAULT_STORE))
         self._observer = observer
@@ -61,14 +61,14 @@ class ClusterClient:
         """The proxy's copy of the cluster state."""
         return self._observer.state
 
-    def ask(self, request: list[bytes], done: Done) -> None:
+    def request(self, request: list[bytes], done: Done) -> None:
         """Forward a command to a cache node, and call ``done`` asynchronously with the reply."""
         entry = self._table.resolve(request)
         assert entry is not None, f"{request[0]!r} is a command of every node"
-        self._clock.callLater(0, self._ask, entry, request, done)
+        self._clock.callLater(0, self._request, entry, request, done)
 
-    def _ask(self, entry: Command, request: list[bytes], done: Done) -> None:
-        self._anywhere.ask(self._session, entry, request, done)
+    def _request(self, entry: Command, request: list[bytes], done: Done) -> None:
+        self._any_node.request(self._session, entry, request, done)
 
     def when(self, predicate: Callable[[ControlState], bool], then: Callable[[], None]) -> None:
         """Call ``then`` once the cluster state satisfies a predicate, or after the timeout."""
@@ -86,8 +86,8 @@ class ClusterClient:
 class ProxyStores:
     """Named stores on a proxy (`hypercache.resp.contracts.NamedStores`). The local stores hold no data."""
 
-    def __init__(self, questions: ClusterClient, keyspace: Keyspace) -> None:
-        self._questions = questions
+    def __init__(self, client: ClusterClient, keyspace: Keyspace) -> None:
+        self._client = client
         self._keyspace = keyspace
 
     def create(self, request: StoreRequest, done: Done) -> None:
@@ -126,11 +126,11 @@ class ProxyStores:
 
     def sharding_of(self, name: str) -> ShardingFacts | None:
         """Return how a store is sharded; None unless it has level ``async``."""
-        return sharding_facts(self._questions.state, name)
+        return sharding_facts(self._client.state, name)
 
     def await_switch(self, name: str, done: Done) -> None:
         """Call ``done`` with the reply once no switch of a store is due."""
-        await_switch(self._questions.waiters, name, done)
+        await_switch(self._client.waiters, name, done)
 
     def map(self, number: int, name: str, done: Done) -> None:
         """Map a database number to a store, or remove its mapping, and call ``done`` once this proxy has seen the change."""
@@ -139,31 +139,31 @@ class ProxyStores:
 
     def recover(self, name: str, done: Done) -> None:
         """Recover a store from its remaining replicas, accepting data loss, and call ``done`` with the reply."""
-        self._questions.ask([b"hypercache.store", b"recover", name.encode(), b"ACCEPT-LOSS"], done)
+        self._client.request([b"hypercache.store", b"recover", name.encode(), b"ACCEPT-LOSS"], done)
 
     def _change(self, command: list[bytes], predicate: Callable[[ControlState], bool], done: Done) -> None:
-        def answered(reply: bytes) -> None:
+        def on_reply(reply: bytes) -> None:
             if reply == OK:
-                self._questions.when(predicate, lambda: done(reply))
+                self._client.when(predicate, lambda: done(reply))
             else:
                 done(reply)
 
-        self._questions.ask(command, answered)
+        self._client.request(command, on_reply)
 
     def find(self, name: str, done: Callable[[bytes | None], None]) -> None:
         """Look up a store on a cache node and wait for it to be known here. ``done`` gets None or an error reply."""
 
-        def answered(reply: bytes) -> None:
+        def on_reply(reply: bytes) -> None:
             if not reply.startswith(b"-"):
-                self._questions.when(lambda state: name in state.stores, lambda: done(None))
+                self._client.when(lambda state: name in state.stores, lambda: done(None))
             else:
                 done(None if reply.startswith(_UNKNOWN_STORE) else reply)
 
-        self._questions.ask([b"hypercache.store", b"info", name.encode()], answered)
+        self._client.request([b"hypercache.store", b"info", name.encode()], on_reply)
 
     def all(self) -> list[StoreFacts]:
         """Return the store definitions sorted by name, with zero usage."""
-        stores = self._questions.state.stores
+        stores = self._client.state.stores
         return [StoreFacts(request_of(each), 0, 0, 0) for _, each in sorted(stores.items())]
 
     def changed(self, before: ControlState, after: ControlState) -> list[str]:
@@ -182,14 +182,14 @@ class ProxyStores:
 class ProxyMembers:
     """Cluster members on a proxy (`hypercache.resp.contracts.ClusterMembers`)."""
 
-    def __init__(self, questions: ClusterClient, own_id: int, slots_held: Callable[[], Mapping[int, int]]) -> None:
-        self._questions = questions
+    def __init__(self, client: ClusterClient, own_id: int, slots_held: Callable[[], Mapping[int, int]]) -> None:
+        self._client = client
         self._own_id = own_id
         self._slots_held = slots_held
 
     def all(self) -> list[MemberFacts]:
         """Return the members, sorted by id."""
-        state, slots = self._questions.state, self._slots_held()
+        state, slots = self._client.state, self._slots_held()
         return [
             member_facts(state, member, slots.get(node_id, 0), own_id=self._own_id)
             for node_id, member in sorted(state.members.items())
@@ -197,17 +197,17 @@ class ProxyMembers:
 
     def remove(self, node_id: int, done: Done) -> None:
         """Remove a member permanently (0 for this proxy), and call ``done`` with the reply."""
-        self._ask("remove", node_id or self._own_id, done=done)
+        self._request("remove", node_id or self._own_id, done=done)
 
     def transfer(self, node_id: int, done: Done) -> None:
         """Reply with an error: only the leader can transfer leadership, and a proxy does not know the leader."""
-        self._questions.when(
+        self._client.when(
             lambda _: True, lambda: done(error("ERR send this command to the leader; hypercache status shows which node that is"))
         )
 
     def weigh(self, node_id: int, vnodes: int, done: Done) -> None:
         """Set a member's weight (0 drains it), and call ``done`` with the reply."""
-        self._ask("weight", node_id, vnodes, done=done)
+        self._request("weight", node_id, vnodes, done=done)
 
-    def _ask(self, subcommand: str, *arguments: int, done: Done) -> None:
-        self._questions.ask([b"hypercache.node", subcommand.encode(), *(b"%d" % number for number in arguments)], done)
+    def _request(self, subcommand: str, *arguments: int, done: Done) -> None:
+        self._client.request([b"hypercache.node", subcommand.encode(), *(b"%d" % number for number in arguments)], done)

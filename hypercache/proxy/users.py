@@ -21,8 +21,8 @@ _STALE = b"-STALE "
 class ProxyUsers:
     """Keeps a proxy's users in sync with the cluster state."""
 
-    def __init__(self, questions: ClusterClient, users: Users) -> None:
-        self._questions = questions
+    def __init__(self, client: ClusterClient, users: Users) -> None:
+        self._client = client
         self._users = users
         users.committer = self
         users.settled = False
@@ -34,17 +34,17 @@ class ProxyUsers:
 
     def change(self, change: Change, again: Callable[[], Change], done: Callable[[bytes], None]) -> None:
         """Forward a user change, and call ``done`` with the reply once this proxy has seen it."""
-        known = self._questions.state.users
+        known = self._client.state.users
 
         def is_applied(state: ControlState) -> bool:
             users = state.users
             return all(users.get(name) == rules for name, _, rules in change.put) and not any(name in users for name in change.drop)
 
-        def answered(reply: bytes) -> None:
+        def on_reply(reply: bytes) -> None:
             if reply == OK:
-                self._questions.when(is_applied, lambda: done(OK))
+                self._client.when(is_applied, lambda: done(OK))
             elif reply.startswith(_STALE):
-                self._questions.when(lambda state: state.users != known, try_again)
+                self._client.when(lambda state: state.users != known, try_again)
             else:
                 done(reply)
 
@@ -54,4 +54,4 @@ class ProxyUsers:
             except CommandError as refusal:
                 done(error(refusal.line))
 
-        self._questions.ask(change_request(change), answered)
+        self._client.request(change_request(change), on_reply)

@@ -35,7 +35,7 @@ def difference(before: SlotTable, after: SlotTable, count: int = 0) -> Differenc
     moved = 0
     # Cache by pair of replica lists, of which there are few.
     seen: dict[tuple[int, int], tuple[tuple[int, ...], tuple[int, ...], bool, bool]] = {}
-    for slot, pair in enumerate(zip(before.places, after.places, strict=True)):
+    for slot, pair in enumerate(zip(before.list_index, after.list_index, strict=True)):
         found = seen.get(pair)
         if found is None:
             old, new = (order[:count] if count else order for order in (before.orders[pair[0]], after.orders[pair[1]]))

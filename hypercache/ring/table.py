@@ -51,7 +51,7 @@ class SlotTable:
     and `paint`.
     """
 
-    __slots__ = ("_lists", "_painted", "_spread", "anchored", "length", "members", "orders", "placement", "places", "sizes")
+    __slots__ = ("_lists", "_painted", "_spread", "anchored", "length", "list_index", "members", "orders", "placement", "sizes")
 
     def __init__(
         self,
@@ -71,10 +71,10 @@ class SlotTable:
         self.placement = placement
         self.orders = orders  # the distinct replica lists
         self.sizes = sizes  # number of slots per list
-        self.places = places  # by slot, the index of its list in ``orders``
+        self.list_index = places  # by slot, the index of its list in ``orders``
         self._lists: tuple[Replicas, ...] = ()
         self._spread: Callable[[Sequence[Any]], tuple[Any, ...]] = itemgetter(*places)
-        # `places` as bytes, for `bytes.translate`; empty if there are more than 256 lists.
+        # `list_index` as bytes, for `bytes.translate`; empty if there are more than 256 lists.
         self._painted = bytes(places) if len(orders) <= _BYTE_VALUES else b""
 
     @classmethod
@@ -109,7 +109,7 @@ class SlotTable:
 
     def anchored_at(self, slot: int, count: int) -> SlotTable:
         """Return the table in which every slot has the first ``count`` replicas of one slot of this table."""
-        order = self.orders[self.places[slot]][:count]
+        order = self.orders[self.list_index[slot]][:count]
         members = tuple(each for each in self.members if each.node_id in order)
         return SlotTable(members, count, self.placement, (order,), (SLOTS,), (0,) * SLOTS, anchored=True)
 

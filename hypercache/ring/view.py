@@ -36,8 +36,8 @@ class View:
         "_acting",
         "_common_targets",
         "_has",
-        "_held",
         "_holders",
+        "_own_slots",
         "_owned",
         "_primaries",
         "_targets",
@@ -83,7 +83,7 @@ class View:
         self._primaries: dict[int, tuple[int, ...]] = {}
         self._owned: dict[int, bytearray] = {}
         self._has: dict[int, int] = {}
-        self._held: dict[int, int] = {}
+        self._own_slots: dict[int, int] = {}
         self._common_targets: dict[int, Replicas | None] = {}
         if before is not None and before.table == table and before.own_id == own_id:
             self._share(before)
@@ -98,7 +98,7 @@ class View:
         if self.pending == before.pending:
             self.pending = before.pending
             self._targets = before._targets
-            self._held = before._held
+            self._own_slots = before._own_slots
         if (self.live, self.syncing) == (before.live, before.syncing):
             self._acting = before._acting
             self._primaries = before._primaries
@@ -128,13 +128,13 @@ class View:
 
     def targets(self, slot: int, count: int) -> Replicas:
         """Return the other nodes that receive a slot's writes: its current and pending replicas."""
-        rows = self._targets.get(count)
-        return (rows or self._target_rows(count))[slot]
+        by_slot = self._targets.get(count)
+        return (by_slot or self._targets_by_slot(count))[slot]
 
     def holders(self, slot: int, count: int) -> Replicas:
         """Return a slot's replicas in the current table, including this node."""
-        rows = self._holders.get(count)
-        return (rows or self._holder_rows(count))[slot]
+        by_slot = self._holders.get(count)
+        return (by_slot or self._holders_by_slot(count))[slot]
 
     def newcomers(self, slot: int, count: int) -> Replicas:
         """Return a slot's replicas in the pending table, including this node. Empty if there is no plan."""
@@ -148,7 +148,7 @@ class View:
 
     def targets_by(self, count: int) -> Sequence[Replicas] | _JointTargets:
         """Return the `targets` of each slot."""
-        return self._targets.get(count) or self._target_rows(count)
+        return self._targets.get(count) or self._targets_by_slot(count)
 
     def has(self, count: int) -> int:
         """Return the slots of which this node is a replica in the current table, as a mask (`slots_in`)."""
@@ -159,10 +159,10 @@ class View:
 
     def slots_of(self, count: int) -> int:
         """Return the slots of which this node is a current or pending replica, as a mask (`slots_in`)."""
-        found = self._held.get(count)
+        found = self._own_slots.get(count)
         if found is None:
             pending_slots = 0 if self.pending is None else _lists_with(self.pending, self.own_id, count)
-            found = self._held[count] = self.has(count) | pending_slots
+            found = self._own_slots[count] = self.has(count) | pending_slots
         return found
 
     def shared_with(self, node_id: int, count: int) -> int:
@@ -248,19 +248,19 @@ class View:
                     return node
         return NO_NODE
 
-    def _holder_rows(self, count: int) -> Sequence[Replicas]:
-        rows = self._holders[count] = self.table.spread([order[:count] for order in self.table.orders])
-        return rows
+    def _holders_by_slot(self, count: int) -> Sequence[Replicas]:
+        by_slot = self._holders[count] = self.table.spread([order[:count] for order in self.table.orders])
+        return by_slot
 
-    def _target_rows(self, count: int) -> Sequence[Replicas] | _JointTargets:
+    def _targets_by_slot(self, count: int) -> Sequence[Replicas] | _JointTargets:
         own, table = self.own_id, self.table
-        rows: Sequence[Replicas] | _JointTargets
+        by_slot: Sequence[Replicas] | _JointTargets
         if self.pending is None:
-            rows = table.spread([tuple([node for node in order[:count] if node != own]) for order in table.orders])
+            by_slot = table.spread([tuple([node for node in order[:count] if node != own]) for order in table.orders])
         else:
-            rows = _JointTargets(table, self.pending, own, count)
-        self._targets[count] = rows
-        return rows
+            by_slot = _JointTargets(table, self.pending, own, count)
+        self._targets[count] = by_slot
+        return by_slot
 
 
 class _JointTargets(dict[int, "Replicas"]):
@@ -284,7 +284,7 @@ class _JointTargets(dict[int, "Replicas"]):
 
     def __missing__(self, slot: int) -> Replicas:
         now, then, count = self._now, self._then, self._count
-        pair = now.places[slot], then.places[slot]
+        pair = now.list_index[slot], then.list_index[slot]
         found = self._found.get(pair)
         if found is None:
             nodes = dict.fromkeys((*now.orders[pair[0]][:count], *then.orders[pair[1]][:count]))

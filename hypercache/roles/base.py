@@ -58,7 +58,7 @@ class RoleContext:
         node = settings.node
         # Loading the identity locks the data directory.
         self.identity = Identity(Path(node.data_dir), self.rng, node_id=node.id, expected_cluster=settings.cluster.id)
-        self._role = role
+        self.role = role
         node_id = self.identity.node_id
         self.name = node.name or default_name(role, node_id)
         exporter = make_exporter(settings.tracing, reactor=reactor, node_id=node_id, name=self.name)
@@ -86,5 +86,5 @@ class RoleContext:
         unreachable = {
             each.node_id for each in state.members.values() if each.may_vote and cluster_port.link_to(each.node_id) is None
         }
-        own = GroupStatus(self.identity.node_id, self.name, self._role, voters=state.voters, unreachable=unreachable)
+        own = GroupStatus(self.identity.node_id, self.name, self.role, voters=state.voters, unreachable=unreachable)
         return status_report(state, own) if state.version else None

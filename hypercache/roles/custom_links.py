@@ -47,8 +47,8 @@ class Listening:
         address: the listening address, HOST:PORT.
     """
 
-    def __init__(self, linking: _Linking, port: Any) -> None:
-        self._linking = linking
+    def __init__(self, context: _LinkContext, port: Any) -> None:
+        self._context = context
         self._port = port
         host = port.getHost()
         self.address: str = format_address(host.host, host.port) if hasattr(host, "port") else str(host)
@@ -56,20 +56,20 @@ class Listening:
     @property
     def links(self) -> list[PeerLink]:
         """The open links, oldest first."""
-        return list(self._linking.peers.links)
+        return list(self._context.peers.links)
 
     def stop(self) -> Deferred[None]:
         """Stop accepting links, and close the open ones after their pending requests are answered."""
         return ensureDeferred(self._stop())
 
     async def _stop(self) -> None:
-        self._linking.peers.accepting = False
+        self._context.peers.accepting = False
         await self._port.stopListening()
         for link in self.links:
             lost = link.when_lost()
             link.retire("the service stops")
             await lost
-        self._linking.stop()
+        self._context.stop()
 
 
 def listen(
@@ -93,19 +93,21 @@ def listen(
     Returns:
         A Deferred of the port. It fails with `hypercache.errors.ConfigurationError` if the port cannot be opened.
     """
-    return ensureDeferred(_listen(address, _Linking(messages, handlers, {**(settings or {}), "cluster.listen": address}, reactor)))
+    return ensureDeferred(
+        _listen(address, _LinkContext(messages, handlers, {**(settings or {}), "cluster.listen": address}, reactor))
+    )
 
 
-async def _listen(address: str, linking: _Linking) -> Listening:
-    enforce_exposure(linking.settings, ["cluster"])
-    endpoint = make_endpoint(address, "address", linking.reactor)
+async def _listen(address: str, context: _LinkContext) -> Listening:
+    enforce_exposure(context.settings, ["cluster"])
+    endpoint = make_endpoint(address, "address", context.reactor)
     if endpoint is None:
         raise ConfigurationError(f"address: {address!r} is not a valid listen address")
-    linking.start()
+    context.start()
     try:
-        return Listening(linking, await endpoint.listen(linking.port_factory))
+        return Listening(context, await endpoint.listen(context.port_factory))
     except Exception as error:
-        linking.stop()
+        context.stop()
         raise ConfigurationError(f"cannot listen on {address}: {error}") from error
 
 
@@ -130,24 +132,24 @@ def connect(
         ``open_stream`` and ``send_on`` transfer data without blocking other messages, ``when_lost`` fires when the link closes,
         and ``retire`` closes it gracefully. On failure the Deferred has a `hypercache.errors.HyperCacheError` with the reason.
     """
-    return ensureDeferred(_connect(address, _Linking(messages, handlers or {}, settings or {}, reactor)))
+    return ensureDeferred(_connect(address, _LinkContext(messages, handlers or {}, settings or {}, reactor)))
 
 
-async def _connect(address: str, linking: _Linking) -> PeerLink:
-    secure = None if linking.tls is None else linking.tls.client
-    timeout = linking.settings.cluster.connect_timeout
-    dialer = Dialer(linking.peers, linking.reactor, linking.rng, connect_timeout=timeout, secure=secure)
-    linking.start()
+async def _connect(address: str, context: _LinkContext) -> PeerLink:
+    secure = None if context.tls is None else context.tls.client
+    timeout = context.settings.cluster.connect_timeout
+    dialer = Dialer(context.peers, context.reactor, context.rng, connect_timeout=timeout, secure=secure)
+    context.start()
     try:
         link = await dialer.open(address, 0, base_peer=False)
     except BaseException:
-        linking.stop()
+        context.stop()
         raise
-    link.when_lost().addCallback(lambda _: linking.stop())
+    link.when_lost().addCallback(lambda _: context.stop())
     return link
 
 
-class _Linking:
+class _LinkContext:
     """State shared by the links of one port, or of one outgoing link. Any peer with the keys may connect.
 
     Raises ConfigurationError for bad settings, keys or certificates, and SchemaError for a bad or conflicting message.

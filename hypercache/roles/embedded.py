@@ -51,10 +51,10 @@ class Node(Commands):
         if reactor is None:
             from twisted.internet import reactor
         self._reactor: Any = reactor
-        self._given = dict(settings or {})
+        self._overrides = dict(settings or {})
         self._config = os.fspath(config) if config is not None else None
         self._service: NodeService | None = None
-        self._inside: _LocalConnection | None = None
+        self._shared: _LocalConnection | None = None
         # Idle connections for blocking commands. Each runs one command at a time, so that it blocks no others.
         self._idle: list[_LocalConnection] = []
 
@@ -86,9 +86,9 @@ class Node(Commands):
     async def _start(self) -> None:
         if self._service is not None:
             raise ConfigurationError("the node is already running")
-        reading = given_settings(self._given, self._config)
+        reading = given_settings(self._overrides, self._config)
         free = {name: address for name, address in _PORTS.items() if name not in reading.origins}
-        reading = given_settings({**free, **self._given}, self._config)
+        reading = given_settings({**free, **self._overrides}, self._config)
         errors = validation_errors(reading, "node", self._reactor)
         if errors:
             raise ConfigurationError("\n".join(errors))
@@ -109,7 +109,7 @@ class Node(Commands):
     async def _stop(self) -> None:
         service, self._service = self._service, None
         if service is not None:
-            self._inside = None
+            self._shared = None
             self._idle.clear()
             await service.stopService()
             service.release()
@@ -117,19 +117,19 @@ class Node(Commands):
     def execute(self, *arguments: Argument) -> Deferred[Any]:
         """Run a command on the node that has its keys (`Commands.execute`). A blocking command does not delay others."""
         clients = self._running.clients
-        if self._inside is None:
-            self._inside = _LocalConnection(clients, self._reactor)
-            self._inside.connection.lost = self._lost
+        if self._shared is None:
+            self._shared = _LocalConnection(clients, self._reactor)
+            self._shared.connection.lost = self._lost
         if not _is_blocking(clients, arguments):
-            return self._inside.connection.request(*arguments)
+            return self._shared.connection.request(*arguments)
         dedicated = self._idle.pop() if self._idle else _LocalConnection(clients, self._reactor)
-        dedicated.session.store = self._inside.session.store
-        return dedicated.connection.request(*arguments).addBoth(self._answered, dedicated)
+        dedicated.session.store = self._shared.session.store
+        return dedicated.connection.request(*arguments).addBoth(self._release, dedicated)
 
     def _lost(self, _: object) -> None:
-        self._inside = None
+        self._shared = None
 
-    def _answered(self, reply: Any, dedicated: _LocalConnection) -> Any:
+    def _release(self, reply: Any, dedicated: _LocalConnection) -> Any:
         if self._service is not None and dedicated.connection.is_open and len(self._idle) < CLIENT_SINGLE_IDLE_COUNT:
             self._idle.append(dedicated)
         else:

@@ -37,7 +37,7 @@ from hypercache.roles.process.last_copy import LastCopy
 from hypercache.roles.process.script_stop import finish_script
 from hypercache.roles.process.step_down import hand_over
 from hypercache.roles.process.tuning import log_shutdown_timeout
-from hypercache.roles.role import Role
+from hypercache.roles.role import PORT_SECTIONS, Role
 from hypercache.roles.wiring.admin import AdminWiring
 from hypercache.roles.wiring.client_port import (
     close_clients_gracefully,
@@ -69,7 +69,6 @@ if TYPE_CHECKING:
     from hypercache.resp import ServerContext
 
 _log = Logger()
-_SECTIONS = ("resp", "cluster", "admin")
 
 
 class NodeService(Role):
@@ -78,7 +77,7 @@ class NodeService(Role):
     name = "hypercache-node"
 
     def __init__(self, settings: Settings, reactor: Any) -> None:
-        context = RoleContext("node", settings, (*_SECTIONS, CLUSTER_CLIENTS), reactor)
+        context = RoleContext("node", settings, (*PORT_SECTIONS, CLUSTER_CLIENTS), reactor)
         super().__init__(context)
         settings, identity, reactor = context.settings, context.identity, context.reactor
 
@@ -141,7 +140,7 @@ class NodeService(Role):
             consensus.barrier,
             reactor=reactor,
             tracer=context.tracer,
-            reached_at=self.ports.advertised_addresses,
+            own_addresses=self.ports.advertised_addresses,
         )
 
         # The client port, its statistics, and the context that commands run in.
@@ -149,8 +148,7 @@ class NodeService(Role):
         self.process = ProcessStats(keyspace, clients)
         self.paths = CompiledPaths(self.ports, cluster_port.peers)
         self.stats = NodeStats(
-            context.name,
-            identity,
+            context,
             keyspace,
             clients,
             self.replication,
@@ -195,7 +193,7 @@ class NodeService(Role):
         self.admin = self.admin_port.resource
 
         self._maintenance = PeriodicTask(self._maintain, reactor, rests=True)
-        self._rest = idle_detector_of(reactor)
+        self._idle_detector = idle_detector_of(reactor)
         self._next_step: IDelayedCall | None = None
 
     def _make_tier(self, server: ServerContext) -> StorageTier:
@@ -249,7 +247,7 @@ class NodeService(Role):
         self.consensus.start()
         if getattr(self._reactor, "alone", False):
             # Only if the node has the process to itself: an embedding program sends commands without a socket.
-            self._rest.activity = self._activity
+            self._idle_detector.activity = self._activity
         self._maintenance.start(EXPIRY_TICK_SECONDS, now=False)
         self.process.begin()
         self.admin.waits_for = "members of its cluster"
@@ -257,10 +255,6 @@ class NodeService(Role):
 
     def _ready_timeout(self) -> float:
         return READY_STALLED_SECONDS if self.consensus.control.leader else super()._ready_timeout()
-
-    def _log_ready(self) -> None:
-        addresses = ", ".join(f"{section} {self.ports.address_of(section)}" for section in _SECTIONS)
-        _log.info("HyperCache node {name} ready: {shown}{hint}", name=self._context.name, shown=addresses, hint=self.ports.hint())
 
     def _exit_on_failure(self, error: BaseException) -> None:
         """Exit immediately. Continuing could violate a guarantee, and a restart recovers all acknowledged writes."""
@@ -341,7 +335,7 @@ class NodeService(Role):
             self._events.leader_known(control.state, control.leader, control.consensus.raft.term)
         if self._next_step is None:
             self._maintain_some()
-        self._rest.look()
+        self._idle_detector.look()
 
     def _activity(self) -> object:
         """Return a value that changes with every request and every key, link or log change; None if work is due soon."""

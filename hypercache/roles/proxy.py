@@ -17,7 +17,7 @@ from hypercache.net.addresses import parse_address
 from hypercache.net.reactor.periodic import PeriodicTask
 from hypercache.plugin_loader import log_plugins
 from hypercache.roles.base import RoleContext
-from hypercache.roles.role import Role
+from hypercache.roles.role import PORT_SECTIONS, Role
 from hypercache.roles.wiring.admin import AdminWiring
 from hypercache.roles.wiring.client_port import close_clients_gracefully, make_client_factory, make_server, share_parameters
 from hypercache.roles.wiring.compiled_paths import CompiledPaths
@@ -40,7 +40,6 @@ if TYPE_CHECKING:
     from hypercache.config import Settings
 
 _log = Logger()
-_SECTIONS = ("resp", "cluster", "admin")
 
 
 class ProxyService(Role):
@@ -51,7 +50,7 @@ class ProxyService(Role):
     def __init__(self, settings: Settings, reactor: Any) -> None:
         if not settings.cluster.join:
             raise ConfigurationError("a proxy needs a cluster: pass --join HOST:PORT of a member")
-        context = RoleContext("proxy", settings, _SECTIONS, reactor)
+        context = RoleContext("proxy", settings, PORT_SECTIONS, reactor)
         super().__init__(context)
         settings, reactor = context.settings, context.reactor
         # Empty stores, so that clients can select them by name.
@@ -67,17 +66,7 @@ class ProxyService(Role):
             capabilities=Capability.CUCKOO_FILTERS if settings.proxy.filters else 0,
         )
         self.clients = self.client_factory = make_client_factory(context)
-        self.data_path = ProxyWiring(
-            settings,
-            self.identity,
-            self.keyspace,
-            observer,
-            cluster_port,
-            self.clients.table,
-            reactor=reactor,
-            rng=context.rng,
-            tracer=context.tracer,
-        )
+        self.data_path = ProxyWiring(context, self.keyspace, observer, cluster_port, self.clients.table)
 
         # The context that commands run in.
         self.process = ProcessStats(self.keyspace, self.clients)
@@ -107,7 +96,7 @@ class ProxyService(Role):
         )
         self.admin = self.admin_port.resource
 
-        self._ticking = PeriodicTask(self._tick, reactor)
+        self._tick_task = PeriodicTask(self._tick, reactor)
 
     # Start
 
@@ -118,12 +107,8 @@ class ProxyService(Role):
         await self.ports.listen("cluster", self.cluster_port.port_factory)
         await self.ports.listen("resp", self.clients)
         self.cluster_port.join(self.ports.host_of("cluster"), self.ports.client_address())
-        self._ticking.start(EXPIRY_TICK_SECONDS, now=False)
+        self._tick_task.start(EXPIRY_TICK_SECONDS, now=False)
         self.process.begin()
-
-    def _log_ready(self) -> None:
-        addresses = ", ".join(f"{section} {self.ports.address_of(section)}" for section in _SECTIONS)
-        _log.info("HyperCache proxy {name} ready: {shown}{hint}", name=self._context.name, shown=addresses, hint=self.ports.hint())
 
     # Stop
 
@@ -137,7 +122,7 @@ class ProxyService(Role):
         yield self.cluster_port.leave()
         yield ensureDeferred(self.ports.close("cluster", "admin"))
         yield self._context.tracer.stop()
-        self._ticking.stop()
+        self._tick_task.stop()
         self.identity.close()
         _log.info("HyperCache proxy {name} stopped", name=self._context.name)
         yield super().stopService()

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING
 
 from twisted.application.service import Service
 from twisted.internet.defer import Deferred, ensureDeferred
+from twisted.logger import Logger
 
 from hypercache.limits import READY_ALONE_SECONDS, READY_NO_LEADER_SECONDS
 from hypercache.net.reactor.epoll import EpollReactor
@@ -21,6 +22,9 @@ if TYPE_CHECKING:
     from hypercache.roles.base import RoleContext
     from hypercache.roles.wiring.cluster_port import ClusterPort
     from hypercache.roles.wiring.compiled_paths import CompiledPaths
+
+_log = Logger()
+PORT_SECTIONS = ("resp", "cluster", "admin")
 
 
 class Role(Service):
@@ -73,7 +77,13 @@ class Role(Service):
 
     def _log_ready(self) -> None:
         """Log the line that scripts wait for."""
-        raise NotImplementedError
+        _log.info(
+            "HyperCache {role} {name} ready: {shown}{hint}",
+            role=self._context.role,
+            name=self._context.name,
+            shown=", ".join(f"{section} {self.ports.address_of(section)}" for section in PORT_SECTIONS),
+            hint=self.ports.hint(),
+        )
 
     def _begin_stop(self) -> None:
         """Fail the probes from now on, and never announce readiness."""

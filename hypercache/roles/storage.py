@@ -89,7 +89,7 @@ class StorageService(Role):
         self._opening = Outage(_log, reactor, "the backend cannot be opened yet", "the backend is open")
         self._warning = Outage(_log, reactor, "the backend may lose records", "the backend keeps its records")
         self._maintenance = Outage(_log, reactor, "backend maintenance is failing", "backend maintenance has resumed")
-        self._collecting = PeriodicTask(self._collect, reactor)
+        self._collect_task = PeriodicTask(self._collect, reactor)
 
     # Start
 
@@ -100,7 +100,7 @@ class StorageService(Role):
         await self._open_backend()
         await self.ports.listen("cluster", self.cluster_port.port_factory)
         self.cluster_port.join(self.ports.host_of("cluster"), "")
-        self._collecting.start(STORAGE_COLLECT_SECONDS, now=False)
+        self._collect_task.start(STORAGE_COLLECT_SECONDS, now=False)
 
     def _log_ready(self) -> None:
         shown = ", ".join(f"{section} {self.ports.address_of(section)}" for section in ("cluster", "admin"))
@@ -131,7 +131,7 @@ class StorageService(Role):
                 self._opening.worked()
                 break
         try:
-            await self._look()
+            await self._check_health()
         except BackendError as error:
             self._maintenance.failed(error)
 
@@ -155,7 +155,7 @@ class StorageService(Role):
     def stopService(self) -> Generator[Any, Any, None]:
         """Flush accepted writes, leave the cluster and close the backend."""
         self._begin_stop()
-        self._collecting.stop()
+        self._collect_task.stop()
         flushed = self.writes.flush()
         flushed.addTimeout(DRAIN_SECONDS, self._reactor).addErrback(log_shutdown_timeout)
         yield flushed
@@ -177,9 +177,9 @@ class StorageService(Role):
         """Delete obsolete records in limited batches, then check the backend's health."""
         before_ms = int((time.time() - self.settings.replication.tombstone_ttl) * 1000)
         try:
-            while self._collecting.running and (yield self.backend.collect(before_ms, STORAGE_COLLECT_COUNT)):
+            while self._collect_task.running and (yield self.backend.collect(before_ms, STORAGE_COLLECT_COUNT)):
                 pass
-            yield self._look()
+            yield self._check_health()
         except Exception as error:  # noqa: BLE001 - a plug-in may raise anything; the next run retries
             self._health = {"error": str(error)}
             self._maintenance.failed(error)
@@ -187,7 +187,7 @@ class StorageService(Role):
             self._maintenance.worked()
 
     @inlineCallbacks
-    def _look(self) -> Generator[Any, Any, None]:
+    def _check_health(self) -> Generator[Any, Any, None]:
         """Check the backend's health and log its warning, if any."""
         self._health = yield self.backend.health()
         warning = self._health.get("warning")

@@ -14,7 +14,7 @@ from hypercache.core import COMPILED
 from hypercache.errors import BusyError, LinkLostError, MessageTooLargeError
 from hypercache.resp.parser import RequestParser
 from hypercache.routing.forwarding import CommandTask, refuse
-from hypercache.routing.pending_batch import PendingBatch
+from hypercache.routing.pending_batch import collect_replies
 from hypercache.wire.messages import Command, CommandReply
 
 if TYPE_CHECKING:
@@ -77,7 +77,9 @@ class Bundles:
     def handle_failure(self, bundle: Any, response: Message | RequestError) -> None:
         """Handle an error received instead of a bundle's replies."""
         for forwarded_batch in bundle.untaken():
-            self._forwarding.take(bundle.node, forwarded_batch.session, _tasks(forwarded_batch, bundle.deadline), response)
+            self._forwarding.handle_response(
+                bundle.node, forwarded_batch.session, _tasks(forwarded_batch, bundle.deadline), response
+            )
 
     def handle_remaining(self, bundle: Any, remaining: list[tuple[Any, bytes | None]], *, valid: bool) -> None:
         """Handle the batches whose replies need inspection. ``valid`` is whether the response was well-formed."""
@@ -91,7 +93,7 @@ class Bundles:
             if replies is None:
                 refuse(tasks, "ERR internal error, see the node's log")
             elif replies:
-                forwarding.take(node, forwarded_batch.session, tasks, CommandReply(replies))
+                forwarding.handle_response(node, forwarded_batch.session, tasks, CommandReply(replies))
             else:
                 # The node did not run these, because the earlier replies filled its response.
                 forwarding.send(node, forwarded_batch.session, tasks)
@@ -100,8 +102,7 @@ class Bundles:
         self, session: Any, entries: list[Any], requests: list[list[bytes]], call: Any, done: Callable[[Any], None]
     ) -> None:
         """Route reads again that ran here after this node had lost their slots. ``done`` gets one reply for each."""
-        pending = PendingBatch(len(entries), call, done, self._clock.seconds() + self._timeout)
-        pending.settle()
+        pending = collect_replies(len(entries), done, self._clock.seconds() + self._timeout, call)
         pairs = enumerate(zip(entries, requests, strict=True))
         self._forwarding.schedule_retry(session, [CommandTask(entry, request, pending, index) for index, (entry, request) in pairs])
 
@@ -117,12 +118,12 @@ class _Replies:
         self._replies = [b""] * forwarded_batch.count
         self._missing = forwarded_batch.count
 
-    def put(self, place: int, reply: Any) -> None:
+    def put(self, index: int, reply: Any) -> None:
         """Store one reply, and deliver them all when the last one arrives."""
         joined = reply if isinstance(reply, bytes) else b"".join(reply)
         if joined.startswith(b"-"):
-            self._forwarded_batch.session.server.count_error(self.entries[place], joined)
-        self._replies[place] = joined
+            self._forwarded_batch.session.server.count_error(self.entries[index], joined)
+        self._replies[index] = joined
         self._missing -= 1
         if not self._missing:
             self._forwarded_batch.answer(b"".join(self._replies))

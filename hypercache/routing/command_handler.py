@@ -77,13 +77,13 @@ class CommandHandler(CommandFastPath):
             context.link.kept.received(context.extension.exchange, message.commands)
         if self.reply_budget.has(context.link):
             return self._serve(context, message, store)
-        answer: Deferred[CommandReply | Deferred[CommandReply]] = Deferred()
+        response: Deferred[CommandReply | Deferred[CommandReply]] = Deferred()
 
         def resume() -> None:
-            maybeDeferred(self._serve, context, message, store).chainDeferred(answer)
+            maybeDeferred(self._serve, context, message, store).chainDeferred(response)
 
         self.reply_budget.hold(context.link, resume)
-        return answer
+        return response
 
     def _serve(self, context: PeerContext, message: Command, store: StoreLike) -> CommandReply | Deferred[CommandReply]:
         runner = self._acquire_runner(context.link, store, message.resp)
@@ -92,7 +92,7 @@ class CommandHandler(CommandFastPath):
         session.readonly = bool(message.flags & _READ_REPLICA)
         near = self._server.near
         if near is not None and message.flags & (_TRACKED | _TELLS_OWN):
-            session.tracking = near.reader(context.link, tells_own=bool(message.flags & _TELLS_OWN))
+            session.tracking = near.reader(context.link, skips_own_writes=bool(message.flags & _TELLS_OWN))
         reply = runner.serve(message.commands)
         self.changed()
         return reply
@@ -203,10 +203,10 @@ class _CommandRunner:
         """Collect the first replies, then run until all commands are done or one has to wait."""
         engine = self.engine
         self._serving = True
-        self._keep(replies)
+        self._collect(replies)
         while engine.stalled and not engine.waiting and replies and not self._is_full:
             replies = engine.feed(b"", self.handler.now_ms())
-            self._keep(replies)
+            self._collect(replies)
         self._serving = False
         if engine.stalled and not engine.waiting and not self._is_done:
             self.handler.poll(self._resume)
@@ -229,7 +229,7 @@ class _CommandRunner:
     def _is_full(self) -> bool:
         return self._size >= FORWARD_REPLIES_BYTES or (0 < self._max_response <= self._size * _RESERVE_DIVISOR)
 
-    def _keep(self, replies: bytes) -> None:
+    def _collect(self, replies: bytes) -> None:
         free_bytes = self._max_response - self._max_response // _RESERVE_DIVISOR - self._size
         if self._max_response and len(replies) > free_bytes:
             replies = fitting(replies, free_bytes, self._max_response, first=not self._size)

@@ -55,13 +55,13 @@ class ForwardedBatch:
     """The commands of one batch that are sent to one node in one frame.
 
     Args:
-        places: the indexes of those commands in the batch.
+        indexes: the indexes of those commands in the batch.
 
     Attributes:
-        session, places: see the arguments.
+        session, indexes: see the arguments.
     """
 
-    __slots__ = ("_entries", "_pending", "_requests", "places", "session")
+    __slots__ = ("_entries", "_pending", "_requests", "indexes", "session")
 
     def __init__(
         self,
@@ -69,10 +69,10 @@ class ForwardedBatch:
         entries: Sequence[Command],
         requests: Sequence[list[bytes]],
         pending: PendingBatch,
-        places: Sequence[int],
+        indexes: Sequence[int],
     ) -> None:
         self.session = session
-        self.places = places
+        self.indexes = indexes
         self._entries = entries
         self._requests = requests
         self._pending = pending
@@ -81,31 +81,31 @@ class ForwardedBatch:
         """Return the commands encoded as RESP."""
         requests = self._requests
         parts: list[bytes] = []
-        for index in self.places:
+        for index in self.indexes:
             parts += request_parts(requests[index])
         return b"".join(parts)
 
     def tasks(self) -> list[CommandTask]:
         """Return the commands as individual tasks."""
-        return [CommandTask(self._entries[index], self._requests[index], self._pending, index) for index in self.places]
+        return [CommandTask(self._entries[index], self._requests[index], self._pending, index) for index in self.indexes]
 
-    def answered(self, answer: Message | RequestError) -> bool:
+    def answered(self, response: Message | RequestError) -> bool:
         """Deliver the replies if none is an error. Otherwise return False, and the caller must handle them individually."""
-        if answer.__class__ is not CommandReply:
+        if response.__class__ is not CommandReply:
             return False
-        data: bytes = answer.replies
+        data: bytes = response.replies
         if data.startswith(b"-") or b"\n-" in data:
             # An error, or a value that looks like one.
             return False
-        pending, places = self._pending, self.places
-        if len(places) == pending.count:
-            if not are_replies(data, len(places)):
+        pending, indexes = self._pending, self.indexes
+        if len(indexes) == pending.count:
+            if not are_replies(data, len(indexes)):
                 return False
             pending.put_all(data)
             return True
         try:
-            replies = split_replies(data, len(places))
+            replies = split_replies(data, len(indexes))
         except MalformedMessageError:
             return False
-        pending.put_some(places, replies)
+        pending.put_some(indexes, replies)
         return True

@@ -76,7 +76,7 @@ class ReplySink(Protocol):
     call: Callable[[Command, list[bytes]], bytes]
     deadline: float
 
-    def put(self, place: int, reply: Any) -> None:
+    def put(self, index: int, reply: Any) -> None:
         """Store one reply. A large local reply may be a list of chunks (`hypercache.resp.replies.Pieces`)."""
         ...
 
@@ -88,7 +88,7 @@ class CommandTask(msgspec.Struct, eq=False):
         entry: the command table entry.
         request: the command with the arguments that this node needs.
         sink: receives the reply.
-        place: the reply's index in the sink.
+        index: the reply's index in the sink.
         attempts: the number of delayed retries.
         waits: how often a node returned it as the first command that was waiting for memory.
     """
@@ -96,13 +96,13 @@ class CommandTask(msgspec.Struct, eq=False):
     entry: Command
     request: list[bytes]
     sink: ReplySink
-    place: int
+    index: int
     attempts: int = 0
     waits: int = 0
 
     def answer(self, reply: bytes | Pieces) -> None:
         """Deliver the reply to the sink."""
-        self.sink.put(self.place, reply)
+        self.sink.put(self.index, reply)
 
     def reply_merged(self, server: ServerContext, join: Callable[..., bytes], *replies: Any) -> None:
         """Reply with the result of ``join``, the command's function that merges other replies."""
@@ -115,7 +115,7 @@ class CommandTask(msgspec.Struct, eq=False):
 
     def refuse(self, line: str) -> None:
         """Reply with an error."""
-        self.sink.put(self.place, error(line))
+        self.sink.put(self.index, error(line))
 
 
 class Forwarding:
@@ -129,7 +129,7 @@ class Forwarding:
         retry: called with the tasks that may be retried.
         timeout: the timeout of one attempt, in seconds.
         tracer: creates child traces for forwarded commands; None disables tracing.
-        has_copies: whether this node may be a replica of the keys that it forwards.
+        is_replica: whether this node may be a replica of the keys that it forwards.
 
     Attributes:
         sent, answered, retried, unknown: counters of commands.
@@ -144,13 +144,13 @@ class Forwarding:
         *,
         timeout: float = FORWARD_TIMEOUT_SECONDS,
         tracer: Tracer | None = None,
-        has_copies: bool = False,
+        is_replica: bool = False,
     ) -> None:
         self._link_to = link_to
         self._retry = retry
         self._timeout = timeout
         self._tracer = tracer
-        self._has_copies = has_copies
+        self._is_replica = is_replica
         self.failing_nodes: Mapping[int, object] = {}
         self.waiting = 0
         self.waiting_bytes = 0
@@ -185,11 +185,11 @@ class Forwarding:
             refuse(tasks, f"ERR {loop}")
             return
 
-        def answered(number: int, answer: Message | RequestError) -> None:
+        def answered(number: int, response: Message | RequestError) -> None:
             self.count(-count, -size)
-            self.take(node, session, tasks, answer)
+            self.handle_response(node, session, tasks, response)
             if tracking is not None and own:
-                tracking.wrote(store, own, surely=isinstance(answer, wire.CommandReply))
+                tracking.wrote(store, own, surely=isinstance(response, wire.CommandReply))
 
         tracking, store = session.tracking, session.store.name
         own: tuple[bytes, ...] = ()
@@ -215,7 +215,7 @@ class Forwarding:
 
     def send_forwarded_batch(self, node: int, forwarded_batch: ForwardedBatch) -> None:
         """Have a node run a batch of untraced commands. Each gets a reply, now or later."""
-        session, count = forwarded_batch.session, len(forwarded_batch.places)
+        session, count = forwarded_batch.session, len(forwarded_batch.indexes)
         commands = forwarded_batch.commands()
         size = len(commands)
         link = self._link_to(node)
@@ -228,7 +228,7 @@ class Forwarding:
             if forwarded_batch.answered(response):
                 self.answered += count
             else:
-                self.take(node, session, forwarded_batch.tasks(), response)
+                self.handle_response(node, session, forwarded_batch.tasks(), response)
 
         try:
             link.ask(wire.Command(session.resp, 0, session.store.name, commands), answered, timeout=self._timeout)
@@ -240,7 +240,7 @@ class Forwarding:
 
     def retains_values(self, session: Session, count: int, size: int) -> bool:
         """Return whether writes are large enough to retain for value references (`hypercache.net.peers.value_references`)."""
-        return size >= count * KEPT_VALUE_MIN_BYTES and self._has_copies and session.store.level == ASYNC
+        return size >= count * KEPT_VALUE_MIN_BYTES and self._is_replica and session.store.level == ASYNC
 
     def usable_link(self, node: int) -> PeerLink | None:
         """Return the link for sending commands to a member, or None."""
@@ -270,7 +270,7 @@ class Forwarding:
         trace: Any = session.trace
         return Extension(trace=self._tracer.child(trace))
 
-    def take(self, node: int, session: Session, tasks: list[CommandTask], response: Message | RequestError) -> None:
+    def handle_response(self, node: int, session: Session, tasks: list[CommandTask], response: Message | RequestError) -> None:
         """Handle a node's response to tasks, and retry those that may be retried."""
         if isinstance(response, wire.GenericError):
             response = RefusedError(response.error_code, response.message)

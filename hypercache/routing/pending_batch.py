@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, cast
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -34,9 +34,9 @@ class PendingBatch:
         self.call = call
         self.deadline = deadline
 
-    def put(self, place: int, reply: bytes) -> None:
+    def put(self, index: int, reply: bytes) -> None:
         """Store one reply."""
-        self._replies[place] = reply  # type: ignore[index]
+        self._replies[index] = reply  # type: ignore[index]
         self._missing -= 1
         if not self._missing and self._settled:
             self._done(self._replies)
@@ -61,3 +61,15 @@ class PendingBatch:
         """Return the replies if all have arrived. Otherwise return None; they then go to ``done``."""
         self._settled = True
         return None if self._missing else self._replies
+
+
+def _never_local(entry: Command, request: list[bytes]) -> bytes:
+    raise AssertionError(f"{entry.name} is for other nodes")
+
+
+def collect_replies(count: int, done: Callable[[list[bytes]], None], deadline: float, call: Call = _never_local) -> PendingBatch:
+    """Return a reply sink that calls ``done`` when it has ``count`` replies, even if they are all available immediately."""
+    # Only `put_all` passes concatenated replies, and tasks do not use it.
+    pending = PendingBatch(count, call, cast("Done", done), deadline)
+    pending.settle()
+    return pending

@@ -32,7 +32,7 @@ class ReplyBudget:
 
     def has(self, link: PeerLink | None) -> bool:
         """Return whether commands received on a link may run now."""
-        return link is None or (link not in self._delayed and self._takes(link))
+        return link is None or (link not in self._delayed and self._has_capacity(link))
 
     def hold(self, link: PeerLink, resume: Callable[[], None]) -> None:
         """Call back, in order, once the link has capacity. The callback is dropped if the link is lost first."""
@@ -44,20 +44,20 @@ class ReplyBudget:
         self._iteration_bytes += size
         self._poll(0)
 
-    def _takes(self, link: PeerLink) -> bool:
+    def _has_capacity(self, link: PeerLink) -> bool:
         return link.outgoing.writable and self._iteration_bytes + link.departures.waiting_bytes <= PEER_OUTPUT_PAUSE_BYTES
 
     def _poll(self, seconds: float) -> None:
         if not self.is_in_use:
             self.is_in_use = True
-            self._clock.callLater(seconds, self._turn)
+            self._clock.callLater(seconds, self._resume)
 
-    def _turn(self) -> None:
+    def _resume(self) -> None:
         """Reset the per-iteration count, and resume the commands of links that have capacity."""
         self.is_in_use = False
         self._iteration_bytes = 0
         for link, queue in list(self._delayed.items()):
-            while queue and link.connected_now and self._takes(link):
+            while queue and link.connected_now and self._has_capacity(link):
                 queue.popleft()()
             if not queue or not link.connected_now:
                 del self._delayed[link]

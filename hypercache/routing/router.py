@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from binascii import crc32
+from functools import partial
 from math import inf
 from typing import TYPE_CHECKING, Any, Final
 from weakref import WeakKeyDictionary
@@ -35,7 +36,7 @@ from hypercache.ring import NO_NODE
 from hypercache.routing.bundles import Bundles
 from hypercache.routing.forwarded_batches import ForwardedBatch, spread
 from hypercache.routing.forwarding import CommandTask, Forwarding, must_reroute, next_attempt, refuse
-from hypercache.routing.pending_batch import PendingBatch
+from hypercache.routing.pending_batch import PendingBatch, collect_replies
 from hypercache.routing.scatter_gather import FlushOptions, ScatterGather
 from hypercache.slots import SLOTS, slot_of
 from hypercache.wire.messages import CommandReply
@@ -49,9 +50,8 @@ if TYPE_CHECKING:
     from hypercache.replication.quorum.manager import QuorumStores
     from hypercache.replication.quorum.store import QuorumStore
     from hypercache.replication.sync.groups import SyncGroups
-    from hypercache.resp import ServerContext
     from hypercache.resp.session import Session
-    from hypercache.resp.table import Command, Part, Shares
+    from hypercache.resp.table import Command, Shares
     from hypercache.ring import View
     from hypercache.routing.pending_batch import Call, Done
     from hypercache.store import Store
@@ -134,14 +134,14 @@ class Router:
         self._changed_at = -inf
         self._client_address = client_address
         self._timeout = timeout
-        self.forwarding = Forwarding(link_to, self._retry_later, timeout=timeout, tracer=tracer, has_copies=replicas != 1)
+        self.forwarding = Forwarding(link_to, self._retry_later, timeout=timeout, tracer=tracer, is_replica=replicas != 1)
         self.forward_queue = Bundles(self.forwarding, clock, timeout).queue
         self.scatter_gather = ScatterGather(self, link_to, clock, flush or FlushOptions())
         self.run_on_others = self.scatter_gather.run_on_others
         self._seen: View | None = None
         self._owned: dict[tuple[str, int], bytearray | None] = {}
         # Retry timers, in order, to fire early when the ring changes or this node starts to serve more slots.
-        self._held: WeakKeyDictionary[Any, None] = WeakKeyDictionary()
+        self._retry_timers: WeakKeyDictionary[Any, None] = WeakKeyDictionary()
 
     @property
     def view(self) -> View:
@@ -252,14 +252,12 @@ class Router:
 
     def flush_all(self, session: Session, request: list[bytes], call: Call, done: Callable[[bytes], None]) -> None:
         """Run FLUSHALL on all nodes, although this one serves the whole selected store. Other stores have other primaries."""
-        pending = PendingBatch(1, call, lambda replies: done(b"".join(replies)), self._clock.seconds() + self._timeout)  # type: ignore[arg-type]
-        pending.settle()
+        pending = collect_replies(1, lambda replies: done(replies[0]), self._clock.seconds() + self._timeout, call)
         self.scatter_gather.run(session, CommandTask(session.server.table.commands["flushall"], request, pending, 0))
 
     def run_on_primaries(self, session: Session, entry: Command, shares: Shares, call: Call, done: Callable[[bytes], None]) -> None:
         """Run the scatter-gather steps of a command on the primaries of the selected store, even if it has only one."""
-        pending = PendingBatch(1, call, lambda replies: done(b"".join(replies)), self._clock.seconds() + self._timeout)  # type: ignore[arg-type]
-        pending.settle()
+        pending = collect_replies(1, lambda replies: done(replies[0]), self._clock.seconds() + self._timeout, call)
         self.scatter_gather.run_round(session, CommandTask(entry, [], pending, 0), shares, self._timeout)
 
     @property
@@ -575,7 +573,8 @@ class Router:
             )
             task.refuse(self._moved(slot, primaries[slot]))
             return
-        merger = _Join(session.server, task, list(parts.values()))
+        merge = partial(task.reply_merged, session.server, join, task.entry, list(parts.values()))
+        merger = collect_replies(len(parts), merge, task.sink.deadline, task.sink.call)
         for index, (node, part) in enumerate(parts.items()):
             subtask = CommandTask(task.entry, part.request, merger, index)
             if node == own:
@@ -607,8 +606,8 @@ class Router:
 
     def wake(self) -> None:
         """Retry the waiting commands immediately, because their slots may have a primary now."""
-        held, self._held = self._held, WeakKeyDictionary()
-        for call in list(held):
+        timers, self._retry_timers = self._retry_timers, WeakKeyDictionary()
+        for call in list(timers):
             if call.active():
                 call.reset(0)
 
@@ -622,7 +621,7 @@ class Router:
         if wait is None:
             refuse(tasks, NO_PRIMARY if self._sends_whole(session) else _UNREACHABLE)
         else:
-            self._held[self._clock.callLater(wait, self._retry, session, tasks)] = None
+            self._retry_timers[self._clock.callLater(wait, self._retry, session, tasks)] = None
 
     def _retry(self, session: Session, tasks: list[CommandTask]) -> None:
         # A command that waited ahead of these may have stalled this node (`hypercache.cluster.stall_fence`).
@@ -656,25 +655,3 @@ def _mark_slots(slots: Sequence[int] | None, entry: Command, request: list[bytes
     for pos in key_positions(entry, request):
         found[slot_of(request[pos])] = 1
     return found
-
-
-class _Join:
-    """Collects and merges the replies to the parts of a split command."""
-
-    __slots__ = ("_missing", "_parts", "_piece", "_replies", "_server", "call", "deadline")
-
-    def __init__(self, server: ServerContext, task: CommandTask, parts: list[Part]) -> None:
-        self._server = server
-        self._piece = task
-        self._parts = parts
-        self._replies = [b""] * len(parts)
-        self._missing = len(parts)
-        self.call = task.sink.call
-        self.deadline = task.sink.deadline
-
-    def put(self, place: int, reply: bytes) -> None:
-        """Store the reply to one part."""
-        self._replies[place] = reply
-        self._missing -= 1
-        if not self._missing:
-            self._piece.reply_merged(self._server, join, self._piece.entry, self._parts, self._replies)

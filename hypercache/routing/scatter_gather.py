@@ -17,6 +17,7 @@ from hypercache.resp.replies import OK, error
 from hypercache.resp.table import Shares
 from hypercache.routing.flush import OwnSlotsFlush
 from hypercache.routing.forwarding import CommandTask, Forwarding, refuse
+from hypercache.routing.pending_batch import collect_replies
 from hypercache.store import STAMP_STEP
 
 if TYPE_CHECKING:
@@ -27,7 +28,7 @@ if TYPE_CHECKING:
     from hypercache.resp.table import Command
     from hypercache.routing.router import Router
 
-    Taker = Callable[[list[bytes]], None]
+    OnReplies = Callable[[list[bytes]], None]
 
 _UNREACHABLE: Final = "CLUSTERDOWN a node that holds a part of the store cannot be reached; try again"
 _CLOCK_SKEW: Final = "ERR the clocks of the nodes are {seconds} seconds apart: no store is emptied before they are set right"
@@ -110,7 +111,7 @@ class ScatterGather:
 
         self._query_primaries(session, task, shares.entry, shares.arguments, on_replies)
 
-    def run_on_others(self, session: Session, entry: Command, request: list[bytes], done: Taker, only: int = 0) -> None:
+    def run_on_others(self, session: Session, entry: Command, request: list[bytes], done: OnReplies, only: int = 0) -> None:
         """Run a command on every other reachable node, and call ``done`` with their replies.
 
         Args:
@@ -124,7 +125,7 @@ class ScatterGather:
         if not nodes:
             done([])
             return
-        sink = _Gathered(len(nodes), done, _never_local, self._clock.seconds())
+        sink = collect_replies(len(nodes), done, self._clock.seconds())
         for index, node in enumerate(nodes):
             self._forwarding.send(node, session, [CommandTask(entry, request, sink, index)])
 
@@ -200,7 +201,7 @@ class ScatterGather:
         return sorted({*((view.live | view.syncing) & {view.own_id, *view.everyone()})})
 
     def _query_primaries(
-        self, session: Session, task: CommandTask, entry: Command, arguments: list[bytes], callback: Taker
+        self, session: Session, task: CommandTask, entry: Command, arguments: list[bytes], callback: OnReplies
     ) -> None:
         """Query every primary about its slots. Retry after a delay if they did not all use the same ring.
 
@@ -232,7 +233,7 @@ class ScatterGather:
         nodes: list[int],
         entry: Command,
         request: list[bytes],
-        callback: Taker,
+        callback: OnReplies,
         failed: Callable[[bytes], None],
     ) -> None:
         """Run a command on each node. Pass all replies to ``callback``, or the first error to ``failed``."""
@@ -244,7 +245,7 @@ class ScatterGather:
             else:
                 failed(error_reply)
 
-        sink = _Gathered(len(nodes), on_replies, task.sink.call, task.sink.deadline)
+        sink = collect_replies(len(nodes), on_replies, task.sink.deadline, task.sink.call)
         for index, node in enumerate(nodes):
             subtask = CommandTask(entry, request, sink, index)
             if node == self._router.view.own_id:
@@ -315,31 +316,6 @@ class ScatterGather:
         replies = run_here(store, [task.entry], [task.request], call, done)
         if replies is not None:
             done(replies)
-
-
-class _Gathered:
-    """Collects the replies of several nodes."""
-
-    __slots__ = ("_callback", "_missing", "_replies", "call", "deadline")
-
-    def __init__(self, count: int, callback: Taker, call: Callable[[Command, list[bytes]], bytes], deadline: float) -> None:
-        self._replies = [b""] * count
-        self._missing = count
-        self._callback = callback
-        self.call = call
-        self.deadline = deadline
-
-    def put(self, place: int, reply: bytes) -> None:
-        """Store one node's reply."""
-        self._replies[place] = reply
-        self._missing -= 1
-        if not self._missing:
-            self._callback(self._replies)
-
-
-def _never_local(entry: Command, request: list[bytes]) -> bytes:
-    """Raise AssertionError, because these commands run only on other nodes."""
-    raise AssertionError(f"{entry.name} is for other nodes")
 
 
 def _give_up(session: Session, tasks: list[CommandTask]) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-FIGURES: dict[str, Any] = {
+SAMPLE_STATS: dict[str, Any] = {
     "node": {"name": 'a "quoted" node', "id": (1 << 64) - 1, "boot": 7, "version": "1.2.3"},
     "clients": {"connected": 1, "accepted": 2, "rejected": 3, "cut": 4, "received_bytes": 5, "sent_bytes": 6},
     "commands": {

@@ -18,7 +18,7 @@ from hypercache.admin.prometheus import Exposition
 from hypercache.limits import OPERATORS_MAX_COUNT
 from hypercache.net.metrics import MessageMetrics
 from hypercache.wire.messages import SCHEMA, Heartbeat
-from tests.admin.sample_stats import FIGURES
+from tests.admin.sample_stats import SAMPLE_STATS
 from tests.net.sockets import until
 
 if TYPE_CHECKING:
@@ -31,14 +31,14 @@ class Admin:
     def __init__(self) -> None:
         self.metrics = MessageMetrics(SCHEMA)
         self.report: dict[str, Any] | None = None
-        self.resource = AdminResource(Exposition(self.metrics, lambda: FIGURES), lambda: self.report)
+        self.resource = AdminResource(Exposition(self.metrics, lambda: SAMPLE_STATS), lambda: self.report)
         site: Any = admin_site(self.resource)
         self.port: Any = reactor.listenTCP(0, site, interface="127.0.0.1")
 
     async def get(self, path: str, method: str = "GET", **headers: str) -> tuple[int, str, bytes]:
         request = Request(f"http://127.0.0.1:{self.port.getHost().port}{path}", headers=headers, method=method)
 
-        def ask() -> tuple[int, str, bytes]:
+        def fetch() -> tuple[int, str, bytes]:
             try:
                 with urlopen(request, timeout=60) as answer:
                     return answer.status, answer.headers["content-type"], answer.read()
@@ -46,7 +46,7 @@ class Admin:
                 with error:
                     return error.code, error.headers["content-type"], error.read()
 
-        answered: tuple[int, str, bytes] = await deferToThread(ask)
+        answered: tuple[int, str, bytes] = await deferToThread(fetch)
         return answered
 
 
@@ -71,8 +71,8 @@ async def test_metrics_are_served_in_prometheus_text_format(admin: Admin) -> Non
     admin.metrics.meter(Heartbeat.TYPE).sent = 5
     status, content_type, body = await admin.get("/metrics")
     assert (status, content_type) == (200, "text/plain; version=0.0.4; charset=utf-8")
-    told = {metric.name: metric for metric in text_string_to_metric_families(body.decode())}
-    (sample,) = told["hypercache_messages_sent"].samples
+    metrics_by_name = {metric.name: metric for metric in text_string_to_metric_families(body.decode())}
+    (sample,) = metrics_by_name["hypercache_messages_sent"].samples
     assert (sample.labels, sample.value) == ({"type": "Heartbeat"}, 5.0)
     admin.metrics.meter(Heartbeat.TYPE).sent += 1
     assert b'hypercache_messages_sent_total{type="Heartbeat"} 6.0' in (await admin.get("/metrics"))[2]
@@ -91,8 +91,11 @@ async def test_the_other_pages_are_json(admin: Admin) -> None:
     status, content_type, body = await admin.get("/")
     assert (status, content_type) == (200, "application/json")
     assert set(json.loads(body)) == {"/cluster", "/health", "/health/live", "/health/ready", "/metrics", "/stats", "/status"}
-    with_strings = {"node": FIGURES["node"] | {"id_str": "18446744073709551615"}, "raft": FIGURES["raft"] | {"leader_str": "52"}}
-    assert json.loads((await admin.get("/stats"))[2]) == FIGURES | with_strings | {"messages": {}}
+    with_strings = {
+        "node": SAMPLE_STATS["node"] | {"id_str": "18446744073709551615"},
+        "raft": SAMPLE_STATS["raft"] | {"leader_str": "52"},
+    }
+    assert json.loads((await admin.get("/stats"))[2]) == SAMPLE_STATS | with_strings | {"messages": {}}
     assert json.loads((await admin.get("/health"))[2]) == {"status": "serving"}
     admin.resource.draining = True
     assert (await admin.get("/health"))[0] == 503
@@ -101,18 +104,18 @@ async def test_the_other_pages_are_json(admin: Admin) -> None:
 
 @pytest_twisted.ensureDeferred
 async def test_probes_distinguish_liveness_from_readiness(admin: Admin) -> None:
-    async def answers() -> tuple[dict[str, str], list[int]]:
+    async def probe() -> tuple[dict[str, str], list[int]]:
         found = [await admin.get(f"/health{page}") for page in ("", "/live", "/ready")]
         (body,) = {body for _, _, body in found}
         return json.loads(body), [status for status, _, _ in found]
 
-    assert await answers() == ({"status": "serving"}, [200, 200, 200])
+    assert await probe() == ({"status": "serving"}, [200, 200, 200])
     admin.resource.not_ready_reason = lambda: "nobody is there"
-    assert await answers() == ({"status": "not serving", "reason": "nobody is there"}, [200, 200, 503])
+    assert await probe() == ({"status": "not serving", "reason": "nobody is there"}, [200, 200, 503])
     admin.resource.waits_for = "its stores"
-    assert await answers() == ({"status": "starting", "waits_for": "its stores"}, [503, 200, 503])
+    assert await probe() == ({"status": "starting", "waits_for": "its stores"}, [503, 200, 503])
     admin.resource.draining = True
-    assert await answers() == ({"status": "draining"}, [503, 200, 503])
+    assert await probe() == ({"status": "draining"}, [503, 200, 503])
 
 
 @pytest_twisted.ensureDeferred

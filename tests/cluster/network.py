@@ -281,8 +281,8 @@ class GivenRing:
         to_come = self._table(pending) if pending is not None else None
         there = {node.identity.node_id for node in (members if live is None else live)}
         about = {node.identity.node_id for node in syncing}
-        told = self._rings if only is None else [node.identity.node_id for node in only]
-        for node_id in told:
+        targets = self._rings if only is None else [node.identity.node_id for node in only]
+        for node_id in targets:
             view = View(table, node_id, there - about, syncing=about, pending=to_come, version=self._version)
             self._rings[node_id].become(view)
 
@@ -303,8 +303,8 @@ class OwnRing:
 
     def become(self, view: View) -> None:
         before, self.view = self.view, view
-        for told in self.changed:
-            told(before, view)
+        for targets in self.changed:
+            targets(before, view)
 
 
 class Node:
@@ -373,7 +373,7 @@ class Node:
             try:
                 loaded = load_settings(overrides=given)
                 bootstraps = bool(loaded.cluster.bootstrap_expect)
-                self.control = self._agree(kept, loaded, rng)
+                self.control = self._make_control(kept, loaded, rng)
             except HyperCacheError:
                 self.identity.close()
                 raise
@@ -421,7 +421,7 @@ class Node:
         self.heartbeats.start()
         self.replication.start()
 
-    def _agree(self, kept: Path, settings: Any, rng: random.Random) -> ControlPlane:
+    def _make_control(self, kept: Path, settings: Any, rng: random.Random) -> ControlPlane:
         self.machine = ClusterMachine(ControlMachine(), RaftStores(), self.wall, rng)
         control = ControlPlane(
             settings,

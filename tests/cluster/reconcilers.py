@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, Any
 
 from twisted.internet.task import Clock
 
-from hypercache.cluster.plan_reports import empty_plan_stats
-from hypercache.cluster.reconciler import Reconciler, always_true
+from hypercache.cluster.data_plane import DataPlane
+from hypercache.cluster.reconciler import Reconciler
 from hypercache.cluster_state.commands import AddMember, FoundCluster, Outcome, decode_outcome, proposal
 from hypercache.cluster_state.entries import split_entry, with_time_and_seed
 from hypercache.cluster_state.leader_actions import Policy
@@ -80,9 +80,9 @@ class Node:
         self.vnodes = VNODES_COUNT
         self.cluster_client_address: str | None = None
         # Stubs for the data plane.
-        self.stats: Callable[[int], tuple[int, int, int, int] | None] = empty_plan_stats
-        self.is_in_sync: Callable[[], bool] = always_true
-        self.told: list[tuple[int, Suspicion]] = []
+        self.stats: Callable[[int], tuple[int, int, int, int] | None] = DataPlane().plan_stats
+        self.is_in_sync: Callable[[], bool] = lambda: True
+        self.sent: list[tuple[int, Suspicion]] = []
         self.wipe(voters)
 
     def wipe(self, voters: tuple[int, ...] = ()) -> None:
@@ -93,7 +93,7 @@ class Node:
         net, disk = self.net, self.disk
         self.boot += 1
         self.alive = True
-        self.heard: dict[int, float] = {}
+        self.last_received: dict[int, float] = {}
         self.machine = Machine(net.clock)
         raft = Raft(
             self.node_id,
@@ -121,8 +121,8 @@ class Node:
             lambda: self.state,
             self.own,
             clock=net.clock,
-            last_received=lambda node_id: self.heard.get(node_id) if net.reach(node_id, self.node_id) else None,
-            send=self.tell,
+            last_received=lambda node_id: self.last_received.get(node_id) if net.reach(node_id, self.node_id) else None,
+            send=self.send_to,
             policy=net.policy,
             interval=BEAT_SECONDS,
         )
@@ -153,20 +153,20 @@ class Node:
     def flush(self) -> None:
         """Do nothing: messages are not buffered."""
 
-    def tell(self, node_id: int, message: Message) -> None:
+    def send_to(self, node_id: int, message: Message) -> None:
         if isinstance(message, PlanReport):
-            self.net.carry(self.node_id, node_id, lambda node: node.reconciler.plans.take(self.node_id, message))
+            self.net.carry(self.node_id, node_id, lambda node: node.reconciler.plans.record(self.node_id, message))
             return
         assert isinstance(message, Suspicion)
-        self.told.append((node_id, message))
+        self.sent.append((node_id, message))
         self.net.carry(self.node_id, node_id, lambda node: node.reconciler.suspected(self.node_id, message))
 
     def propose(self, command: Command) -> Outcome:
         """Propose a command on this node and return its outcome."""
-        answers: list[bytes] = []
-        self.driver.propose(proposal(command)).addCallback(answers.append)
-        self.net.until(lambda: answers)
-        return decode_outcome(answers[0])
+        results: list[bytes] = []
+        self.driver.propose(proposal(command)).addCallback(results.append)
+        self.net.until(lambda: results)
+        return decode_outcome(results[0])
 
 
 class Net:
@@ -209,7 +209,7 @@ class Net:
     def carry(self, sender: int, to: int, arrive: Callable[[Node], None]) -> None:
         def arrived() -> None:
             if self.reach(sender, to) and not {sender, to} & self.mute:
-                self.nodes[to].heard[sender] = self.clock.seconds()
+                self.nodes[to].last_received[sender] = self.clock.seconds()
                 arrive(self.nodes[to])
 
         if self.reach(sender, to):
@@ -234,7 +234,7 @@ class Net:
             for one in self.nodes:
                 for two in self.nodes:
                     if one != two and self.reach(one, two) and not {one, two} & self.mute:
-                        self.nodes[two].heard[one] = now
+                        self.nodes[two].last_received[one] = now
 
     @property
     def leader(self) -> Node:

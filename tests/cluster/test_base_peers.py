@@ -44,7 +44,7 @@ def join(net: Network, node: Node, *, node_id: int = BASE_ID) -> RawPeer:
     return peer
 
 
-def told(peer: RawPeer) -> list[tuple[int, bytes, bytes]]:
+def received_changes(peer: RawPeer) -> list[tuple[int, bytes, bytes]]:
     return [(message.operation, message.key, message.value) for message in peer.of(ReplicateData)]
 
 
@@ -53,14 +53,14 @@ def test_joining_base_peer_gets_existing_data_and_new_writes_as_base_frames(net:
     node.store().put(b"before", b"v")
     peer = join(net, node)
     assert peer.of(NodeJoinResponse) == [NodeJoinResponse(Status.SUCCESS, 0, node.identity.cluster_id)]
-    assert told(peer) == [(Operation.SET, b"before", b"v")]
+    assert received_changes(peer) == [(Operation.SET, b"before", b"v")]
     node.store().put(b"k", b"v", node.now_ms() + 10_000)
     net.run(0.05)
     node.store().set_deadline(b"k", node.now_ms() + 20_000)
     net.run(0.05)
     node.store().delete(b"k")
     net.run(0.05)
-    assert told(peer)[1:] == [(Operation.SET, b"k", b"v"), (Operation.EXPIRE, b"k", b""), (Operation.DELETE, b"k", b"")]
+    assert received_changes(peer)[1:] == [(Operation.SET, b"k", b"v"), (Operation.EXPIRE, b"k", b""), (Operation.DELETE, b"k", b"")]
     ttls = [message.ttl / 1e9 for message in peer.of(ReplicateData)[1:]]
     assert ttls == [pytest.approx(10, abs=0.1), pytest.approx(20, abs=0.1), 0]
     assert all(feed.is_in_sync for feed in node.replicator.feeds.values())
@@ -76,9 +76,9 @@ def test_flush_is_sent_to_a_base_peer_as_one_delete_per_key(net: Network) -> Non
     node.store().flush()
     node.store().put(b"3", b"again")
     net.run(0.1)
-    deleted = {key for operation, key, _ in told(peer) if operation == Operation.DELETE}
+    deleted = {key for operation, key, _ in received_changes(peer) if operation == Operation.DELETE}
     assert deleted == {b"%d" % number for number in range(20)} - {b"3"}
-    assert told(peer)[-1][0] == Operation.DELETE or (Operation.SET, b"3", b"again") in told(peer)
+    assert received_changes(peer)[-1][0] == Operation.DELETE or (Operation.SET, b"3", b"again") in received_changes(peer)
 
 
 def test_flush_larger_than_the_outbox_is_incomplete_at_a_base_peer_and_counted(net: Network) -> None:
@@ -89,7 +89,7 @@ def test_flush_larger_than_the_outbox_is_incomplete_at_a_base_peer_and_counted(n
     peer.received.clear()
     node.store().flush()
     net.run(0.5)
-    assert len(told(peer)) == 100
+    assert len(received_changes(peer)) == 100
     assert [feed.incomplete_flushes for feed in node.replicator.feeds.values()] == [1]
 
 
@@ -146,7 +146,7 @@ def test_rejoining_base_peer_replaces_its_link_and_gets_a_full_copy(net: Network
     first = join(net, node)
     second = join(net, node)
     assert first.lost
-    assert told(second) == [(Operation.SET, b"k", b"v")]
+    assert received_changes(second) == [(Operation.SET, b"k", b"v")]
     assert len(node.membership.members) == 1
 
 
@@ -195,7 +195,7 @@ def test_a_listener_that_does_not_know_hello_is_linked_as_a_base_peer(net: Netwo
     node.store().put(b"k", b"v")
     net.until(node.linked)
     net.run(0.2)
-    assert told(base[-1]) == [(Operation.SET, b"k", b"v")]
+    assert received_changes(base[-1]) == [(Operation.SET, b"k", b"v")]
     assert len(base) == 2
     base[-1].send(ReplicateData(Operation.SET, 0, "", b"theirs", b"v"))
     net.run(10)
@@ -204,7 +204,7 @@ def test_a_listener_that_does_not_know_hello_is_linked_as_a_base_peer(net: Netwo
     assert base[-1].of(Heartbeat)[-1].load == 1234
     base[-1].transport.loseConnection()
     node.store().put(b"later", b"v")
-    net.until(lambda: (Operation.SET, b"later", b"v") in told(base[-1]))
+    net.until(lambda: (Operation.SET, b"later", b"v") in received_changes(base[-1]))
 
 
 def test_peer_with_missing_acks_is_disconnected_and_redialled(net: Network) -> None:

@@ -164,19 +164,19 @@ def test_member_that_lost_its_log_refuses_to_start_without_join(net: Network) ->
 def test_member_that_lost_its_log_leaves_the_group_before_rejoining(net: Network) -> None:
     nodes = cluster(net, 3)
     lost = next(node for node in nodes if not node.leads)
-    rest = [node for node in nodes if node is not lost]
+    others = [node for node in nodes if node is not lost]
     lost.kill()
     shutil.rmtree(net.directory / f"node{lost.number}" / "raft")
-    back = net.node(lost.number, agrees=True, join=(rest[0],))
+    back = net.node(lost.number, agrees=True, join=(others[0],))
     voted: list[bool] = []
     lost_id = back.identity.node_id
 
     def settled() -> bool:
-        voted.append(lost_id in leader_of(net, rest).agreed.voters)
+        voted.append(lost_id in leader_of(net, others).agreed.voters)
         return len(voted) > 10 and False in voted and voted[-1]
 
     net.until(settled, 60)
-    settle(net, [*rest, back])
+    settle(net, [*others, back])
     assert back.agreed.members[lost_id].boot == back.identity.boot
 
 
@@ -208,21 +208,21 @@ def test_cluster_restarts_with_all_addresses_changed(net: Network) -> None:
 def test_dead_member_is_marked_down_and_up_after_restart(net: Network) -> None:
     nodes = cluster(net, 3)
     dead = next(node for node in nodes if not node.leads)
-    rest = [node for node in nodes if node is not dead]
+    others = [node for node in nodes if node is not dead]
     dead_id = dead.identity.node_id
     dead.kill()
-    net.until(lambda: all(node.agreed.members[dead_id].state is MemberState.DOWN for node in rest), 15)
+    net.until(lambda: all(node.agreed.members[dead_id].state is MemberState.DOWN for node in others), 15)
     back = net.node(dead.number, agrees=True)
-    net.until(lambda: all(node.agreed.members[dead_id].state is MemberState.UP for node in [*rest, back]), 15)
+    net.until(lambda: all(node.agreed.members[dead_id].state is MemberState.UP for node in [*others, back]), 15)
 
 
 def test_dead_leader_is_replaced_and_marked_down(net: Network) -> None:
     nodes = cluster(net, 3)
     dead = leader_of(net, nodes)
-    rest = [node for node in nodes if node is not dead]
+    others = [node for node in nodes if node is not dead]
     dead.kill()
-    net.until(lambda: any(node.leads for node in rest), 3.5)
-    net.until(lambda: all(node.agreed.members[dead.identity.node_id].state is MemberState.DOWN for node in rest), 15)
+    net.until(lambda: any(node.leads for node in others), 3.5)
+    net.until(lambda: all(node.agreed.members[dead.identity.node_id].state is MemberState.DOWN for node in others), 15)
 
 
 def test_stopping_leader_transfers_leadership_first(net: Network) -> None:
@@ -251,48 +251,48 @@ def test_stopping_node_says_goodbye_without_delay(net: Network) -> None:
 def test_killed_leader_is_replaced_faster_than_a_silent_one(net: Network) -> None:
     nodes = cluster(net, 3)
     leader = leader_of(net, nodes)
-    rest = [node for node in nodes if node is not leader]
+    others = [node for node in nodes if node is not leader]
     leader.kill()
-    net.until(lambda: any(node.leads for node in rest), 0.8)
+    net.until(lambda: any(node.leads for node in others), 0.8)
 
 
 def test_removed_dead_member_can_only_rejoin_as_a_new_node(net: Network) -> None:
     nodes = cluster(net, 3)
     dead = next(node for node in nodes if not node.leads)
-    rest = [node for node in nodes if node is not dead]
+    others = [node for node in nodes if node is not dead]
     dead_id = dead.identity.node_id
     dead.kill()
-    answers = outcome_of(rest[0].control.admission.leave(dead_id))
-    net.until(lambda: answers, 20)
-    assert answers[0].status == Status.SUCCESS
-    settle(net, rest)
+    responses = outcome_of(others[0].control.admission.leave(dead_id))
+    net.until(lambda: responses, 20)
+    assert responses[0].status == Status.SUCCESS
+    settle(net, others)
     zombie = net.node(dead.number, agrees=True)
     net.until(lambda: zombie.left)
-    assert dead_id not in rest[0].agreed.members
-    assert not any(dead_id in node.linked() for node in rest)
+    assert dead_id not in others[0].agreed.members
+    assert not any(dead_id in node.linked() for node in others)
     zombie.kill()
     shutil.rmtree(net.directory / f"node{dead.number}")
-    fresh = net.node(dead.number, agrees=True, join=(rest[0],), node_id=dead_id)
-    settle(net, [*rest, fresh])
+    fresh = net.node(dead.number, agrees=True, join=(others[0],), node_id=dead_id)
+    settle(net, [*others, fresh])
 
 
 def test_leaving_member_is_removed_and_notified(net: Network) -> None:
     nodes = cluster(net, 3)
     leader = leader_of(net, nodes)
-    rest = [node for node in nodes if node is not leader]
-    answers = outcome_of(rest[0].control.admission.leave(leader.identity.node_id))
-    net.until(lambda: answers, 30)
-    assert answers[0].status == Status.SUCCESS
-    settle(net, rest)
+    others = [node for node in nodes if node is not leader]
+    responses = outcome_of(others[0].control.admission.leave(leader.identity.node_id))
+    net.until(lambda: responses, 30)
+    assert responses[0].status == Status.SUCCESS
+    settle(net, others)
     net.until(lambda: leader.left, 30)
 
 
 def test_the_last_member_does_not_leave(net: Network) -> None:
     node = net.node(1, agrees=True)
     net.until(lambda: node.agreed.members)
-    answers = outcome_of(node.control.admission.leave(node.identity.node_id))
-    net.until(lambda: answers)
-    assert answers[0].status == Status.ERROR
+    responses = outcome_of(node.control.admission.leave(node.identity.node_id))
+    net.until(lambda: responses)
+    assert responses[0].status == Status.ERROR
     assert node.agreed.members
 
 
@@ -314,8 +314,8 @@ def test_voters_are_limited_and_a_learner_replaces_a_dead_voter(net: Network) ->
     assert len(first.agreed.voters) == 3
     dead = next(node for node in nodes if node.identity.node_id in first.agreed.voters and not node.leads)
     dead.kill()
-    rest = [node for node in nodes if node is not dead]
-    watcher = rest[0]
+    others = [node for node in nodes if node is not dead]
+    watcher = others[0]
     net.until(lambda: dead.identity.node_id not in watcher.agreed.voters, 40)
     net.until(lambda: len(watcher.agreed.voters) == 3, 10)
 

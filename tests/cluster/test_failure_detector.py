@@ -19,22 +19,22 @@ NODE = 7
 
 def detector(**settings: float) -> FailureDetector:
     """Return a detector that has watched one node since time 0."""
-    made = FailureDetector(interval=0.5, **settings)  # type: ignore[arg-type]
-    made.watch([NODE], 0.0)
-    return made
+    subject = FailureDetector(interval=0.5, **settings)  # type: ignore[arg-type]
+    subject.watch([NODE], 0.0)
+    return subject
 
 
-def beat(made: FailureDetector, count: int, *, start: float = 0.0, interval: float = 0.5) -> float:
+def beat(subject: FailureDetector, count: int, *, start: float = 0.0, interval: float = 0.5) -> float:
     """Record `count` heartbeats and return the time of the last one."""
     for number in range(1, count + 1):
-        made.heard(NODE, start + number * interval)
+        subject.record_arrival(NODE, start + number * interval)
     return start + count * interval
 
 
-def detection_seconds(made: FailureDetector, last: float) -> float:
+def detection_seconds(subject: FailureDetector, last: float) -> float:
     """Return the seconds of silence after which the node is suspected."""
     silence = 0.0
-    while not made.suspects(last + silence):
+    while not subject.suspects(last + silence):
         silence += 0.01
         assert silence < 60
     return silence
@@ -57,21 +57,21 @@ def test_phi_keeps_growing_after_the_probability_underflows() -> None:
 
 
 def test_steady_node_is_suspected_about_two_seconds_after_it_dies() -> None:
-    made = detector()
-    last = beat(made, 200)
-    assert made.phi(NODE, last + 0.5) < 0.1
-    assert 1.8 < detection_seconds(made, last) < 2.5
+    subject = detector()
+    last = beat(subject, 200)
+    assert subject.phi(NODE, last + 0.5) < 0.1
+    assert 1.8 < detection_seconds(subject, last) < 2.5
 
 
 def test_node_that_dies_after_one_heartbeat_is_suspected() -> None:
-    made = detector()
-    assert 2.0 < detection_seconds(made, beat(made, 1)) < 5.0
+    subject = detector()
+    assert 2.0 < detection_seconds(subject, beat(subject, 1)) < 5.0
 
 
 def test_node_without_heartbeats_is_suspected_after_a_grace_period() -> None:
-    made = detector()
-    assert not made.suspects(3.0)
-    assert 3.0 < detection_seconds(made, 0.0) < 6.0
+    subject = detector()
+    assert not subject.suspects(3.0)
+    assert 3.0 < detection_seconds(subject, 0.0) < 6.0
 
 
 def test_jitter_lengthens_the_detection_time() -> None:
@@ -80,7 +80,7 @@ def test_jitter_lengthens_the_detection_time() -> None:
     last = now = 0.0
     for _ in range(200):
         now += 0.5 + abs(rng.gauss(0, 0.5))
-        shaky.heard(NODE, now)
+        shaky.record_arrival(NODE, now)
         last = now
     assert detection_seconds(shaky, last) > detection_seconds(steady, beat(steady, 200)) + 1.0
 
@@ -88,107 +88,107 @@ def test_jitter_lengthens_the_detection_time() -> None:
 @pytest.mark.parametrize(("jitter", "loss"), [(0.05, 0.0), (0.2, 0.05), (0.4, 0.1)])
 def test_false_positives_are_rare(jitter: float, loss: float) -> None:
     rng = random.Random(2)
-    wrong = looks = 0
+    wrong = checks = 0
     for _ in range(20):
-        made = detector()
+        subject = detector()
         arrivals = [number * 0.5 + rng.uniform(0, jitter) for number in range(1, 1000) if number < 5 or rng.random() >= loss]
         at = 0
-        for look in range(1, 1000):
-            now = look * 0.5
+        for check in range(1, 1000):
+            now = check * 0.5
             while at < len(arrivals) and arrivals[at] <= now:
-                made.heard(NODE, arrivals[at])
+                subject.record_arrival(NODE, arrivals[at])
                 at += 1
-            looks += 1
-            wrong += bool(made.suspects(now))
-    assert wrong / looks < 1e-3
+            checks += 1
+            wrong += bool(subject.suspects(now))
+    assert wrong / checks < 1e-3
 
 
 def test_a_pause_of_a_second_is_allowed() -> None:
-    made = detector()
-    last = beat(made, 300)
-    assert not made.suspects(last + 1.5)
+    subject = detector()
+    last = beat(subject, 300)
+    assert not subject.suspects(last + 1.5)
     short = detector(pause=0.0)
     assert short.suspects(beat(short, 300) + 1.5)
 
 
 def test_dense_traffic_does_not_shorten_the_detection_time() -> None:
-    made = detector()
-    last = beat(made, 60_000, interval=0.001)
+    subject = detector()
+    last = beat(subject, 60_000, interval=0.001)
     quiet = detector()
-    assert detection_seconds(made, last) == pytest.approx(detection_seconds(quiet, beat(quiet, 200)), abs=0.1)
+    assert detection_seconds(subject, last) == pytest.approx(detection_seconds(quiet, beat(quiet, 200)), abs=0.1)
 
 
 def test_heartbeat_clears_suspicion() -> None:
-    made = detector()
-    last = beat(made, 50)
-    assert made.suspects(last + 30) == {NODE}
-    made.heard(NODE, last + 30)
-    assert not made.suspects(last + 30.5)
+    subject = detector()
+    last = beat(subject, 50)
+    assert subject.suspects(last + 30) == {NODE}
+    subject.record_arrival(NODE, last + 30)
+    assert not subject.suspects(last + 30.5)
 
 
 def test_downtime_is_excluded_from_the_interval_statistics() -> None:
-    made = detector()
+    subject = detector()
     last = 0.0
     for _ in range(5):
-        last = beat(made, 4, start=last + 20.0)
-    assert detection_seconds(made, last) < 4.0
+        last = beat(subject, 4, start=last + 20.0)
+    assert detection_seconds(subject, last) < 4.0
 
 
 def test_sampled_arrivals_give_the_same_detection_time() -> None:
-    made, exact = detector(), detector()
+    subject, exact = detector(), detector()
     rng = random.Random(4)
     last = 0.0
-    for look in range(1, 200):
-        last = look * 0.5 - rng.uniform(0, 0.1)
-        made.heard(NODE, last)
-    assert detection_seconds(made, last) == pytest.approx(detection_seconds(exact, beat(exact, 200)), abs=0.3)
+    for check in range(1, 200):
+        last = check * 0.5 - rng.uniform(0, 0.1)
+        subject.record_arrival(NODE, last)
+    assert detection_seconds(subject, last) == pytest.approx(detection_seconds(exact, beat(exact, 200)), abs=0.3)
 
 
 def test_samples_outside_the_window_are_dropped() -> None:
-    made, new = detector(), detector()
-    last = beat(made, 50, interval=2.0)
-    assert detection_seconds(made, last) > 3.4
-    last = beat(made, SUSPICION_WINDOW_COUNT, start=last)
-    assert detection_seconds(made, last) == pytest.approx(detection_seconds(new, beat(new, SUSPICION_WINDOW_COUNT)), abs=0.02)
+    subject, new = detector(), detector()
+    last = beat(subject, 50, interval=2.0)
+    assert detection_seconds(subject, last) > 3.4
+    last = beat(subject, SUSPICION_WINDOW_COUNT, start=last)
+    assert detection_seconds(subject, last) == pytest.approx(detection_seconds(new, beat(new, SUSPICION_WINDOW_COUNT)), abs=0.02)
 
 
 def test_running_sums_do_not_drift() -> None:
     rng = random.Random(3)
-    made = detector()
+    subject = detector()
     now = 1e9
-    made.watch([], now)
-    made.watch([NODE], now)
+    subject.watch([], now)
+    subject.watch([NODE], now)
     for _ in range(20_000):
         now += rng.uniform(0.5, 0.6)
-        made.heard(NODE, now)
-    assert 1.5 < detection_seconds(made, now) < 2.5
+        subject.record_arrival(NODE, now)
+    assert 1.5 < detection_seconds(subject, now) < 2.5
 
 
 def test_local_pause_does_not_count_as_silence() -> None:
-    made = detector()
-    last = beat(made, 50)
-    made.discount_stall(60.0)
-    assert not made.suspects(last + 60.5)
-    assert made.suspects(last + 63.0)
+    subject = detector()
+    last = beat(subject, 50)
+    subject.discount_stall(60.0)
+    assert not subject.suspects(last + 60.5)
+    assert subject.suspects(last + 63.0)
 
 
 def test_out_of_order_heartbeats_are_ignored() -> None:
-    made = detector()
-    last = beat(made, 50)
-    made.heard(NODE, last - 1)
-    assert 1.8 < detection_seconds(made, last) < 2.5
+    subject = detector()
+    last = beat(subject, 50)
+    subject.record_arrival(NODE, last - 1)
+    assert 1.8 < detection_seconds(subject, last) < 2.5
 
 
 def test_only_watched_nodes_are_suspected() -> None:
-    made = detector()
-    beat(made, 5)
-    made.heard(9, 100.0)
-    assert made.suspects(100.0) == {NODE}
-    made.watch([9], 100.0)
-    assert made.phi(NODE, 200.0) == 0.0
-    assert made.suspects(101.0) == frozenset()
-    made.watch([NODE, 9], 101.0)
-    assert made.suspects(102.0) == frozenset()
+    subject = detector()
+    beat(subject, 5)
+    subject.record_arrival(9, 100.0)
+    assert subject.suspects(100.0) == {NODE}
+    subject.watch([9], 100.0)
+    assert subject.phi(NODE, 200.0) == 0.0
+    assert subject.suspects(101.0) == frozenset()
+    subject.watch([NODE, 9], 101.0)
+    assert subject.suspects(102.0) == frozenset()
 
 
 def test_a_young_cluster_detects_a_failure_as_fast_as_an_old_one() -> None:
@@ -197,7 +197,7 @@ def test_a_young_cluster_detects_a_failure_as_fast_as_an_old_one() -> None:
 
 
 def test_the_time_of_the_next_suspicion_is_known_in_advance() -> None:
-    made = detector()
-    due = made.next_suspicion(beat(made, 20))
-    assert (made.suspects(due - 0.001), made.suspects(due + 0.001)) == (frozenset(), {NODE})
-    assert made.next_suspicion(due + 0.001) == math.inf
+    subject = detector()
+    due = subject.next_suspicion(beat(subject, 20))
+    assert (subject.suspects(due - 0.001), subject.suspects(due + 0.001)) == (frozenset(), {NODE})
+    assert subject.next_suspicion(due + 0.001) == math.inf

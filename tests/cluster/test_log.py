@@ -25,9 +25,9 @@ def test_concurrent_joins_log_no_errors_and_show_names_with_ids(net: Network, co
         nodes = [one, *(net.node(number, agrees=True, join=tuple(addresses[:number])) for number in range(2, count + 1))]
         net.until(lambda: linked(*nodes) and len(one.agreed.members) == count)
         net.run(10)
-    told = [(event["log_level"], formatEvent(event)) for event in events]
-    assert [line for level, line in told if level >= LogLevel.warn] == []
-    of_nodes = [line for _, line in told if any(str(node.identity.node_id) in line for node in nodes)]
+    logged = [(event["log_level"], formatEvent(event)) for event in events]
+    assert [line for level, line in logged if level >= LogLevel.warn] == []
+    of_nodes = [line for _, line in logged if any(str(node.identity.node_id) in line for node in nodes)]
     assert of_nodes
     assert [line for line in of_nodes if not any(f"n{node.number} ({node.identity.node_id})" in line for node in nodes)] == []
 

@@ -101,7 +101,7 @@ def test_members_are_weighted_drained_and_listed_with_slot_counts(net: Network) 
 
 
 def test_weight_and_drain_commands_set_vnodes() -> None:
-    asked: list[tuple[int, int]] = []
+    requests: list[tuple[int, int]] = []
 
     class Members:
         def all(self) -> list[MemberFacts]:
@@ -115,18 +115,18 @@ def test_weight_and_drain_commands_set_vnodes() -> None:
             raise AssertionError("nothing was to be handed over")
 
         def weigh(self, node_id: int, vnodes: int, done: Any) -> None:
-            asked.append((node_id, vnodes))
+            requests.append((node_id, vnodes))
 
     client = EngineClient()
     client.server.members = Members()
-    shown = client.run("HYPERCACHE.NODE", "LIST")
-    assert b"vnodes\r\n:64\r\n" in shown and b"slots\r\n:9000\r\n" in shown and b"level\r\n:1\r\n" in shown
+    reply = client.run("HYPERCACHE.NODE", "LIST")
+    assert b"vnodes\r\n:64\r\n" in reply and b"slots\r\n:9000\r\n" in reply and b"level\r\n:1\r\n" in reply
     client.run("HYPERCACHE.NODE", "WEIGHT", "7", "4096")
-    assert asked == [(7, 4096)]
+    assert requests == [(7, 4096)]
     other = EngineClient()
     other.server.members = Members()
     other.run("HYPERCACHE.NODE", "DRAIN", "7")
-    assert asked == [(7, 4096), (7, 0)]
+    assert requests == [(7, 4096), (7, 0)]
 
 
 @pytest.mark.parametrize("word", ["", "0", "-1", "x", "1.5", str(1 << 64), "9" * 100])

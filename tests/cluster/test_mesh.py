@@ -27,7 +27,7 @@ def links_open(net: Network) -> int:
     return sum(transport.open for transport in net.transports) // 2
 
 
-def test_three_nodes_become_a_full_mesh_by_joining_one_of_them(net: Network) -> None:
+def test_three_nodes_become_a_full_mesh_by_connector_one_of_them(net: Network) -> None:
     one = net.node(1)
     two = net.node(2, join=(one,))
     three = net.node(3, join=(one,))
@@ -76,7 +76,7 @@ def test_both_ends_keep_the_link_dialled_by_the_smaller_id(net: Network, first: 
     net.until(lambda: is_mesh(one, two))
     nodes = (one, two) if first else (two, one)
     for node, other in (nodes, nodes[::-1]):
-        Reconnector(other.address, 0, node.dialer, node.membership._joining._introduce).start()
+        Reconnector(other.address, 0, node.dialer, node.membership._connector._introduce).start()
     net.reset(one, two)
     net.until(lambda: is_mesh(one, two))
     net.run(1)

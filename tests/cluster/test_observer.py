@@ -31,7 +31,7 @@ CLUSTER = 77
 KINDS = [NodeKind.PROXY, NodeKind.STORAGE]
 
 
-def follower(net: Network, nodes: list[Node], number: int = 8, kind: int = NodeKind.PROXY) -> Node:
+def observer(net: Network, nodes: list[Node], number: int = 8, kind: int = NodeKind.PROXY) -> Node:
     """Return an observer that is linked to all nodes and has their cluster state."""
     node = net.node(number, follows=kind, join=(nodes[0],))
     net.until(lambda: node.linked() == {each.identity.node_id for each in nodes}, 20)
@@ -42,7 +42,7 @@ def follower(net: Network, nodes: list[Node], number: int = 8, kind: int = NodeK
 @pytest.mark.parametrize("kind", KINDS)
 def test_observer_follows_the_cluster_state(net: Network, kind: int) -> None:
     nodes = cluster(net, 2)
-    node = follower(net, nodes, kind=kind)
+    node = observer(net, nodes, kind=kind)
     own = node.identity.node_id
     net.until(lambda: nodes[0].agreed.members[own].state is MemberState.UP)
     for command in (CreateStore("orders", "async", 2), SetUser("ada", b"on"), SetWeight(nodes[1].identity.node_id, 64)):
@@ -80,7 +80,7 @@ def test_observer_cannot_found_a_cluster(net: Network, kind: int) -> None:
 
 def test_observer_catches_up_on_a_new_link(net: Network) -> None:
     nodes = cluster(net, 1)
-    node = follower(net, nodes)
+    node = observer(net, nodes)
     net.run(3)
     net.reset(node, nodes[0])
     net.until(lambda: not node.linked())
@@ -93,7 +93,7 @@ def test_observer_catches_up_on_a_new_link(net: Network) -> None:
 
 def test_group_members_get_the_state_once_per_link_and_then_from_the_log(net: Network) -> None:
     nodes = cluster(net, 2)
-    node = follower(net, nodes)
+    node = observer(net, nodes)
     everybody = (*nodes, node)
 
     def counted() -> list[float]:
@@ -114,7 +114,7 @@ def test_group_members_get_the_state_once_per_link_and_then_from_the_log(net: Ne
 
 def test_observer_admits_no_nodes_but_links_to_members(net: Network) -> None:
     nodes = cluster(net, 1)
-    node = follower(net, nodes)
+    node = observer(net, nodes)
     base = connect_raw(net, node)
     base.send(NodeJoinRequest(77, 7379, NodeType.CACHE, 0, "10.9.9.9"))
     net.until(lambda: base.of(NodeJoinResponse))
@@ -127,7 +127,7 @@ def test_observer_admits_no_nodes_but_links_to_members(net: Network) -> None:
 
 def test_members_redial_a_restarted_observer_whose_seeds_are_gone(net: Network) -> None:
     nodes = cluster(net, 3)
-    node = follower(net, nodes)
+    node = observer(net, nodes)
     net.run(3)
     for each in (node, nodes[0]):
         each.kill()
@@ -139,26 +139,26 @@ def test_members_redial_a_restarted_observer_whose_seeds_are_gone(net: Network) 
 
 def test_removed_observer_is_notified(net: Network) -> None:
     nodes = cluster(net, 2)
-    node = follower(net, nodes)
-    answers = outcome_of(nodes[0].control.admission.leave(node.identity.node_id))
-    net.until(lambda: answers and node.left, 20)
-    assert answers[0].status == Status.SUCCESS
+    node = observer(net, nodes)
+    responses = outcome_of(nodes[0].control.admission.leave(node.identity.node_id))
+    net.until(lambda: responses and node.left, 20)
+    assert responses[0].status == Status.SUCCESS
 
 
 def test_ring_updates_carry_the_active_weights(net: Network) -> None:
     nodes = cluster(net, 2)
     base = connect_raw(net, nodes[1])
     base.send(NodeJoinRequest(77, 7379, NodeType.CACHE, 0, "10.9.9.9"))
-    proxy = follower(net, nodes)
+    proxy = observer(net, nodes)
     first, second = (node.identity.node_id for node in nodes)
     assert nodes[0].propose(SetWeight(second, 64)).ok
     wanted = {first: VNODES_COUNT, second: 64, 77: 0, proxy.identity.node_id: 0}
 
-    def told() -> bool:
+    def push_state() -> bool:
         updates = base.of(HashRingUpdate)
         return bool(updates) and {node.node_id: node.vnodes for node in updates[-1].nodes} == wanted
 
-    net.until(told, 20)
+    net.until(push_state, 20)
     assert {node.node_id: node.vnodes for node in proxy.membership.ring().nodes} == wanted
 
 
@@ -196,23 +196,23 @@ def state(version: int, **fields: Any) -> ControlState:
     return ControlState(cluster_id=CLUSTER, version=version, ring_version=version, **fields)
 
 
-def told(follower: ClusterObserver, state: ControlState) -> None:
-    follower.told(1, ClusterState(state.version, encode_state(state)))
+def push_state(observer: ClusterObserver, state: ControlState) -> None:
+    observer.receive_state(1, ClusterState(state.version, encode_state(state)))
 
 
 def alone(left: Any = lambda: None) -> tuple[ClusterObserver, list[tuple[int, int]]]:
-    follower = ClusterObserver(Identity(), left)  # type: ignore[arg-type]
+    observer = ClusterObserver(Identity(), left)  # type: ignore[arg-type]
     seen: list[tuple[int, int]] = []
-    follower.applied = lambda before, behind: seen.append((before.version, behind.version))
-    return follower, seen
+    observer.applied = lambda before, after: seen.append((before.version, after.version))
+    return observer, seen
 
 
 def test_only_newer_states_are_applied() -> None:
-    follower, seen = alone()
+    observer, seen = alone()
     for version in (3, 2, 3, 7):
-        told(follower, state(version))
+        push_state(observer, state(version))
     assert seen == [(0, 3), (3, 7)]
-    assert follower.state.version == 7
+    assert observer.state.version == 7
 
 
 @pytest.mark.parametrize(
@@ -225,31 +225,31 @@ def test_only_newer_states_are_applied() -> None:
     ids=["damaged", "another version", "another cluster"],
 )
 def test_invalid_state_is_ignored_and_logged(message: ClusterState) -> None:
-    follower, seen = alone()
-    said: list[Any] = []
-    observe: Any = said.append
+    observer, seen = alone()
+    events: list[Any] = []
+    observe: Any = events.append
     globalLogPublisher.addObserver(observe)
     try:
-        follower.told(1, message)
+        observer.receive_state(1, message)
     finally:
         globalLogPublisher.removeObserver(observe)
-    assert (seen, follower.state) == ([], ControlState())
-    assert [each["log_level"] for each in said] == [LogLevel.warn]
+    assert (seen, observer.state) == ([], ControlState())
+    assert [each["log_level"] for each in events] == [LogLevel.warn]
 
 
 def test_removed_observer_shuts_down_once() -> None:
     ended: list[None] = []
-    follower, _ = alone(left=lambda: ended.append(None))
-    told(follower, state(1, members={8: Member(8, "a:1", node_type=NodeKind.PROXY)}))
+    observer, _ = alone(left=lambda: ended.append(None))
+    push_state(observer, state(1, members={8: Member(8, "a:1", node_type=NodeKind.PROXY)}))
     assert not ended
-    told(follower, state(2, removed=(8,)))
-    told(follower, state(3, removed=(8,)))
-    follower.expelled()
+    push_state(observer, state(2, removed=(8,)))
+    push_state(observer, state(3, removed=(8,)))
+    observer.expelled()
     assert len(ended) == 1
 
 
 def test_state_from_non_members_is_ignored() -> None:
-    heard: list[int] = []
+    versions: list[int] = []
     message = ClusterState(1, b"")
 
     class Context:
@@ -260,8 +260,8 @@ def test_state_from_non_members_is_ignored() -> None:
         def __init__(self, member: bool) -> None:
             self.member = member
 
-    for handler in (OneWayHandler(ClusterState, lambda sender, message: heard.append(sender)), OneWayHandler(ClusterState)):
+    for handler in (OneWayHandler(ClusterState, lambda sender, message: versions.append(sender)), OneWayHandler(ClusterState)):
         handle: Any = handler.handle
         handle(Context(member=False), message)
         handle(Context(member=True), message)
-    assert heard == [2]
+    assert versions == [2]

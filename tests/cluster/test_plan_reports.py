@@ -7,6 +7,7 @@ from typing import Any
 import msgspec
 from twisted.internet.task import Clock
 
+from hypercache.cluster.data_plane import DataPlane
 from hypercache.cluster.handlers import plan_handler
 from hypercache.cluster.plan_reports import PlanReports
 from hypercache.cluster_state.plans import PlanData, encode_plan
@@ -31,10 +32,10 @@ class Reporting:
         self.reports = self.of(1)
 
     def of(self, node_id: int) -> PlanReports:
-        def tell(to: int, message: Any) -> None:
+        def send(to: int, message: Any) -> None:
             self.sent.append((to, message))
 
-        return PlanReports(node_id, lambda: self.state, clock=self.clock, send=tell, interval=BEAT_SECONDS)
+        return PlanReports(node_id, lambda: self.state, DataPlane().plan_stats, clock=self.clock, send=send, interval=BEAT_SECONDS)
 
 
 def report(node_id: int, plan: int = PLAN) -> PlanReport:
@@ -42,55 +43,55 @@ def report(node_id: int, plan: int = PLAN) -> PlanReport:
 
 
 def test_target_members_report_to_the_leader() -> None:
-    told = Reporting()
-    told.reports.stats = lambda plan: (3, 9, 30, 3000) if plan == PLAN else None
-    told.reports.send(2)
-    assert told.sent == [(2, report(1))]
-    told.reports.send(0)
-    told.of(3).send(2)
-    assert len(told.sent) == 1
+    reporter = Reporting()
+    reporter.reports.stats = lambda plan: (3, 9, 30, 3000) if plan == PLAN else None
+    reporter.reports.send(2)
+    assert reporter.sent == [(2, report(1))]
+    reporter.reports.send(0)
+    reporter.of(3).send(2)
+    assert len(reporter.sent) == 1
 
 
 def test_no_report_without_progress_or_a_plan() -> None:
-    told = Reporting()
-    told.reports.stats = lambda plan: None
-    told.reports.send(2)
-    assert told.reports.progress() == {}
-    told.reports.stats = lambda plan: (0, 0, 0, 0)
-    assert told.reports.progress() == {1: PlanProgress(PLAN, 5)}
-    told.state = msgspec.structs.replace(told.state, plan=None)
-    told.reports.send(2)
-    assert (told.sent, told.reports.progress()) == ([], {})
+    reporter = Reporting()
+    reporter.reports.stats = lambda plan: None
+    reporter.reports.send(2)
+    assert reporter.reports.progress() == {}
+    reporter.reports.stats = lambda plan: (0, 0, 0, 0)
+    assert reporter.reports.progress() == {1: PlanProgress(PLAN, 5)}
+    reporter.state = msgspec.structs.replace(reporter.state, plan=None)
+    reporter.reports.send(2)
+    assert (reporter.sent, reporter.reports.progress()) == ([], {})
 
 
 def test_report_is_tied_to_the_known_boot_and_expires_unless_repeated() -> None:
-    told = Reporting()
-    told.reports.stats = lambda plan: None
-    told.reports.take(2, report(2))
-    told.reports.take(9, report(9))
-    assert told.reports.progress() == {2: PlanProgress(PLAN, 5, 3, 9, 30, 3000)}
-    told.clock.advance(2.9)
-    assert 2 in told.reports.progress()
-    told.reports.take(2, report(2))
-    told.clock.advance(2.9)
-    assert 2 in told.reports.progress()
-    told.clock.advance(0.2)
-    assert told.reports.progress() == {}
+    reporter = Reporting()
+    reporter.reports.stats = lambda plan: None
+    reporter.reports.record(2, report(2))
+    reporter.reports.record(9, report(9))
+    assert reporter.reports.progress() == {2: PlanProgress(PLAN, 5, 3, 9, 30, 3000)}
+    reporter.clock.advance(2.9)
+    assert 2 in reporter.reports.progress()
+    reporter.reports.record(2, report(2))
+    reporter.clock.advance(2.9)
+    assert 2 in reporter.reports.progress()
+    reporter.clock.advance(0.2)
+    assert reporter.reports.progress() == {}
 
 
 def test_reports_for_another_plan_or_from_removed_members_are_dropped() -> None:
-    told = Reporting()
-    told.reports.stats = lambda plan: None
-    told.reports.take(2, report(2, PLAN - 1))
-    assert told.reports.progress() == {}
-    told.reports.take(2, report(2))
-    told.state = msgspec.structs.replace(told.state, members={1: told.state.members[1]})
-    assert told.reports.progress() == {}
+    reporter = Reporting()
+    reporter.reports.stats = lambda plan: None
+    reporter.reports.record(2, report(2, PLAN - 1))
+    assert reporter.reports.progress() == {}
+    reporter.reports.record(2, report(2))
+    reporter.state = msgspec.structs.replace(reporter.state, members={1: reporter.state.members[1]})
+    assert reporter.reports.progress() == {}
 
 
 def test_reports_are_accepted_only_from_members_under_their_own_id() -> None:
-    taken: list[tuple[int, PlanReport]] = []
-    handler: Any = plan_handler(lambda sender, message: taken.append((sender, message)))
+    received: list[tuple[int, PlanReport]] = []
+    handler: Any = plan_handler(lambda sender, message: received.append((sender, message)))
 
     class Link:
         """A link to node 2, after Hello."""
@@ -116,9 +117,9 @@ def test_reports_are_accepted_only_from_members_under_their_own_id() -> None:
             self.link = Link()
 
     assert handler.handle(Context(member=False), report(2)) is None
-    assert taken == []
+    assert received == []
     assert handler.handle(Context(member=True), report(2)) is None
-    assert taken == [(2, report(2))]
+    assert received == [(2, report(2))]
     refusal = handler.handle(Context(member=True), report(3))
     assert refusal.error_code == ErrorCode.NOT_AUTHORIZED
-    assert len(taken) == 1
+    assert len(received) == 1

@@ -28,7 +28,7 @@ def settled(count: int) -> Net:
     return net
 
 
-class Filling:
+class LoadedCluster:
     """Fake backfill whose progress the test controls."""
 
     def __init__(self, node: Node) -> None:
@@ -42,11 +42,11 @@ class Filling:
         return self.done, 10, self.done * 3, self.done * 100
 
 
-def joining(net: Net, node_id: int, **said: Any) -> tuple[Node, Filling]:
+def joining(net: Net, node_id: int, **said: Any) -> tuple[Node, LoadedCluster]:
     """Add a node whose backfill has not finished."""
     node = net.nodes.get(node_id) or Node(net, node_id, ())
     net.nodes[node_id] = node
-    filling = Filling(node)
+    filling = LoadedCluster(node)
     net.join(node_id, **said)
     return node, filling
 
@@ -56,7 +56,7 @@ def target(state: ControlState) -> tuple[int, ...] | None:
     return None if found is None else tuple(each.node_id for each in found)
 
 
-def agree(net: Net) -> None:
+def wait_for_agreement(net: Net) -> None:
     """Wait until all live nodes have applied the same state."""
     net.run(1)
     states = [node.state for node in net.nodes.values() if node.alive and node.node_id in net.leader.state.members]
@@ -79,7 +79,7 @@ def test_founder_holds_all_slots_and_a_new_node_gets_its_share_after_backfill() 
     log = net.leader.driver.raft.log.last_index
     net.run(5)
     assert net.leader.driver.raft.log.last_index == log
-    agree(net)
+    wait_for_agreement(net)
 
 
 def test_one_plan_runs_at_a_time_and_adds_all_waiting_nodes() -> None:
@@ -93,7 +93,7 @@ def test_one_plan_runs_at_a_time_and_adds_all_waiting_nodes() -> None:
     filling.done = 10
     net.until(lambda: net.ring() == (1, 2, 3))
     net.until(lambda: net.ring() == (1, 2, 3, 4, 5))
-    agree(net)
+    wait_for_agreement(net)
 
 
 def test_plan_survives_leader_changes() -> None:
@@ -139,7 +139,7 @@ def test_leader_failure_aborts_the_plan_and_the_new_node_still_gets_its_share() 
     net.run(OUT_SECONDS - 3)
     assert net.ring() == (1, 2, 3, 4), "who is down may be back before long"
     net.until(lambda: net.ring() == (2, 3, 4, 5), 10)
-    agree(net)
+    wait_for_agreement(net)
 
 
 def test_two_failures_abort_a_plan_once() -> None:
@@ -170,7 +170,7 @@ def test_dead_node_loses_its_slots_after_the_out_timeout() -> None:
 
 def test_plan_to_drop_a_dead_node_is_aborted_when_it_returns() -> None:
     net = settled(4)
-    filling = Filling(net.nodes[1])
+    filling = LoadedCluster(net.nodes[1])
     net.nodes[4].kill()
     net.until(lambda: target(net.leader.state) == (1, 2, 3), OUT_SECONDS + 10)
     net.nodes[4].start()
@@ -203,7 +203,7 @@ def test_a_restart_does_not_undo_a_drain() -> None:
 
 def test_leaving_node_hands_over_its_slots_before_leaving_the_group() -> None:
     net = settled(4)
-    filling = Filling(net.nodes[2])
+    filling = LoadedCluster(net.nodes[2])
     assert net.leader.propose(SetMemberState(3, LEAVING)).ok
     net.until(lambda: target(net.leader.state) == (1, 2, 4))
     net.run(3)
@@ -247,8 +247,8 @@ def test_node_stuck_rejoining_loses_its_slots_like_a_dead_one() -> None:
 def test_restarted_node_reports_when_it_is_in_sync_and_needs_no_plan() -> None:
     net = settled(3)
     three = net.nodes[3]
-    level: list[bool] = []
-    three.is_in_sync = lambda: bool(level)
+    in_sync: list[bool] = []
+    three.is_in_sync = lambda: bool(in_sync)
     three.kill()
     net.until(lambda: net.states()[3] is DOWN)
     three.start()
@@ -259,7 +259,7 @@ def test_restarted_node_reports_when_it_is_in_sync_and_needs_no_plan() -> None:
     net.run(3)
     assert not leader.state.members[3].may_be_primary
     assert (net.ring(), leader.state.plan) == ((1, 2, 3), None)
-    level.append(True)
+    in_sync.append(True)
     net.until(lambda: net.leader.state.members[3].may_be_primary, 2)
 
 
@@ -279,7 +279,7 @@ def test_node_announces_its_configured_weight_and_needs_one_plan() -> None:
     net.found()
     two = net.nodes[2] = Node(net, 2, ())
     two.vnodes = 32
-    filling = Filling(two)
+    filling = LoadedCluster(two)
     filling.done = 10
     net.join(2, vnodes=0)
     net.until(lambda: net.ring() == (1, 2))

@@ -89,7 +89,7 @@ def test_cluster_client_address_is_known_before_the_node_has_slots() -> None:
     two = net.nodes[2] = Node(net, 2, ())
     two.cluster_client_address = "10.0.0.2:9379"
     net.join(2, vnodes=0)
-    net.until(lambda: 2 in one.state.members and one.state.members[2].said_vnodes)
+    net.until(lambda: 2 in one.state.members and one.state.members[2].configured_vnodes)
     assert one.state.members[2].cluster_client_address == "10.0.0.2:9379"
     one.cluster_client_address = "10.0.0.1:9379"
     net.until(lambda: two.state.members[1].cluster_client_address == "10.0.0.1:9379")
@@ -106,7 +106,7 @@ def test_reachable_base_peer_is_up_and_never_a_learner() -> None:
     net.run(3)
     assert net.states()[9] is MemberState.JOINING
     net.nodes[9] = peer = Node(net, 9, ())
-    peer.alive, peer.heard = True, {}
+    peer.alive, peer.last_received = True, {}
     net.until(lambda: net.states()[9] is UP)
     assert net.learners() == ()
 
@@ -152,7 +152,7 @@ def test_stopped_node_is_down_although_its_links_are_up() -> None:
     net = three()
     net.mute.add(3)
     net.until(lambda: 3 in net.leader.reconciler.suspects)
-    assert set(net.leader.reconciler.view().heard) == {1, 2}
+    assert set(net.leader.reconciler.view().reachable) == {1, 2}
     net.until(lambda: net.states()[3] is DOWN, 3)
     net.mute.clear()
     net.until(lambda: net.states()[3] is UP)
@@ -178,17 +178,17 @@ def test_isolated_node_cannot_mark_others_down() -> None:
 
 def test_suspects_callback_fires_only_on_change() -> None:
     net = three()
-    told: list[frozenset[int]] = []
-    net.nodes[2].reconciler.suspects_changed = told.append
+    reports: list[frozenset[int]] = []
+    net.nodes[2].reconciler.suspects_changed = reports.append
     net.run(3)
-    assert told == []
+    assert reports == []
     net.nodes[3].kill()
     net.until(lambda: net.states()[3] is DOWN)
     net.run(3)
-    assert told == [frozenset({3})]
+    assert reports == [frozenset({3})]
     net.nodes[3].start()
-    net.until(lambda: told[-1] == frozenset())
-    assert told == [frozenset({3}), frozenset()]
+    net.until(lambda: reports[-1] == frozenset())
+    assert reports == [frozenset({3}), frozenset()]
 
 
 def test_one_suspecting_voter_cannot_mark_a_node_down() -> None:
@@ -205,18 +205,18 @@ def test_one_suspecting_voter_cannot_mark_a_node_down() -> None:
 def test_suspicions_are_repeated_and_then_cleared_once() -> None:
     net = three()
     net.run(5)
-    assert all(node.told == [] for node in net.nodes.values())
+    assert all(node.sent == [] for node in net.nodes.values())
     net.nodes[3].kill()
-    net.until(lambda: net.nodes[2].told)
+    net.until(lambda: net.nodes[2].sent)
     net.run(5)
-    told = net.nodes[2].told
-    assert set(told) == {(1, Suspicion((SuspectedNode(3),)))}
-    assert len(told) >= 9
+    reports = net.nodes[2].sent
+    assert set(reports) == {(1, Suspicion((SuspectedNode(3),)))}
+    assert len(reports) >= 9
     net.nodes[3].start()
-    net.until(lambda: told[-1] == (1, Suspicion(())))
-    said = len(told)
+    net.until(lambda: reports[-1] == (1, Suspicion(())))
+    count = len(reports)
     net.run(5)
-    assert len(told) == said
+    assert len(reports) == count
     assert net.leader.reconciler.suspicions() == {}
 
 
@@ -293,8 +293,8 @@ def test_follower_receiving_a_snapshot_is_not_caught_up() -> None:
 
 
 def test_pending_membership_change_logs_no_warnings() -> None:
-    said: list[Any] = []
-    observe: Any = said.append
+    count: list[Any] = []
+    observe: Any = count.append
     globalLogPublisher.addObserver(observe)
     try:
         net = cluster(5)
@@ -304,7 +304,7 @@ def test_pending_membership_change_logs_no_warnings() -> None:
         net.until(lambda: len(net.voters()) == 3)
     finally:
         globalLogPublisher.removeObserver(observe)
-    own = [each for each in said if each["log_namespace"] == "hypercache.cluster.reconciler"]
+    own = [each for each in count if each["log_namespace"] == "hypercache.cluster.reconciler"]
     assert own
     assert [each for each in own if each["log_level"] is not LogLevel.info] == []
 
@@ -389,7 +389,10 @@ class LoneGroup:
 
 
 def lone_reconciler(group: LoneGroup, clock: Clock, *, linked_members: tuple[AddMember, ...] = (), **others: Member) -> Reconciler:
-    members = {1: Member(1, "a:1", boot=1, said_vnodes=VNODES_COUNT), **{member.node_id: member for member in others.values()}}
+    members = {
+        1: Member(1, "a:1", boot=1, configured_vnodes=VNODES_COUNT),
+        **{member.node_id: member for member in others.values()},
+    }
     state = ControlState(cluster_id=CLUSTER, members=members, voters=(1,))
     return Reconciler(
         group,
@@ -415,15 +418,17 @@ def test_leader_waits_until_earlier_terms_are_applied() -> None:
     reconciler.stop()
 
 
-@pytest.mark.parametrize(("boot", "address", "told"), [(2, "b:1", False), (3, "b:1", True), (2, "c:1", True), (1, "c:1", False)])
-def test_member_details_are_proposed_only_if_new(boot: int, address: str, told: bool) -> None:
+@pytest.mark.parametrize(
+    ("boot", "address", "is_proposed"), [(2, "b:1", False), (3, "b:1", True), (2, "c:1", True), (1, "c:1", False)]
+)
+def test_member_details_are_proposed_only_if_new(boot: int, address: str, is_proposed: bool) -> None:
     clock, group = Clock(), LoneGroup()
     group.settle()
     account = AddMember(2, address, boot=boot, vnodes=0)
-    stranger = AddMember(3, "d:1", boot=1, vnodes=0)
-    reconciler = lone_reconciler(group, clock, linked_members=(stranger, account), two=Member(2, "b:1", boot=2, state=UP))
+    non_member = AddMember(3, "d:1", boot=1, vnodes=0)
+    reconciler = lone_reconciler(group, clock, linked_members=(non_member, account), two=Member(2, "b:1", boot=2, state=UP))
     reconciler.start()
-    assert (group.commands == [account]) is told
+    assert (group.commands == [account]) is is_proposed
     reconciler.stop()
 
 
@@ -466,8 +471,8 @@ def test_failed_proposal_is_retried_at_the_next_check() -> None:
 
 
 def test_suspicions_from_non_members_are_ignored() -> None:
-    heard: list[tuple[object, Suspicion]] = []
-    handler: Any = OneWayHandler(Suspicion, lambda link, message: heard.append((link, message)))
+    received: list[tuple[object, Suspicion]] = []
+    handler: Any = OneWayHandler(Suspicion, lambda link, message: received.append((link, message)))
     message = Suspicion((SuspectedNode(3),))
 
     class Context:
@@ -479,9 +484,9 @@ def test_suspicions_from_non_members_are_ignored() -> None:
             self.member = member
 
     assert handler.handle(Context(member=False), message) is None
-    assert heard == []
+    assert received == []
     assert handler.handle(Context(member=True), message) is None
-    assert heard == [("link", message)]
+    assert received == [("link", message)]
     assert (handler.message_type, handler.requires_auth) == (Suspicion.TYPE, True)
 
 

@@ -25,9 +25,9 @@ from hypercache.slots import SLOTS
 BOOT = 7
 
 
-def member(node_id: int, state: MemberState = MemberState.UP, level_boot: int = BOOT, **fields: Any) -> Member:
+def member(node_id: int, state: MemberState = MemberState.UP, synced_boot: int = BOOT, **fields: Any) -> Member:
     fields.setdefault("boot", BOOT)
-    return Member(node_id, f"10.0.0.{node_id}:7379", state=state, level_boot=level_boot, **fields)
+    return Member(node_id, f"10.0.0.{node_id}:7379", state=state, synced_boot=synced_boot, **fields)
 
 
 def ring_of(*nodes: int) -> tuple[RingMember, ...]:
@@ -86,14 +86,14 @@ def test_slots_of_a_down_member_fail_over_to_the_next_replica() -> None:
 
 def test_out_of_sync_member_is_not_primary_while_another_replica_is_up() -> None:
     ring = RingView(1, BOOT)
-    returned = then(FIVE, member(2, level_boot=BOOT - 1))
+    returned = then(FIVE, member(2, synced_boot=BOOT - 1))
     ring.applied(returned)
     assert 2 not in ring.view.primaries
     alone = then(returned, *(member(node, MemberState.DOWN) for node in (1, 3, 4, 5)))
     ring.applied(alone)
-    held = {slot for slot in range(SLOTS) if 2 in ring.view.table.lists[slot]}
-    assert differing({slot for slot in range(SLOTS) if ring.view.primaries[slot] == 2}, held) == []
-    assert len(ring.view.unserved(3)) == SLOTS - len(held)
+    own_slots = {slot for slot in range(SLOTS) if 2 in ring.view.table.lists[slot]}
+    assert differing({slot for slot in range(SLOTS) if ring.view.primaries[slot] == 2}, own_slots) == []
+    assert len(ring.view.unserved(3)) == SLOTS - len(own_slots)
 
 
 def test_base_peers_and_members_outside_of_the_ring_hold_no_slot() -> None:
@@ -109,7 +109,7 @@ def test_pending_table_becomes_active_when_the_plan_ends() -> None:
     ring = RingView(1, BOOT)
     plan = Plan(9, "a node joins", encode_plan(PlanData(ring_of(1, 2, 3, 4, 5, 6))))
     ring.applied(FIVE)
-    planned = then(FIVE, member(6, level_boot=0), plan=plan)
+    planned = then(FIVE, member(6, synced_boot=0), plan=plan)
     ring.applied(planned)
     pending = ring.view.pending
     assert pending == SlotTable.of(ring_of(1, 2, 3, 4, 5, 6), 3)
@@ -161,25 +161,25 @@ def test_suspects_are_skipped_in_the_local_view_but_not_the_committed_one() -> N
 
 def test_subscribers_are_notified_after_both_views_are_updated() -> None:
     ring = RingView(1, BOOT)
-    heard: list[tuple[str, View, View]] = []
+    changes: list[tuple[str, View, View]] = []
 
-    def told(what: str, old: View, new: View) -> None:
+    def on_change(what: str, old: View, new: View) -> None:
         assert (ring.view if what == "view" else ring.committed) is new
-        heard.append((what, old, new))
+        changes.append((what, old, new))
 
-    ring.changed.append(lambda old, new: told("view", old, new))
-    ring.committed_changed.append(lambda old, new: told("committed", old, new))
+    ring.changed.append(lambda old, new: on_change("view", old, new))
+    ring.committed_changed.append(lambda old, new: on_change("committed", old, new))
     first = ring.view
     ring.applied(FIVE)
     second = ring.view
-    assert heard == [("committed", first, second), ("view", first, second)]
+    assert changes == [("committed", first, second), ("view", first, second)]
     ring.applied(msgspec.structs.replace(FIVE, version=99))
     ring.suspect({1})
-    assert len(heard) == 2
+    assert len(changes) == 2
     ring.suspect({4})
-    assert heard[2:] == [("view", second, ring.view)]
+    assert changes[2:] == [("view", second, ring.view)]
     ring.suspect({4})
-    assert len(heard) == 3
+    assert len(changes) == 3
 
 
 def test_restarted_node_is_not_primary_before_its_boot_is_committed() -> None:
@@ -187,11 +187,11 @@ def test_restarted_node_is_not_primary_before_its_boot_is_committed() -> None:
     ring.applied(FIVE)
     assert not any(ring.view.owned)
     assert 1 in ring.view.syncing
-    ring.applied(then(FIVE, member(1, boot=BOOT + 1, level_boot=BOOT + 1)))
+    ring.applied(then(FIVE, member(1, boot=BOOT + 1, synced_boot=BOOT + 1)))
     assert any(ring.view.owned)
 
 
-@pytest.mark.parametrize("known", [{"state": MemberState.DOWN}, {"level_boot": BOOT - 1}], ids=["down", "not level"])
+@pytest.mark.parametrize("known", [{"state": MemberState.DOWN}, {"synced_boot": BOOT - 1}], ids=["down", "not level"])
 def test_restarted_node_does_not_assume_it_is_the_last_replica_from_a_stale_state(known: dict[str, Any]) -> None:
     others_missing = then(FIVE, *(member(node_id, **known) for node_id in range(2, 6)))
     ring = RingView(1, BOOT + 1)
@@ -203,7 +203,7 @@ def test_restarted_node_does_not_assume_it_is_the_last_replica_from_a_stale_stat
     assert any(ring.view.owned)
     ring.suspect(())
     assert not any(ring.view.owned)
-    ring.applied(then(others_missing, member(1, boot=BOOT + 1, level_boot=BOOT)))
+    ring.applied(then(others_missing, member(1, boot=BOOT + 1, synced_boot=BOOT)))
     assert any(ring.view.owned)
 
 

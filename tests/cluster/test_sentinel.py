@@ -192,7 +192,7 @@ def test_events_name_only_the_most_recent_aliases(cluster):
     assert {message.split()[0] for message in subscriber.messages} == {"default", *names[1:]}
 
 
-def shown_roles(client):
+def reported_roles(client):
     info = dict(line.split(":", 1) for line in client.run("INFO", "replication").splitlines()[1:])
     return client.run("ROLE")[0], info.get("role", "master"), client.run("HELLO", 3)["role"]
 
@@ -203,17 +203,17 @@ MASTER, REPLICA = ("master",) * 3, ("slave", "slave", "replica")
 def test_only_the_new_connections_of_a_host_that_asked_for_replicas_see_a_replica(cluster):
     primary, one, other = cluster.roles()
     earlier = Client(cluster, other)
-    assert shown_roles(earlier) == MASTER
+    assert reported_roles(earlier) == MASTER
     cluster.run(0.1)
     cluster.reply(one, "SENTINEL", "replicas", "mymaster")
-    assert [shown_roles(Client(cluster, number)) for number in (primary, one, other)] == [MASTER, REPLICA, REPLICA]
+    assert [reported_roles(Client(cluster, number)) for number in (primary, one, other)] == [MASTER, REPLICA, REPLICA]
     _, host, port, *_ = cluster.reply(other, "ROLE")
     assert cluster.numbers[host, str(port)] == primary
     stack_exchange = Client(cluster, other)
     stack_exchange.run("CLIENT", "SETINFO", "LIB-NAME", "SE.Redis")
-    assert {shown_roles(client) for client in (earlier, stack_exchange, Client(cluster, other, "10.1.0.2"))} == {MASTER}
+    assert {reported_roles(client) for client in (earlier, stack_exchange, Client(cluster, other, "10.1.0.2"))} == {MASTER}
     cluster.run(SENTINEL_REFERRAL_SECONDS)
-    assert shown_roles(Client(cluster, other)) == MASTER
+    assert reported_roles(Client(cluster, other)) == MASTER
 
 
 def test_a_frozen_node_does_not_delay_the_list_of_replicas(cluster):
@@ -227,7 +227,7 @@ def test_all_clients_see_the_actual_role_if_so_configured(cluster):
     for host in cluster.world.hosts.values():
         host.node.server.sentinel.shows_actual_role = True
     primary, one, other = cluster.roles()
-    assert [shown_roles(Client(cluster, number)) for number in (primary, one, other)] == [MASTER, REPLICA, REPLICA]
+    assert [reported_roles(Client(cluster, number)) for number in (primary, one, other)] == [MASTER, REPLICA, REPLICA]
     assert {cluster.numbers[host, port] for host, port, _ in cluster.reply(primary, "ROLE")[2]} == {one, other}
     assert "connected_slaves:2" in cluster.reply(primary, "INFO", "replication")
 

@@ -11,11 +11,11 @@ from hypercache.replication.ring_view import RingView
 
 
 def member(node_id: int, client_address: str = "", state: MemberState = MemberState.UP, **fields: Any) -> Member:
-    return Member(node_id, f"10.0.0.{node_id}:7379", client_address=client_address, state=state, boot=1, level_boot=1, **fields)
+    return Member(node_id, f"10.0.0.{node_id}:7379", client_address=client_address, state=state, boot=1, synced_boot=1, **fields)
 
 
-def link(node_id: int, *, dialled: bool = True, waiting_bytes: int = 0, reached_at: str | None = None) -> Any:
-    greeting = None if reached_at is None else SimpleNamespace(client_address=reached_at)
+def link(node_id: int, *, dialled: bool = True, waiting_bytes: int = 0, own_addresses: str | None = None) -> Any:
+    greeting = None if own_addresses is None else SimpleNamespace(client_address=own_addresses)
     return SimpleNamespace(
         node_id=node_id, dialled=dialled, outgoing=SimpleNamespace(waiting_bytes=waiting_bytes), greeting=greeting
     )
@@ -24,7 +24,7 @@ def link(node_id: int, *, dialled: bool = True, waiting_bytes: int = 0, reached_
 class Cluster:
     """A cluster state with its ring view and links."""
 
-    def __init__(self, *members: Member, links: tuple[Any, ...] = (), reached_at: tuple[str, str] | None = None) -> None:
+    def __init__(self, *members: Member, links: tuple[Any, ...] = (), own_addresses: tuple[str, str] | None = None) -> None:
         self.state = ControlState(
             ring_version=4,
             members={each.node_id: each for each in members},
@@ -32,9 +32,9 @@ class Cluster:
         )
         self.ring = RingView(1, 1)
         self.ring.applied(self.state)
-        self.reached_at = reached_at
-        told = None if reached_at is None else lambda: self.reached_at
-        self.topology = ClusterTopology(self.ring, lambda: self.state, lambda: links, told)
+        self.own_addresses = own_addresses
+        addresses = None if own_addresses is None else lambda: self.own_addresses
+        self.topology = ClusterTopology(self.ring, lambda: self.state, lambda: links, addresses)
 
     def reached(self) -> dict[int, tuple[str, int]]:
         """Return each node's advertised address."""
@@ -51,11 +51,11 @@ def test_nodes_are_reported_with_addresses_and_state() -> None:
         links=(link(2),),
     )
     cluster.ring.suspect({2})
-    shown = [
+    nodes = [
         (node.node_id, node.host, node.port, node.is_self, node.is_down, node.is_suspected, node.is_linked)
         for node in cluster.topology.nodes()
     ]
-    assert shown == [
+    assert nodes == [
         (1, "10.0.0.1", 6379, True, False, False, True),
         (2, "::1", 6380, False, False, True, True),
         (3, "10.0.0.3", 6379, False, True, False, False),
@@ -79,28 +79,28 @@ def test_cluster_client_port_is_preferred_if_set() -> None:
 
 
 def test_own_address_is_reported_before_it_is_committed() -> None:
-    started = Cluster(reached_at=("127.0.0.1:6379", "127.0.0.1:9379"))
+    started = Cluster(own_addresses=("127.0.0.1:6379", "127.0.0.1:9379"))
     [node] = started.topology.nodes()
     assert (node.host, node.port, node.plain_port) == ("127.0.0.1", 9379, 6379)
     # Restarted on other ports, without a majority to commit the change.
-    moved = Cluster(member(1, "10.0.0.1:6379", cluster_client_address="10.0.0.1:9379"), reached_at=("0.0.0.0:6390", ""))
+    moved = Cluster(member(1, "10.0.0.1:6379", cluster_client_address="10.0.0.1:9379"), own_addresses=("0.0.0.0:6390", ""))
     [node] = moved.topology.nodes()
     assert (node.host, node.port, node.plain_port) == ("10.0.0.1", 6390, 0)
 
 
 def test_address_from_a_greeting_overrides_the_committed_one() -> None:
     members = [member(each, f"10.0.0.{each}:6379", cluster_client_address=f"10.0.0.{each}:9379") for each in (1, 2, 3)]
-    links = link(2, reached_at="10.0.0.9:6390"), link(3, reached_at="10.0.0.3:6379")
+    links = link(2, own_addresses="10.0.0.9:6390"), link(3, own_addresses="10.0.0.3:6379")
     cluster = Cluster(*members, links=links)
     assert cluster.reached() == {1: ("10.0.0.1", 9379), 2: ("10.0.0.9", 6390), 3: ("10.0.0.3", 9379)}
 
 
 def test_address_change_invalidates_cached_replies() -> None:
-    cluster = Cluster(member(1), reached_at=("10.0.0.1:6379", ""))
-    shown = cluster.topology.reply_cache
-    assert cluster.topology.reply_cache is shown
-    cluster.reached_at = ("10.0.0.1:6379", "10.0.0.1:9379")
-    assert cluster.topology.reply_cache is not shown
+    cluster = Cluster(member(1), own_addresses=("10.0.0.1:6379", ""))
+    nodes = cluster.topology.reply_cache
+    assert cluster.topology.reply_cache is nodes
+    cluster.own_addresses = ("10.0.0.1:6379", "10.0.0.1:9379")
+    assert cluster.topology.reply_cache is not nodes
 
 
 def test_base_peers_proxies_and_storage_nodes_are_omitted() -> None:
@@ -117,8 +117,8 @@ def test_node_reports_itself_before_it_is_a_member() -> None:
 
 def test_links_are_reported_with_direction_and_queued_bytes() -> None:
     cluster = Cluster(member(1), member(2), links=(link(2, dialled=False, waiting_bytes=5),))
-    [told] = cluster.topology.links()
-    assert (told.node_id, told.dialled, told.waiting_bytes) == (2, False, 5)
+    [addresses] = cluster.topology.links()
+    assert (addresses.node_id, addresses.dialled, addresses.waiting_bytes) == (2, False, 5)
 
 
 def test_every_change_invalidates_cached_replies() -> None:

@@ -27,7 +27,7 @@ def pair(net: Network) -> tuple[Node, Node]:
     return one, two
 
 
-def level(net: Network, *nodes: Node, seconds: float = 10.0) -> None:
+def wait_in_sync(net: Network, *nodes: Node, seconds: float = 10.0) -> None:
     def same() -> bool:
         return all(node.is_in_sync() for node in nodes) and len({tuple(sorted(node.contents().items())) for node in nodes}) == 1
 
@@ -76,7 +76,7 @@ def test_replicated_writes_are_not_echoed(net: Network, pair: tuple[Node, Node])
     sent = two.metrics.meter(0x20).sent
     for number in range(100):
         one.store().put(b"%d" % number, b"v")
-    level(net, one, two)
+    wait_in_sync(net, one, two)
     assert two.metrics.meter(0x20).sent == sent
 
 
@@ -97,7 +97,7 @@ def test_joining_node_gets_existing_data(net: Network) -> None:
     for number in range(3000):
         one.store().put(b"key%d" % number, b"v%d" % number, one.now_ms() + 100_000 if number % 2 else 0)
     two = net.node(2, join=(one,))
-    level(net, one, two)
+    wait_in_sync(net, one, two)
     assert len(two.contents()) == 3000
 
 
@@ -124,7 +124,7 @@ def test_backfill_is_sent_inline_if_the_peer_refuses_streams(net: Network) -> No
     two = net.node(2, join=(one,))
     two.peers.settings = msgspec.structs.replace(two.peers.settings, streams_max=0)
     net.until(lambda: two.store().get(b"k") == LONG, 60)
-    level(net, one, two)
+    wait_in_sync(net, one, two)
 
 
 def test_backfill_continues_inline_if_the_peer_resets_its_stream(net: Network) -> None:
@@ -138,14 +138,14 @@ def test_backfill_continues_inline_if_the_peer_resets_its_stream(net: Network) -
     for stream_id in (1, 2):
         link.send(StreamReset(stream_id, 1, "no"))
     net.until(lambda: len(two.store()) == 100, 60)
-    level(net, one, two)
+    wait_in_sync(net, one, two)
 
 
 def test_missed_writes_sync_both_ways_after_a_reconnect(net: Network, pair: tuple[Node, Node]) -> None:
     one, two = pair
     for key in (b"a", b"b", b"c"):
         one.store().put(key, b"old")
-    level(net, one, two)
+    wait_in_sync(net, one, two)
     net.cut(one, two)
     net.reset(one, two)
     net.run(1)
@@ -155,7 +155,7 @@ def test_missed_writes_sync_both_ways_after_a_reconnect(net: Network, pair: tupl
     one.store().set_deadline(b"c", one.now_ms() + 50_000)
     net.run(9)
     net.heal()
-    level(net, one, two, seconds=10)
+    wait_in_sync(net, one, two, seconds=10)
     assert one.contents().keys() == {b"b", b"c"}
     assert one.store().get(b"b") == b"new"
     assert one.store().deadline(b"c") is not None
@@ -164,7 +164,7 @@ def test_missed_writes_sync_both_ways_after_a_reconnect(net: Network, pair: tupl
 def test_a_flush_that_a_peer_missed_empties_it_when_it_is_back(net: Network, pair: tuple[Node, Node]) -> None:
     one, two = pair
     one.store().put(b"old", b"v")
-    level(net, one, two)
+    wait_in_sync(net, one, two)
     net.cut(one, two)
     net.reset(one, two)
     net.run(0.5)
@@ -173,7 +173,7 @@ def test_a_flush_that_a_peer_missed_empties_it_when_it_is_back(net: Network, pai
     net.run(0.05)
     two.store().put(b"theirs", b"v")
     net.heal()
-    level(net, one, two)
+    wait_in_sync(net, one, two)
     assert one.contents().keys() == {b"new", b"theirs"}
 
 
@@ -185,7 +185,7 @@ def test_a_half_open_connection_is_cut_and_replaced(net: Network, pair: tuple[No
     assert not one.linked()
     assert not two.linked()
     net.heal()
-    level(net, one, two, seconds=10)
+    wait_in_sync(net, one, two, seconds=10)
     assert two.store().get(b"k") == b"v"
 
 
@@ -194,26 +194,26 @@ def test_restarted_node_resyncs(net: Network, pair: tuple[Node, Node]) -> None:
     for number in range(500):
         one.store().put(b"%d" % number, b"v")
     one.store().delete(b"7")
-    level(net, one, two)
+    wait_in_sync(net, one, two)
     one.kill()
     two.store().put(b"while away", b"v")
     net.run(1)
     again = net.node(1)
     assert again.identity.node_id == one.identity.node_id
     assert again.identity.boot == one.identity.boot + 1
-    level(net, again, two)
+    wait_in_sync(net, again, two)
     assert len(again.contents()) == 500
 
 
 def test_delete_on_a_restarted_node_before_it_links_is_kept(net: Network, pair: tuple[Node, Node]) -> None:
     one, two = pair
     one.store().put(b"k", b"v")
-    level(net, one, two)
+    wait_in_sync(net, one, two)
     one.kill()
     again = net.node(1)
     again.store().put(b"k", b"newer")
     again.store().delete(b"k")
-    level(net, again, two)
+    wait_in_sync(net, again, two)
     assert again.contents() == {}
 
 
@@ -247,7 +247,7 @@ def test_stalled_peer_has_a_limited_outbox_and_is_resynced(net: Network, pair: t
         assert len(feed.outbox) <= 1000
     assert feed.outbox.overflows
     link.transport.unstick()
-    level(net, one, two)
+    wait_in_sync(net, one, two)
     assert len(two.contents()) == 3000
     assert one.replication.anti_entropy.records > 1000
 
@@ -286,20 +286,20 @@ def test_replication_to_a_full_peer_backs_off_until_memory_is_free(net: Network)
     net.until(lambda: one.linked() and two.linked())
     # A store allocates its fixed overhead with its first key.
     one.store().put(b"0", b"v")
-    level(net, one, two)
+    wait_in_sync(net, one, two)
     two.keyspace.maxmemory = two.keyspace.used_bytes() + 150_000
     for number in range(50):
         one.store().put(b"%d" % number, b"x" * 10_000)
     net.run(3)
-    held = len(two.contents())
-    assert 0 < held < 50
+    count = len(two.contents())
+    assert 0 < count < 50
     sent = one.metrics.meter(0x20).sent
     net.run(10)
     assert one.metrics.meter(0x20).sent - sent < 50 * 10
     # Deletes are always accepted, because they free memory.
     for number in range(40):
         one.store().delete(b"%d" % number)
-    level(net, one, two, seconds=12)
+    wait_in_sync(net, one, two, seconds=12)
     assert len(two.contents()) == 10
 
 
@@ -329,12 +329,12 @@ def test_later_stamps_exceed_the_clock_in_hello(net: Network) -> None:
 def test_stamps_of_a_store_defined_after_linking_exceed_the_clock_in_hello(net: Network) -> None:
     one = net.node(1)
     one.keyspace.begin_loading(None)
-    aside = one.keyspace.fill("books")
+    undefined = one.keyspace.fill("books")
     one.keyspace.end_loading()
     two = net.node(2, join=(one,), ahead=30.0)
     net.until(lambda: one.linked() and two.linked())
-    assert aside is not None
-    assert aside.next_stamp() >> 80 >= two.now_ms() - 1000
+    assert undefined is not None
+    assert undefined.next_stamp() >> 80 >= two.now_ms() - 1000
 
 
 def test_value_above_the_peer_frame_limit_is_fragmented(net: Network) -> None:

@@ -204,9 +204,9 @@ def test_down_and_up_change_the_ring_version_but_not_the_ring() -> None:
     member = plane.state.members[2]
     assert (member.state, member.reason, member.changed_ms) == (MemberState.DOWN, "silent", plane.when_ms)
     assert plane.state.ring_version == version + 1
-    behind = plane.state
+    after = plane.state
     assert plane.code(SetMemberState(2, MemberState.DOWN, "still silent")) is Code.OK
-    assert plane.state is behind
+    assert plane.state is after
     assert plane.code(SetMemberState(2, MemberState.UP)) is Code.OK
     assert (plane.state.ring, plane.state.ring_version) == (ring, version + 2)
 
@@ -260,20 +260,20 @@ def test_cluster_client_address_is_kept_until_updated_or_the_member_moves() -> N
     plane = founded(2)
     apart = "10.0.0.2:9379"
 
-    def told() -> str:
+    def describe() -> str:
         return plane.state.members[2].cluster_client_address
 
     assert plane.code(node(2, boot=2, client_address="10.0.0.2:6379")) is Code.OK
     assert plane.code(UpdateMember(2, cluster_client_address=apart)) is Code.OK
     # A node that proposes another node's boot does not know this address.
     assert plane.code(node(2, boot=3, client_address="10.0.0.2:6379")) is Code.OK
-    assert told() == apart
+    assert describe() == apart
     assert plane.code(node(2, boot=4, client_address="10.0.0.2:6390")) is Code.OK
-    assert told() == ""
+    assert describe() == ""
     assert plane.code(node(2, boot=5, client_address="10.0.0.2:6390", cluster_client_address=apart)) is Code.OK
-    assert told() == apart
+    assert describe() == apart
     assert plane.code(UpdateMember(2, cluster_client_address="")) is Code.OK
-    assert told() == ""
+    assert describe() == ""
     assert plane.code(UpdateMember(2, cluster_client_address="x" * 256)) is Code.INVALID
 
 
@@ -444,8 +444,8 @@ def test_one_plan_at_a_time() -> None:
 )
 def test_every_command_round_trips(command: Command) -> None:
     assert decode_command(encode_command(command)) == command
-    when, chance, kind, rest = split_entry(proposal(command))
-    assert (when, chance, kind, decode_command(rest)) == (0, 0, EntryKind.CONTROL, command)
+    when, seed, kind, rest = split_entry(proposal(command))
+    assert (when, seed, kind, decode_command(rest)) == (0, 0, EntryKind.CONTROL, command)
 
 
 @pytest.mark.parametrize(

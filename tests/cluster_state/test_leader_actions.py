@@ -24,14 +24,14 @@ STATES = {
 }
 
 
-def cluster(states: str, voters: str, learners: str = "", **seen: Any) -> tuple[ControlState, GroupView]:
+def cluster(states: str, voters: str, learners: str = "", **view_fields: Any) -> tuple[ControlState, GroupView]:
     """Return a cluster of nodes 1, 2 … led by 1. All are caught up, reachable unless down, and have no slots.
 
     Args:
         states: one letter per member, ``-`` for none; ``B`` is a joining base peer.
         voters: the digits of the voters.
         learners: the digits of the learners.
-        seen: other fields of the `GroupView` or the `ControlState`.
+        view_fields: other fields of the `GroupView` or the `ControlState`.
     """
     members = {}
     for node_id, letter in enumerate(states, 1):
@@ -39,25 +39,27 @@ def cluster(states: str, voters: str, learners: str = "", **seen: Any) -> tuple[
             held = STATES.get(letter.lower(), MemberState.JOINING)
             members[node_id] = Member(node_id, f"10.0.0.{node_id}:1", state=held, extended=letter != "B", boot=1, vnodes=0)
     voting, learning = tuple(map(int, voters)), tuple(map(int, learners))
-    of_state = {name: seen.pop(name) for name in ("plan", "removed", "ring") if name in seen}
+    of_state = {name: view_fields.pop(name) for name in ("plan", "removed", "ring") if name in view_fields}
     given: dict[str, Any] = {
         "commit": COMMIT,
         "match": {each: COMMIT for each in (*voting, *learning) if each != 1},
-        "heard": {each for each, member in members.items() if member.state is not MemberState.DOWN},
-        **seen,
+        "reachable": {each for each, member in members.items() if member.state is not MemberState.DOWN},
+        **view_fields,
     }
     state = ControlState(cluster_id=7, members=members, voters=voting, learners=learning, **of_state)
     return state, GroupView(1, voting, learning, **given)
 
 
-def duty(states: str, voters: str, learners: str = "", policy: Policy | None = None, **seen: Any) -> LeaderAction | None:
-    state, view = cluster(states, voters, learners, **seen)
+def action_for(
+    states: str, voters: str, learners: str = "", policy: Policy | None = None, **view_fields: Any
+) -> LeaderAction | None:
+    state, view = cluster(states, voters, learners, **view_fields)
     return next_action(state, view, policy or Policy())
 
 
-def group(states: str, voters: str, learners: str = "", policy: Policy | None = None, **seen: Any) -> str | None:
+def group(states: str, voters: str, learners: str = "", policy: Policy | None = None, **view_fields: Any) -> str | None:
     """Return the next Raft configuration as "voters/learners", or None if no change is needed."""
-    wanted = duty(states, voters, learners, policy, **seen)
+    wanted = action_for(states, voters, learners, policy, **view_fields)
     if wanted is None:
         return None
     assert isinstance(wanted, ChangeGroup), wanted
@@ -81,8 +83,8 @@ def group(states: str, voters: str, learners: str = "", policy: Policy | None = 
     ],
 )
 def test_only_cluster_members_become_learners(states: str, voters: str, learners: str, wanted: str | None) -> None:
-    heard = {1} if states == "uB" else {1, 2, 3}
-    assert group(states, voters, learners, heard=heard) == wanted
+    reachable = {1} if states == "uB" else {1, 2, 3}
+    assert group(states, voters, learners, reachable=reachable) == wanted
 
 
 @pytest.mark.parametrize("kind", [NodeKind.PROXY, NodeKind.STORAGE])
@@ -93,11 +95,11 @@ def test_proxies_and_storage_nodes_do_not_become_learners(kind: int) -> None:
 
 
 def test_unreachable_member_does_not_become_a_learner() -> None:
-    assert group("uj", "1", heard={1}) is None
+    assert group("uj", "1", reachable={1}) is None
 
 
 def test_down_member_becomes_a_learner_once_reachable() -> None:
-    assert group("ud", "1", heard={1, 2}) == "1/2"
+    assert group("ud", "1", reachable={1, 2}) == "1/2"
 
 
 # Promotion
@@ -150,7 +152,7 @@ def test_learner_with_an_empty_log_is_never_caught_up() -> None:
 
 
 def test_unreachable_learner_is_not_promoted() -> None:
-    assert group("uu", "1", "2", heard={1}) is None
+    assert group("uu", "1", "2", reachable={1}) is None
     assert group("ud", "1", "2", match={2: 1}) is None
 
 
@@ -160,7 +162,7 @@ def test_no_node_is_added_and_promoted_in_one_step() -> None:
 
 def test_nothing_is_changed_while_a_change_is_under_way() -> None:
     assert group("uuj", "1", "2", changing=True) is None
-    assert duty("uul", "12", "", changing=True) is None
+    assert action_for("uul", "12", "", changing=True) is None
 
 
 # Voters that are down
@@ -210,33 +212,33 @@ def test_leaving_removed_or_rejoining_member_loses_its_vote(gone: str) -> None:
 
 
 def test_removed_dead_voter_leaves_even_without_a_replacement() -> None:
-    assert group("uu-", "123", heard={1, 2}) == "12/"
+    assert group("uu-", "123", reachable={1, 2}) == "12/"
 
 
 def test_a_change_for_which_the_new_voters_have_no_majority_waits() -> None:
     # Node 3 is leaving. With 2 unreachable, the remaining two have no majority.
     assert group("udl", "123", down_seconds={2: 5.0}) is None
-    assert group("uul", "123", heard={1, 3}) is None
+    assert group("uul", "123", reachable={1, 3}) is None
     # Once 2 is out, the leader continues alone.
     assert group("udl", "123", down_seconds={2: 60.0}) == "1/2"
 
 
 def test_a_leader_that_was_removed_hands_over() -> None:
-    assert group("-uu", "123", removed=(1,), heard={2, 3}) == "23/"
-    assert group("-u", "1", "2", removed=(1,), heard={2}) == "2/"
+    assert group("-uu", "123", removed=(1,), reachable={2, 3}) == "23/"
+    assert group("-u", "1", "2", removed=(1,), reachable={2}) == "2/"
     # Its proposals are ignored.
-    assert group("-uj", "123", removed=(1,), heard={2, 3}) == "23/"
+    assert group("-uj", "123", removed=(1,), reachable={2, 3}) == "23/"
 
 
 def test_a_founder_does_nothing_before_it_is_a_member() -> None:
-    assert duty("-", "1") is None
-    assert duty("-u", "1", heard={2}) is None
+    assert action_for("-", "1") is None
+    assert action_for("-u", "1", reachable={2}) is None
 
 
 def test_leaving_member_is_removed_once_outside_the_group() -> None:
     assert group("uul", "123") == "12/"
-    assert duty("uul", "12") == RemoveMember(3)
-    assert duty("uul", "12", plan=Plan(1, "", encode_plan(PlanData((RingMember(1, 128),))))) == EndPlan(1, done=False)
+    assert action_for("uul", "12") == RemoveMember(3)
+    assert action_for("uul", "12", plan=Plan(1, "", encode_plan(PlanData((RingMember(1, 128),))))) == EndPlan(1, done=False)
     state, view = cluster("uul", "12")
     # The removal from the group is in the leader's log, but not applied here.
     assert next_action(msgspec.structs.replace(state, voters=(1, 2, 3)), view, Policy()) is None
@@ -259,8 +261,8 @@ def test_leaving_member_is_removed_once_outside_the_group() -> None:
     ],
 )
 def test_majority_of_up_voters_marks_a_member_down(states: str, suspects: dict[int, set[int]], judged: str | None) -> None:
-    heard = {each for each, letter in enumerate(states, 1) if letter != "d"}
-    found = duty(states, "123", suspects=suspects, heard=heard, changing=True)
+    reachable = {each for each, letter in enumerate(states, 1) if letter != "d"}
+    found = action_for(states, "123", suspects=suspects, reachable=reachable, changing=True)
     if judged is None:
         assert found is None
     else:
@@ -270,43 +272,43 @@ def test_majority_of_up_voters_marks_a_member_down(states: str, suspects: dict[i
 
 
 def test_unreachable_leaving_member_is_marked_gone_once() -> None:
-    found = duty("uul", "123", suspects={3: {1, 2}}, heard={1, 2}, changing=True)
+    found = action_for("uul", "123", suspects={3: {1, 2}}, reachable={1, 2}, changing=True)
     assert isinstance(found, SetMemberState)
     assert (found.node_id, found.state, found.was, found.gone) == (3, MemberState.LEAVING, MemberState.LEAVING, True)
-    assert duty("uul", "123", suspects={3: {1}}, heard={1, 2}, changing=True) is None
+    assert action_for("uul", "123", suspects={3: {1}}, reachable={1, 2}, changing=True) is None
 
 
 def test_majority_is_counted_among_the_other_voters() -> None:
-    assert duty("uuuuu", "12345", suspects={5: {1, 2}}) is None
-    found = duty("uuuuu", "12345", suspects={5: {1, 2, 3}})
+    assert action_for("uuuuu", "12345", suspects={5: {1, 2}}) is None
+    found = action_for("uuuuu", "12345", suspects={5: {1, 2, 3}})
     assert isinstance(found, SetMemberState)
     assert found.node_id == 5
 
 
 def test_suspicions_of_learners_do_not_count() -> None:
-    assert duty("uuuuu", "123", "45", suspects={3: {1, 4, 5}}, policy=Policy(voters=3)) is None
+    assert action_for("uuuuu", "123", "45", suspects={3: {1, 4, 5}}, policy=Policy(voters=3)) is None
 
 
 def test_leader_is_never_marked_down() -> None:
-    assert duty("uuu", "123", suspects={1: {2, 3}}) is None
+    assert action_for("uuu", "123", suspects={1: {2, 3}}) is None
 
 
 @pytest.mark.parametrize(
-    ("states", "seen", "up"),
+    ("states", "view_fields", "up"),
     [
         ("uuj", {}, True),
-        ("uud", {"heard": {1, 2, 3}}, True),
-        ("uud", {"heard": {1, 2}}, False),
-        ("uuj", {"heard": {1, 2}}, False),
-        ("uud", {"heard": {1, 2, 3}, "suspects": {3: {1, 2}}}, False),
-        ("uud", {"heard": {1, 2, 3}, "suspects": {3: {2}}}, True),
-        ("uud", {"heard": {1, 2, 3}, "match": {2: COMMIT, 3: 7}}, False),
+        ("uud", {"reachable": {1, 2, 3}}, True),
+        ("uud", {"reachable": {1, 2}}, False),
+        ("uuj", {"reachable": {1, 2}}, False),
+        ("uud", {"reachable": {1, 2, 3}, "suspects": {3: {1, 2}}}, False),
+        ("uud", {"reachable": {1, 2, 3}, "suspects": {3: {2}}}, True),
+        ("uud", {"reachable": {1, 2, 3}, "match": {2: COMMIT, 3: 7}}, False),
         ("uuB", {}, True),
-        ("uuB", {"heard": {1, 2}}, False),
+        ("uuB", {"reachable": {1, 2}}, False),
     ],
 )
-def test_reachable_caught_up_member_is_marked_up(states: str, seen: dict[str, Any], up: bool) -> None:
-    found = duty(states, "12" if states[2] == "B" else "123", changing=True, **seen)
+def test_reachable_caught_up_member_is_marked_up(states: str, view_fields: dict[str, Any], up: bool) -> None:
+    found = action_for(states, "12" if states[2] == "B" else "123", changing=True, **view_fields)
     if up:
         assert found == SetMemberState(3, MemberState.UP, "heard", STATES.get(states[2], MemberState.JOINING))
     else:
@@ -314,8 +316,8 @@ def test_reachable_caught_up_member_is_marked_up(states: str, seen: dict[str, An
 
 
 def test_a_leader_is_up() -> None:
-    assert duty("j", "1") == SetMemberState(1, MemberState.UP, "heard", MemberState.JOINING)
-    assert duty("du", "12") == SetMemberState(1, MemberState.UP, "heard", MemberState.DOWN)
+    assert action_for("j", "1") == SetMemberState(1, MemberState.UP, "heard", MemberState.JOINING)
+    assert action_for("du", "12") == SetMemberState(1, MemberState.UP, "heard", MemberState.DOWN)
 
 
 # Property test
@@ -323,7 +325,8 @@ def test_a_leader_is_up() -> None:
 
 def alive(state: ControlState, view: GroupView, nodes: tuple[int, ...]) -> int:
     return sum(
-        each == view.node_id or (each in view.heard and each in state.members and state.members[each].state is not MemberState.DOWN)
+        each == view.node_id
+        or (each in view.reachable and each in state.members and state.members[each].state is not MemberState.DOWN)
         for each in nodes
     )
 
@@ -340,15 +343,15 @@ def clusters(draw: st.DrawFn) -> tuple[ControlState, GroupView]:
         "".join(map(str, sorted(voters))),
         "".join(map(str, sorted(learners))),
         removed=tuple(each for each, letter in enumerate(states, 1) if letter == "-"),
-        heard=draw(st.sets(st.sampled_from(range(1, len(states) + 1)))),
+        reachable=draw(st.sets(st.sampled_from(range(1, len(states) + 1)))),
         match={each: draw(st.sampled_from([0, 5, COMMIT - 3, COMMIT])) for each in voters | learners if each != 1},
         down_seconds={each: draw(st.sampled_from([0.0, 59.0, 61.0])) for each, letter in enumerate(states, 1) if letter == "d"},
     )
 
 
 @given(clusters(), st.integers(1, 9))
-def test_group_changes_are_always_valid_and_converge(seen: tuple[ControlState, GroupView], limit: int) -> None:
-    state, view = seen
+def test_group_changes_are_always_valid_and_converge(view_fields: tuple[ControlState, GroupView], limit: int) -> None:
+    state, view = view_fields
     policy = Policy(voters=limit)
     for _ in range(40):
         found = next_action(state, view, policy)

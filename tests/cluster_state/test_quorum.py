@@ -32,15 +32,15 @@ def sure(states: str, ring: str, plan: str, ready: dict[int, int]) -> tuple[Cont
 
 
 def end_of(*arguments: object) -> EndPlan | None:
-    duty = next_ring_action(*sure(*arguments))  # type: ignore[arg-type]
-    assert duty is None or isinstance(duty, EndPlan)
-    return duty
+    action_for = next_ring_action(*sure(*arguments))  # type: ignore[arg-type]
+    assert action_for is None or isinstance(action_for, EndPlan)
+    return action_for
 
 
 def test_plan_completes_in_the_version_in_which_all_were_ready() -> None:
-    duty = end_of("uuu", "12", "123", dict.fromkeys((1, 2, 3), VERSION))
-    assert duty is not None
-    assert (duty.done, duty.view) == (True, VERSION)
+    action_for = end_of("uuu", "12", "123", dict.fromkeys((1, 2, 3), VERSION))
+    assert action_for is not None
+    assert (action_for.done, action_for.view) == (True, VERSION)
 
 
 @pytest.mark.parametrize("late", [1, 2, 3])
@@ -59,10 +59,10 @@ def test_end_of_a_plan_is_stale_in_another_version() -> None:
     state, view = sure("uuu", "12", "123", dict.fromkeys((1, 2, 3), VERSION))
     plane = founded()
     plane.state = state
-    duty = next_ring_action(state, view)
-    assert isinstance(duty, EndPlan)
-    assert plane.code(msgspec.structs.replace(duty, view=VERSION - 1)) is Code.STALE
-    assert plane.code(duty) is Code.OK
+    action_for = next_ring_action(state, view)
+    assert isinstance(action_for, EndPlan)
+    assert plane.code(msgspec.structs.replace(action_for, view=VERSION - 1)) is Code.STALE
+    assert plane.code(action_for) is Code.OK
 
 
 def test_member_restart_bumps_the_ring_version_if_quorum_stores_exist() -> None:

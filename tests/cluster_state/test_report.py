@@ -50,8 +50,8 @@ def test_leader_report_has_all_fields() -> None:
     }
     assert (report["leader"], report["ring_version"], report["version"]) == (1, 6, 7)
     assert (report["voters"], report["outgoing"], report["learners"]) == ([1, 2], [], [3])
-    told = [(each["id"], each["state"], each["role"], each["match"], each["phi"]) for each in report["members"]]
-    assert told == [
+    rows = [(each["id"], each["state"], each["role"], each["match"], each["phi"]) for each in report["members"]]
+    assert rows == [
         (1, "joining", "leader", 90, 0.0),
         (2, "joining", "voter", 88, 0.12),
         (3, "down", "learner", 5, 1000.0),

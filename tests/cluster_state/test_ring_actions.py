@@ -29,7 +29,7 @@ STATES = {
 
 
 def cluster(
-    states: str, ring: str, plan: str = "", done: str = "", *, drained: str = "", syncing: str = "", **seen: Any
+    states: str, ring: str, plan: str = "", done: str = "", *, drained: str = "", syncing: str = "", **view_fields: Any
 ) -> tuple[ControlState, RingView]:
     """Return a cluster of nodes 1, 2 … All are reachable unless down, and ring members are in sync unless in ``syncing``.
 
@@ -40,28 +40,28 @@ def cluster(
         done: nodes that have reported a complete backfill.
         drained: nodes with weight 0.
         syncing: ring members that are not in sync.
-        seen: other fields of the `RingView`, or ``weights``.
+        view_fields: other fields of the `RingView`, or ``weights``.
     """
-    weights = seen.pop("weights", {})
+    weights = view_fields.pop("weights", {})
     members = {}
     for node_id, letter in enumerate(states, 1):
         if letter == "-":
             continue
-        level = str(node_id) in ring and str(node_id) not in syncing
+        in_sync = str(node_id) in ring and str(node_id) not in syncing
         members[node_id] = Member(
             node_id,
             f"10.0.0.{node_id}:1",
             state=STATES[letter],
             boot=5,
             vnodes=0 if str(node_id) in drained else weights.get(node_id, WEIGHT),
-            level_boot=5 if level else 4,
+            synced_boot=5 if in_sync else 4,
         )
     given: dict[str, Any] = {
-        "heard": {each for each, member in members.items() if member.is_alive},
-        "away_seconds": {each: 0.0 for each, member in members.items() if not member.is_alive},
+        "reachable": {each for each, member in members.items() if member.is_alive},
+        "down_seconds": {each: 0.0 for each, member in members.items() if not member.is_alive},
         "out_after_seconds": OUT,
         "progress": {int(each): PlanProgress(PLAN, 5, 7, 7) for each in done},
-        **seen,
+        **view_fields,
     }
     pending = Plan(PLAN, "", encode_plan(PlanData(ring_of(plan)))) if plan else None
     return ControlState(cluster_id=7, members=members, ring=ring_of(ring), plan=pending), RingView(**given)
@@ -71,17 +71,17 @@ def ring_of(digits: str, weights: dict[int, int] | None = None) -> tuple[RingMem
     return tuple(RingMember(int(each), (weights or {}).get(int(each), WEIGHT)) for each in digits)
 
 
-def wanted(*args: Any, **seen: Any) -> str | None:
+def wanted(*args: Any, **view_fields: Any) -> str | None:
     """Return the next action: the digits of a new plan's target, "abort", "active", or None."""
-    state, view = cluster(*args, **seen)
-    duty = next_ring_action(state, view)
-    if duty is None:
+    state, view = cluster(*args, **view_fields)
+    action_for = next_ring_action(state, view)
+    if action_for is None:
         return None
-    if isinstance(duty, BeginPlan):
-        target = decode_plan(duty.data).target
+    if isinstance(action_for, BeginPlan):
+        target = decode_plan(action_for.data).target
         return "".join(str(each.node_id) for each in target)
-    assert duty.index == PLAN
-    return "active" if duty.done else "abort"
+    assert action_for.index == PLAN
+    return "active" if action_for.done else "abort"
 
 
 # Beginning
@@ -113,21 +113,21 @@ def test_plan_adds_all_waiting_nodes_and_drops_all_leaving_ones(states: str, rin
 
 def test_a_restart_moves_no_data_and_a_node_that_is_away_for_long_loses_its_slots() -> None:
     for away in ("uud", "uur"):
-        assert wanted(away, "123", away_seconds={3: OUT - 0.1}) is None
-        assert wanted(away, "123", away_seconds={3: OUT}) == "12"
+        assert wanted(away, "123", down_seconds={3: OUT - 0.1}) is None
+        assert wanted(away, "123", down_seconds={3: OUT}) == "12"
 
 
 def test_no_plan_begins_while_a_target_member_is_offline() -> None:
     # It will soon be back or out.
-    assert wanted("uuudl", "1245", away_seconds={4: OUT - 1}) is None
-    assert wanted("uuudl", "1245", away_seconds={4: OUT}) == "123"
+    assert wanted("uuudl", "1245", down_seconds={4: OUT - 1}) is None
+    assert wanted("uuudl", "1245", down_seconds={4: OUT}) == "123"
     assert wanted("uuuul", "1245") == "1234"
-    assert wanted("uuuul", "1245", heard={1, 2, 3, 5}) is None
+    assert wanted("uuuul", "1245", reachable={1, 2, 3, 5}) is None
 
 
 def test_unreachable_new_node_waits() -> None:
-    assert wanted("uu", "1", heard={1}) is None
-    assert wanted("uuu", "1", heard={1, 3}) == "13"
+    assert wanted("uu", "1", reachable={1}) is None
+    assert wanted("uuu", "1", reachable={1, 3}) == "13"
 
 
 def test_drained_node_leaves_the_ring_and_returns_with_a_weight() -> None:
@@ -137,16 +137,16 @@ def test_drained_node_leaves_the_ring_and_returns_with_a_weight() -> None:
 
 
 def test_a_dead_node_that_is_drained_or_leaves_is_not_waited_for() -> None:
-    assert wanted("uud", "123", drained="3", away_seconds={3: 1.0}) == "12"
-    assert wanted("uul", "123", heard={1, 2}) == "12"
+    assert wanted("uud", "123", drained="3", down_seconds={3: 1.0}) == "12"
+    assert wanted("uul", "123", reachable={1, 2}) == "12"
 
 
 def test_weight_change_begins_a_plan() -> None:
     state, view = cluster("uu", "12", weights={2: 64})
-    duty = next_ring_action(state, view)
-    assert isinstance(duty, BeginPlan)
-    assert decode_plan(duty.data).target == ring_of("12", {2: 64})
-    assert duty.reason == "node 2 has weight 64 instead of 128"
+    action_for = next_ring_action(state, view)
+    assert isinstance(action_for, BeginPlan)
+    assert decode_plan(action_for.data).target == ring_of("12", {2: 64})
+    assert action_for.reason == "node 2 has weight 64 instead of 128"
 
 
 def test_no_plan_begins_for_an_empty_ring() -> None:
@@ -161,26 +161,26 @@ def test_proxies_storage_nodes_and_base_peers_hold_no_slots(change: dict[str, An
     assert next_ring_action(msgspec.structs.replace(state, members={1: state.members[1], 2: other}), view) is None
     # A node that was a cache node before its last restart gives up its slots.
     state, view = cluster("uu", "12")
-    duty = next_ring_action(msgspec.structs.replace(state, members={1: state.members[1], 2: other}), view)
-    assert isinstance(duty, BeginPlan)
-    assert decode_plan(duty.data).target == ring_of("1")
+    action_for = next_ring_action(msgspec.structs.replace(state, members={1: state.members[1], 2: other}), view)
+    assert isinstance(action_for, BeginPlan)
+    assert decode_plan(action_for.data).target == ring_of("1")
 
 
 def test_plan_states_its_reason() -> None:
-    state, view = cluster("u-ludu", "12345", drained="4", away_seconds={5: 99.0})
-    duty = next_ring_action(state, view)
-    assert isinstance(duty, BeginPlan)
-    assert duty.reason == "node 6 joins, node 2 was removed, node 3 leaves, node 4 is drained, node 5 is out"
+    state, view = cluster("u-ludu", "12345", drained="4", down_seconds={5: 99.0})
+    action_for = next_ring_action(state, view)
+    assert isinstance(action_for, BeginPlan)
+    assert action_for.reason == "node 6 joins, node 2 was removed, node 3 leaves, node 4 is drained, node 5 is out"
 
 
 def test_a_long_reason_is_cut_between_characters() -> None:
     state, view = cluster("uu", "1")
     named = msgspec.structs.replace(state.members[2], name="ö" * 127)
     crowd = {each: msgspec.structs.replace(named, node_id=each) for each in range(2, 9)}
-    view = msgspec.structs.replace(view, heard=range(1, 9))
-    duty = next_ring_action(msgspec.structs.replace(state, members={1: state.members[1], **crowd}), view)
-    assert isinstance(duty, BeginPlan)
-    assert 250 < len(duty.reason.encode()) <= 255
+    view = msgspec.structs.replace(view, reachable=range(1, 9))
+    action_for = next_ring_action(msgspec.structs.replace(state, members={1: state.members[1], **crowd}), view)
+    assert isinstance(action_for, BeginPlan)
+    assert 250 < len(action_for.reason.encode()) <= 255
 
 
 # Aborting
@@ -218,12 +218,12 @@ def test_a_death_in_the_target_aborts_a_plan(states: str, ring: str, plan: str, 
 def test_plan_is_aborted_if_a_dropped_node_is_needed_again() -> None:
     assert wanted("uuu", "123", "12") == "abort"
     assert wanted("uuu", "123", "12", drained="3") is None
-    assert wanted("uud", "123", "12", away_seconds={3: 99.0}) is None
+    assert wanted("uud", "123", "12", down_seconds={3: 99.0}) is None
 
 
 def test_new_leader_keeps_the_plan_that_drops_a_dead_node() -> None:
-    assert wanted("uud", "123", "12", away_seconds={3: 0.0}) is None
-    assert wanted("uud", "123", "12", "12", away_seconds={}) == "active"
+    assert wanted("uud", "123", "12", down_seconds={3: 0.0}) is None
+    assert wanted("uud", "123", "12", "12", down_seconds={}) == "active"
 
 
 def test_draining_a_new_node_aborts_its_plan() -> None:
@@ -231,14 +231,14 @@ def test_draining_a_new_node_aborts_its_plan() -> None:
 
 
 def test_plan_after_an_abort_begins_from_the_active_ring() -> None:
-    state, view = cluster("uudu", "12", "1234", away_seconds={3: 0.0})
-    duty = next_ring_action(state, view)
-    assert duty == EndPlan(PLAN, done=False)
-    state = apply(state, duty, 41, 0).state
+    state, view = cluster("uudu", "12", "1234", down_seconds={3: 0.0})
+    action_for = next_ring_action(state, view)
+    assert action_for == EndPlan(PLAN, done=False)
+    state = apply(state, action_for, 41, 0).state
     assert state.ring == ring_of("12")
-    duty = next_ring_action(state, view)
-    assert isinstance(duty, BeginPlan)
-    assert decode_plan(duty.data).target == ring_of("124")
+    action_for = next_ring_action(state, view)
+    assert isinstance(action_for, BeginPlan)
+    assert decode_plan(action_for.data).target == ring_of("124")
 
 
 # Completing
@@ -292,9 +292,9 @@ def test_the_joining_node_that_dies_and_returns_is_taken_in_by_the_next_plan() -
 # Interaction with membership actions
 
 
-def group_view(state: ControlState, **seen: Any) -> GroupView:
-    heard = {each for each, member in state.members.items() if member.is_alive}
-    given: dict[str, Any] = {"commit": 9, "match": dict.fromkeys(heard, 9), "heard": heard, **seen}
+def group_view(state: ControlState, **view_fields: Any) -> GroupView:
+    reachable = {each for each, member in state.members.items() if member.is_alive}
+    given: dict[str, Any] = {"commit": 9, "match": dict.fromkeys(reachable, 9), "reachable": reachable, **view_fields}
     return GroupView(1, state.voters, state.learners, **given)
 
 
@@ -303,7 +303,7 @@ def test_leaving_member_stays_in_the_group_until_its_slots_are_handed_over() -> 
     state = msgspec.structs.replace(state, voters=(1, 2, 3))
     assert next_action(state, group_view(state), Policy()) is None
     # A dead member cannot hand over its slots.
-    found = next_action(state, group_view(state, heard={1, 2}), Policy())
+    found = next_action(state, group_view(state, reachable={1, 2}), Policy())
     assert getattr(found, "voters", None) == (1, 2)
     # Once out of the ring, it leaves the group and then the cluster.
     state = msgspec.structs.replace(state, plan=None, ring=ring_of("12"))
@@ -316,14 +316,14 @@ def test_leaving_member_stays_in_the_group_until_its_slots_are_handed_over() -> 
 def test_leaving_member_is_not_removed_while_in_the_ring_or_during_a_plan() -> None:
     state, _ = cluster("ul", "12")
     state = msgspec.structs.replace(state, voters=(1,))
-    assert isinstance(next_action(state, group_view(state, heard={1}), Policy()), BeginPlan)
+    assert isinstance(next_action(state, group_view(state, reachable={1}), Policy()), BeginPlan)
     # It also stays while an offline member blocks the plan.
     state, _ = cluster("udl", "123")
     state = msgspec.structs.replace(state, voters=(1,))
-    assert next_action(state, group_view(state, heard={1}), Policy()) is None
+    assert next_action(state, group_view(state, reachable={1}), Policy()) is None
     state, _ = cluster("ull", "12", "1")
     state = msgspec.structs.replace(state, voters=(1,))
-    assert next_action(state, group_view(state, heard={1}), Policy()) is None
+    assert next_action(state, group_view(state, reachable={1}), Policy()) is None
 
 
 # Property test
@@ -335,7 +335,7 @@ def stories(draw: st.DrawFn) -> list[tuple[str, int]]:
     return draw(st.lists(st.tuples(kinds, st.integers(1, 5)), max_size=25))
 
 
-class Story:
+class Scenario:
     """A cluster under random events. Node 1 leads, and live nodes report their progress."""
 
     def __init__(self) -> None:
@@ -391,14 +391,14 @@ class Story:
         state = self.state
         plan = 0 if state.plan is None else state.plan.index
         view = RingView(
-            heard={each for each, member in state.members.items() if member.is_alive},
-            away_seconds={each: self.away.get(each, 1.0) for each, member in state.members.items() if not member.is_alive},
+            reachable={each for each, member in state.members.items() if member.is_alive},
+            down_seconds={each: self.away.get(each, 1.0) for each, member in state.members.items() if not member.is_alive},
             out_after_seconds=OUT,
             progress={each: PlanProgress(plan, member.boot) for each, member in state.members.items() if member.is_alive},
         )
-        duty = next_ring_action(state, view)
-        if duty is not None:
-            self.apply(duty)
+        action_for = next_ring_action(state, view)
+        if action_for is not None:
+            self.apply(action_for)
             assert self.state is not state, "what is decided is never refused"
         return self.state is not before
 
@@ -411,14 +411,14 @@ class Story:
 
 @given(stories())
 def test_ring_changes_only_through_plans_and_converges(story: list[tuple[str, int]]) -> None:
-    told = Story()
+    scenario = Scenario()
     for what, node_id in story:
-        told.happen(what, node_id)
-        told.step()
+        scenario.happen(what, node_id)
+        scenario.step()
     # Let the out timeout of dead nodes expire.
-    told.away = dict.fromkeys(told.away, 99.0)
-    told.settle()
-    state = told.state
+    scenario.away = dict.fromkeys(scenario.away, 99.0)
+    scenario.settle()
+    state = scenario.state
     there = (member for member in state.members.values() if member.state is MemberState.UP and member.vnodes)
     assert state.plan is None
     assert state.ring == tuple(sorted(RingMember(member.node_id, member.vnodes) for member in there))

@@ -83,9 +83,9 @@ def test_in_sync_mark_applies_to_one_boot() -> None:
     assert not plane.state.members[2].is_in_sync
     assert plane.code(MemberLevel(2, 1)) is Code.OK
     assert plane.state.members[2].is_in_sync
-    behind = plane.state
+    after = plane.state
     assert plane.code(MemberLevel(2, 1)) is Code.OK
-    assert plane.state is behind
+    assert plane.state is after
     plane.apply(node(2, boot=2))
     assert not plane.state.members[2].is_in_sync
     assert plane.code(MemberLevel(2, 1)) is Code.STALE
@@ -119,12 +119,12 @@ def test_member_that_lost_its_log_is_out_of_sync_even_with_the_same_boot() -> No
 def test_only_in_sync_members_that_are_up_or_leaving_may_be_primary(
     state: MemberState, level: bool, lives: bool, primary: bool
 ) -> None:
-    member = Member(2, "a:1", state=state, boot=4, level_boot=4 if level else 3)
+    member = Member(2, "a:1", state=state, boot=4, synced_boot=4 if level else 3)
     assert (member.is_alive, member.may_be_primary) == (lives, primary)
 
 
 def test_node_without_a_boot_is_never_in_sync() -> None:
-    assert not Member(2, "a:1", boot=0, level_boot=0).is_in_sync
+    assert not Member(2, "a:1", boot=0, synced_boot=0).is_in_sync
 
 
 # Weights
@@ -178,7 +178,7 @@ def test_operator_weight_survives_a_restart_but_not_a_changed_setting() -> None:
     assert plane.code(SetWeight(2, VNODES_COUNT, said=True)) is Code.OK
     assert plane.state.members[2].vnodes == 0
     assert plane.code(SetWeight(2, 32, said=True)) is Code.OK
-    assert (plane.state.members[2].vnodes, plane.state.members[2].said_vnodes) == (32, 32)
+    assert (plane.state.members[2].vnodes, plane.state.members[2].configured_vnodes) == (32, 32)
     plane.apply(node(2, boot=3, vnodes=16))
     assert plane.state.members[2].vnodes == 16
 
@@ -195,7 +195,7 @@ def test_rejoining_member_keeps_its_weight() -> None:
     plane = founded(2)
     plane.apply(SetWeight(2, 7))
     plane.apply(node(2, boot=1, fresh=True, vnodes=0))
-    assert (plane.state.members[2].vnodes, plane.state.members[2].said_vnodes) == (7, VNODES_COUNT)
+    assert (plane.state.members[2].vnodes, plane.state.members[2].configured_vnodes) == (7, VNODES_COUNT)
 
 
 @pytest.mark.parametrize("vnodes", [-1, VNODES_MAX_COUNT + 1])

@@ -121,7 +121,7 @@ def test_encoding_is_independent_of_command_order() -> None:
         SetUser("x", b""),
         SetUser("y", b""),
     ]
-    made = set()
+    encodings = set()
     for order in permutations(commands):
         plane = Plane()
         for command in order:
@@ -129,8 +129,8 @@ def test_encoding_is_independent_of_command_order() -> None:
         state = plane.state
         members = {each: msgspec.structs.replace(known, since_index=0, changed_ms=0) for each, known in state.members.items()}
         stores = {each: msgspec.structs.replace(known, created_index=0) for each, known in state.stores.items()}
-        made.add(encode_state(msgspec.structs.replace(state, members=members, stores=stores)))
-    assert len(made) == 1
+        encodings.add(encode_state(msgspec.structs.replace(state, members=members, stores=stores)))
+    assert len(encodings) == 1
 
 
 @pytest.mark.parametrize(
@@ -144,7 +144,7 @@ def test_a_damaged_snapshot_is_refused(damage: bytes) -> None:
 def views_of(state: ControlState) -> Any:
     """Return the state that slot views and ring updates depend on."""
     members = {
-        each: (member.address, member.state, 0 != member.boot == member.level_boot) for each, member in state.members.items()
+        each: (member.address, member.state, 0 != member.boot == member.synced_boot) for each, member in state.members.items()
     }
     replicas = [store.replicas for store in state.stores.values()]
     quorum = [(store.name, store.created_index) for store in state.stores.values() if store.level == "quorum"]
@@ -159,9 +159,9 @@ def test_machine_restored_from_a_snapshot_gives_the_same_state_and_outcomes(comm
         if index == at + 1:
             restored.adopt(ControlMachine.load(whole.freeze()))
         before = whole.state
-        kept = encode_state(before)
+        encoded = encode_state(before)
         answer = whole.apply(index, index, encode_command(command))
-        assert encode_state(before) == kept
+        assert encode_state(before) == encoded
         assert whole.state.version == before.version + (whole.state is not before)
         moved = views_of(whole.state) != views_of(before)
         assert whole.state.ring_version == before.ring_version + moved
@@ -175,7 +175,7 @@ def test_machine_restored_from_a_snapshot_gives_the_same_state_and_outcomes(comm
 def test_changed_callback_fires_only_on_changes() -> None:
     machine = ControlMachine()
     seen: list[tuple[int, int]] = []
-    machine.changed = lambda before, behind: seen.append((before.version, behind.version))
+    machine.changed = lambda before, after: seen.append((before.version, after.version))
     machine.apply(1, 0, encode_command(node(1)))
     machine.apply(2, 0, encode_command(node(1)))
     machine.membership_changed((1,), ())

@@ -65,8 +65,8 @@ class Back:
     def arrive(self, message: Invalidate) -> None:
         """Deliver a message to the proxy."""
         if self.usable:
-            self._proxy.near.take(self._wire, message)  # type: ignore[arg-type]
-            self._proxy.tracked.take(self._wire, message)  # type: ignore[arg-type]
+            self._proxy.near.on_invalidate(self._wire, message)  # type: ignore[arg-type]
+            self._proxy.tracked.on_invalidate(self._wire, message)  # type: ignore[arg-type]
 
 
 class ProxyContext:
@@ -83,13 +83,13 @@ class ProxyWire(Wire):
     """The proxy's link to a node.
 
     Attributes:
-        hold_requests, hold_answers: extra latency in each direction, in seconds.
+        hold_requests, hold_responses: extra latency in each direction, in seconds.
     """
 
     def __init__(self, proxy: Proxy, target: int) -> None:
         super().__init__(proxy.net, target)
         self._clock = proxy.net.clock
-        self.hold_requests = self.hold_answers = 0.0
+        self.hold_requests = self.hold_responses = 0.0
         self.node_id = target
         self.back = Back(proxy, self)
         self.context = ProxyContext(self.back)
@@ -101,7 +101,7 @@ class ProxyWire(Wire):
             else:
                 sink(number, answer)
 
-        held = self.hold_answers
+        held = self.hold_responses
         if self.hold_requests:
             self._clock.callLater(self.hold_requests, super()._arrive, message, answered, timeout)
         else:
@@ -171,28 +171,28 @@ class Proxy:
         self.tracked = RemoteTracking(self.server.trackers)
         self.breakers = CircuitBreakers(net.clock, failures=failures)
         self.near = NearCache(budget=near, max_age=max_age, clock=net.clock)
-        self.speeds = LatencyTracker(percentile, rng)
+        self.latencies = LatencyTracker(percentile, rng)
         policies = ReadPolicies(policy)
-        means = ReadOptions(
+        read_options = ReadOptions(
             policies,
-            ReplicaChooser(self.speeds, lambda node: self.link_to(node) is not None and not self.breakers.is_open(node)),
-            self.speeds,
+            ReplicaChooser(self.latencies, lambda node: self.link_to(node) is not None and not self.breakers.is_open(node)),
+            self.latencies,
             coalesce,
             self.near if near else None,
             filters,
             HedgeBudget() if percentile else None,
-            RecentKeys(net.clock, seconds=1.0, most=1000) if percentile or policies.reads_copies else None,
+            RecentKeys(net.clock, seconds=1.0, max_keys=1000) if percentile or policies.reads_replicas else None,
         )
         self.wires: dict[int, ProxyWire] = {node: ProxyWire(self, node) for node in net.nodes}
-        self.anywhere = AnyNode(lambda: sorted(self.wires), self.link_to, clock=net.clock)
+        self.any_node = AnyNode(lambda: sorted(self.wires), self.link_to, clock=net.clock)
         self.router = self.server.router = ProxyRouter(
             self.ring,
             replicas=net.replicas,
             link_to=self.link_to,
             clock=net.clock,
             breakers=self.breakers,
-            means=means,
-            anywhere=self.anywhere,
+            options=read_options,
+            any_node=self.any_node,
             get=table.commands["get"],
         )
         self.pushers: dict[int, Invalidator] = {}
@@ -218,7 +218,7 @@ class Proxy:
         wire.back.usable = False
         self.near.link_down(wire)  # type: ignore[arg-type]
 
-    def mend(self, node_id: int) -> None:
+    def restore(self, node_id: int) -> None:
         """Reconnect to a node."""
         self.wires[node_id] = ProxyWire(self, node_id)
         self.near.link_up(self.wires[node_id])  # type: ignore[arg-type]

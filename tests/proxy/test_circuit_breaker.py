@@ -10,7 +10,7 @@ from hypercache.proxy.circuit_breaker import CircuitBreakers
 
 def opened(clock: Clock) -> CircuitBreakers:
     """Return breakers that have just opened for node 1."""
-    breakers = CircuitBreakers(clock, failures=3, backoff=0.5, backoff_max=1.5, patience=5.0)
+    breakers = CircuitBreakers(clock, failures=3, backoff=0.5, backoff_max=1.5, probe_timeout=5.0)
     for _ in range(5):
         breakers.failed(1, clock.seconds())
     clock.advance(BREAKER_GRACE_SECONDS)

@@ -25,14 +25,14 @@ def settle(net: Net) -> None:
         net.clock.advance(LATENCY_SECONDS)
 
 
-def kept(near: int = 1 << 20, **options: Any) -> tuple[Net, Proxy, bytes]:
+def cached(near: int = 1 << 20, **options: Any) -> tuple[Net, Proxy, bytes]:
     """Return nodes, a proxy with a near cache, and a key of node 2."""
     net = Net(2)
     return net, Proxy(net, near=near, **options), net.key_of(2)
 
 
 def test_value_is_cached_until_a_node_invalidates_it() -> None:
-    net, proxy, key = kept()
+    net, proxy, key = cached()
     client = proxy.client()
     # All writes in this test bypass the proxy.
     assert net.nodes[1].client().run("SET", key, "old") == OK
@@ -43,12 +43,12 @@ def test_value_is_cached_until_a_node_invalidates_it() -> None:
     settle(net)
     assert client.run("GET", key) == bulk(b"new")
     assert proxy.sent() == 1
-    figures = proxy.near.stats()
-    assert (figures["near_keys"], figures["near_hits"], figures["near_invalidated"]) == (1, 1, 1)
+    stats = proxy.near.stats()
+    assert (stats["near_keys"], stats["near_hits"], stats["near_invalidated"]) == (1, 1, 1)
 
 
 def test_miss_is_cached_until_the_key_is_set() -> None:
-    net, proxy, key = kept()
+    net, proxy, key = cached()
     client = proxy.client()
     assert client.run("GET", key) == NIL2
     assert client.run("GET", key) == NIL2
@@ -80,7 +80,7 @@ def test_every_kind_of_change_invalidates(change: tuple[str, ...]) -> None:
 
 
 def test_replicated_change_invalidates() -> None:
-    net, proxy, key = kept()
+    net, proxy, key = cached()
     client = proxy.client()
     store = net.nodes[2].store
     store.put(key, b"old")
@@ -92,7 +92,7 @@ def test_replicated_change_invalidates() -> None:
 
 
 def test_read_your_writes_through_one_proxy_despite_lost_invalidations() -> None:
-    _, proxy, key = kept()
+    _, proxy, key = cached()
     for wire in proxy.wires.values():
         wire.back.change = lambda message: []
     client, other = proxy.client(), proxy.client()
@@ -109,29 +109,29 @@ def test_read_your_writes_through_one_proxy_despite_lost_invalidations() -> None
 
 
 def test_read_in_flight_during_a_write_through_the_proxy_is_not_cached() -> None:
-    net, proxy, key = kept()
+    net, proxy, key = cached()
     proxy.wires[2].back.change = lambda message: []
     reader, writer = proxy.client(), proxy.client()
     net.nodes[2].store.put(key, b"old")
     # Delay the read's response.
-    proxy.wires[2].hold_answers = 0.2
+    proxy.wires[2].hold_responses = 0.2
     reader.send(request("GET", key))
     net.clock.advance(LATENCY_SECONDS)
-    proxy.wires[2].hold_answers = 0.0
+    proxy.wires[2].hold_responses = 0.0
     assert writer.run("SET", key, "new") == OK
     assert reader.raw(b"") == bulk(b"old")
     assert writer.run("GET", key) == bulk(b"new")
 
 
 def test_overtaken_read_is_not_cached_after_a_write() -> None:
-    net, proxy, key = kept()
+    net, proxy, key = cached()
     proxy.wires[2].back.change = lambda message: []
     slow, quick = proxy.client(), proxy.client()
     net.nodes[2].store.put(key, b"old")
-    proxy.wires[2].hold_answers = 0.2
+    proxy.wires[2].hold_responses = 0.2
     slow.send(request("GET", key))
     net.clock.advance(LATENCY_SECONDS)
-    proxy.wires[2].hold_answers = 0.0
+    proxy.wires[2].hold_responses = 0.0
     # This client has seen a later reply, so its read is not coalesced with the slow one.
     quick.run("GET", net.key_of(1))
     assert quick.run("GET", key) == bulk(b"old")
@@ -146,7 +146,7 @@ def test_response_from_a_former_primary_is_not_cached() -> None:
     key = net.key_of(2)
     for node in net.nodes.values():
         node.store.put(key, b"old")
-    proxy.wires[2].hold_answers = 0.2
+    proxy.wires[2].hold_responses = 0.2
     client = proxy.client()
     client.send(request("GET", key))
     net.clock.advance(LATENCY_SECONDS)
@@ -159,7 +159,7 @@ def test_response_from_a_former_primary_is_not_cached() -> None:
 
 
 def test_entry_expires_at_max_age_without_invalidations() -> None:
-    net, proxy, key = kept(max_age=5.0)
+    net, proxy, key = cached(max_age=5.0)
     proxy.wires[2].back.change = lambda message: []
     client = proxy.client()
     net.nodes[2].store.put(key, b"old")
@@ -172,7 +172,7 @@ def test_entry_expires_at_max_age_without_invalidations() -> None:
 
 
 def test_entry_expires_with_the_key_ttl() -> None:
-    net, proxy, key = kept()
+    net, proxy, key = cached()
     client = proxy.client()
     client.run("SET", key, "x", "PX", "300")
     assert client.run("GET", key) == bulk(b"x")
@@ -185,7 +185,7 @@ def test_entry_expires_with_the_key_ttl() -> None:
 
 
 def test_gap_in_invalidations_flushes_the_slot() -> None:
-    net, proxy, _ = kept()
+    net, proxy, _ = cached()
     keys = [b"{same}%d" % number for number in range(3)]
     client, other = proxy.client(), net.nodes[3 - net.view(1).primaries[slot_of(keys[0])]].client()
     for key in keys:
@@ -203,13 +203,13 @@ def test_gap_in_invalidations_flushes_the_slot() -> None:
 
 
 def test_read_that_spans_a_flush_is_not_cached() -> None:
-    net, proxy, key = kept()
+    net, proxy, key = cached()
     net.nodes[2].store.put(key, b"old")
-    proxy.wires[2].hold_answers = 0.2
+    proxy.wires[2].hold_responses = 0.2
     client = proxy.client()
     client.send(request("GET", key))
     net.clock.advance(LATENCY_SECONDS)
-    proxy.wires[2].hold_answers = 0.0
+    proxy.wires[2].hold_responses = 0.0
     assert net.nodes[1].client().run("FLUSHALL") == OK
     settle(net)
     assert client.raw(b"") == bulk(b"old")
@@ -217,27 +217,27 @@ def test_read_that_spans_a_flush_is_not_cached() -> None:
 
 
 def test_link_loss_drops_all_entries_from_that_node() -> None:
-    net, proxy, key = kept()
+    net, proxy, key = cached()
     client = proxy.client()
     net.nodes[2].store.put(key, b"old")
     assert client.run("GET", key) == bulk(b"old")
     proxy.cut(2)
     net.nodes[2].store.put(key, b"new")
-    proxy.mend(2)
+    proxy.restore(2)
     assert client.run("GET", key) == bulk(b"new")
     assert client.run("GET", key) == bulk(b"new")
     assert proxy.pushers[2].stats()["near_caches"] == 1
 
 
 def test_response_over_a_replaced_link_is_not_cached() -> None:
-    net, proxy, key = kept()
+    net, proxy, key = cached()
     net.nodes[2].store.put(key, b"old")
-    proxy.wires[2].hold_answers = 0.2
+    proxy.wires[2].hold_responses = 0.2
     client = proxy.client()
     client.send(request("GET", key))
     net.clock.advance(LATENCY_SECONDS)
     proxy.cut(2)
-    proxy.mend(2)
+    proxy.restore(2)
     net.nodes[2].store.put(key, b"new")
     assert client.raw(b"") == bulk(b"old")
     assert client.run("GET", key) == bulk(b"new")
@@ -264,7 +264,7 @@ def test_slot_is_read_from_its_new_primary() -> None:
 
 
 def test_ring_change_at_a_node_invalidates_its_entries() -> None:
-    net, proxy, key = kept()
+    net, proxy, key = cached()
     client = proxy.client()
     net.nodes[2].store.put(key, b"x")
     client.run("GET", key)
@@ -277,7 +277,7 @@ def test_ring_change_at_a_node_invalidates_its_entries() -> None:
 
 
 def test_node_limits_tracked_keys_and_invalidates_the_oldest() -> None:
-    net, proxy, _ = kept()
+    net, proxy, _ = cached()
     proxy.pushers[2]._tracked_max = 5
     client = proxy.client()
     keys = [net.key_of(2, number) for number in range(8)]
@@ -290,7 +290,7 @@ def test_node_limits_tracked_keys_and_invalidates_the_oldest() -> None:
 
 def test_slow_proxy_gets_a_full_invalidation_after_overflow(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("hypercache.proxy.near_cache.invalidator.NEAR_PENDING_MAX_COUNT", 3)
-    net, proxy, _ = kept()
+    net, proxy, _ = cached()
     client = proxy.client()
     keys = [net.key_of(2, number) for number in range(6)]
     for key in keys:
@@ -309,14 +309,14 @@ def test_slow_proxy_gets_a_full_invalidation_after_overflow(monkeypatch: pytest.
 
 
 def test_memory_is_bounded_and_a_value_too_large_for_it_is_not_kept() -> None:
-    _, proxy, _ = kept(near=8192)
+    _, proxy, _ = cached(near=8192)
     client = proxy.client()
     for number in range(100):
         client.run("SET", f"key:{number}", "x" * 50)
         client.run("GET", f"key:{number}")
-    figures = proxy.near.stats()
-    assert 0 < figures["near_bytes"] <= 8192
-    assert figures["near_evicted"] == 100 - figures["near_keys"]
+    stats = proxy.near.stats()
+    assert 0 < stats["near_bytes"] <= 8192
+    assert stats["near_evicted"] == 100 - stats["near_keys"]
     client.run("SET", "large", "x" * 2000)
     proxy.sent()
     client.run("GET", "large")
@@ -325,7 +325,7 @@ def test_memory_is_bounded_and_a_value_too_large_for_it_is_not_kept() -> None:
 
 
 def test_clients_cannot_run_the_near_cache_command() -> None:
-    net, proxy, key = kept()
+    net, proxy, key = cached()
     assert proxy.client().run("HYPERCACHE.NEAR", "GET", key).startswith(b"-ERR unknown command")
     assert net.nodes[1].client().run("HYPERCACHE.NEAR", "GET", key).startswith(b"-ERR unknown command")
 
@@ -338,7 +338,7 @@ def test_malformed_near_reply_is_rejected(data: bytes) -> None:
         NearReply.parse(data)
 
 
-def proxy_beside(net: Net) -> Client:
+def second_proxy(net: Net) -> Client:
     """Return a client of a second proxy that has no near cache."""
     other = Proxy(net)
     return other.client()
@@ -352,18 +352,18 @@ def test_no_read_exceeds_max_age_despite_faulty_invalidations(seed: int) -> None
     proxy = Proxy(net, near=1 << 16, max_age=0.5)
     keys = [b"{a}1", b"{a}2", b"b", b"c"]
     through = [proxy.client() for _ in range(3)]
-    beside = proxy_beside(net)
+    second = second_proxy(net)
     late: list[tuple[Any, Invalidate]] = []
 
     def change(back: Any) -> Any:
         def changed(message: Invalidate) -> list[Invalidate]:
-            chance = rng.random()
-            if chance < 0.1:
+            roll = rng.random()
+            if roll < 0.1:
                 return []
-            if chance < 0.3:
+            if roll < 0.3:
                 late.append((back, message))
                 return []
-            return [message, message] if chance < 0.4 else [message]
+            return [message, message] if roll < 0.4 else [message]
 
         return changed
 
@@ -374,7 +374,7 @@ def test_no_read_exceeds_max_age_despite_faulty_invalidations(seed: int) -> None
     spoil()
     history: dict[bytes, list[tuple[float, int]]] = {key: [(-1.0, 0)] for key in keys}
     # Minimum value that any read must return: the last write acknowledged through this proxy.
-    least: dict[bytes, int] = dict.fromkeys(keys, 0)
+    minimum: dict[bytes, int] = dict.fromkeys(keys, 0)
     counter = 0
     for _ in range(600):
         key = rng.choice(keys)
@@ -383,10 +383,10 @@ def test_no_read_exceeds_max_age_despite_faulty_invalidations(seed: int) -> None
             counter += 1
             assert rng.choice(through).run("SET", key, counter) == OK
             history[key].append((net.clock.seconds(), counter))
-            least[key] = counter
+            minimum[key] = counter
         elif step < 0.3:
             counter += 1
-            assert beside.run("SET", key, counter) == OK
+            assert second.run("SET", key, counter) == OK
             history[key].append((net.clock.seconds(), counter))
         elif step < 0.35 and late:
             back, message = late.pop(rng.randrange(len(late)))
@@ -394,7 +394,7 @@ def test_no_read_exceeds_max_age_despite_faulty_invalidations(seed: int) -> None
         elif step < 0.37:
             node = rng.choice(list(proxy.wires))
             proxy.cut(node)
-            proxy.mend(node)
+            proxy.restore(node)
             spoil()
         elif step < 0.5:
             net.clock.advance(rng.random() * 0.1)
@@ -404,5 +404,5 @@ def test_no_read_exceeds_max_age_despite_faulty_invalidations(seed: int) -> None
             seen = 0 if reply == NIL2 else int(reply.split(b"\r\n")[1])
             oldest = max(value for when, value in history[key] if when <= now - 0.5)
             assert seen >= oldest, f"seed {seed}: a value older than the age allows"
-            assert seen >= least[key], f"seed {seed}: older than a write that this proxy has answered"
+            assert seen >= minimum[key], f"seed {seed}: older than a write that this proxy has answered"
     assert proxy.near.hits > 30

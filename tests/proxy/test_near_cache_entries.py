@@ -125,7 +125,7 @@ def test_no_entry_predates_a_received_or_skipped_invalidation(seed: int) -> None
     changes: list[tuple[int, bytes, int]] = []
     fills: list[tuple[int, bytes, int]] = []
     waiting: list[tuple[int, bytes]] = []
-    heard = 0
+    received = 0
     known: dict[bytes, int] = dict.fromkeys(keys, 0)
     for _ in range(400):
         step = rng.random()
@@ -145,9 +145,9 @@ def test_no_entry_predates_a_received_or_skipped_invalidation(seed: int) -> None
             if rng.random() < 0.1:
                 continue
             near.invalidate("n", SLOT, 1, number, [which])
-            heard = max(heard, number + 1)
-            for passed, changed, version in changes[:heard]:
-                assert passed < heard
+            received = max(received, number + 1)
+            for passed, changed, version in changes[:received]:
+                assert passed < received
                 known[changed] = max(known[changed], version)
         for each in keys:
             found = near.get(each, 0)

@@ -86,8 +86,8 @@ def test_slow_read_is_hedged_and_the_first_response_wins() -> None:
     assert net.clock.seconds() - began < 10 * LATENCY_SECONDS
     hedged: list[Any] = [frame for node in (1, 3) for frame in proxy.wires[node].frames]
     assert [frame.flags for frame in hedged] == [CommandFlag.READ_REPLICA]
-    figures = proxy.router.stats()
-    assert (figures["hedges"], figures["hedge_wins"]) == (1, 1)
+    stats = proxy.router.stats()
+    assert (stats["hedges"], stats["hedge_wins"]) == (1, 1)
     # The late response is ignored.
     net.clock.advance(2)
     assert client.replies() == b""
@@ -110,13 +110,13 @@ def test_at_most_one_read_in_twenty_is_hedged() -> None:
     for wire in proxy.wires.values():
         wire.hold_requests = 0.05
     # Pin the hedge threshold, which would otherwise adapt to the latency.
-    proxy.speeds._thresholds = dict.fromkeys(net.nodes, 0.001)
-    proxy.speeds.record = lambda node, seconds: None  # type: ignore[method-assign]
+    proxy.latencies._thresholds = dict.fromkeys(net.nodes, 0.001)
+    proxy.latencies.record = lambda node, seconds: None  # type: ignore[method-assign]
     for _ in range(200):
         assert client.run("GET", key) != NIL2
-    figures = proxy.router.stats()
-    assert 5 <= figures["hedges"] <= (200 + HEDGE_SAMPLES_MIN_COUNT) / 20 + 1
-    assert figures["hedges_denied"] > 100
+    stats = proxy.router.stats()
+    assert 5 <= stats["hedges"] <= (200 + HEDGE_SAMPLES_MIN_COUNT) / 20 + 1
+    assert stats["hedges_denied"] > 100
 
 
 def test_read_of_a_recently_written_key_is_not_hedged() -> None:
@@ -144,7 +144,7 @@ class Filter:
 
     def __init__(self, absent: set[bytes]) -> None:
         self.absent = absent
-        self.told: list[tuple[str, set[bytes]]] = []
+        self.reported: list[tuple[str, set[bytes]]] = []
         self.misses = 0
 
     def may_contain(self, node_id: int, store: str, key: bytes) -> bool:
@@ -152,7 +152,7 @@ class Filter:
 
     def wrote(self, store: str, keys: set[bytes]) -> None:
         self.absent -= set(keys)
-        self.told.append((store, set(keys)))
+        self.reported.append((store, set(keys)))
 
     def missed(self, node_id: int, store: str, count: int = 1) -> None:
         self.misses += 1
@@ -169,7 +169,7 @@ def test_key_excluded_by_the_filter_is_not_requested() -> None:
     assert client.run("GET", "other") == NIL2
     assert excluded.misses == 1
     assert client.run("SET", key, "x") == OK
-    assert excluded.told == [("default", {key})]
+    assert excluded.reported == [("default", {key})]
     assert client.run("GET", key) == bulk(b"x")
     # In a pipeline, the write is recorded before the read checks the filter.
     excluded.absent.add(b"{a}1")
@@ -191,23 +191,23 @@ def test_filters_are_not_used_for_quorum_stores() -> None:
 def test_policies_are_set_per_store_and_invalid_ones_are_rejected() -> None:
     policies = ReadPolicies(PRIMARY, ["catalog=nearest", "a=b=replica"[2:]])
     assert [policies.of(store) for store in ("default", "catalog", "b")] == [PRIMARY, NEAREST, REPLICA]
-    assert policies.reads_copies
-    assert not ReadPolicies(PRIMARY).reads_copies
+    assert policies.reads_replicas
+    assert not ReadPolicies(PRIMARY).reads_replicas
     for wrong in ("catalog", "catalog=", "=replica", "catalog=closest"):
         with pytest.raises(ConfigurationError, match="store=policy"):
             ReadPolicies(PRIMARY, [wrong])
 
 
 def test_fastest_replica_is_preferred_and_others_are_sampled() -> None:
-    speeds = LatencyTracker(0, random.Random(1))
+    latencies = LatencyTracker(0, random.Random(1))
     for node, seconds in ((1, 0.003), (2, 0.001), (3, 0.002)):
-        speeds.record(node, seconds)
-    chosen = [speeds.fastest([1, 2, 3]) for _ in range(1000)]
+        latencies.record(node, seconds)
+    chosen = [latencies.fastest([1, 2, 3]) for _ in range(1000)]
     assert chosen.count(2) > 950
     assert set(chosen) == {1, 2, 3}
     # A node without latency samples is tried.
-    assert speeds.fastest([2, 4]) == 4 or speeds.fastest([2, 4]) == 4
-    choice = ReplicaChooser(speeds, lambda node: node != 2)
+    assert latencies.fastest([2, 4]) == 4 or latencies.fastest([2, 4]) == 4
+    choice = ReplicaChooser(latencies, lambda node: node != 2)
     assert choice.choose(NEAREST, 1, [1, 2, 3], frozenset((1, 2, 3))) in (1, 3)
     assert choice.choose(NEAREST, 1, [2], frozenset((2,))) == 1
 
@@ -218,17 +218,17 @@ def test_replica_that_is_not_in_sync_is_not_read() -> None:
 
 
 def test_a_threshold_is_the_percentile_of_the_last_reads_of_one_node() -> None:
-    speeds = LatencyTracker(90.0, random.Random(1))
+    latencies = LatencyTracker(90.0, random.Random(1))
     for number in range(HEDGE_SAMPLES_MIN_COUNT - 1):
-        speeds.record(1, 0.01 + number / 1000)
-    assert speeds.threshold(1) is None
-    speeds.record(1, 0.5)
-    threshold = speeds.threshold(1)
+        latencies.record(1, 0.01 + number / 1000)
+    assert latencies.threshold(1) is None
+    latencies.record(1, 0.5)
+    threshold = latencies.threshold(1)
     assert threshold is not None
     assert 0.03 < threshold < 0.5
-    assert speeds.threshold(2) is None
-    speeds.forget(1)
-    assert speeds.threshold(1) is None
+    assert latencies.threshold(2) is None
+    latencies.forget(1)
+    assert latencies.threshold(1) is None
 
 
 def test_hedge_budget_is_a_share_of_requests_with_a_burst_limit() -> None:
@@ -242,7 +242,7 @@ def test_hedge_budget_is_a_share_of_requests_with_a_burst_limit() -> None:
 
 def test_recent_keys_expire_and_overflow_matches_every_key() -> None:
     clock = Clock()
-    recent = RecentKeys(clock, seconds=1.0, most=3)
+    recent = RecentKeys(clock, seconds=1.0, max_keys=3)
     recent.add("s", [b"a"])
     clock.advance(0.99)
     assert recent.may_contain("s", b"a")

@@ -38,8 +38,8 @@ def test_proxy_stores_nothing_and_routes_each_command_to_its_primary() -> None:
 @both
 def test_commands_after_an_http_line_never_reach_a_node(options: dict[str, Any]) -> None:
     net = Net(2)
-    for door in (Proxy(net, **options), net.nodes[1]):
-        client = door.client()
+    for entry_point in (Proxy(net, **options), net.nodes[1]):
+        client = entry_point.client()
         assert client.raw(request("SET", "before", 1) + b"POST / HTTP/1.1\r\n" + request("SET", "behind", 1)) == OK
         assert client.session.closing
         assert net.nodes[1].client().run("EXISTS", "before", "behind") == integer(1)
@@ -134,10 +134,10 @@ def test_read_is_not_coalesced_with_one_that_predates_an_acknowledged_write(opti
     reader, writer = proxy.client(), proxy.client()
     # Delay the first read's response until long after the write.
     wire = proxy.wires[1]
-    wire.hold_answers = 0.5
+    wire.hold_responses = 0.5
     reader.send(request("GET", key))
     net.clock.advance(LATENCY_SECONDS)
-    wire.hold_answers = 0.0
+    wire.hold_responses = 0.0
     assert writer.run("SET", key, "new") == OK
     # This applies to other clients too, because they may know of the write.
     assert proxy.client().run("GET", key) == bulk(b"new")
@@ -156,10 +156,10 @@ def test_read_is_not_coalesced_with_one_that_overtook_a_write(options: dict[str,
     wire.hold_requests = 0.1
     writer.send(request("SET", key, "new"))
     net.clock.advance(LATENCY_SECONDS)
-    wire.hold_requests, wire.hold_answers = 0.0, 0.5
+    wire.hold_requests, wire.hold_responses = 0.0, 0.5
     reader.send(request("GET", key))
     net.clock.advance(LATENCY_SECONDS)
-    wire.hold_answers = 0.0
+    wire.hold_responses = 0.0
     assert writer.raw(b"") == OK
     assert proxy.client().run("GET", key) == bulk(b"new")
     assert reader.raw(b"") == NIL2
@@ -173,10 +173,10 @@ def test_coalescing_keeps_reads_monotonic_per_connection(options: dict[str, Any]
     first, second = proxy.client(), proxy.client()
     net.nodes[1].store.put(key, b"old")
     wire = proxy.wires[1]
-    wire.hold_answers = 0.5
+    wire.hold_responses = 0.5
     first.send(request("GET", key))
     net.clock.advance(LATENCY_SECONDS)
-    wire.hold_answers = 0.0
+    wire.hold_responses = 0.0
     # This write bypasses the proxy.
     net.nodes[1].store.put(key, b"new")
     assert second.run("MGET", key) == b"*1\r\n" + bulk(b"new")
@@ -332,6 +332,6 @@ def test_a_short_outage_opens_no_breaker() -> None:
     proxy.cut(2)
     client.send(request("SET", key, "x"))
     net.clock.advance(1.0)
-    proxy.mend(2)
+    proxy.restore(2)
     assert client.raw(b"") == OK
     assert proxy.breakers.stats()["breakers_opened"] == 0

@@ -13,10 +13,10 @@ def tracking(proxy: Proxy, *options: str) -> tuple[Client, list[bytes]]:
     """Return a tracking client and the list of push messages it receives."""
     client = proxy.client()
     client.session.resp = 3
-    told: list[bytes] = []
-    client.session.push = told.append
+    pushes: list[bytes] = []
+    client.session.push = pushes.append
     assert client.run("CLIENT", "TRACKING", "ON", *options) == OK
-    return client, told
+    return client, pushes
 
 
 @pytest.mark.parametrize("near", [0, 1 << 20])
@@ -24,7 +24,7 @@ def test_noloop_leaves_out_what_the_client_itself_has_changed_through_the_proxy(
     net = Net(2)
     proxy = Proxy(net, near=near)
     key = net.key_of(2)
-    (client, told), (beside, told_beside) = tracking(proxy, "NOLOOP"), tracking(proxy)
+    (client, pushes), (second, second_pushes) = tracking(proxy, "NOLOOP"), tracking(proxy)
     plain = proxy.client()
     invalid = b">2\r\n" + bulk(b"invalidate") + b"*1\r\n" + bulk(key)
 
@@ -33,15 +33,15 @@ def test_noloop_leaves_out_what_the_client_itself_has_changed_through_the_proxy(
             net.clock.advance(LATENCY_SECONDS)
 
     for value in (b"1", b"2"):
-        for each in (client, beside, plain):
+        for each in (client, second, plain):
             each.run("GET", key)
         assert client.run("SET", key, value) == OK
         settle()
-        assert (told, told_beside) == ([], [invalid])
+        assert (pushes, second_pushes) == ([], [invalid])
         # The proxy's near cache is still invalidated.
         assert plain.run("GET", key) == bulk(value)
-        told_beside.clear()
+        second_pushes.clear()
     client.run("GET", key)
     assert plain.run("SET", key, "3") == OK
     settle()
-    assert told == [invalid]
+    assert pushes == [invalid]

@@ -88,7 +88,7 @@ def test_derived_view_equals_a_fresh_one(first: View, second: View) -> None:
         first.targets(0, count)
         first.holders(0, count)
         first.owned_by(count)
-    made = View(
+    derived = View(
         second.table,
         first.own_id,
         second.live,
@@ -97,16 +97,16 @@ def test_derived_view_equals_a_fresh_one(first: View, second: View) -> None:
         version=second.version,
         before=first,
     )
-    anew = View(second.table, first.own_id, second.live, syncing=second.syncing, pending=second.pending, version=second.version)
-    assert made.version == second.version
-    assert made.primaries == anew.primaries
-    assert made.owned == anew.owned
-    assert made.uniform == anew.uniform
+    fresh = View(second.table, first.own_id, second.live, syncing=second.syncing, pending=second.pending, version=second.version)
+    assert derived.version == second.version
+    assert derived.primaries == fresh.primaries
+    assert derived.owned == fresh.owned
+    assert derived.uniform == fresh.uniform
     for slot in SOME_SLOTS:
         for count in (1, 2, 3):
-            assert made.targets(slot, count) == anew.targets(slot, count)
-            assert made.holders(slot, count) == anew.holders(slot, count)
-            assert made.primaries_by(count)[slot] == anew.primaries_by(count)[slot]
+            assert derived.targets(slot, count) == fresh.targets(slot, count)
+            assert derived.holders(slot, count) == fresh.holders(slot, count)
+            assert derived.primaries_by(count)[slot] == fresh.primaries_by(count)[slot]
 
 
 def test_derived_view_reuses_unchanged_results() -> None:

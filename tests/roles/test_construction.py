@@ -21,5 +21,5 @@ print("made")
 
 @pytest.mark.parametrize("name", ["proxy", "storage"])
 def test_role_can_be_constructed(name, tmp_path):
-    made = subprocess.run([sys.executable, "-c", MAKE, name, str(tmp_path / "data")], capture_output=True, text=True, check=False)
-    assert made.stdout == "made\n", made.stderr
+    result = subprocess.run([sys.executable, "-c", MAKE, name, str(tmp_path / "data")], capture_output=True, text=True, check=False)
+    assert result.stdout == "made\n", result.stderr

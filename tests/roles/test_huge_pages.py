@@ -39,12 +39,12 @@ def test_smaps_of_this_kernel_is_parsed() -> None:
 
 
 def test_none_are_requested_if_disabled_or_unsupported(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    asked: list[int] = []
+    requested: list[int] = []
     monkeypatch.setattr(huge_pages, "_SETTINGS", tmp_path)
-    monkeypatch.setattr(huge_pages, "dense_pages", lambda _, size: asked.append(size) or [])
+    monkeypatch.setattr(huge_pages, "dense_pages", lambda _, size: requested.append(size) or [])
     use_huge_pages()
     (tmp_path / "hpage_pmd_size").write_text(f"{PAGE}\n")
     for setting in ("always madvise [never]\n", "always [madvise] never\n"):
         (tmp_path / "enabled").write_text(setting)
         use_huge_pages()
-    assert asked == [PAGE]
+    assert requested == [PAGE]

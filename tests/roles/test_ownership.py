@@ -28,7 +28,7 @@ def launch(directory: Path, *, daemon: bool = False) -> None:
     settings = load_settings("", [f"node.data_dir={directory}"])
     service = Launch(make, settings, lambda: settings, MemoryReactorClock(), {"nodaemon": not daemon, "uid": USER, "gid": None})
     service.privilegedStartService()
-    service._tell("")
+    service._report_start("")
 
 
 def owned_by_root(directory: Path) -> set[str]:

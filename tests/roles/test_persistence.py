@@ -112,8 +112,8 @@ def test_missing_raft_files_are_refused_by_name(tmp_path: Path, gone: str, clust
         with pytest.raises(ConfigurationError, match="its log is gone; give --join"):
             Started(tmp_path)
         return
-    way = "let it rejoin" if clustered else f"remove {tmp_path}/raft.json"
-    with pytest.raises(LogDamagedError, match=rf"{path}.* is missing; restore .*{way}"):
+    advice = "let it rejoin" if clustered else f"remove {tmp_path}/raft.json"
+    with pytest.raises(LogDamagedError, match=rf"{path}.* is missing; restore .*{advice}"):
         Started(tmp_path)
 
 

@@ -17,7 +17,7 @@ from hypercache.net.addresses import advertised_address
 from hypercache.roles.wiring.ports import CLUSTER_CLIENTS, Ports
 
 
-def told_to_clients(*overrides: str) -> str:
+def advertised_to_clients(*overrides: str) -> str:
     """Return the advertised client address. The test reactor always reports the wildcard address."""
     ports = Ports(load_settings(overrides=overrides), ["resp"], MemoryReactorClock())
     ensureDeferred(ports.listen("resp", Factory()))
@@ -25,9 +25,11 @@ def told_to_clients(*overrides: str) -> str:
 
 
 def test_client_address_is_the_advertised_or_else_the_listening_one() -> None:
-    assert told_to_clients() == "0.0.0.0:6379"
-    assert told_to_clients("resp.listen=0.0.0.0:6380", "resp.advertise=cache1.example.org:16379") == "cache1.example.org:16379"
-    assert told_to_clients("resp.listen=off", "resp.advertise=cache1.example.org:16379") == "off"
+    assert advertised_to_clients() == "0.0.0.0:6379"
+    assert (
+        advertised_to_clients("resp.listen=0.0.0.0:6380", "resp.advertise=cache1.example.org:16379") == "cache1.example.org:16379"
+    )
+    assert advertised_to_clients("resp.listen=off", "resp.advertise=cache1.example.org:16379") == "off"
 
 
 class Refusing(MemoryReactorClock):

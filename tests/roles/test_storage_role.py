@@ -33,6 +33,6 @@ def test_missing_or_invalid_settings_are_named(tmp_path: Path) -> None:
 
 def test_unusable_backend_stops_the_node(tmp_path: Path) -> None:
     (tmp_path / "file").touch()
-    said = run(tmp_path, "--join", "127.0.0.1:1", "--set", f"storage.path={tmp_path / 'file'}")
-    assert "cannot start" in said
-    assert "cannot be opened" in said
+    result = run(tmp_path, "--join", "127.0.0.1:1", "--set", f"storage.path={tmp_path / 'file'}")
+    assert "cannot start" in result
+    assert "cannot be opened" in result

@@ -34,7 +34,7 @@ def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return tmp_path
 
 
-def faults(text: str, role: str = "node") -> list[str]:
+def errors_in(text: str, role: str = "node") -> list[str]:
     Path("node.toml").write_text(text)
     return validation_errors(read_settings("node.toml"), role, MemoryReactorClock())
 
@@ -58,11 +58,11 @@ def faults(text: str, role: str = "node") -> list[str]:
 )
 def test_valid_settings_have_no_errors(folder: Path, text: str) -> None:
     CliRunner().invoke(main, ["keygen", "keys"])
-    assert faults(text) == []
+    assert errors_in(text) == []
 
 
 @pytest.mark.parametrize(
-    ("text", "said"),
+    ("text", "expected_text"),
     [
         ('[memory]\npolicy = "lur"\n', "node.toml:2: memory.policy = 'lur' is unknown; known are: "),
         ('[security]\nauth = "hmca"\n', "known are: hmac, mtls, none; did you mean hmac?"),
@@ -108,28 +108,28 @@ def test_valid_settings_have_no_errors(folder: Path, text: str) -> None:
         ('[loading]\nloader = "database"\n', "node.toml:2: loading.loader = 'database' is unknown; known are: none"),
     ],
 )
-def test_errors_have_a_location_and_a_suggestion(folder: Path, text: str, said: str) -> None:
+def test_errors_have_a_location_and_a_suggestion(folder: Path, text: str, expected_text: str) -> None:
     CliRunner().invoke(main, ["keygen", "keys"])
-    [fault] = faults(text)
-    assert said in fault
+    [message] = errors_in(text)
+    assert expected_text in message
 
 
 def test_each_role_validates_only_the_settings_it_uses(folder: Path) -> None:
-    assert "proxy needs a cluster" in faults("", "proxy")[0]
-    assert "only a cache node can found a cluster" in faults("", "storage")[0]
+    assert "proxy needs a cluster" in errors_in("", "proxy")[0]
+    assert "only a cache node can found a cluster" in errors_in("", "storage")[0]
     join = '[cluster]\njoin = ["localhost:7379"]\n'
-    [wrong] = faults(f'{join}[proxy]\nread_from_stores = ["a"]\n[storage]\nbackend = "floppy"\n', "proxy")
+    [wrong] = errors_in(f'{join}[proxy]\nread_from_stores = ["a"]\n[storage]\nbackend = "floppy"\n', "proxy")
     assert "node.toml:4: proxy.read_from_stores" in wrong
-    [wrong] = faults(f'{join}[proxy]\nread_from_stores = ["a"]\n[storage]\nbackend = "Reddis"\n', "storage")
+    [wrong] = errors_in(f'{join}[proxy]\nread_from_stores = ["a"]\n[storage]\nbackend = "Reddis"\n', "storage")
     assert "node.toml:6: storage.backend = 'Reddis' is unknown; known are: lmdb, postgres, redis; did you mean redis?" in wrong
-    assert faults(f'{join}[storage]\nbackend = "LMDB"\n[resp]\nlisten = "0.0.0.0:1"\n', "storage") == []
+    assert errors_in(f'{join}[storage]\nbackend = "LMDB"\n[resp]\nlisten = "0.0.0.0:1"\n', "storage") == []
 
 
 def test_follow_up_errors_of_an_invalid_value_are_suppressed(folder: Path) -> None:
-    [fault] = faults('[security]\nauth = "hmac"\nkey_file = 5\n')
-    assert "must be a quoted string" in fault
-    [fault] = faults('[resp]\nlisten = "0.0.0.0:0"\npassword = secret\n')
-    assert "is not valid TOML" in fault
+    [message] = errors_in('[security]\nauth = "hmac"\nkey_file = 5\n')
+    assert "must be a quoted string" in message
+    [message] = errors_in('[resp]\nlisten = "0.0.0.0:0"\npassword = secret\n')
+    assert "is not valid TOML" in message
 
 
 MANY = """\

@@ -28,7 +28,7 @@ LONG = bytes(400_000)
 class Caller:
     """Client on a socket pair. Stands in for `hypercache.net.resp_server.protocol.ClientProtocol`."""
 
-    def __init__(self, door: Doorway) -> None:
+    def __init__(self, door: ServedNode) -> None:
         from hypercache.core._compiled import ClientConnection
 
         self.near, self.far = socket.socketpair()
@@ -89,7 +89,7 @@ class Caller:
         self.engine.close()
 
 
-class Doorway:
+class ServedNode:
     """The event loop of node 1 in a cluster."""
 
     def __init__(self, count: int) -> None:
@@ -121,186 +121,186 @@ class Doorway:
 
 
 @pytest.fixture
-def doorway() -> Iterator[Doorway]:
-    made = Doorway(3)
-    yield made
-    made.close()
+def served() -> Iterator[ServedNode]:
+    fixture = ServedNode(3)
+    yield fixture
+    fixture.close()
 
 
-def test_commands_of_one_iteration_go_to_each_node_in_one_message(doorway: Doorway) -> None:
-    callers = [doorway.call() for _ in range(20)]
-    keys = [doorway.net.key_of(2 + place % 2, place) for place in range(20)]
+def test_commands_of_one_iteration_go_to_each_node_in_one_message(served: ServedNode) -> None:
+    callers = [served.call() for _ in range(20)]
+    keys = [served.net.key_of(2 + place % 2, place) for place in range(20)]
     for caller, key in zip(callers, keys, strict=True):
         caller.send(request("SET", key, key) + request("GET", key))
-    doorway.turn()
+    served.turn()
     assert [caller.received() for caller in callers] == [OK + bulk(key) for key in keys]
-    assert [len(doorway.frames(node)) for node in (2, 3)] == [1, 1]
+    assert [len(served.frames(node)) for node in (2, 3)] == [1, 1]
     assert not any(caller.handed_back for caller in callers)
-    forwarding = doorway.node.router.forwarding
+    forwarding = served.node.router.forwarding
     assert forwarding.sent == forwarding.answered == 40
     assert (forwarding.waiting, forwarding.waiting_bytes) == (0, 0)
-    doorway.node.server.core.settle()
-    assert doorway.node.server.table.commands["get"].calls == 20
+    served.node.server.core.settle()
+    assert served.node.server.table.commands["get"].calls == 20
 
 
-def test_reads_and_writes_use_separate_batches(doorway: Doorway) -> None:
-    writer, reader = doorway.call(), doorway.call()
-    key = doorway.net.key_of(2)
+def test_reads_and_writes_use_separate_batches(served: ServedNode) -> None:
+    writer, reader = served.call(), served.call()
+    key = served.net.key_of(2)
     writer.send(request("SET", key, "v"))
-    reader.send(request("GET", doorway.net.key_of(2, 1)))
-    doorway.turn()
-    assert len(doorway.frames()) == 2
+    reader.send(request("GET", served.net.key_of(2, 1)))
+    served.turn()
+    assert len(served.frames()) == 2
     assert (writer.received(), reader.received()) == (OK, b"$-1\r\n")
 
 
-def test_local_and_forwarded_replies_keep_request_order(doorway: Doorway) -> None:
-    caller = doorway.call()
-    keys = [doorway.net.key_of(node, number) for number in range(60) for node in (1, 3, 2)]
+def test_local_and_forwarded_replies_keep_request_order(served: ServedNode) -> None:
+    caller = served.call()
+    keys = [served.net.key_of(node, number) for number in range(60) for node in (1, 3, 2)]
     sent = b"".join(request("SET", key, key) + request("LPUSH", b"l" + key, "a") + request("GET", key) for key in keys)
     expected = b"".join(OK + integer(1) + bulk(key) for key in keys)
     for at in range(0, len(sent), 7000):
         caller.send(sent[at : at + 7000])
-        doorway.turn()
-    doorway.turn(0.1)
+        served.turn()
+    served.turn(0.1)
     assert caller.received() == expected
 
 
-def test_large_local_and_remote_values_are_returned(doorway: Doorway) -> None:
-    caller = doorway.call()
-    here, there = doorway.net.key_of(1), doorway.net.key_of(2)
+def test_large_local_and_remote_values_are_returned(served: ServedNode) -> None:
+    caller = served.call()
+    here, there = served.net.key_of(1), served.net.key_of(2)
     for node, key in ((1, here), (2, there)):
-        doorway.net.nodes[node].store.put(key, LONG)
+        served.net.nodes[node].store.put(key, LONG)
     caller.send(request("GET", here) + request("GET", there) + request("GET", here) + request("STRLEN", there))
     found = b""
     for _ in range(8):
         # Large replies are sent before more commands run.
-        doorway.turn()
+        served.turn()
         found += caller.received()
     assert found == bulk(LONG) * 3 + integer(len(LONG))
 
 
-def test_error_goes_only_to_its_client_and_is_counted_once(doorway: Doorway) -> None:
-    callers = [doorway.call() for _ in range(3)]
-    key = doorway.net.key_of(2)
+def test_error_goes_only_to_its_client_and_is_counted_once(served: ServedNode) -> None:
+    callers = [served.call() for _ in range(3)]
+    key = served.net.key_of(2)
     callers[0].send(request("SET", key, "x"))
-    doorway.turn()
+    served.turn()
     for caller in callers:
         caller.received()
     callers[0].send(request("APPEND", key, "y"))
     callers[1].send(request("INCR", key) + request("STRLEN", key))
     callers[2].send(request("APPEND", key, "z"))
-    doorway.turn()
+    served.turn()
     error = b"-ERR value is not an integer or out of range\r\n"
     assert [caller.received() for caller in callers] == [integer(2), error + integer(2), integer(3)]
-    assert doorway.node.server.error_replies == 1
+    assert served.node.server.error_replies == 1
 
 
-def test_keyless_commands_run_in_python_at_any_position(doorway: Doorway) -> None:
-    caller = doorway.call()
-    here, there = doorway.net.key_of(1), doorway.net.key_of(2)
+def test_keyless_commands_run_in_python_at_any_position(served: ServedNode) -> None:
+    caller = served.call()
+    here, there = served.net.key_of(1), served.net.key_of(2)
     others = request("PING") + request("ECHO", "x") + request("NONE") + request("DBSIZE") + request("NONE", "x", "y")
     for key in (here, there):
         caller.send(request("SET", key, "v") + others + request("GET", key) + others)
-        doorway.turn(0.1)
+        served.turn(0.1)
     replies = caller.received()
     assert (replies.count(b"+PONG"), replies.count(b"-ERR unknown command"), replies.count(bulk(b"v"))) == (4, 8, 2)
     assert replies.endswith(b"'x' 'y' \r\n")
 
 
-def test_requests_sent_while_forwarding_are_answered_in_order(doorway: Doorway) -> None:
-    caller = doorway.call()
-    key = doorway.net.key_of(2)
+def test_requests_sent_while_forwarding_are_answered_in_order(served: ServedNode) -> None:
+    caller = served.call()
+    key = served.net.key_of(2)
     caller.send(request("SET", key, "1"))
-    doorway.event_loop.serve()
+    served.event_loop.serve()
     caller.send(request("INCR", key) + request("PING"))
-    doorway.turn()
-    doorway.turn()
+    served.turn()
+    served.turn()
     assert caller.received() == OK + integer(2) + b"+PONG\r\n"
 
 
-def test_disconnected_client_does_not_block_the_batch(doorway: Doorway) -> None:
-    callers = [doorway.call() for _ in range(3)]
-    key = doorway.net.key_of(2)
+def test_disconnected_client_does_not_block_the_batch(served: ServedNode) -> None:
+    callers = [served.call() for _ in range(3)]
+    key = served.net.key_of(2)
     for caller in callers:
         caller.send(request("INCR", key))
-    doorway.event_loop.serve()
+    served.event_loop.serve()
     callers[1].leave()
-    doorway.turn()
+    served.turn()
     assert [caller.received() for caller in callers] == [integer(1), b"", integer(3)]
 
 
-def test_lost_response_retries_reads_but_not_writes(doorway: Doorway) -> None:
-    writer, reader = doorway.call(), doorway.call()
-    key = doorway.net.key_of(2)
-    doorway.node.wires[2].fault = "unanswered"
+def test_lost_response_retries_reads_but_not_writes(served: ServedNode) -> None:
+    writer, reader = served.call(), served.call()
+    key = served.net.key_of(2)
+    served.node.wires[2].fault = "unanswered"
     writer.send(request("INCR", key))
-    doorway.event_loop.serve()
+    served.event_loop.serve()
     reader.send(request("GET", key))
-    doorway.event_loop.serve()
-    doorway.net.clock.pump([LATENCY_SECONDS] * 3)
-    doorway.node.wires[2].fault = ""
-    doorway.turn(FORWARD_TIMEOUT_SECONDS)
+    served.event_loop.serve()
+    served.net.clock.pump([LATENCY_SECONDS] * 3)
+    served.node.wires[2].fault = ""
+    served.turn(FORWARD_TIMEOUT_SECONDS)
     assert (writer.received(), writer.session.closing) == (b"", True)
     assert reader.received() == bulk(b"1")
 
 
-def test_command_for_a_moved_slot_is_rerouted(doorway: Doorway) -> None:
-    callers = [doorway.call() for _ in range(2)]
-    net = doorway.net
+def test_command_for_a_moved_slot_is_rerouted(served: ServedNode) -> None:
+    callers = [served.call() for _ in range(2)]
+    net = served.net
     moving, staying = net.key_of(2), net.key_of(3)
     net.change(gone=(2,), version=2, nodes=(2, 3))
     callers[0].send(request("SET", moving, "v"))
     callers[1].send(request("SET", staying, "v"))
-    doorway.turn()
+    served.turn()
     assert callers[1].received() == OK
     net.change(gone=(2,), version=2)
-    doorway.turn(FORWARD_TIMEOUT_SECONDS)
+    served.turn(FORWARD_TIMEOUT_SECONDS)
     assert callers[0].received() == OK
 
 
-def test_large_forwarded_replies_are_written_by_the_event_loop(doorway: Doorway) -> None:
-    caller, keys, value = doorway.call(), [doorway.net.key_of(node) for node in (2, 1, 3)], bytes(range(256)) * 150
+def test_large_forwarded_replies_are_written_by_the_event_loop(served: ServedNode) -> None:
+    caller, keys, value = served.call(), [served.net.key_of(node) for node in (2, 1, 3)], bytes(range(256)) * 150
     caller.send(b"".join(request("SET", key, key + value) for key in keys))
     for _ in range(6):
-        doorway.turn()
+        served.turn()
     assert caller.received() == OK * 3
     caller.handed_back = 0
     caller.send(b"".join(request("GET", key) for key in keys))
-    doorway.turn()
+    served.turn()
     assert (caller.received(), caller.handed_back) == (b"".join(bulk(key + value) for key in keys), 0)
 
 
 @pytest.mark.parametrize("size", [100_000, 400_000])
-def test_large_reply_is_completed_by_python_if_the_socket_is_full(doorway: Doorway, size: int) -> None:
-    caller, key, value = doorway.call(), doorway.net.key_of(2), random.Random(1).randbytes(size)
-    doorway.net.nodes[2].store.put(key, value)
+def test_large_reply_is_completed_by_python_if_the_socket_is_full(served: ServedNode, size: int) -> None:
+    caller, key, value = served.call(), served.net.key_of(2), random.Random(1).randbytes(size)
+    served.net.nodes[2].store.put(key, value)
     caller.near.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 8192)
     caller.send(request("GET", key) + request("STRLEN", key))
-    doorway.turn()
+    served.turn()
     assert (caller.received(), caller.handed_back) == (bulk(value) + integer(size), 1)
 
 
-def test_large_request_takes_one_read_once_it_is_expected(doorway: Doorway) -> None:
-    caller, key, core = doorway.call(), doorway.net.key_of(1), doorway.node.server.core
+def test_large_request_takes_one_read_once_it_is_expected(served: ServedNode) -> None:
+    caller, key, core = served.call(), served.net.key_of(1), served.node.server.core
     data, reads = request("SET", key, bytes(100_000)), []
     for _ in range(2):
         caller.send(data)
         received, reads = core.received, [*reads, 0]
         while core.received < received + len(data):
-            doorway.event_loop.serve(0)
+            served.event_loop.serve(0)
             reads[-1] += 1
     assert (caller.received(), reads) == (OK * 2, [2, 1])
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_large_requests_may_be_split_anywhere(doorway: Doorway, seed: int) -> None:
-    rng, caller, key = random.Random(seed), doorway.call(), doorway.net.key_of(1)
+def test_large_requests_may_be_split_anywhere(served: ServedNode, seed: int) -> None:
+    rng, caller, key = random.Random(seed), served.call(), served.net.key_of(1)
     values = [rng.randbytes(rng.choice((1, 32_766, 32_768, 100_000, 262_144, 262_145, 400_000))) for _ in range(12)]
     data = b"".join(request("SET", key, value, "EX", 100) + request("GET", key) for value in values)
     received, pos = b"", 0
     while pos < len(data) or select.select([caller.near], [], [], 0)[0]:
         with suppress(BlockingIOError):
             pos += caller.far.send(data[pos : pos + rng.choice((1, 2, 1000, 32_768, 150_000))])
-        doorway.event_loop.serve(0)
+        served.event_loop.serve(0)
         received += caller.received()
     assert received == b"".join(OK + bulk(value) for value in values)

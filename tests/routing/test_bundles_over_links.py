@@ -14,7 +14,7 @@ from hypercache.wire.extension import encode_extended
 from hypercache.wire.messages import Command, CommandReply
 from tests.net.peers.stubs import GONE, extend, linked, peer_factory
 from tests.resp.exchange import request
-from tests.routing.test_bundles import Doorway
+from tests.routing.test_bundles import ServedNode
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 pytestmark = pytest.mark.skipif(not COMPILED, reason=REASON or "it is there")
 
 
-class Linked(Doorway):
+class Linked(ServedNode):
     """Event loop whose node has a link to node 2 that has already carried one batch."""
 
     def __init__(self) -> None:
@@ -53,57 +53,57 @@ class Linked(Doorway):
 
 
 @pytest.fixture
-def door() -> Iterator[Linked]:
-    made = Linked()
-    yield made
-    made.close()
+def cluster() -> Iterator[Linked]:
+    fixture = Linked()
+    yield fixture
+    fixture.close()
 
 
-def test_batch_bypasses_python_and_is_fully_counted(door: Linked, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(door.forwarding, "usable_link", None)
-    (number,) = door.ask("SET", door.key, 1)
-    forwarding, meter = door.forwarding, door.factory.metrics.meter(Command.TYPE)
-    assert (forwarding.waiting, forwarding.waiting_bytes) == (1, len(request("SET", door.key, 1)))
-    door.answer(number)
-    assert door.caller.received() == OK
+def test_batch_bypasses_python_and_is_fully_counted(cluster: Linked, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(cluster.forwarding, "usable_link", None)
+    (number,) = cluster.ask("SET", cluster.key, 1)
+    forwarding, meter = cluster.forwarding, cluster.factory.metrics.meter(Command.TYPE)
+    assert (forwarding.waiting, forwarding.waiting_bytes) == (1, len(request("SET", cluster.key, 1)))
+    cluster.answer(number)
+    assert cluster.caller.received() == OK
     assert (forwarding.waiting, forwarding.waiting_bytes, forwarding.sent, forwarding.answered) == (0, 0, 2, 2)
     assert (meter.sent, meter.round_trips.count) == (2, 2)
 
 
 @pytest.mark.parametrize("is_lost", [True, False], ids=["lost", "late"])
-def test_unanswered_write_returns_unknown(door: Linked, is_lost: bool) -> None:
-    door.net.clock.pump([1.0] * round(FORWARD_TIMEOUT_SECONDS + 1))
-    door.ask("SET", door.key, 1)
+def test_unanswered_write_returns_unknown(cluster: Linked, is_lost: bool) -> None:
+    cluster.net.clock.pump([1.0] * round(FORWARD_TIMEOUT_SECONDS + 1))
+    cluster.ask("SET", cluster.key, 1)
     if is_lost:
-        door.link.connectionLost(GONE)
+        cluster.link.connectionLost(GONE)
     else:
-        door.net.clock.pump([1.0] * round(FORWARD_TIMEOUT_SECONDS + 1))
-    assert door.caller.received() == b""
-    assert door.caller.session.withheld_error.startswith("UNKNOWN node 2")
-    assert (door.forwarding.waiting, door.forwarding.waiting_bytes) == (0, 0)
+        cluster.net.clock.pump([1.0] * round(FORWARD_TIMEOUT_SECONDS + 1))
+    assert cluster.caller.received() == b""
+    assert cluster.caller.session.withheld_error.startswith("UNKNOWN node 2")
+    assert (cluster.forwarding.waiting, cluster.forwarding.waiting_bytes) == (0, 0)
 
 
 @pytest.mark.parametrize("ending", ["retired", "no member"])
-def test_next_batch_uses_the_replacement_link(door: Linked, ending: str) -> None:
+def test_next_batch_uses_the_replacement_link(cluster: Linked, ending: str) -> None:
     if ending == "retired":
-        door.link.retire("replaced")
+        cluster.link.retire("replaced")
     else:
-        door.link.member = False
-    door.relink()
-    assert len(door.ask("SET", door.key, 1)) == 1
+        cluster.link.member = False
+    cluster.relink()
+    assert len(cluster.ask("SET", cluster.key, 1)) == 1
 
 
 @pytest.mark.parametrize(("name", "most"), [("waiting", FORWARDS_MAX_COUNT), ("waiting_bytes", FORWARD_MAX_BYTES)])
-def test_pending_forwards_are_limited(door: Linked, name: str, most: int) -> None:
-    setattr(door.forwarding, name, most)
-    assert door.ask("SET", door.key, 1) == []
-    assert door.caller.received().startswith(b"-BUSY")
+def test_pending_forwards_are_limited(cluster: Linked, name: str, most: int) -> None:
+    setattr(cluster.forwarding, name, most)
+    assert cluster.ask("SET", cluster.key, 1) == []
+    assert cluster.caller.received().startswith(b"-BUSY")
 
 
-def test_python_handles_forwarding_to_a_failing_node(door: Linked, monkeypatch: pytest.MonkeyPatch) -> None:
-    heard: list[Any] = []
-    door.forwarding.failing_nodes[2] = None  # type: ignore[index]
-    monkeypatch.setattr(door.forwarding, "usable_link", lambda node: heard.append(node) or door.link)
-    monkeypatch.setattr(door.forwarding, "delivered", lambda node, *_: heard.append(node))
-    door.answer(*door.ask("GET", door.key))
-    assert heard == [2, 2]
+def test_python_handles_forwarding_to_a_failing_node(cluster: Linked, monkeypatch: pytest.MonkeyPatch) -> None:
+    received: list[Any] = []
+    cluster.forwarding.failing_nodes[2] = None  # type: ignore[index]
+    monkeypatch.setattr(cluster.forwarding, "usable_link", lambda node: received.append(node) or cluster.link)
+    monkeypatch.setattr(cluster.forwarding, "delivered", lambda node, *_: received.append(node))
+    cluster.answer(*cluster.ask("GET", cluster.key))
+    assert received == [2, 2]

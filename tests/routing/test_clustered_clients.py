@@ -40,9 +40,9 @@ def scanned(client: Client, *options: str | int) -> list[bytes]:
     found: list[bytes] = []
     cursor = b"0"
     while True:
-        told, batch = elements(client.run("SCAN", cursor, *options))
+        next_cursor, batch = elements(client.run("SCAN", cursor, *options))
         found += elements(batch)
-        cursor = told.split(b"\r\n")[1]
+        cursor = next_cursor.split(b"\r\n")[1]
         if cursor == b"0":
             return found
 

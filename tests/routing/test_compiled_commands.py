@@ -16,10 +16,10 @@ from hypercache.resp.stats.tracing import Sampler
 from hypercache.resp.table import Needs
 from hypercache.storage_tier.loading.read_through import OriginSource
 from hypercache.store import built_in_policies
-from tests.proxy.test_near_cache import kept, settle
+from tests.proxy.test_near_cache import cached, settle
 from tests.resp.exchange import request
 from tests.routing.routes import Net
-from tests.routing.test_bundles import Doorway
+from tests.routing.test_bundles import ServedNode
 from tests.storage_tier.loading.test_loading import Origin
 
 pytestmark = pytest.mark.skipif(not COMPILED, reason=REASON or "it is there")
@@ -164,21 +164,21 @@ def test_key_is_never_read_as_missing_because_its_pipeline_evicted_it(count):
 
 
 def test_forwarded_miss_does_not_delay_other_clients(in_python):
-    doorway = Doorway(2)
-    origin, net = with_loader(doorway.net), doorway.net
+    served = ServedNode(2)
+    origin, net = with_loader(served.net), served.net
     hit, miss, written = (net.key_of(2, number) for number in range(3))
     for node in net.nodes.values():
         node.store.put(hit, b"v")
-    callers = [doorway.call() for _ in range(4)]
+    callers = [served.call() for _ in range(4)]
     for caller, words in zip(callers, [("GET", miss), ("GET", hit), ("GET", hit), ("SET", written, 1)], strict=True):
         caller.send(request(*words))
-    doorway.turn()
+    served.turn()
     assert [caller.received() for caller in callers] == [b"", bulk(b"v"), bulk(b"v"), OK]
-    assert (len(doorway.frames()), in_python) == (3, ["GET"])
+    assert (len(served.frames()), in_python) == (3, ["GET"])
     origin.open[miss].callback(b"late")
-    doorway.turn()
+    served.turn()
     assert callers[0].received() == bulk(b"late")
-    doorway.close()
+    served.close()
 
 
 def test_storage_tier_sees_only_misses_and_writes_that_must_wait(in_python):
@@ -248,7 +248,7 @@ def test_commands_of_an_acl_user_are_forwarded_by_the_core(in_python, rule):
 
 
 def test_proxy_with_a_near_cache_forwards_all_but_get_in_the_core(in_python):
-    net, proxy, key = kept()
+    net, proxy, key = cached()
     client = proxy.client()
     for value in (b"1", b"2"):
         in_python.clear()

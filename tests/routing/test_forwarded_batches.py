@@ -58,9 +58,9 @@ def test_replies_too_large_for_one_frame_are_fetched_in_several() -> None:
     client = net.nodes[1].client()
     for key in keys:
         assert client.run("SET", key, value) == OK
-    asked = len(net.nodes[1].wires[2].frames)
+    sent = len(net.nodes[1].wires[2].frames)
     assert client.raw(b"".join(request("GET", key) for key in keys)) == bulk(value) * len(keys)
-    assert len(net.nodes[1].wires[2].frames) > asked + 1
+    assert len(net.nodes[1].wires[2].frames) > sent + 1
 
 
 def test_only_commands_for_slots_not_yet_owned_are_retried() -> None:

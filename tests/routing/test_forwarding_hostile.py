@@ -45,10 +45,10 @@ def handled(node: Node, data: bytes, store: str = "default") -> Any:
     context: Any = Context()
     answer = node.handler.handle(context, Command(2, 0, store, data))
     if isinstance(answer, Deferred):
-        answers: list[Any] = []
-        answer.addBoth(answers.append)
+        responses: list[Any] = []
+        answer.addBoth(responses.append)
         node.net.clock.pump([0.01] * 600)
-        return answers[0]
+        return responses[0]
     return answer
 
 
@@ -189,12 +189,12 @@ def test_commands_per_iteration_are_limited_by_the_links_output() -> None:
     wire.context = OverLink()
     key = net.key_of(2)
     net.nodes[2].store.put(key, bytes(3 * MIB))
-    most = PEER_OUTPUT_PAUSE_BYTES // (3 * MIB) + 1
+    max_count = PEER_OUTPUT_PAUSE_BYTES // (3 * MIB) + 1
     running: list[bool] = []
     for _ in range(8):
         answer: Any = net.nodes[2].handler.handle(wire.context, Command(2, 0, "default", request("GET", key)))
         running.append(not isinstance(answer, Deferred))
-    assert running == [True] * most + [False] * (8 - most)
+    assert running == [True] * max_count + [False] * (8 - max_count)
 
 
 def test_nothing_overtakes_a_fragmented_command() -> None:

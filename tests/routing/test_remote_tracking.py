@@ -39,7 +39,7 @@ class Link:
         self._net.clock.callLater(LATENCY_SECONDS, self._take, type(message).decode_payload(message.encode_payload()))
 
 
-class Told:
+class RecordingLink:
     """Two nodes that exchange invalidations, wired as in `hypercache.roles.wiring.sharding`."""
 
     def __init__(self) -> None:
@@ -71,12 +71,12 @@ class Told:
         def take(message: Any) -> None:
             link: Any = self.links[receiver, sender]
             if isinstance(message, Invalidate):
-                self.elsewhere[receiver].take(link, message)
+                self.elsewhere[receiver].on_invalidate(link, message)
             elif isinstance(message, Interests):
                 for each in message.interests:
                     self.tracked[receiver].interested(link, each.name, each.listeners)
             else:
-                self.elsewhere[receiver].heard(message.message)
+                self.elsewhere[receiver].on_tracked_keys(message.message)
 
         return take
 
@@ -89,7 +89,7 @@ class Told:
         if options:
             assert client.run("CLIENT", "TRACKING", *options) == OK
 
-        def told() -> bytes:
+        def pushes() -> bytes:
             for _ in range(5):
                 for changes in self.changes.values():
                     changes.poke()
@@ -98,7 +98,7 @@ class Told:
             pushed.clear()
             return messages
 
-        return client, told
+        return client, pushes
 
 
 def invalid(key: bytes) -> bytes:
@@ -108,77 +108,77 @@ def invalid(key: bytes) -> bytes:
 @pytest.mark.parametrize("options", [("ON",), ("ON", "BCAST", "PREFIX", "key")])
 @pytest.mark.parametrize("writer_at", [1, 2])
 def test_client_gets_invalidations_for_a_remote_key(options: tuple[str, ...], writer_at: int) -> None:
-    cluster = Told()
+    cluster = RecordingLink()
     key = cluster.net.key_of(2)
-    client, told = cluster.client(1, *options)
-    told()
+    client, pushes = cluster.client(1, *options)
+    pushes()
     assert client.run("GET", key) == NIL3
     writer, _ = cluster.client(writer_at)
     assert writer.run("SET", key, "new") == OK
-    assert told() == invalid(key)
+    assert pushes() == invalid(key)
     assert client.run("GET", key) == bulk(b"new")
     # Expiry is also reported, because only the primary knows when it happens.
     assert writer.run("PEXPIRE", key, 500) == b":1\r\n"
-    assert told() == invalid(key)
+    assert pushes() == invalid(key)
     client.run("GET", key)
     node = cluster.net.nodes[2]
     node.keyspace.advance(cluster.net.now_ms() + 1000)
     node.keyspace.maintain(lambda: False)
-    assert told() == invalid(key)
+    assert pushes() == invalid(key)
 
 
 def test_invalidation_that_overtakes_the_reply_is_delivered_after_it() -> None:
-    cluster = Told()
+    cluster = RecordingLink()
     key = cluster.net.key_of(2)
-    client, told = cluster.client(1, "ON")
+    client, pushes = cluster.client(1, "ON")
     client.send(b"*2\r\n$3\r\nGET\r\n" + bulk(key))
     link: Any = None
-    cluster.elsewhere[1].take(link, Invalidate(0, 1, 0, "default", (InvalidKey(key),)))
+    cluster.elsewhere[1].on_invalidate(link, Invalidate(0, 1, 0, "default", (InvalidKey(key),)))
     cluster.net.clock.advance(0)
     assert client.replies() == b""
     pushed: list[bytes] = []
     client.session.push = lambda message: pushed.append(client.replies() + message)
-    told()
+    pushes()
     assert pushed == [NIL3 + invalid(key)]
 
 
 def test_link_loss_or_primary_change_invalidates_everything() -> None:
     everything = b">2\r\n" + bulk(b"invalidate") + NIL3
-    cluster = Told()
-    client, told = cluster.client(1, "ON")
+    cluster = RecordingLink()
+    client, pushes = cluster.client(1, "ON")
     client.run("GET", cluster.net.key_of(2))
     cluster.elsewhere[1].link_down(cluster.links[1, 2])  # type: ignore[arg-type]
-    assert told() == everything
+    assert pushes() == everything
     client.run("GET", cluster.net.key_of(1))
     cluster.elsewhere[1].ring_changed(cluster.net.view(1), cluster.net.view(1, gone={2}))
-    assert told() == everything
+    assert pushes() == everything
     cluster.elsewhere[1].ring_changed(cluster.net.view(1), cluster.net.view(1, gone={2}))
-    assert told() == b""
+    assert pushes() == b""
 
 
 @pytest.mark.parametrize("mode", [(), ("BCAST",)])
 def test_noloop_suppresses_the_clients_own_remote_writes(mode: tuple[str, ...]) -> None:
-    cluster = Told()
+    cluster = RecordingLink()
     key = cluster.net.key_of(2)
-    client, told = cluster.client(1, "ON", "NOLOOP", *mode)
-    beside, told_beside = cluster.client(1, "ON", *mode)
-    there, told_there = cluster.client(2, "ON", *mode)
+    client, pushes = cluster.client(1, "ON", "NOLOOP", *mode)
+    local, local_pushes = cluster.client(1, "ON", *mode)
+    remote, remote_pushes = cluster.client(2, "ON", *mode)
     other, _ = cluster.client(2)
-    told()
+    pushes()
     for write in (("SET", key, "1"), ("INCR", key), ("EVAL", "return redis.call('incr', KEYS[1])", 1, key)):
-        for each in (client, beside, there):
+        for each in (client, local, remote):
             each.run("GET", key)
         assert client.run(*write)[:1] in (b"+", b":")
-        assert told() == b""
-        assert told_beside() == invalid(key)
-        assert told_there() == invalid(key)
+        assert pushes() == b""
+        assert local_pushes() == invalid(key)
+        assert remote_pushes() == invalid(key)
     # Other clients' writes just before and after are still reported.
     client.run("GET", key)
     other.run("SET", key, "5")
     assert client.run("INCR", key) == b":6\r\n"
-    assert told() == invalid(key)
+    assert pushes() == invalid(key)
     client.run("GET", key)
     assert client.run("SET", key, "7", "NX") == NIL3
-    assert told() == b""
+    assert pushes() == b""
     other.run("SET", key, "8")
-    assert told() == invalid(key)
+    assert pushes() == invalid(key)

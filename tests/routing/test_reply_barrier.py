@@ -12,7 +12,7 @@ from hypercache.raft_stores.stores import dropped_log
 from hypercache.resp.replies import OK, bulk, error, integer
 from hypercache.slots import slot_of
 from tests.resp.exchange import request
-from tests.routing.test_bundles import Doorway
+from tests.routing.test_bundles import ServedNode
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -57,60 +57,60 @@ class Log:
 
 
 @pytest.fixture(params=[1, 3], ids=["alone", "one of three"])
-def doorway(request: pytest.FixtureRequest) -> Iterator[Doorway]:
-    made = Doorway(request.param)
-    yield made
-    made.close()
+def served(request: pytest.FixtureRequest) -> Iterator[ServedNode]:
+    fixture = ServedNode(request.param)
+    yield fixture
+    fixture.close()
 
 
 @pytest.fixture
-def three() -> Iterator[Doorway]:
-    made = Doorway(3)
-    yield made
-    made.close()
+def three() -> Iterator[ServedNode]:
+    fixture = ServedNode(3)
+    yield fixture
+    fixture.close()
 
 
-def test_barrier_is_called_after_the_poll_batch_and_releases_each_client_separately(doorway: Doorway) -> None:
-    guard = Guard(doorway.node.store)
-    callers = [doorway.call() for _ in range(3)]
-    keys = [doorway.net.key_of(1, place) for place in range(3)]
+def test_barrier_is_called_after_the_poll_batch_and_releases_each_client_separately(served: ServedNode) -> None:
+    guard = Guard(served.node.store)
+    callers = [served.call() for _ in range(3)]
+    keys = [served.net.key_of(1, place) for place in range(3)]
     for caller, key in zip(callers, keys, strict=True):
         caller.send(request("SET", key, 1) + request("INCR", key))
-    doorway.turn()
+    served.turn()
     assert sorted(guard.asked) == sorted(([[b"SET", key, b"1"], [b"INCR", key]], 3) for key in keys)
     assert [caller.received() for caller in callers] == [b""] * 3
     order = [keys.index(requests[0][1]) for requests, _ in guard.asked]
     guard.held[0](None)
     guard.held[1]("UNKNOWN so")
     assert [callers[place].received() for place in order] == [OK + integer(2), error("UNKNOWN so") * 2, b""]
-    assert doorway.node.server.table.commands["incr"].failures == 1
+    assert served.node.server.table.commands["incr"].failures == 1
     assert not any(caller.handed_back for caller in callers)
 
 
-def test_replies_not_held_by_the_barrier_keep_their_order(doorway: Doorway) -> None:
-    Guard(doorway.node.store).holds = False
-    key = doorway.net.key_of(1, 0)
+def test_replies_not_held_by_the_barrier_keep_their_order(served: ServedNode) -> None:
+    Guard(served.node.store).holds = False
+    key = served.net.key_of(1, 0)
     sent = request("ECHO", "first") + request("INCR", key) * 300 + request("ECHO", "then") + request("INCR", key) * 300
     expected = bulk(b"first") + b"".join(map(integer, range(1, 301))) + bulk(b"then") + b"".join(map(integer, range(301, 601)))
-    assert doorway.node.client().raw(sent) == expected
+    assert served.node.client().raw(sent) == expected
 
 
-def test_reads_skip_the_barrier_only_while_the_store_is_settled(doorway: Doorway, monkeypatch: pytest.MonkeyPatch) -> None:
-    guard, caller, reads = Guard(doorway.node.store), doorway.call(), request("GET", doorway.net.key_of(1, 0)) * 300
-    monkeypatch.setattr(doorway.node.router, "is_settled", lambda _: True)
+def test_reads_skip_the_barrier_only_while_the_store_is_settled(served: ServedNode, monkeypatch: pytest.MonkeyPatch) -> None:
+    guard, caller, reads = Guard(served.node.store), served.call(), request("GET", served.net.key_of(1, 0)) * 300
+    monkeypatch.setattr(served.node.router, "is_settled", lambda _: True)
     caller.send(reads)
-    doorway.turn()
+    served.turn()
     assert (caller.received(), guard.asked) == (b"$-1\r\n" * 300, [])
     settled = [True]
-    monkeypatch.setattr(doorway.node.router, "is_settled", lambda _: settled and settled.pop())
+    monkeypatch.setattr(served.node.router, "is_settled", lambda _: settled and settled.pop())
     caller.send(reads)
-    doorway.turn()
+    served.turn()
     assert 0 < len(guard.asked[0][0]) < 300
     guard.held.pop()("ERR so")
     assert caller.received() == error("ERR so") * 300
 
 
-def test_barrier_error_affects_only_local_commands(three: Doorway) -> None:
+def test_barrier_error_affects_only_local_commands(three: ServedNode) -> None:
     guard, caller = Guard(three.node.store), three.call()
     caller.send(b"".join(request("SET", three.net.key_of(node, 0), 1) for node in (2, 1, 3)))
     three.turn()
@@ -120,14 +120,16 @@ def test_barrier_error_affects_only_local_commands(three: Doorway) -> None:
 
 
 @pytest.mark.parametrize("command", ["INCR", "GET"])
-def test_slot_lost_during_the_poll_batch_is_not_acknowledged(three: Doorway, monkeypatch: pytest.MonkeyPatch, command: str) -> None:
+def test_slot_lost_during_the_poll_batch_is_not_acknowledged(
+    three: ServedNode, monkeypatch: pytest.MonkeyPatch, command: str
+) -> None:
     Guard(three.node.store).holds = False
     own, caller, forwarding = three.net.key_of(1, 0), three.call(), three.node.router.forwarding
-    way_to = forwarding.usable_link
+    usable_link = forwarding.usable_link
 
     def given_up(node: int) -> Any:
         three.node.router.owned(three.node.store)[slot_of(own)] = 0
-        return way_to(node)
+        return usable_link(node)
 
     monkeypatch.setattr(forwarding, "usable_link", given_up)
     caller.send(request(command, own) + request(command, three.net.key_of(2, 0)))
@@ -141,33 +143,33 @@ def test_slot_lost_during_the_poll_batch_is_not_acknowledged(three: Doorway, mon
         assert caller.received() == bulk(b"new") + b"$-1\r\n"
 
 
-def test_barrier_exception_leaves_no_client_without_a_reply(doorway: Doorway) -> None:
-    Guard(doorway.node.store).hold = None
-    callers = [doorway.call(), doorway.call()]
+def test_barrier_exception_leaves_no_client_without_a_reply(served: ServedNode) -> None:
+    Guard(served.node.store).hold = None
+    callers = [served.call(), served.call()]
     for caller in callers:
-        caller.send(request("INCR", doorway.net.key_of(1, 0)))
-    doorway.turn()
+        caller.send(request("INCR", served.net.key_of(1, 0)))
+    served.turn()
     assert [caller.received()[:19] for caller in callers] == [b"-ERR internal error"] * 2
-    assert len(doorway.node.failures) == 2
+    assert len(served.node.failures) == 2
 
 
 @pytest.mark.parametrize("in_transaction", [False, True])
-def test_barrier_sees_a_command_before_a_script_of_the_same_poll_batch_starts(doorway: Doorway, in_transaction: bool) -> None:
-    doorway.node.server.scheduler.clock = doorway.net.clock
-    guard, key = Guard(doorway.node.keyspace.by_index(1)), doorway.net.key_of(1, 0)
-    first, second = doorway.call(), doorway.call()
+def test_barrier_sees_a_command_before_a_script_of_the_same_poll_batch_starts(served: ServedNode, in_transaction: bool) -> None:
+    served.node.server.scheduler.clock = served.net.clock
+    guard, key = Guard(served.node.keyspace.by_index(1)), served.net.key_of(1, 0)
+    first, second = served.call(), served.call()
     first.send(request("SELECT", 1))
-    doorway.turn()
+    served.turn()
     seen: list[int] = []
-    guard.hold = lambda *_: seen.append(len(doorway.node.store))
+    guard.hold = lambda *_: seen.append(len(served.node.store))
     script = request("EVAL", "return redis.call('set', KEYS[1], 1)", 1, key)
     first.send(request("GET", key))
     second.send(request("MULTI") + script + request("EXEC") if in_transaction else script)
-    doorway.turn()
-    assert (seen, len(doorway.node.store), first.received()) == ([0], 1, OK + b"$-1\r\n")
+    served.turn()
+    assert (seen, len(served.node.store), first.received()) == ([0], 1, OK + b"$-1\r\n")
 
 
-def test_large_strings_keep_their_position_and_are_not_copied(three: Doorway) -> None:
+def test_large_strings_keep_their_position_and_are_not_copied(three: ServedNode) -> None:
     Guard(three.node.store).holds = False
     own, other, value = three.net.key_of(1, 0), three.net.key_of(2, 0), bytes(300_000)
     three.node.store.put(own, value)
@@ -179,34 +181,34 @@ def test_large_strings_keep_their_position_and_are_not_copied(three: Doorway) ->
     assert three.node.client().raw(sent) == bulk(value) + integer(1) + bulk(value) + integer(2)
 
 
-def test_expired_key_is_deleted_as_a_write_if_expiry_must_be_replicated(doorway: Doorway) -> None:
-    store, key = doorway.node.store, doorway.net.key_of(1, 0)
+def test_expired_key_is_deleted_as_a_write_if_expiry_must_be_replicated(served: ServedNode) -> None:
+    store, key = served.node.store, served.net.key_of(1, 0)
     Guard(store).holds = False
     store.expires_alone, store.alone = False, True
     store.put(key, b"old", 1)
     store.dirty = {}
-    assert doorway.node.client().run("GET", key) == b"$-1\r\n"
+    assert served.node.client().run("GET", key) == b"$-1\r\n"
     assert list(store.dirty) == [key]
 
 
-def test_all_writes_of_a_read_go_to_the_log_together_and_none_runs_locally(doorway: Doorway) -> None:
-    log, caller = Log(doorway.node.store), doorway.call()
+def test_all_writes_of_a_read_go_to_the_log_together_and_none_runs_locally(served: ServedNode) -> None:
+    log, caller = Log(served.node.store), served.call()
     caller.send(b"".join(request("INCR", number) for number in range(300)))
-    doorway.turn()
+    served.turn()
     ((requests, done),) = log.writes
     assert requests == [[b"INCR", b"%d" % number] for number in range(300)]
-    assert (caller.received(), len(doorway.node.store)) == (b"", 0)
+    assert (caller.received(), len(served.node.store)) == (b"", 0)
     done([error("ERR so"), *[integer(1)] * 299])
     assert caller.received() == error("ERR so") + integer(1) * 299
-    assert (doorway.node.server.table.commands["incr"].failures, caller.handed_back) == (1, 0)
+    assert (served.node.server.table.commands["incr"].failures, caller.handed_back) == (1, 0)
 
 
 @pytest.mark.parametrize("outcome", ["replies", "error"])
-def test_writes_of_a_poll_batch_are_submitted_together_and_each_client_gets_its_replies(doorway: Doorway, outcome: str) -> None:
-    log, callers = Log(doorway.node.store), [doorway.call() for _ in range(3)]
+def test_writes_of_a_poll_batch_are_submitted_together_and_each_client_gets_its_replies(served: ServedNode, outcome: str) -> None:
+    log, callers = Log(served.node.store), [served.call() for _ in range(3)]
     for count, caller in enumerate(callers, 1):
         caller.send(request("INCR", count) * count)
-    doorway.turn()
+    served.turn()
     ((requests, done),) = log.writes
     assert log.runs == [3]
     done([bulk(key) for _, key in requests] if outcome == "replies" else "UNKNOWN so")
@@ -215,23 +217,23 @@ def test_writes_of_a_poll_batch_are_submitted_together_and_each_client_gets_its_
 
 
 @pytest.mark.parametrize("difference", ["store", "protocol", "size"])
-def test_writes_are_split_by_store_protocol_and_size(doorway: Doorway, difference: str) -> None:
-    logs, callers = [Log(doorway.node.keyspace.by_index(index)) for index in (0, 1)], [doorway.call() for _ in range(3)]
+def test_writes_are_split_by_store_protocol_and_size(served: ServedNode, difference: str) -> None:
+    logs, callers = [Log(served.node.keyspace.by_index(index)) for index in (0, 1)], [served.call() for _ in range(3)]
     if difference != "size":
         callers[1].send(request("SELECT", 1) if difference == "store" else request("HELLO", 3))
-        doorway.turn()
+        served.turn()
     for caller in callers:
         caller.send(request("SET", "a", bytes(25_000 if difference == "size" else 1)))
-    doorway.turn()
+    served.turn()
     assert sum(logs[0].runs + logs[1].runs) == 3 > max(logs[0].runs)
     assert logs[1].runs == ([1] if difference == "store" else [])
 
 
-def test_client_resumed_during_submission_is_also_submitted(doorway: Doorway) -> None:
-    log, first, second = Log(doorway.node.store), doorway.call(), doorway.call()
+def test_client_resumed_during_submission_is_also_submitted(served: ServedNode) -> None:
+    log, first, second = Log(served.node.store), served.call(), served.call()
     for key in ("a", "behind a"):
         first.send(request("SET", key, 1))
-        doorway.turn()
+        served.turn()
     write, (_, refuse) = log.write, log.writes.pop()
 
     def overloaded(*given: Any) -> None:
@@ -241,58 +243,58 @@ def test_client_resumed_during_submission_is_also_submitted(doorway: Doorway) ->
 
     log.write = overloaded  # type: ignore[method-assign, assignment]
     second.send(request("SET", "b", 1))
-    doorway.turn()
+    served.turn()
     assert [requests[0][1] for requests, _ in log.writes] == [b"b", b"behind a"]
 
 
-def test_log_admission_is_checked_again_in_each_poll_batch(doorway: Doorway) -> None:
-    log, first, second = Log(doorway.node.store), doorway.call(), doorway.call()
+def test_log_admission_is_checked_again_in_each_poll_batch(served: ServedNode) -> None:
+    log, first, second = Log(served.node.store), served.call(), served.call()
     first.send(request("SET", "a", 1))
-    doorway.turn()
+    served.turn()
     log.refuses = lambda *_: "ERR no more"  # type: ignore[method-assign]
     second.send(request("SET", "b", 1))
-    doorway.turn()
+    served.turn()
     assert (len(log.writes), second.received()) == (1, error("ERR no more"))
 
 
-def test_log_refusal_keeps_its_position(doorway: Doorway) -> None:
-    log, caller = Log(doorway.node.store), doorway.call()
+def test_log_refusal_keeps_its_position(served: ServedNode) -> None:
+    log, caller = Log(served.node.store), served.call()
     caller.send(request("SET", "a", 1) + request("APPEND", "a", 1) + request("SET", "b", 1))
     for key in (b"a", b"b"):
-        doorway.turn()
+        served.turn()
         requests, done = log.writes.pop()
         assert requests == [[b"SET", key, b"1"]]
         done([OK])
     assert caller.received() == OK + error("ERR refused") + OK
 
 
-def test_read_sees_entries_applied_before_its_read_barrier(doorway: Doorway) -> None:
-    log, caller = Log(doorway.node.store), doorway.call()
+def test_read_sees_entries_applied_before_its_read_barrier(served: ServedNode) -> None:
+    log, caller = Log(served.node.store), served.call()
     caller.send(request("GET", "a") + request("LLEN", "a"))
-    doorway.turn()
-    doorway.node.store.put(b"a", b"later")
+    served.turn()
+    served.node.store.put(b"a", b"later")
     log.reads.pop()(None)
     assert caller.received().startswith(bulk(b"later") + b"-WRONGTYPE")
     caller.send(request("GET", "a"))
-    doorway.turn()
+    served.turn()
     log.reads.pop()("CLUSTERDOWN so")
     assert (caller.received(), caller.handed_back) == (error("CLUSTERDOWN so"), 0)
 
 
-def test_a_store_that_was_dropped_while_a_read_waited_is_not_read(doorway: Doorway) -> None:
-    log, caller = Log(doorway.node.store), doorway.call()
-    doorway.node.store.put(b"a", b"gone")
+def test_a_store_that_was_dropped_while_a_read_waited_is_not_read(served: ServedNode) -> None:
+    log, caller = Log(served.node.store), served.call()
+    served.node.store.put(b"a", b"gone")
     caller.send(request("GET", "a"))
-    doorway.turn()
-    doorway.node.store.log = dropped_log("default")
+    served.turn()
+    served.node.store.log = dropped_log("default")
     log.reads.pop()(None)
     assert caller.received().startswith(b"-ERR no such store")
 
 
-def test_large_read_replies_are_sent_before_more_are_built(doorway: Doorway) -> None:
-    log, client = Log(doorway.node.store), doorway.node.client()
+def test_large_read_replies_are_sent_before_more_are_built(served: ServedNode) -> None:
+    log, client = Log(served.node.store), served.node.client()
     value = bytes(REPLIES_PER_READ_MAX_BYTES // 2)
-    doorway.node.store.put(b"a", value)
+    served.node.store.put(b"a", value)
     client.send(request("GET", "a") * 4)
     log.reads.pop()(None)
     assert client.replies() == bulk(value) * 2

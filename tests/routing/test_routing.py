@@ -76,7 +76,7 @@ def test_single_slot_multi_key_commands_run_in_the_primarys_compiled_core(
     net = Net(3)
     client = net.nodes[1].client()
     one, two, three = (b"%b{%b}" % (name, net.key_of(1)) for name in (b"a", b"b", b"c"))
-    own, away = net.key_of(1, 1), net.key_of(2)
+    own, remote = net.key_of(1, 1), net.key_of(2)
     client.run("SADD", one, 1, 2)
     client.run("SADD", two, 2, 3)
     client.run("RPUSH", b"l" + one, "x", "y")
@@ -90,10 +90,10 @@ def test_single_slot_multi_key_commands_run_in_the_primarys_compiled_core(
     assert client.run("LMOVE", b"l" + one, b"l" + two, "left", "right") == bulk(b"x")
     assert client.run("RENAME", b"l" + one, b"l" + three) == OK
     assert asked == []
-    for keys in ([one, own], [one, away], [away, one]):
+    for keys in ([one, own], [one, remote], [remote, one]):
         assert client.run("SINTER", *keys).startswith(b"-CROSSSLOT")
         assert client.run("ZUNIONSTORE", keys[0], 1, keys[1]).startswith(b"-CROSSSLOT")
-    assert client.run("SINTER", away, away) == b"*0\r\n"
+    assert client.run("SINTER", remote, remote) == b"*0\r\n"
     assert len(asked) == 6
 
 
@@ -188,15 +188,15 @@ def test_replica_copies_are_not_counted() -> None:
 def test_flushall_also_empties_async_stores_that_are_not_yet_defined(level: str, left: set[bytes], nodes: int) -> None:
     node = Net(nodes).nodes[1]
     node.keyspace.begin_loading(None)
-    aside = node.keyspace.fill("books")
-    assert aside is not None
-    aside.put(b"k", b"v")
+    undefined = node.keyspace.fill("books")
+    assert undefined is not None
+    undefined.put(b"k", b"v")
     node.keyspace.end_loading()
     assert node.client().run("FLUSHALL") == OK
     node.keyspace.define("books", maxmemory=0, policy=node.keyspace.policy, ttl_ms=0, level=level)
-    assert set(aside.keys()) == left
-    aside.put(b"new", b"v")
-    assert set(aside.keys()) == {*left, b"new"}
+    assert set(undefined.keys()) == left
+    undefined.put(b"new", b"v")
+    assert set(undefined.keys()) == {*left, b"new"}
 
 
 def test_scan_returns_every_key_once_across_ring_changes() -> None:

@@ -182,7 +182,7 @@ def test_other_nodes_are_busy_while_the_primary_is(monkeypatch: pytest.MonkeyPat
     assert client.run("EXEC").startswith(b"-EXECABORT Transaction discarded because of previous errors")
 
 
-WAY_OUT = b"HYPERCACHE.STORE SET default SHARDING off"
+ADVICE = b"HYPERCACHE.STORE SET default SHARDING off"
 
 
 @pytest.mark.parametrize("command", ["KEYS *", "KEYS {*}", "SCAN 0", "DBSIZE", "RANDOMKEY", "FLUSHDB", "FLUSHALL"])
@@ -190,18 +190,18 @@ def test_whole_store_command_on_a_sharded_store_fails_and_names_the_way_out(comm
     net = Net(3)
     client = filled(net.nodes[1].client())
     script = "return redis.call(unpack(ARGV))"
-    assert WAY_OUT in client.run("EVAL", script, 0, *command.split())
-    assert WAY_OUT in client.run("EVAL", script, 1, net.key_of(2), *command.split())
-    assert WAY_OUT in run_all(client, f"MULTI; {command}; EXEC")
+    assert ADVICE in client.run("EVAL", script, 0, *command.split())
+    assert ADVICE in client.run("EVAL", script, 1, net.key_of(2), *command.split())
+    assert ADVICE in run_all(client, f"MULTI; {command}; EXEC")
     assert client.run("DBSIZE") == integer(4)
 
 
 def test_patterns_and_undeclared_keys_on_a_sharded_store_name_the_way_out() -> None:
     net = Net(3)
     client = filled(net.nodes[1].client())
-    assert WAY_OUT in client.run("SORT", "list", "BY", "*")
-    assert WAY_OUT in client.run("EVAL", "return redis.call('SORT', KEYS[1], 'GET', '*')", 1, "list")
-    assert WAY_OUT in client.run("EVAL", "return redis.call('GET', ARGV[1])", 1, net.key_of(2), net.key_of(3))
+    assert ADVICE in client.run("SORT", "list", "BY", "*")
+    assert ADVICE in client.run("EVAL", "return redis.call('SORT', KEYS[1], 'GET', '*')", 1, "list")
+    assert ADVICE in client.run("EVAL", "return redis.call('GET', ARGV[1])", 1, net.key_of(2), net.key_of(3))
 
 
 def test_script_may_list_the_keys_of_its_own_hash_tag_on_a_sharded_store() -> None:

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from hypercache.resp.table import Command
 
 
-class Sluice:
+class WriteGate:
     """Backpressure stub that admits `open` more writes and holds no replies."""
 
     def __init__(self, clock: Any, timeout: float = 1000.0) -> None:
@@ -43,29 +43,29 @@ class Sluice:
         self.room.wait(lambda: self.open > 0, done, size=size, until=until)
 
 
-def sluice_at(net: Net, timeout: float = 1000.0) -> Sluice:
+def write_gate(net: Net, timeout: float = 1000.0) -> WriteGate:
     store = net.nodes[2].store
-    store.guard = store.pressure = sluice = Sluice(net.clock, timeout)
-    return sluice
+    store.guard = store.pressure = gate = WriteGate(net.clock, timeout)
+    return gate
 
 
 def test_remote_client_waits_longer_than_the_forward_timeout() -> None:
     net = Net(2)
     key = net.key_of(2)
-    sluice = sluice_at(net)
+    gate = write_gate(net)
     client = net.nodes[1].client()
     # Each read sees exactly the writes before it.
     client.send(b"".join(request("SET", key, number) + request("GET", key) for number in range(5)))
     for _ in range(5):
         net.clock.pump([0.01] * int(2 * FORWARD_TIMEOUT_SECONDS * 100))
         assert client.replies() == b""
-        sluice.open = 1
+        gate.open = 1
     assert client.raw(b"") == b"".join(OK + bulk(b"%d" % number) for number in range(5))
 
 
 def test_remote_client_gets_the_reason_for_a_refused_write() -> None:
     net = Net(2)
-    sluice_at(net, timeout=12.0)
+    write_gate(net, timeout=12.0)
     client = net.nodes[1].client()
     before = net.clock.seconds()
     reply = client.run("SET", net.key_of(2), "v")
@@ -75,20 +75,20 @@ def test_remote_client_gets_the_reason_for_a_refused_write() -> None:
 
 def test_blocked_write_is_not_retried_forever() -> None:
     net = Net(2)
-    sluice = sluice_at(net)
+    gate = write_gate(net)
     client = net.nodes[1].client()
     client.send(request("SET", net.key_of(2), "v"))
     for _ in range(2 * FORWARD_WAITS_MAX_COUNT):
         net.clock.pump([0.1] * 10)
         # Other writes use up any free capacity.
-        sluice.room.look()
+        gate.room.look()
     assert client.replies().startswith(b"-OOM node 2 ")
 
 
 def test_nothing_overtakes_a_blocked_large_command() -> None:
     net = Net(2)
     key = net.key_of(2)
-    sluice = sluice_at(net)
+    gate = write_gate(net)
     client = net.nodes[1].client()
     half = bytes(FORWARD_BATCH_BYTES // 2)
     client.send(request("SET", key, half * 2) + b"".join(request("APPEND", key, half) + request("STRLEN", key) for _ in range(3)))
@@ -96,7 +96,7 @@ def test_nothing_overtakes_a_blocked_large_command() -> None:
     replies = b""
     for _ in range(4):
         net.clock.pump([0.01] * int(FORWARD_TIMEOUT_SECONDS * 100))
-        sluice.open = 1
+        gate.open = 1
         replies += client.replies()
     expected = OK + b"".join(integer(len(half) * count) * 2 for count in (3, 4, 5))
     assert replies + client.raw(b"") == expected
@@ -112,17 +112,17 @@ class Everything:
 def test_nothing_overtakes_a_blocked_command_whose_slot_moved_away_and_back() -> None:
     net = Net(2, replicas=2)
     node = net.nodes[2]
-    sluice = sluice_at(net)
+    gate = write_gate(net)
     node.store.source = Everything()
     key, other = net.key_of(2), net.key_of(2, 1)
     client = node.client()
     client.send(b"".join(request("SET", each, number) for number in (1, 2) for each in (other, key)))
     net.change(gone={2}, version=2, nodes=[2])
-    sluice.open = 2
-    sluice.room.look()
-    assert not sluice.open
+    gate.open = 2
+    gate.room.look()
+    assert not gate.open
     net.change(version=3)
-    sluice.open = 100
+    gate.open = 100
     assert client.raw(b"") == OK * 4
     assert client.run("GET", key) == bulk(b"2")
 

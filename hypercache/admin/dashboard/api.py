@@ -194,21 +194,21 @@ class Api:
         keys: list[bytes] = []
         for _ in range(DASHBOARD_SCANS_MAX_COUNT):
             scan = ("SCAN", cursor, "MATCH", arguments.pattern, "COUNT", count)
-            ((following, found),) = await self._data.commands.run(user, store, scan)
-            cursor, keys = following.decode(), keys + found
+            ((next_cursor, found),) = await self._data.commands.run(user, store, scan)
+            cursor, keys = next_cursor.decode(), keys + found
             if cursor == "0" or len(keys) >= DASHBOARD_PAGE_COUNT // 2:
                 break
             count = min(4 * count, DASHBOARD_SCAN_COUNT)
         # A slot is scanned as a whole, and may have any number of keys.
-        shown = keys[:DASHBOARD_SCAN_COUNT]
+        page = keys[:DASHBOARD_SCAN_COUNT]
         by_primary: defaultdict[int, list[bytes]] = defaultdict(list)
-        for key in shown:
+        for key in page:
             by_primary[self._data.placement(store, slot_of(key))[0]].append(key)
         rows: list[dict[str, Any]] = []
         for primary, group in by_primary.items():
             described = await self._at_primary(primary, "keys", user=user, store=store, keys=group)
             rows.extend(key_fields(key) | facts for key, facts in zip(group, described, strict=True) if facts)
-        return {"rows": rows, "cursor": None if cursor == "0" else cursor, "skipped": len(keys) - len(shown)}
+        return {"rows": rows, "cursor": None if cursor == "0" else cursor, "skipped": len(keys) - len(page)}
 
     async def _key(self, user: str, arguments: Arguments) -> dict[str, Any]:
         key, store = arguments.key_bytes(), arguments.store

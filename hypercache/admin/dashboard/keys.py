@@ -67,8 +67,8 @@ class KeyQueries:
         if not count:
             return facts | {"note": "The elements are too large to display.", "cursor": None}
         (reply,) = await self._commands.run(user, store, _page_request(facts["type"], key, cursor, count))
-        rows, following = _page(facts["type"], reply, cursor, count, length)
-        return facts | {"columns": columns, "rows": [[display(cell) for cell in row] for row in rows], "cursor": following}
+        rows, next_cursor = _page(facts["type"], reply, cursor, count, length)
+        return facts | {"columns": columns, "rows": [[display(cell) for cell in row] for row in rows], "cursor": next_cursor}
 
     async def change(self, user: str, store: str, request: Request) -> bool:
         """Run a command that deletes a key or changes its TTL. Return whether it had an effect."""
@@ -99,8 +99,8 @@ def _page(kind: str, reply: Any, cursor: str, count: int, length: int) -> tuple[
         rows = [(entry_id, b"\n".join(map(b": ".join, _pairs(fields)))) for entry_id, fields in reply]
         return rows, rows[-1][0].decode() if len(rows) == count else None
     if kind in ("hash", "set"):
-        following, items = reply
-        return _pairs(items) if kind == "hash" else list(zip(items)), None if following == b"0" else following.decode()
+        next_cursor, items = reply
+        return _pairs(items) if kind == "hash" else list(zip(items)), None if next_cursor == b"0" else next_cursor.decode()
     start = _offset(cursor)
     rows = _pairs(reply) if kind == "zset" else [(b"%d" % index, each) for index, each in enumerate(reply, start)]
     return rows, str(start + count) if start + count < length else None

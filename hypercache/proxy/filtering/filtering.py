@@ -45,7 +45,7 @@ class Filtering:
 
     def handler(self) -> OneWayHandler:
         """Return the handler for FilterUpdate messages."""
-        return OneWayHandler(FilterUpdate, self.view.take, *([self.pusher.take] if self.pusher is not None else []))
+        return OneWayHandler(FilterUpdate, self.view.on_update, *([self.pusher.on_update] if self.pusher is not None else []))
 
     def link_up(self, link: PeerLink) -> None:
         """Start sending filters to a peer if it is a proxy that supports them."""
@@ -78,13 +78,13 @@ class Filtering:
 
     def stats(self) -> dict[str, int]:
         """Return the counters for INFO and metrics."""
-        figures = self.view.stats()
+        stats = self.view.stats()
         if self.pusher is not None and self._filters is not None:
-            figures["filters_own_bytes"] = self._filters.used_bytes()
-            figures["filters_rebuilt"] = self._filters.rebuilt
-            figures["filters_updates_sent"] = self.pusher.sent
-            figures["filters_bytes_sent"] = self.pusher.sent_bytes
-        return figures
+            stats["filters_own_bytes"] = self._filters.used_bytes()
+            stats["filters_rebuilt"] = self._filters.rebuilt
+            stats["filters_updates_sent"] = self.pusher.sent
+            stats["filters_bytes_sent"] = self.pusher.sent_bytes
+        return stats
 
     def _ring_changed(self, old: View, new: View) -> None:
         self.view.version = new.version

@@ -55,10 +55,10 @@ class FilterPusher:
         self._transfers: dict[PeerLink, dict[str, _Transfer]] = {}
         self._timer: Any = None
         self._heartbeat_at = 0.0
-        self._turn = 0
+        self._next = 0
         # Updates and bytes sent.
         self.sent = self.sent_bytes = 0
-        filters.on_change = self.poke
+        filters.on_change = self.schedule_push
 
     def link_up(self, link: PeerLink) -> None:
         """Start sending filters to a peer, if it supports and wants them."""
@@ -66,7 +66,7 @@ class FilterPusher:
             return
         self._transfers[link] = {}
         self._filters.activate()
-        self.poke()
+        self.schedule_push()
 
     def link_down(self, link: PeerLink) -> None:
         """Stop sending to a peer."""
@@ -78,12 +78,12 @@ class FilterPusher:
         self.link_up(new)
         self.link_down(old)
 
-    def take(self, link: PeerLink, update: FilterUpdate) -> None:
+    def on_update(self, link: PeerLink, update: FilterUpdate) -> None:
         """Handle a peer's request for a full copy. One is sent at most every `FILTER_WHOLE_SECONDS`."""
         transfer = self._transfers.get(link, {}).get(update.store) if update.kind == AGAIN else None
         if transfer is not None and transfer.source is not None:
             transfer.source = None
-            self.poke()
+            self.schedule_push()
 
     def ring_changed(self) -> None:
         """Send the new ring version to all peers at the end of this reactor iteration."""
@@ -91,7 +91,7 @@ class FilterPusher:
         if self._transfers:
             self._schedule(0)
 
-    def poke(self) -> None:
+    def schedule_push(self) -> None:
         """Schedule a push after a filter has changed."""
         if self._transfers:
             self._schedule(FILTER_PUSH_SECONDS)
@@ -166,8 +166,8 @@ class FilterPusher:
         pending = [(link, name, source) for link in self._transfers for name, source in self._filters.all.items()]
         page_budget = FILTER_PUSH_PAGES_COUNT
         more = False
-        self._turn += 1
-        first = self._turn % len(pending) if pending else 0
+        self._next += 1
+        first = self._next % len(pending) if pending else 0
         for link, name, source in pending[first:] + pending[:first]:
             transfer = self._transfers[link].setdefault(name, _Transfer(None, Cursor(), 0, now))
             while transfer.source is not source or not transfer.cursor.is_at_end(source):

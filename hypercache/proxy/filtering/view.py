@@ -52,12 +52,12 @@ class FilterView:
 
     def __init__(self, clock: Any) -> None:
         self._seconds: Callable[[], float] = clock.seconds
-        self._gate = LogLimiter(_log, clock, "faulty filters of other nodes")
+        self._log_limiter = LogLimiter(_log, clock, "faulty filters of other nodes")
         self._peer_filters: dict[tuple[int, str], _PeerFilter] = {}
         self._bytes = 0
         self._version = 0
         # Keys written through this node that the filters may not include yet.
-        self._recent = RecentKeys(clock, seconds=FILTER_AGE_SECONDS, most=FILTER_RECENT_MAX_COUNT)
+        self._recent = RecentKeys(clock, seconds=FILTER_AGE_SECONDS, max_keys=FILTER_RECENT_MAX_COUNT)
         # `spared`: requests avoided by a negative result.
         # `false_positives`: positive results that callers reported as misses.
         self.spared = self.false_positives = 0
@@ -127,7 +127,7 @@ class FilterView:
 
     # Receiving
 
-    def take(self, link: PeerLink, update: FilterUpdate) -> None:
+    def on_update(self, link: PeerLink, update: FilterUpdate) -> None:
         """Apply a filter update. After a gap or a malformed update, request a full copy."""
         if update.kind == AGAIN:
             return
@@ -152,7 +152,7 @@ class FilterView:
         try:
             filter_.take(update.kind, update.data)
         except MalformedMessageError as error:
-            self._gate.error("{address} sent a faulty filter: {reason}", address=link.address, reason=error)
+            self._log_limiter.error("{address} sent a faulty filter: {reason}", address=link.address, reason=error)
             self._bytes += filter_.used_bytes - before
             self._invalidate(peer_filter)
             self._request_full_copy(link, update.store, peer_filter)
@@ -160,7 +160,7 @@ class FilterView:
         self._bytes += filter_.used_bytes - before
         now = self._seconds()
         if self._bytes > FILTERS_HELD_MAX_BYTES:
-            self._gate.warn("the filter of {address} takes too much memory, and is not used", address=link.address)
+            self._log_limiter.warn("the filter of {address} takes too much memory, and is not used", address=link.address)
             self._invalidate(peer_filter)
             peer_filter.refused = True
         elif filter_.complete and filter_.version == self._version:

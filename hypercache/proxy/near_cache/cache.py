@@ -95,8 +95,8 @@ class NearCache:
         self.hits += len(replies)
         return replies
 
-    def fill(self, node: int, source: PeerLink | None, store: str, key: bytes, near: NearReply, asked: float) -> None:
-        """Cache a node's reply if it is still valid. ``asked`` is the reactor time of the request, ``source`` its link."""
+    def fill(self, node: int, source: PeerLink | None, store: str, key: bytes, near: NearReply, sent_at: float) -> None:
+        """Cache a node's reply if it is still valid. ``sent_at`` is the reactor time of the request, ``source`` its link."""
         if near.sequence < 0 or source is None or self._links.get(node) is not source:
             self.refused += 1
             return
@@ -107,7 +107,7 @@ class NearCache:
         value = None if near.reply in (NIL2, NIL3) else near.reply
         if value is not None and len(value) * _SHARE > self._budget:
             entries.forget(key)
-        elif not entries.fill(source, slot_of(key), near.view, near.sequence, key, value, asked + age):
+        elif not entries.fill(source, slot_of(key), near.view, near.sequence, key, value, sent_at + age):
             self.refused += 1
         self._evict_to_fit(entries)
 
@@ -140,7 +140,7 @@ class NearCache:
         """Invalidate a store that was dropped or redefined."""
         self.flushed(store)
 
-    def take(self, link: PeerLink, message: Invalidate) -> None:
+    def on_invalidate(self, link: PeerLink, message: Invalidate) -> None:
         """Apply an invalidation from a node."""
         if self._links.get(link.node_id) is not link or not self._budget:
             return

@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 WHOLE_STORE: Final = 0xFFFF
 """The slot number in an Invalidate for a whole store."""
 
-NOT_TO_KEEP: Final = (0, -1)
+UNTRACKED: Final = (0, -1)
 
 
 class _Tracked(msgspec.Struct):
@@ -72,15 +72,15 @@ class Invalidator(Sink):
     def reads(self, peer: Any, store: Any, key: bytes) -> tuple[int, int]:
         """Track a key that a proxy reads. Return the slot's view and next change number, which is -1 if it is untracked."""
         if store.level != ASYNC or store.log is not None or not peer.usable:
-            return NOT_TO_KEEP
+            return UNTRACKED
         if not self._listening:
             self._listening = True
             self._changes.add(self)
         return self._track_key(peer, store, key)
 
-    def reader(self, peer: Any, *, tells_own: bool) -> LinkReads:
+    def reader(self, peer: Any, *, skips_own_writes: bool) -> LinkReads:
         """Return a tracker for the reads of another node's tracking clients."""
-        return LinkReads(self, peer, tells_own=tells_own)
+        return LinkReads(self, peer, skips_own_writes=skips_own_writes)
 
     def run_without_invalidation(self, peer: Any, run: Callable[[], bytes | None], keys: frozenset[bytes]) -> bytes | None:
         """Run a forwarded command without sending its node invalidations for ``keys``."""
@@ -227,9 +227,9 @@ class Invalidator(Sink):
                 if not link.writable:
                     self._push_soon(NEAR_PUSH_RETRY_SECONDS)
                     break
-                self._tell(link, store, state)
+                self._send(link, store, state)
 
-    def _tell(self, link: PeerLink, store: str, state: _Tracked) -> None:
+    def _send(self, link: PeerLink, store: str, state: _Tracked) -> None:
         if state.whole:
             state.whole = False
             link.send(Invalidate(WHOLE_STORE, 0, state.base, store, ()))
@@ -248,19 +248,19 @@ class Invalidator(Sink):
 class LinkReads:
     """Stand-in for `hypercache.resp.pubsub.tracking.Tracking` that tracks the reads of another node's clients."""
 
-    __slots__ = ("_peer", "_pusher", "_tells_own", "waits")
+    __slots__ = ("_peer", "_pusher", "_skips_own_writes", "waits")
 
     is_plain = caching = False
 
-    def __init__(self, pusher: Invalidator, peer: Any, *, tells_own: bool) -> None:
+    def __init__(self, pusher: Invalidator, peer: Any, *, skips_own_writes: bool) -> None:
         self._pusher = pusher
         self._peer = peer
-        self._tells_own = tells_own
+        self._skips_own_writes = skips_own_writes
         self.waits = False
 
     def follow(self, session: Session, entry: Command, request: list[bytes], run: Run) -> bytes | None:
         """Run a command and track the keys that it reads."""
-        if self._tells_own and "readonly" not in entry.flags:
+        if self._skips_own_writes and "readonly" not in entry.flags:
             keys = frozenset([request[index] for index in key_positions(entry, request)])
             return self._pusher.run_without_invalidation(self._peer, partial(run, session, entry, request), keys)
         reply = run(session, entry, request)

@@ -17,7 +17,7 @@ _MAPPING: Final = re.compile(r"^(\w+)-(\w+) rw-p 0+ 00:00 0 +(?:\[heap\])?\n(?:.
 _MADV_COLLAPSE: Final = 25
 """madvise(2), since Linux 6.1. It does not affect later allocations."""
 
-_MOST_BYTES: Final = 64 << 20
+_MAX_BYTES: Final = 64 << 20
 """More than the interpreter uses at start-up. The rest is records, and copying them would delay the start."""
 
 _RESIDENT_SHARE: Final = 0.75
@@ -30,7 +30,7 @@ def dense_pages(mappings: str, page_bytes: int) -> list[int]:
         begin, end = int(first, 16), int(last, 16)
         if int(resident_kib) * 1024 >= _RESIDENT_SHARE * (end - begin):
             pages += range(begin + -begin % page_bytes, end - page_bytes + 1, page_bytes)
-    return pages[: _MOST_BYTES // page_bytes]
+    return pages[: _MAX_BYTES // page_bytes]
 
 
 def use_huge_pages() -> None:

@@ -59,10 +59,10 @@ class Launch(Service):
         self._directory = Path.cwd()
         self._forks = not twistd.get("nodaemon", True)
         # Descriptors to which the result of the start is reported: the terminal and twistd's status pipe.
-        self._terminal = self._waiting = -1
+        self._terminal = self._status_pipe = -1
         self._timeout: Any = None
         self._role: Role | None = None
-        self._fault: Failure | None = None
+        self._start_failure: Failure | None = None
         self._owner: DataDirectoryOwner | None = None
         if twistd.get("uid") and os.geteuid() == 0:
             self._owner = DataDirectoryOwner(Path(settings.node.data_dir), twistd["uid"], twistd.get("gid"))
@@ -92,7 +92,7 @@ class Launch(Service):
                 with chdir(self._directory):
                     self._role = self._make_role()
             except Exception:  # noqa: BLE001 - reported by startService
-                self._fault = Failure()
+                self._start_failure = Failure()
 
     def startService(self) -> None:
         """Start the role."""
@@ -101,8 +101,8 @@ class Launch(Service):
         self._manager.starting()
         if self._forks:
             # Take over the status pipe, or twistd would report success now.
-            self._waiting, self._twistd["statusPipe"] = self._twistd.get("statusPipe") or -1, None
-            self._timeout = self._reactor.callLater(START_WATCHED_SECONDS, self._tell, "")
+            self._status_pipe, self._twistd["statusPipe"] = self._twistd.get("statusPipe") or -1, None
+            self._timeout = self._reactor.callLater(START_WATCHED_SECONDS, self._report_start, "")
         install_signal_handlers(self._reactor, self._reload)
         if self._role is not None:
             self._role.on_removed = lambda: self._reactor.callLater(0, self._reactor.stop)
@@ -110,8 +110,8 @@ class Launch(Service):
             self._role.startService()
             self._role.started.addCallbacks(lambda _: self._has_started(), self._cannot_start)
             self._role.ready.addCallback(lambda _: self._is_ready())
-        elif self._fault is not None:
-            self._cannot_start(self._fault)
+        elif self._start_failure is not None:
+            self._cannot_start(self._start_failure)
 
     def stopService(self) -> Deferred[Any]:
         """Stop the role gracefully."""
@@ -127,38 +127,38 @@ class Launch(Service):
 
     def _is_ready(self) -> None:
         """Notify the service manager and twistd."""
-        self._is_over()
+        self._cancel_timeout()
         self._serves = True
         self._manager.ready()
-        self._tell("")
+        self._report_start("")
 
     def _cannot_start(self, failure: Failure) -> None:
         """Log the error and exit."""
-        self._is_over()
+        self._cancel_timeout()
         error = abort_start(self._reactor, failure)
-        self._manager.tell(f"STATUS={error}")
+        self._manager.notify(f"STATUS={error}")
         # Report at exit, when the ports are closed and the pid file is removed.
-        atexit.register(self._tell, error)
+        atexit.register(self._report_start, error)
 
-    def _is_over(self) -> None:
+    def _cancel_timeout(self) -> None:
         if self._timeout is not None and self._timeout.active():
             self._timeout.cancel()
 
-    def _tell(self, error: str) -> None:
-        terminal, waiting = self._terminal, self._waiting
-        self._terminal = self._waiting = -1
+    def _report_start(self, error: str) -> None:
+        terminal, status_pipe = self._terminal, self._status_pipe
+        self._terminal = self._status_pipe = -1
         with suppress(OSError):
             if terminal >= 0:
                 os.write(terminal, f"hypercache: {error}\n".encode() if error else b"")
                 os.close(terminal)
-            if waiting >= 0:
-                os.write(waiting, b"1 it cannot start" if error else b"0")
-                os.close(waiting)
+            if status_pipe >= 0:
+                os.write(status_pipe, b"1 it cannot start" if error else b"0")
+                os.close(status_pipe)
 
     def _reload(self) -> None:
         """Reload the settings, keys and certificates that can change at run time."""
         if self._serves:
-            self._manager.tell("RELOADING=1", f"MONOTONIC_USEC={time.monotonic_ns() // 1000}")
+            self._manager.notify("RELOADING=1", f"MONOTONIC_USEC={time.monotonic_ns() // 1000}")
         assert self._role is not None, "it has started"
         try:
             with chdir(self._directory):

@@ -6,13 +6,13 @@ import signal
 from collections.abc import Callable
 from typing import Any, Final
 
-_HELD: Final = (signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2)
-_ENDS: Final = (signal.SIGINT, signal.SIGTERM)
+_USER_SIGNALS: Final = (signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2)
+_STOP_SIGNALS: Final = (signal.SIGINT, signal.SIGTERM)
 
 
 def block_signals() -> None:
     """Block signals until handlers are installed. Otherwise they would kill the process, or raise in arbitrary code and be lost."""
-    signal.pthread_sigmask(signal.SIG_BLOCK, (*_HELD, *_ENDS))
+    signal.pthread_sigmask(signal.SIG_BLOCK, (*_USER_SIGNALS, *_STOP_SIGNALS))
 
 
 def install_signal_handlers(reactor: Any, on_sighup: Callable[[], None]) -> None:
@@ -22,9 +22,9 @@ def install_signal_handlers(reactor: Any, on_sighup: Callable[[], None]) -> None
         # twistd handles SIGUSR1 by rotating its log file, if it has one.
         if signal.getsignal(number) is signal.SIG_DFL:
             signal.signal(number, _ignore)
-    signal.pthread_sigmask(signal.SIG_UNBLOCK, _HELD)
+    signal.pthread_sigmask(signal.SIG_UNBLOCK, _USER_SIGNALS)
     # The reactor handles these itself, from its first iteration on.
-    reactor.callWhenRunning(reactor.callLater, 0, signal.pthread_sigmask, signal.SIG_UNBLOCK, _ENDS)
+    reactor.callWhenRunning(reactor.callLater, 0, signal.pthread_sigmask, signal.SIG_UNBLOCK, _STOP_SIGNALS)
 
 
 def _ignore(number: int, frame: Any) -> None:

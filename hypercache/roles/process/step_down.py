@@ -30,10 +30,10 @@ async def hand_over(server: ServerContext, control: ControlPlane, ring: RingView
     # The sharded stores of level async are handed over together, so one stands for all.
     sharded = [store.name for store in stores if store.level == ASYNC and store.log is None and store.name not in separate]
     names = [*sharded[:1], *separate, *(store.name for store in stores if store.level == QUORUM)]
-    answers = [_served(server, name, clock) for name in names]
-    for answer in answers:
-        answer.addTimeout(STEP_DOWN_SECONDS, clock).addErrback(lambda _: b"")
-    found = await DeferredList(answers)
+    probes = [_served(server, name, clock) for name in names]
+    for served in probes:
+        served.addTimeout(STEP_DOWN_SECONDS, clock).addErrback(lambda _: b"")
+    found = await DeferredList(probes)
     if all(reply.startswith(b":") for _, reply in found):
         _log.info("other nodes have taken over this node's slots")
     else:
@@ -42,20 +42,20 @@ async def hand_over(server: ServerContext, control: ControlPlane, ring: RingView
 
 def _served(server: ServerContext, name: str, clock: Any) -> Deferred[bytes]:
     """Run DBSIZE on a store and return the reply."""
-    answer: Deferred[bytes] = Deferred()
+    served: Deferred[bytes] = Deferred()
     session = Session(0, server.keyspace, server, server.keyspace.now_ms)
     session.trust()
     store = server.keyspace.named(name)
     if store is None:
-        answer.callback(b":0\r\n")
-        return answer
+        served.callback(b":0\r\n")
+        return served
     session.store = store
 
     def ready() -> None:
-        answer.callback(engine.feed(b"", server.keyspace.now_ms))
+        served.callback(engine.feed(b"", server.keyspace.now_ms))
 
     engine = engine_for(session, server.table, RequestParser(), ready)
     reply = engine.feed(_COUNT, server.keyspace.now_ms)
     if reply or session.closing:
-        answer.callback(reply)
-    return answer
+        served.callback(reply)
+    return served

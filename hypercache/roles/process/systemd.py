@@ -27,10 +27,10 @@ class ServiceManager:
         self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) if address else None
         watched = environment.get("WATCHDOG_PID", str(os.getpid())) == str(os.getpid())
         self._silence = int(environment.get("WATCHDOG_USEC", "0")) / 1e6 if watched else 0.0
-        self._alive = PeriodicTask(lambda: self.tell("WATCHDOG=1"), clock)
-        self._busy = PeriodicTask(lambda: self.tell(f"EXTEND_TIMEOUT_USEC={int(2e6 * SERVICE_MANAGER_EXTEND_SECONDS)}"), clock)
+        self._alive = PeriodicTask(lambda: self.notify("WATCHDOG=1"), clock)
+        self._busy = PeriodicTask(lambda: self.notify(f"EXTEND_TIMEOUT_USEC={int(2e6 * SERVICE_MANAGER_EXTEND_SECONDS)}"), clock)
 
-    def tell(self, *assignments: str) -> None:
+    def notify(self, *assignments: str) -> None:
         """Send a notification. Errors are ignored."""
         if self._socket is not None:
             with suppress(OSError):
@@ -46,10 +46,10 @@ class ServiceManager:
     def ready(self) -> None:
         """Report readiness."""
         self._busy.stop()
-        self.tell("READY=1")
+        self.notify("READY=1")
 
     def stopping(self) -> None:
         """Report the stop, and begin to extend the stop timeout periodically."""
-        self.tell("STOPPING=1")
+        self.notify("STOPPING=1")
         if self._socket is not None:
             self._busy.start(SERVICE_MANAGER_EXTEND_SECONDS)

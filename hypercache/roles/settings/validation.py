@@ -84,7 +84,7 @@ def _checks(settings: Settings, role: str, plugins: Plugins, reactor: Any) -> It
         yield partial(check_exposure, settings, [CLUSTER_CLIENTS], uses_users_file=True)
     sections = [*PORTS[role], *([CLUSTER_CLIENTS] if role == "node" and settings.resp_cluster.listen.strip() else [])]
     for section, other in combinations(sections, 2):
-        yield partial(_check_places, settings, section, other)
+        yield partial(_check_addresses, settings, section, other)
     yield partial(_check_membership, settings, role)
     yield partial(check_provider, settings, plugins.auth_providers.values())
     yield partial(built_in_layers, settings, schema=plugins.schema, count_limited=lambda _: None)
@@ -111,7 +111,7 @@ def _checks(settings: Settings, role: str, plugins: Plugins, reactor: Any) -> It
         yield partial(backend_named, settings, plugins.backends, reactor)
 
 
-def _check_places(settings: Settings, section: str, other: str) -> None:
+def _check_addresses(settings: Settings, section: str, other: str) -> None:
     """Check that two ports do not have the same address."""
     one, two = (getattr(settings, each).listen for each in (section, other))
     first, second = endpoint_string(one, f"{section}.listen"), endpoint_string(two, f"{other}.listen")

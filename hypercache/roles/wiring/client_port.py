@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Unpack
 
 import msgspec
-from twisted.internet.defer import Deferred, DeferredList
+from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
@@ -139,18 +139,15 @@ def share_parameters(context: RoleContext, server: ServerContext, cluster_port: 
     cluster_port.add_handler(overrides.handler())
 
 
-async def close_clients_gracefully(clients: ClientFactory, clock: Any, *others: Deferred[Any]) -> None:
-    """Stop reading commands, wait up to `DRAIN_SECONDS` for pending replies and for ``others``, then close the clients."""
+async def close_clients_gracefully(clients: ClientFactory, clock: Any) -> None:
+    """Stop reading commands, wait up to `DRAIN_SECONDS` for pending replies, then close the clients."""
     waiting = clients.server.waiting
     if waiting is not None and waiting.stop():
         # A worker records a job that it has just popped with a second command. Celery drops the job if that one fails.
         await deferLater(clock, DRAIN_WORKERS_SECONDS)
     drained: Deferred[None] = Deferred()
     clients.drain(lambda: drained.callback(None))
-    waits = [drained, *others]
-    for each in waits:
-        each.addTimeout(DRAIN_SECONDS, clock).addErrback(log_shutdown_timeout)
-    await DeferredList(waits)
+    await drained.addTimeout(DRAIN_SECONDS, clock).addErrback(log_shutdown_timeout)
     for client in clients:
         client.kill()
 

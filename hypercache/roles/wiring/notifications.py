@@ -24,7 +24,7 @@ def connect_notifications(
     """Connect the clients to pub/sub messages and invalidations from other nodes. Return the receiver of the invalidations."""
     server.trackers.clock = server.channels.clock = clock
     tracking = RemoteTracking(server.trackers)
-    pubsub = ClusterPubSub(server.channels, clock, on_prefix_interest=on_prefix_interest, on_tracked_keys=tracking.heard)
+    pubsub = ClusterPubSub(server.channels, clock, on_prefix_interest=on_prefix_interest, on_tracked_keys=tracking.on_tracked_keys)
     barrier.before_round = pubsub.flush
     # The barrier comes last: on a new link, its requests must follow the messages of the others.
     cluster_port.watch_links(pubsub, tracking, barrier)

@@ -42,7 +42,7 @@ LOADING: Final = "LOADING HyperCache is reading its stores from the disk"
 _PROGRESS_SECONDS: Final = 5.0
 _SCRIPT_POLL_SECONDS: Final = 0.01
 _REDIS_FILES: Final = ("dump.rdb", "appendonly.aof", "appendonlydir")
-_KEPT: Final = ("snapshot", "log")
+_PERSISTENT_MODES: Final = ("snapshot", "log")
 _Result = TypeVar("_Result")
 
 
@@ -90,7 +90,7 @@ class LocalPersistence:
         self._points = save_points(settings.snapshot_after)
         self.mode = settings.mode  # ``none``, ``snapshot``, ``log``, or ``storage`` (see `StorageTier`)
         self._manifest = _as_storage_error(lambda: Manifest(make_disk(data_dir), _MANIFEST_NAME, current=identity.manifests_count))
-        self.loading = self.mode in _KEPT  # whether the stores are still loading
+        self.loading = self.mode in _PERSISTENT_MODES  # whether the stores are still loading
         # Whether every write that this node ever acknowledged was recovered (consistency.md, rule 3). Valid after loading.
         self.complete = False
         self.stamp = 0  # the newest recovered stamp, which gives the age of the data
@@ -118,7 +118,7 @@ class LocalPersistence:
         for path in map(self._directory.with_name, _REDIS_FILES):
             if path.exists():
                 _log.warn("{path} is a file of Redis, and is not loaded. To load it, run: hypercache import {path}", path=path)
-        if self.mode not in _KEPT:
+        if self.mode not in _PERSISTENT_MODES:
             return maybeDeferred(_as_storage_error, self._move_unused_files)
         loaded: Deferred[None] = Deferred()
         self._load_began = self._load_logged_at = self._timer()
@@ -155,16 +155,16 @@ class LocalPersistence:
     def _load(self, disk: Disk, loaded: Deferred[None]) -> None:
         """Load for one time slice, then reschedule or finish."""
         try:
-            if _as_storage_error(self._read_on):
+            if _as_storage_error(self._load_slice):
                 self._reactor.callLater(0, self._load, disk, loaded)
                 return
-            _as_storage_error(lambda: self._keep(disk))
+            _as_storage_error(lambda: self._begin_persisting(disk))
         except Exception:  # noqa: BLE001 - passed to the caller of `start`
             loaded.errback()
         else:
             loaded.callback(None)
 
-    def _read_on(self) -> bool:
+    def _load_slice(self) -> bool:
         """Load for one time slice. Return False when loading is complete."""
         end = self._timer() + PERSIST_LOAD_SLICE_SECONDS
         for _ in self._steps:
@@ -182,7 +182,7 @@ class LocalPersistence:
                 return True
         return False
 
-    def _keep(self, disk: Disk) -> None:
+    def _begin_persisting(self, disk: Disk) -> None:
         """Finish the recovery and begin to persist changes."""
         recovery, settings, keyspace = self._recovery, self._settings, self._keyspace
         assert recovery is not None, "it is read first"
@@ -292,14 +292,14 @@ class LocalPersistence:
     def _end(self, stopped: Deferred[None]) -> None:
         def ended() -> None:
             # A journal cannot be stopped from its own callback.
-            self._reactor.callLater(0, self._let_go, stopped)
+            self._reactor.callLater(0, self._stop_journals, stopped)
 
         if self._log is not None:
             self._log.stop(ended)
         else:
             ended()
 
-    def _let_go(self, stopped: Deferred[None]) -> None:
+    def _stop_journals(self, stopped: Deferred[None]) -> None:
         for journal in self._journals:
             journal.stop()
         stopped.callback(None)
@@ -346,7 +346,7 @@ class LocalPersistence:
     def stats(self) -> Mapping[str, str | int | float]:
         """Return the persistence section of INFO."""
         saver, log, segments = self._saver, self._log, self._segments
-        figures: dict[str, str | int | float] = {
+        stats: dict[str, str | int | float] = {
             "loading": int(self.loading),
             "async_loading": 0,
             "hypercache_persistence_mode": self.mode,
@@ -354,9 +354,9 @@ class LocalPersistence:
             "hypercache_stores_aside": len(self._keyspace.undefined),
         }
         if self.loading:
-            return figures | self._load_stats()
+            return stats | self._load_stats()
         unflushed = sum(len(store.dirty or ()) for store in self._keyspace.stores.values())
-        figures |= {
+        stats |= {
             "rdb_changes_since_last_save": saver.changes + unflushed if saver else 0,
             "rdb_bgsave_in_progress": int(self.saving),
             "rdb_last_save_time": self.last_save_ms // 1000,
@@ -372,10 +372,10 @@ class LocalPersistence:
             "hypercache_log_fault": log.fault if log is not None else "",
         }
         if saver is not None and log is not None and segments is not None:
-            figures |= {
-                "aof_last_bgrewrite_status": figures["rdb_last_bgsave_status"],
-                "aof_last_rewrite_time_sec": figures["rdb_last_bgsave_time_sec"],
-                "aof_current_rewrite_time_sec": figures["rdb_current_bgsave_time_sec"],
+            stats |= {
+                "aof_last_bgrewrite_status": stats["rdb_last_bgsave_status"],
+                "aof_last_rewrite_time_sec": stats["rdb_last_bgsave_time_sec"],
+                "aof_current_rewrite_time_sec": stats["rdb_current_bgsave_time_sec"],
                 "aof_rewrites": saver.saves,
                 "aof_current_size": segments.size + saver.size,
                 "aof_base_size": saver.size,
@@ -385,7 +385,7 @@ class LocalPersistence:
                 "hypercache_log_batches": log.batches,
                 "hypercache_log_pending_keys": log.pending_keys,
             }
-        return figures
+        return stats
 
     def _load_stats(self) -> dict[str, str | int | float]:
         recovery = self._recovery

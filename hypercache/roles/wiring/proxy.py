@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from hypercache.cluster.auto_sharding import AutoSharding
 from hypercache.cluster.barrier import ClusterBarrier
@@ -27,17 +27,14 @@ from hypercache.roles.wiring.notifications import connect_notifications
 from hypercache.wire.messages import Barrier, Invalidate
 
 if TYPE_CHECKING:
-    import random
     from collections.abc import Callable, Mapping
 
     from hypercache.cluster.observer import ClusterObserver
-    from hypercache.config import Settings
     from hypercache.net.peers.protocol import PeerLink
-    from hypercache.net.tracing import Tracer
-    from hypercache.persistence.identity import Identity
     from hypercache.resp import ServerContext
     from hypercache.resp.table import CommandTable
     from hypercache.ring import View
+    from hypercache.roles.base import RoleContext
     from hypercache.roles.wiring.cluster_port import ClusterPort
     from hypercache.store import Keyspace
 
@@ -50,18 +47,9 @@ class ProxyWiring:
     _users: ProxyUsers
 
     def __init__(
-        self,
-        settings: Settings,
-        identity: Identity,
-        keyspace: Keyspace,
-        observer: ClusterObserver,
-        cluster_port: ClusterPort,
-        table: CommandTable,
-        *,
-        reactor: Any,
-        rng: random.Random,
-        tracer: Tracer,
+        self, context: RoleContext, keyspace: Keyspace, observer: ClusterObserver, cluster_port: ClusterPort, table: CommandTable
     ) -> None:
+        settings, identity, reactor, tracer = context.settings, context.identity, context.reactor, context.tracer
         self._settings = settings
         self._own_id = identity.node_id
         self._observer = observer
@@ -82,9 +70,9 @@ class ProxyWiring:
             failures=proxy.breaker_failures,
             backoff=proxy.breaker_backoff,
             backoff_max=proxy.breaker_backoff_max,
-            patience=timeout,
+            probe_timeout=timeout,
         )
-        self._speeds = LatencyTracker(proxy.hedge_percentile, rng)
+        self._latencies = LatencyTracker(proxy.hedge_percentile, context.rng)
         self._any_node = AnyNode(self._cache_nodes, link_to, clock=reactor, timeout=timeout, tracer=tracer)
         self.router = ProxyRouter(
             self.ring,
@@ -92,8 +80,8 @@ class ProxyWiring:
             link_to=link_to,
             clock=reactor,
             breakers=self.breakers,
-            means=self._read_options(),
-            anywhere=self._any_node,
+            options=self._read_options(),
+            any_node=self._any_node,
             get=table.commands["get"],
             timeout=timeout,
             tracer=tracer,
@@ -117,16 +105,16 @@ class ProxyWiring:
     def _read_options(self) -> ReadOptions:
         proxy = self._settings.proxy
         policies, hedges = ReadPolicies(proxy.read_from, proxy.read_from_stores), proxy.hedge_percentile > 0
-        recent = RecentKeys(self._reactor, seconds=REPLICA_RECENT_SECONDS, most=REPLICA_RECENT_MAX_COUNT)
+        recent = RecentKeys(self._reactor, seconds=REPLICA_RECENT_SECONDS, max_keys=REPLICA_RECENT_MAX_COUNT)
         return ReadOptions(
             policies,
-            ReplicaChooser(self._speeds, self._may_ask),
-            self._speeds,
+            ReplicaChooser(self._latencies, self._is_usable),
+            self._latencies,
             proxy.coalesce,
             self.near if proxy.near_cache else None,
             None if self.filtering is None else self.filtering.view,
             HedgeBudget() if hedges else None,
-            recent if hedges or policies.reads_copies else None,
+            recent if hedges or policies.reads_replicas else None,
         )
 
     def serve(self, server: ServerContext) -> None:
@@ -134,7 +122,7 @@ class ProxyWiring:
         self._server = server
         self._users = ProxyUsers(self._client, server.users)
         tracking = connect_notifications(server, self._cluster_port, self._barrier, self._reactor)
-        self._cluster_port.add_handler(OneWayHandler(Invalidate, self.near.take, tracking.take))
+        self._cluster_port.add_handler(OneWayHandler(Invalidate, self.near.on_invalidate, tracking.on_invalidate))
         self.ring.changed += (tracking.ring_changed, self._ring_changed)
         self._observer.applied = self._state_changed
 
@@ -147,8 +135,8 @@ class ProxyWiring:
 
     def stats(self) -> Mapping[str, int]:
         """Return the proxy's statistics."""
-        forwarding, anywhere = self.router.forwarding, self._any_node.forwarding
-        sent = (forwarding, anywhere)
+        forwarding, any_node = self.router.forwarding, self._any_node.forwarding
+        sent = (forwarding, any_node)
         return {
             "ring_version": self.ring.view.version,
             "commands_sent": sum(each.sent for each in sent),
@@ -185,7 +173,7 @@ class ProxyWiring:
             self.near.drop(name)
         if before.stores != after.stores or before.databases != after.databases:
             self._server.database_map.update(after.databases)
-        self.router.follow(after.replicas)
+        self.router.set_replicas(after.replicas)
         if affects_sharding(before, after):
             self.router.refresh_engines()
         # Apply the ACL users before the ring makes any command routable.
@@ -214,7 +202,7 @@ class ProxyWiring:
             if member.node_type == NodeKind.CACHE and member.extended and member.is_alive
         )
 
-    def _may_ask(self, node_id: int) -> bool:
+    def _is_usable(self, node_id: int) -> bool:
         return self._link_to(node_id) is not None and not self.breakers.is_open(node_id)
 
     # Links
@@ -222,7 +210,7 @@ class ProxyWiring:
     def link_up(self, link: PeerLink) -> None:
         """Reset the state for a newly connected node."""
         self.breakers.succeeded(link.node_id)
-        self._speeds.forget(link.node_id)
+        self._latencies.forget(link.node_id)
 
     def link_down(self, link: PeerLink) -> None:
         """Do nothing: the breaker opens when requests fail."""

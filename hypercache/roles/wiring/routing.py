@@ -44,8 +44,8 @@ if TYPE_CHECKING:
 class RoutingWiring:
     """Routes the commands of local clients, and runs those that other nodes forward.
 
-    ``reached_at`` returns this node's current addresses for clients and for Redis Cluster clients, in the format of `Member`. If it
-    is None, the committed addresses are used.
+    ``own_addresses`` returns this node's current addresses for clients and for Redis Cluster clients, in the format of `Member`.
+    If it is None, the committed addresses are used.
     """
 
     # Set by `serve`.
@@ -65,7 +65,7 @@ class RoutingWiring:
         reactor: Any,
         tracer: Tracer,
         wall: Callable[[], float] = time.time,
-        reached_at: Callable[[], tuple[str, str]] | None = None,
+        own_addresses: Callable[[], tuple[str, str]] | None = None,
     ) -> None:
         self._settings = settings
         self._identity = control.identity
@@ -78,7 +78,7 @@ class RoutingWiring:
         self._wall = wall
         self._silence = settings.cluster.heartbeat + SUSPICION_PAUSE_SECONDS
         cluster, ring, replication = settings.cluster, sharding.ring, sharding.replication
-        self._topology = ClusterTopology(ring, lambda: control.state, cluster_port.links, reached_at)
+        self._topology = ClusterTopology(ring, lambda: control.state, cluster_port.links, own_addresses)
         self.router = Router(
             ring,
             replicas=settings.replication.replicas,
@@ -173,7 +173,7 @@ class RoutingWiring:
         cluster_port.watch_links(sink)
         cluster_port.add_handler(
             self._filtering.handler(),
-            OneWayHandler(Invalidate, tracking.take),
+            OneWayHandler(Invalidate, tracking.on_invalidate),
             CommandHandler(server, server.table, clock=self._reactor, wall=self._wall, after=changes.look),
         )
         self._sharding.ring.changed += (self._near.ring_changed, tracking.ring_changed)

@@ -84,11 +84,7 @@ class ShardingWiring(DataPlane):
         skew_max_ms, replay = int(settings.replication.clock_skew_max * 1000), Replayer(report_failure).replay
         self.applier = Applier(keyspace, skew_max_ms, replay=replay, refuses_quorum=True)
         self.clock_skew = ClockSkewMonitor(
-            keyspace,
-            self.replication.changes,
-            wall=wall,
-            skew_max_ms=skew_max_ms,
-            steady=reactor.seconds,
+            keyspace, self.replication.changes, wall=wall, skew_max_ms=skew_max_ms, steady=reactor.seconds
         )
         self.quorum = QuorumStores(
             identity.boot,

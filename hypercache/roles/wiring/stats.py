@@ -28,6 +28,7 @@ if TYPE_CHECKING:
     from hypercache.persistence.identity import Identity
     from hypercache.replication.service import Replication
     from hypercache.resp import ServerContext
+    from hypercache.roles.base import RoleContext
     from hypercache.roles.wiring.cluster_port import ClusterPort
     from hypercache.store import Keyspace, Store
 
@@ -37,8 +38,7 @@ class NodeStats:
 
     def __init__(
         self,
-        name: str,
-        identity: Identity,
+        context: RoleContext,
         keyspace: Keyspace,
         clients: ClientFactory,
         replication: Replication,
@@ -48,8 +48,8 @@ class NodeStats:
         persistence: Callable[[], Mapping[str, Any]],  # returns the persistence section of INFO
         sections: Mapping[str, Callable[[], Mapping[str, Any]]],  # further sections of /stats
     ) -> None:
-        self._name = name
-        self._identity = identity
+        self._name = context.name
+        self._identity = context.identity
         self._keyspace = keyspace
         self._clients = clients
         self._replication = replication
@@ -65,8 +65,8 @@ class NodeStats:
 
     def raft(self) -> Mapping[str, str | int | float]:
         """Return the raft section of INFO."""
-        figures = {f"raft_{name}": value for name, value in raft_metrics(self._control.consensus).items()}
-        return figures | {"raft_log_fault": self._control.log_error}
+        stats = {f"raft_{name}": value for name, value in raft_metrics(self._control.consensus).items()}
+        return stats | {"raft_log_fault": self._control.log_error}
 
     def all(self) -> dict[str, Any]:
         """Return all statistics except those per message type."""
@@ -237,21 +237,21 @@ class ProcessStats:
 
     def memory(self) -> Mapping[str, str | int | float]:
         """Return the process fields of INFO's memory section. The fragmentation ratio is RSS / (baseline + data)."""
-        figures: dict[str, str | int | float] = {
+        stats: dict[str, str | int | float] = {
             "total_system_memory": system_memory(),
             "mem_clients_normal": sum(read + waiting for read, waiting in self._clients.buffers()),
         }
         resident = resident_bytes()
         if resident:
             needed = self._startup + self._keyspace.used_bytes()
-            figures |= {
+            stats |= {
                 "used_memory_rss": resident,
                 "used_memory_rss_human": human(resident),
                 "used_memory_startup": self._startup,
                 "mem_fragmentation_ratio": f"{resident / max(1, needed):.2f}",
                 "mem_fragmentation_bytes": resident - needed,
             }
-        return figures
+        return stats
 
 
 def resident_bytes() -> int:
@@ -268,7 +268,7 @@ def cpu_info() -> Mapping[str, str | int | float]:
     """Return the cpu section of INFO."""
     own = resource.getrusage(resource.RUSAGE_SELF)
     children = resource.getrusage(resource.RUSAGE_CHILDREN)
-    figures = {
+    stats = {
         "used_cpu_sys": f"{own.ru_stime:.6f}",
         "used_cpu_user": f"{own.ru_utime:.6f}",
         "used_cpu_sys_children": f"{children.ru_stime:.6f}",
@@ -276,6 +276,6 @@ def cpu_info() -> Mapping[str, str | int | float]:
     }
     if hasattr(resource, "RUSAGE_THREAD"):
         main = resource.getrusage(resource.RUSAGE_THREAD)
-        figures["used_cpu_sys_main_thread"] = f"{main.ru_stime:.6f}"
-        figures["used_cpu_user_main_thread"] = f"{main.ru_utime:.6f}"
-    return figures
+        stats["used_cpu_sys_main_thread"] = f"{main.ru_stime:.6f}"
+        stats["used_cpu_user_main_thread"] = f"{main.ru_utime:.6f}"
+    return stats

@@ -67,7 +67,7 @@ class StorageTier:
         )
         self.warm_up = WarmUp(self.reading, keyspace, rate=rate, clock=reactor)  # preloads empty slots
         self._started = False
-        self._watching = PeriodicTask(self._watch, reactor)
+        self._watch_task = PeriodicTask(self._watch, reactor)
 
     def start(self) -> None:
         """Restore the queued changes. Call before the ports open. Raises BackendRefusedError if the queue cannot be opened."""
@@ -77,13 +77,13 @@ class StorageTier:
         self._keyspace.guard_stores(self._adopt)
         self._started = True
         self.owned_changed()
-        self._watching.start(STORAGE_MEMBERS_SECONDS, now=True)
+        self._watch_task.start(STORAGE_MEMBERS_SECONDS, now=True)
 
     def stop(self) -> Deferred[None]:
         """Flush buffered changes to the queue and close it. The stores must not change after this call."""
         self.warm_up.stop()
         self.backfill.stop()
-        self._watching.stop()
+        self._watch_task.stop()
         return self.queue.stop()
 
     def owned_changed(self) -> None:

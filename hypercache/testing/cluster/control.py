@@ -65,7 +65,7 @@ class SimulatedControl(ControlPlane):
         """The last entry of the log."""
         return self._log.last
 
-    def _found_or_find(self, *, chosen: bool = False) -> None:
+    def _found_or_recover(self, *, chosen: bool = False) -> None:
         """Do nothing: simulated nodes never bootstrap a cluster."""
 
     def _open_group(self) -> Any:

@@ -169,7 +169,7 @@ class Control:
         self._leader = self._former = Leader(self, world)
         self._ready: dict[int, ReadyFor] = {}
         self._silent: dict[int, float] = {}
-        self._commit(*[Member(node, "", state=MemberState.UP, boot=1, level_boot=1) for node in nodes])
+        self._commit(*[Member(node, "", state=MemberState.UP, boot=1, synced_boot=1) for node in nodes])
         self._commit(anew=True)
 
     @property
@@ -213,7 +213,7 @@ class Control:
         elif isinstance(message, Synced):
             others = any(each.may_be_primary for each in self.state.members.values() if each is not member)
             if member.boot == message.boot and member.is_in_sync is not message.level and (message.level or others):
-                self._commit(replace(member, level_boot=message.boot if message.level else 0))
+                self._commit(replace(member, synced_boot=message.boot if message.level else 0))
         elif isinstance(message, ReadyFor):
             self._ready[node] = message
             self._end_plan()
@@ -280,7 +280,7 @@ class Control:
         committed = Committed(state, table, pending, plan, {}, when_ms)
         view = committed.view(0, None)
         acting: dict[int, Acting] = {}
-        for slot, place in enumerate(table.places):
+        for slot, place in enumerate(table.list_index):
             if place:
                 old, primary = before.acting.get(slot), view.primary(slot)
                 stays = old is not None and not anew and primary == old.primary and primary not in _restarted(before, changed)

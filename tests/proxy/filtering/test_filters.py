@@ -26,7 +26,7 @@ from hypercache.wire.messages import FilterUpdate, Hello
 from tests.net.peers.stubs import Handler, Terms, Wire, linked, peer_factory
 from tests.store.stores import NOW, make_keyspace, stamp_at
 
-HOLDER, ASKER = 5, 9
+HOLDER, RECEIVER = 5, 9
 CAPABILITIES = 0x79
 
 
@@ -58,11 +58,11 @@ class Pair:
         )
         self.view = FilterView(self.clock)
         self.view.version = 1
-        holder = OneWayHandler(FilterUpdate, FilterView(self.clock).take, self.pusher.take)
-        asker = OneWayHandler(FilterUpdate, self.view.take)
+        holder = OneWayHandler(FilterUpdate, FilterView(self.clock).on_update, self.pusher.on_update)
+        receiver = OneWayHandler(FilterUpdate, self.view.on_update)
         self.ends = [
             self._end(HOLDER, holder.handle, dialled=True, capabilities=CAPABILITIES),
-            self._end(ASKER, self._watched(asker.handle), dialled=False, capabilities=capabilities),
+            self._end(RECEIVER, self._watched(receiver.handle), dialled=False, capabilities=capabilities),
         ]
         self.holder, self.origin_link = self.ends[0][0], self.ends[1][0]
         self.holder.negotiate()
@@ -144,12 +144,12 @@ def test_full_filter_is_sent_first_and_then_deltas() -> None:
     pair = with_keys(3000)
     assert pair.trusts()
     assert pair.wrong == []
-    told = len(pair.seen)
+    count = len(pair.seen)
     pair.store.put(b"new", b"v")
     assert pair.may_contain(b"new") == [False]
     pair.advance(0.03)
     assert pair.may_contain(b"new") == [True]
-    assert [update.kind for update in pair.seen[told:]] == [DELTA]
+    assert [update.kind for update in pair.seen[count:]] == [DELTA]
     assert len(pair.seen[-1].data) < 40
     assert [update.sequence for update in pair.seen] == list(range(1, len(pair.seen) + 1))
 
@@ -252,9 +252,9 @@ def test_relocated_keys_stay_present_between_updates_of_one_push() -> None:
     pair.probes = [b"key:%d" % number for number in range(0, 20_000, 3)]
     for number in range(9000):
         pair.store.put(b"more:%d" % number, b"v")
-    told = len(pair.seen)
+    count = len(pair.seen)
     pair.advance(0.03)
-    assert len(pair.seen) - told >= 2
+    assert len(pair.seen) - count >= 2
     assert pair.denied == []
     assert pair.trusts()
     assert pair.wrong == []
@@ -268,7 +268,7 @@ def test_full_transfer_is_not_restarted_by_concurrent_changes() -> None:
     pair.filters.activate()
     pair.advance(1.0)
     begun = len(pair.seen)
-    pair.pusher.take(pair.holder, FilterUpdate(0, AGAIN, "default", b""))
+    pair.pusher.on_update(pair.holder, FilterUpdate(0, AGAIN, "default", b""))
     for number in range(90):
         pair.store.put(b"more:%d" % number, b"v")
         pair.advance(0.02)
@@ -426,9 +426,9 @@ def test_filters_that_take_too_much_memory_are_not_kept(monkeypatch: pytest.Monk
     pair = with_keys(20_000)
     assert not pair.trusts()
     assert pair.view.used_bytes() == 0
-    told = len(pair.seen)
+    count = len(pair.seen)
     pair.advance(3.0)
-    assert len(pair.seen) - told < 10, "it is not asked for again"
+    assert len(pair.seen) - count < 10, "it is not asked for again"
 
 
 def test_store_that_overflows_its_filter_has_none(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -467,20 +467,20 @@ def test_false_positives_are_counted() -> None:
     pair.may_contain(b"never")
     pair.view.missed(HOLDER, "default")
     pair.view.missed(77, "default")
-    figures = pair.view.stats()
-    assert figures["filters_false_positives"] == 1
-    assert figures["filters_spared"] == 1
-    assert figures["filters_trusted"] == figures["filters_held"] == 1
+    stats = pair.view.stats()
+    assert stats["filters_false_positives"] == 1
+    assert stats["filters_spared"] == 1
+    assert stats["filters_trusted"] == stats["filters_held"] == 1
 
 
 def test_replacement_link_gets_the_full_filter() -> None:
     pair = with_keys(100)
     new = Pair()
     pair.pusher.link_moved(pair.holder, new.holder)
-    told = len(new.seen)
+    count = len(new.seen)
     pair.clock.advance(0.02)
     new.carry()
-    assert new.seen[told:][0].kind == WHOLE
+    assert new.seen[count:][0].kind == WHOLE
 
 
 class Greeted:
@@ -521,10 +521,10 @@ def test_only_proxies_get_filters_and_only_of_async_stores_without_a_source() ->
     assert {update.store for update in proxy.told} == {"default", "plain"}
     assert node.told == []
     assert filtering.stats()["filters_rebuilt"] == 2
-    told = len(proxy.told)
+    count = len(proxy.told)
     filtering.stop()
     clock.advance(5)
-    assert len(proxy.told) == told
+    assert len(proxy.told) == count
     assert clock.getDelayedCalls() == []
 
 
@@ -532,8 +532,8 @@ def test_proxy_trusts_filters_by_its_ring_version() -> None:
     ring = RingView(1, 1)
     filtering = Filtering(ring, clock=Clock())
     new = View(SlotTable.of((RingMember(2, 16),), 1), 1, (2,), version=9)
-    for told in ring.committed_changed:
-        told(ring.committed, new)
+    for count in ring.committed_changed:
+        count(ring.committed, new)
     assert filtering.view.version == 9
 
 

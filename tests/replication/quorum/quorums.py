@@ -71,8 +71,8 @@ class QuorumNode(Node):
         assert loaded == [None]
         return persistence
 
-    def _agree(self, kept: Path, settings: Any, rng: random.Random) -> Any:
-        control = super()._agree(kept, settings, rng)
+    def _make_control(self, kept: Path, settings: Any, rng: random.Random) -> Any:
+        control = super()._make_control(kept, settings, rng)
         self.ring = RingView(self.identity.node_id, self.identity.boot)
         self.named = ClusterStores(
             control, self.machine, self.keyspace, built_in_policies(), self.clock, boots_committed=control.boot_barrier.known

@@ -18,10 +18,10 @@ if TYPE_CHECKING:
         def reads(self, asker: Any, store: Any, key: bytes) -> tuple[int, int]:
             """Subscribe ``origin_link`` to a key's changes. Return the slot's view and the sequence number of its next change."""
 
-        def reader(self, asker: Any, *, tells_own: bool) -> Any:
+        def reader(self, asker: Any, *, skips_own_writes: bool) -> Any:
             """Return a `Session.tracking` object that records the reads of another node's tracking clients.
 
-            ``tells_own`` means that the other node itself invalidates the keys that these commands write.
+            ``skips_own_writes`` means that the other node itself invalidates the keys that these commands write.
             """
 
 
