@@ -246,7 +246,7 @@ function replies.failure(fault, name)
     local text = (type(fault) == 'string' or type(fault) == 'number') and tostring(fault) or 'execution failure'
     return '-ERR Error running script ' .. name .. ', ' .. on_one_line(sub(text, 1, 100)) .. '\r\n', false
   end
-  local text = tostring(fault.err)
+  local text = fault.err == nil and 'ERR unknown error' or tostring(fault.err)
   if fault.line and fault.source then
     text = text .. ' script: ' .. name .. ', on ' .. tostring(fault.source) .. ':' .. tostring(fault.line) .. '.'
   end

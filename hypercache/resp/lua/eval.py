@@ -16,7 +16,7 @@ from hypercache.resp.arguments import parse_int
 from hypercache.resp.execution.call import call
 from hypercache.resp.execution.confirmation import confirmed
 from hypercache.resp.execution.internal_request import submit
-from hypercache.resp.replies import OK, ONE, ZERO, array, bulk, bulk_or_nil
+from hypercache.resp.replies import OK, ONE, ZERO, array, bulk, bulk_or_nil, error
 from hypercache.resp.reply_scanner import text_of
 from hypercache.resp.table import Command, CommandFunction, command, container
 
@@ -279,6 +279,30 @@ def exists(session: Session, args: list[bytes]) -> bytes | None:
 
 
 @_command(
+    "script|show",
+    3,
+    _FLAGS,
+    "Returns the source of a cached script.",
+    since="8.0.0",
+    syntax="sha1",
+    complexity="O(N) for N bytes of code",
+)
+@forward_from_proxy
+def show(session: Session, args: list[bytes]) -> bytes | None:
+    """Reply with the source of a script that any node has."""
+    scripts = session.server.scripting.scripts
+
+    def source() -> bytes:
+        found = scripts.get(args[2])
+        return error(_NO_SCRIPT) if found is None else bulk(found.text)
+
+    if session.server.router is None or scripts.get(args[2]) is not None:
+        return source()
+    session.later = lambda done: fetch_from_peers(session, args[2:], lambda: done(source()))
+    return None
+
+
+@_command(
     "script|flush",
     -2,
     _FLAGS,
@@ -361,7 +385,7 @@ def debug(session: Session, args: list[bytes]) -> bytes:
 script = container(
     "script",
     "A container for Lua scripts management commands.",
-    (load, exists, flush, kill, debug),
+    (load, exists, show, flush, kill, debug),
     flags="noscript",
     group=_GROUP,
     since=_SINCE,
@@ -381,6 +405,8 @@ script = container(
         "    Kill the currently executing Lua script.",
         "LOAD <script>",
         "    Load a script into the scripts cache without executing it.",
+        "SHOW <sha1>",
+        "    Return the source of a cached script.",
     ),
     usage_since="5.0.0",
 )

@@ -69,7 +69,8 @@ class ScriptRun(msgspec.Struct, eq=False):
     draft: Draft | None = None  # the overlay that receives its writes on a Raft store
     accessed: int = NO_SLOT  # the slot of all keys that it has named or accessed (`hypercache.resp.execution.atomicity`)
     wrote: bool = False
-    read: bool = False
+    # For a client with CLIENT TRACKING, the keys that the script has read, by store.
+    reads: dict[StoreLike, set[bytes]] = msgspec.field(default_factory=dict)
     abort_error: bytes | None = None  # error text that aborts the script, once set
 
 
@@ -199,8 +200,9 @@ class Scripting:
         finally:
             self._run = None
             internal.store, internal.resp, internal.no_touch = before, 2, False
-            if run.read and session.tracking is not None:
-                session.tracking.reads(session.store, request[3 : 3 + int(request[2])])
+            if session.tracking is not None:
+                for store, keys in run.reads.items():
+                    session.tracking.reads(store, keys)
         reply: bytes = result[0] if type(result) is tuple else result
         return reply
 
@@ -370,7 +372,8 @@ class Scripting:
         if run.is_full and entry.denies_oom and not run.wrote:
             return "-" + OUT_OF_MEMORY
         run.wrote = run.wrote or writes
-        run.read = run.read or "readonly" in entry.flags
+        if run.caller.tracking is not None and "readonly" in entry.flags:
+            run.reads.setdefault(run.store, set()).update(request[i] for i in key_positions(entry, request))
         self._observe(run, entry, request)
         return "" if run.owned is None and not run.waits else self._check_keys(run, run.owned, entry, request)
 

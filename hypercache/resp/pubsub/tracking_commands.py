@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from operator import itemgetter
 from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.errors import CommandError
@@ -107,7 +108,7 @@ def client_caching(session: Session, args: list[bytes]) -> bytes:
     "Controls server-assisted client-side caching for the connection.",
     "6.0.0",
     syntax="status=(ON|OFF) [REDIRECT:#client-id] [PREFIX:prefix++] [BCAST] [OPTIN] [OPTOUT] [NOLOOP]",
-    complexity="O(N) for N prefixes, each checked for overlaps",
+    complexity="O(N log N) for N prefixes",
 )
 def client_tracking(session: Session, args: list[bytes]) -> bytes | None:
     """Enable or disable invalidation messages for the keys that the client reads, or for key prefixes."""
@@ -182,11 +183,16 @@ def _mode(session: Session, options: set[bytes], prefixes: list[bytes]) -> str:
 def _check_prefixes(session: Session, prefixes: list[bytes]) -> None:
     """Reject overlapping prefixes, which would invalidate a key twice."""
     existing = () if session.tracking is None else session.tracking.prefixes
-    for i, prefix in enumerate(prefixes):
-        for others, which in ((existing, "an existing"), (prefixes[i + 1 :], "another provided")):
-            for other in others:
-                if prefix.startswith(other) or other.startswith(prefix):
-                    one, two = (each.decode("utf-8", "surrogateescape") for each in (prefix, other))
-                    raise CommandError(
-                        f"ERR Prefix '{one}' overlaps with {which} prefix '{two}'. Prefixes for a single client must not overlap."
-                    )
+    # In sorted order, a prefix is followed by all that start with it. Existing prefixes get the position after the new ones.
+    last = len(prefixes)
+    ordered = sorted([*((prefix, i) for i, prefix in enumerate(prefixes)), *((prefix, last) for prefix in existing)])
+    shortest = None
+    for each in ordered:
+        if shortest is None or not each[0].startswith(shortest[0]):
+            shortest = each
+        elif min(shortest[1], each[1]) < last:
+            one, two = (prefix.decode("utf-8", "surrogateescape") for prefix, _ in sorted((shortest, each), key=itemgetter(1)))
+            which = "an existing" if last in (shortest[1], each[1]) else "another provided"
+            raise CommandError(
+                f"ERR Prefix '{one}' overlaps with {which} prefix '{two}'. Prefixes for a single client must not overlap."
+            )

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import deque
 from typing import TYPE_CHECKING, Any, Final
 
+from hypercache.errors import CommandError
 from hypercache.resp.replies import array, bulk, integer, mapping, text, verbatim
 from hypercache.resp.table import Command, CommandFunction, command, container
 
@@ -14,6 +15,7 @@ if TYPE_CHECKING:
     from hypercache.resp.session import Session
 
 _GROUP: Final = "server"
+_BAR_WIDTH: Final = 56
 _SAMPLES_COUNT: Final = 160
 """Samples kept per event, as in Redis."""
 
@@ -150,15 +152,39 @@ def latency_histogram(session: Session, args: list[bytes]) -> bytes:
     return mapping(session.resp, replies)
 
 
+@_latency(
+    "graph",
+    3,
+    "Returns a chart of the latency samples of an event.",
+    syntax="event",
+    complexity="O(1)",
+    tips="request_policy:all_nodes response_policy:special nondeterministic_output",
+    direct="quiet",
+)
+def latency_graph(session: Session, args: list[bytes]) -> bytes:
+    """Reply with a summary and one horizontal bar per sample, oldest first."""
+    event, latencies = args[2].decode(errors="replace"), session.server.monitor.latencies
+    if event not in latencies.events:
+        raise CommandError(f"ERR No samples available for event '{event}'")
+    samples, now_s = latencies.events[event], session.keyspace.now_ms // 1000
+    high, low = max(took for _, took in samples), min(took for _, took in samples)
+    all_time = next(row[3] for row in latencies.latest() if row[0] == event)
+    lines = [f"{event} - high {high} ms, low {low} ms (all time high {all_time} ms)"]
+    lines += [f"{now_s - at:>6} s ago {took:>6} ms {'#' * max(1, _BAR_WIDTH * took // max(1, high))}" for at, took in samples]
+    return verbatim(session.resp, "".join(f"{line}\n" for line in lines))
+
+
 latency = container(
     "latency",
     "A container for latency diagnostics commands.",
-    (latency_latest, latency_history, latency_reset, latency_doctor, latency_histogram),
+    (latency_latest, latency_history, latency_graph, latency_reset, latency_doctor, latency_histogram),
     group=_GROUP,
     since="2.8.13",
     usage=(
         "DOCTOR",
         "    Return a human-readable latency report.",
+        "GRAPH <event>",
+        "    Return a bar chart of the samples for the <event> class.",
         "HISTORY <event>",
         "    Return time-latency samples for the <event> class.",
         "HISTOGRAM [COMMAND ...]",

@@ -124,7 +124,7 @@ def test_failed_setting_rolls_back_the_earlier_ones(settings: Settings) -> None:
 
 def test_config_get_takes_several_patterns_and_answers_each_setting_once(client: EngineClient) -> None:
     assert decode(client.run("config", "get", "max*", "maxmemory", "SAVE")) == [
-        b"maxmemory", b"0", b"maxclients", b"100", b"SAVE", b"",
+        b"maxclients", b"100", b"maxmemory", b"0", b"SAVE", b"",
     ]  # fmt: skip
     assert client.run("config", "get", "nosuch") == b"*0\r\n"
     # redis-benchmark sends this at startup.
@@ -179,6 +179,8 @@ def test_info_includes_registered_sections_and_filters_by_name(client: EngineCli
         "blocked_clients",
         "clients_in_timeout_table",
         "tracking_clients",
+        "total_blocking_keys",
+        "total_blocking_keys_on_nokey",
         "paused_reason",
         "paused_actions",
         "paused_timeout_milliseconds",
@@ -322,6 +324,7 @@ def test_blocking_commands_return_at_once_in_a_script(line: str, reply: bytes) -
     ("script", "text"),
     [
         ("redis.log(9, 'y')", b"Invalid log level."),
+        ("error({})", b"unknown error script: "),
         ("redis.set_repl()", b"redis.set_repl() requires one argument."),
         ("redis.acl_check_cmd('get')", b"Wrong number of args for redis.acl_check_cmd()"),
     ],
@@ -336,3 +339,10 @@ def test_script_of_a_no_touch_client_does_not_touch_keys() -> None:
     client.now_ms += 60_000
     client.run("EVAL", "return redis.call('get', KEYS[1])", 1, "k")
     assert int(client.run("OBJECT", "IDLETIME", "k")[1:]) >= 59
+
+
+def test_script_show_returns_the_source_of_a_cached_script() -> None:
+    client = EngineClient()
+    digest = decode(client.run("SCRIPT", "LOAD", "return 1"))
+    assert decode(client.run("SCRIPT", "SHOW", digest)) == b"return 1"
+    assert client.run("SCRIPT", "SHOW", "0" * 40).startswith(b"-NOSCRIPT")

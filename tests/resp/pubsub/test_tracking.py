@@ -286,3 +286,21 @@ def test_invalidation_precedes_the_reply_to_a_later_command() -> None:
     node.trackers.max_keys = 1
     replies.append(reader.run("PING"))
     assert replies == [invalid("k"), bulk(b"2"), invalid("l"), b"+PONG\r\n"]
+
+
+def test_script_tracks_the_keys_that_it_reads_whether_declared_or_not() -> None:
+    node = Node()
+    reader, writer = node.client("ON"), node.client()
+    reader.run("EVAL", "return redis.call('get', 'read')", 1, "declared")
+    writer.run("MSET", "declared", 1, "read", 1)
+    assert reader.told() == invalid("read")
+
+
+def test_overlap_is_found_among_many_prefixes() -> None:
+    client = Node().client()
+    options = [word for number in range(20_000) for word in ("PREFIX", f"{number}:")]
+    reply = client.run("CLIENT", "TRACKING", "ON", "BCAST", *options, "PREFIX", "19999:a")
+    assert reply.startswith(b"-ERR Prefix '19999:' overlaps with another provided prefix '19999:a'")
+    assert client.run("CLIENT", "TRACKING", "ON", "BCAST", "PREFIX", "ab", "PREFIX", "b") == OK
+    reply = client.run("CLIENT", "TRACKING", "ON", "BCAST", "PREFIX", "a")
+    assert reply.startswith(b"-ERR Prefix 'a' overlaps with an existing prefix 'ab'")

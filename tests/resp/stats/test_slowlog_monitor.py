@@ -87,6 +87,7 @@ def test_latency_records_one_sample_per_second_above_the_threshold() -> None:
         seconds + 1,
     )
     assert client.run("LATENCY", "LATEST").startswith(b"*2\r\n*4\r\n$7\r\ncommand\r\n:%d\r\n:20\r\n:50\r\n" % (seconds + 1))
+    assert b"command - high 50 ms, low 20 ms (all time high 50 ms)\n" in client.run("LATENCY", "GRAPH", "command")
     assert client.run("SLOWLOG", "LEN") == b":1\r\n"
     assert client.run("LATENCY", "RESET", "none") == b":0\r\n"
     assert client.run("LATENCY", "RESET") == b":2\r\n"

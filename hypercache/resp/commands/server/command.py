@@ -193,7 +193,7 @@ def command_list(session: Session, args: list[bytes]) -> bytes:
 
 @_command(
     "command|getkeys",
-    -4,
+    -3,
     _FLAGS,
     "Extracts the key names from a command.",
     since="2.8.13",
@@ -208,7 +208,7 @@ def command_getkeys(session: Session, args: list[bytes]) -> bytes:
 
 @_command(
     "command|getkeysandflags",
-    -4,
+    -3,
     _FLAGS,
     "Extracts the key names and access flags.",
     since="7.0.0",

@@ -77,7 +77,7 @@ def config_get(session: Session, args: list[bytes]) -> bytes:
     else:
         patterns = [Glob(arg) for arg in requested]
         found = [name for name in parameters if any(pattern.matches(name.encode()) for pattern in patterns)]
-    chosen = [(bulk(requested.get(name.encode(), name.encode())), text(parameters[name].read())) for name in found]
+    chosen = [(bulk(requested.get(name.encode(), name.encode())), text(parameters[name].read())) for name in sorted(found)]
     return mapping(session.resp, chosen)
 
 
