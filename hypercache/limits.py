@@ -588,6 +588,8 @@ RAFT_PROPOSALS_MAX_COUNT: Final = RAFT_SESSION_ANSWERS_MAX_COUNT // 2
 RAFT_PROPOSALS_MAX_BYTES: Final = 64 * MIB
 RAFT_VALUE_MAX_BYTES: Final = 8 * MIB
 RAFT_COMMAND_MAX_BYTES: Final = 8 * MIB
+# A blob grows by patches, so it may exceed a command. It must fit into a snapshot frame together with its key.
+RAFT_BLOB_MAX_BYTES: Final = 32 * MIB
 RAFT_ANSWER_MAX_BYTES: Final = 16 * MIB
 RAFT_SNAPSHOT_PIECE_BYTES: Final = 256 * KIB
 RAFT_EVICTION_BATCH_COUNT: Final = 256
@@ -595,6 +597,11 @@ RAFT_EVICTION_BATCH_COUNT: Final = 256
 RAFT_READ_SET_ENTRIES_COUNT: Final = 1024
 # Pub/sub messages that one script holds back until its writes are committed.
 RAFT_SCRIPT_MESSAGES_MAX_BYTES: Final = 64 * MIB
+# Plug-in commands that share one proposal, and the size of their effects and replies.
+RAFT_PLUGIN_GROUP_MAX_COUNT: Final = 256
+RAFT_PLUGIN_GROUP_MAX_BYTES: Final = 256 * KIB
+# How long new plug-in writes wait for another member to retry after a conflict on their keys.
+RAFT_RETRY_PRIORITY_SECONDS: Final = 0.1
 RAFT_LEVEL_ENTRIES_COUNT: Final = 1024
 
 # Control plane

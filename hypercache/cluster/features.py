@@ -53,6 +53,8 @@ FEATURES: Final[Mapping[str, Feature]] = {
     "READ_SETS": Feature("fast conflict checks in raft stores", Capability.READ_SETS, (NodeType.CACHE,)),
     "DATABASE_RULES": Feature("ACL database rules", Capability.DATABASE_RULES, tuple(NodeType)),
     "FILL_LEASES": Feature("fill leases", Capability.FILL_LEASES, (NodeType.CACHE,)),
+    "BLOBS": Feature("Bloom filters, cuckoo filters and other blobs", Capability.PLUGIN_WRITES, _DATA_ROLES),
+    "PLUGIN_WRITES": Feature("plug-in writes in raft stores", Capability.PLUGIN_WRITES, (NodeType.CACHE,)),
     "USERS": Feature("ACL users", Capability.USERS, tuple(NodeType)),
 }
 

@@ -36,7 +36,7 @@ from hypercache.values.members import bytes_cost, drawn
 from hypercache.values.sorted_sets import Row as Pairs, SortedSet
 from hypercache.values.streams import ENTRY_BYTES, LAST, PENDING_BYTES, UNKNOWN, ZERO, Group as StreamGroup, Node as StreamNode, Pending, Stream, trim_limit
 from hypercache.values.tags import TAGGED as _TAGGED, Tagged
-from hypercache.values import Encoded, compacted, decoded, free_step, measured, type_coded, type_of
+from hypercache.values import Encoded, compacted, decoded, free_step, measured, type_coded, type_name_of, type_of
 
 # Indexed by type code.
 cdef tuple _CLASSES = (None, List, Set, SortedSet, Hash, Stream)

@@ -10,7 +10,9 @@ from hypercache.core import COMPILED
 from hypercache.errors import CommandError
 from hypercache.limits import OUTPUT_BUFFER_MAX_BYTES, RAFT_ANSWER_MAX_BYTES, RAFT_VALUE_MAX_BYTES
 from hypercache.resp import CommandTable, ServerContext, built_in_commands
+from hypercache.resp.blobs import patch_
 from hypercache.resp.execution import run_at
+from hypercache.resp.execution.effects import effect
 from hypercache.resp.execution.tag_invalidation import expire_tagged
 from hypercache.resp.placement import key_positions
 from hypercache.resp.replies import OK, error
@@ -105,7 +107,7 @@ class _Session:
 @cache
 def logged_commands() -> CommandTable:
     """Return the command table for log entries. It keeps no statistics, so all appliers share it."""
-    return built_in_commands().extended([run_at.at, expire_tagged])
+    return built_in_commands().extended([run_at.at, expire_tagged, patch_, effect])
 
 
 class Applier:

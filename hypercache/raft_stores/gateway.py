@@ -12,6 +12,7 @@ from twisted.logger import Logger
 from hypercache.errors import BusyError, MalformedMessageError, NotLeaderError, OutcomeUnknownError
 from hypercache.limits import (
     RAFT_APPEND_MAX_BYTES,
+    RAFT_BLOB_MAX_BYTES,
     RAFT_COMMAND_MAX_BYTES,
     RAFT_EVICTION_BATCH_COUNT,
     RAFT_GATHER_AGAIN_SECONDS,
@@ -19,8 +20,11 @@ from hypercache.limits import (
     RAFT_GATHER_SECONDS,
 )
 from hypercache.raft_stores.batches import CURRENT_RULES, batch_entry, decode_answer, encode_unit
+from hypercache.raft_stores.contention import Contention
 from hypercache.raft_stores.evictions import eviction
 from hypercache.raft_stores.read_sets import log_mark
+from hypercache.values import BLOB
+from hypercache.values.rdb import module_code
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Mapping, Sequence
@@ -107,6 +111,8 @@ class Gateway:
         # The number of queued commands per store, and the stores with an eviction in flight.
         self._counts: dict[int, int] = {}
         self._evicting: set[int] = set()
+        self.contention = Contention(clock)
+        stores.batch_applied = self.contention.batch_applied
         stores.open(lambda number: _StoreLog(self, number))
 
     def write(
@@ -212,11 +218,13 @@ class _StoreLog:
         writes = "write" in entry.flags
         if writes and (refusal := self._gateway.write_refusal()):
             return refusal
-        if sum(map(len, request)) > RAFT_COMMAND_MAX_BYTES:
+        if sum(map(len, request)) > RAFT_COMMAND_MAX_BYTES and not _restores_blob(entry, request):
             return f"ERR a command on a store of level raft has at most {RAFT_COMMAND_MAX_BYTES} bytes"
-        if writes and not entry.logged:
-            return f"ERR '{entry.name}' comes from a plug-in; it does not run on a store of level raft"
         unsupported = self._gateway.unsupported()
+        if writes and not entry.logged:
+            if entry.built_in or entry.everywhere or entry.answers_later or entry.steps is not None:
+                return f"ERR '{entry.name}' does not run on a store of level raft: it writes the whole store or defers its reply"
+            return unsupported.get("PLUGIN_WRITES")
         if not unsupported:
             return None
         is_newer = writes and entry.name not in _FIRST_WRITES
@@ -224,6 +232,15 @@ class _StoreLog:
 
     def write(self, resp: int, requests: list[list[bytes]], done: Callable[[Sequence[bytes] | str], None], runs: int = 1) -> None:
         self._gateway.write(self._number, resp, requests, done, runs)
+
+    def wait_for_retries(self, keys: Collection[bytes], start: Callable[[], None]) -> None:
+        self._gateway.contention.wait_for_retries(self._number, keys, start)
+
+
+def _restores_blob(entry: Command, request: list[bytes]) -> bool:
+    """Return True for the RESTORE of a blob that is within its own limit. A backup may contain one."""
+    is_blob = entry.name == "restore" and module_code(request[3]) == BLOB.code
+    return is_blob and sum(map(len, request)) <= RAFT_BLOB_MAX_BYTES + RAFT_APPEND_MAX_BYTES
 
 
 def _answer(result: bytes, writers: list[_Writer]) -> None:

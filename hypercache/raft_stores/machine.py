@@ -62,7 +62,7 @@ class ClusterMachine:
             _log.error("entry {index}: {fault}", index=index, fault=exc)
             return b""
         if kind == EntryKind.STORES:
-            return self.stores.apply(when_ms, seed, payload)
+            return self.stores.apply(when_ms, seed, payload, client_id)
         self.stores.advance(when_ms)
         if kind == EntryKind.CONTROL:
             self.applying_index = self.control_index = index

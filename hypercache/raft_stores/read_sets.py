@@ -29,8 +29,7 @@ if TYPE_CHECKING:
 _BATCH: Final = batch.name.encode()
 _PREFIX: Final = b"log-mark "
 _LOG_MARK: Final = re.compile(_PREFIX + rb"(\d{1,20}) (\d{1,20})")
-_FAILING: Final = batch_request({b"": b"changed"}, (), ())
-"""A batch whose mark equals no digest."""
+_NO_DIGEST: Final = b"changed"
 
 _Writes = set[tuple[int, bytes | None]]
 """Store numbers and keys. None stands for all keys of a store."""
@@ -77,7 +76,7 @@ class ReadSetCheck:
                         and all(written.get(name, 0) <= index for name in names)
                         for key, (index, expires_ms) in marks.items()
                     )
-                    requests[i] = _without_log_marks(request) if holds else _FAILING
+                    requests[i] = _without_log_marks(request) if holds else batch_request(dict.fromkeys(marks, _NO_DIGEST), (), ())
                 own.update((number, key) for key in _written_by(requests[i]))
         return data[:PREFIX_BYTES] + batch_entry([encode_unit(*unit) for unit in units])[PREFIX_BYTES:]
 

@@ -21,10 +21,12 @@ from hypercache.limits import RAFT_SNAPSHOT_PIECE_BYTES
 from hypercache.raft_stores.applier import Applier
 from hypercache.raft_stores.batches import CURRENT_RULES, decode_batch, encode_answer
 from hypercache.raft_stores.snapshot_chunks import END, frame, frames
+from hypercache.resp.execution.batch import batch_keys
+from hypercache.resp.execution.effects import logged_value
 from hypercache.resp.execution.refusing_log import RefusingLog as RefusingLog
-from hypercache.resp.replies import error
+from hypercache.resp.replies import error, null_array
 from hypercache.store import EvictionPolicy, Store, built_in_policies, policy_named
-from hypercache.values import Encoded, decoded, encoded
+from hypercache.values import encoded
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Mapping
@@ -77,6 +79,8 @@ class RaftStores:
         # Returns the receiver of keyspace events, or None. Only one member publishes them.
         self.events: Callable[[], Events | None] = lambda: None
         self.touched = touched  # called when entries may have changed keys that clients have read here
+        # Called for each batch of commands with the store's number, the batch's keys, its proposer, and whether its marks held.
+        self.batch_applied: Callable[[int, list[bytes], int, bool], None] = lambda *_: None
         self._by_number: dict[int, Store] = {}
         self._policies = built_in_policies() if policies is None else policies
         self._applier = Applier(report_failure)
@@ -143,7 +147,7 @@ class RaftStores:
                     store.expire_due()
                     self.touched()
 
-    def apply(self, when_ms: int, seed: int, batch: bytes) -> bytes:
+    def apply(self, when_ms: int, seed: int, batch: bytes, proposer: int = 0) -> bytes:
         """Apply an entry with the leader's time and seed. Returns its result, which is empty if the entry is malformed."""
         self.advance(when_ms)
         now = self.now_ms
@@ -163,6 +167,8 @@ class RaftStores:
             if store.now_ms != now:
                 store.advance(now)
             replies.append(applier.run(store, resp, requests))
+            if len(requests) == 1 and (keys := batch_keys(requests[0])):
+                self.batch_applied(number, keys, proposer, replies[-1][0] != null_array(resp))
             if store.soonest <= now:
                 # A command set a deadline in the past.
                 store.expire_due()
@@ -247,7 +253,7 @@ def _written(value: bytes) -> bytes | Ext:
 def _value_in(written: Ext) -> Any:
     if written.code != _TYPED:
         raise MalformedMessageError(f"the stores of a snapshot have an extension of kind {written.code}")
-    return decoded(Encoded(written.data))
+    return logged_value(bytes(written.data))
 
 
 def _pieces(now_ms: int, stores: list[tuple[int, Frozen]]) -> Iterator[bytes]:

@@ -8,6 +8,7 @@ from hypercache.limits import OUTPUT_BUFFER_MAX_BYTES, VALUE_MAX_BYTES
 from hypercache.resp.acl.users import Users
 from hypercache.resp.databases import DatabaseMap
 from hypercache.resp.execution.long_running import ScriptScheduler
+from hypercache.resp.execution.plugin_writes import PluginWrites
 from hypercache.resp.lua.busy_primaries import BusyPrimaries
 from hypercache.resp.lua.runner import Scripting
 from hypercache.resp.pubsub.channels import Channels
@@ -129,6 +130,7 @@ class ServerContext:
         self.barrier = services.get("barrier")  # None without a cluster
         self.users = Users(self, password)
         self.scripting = Scripting(self)
+        self.plugin_writes = PluginWrites()
         self.wall = services.get("wall")  # returns Unix microseconds; if None, the command time is used
         self.router = services.get("router")  # routes commands to nodes; None if all run locally
         # Slot ownership. None on a standalone node, and on a proxy, which represents the whole cluster.

@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, Protocol
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+    from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 
     from hypercache.resp.acl.catalogue import Catalogue
     from hypercache.resp.acl.rules import User
@@ -36,6 +36,9 @@ class StoreLog(Protocol):
 
     def read(self, done: Callable[[str | None], None]) -> None:
         """Call ``done`` with None once local reads are linearizable, or with an error text."""
+
+    def wait_for_retries(self, keys: Collection[bytes], start: Callable[[], None]) -> None:
+        """Call ``start``, possibly at once, when no member is retrying on these keys (`hypercache.raft_stores.contention`)."""
 
     def log_mark(self, expires_ms: int) -> bytes | None:
         """Return a mark that holds until a value is written or expires (`hypercache.raft_stores.read_sets`), if supported."""
@@ -340,6 +343,8 @@ class StoreLike(Protocol):
     evicted: int
     exchanges: int
 
+    @property
+    def policy(self) -> Any: ...
     def __len__(self) -> int: ...
     @property
     def stamp(self) -> int: ...
@@ -413,6 +418,8 @@ class KeyspaceLike(Protocol):
     events: Any
     before_advance: Callable[[], None]
 
+    @property
+    def policy(self) -> Any: ...
     def advance(self, now_ms: int) -> None: ...
     def map_databases(self, mapped: Mapping[int, str], missing_log: Callable[[str], Any]) -> None: ...
     def by_index(self, index: int) -> StoreLike | None: ...

@@ -152,6 +152,7 @@ class Command(msgspec.Struct):
             how later commands run, ``reload`` if the engine must then reload its cached state.
         logged: whether it may enter a Raft log. All members then run it with the log's clock and random numbers. `CommandTable.of`
             sets this only for built-in writes, because a member may lack a plug-in.
+        built_in: False for a plug-in's command, which on a Raft store runs on a draft (`hypercache.resp.execution.effects`).
         calls: the number of calls.
         durations: histogram of the time until the reply was ready, excluding calls that blocked.
         failures: the number of error replies.
@@ -187,6 +188,7 @@ class Command(msgspec.Struct):
     reaches: Callable[[Sequence[bytes]], str] | None = None
     between_nodes: bool = False
     logged: bool = False
+    built_in: bool = False
     has_keys: bool = False
     only_key: int = 0
     may_be_slow: bool = False
@@ -430,6 +432,7 @@ class CommandTable:
         table = cls([entry for entry in found if "|" not in entry.name])
         for entry in table.commands.values():
             for each in (entry, *entry.subcommands.values()):
+                each.built_in = True
                 each.logged = "write" in each.flags and not (each.runs_script or each.answers_later)
         return table
 

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from hypercache.errors import CommandError
+from hypercache.errors import CommandError, MalformedMessageError
 from hypercache.resp.commands.types.strings import WRONG_TYPE
 from hypercache.resp.pubsub.keyspace_events import notify
-from hypercache.values import type_of
+from hypercache.values import Opaque, decoded, type_of
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -49,11 +49,23 @@ def _require_types(session: Session) -> None:
 
 def _current(session: Session, key: bytes, value: Any, kind: type[_Value]) -> _Value | None:
     """Check a value's type and return it without its expired parts, such as hash fields."""
+    if type(value) is Opaque:
+        value = _decoded(value, kind)
     value_type = type_of(value)
     if not issubclass(value_type.values, kind):
         raise CommandError(WRONG_TYPE)
     current: _Value | None = value if value_type.parts is None else session.store.current(key, value)
     return current
+
+
+def _decoded(value: Opaque, kind: type) -> Any:
+    """Decode a value that another version of its plug-in wrote to a Raft store."""
+    if value.kind is None or not issubclass(value.kind.values, kind):
+        raise CommandError(WRONG_TYPE)
+    try:
+        return decoded(value.data)
+    except MalformedMessageError as error:
+        raise CommandError(f"ERR this node's plug-in cannot read the {value.type_name} value: {error}") from None
 
 
 def stored(session: Session, key: bytes, value: Any, family: str, event: str) -> None:
@@ -77,12 +89,13 @@ def changed(session: Session, key: bytes, value: Any, family: str, event: str, b
         family: the event's class letter, as in ``notify-keyspace-events``.
         event: the keyspace event; empty for none.
         by: a deterministic command that turns the old value into this one on any node (`Store.replace`). It must not depend on the
-            clock or on random numbers.
+            clock or on random numbers. A plug-in's command is ignored, because replicas and recovery run only built-in ones.
     """
     if value:
         if session.server.unsupported and type(value) is not bytes:
             _require_types(session)
-        session.store.replace(key, value, by)
+        entry = session.server.table.find(by[0]) if by else None
+        session.store.replace(key, value, by if entry is None or entry.built_in else None)
         if event:
             notify(session, family, event, key)
     else:

@@ -52,6 +52,7 @@ _PLAIN: Final = 1
 _PACKED: Final = 2
 MODULE_STRING: Final = 5
 _MODULE_END: Final = 0
+_MODULE_HEAD_MAX_BYTES: Final = 32
 
 
 def _module_id(name: str, version: int) -> int:
@@ -527,6 +528,17 @@ def is_string(data: bytes) -> bool:
 def has_deadlines(data: bytes) -> bool:
     """Return whether a dump contains a hash with field TTLs."""
     return data[:1] in (b"\x18", b"\x19")
+
+
+def module_code(data: bytes) -> int:
+    """Return the type code of a dump that contains a blob or a plug-in's value; -1 for any other."""
+    if data[:1] != b"\x07":
+        return -1
+    reader = Reader(data[1:_MODULE_HEAD_MAX_BYTES])
+    try:
+        return reader.take(1)[0] if (reader.length(), reader.length(), reader.length())[:2] == (_MODULE, MODULE_STRING) else -1
+    except ValueError:
+        return -1
 
 
 def is_valid_dump(data: bytes, checksum: Callable[[bytes], int]) -> bool:

@@ -17,6 +17,8 @@ COMPACT_MAX_BYTES: Final = 4096
 COMPACT_MAX_COUNT: Final = 128
 """Limits for the compact form: encoded bytes, and elements. 128 elements is where Redis starts to scan incrementally."""
 _MEASURED_MAX_BYTES: Final = 64 * 1024
+BUILT_IN_CODE_MAX: Final = 8
+"""The highest code of a built-in type."""
 
 
 class Parts(msgspec.Struct, frozen=True):
@@ -43,7 +45,7 @@ class ValueType(msgspec.Struct, frozen=True):
     Non-string values may be changed in place by commands that obtained them from `hypercache.store.store.Store.own`.
 
     Attributes:
-        name: the name used by TYPE and SCAN.
+        name: the name used by TYPE and SCAN; empty if each value has its own, in the attribute ``type_name``.
         code: permanent type code on disk and on the wire, 0 to 255. A record without a code is a string.
         values: the class of its values, unique to this type. A table may use another class for large ones (`stand_in`).
         encode: serializes a value. Equal values must give equal bytes on every node.
@@ -94,6 +96,11 @@ def type_of(value: object) -> ValueType:
     return _by_class[type(value)]
 
 
+def type_name_of(value: Any) -> str:
+    """Return the type name of a stored value, as TYPE reports it."""
+    return _by_class[type(value)].name or value.type_name
+
+
 def type_coded(code: int) -> ValueType:
     """Return the type for a code. Raises MalformedMessageError if the code is unknown."""
     try:
@@ -108,10 +115,43 @@ class Encoded(bytes):
     __slots__ = ()
 
 
+class Opaque:
+    """A value of a plug-in's type that a Raft store keeps in its serialized form (`decoded_or_opaque`)."""
+
+    __slots__ = ("data",)
+
+    def __init__(self, data: Encoded) -> None:
+        self.data: Final = data
+
+    @property
+    def kind(self) -> ValueType | None:
+        """Its type, or None if this node lacks the plug-in."""
+        return _by_code.get(self.data[0])
+
+    @property
+    def type_name(self) -> str:
+        """The name of its type, or a substitute with the code."""
+        return f"plugin-{self.data[0]}" if self.kind is None else self.kind.name
+
+
+_by_class[Opaque] = ValueType(
+    name="",
+    code=-1,
+    values=Opaque,
+    encode=lambda value: value.data[1:],
+    decode=lambda data: Opaque(Encoded(data)),
+    copy=lambda value: value,
+    measure=lambda value: len(value.data),
+    encoding=lambda value, packing: "raw",
+)
+
+
 def encoded(value: Any) -> bytes:
     """Serialize a value for the wire or disk: a string unchanged, any other value as `Encoded`."""
     if type(value) is bytes or type(value) is Encoded:
         return value
+    if type(value) is Opaque:
+        return value.data
     kind = type_of(value)
     return Encoded(bytes((kind.code,)) + kind.encode(value))
 
@@ -140,6 +180,24 @@ def decoded(value: bytes) -> Any:
     if not value:
         raise MalformedMessageError("an encoded value has no type code")
     return type_coded(value[0]).decode(value[1:])
+
+
+def decoded_or_opaque(data: Encoded) -> Any:
+    """Like `decoded`, but the result serializes to the same bytes on every node, whichever plug-ins it has.
+
+    A plug-in's value stays `Opaque` if this node lacks its type, cannot decode it, or would encode it differently.
+    """
+    if not data or data[0] <= BUILT_IN_CODE_MAX:
+        return decoded(data)
+    try:
+        value = decoded(data)
+        if encoded(value) == data and type_of(value).parts is None and measured(value) >= 0:
+            return value
+    except MemoryError:
+        raise
+    except Exception:  # noqa: BLE001, S110 - a plug-in may raise anything; a command that reads the value reports it
+        pass
+    return Opaque(data)
 
 
 def measured(value: Any) -> int:

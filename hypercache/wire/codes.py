@@ -96,6 +96,8 @@ class Capability(IntFlag):
     """Enforces the ACL rules that limit a user to some databases."""
     READ_SETS = DRAINING
     """As the Raft leader, checks the large values that a script or transaction has read against its log."""
+    PLUGIN_WRITES = DRAINING
+    """Stores and patches blobs, and applies the effects of plug-in commands in raft stores."""
     UNITS = DRAINING
     """Replicates atomically, in units, and answers FailoverRequest."""
     FIELD_OPTIONS = DRAINING

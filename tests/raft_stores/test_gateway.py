@@ -111,8 +111,8 @@ def test_a_command_too_large_for_an_entry_is_refused_before_it_is_proposed() -> 
     assert len(one.log.entries) == 2
 
 
-def test_plugin_writes_are_refused_and_plugin_reads_run() -> None:
-    @command("plug.write", arity=2, flags="write", group="generic", summary="")
+def test_plugin_writes_that_defer_their_reply_are_refused_and_plugin_reads_run() -> None:
+    @command("plug.write", arity=2, flags="write", group="generic", summary="", answers_later=True)
     def write(session: Any, args: list[bytes]) -> bytes:
         raise AssertionError
 
@@ -125,7 +125,7 @@ def test_plugin_writes_are_refused_and_plugin_reads_run() -> None:
     store = one.client.session.store
     one.client.connect()
     one.client.session.store = store
-    assert one.run("plug.write", "a") == b"-ERR 'plug.write' comes from a plug-in; it does not run on a store of level raft\r\n"
+    assert one.run("plug.write", "a").startswith(b"-ERR 'plug.write' does not run on a store of level raft")
     assert one.run("plug.read", "a") == OK
 
 

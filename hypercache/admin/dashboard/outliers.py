@@ -22,7 +22,7 @@ from hypercache.limits import (
 )
 from hypercache.resp.placement import key_positions
 from hypercache.slots import SLOTS, slot_of
-from hypercache.values import type_of
+from hypercache.values import type_name_of
 
 if TYPE_CHECKING:
     from hypercache.admin.dashboard.commands import UserCommands
@@ -130,4 +130,4 @@ class BigKeys:
 
 def _type_name(store: Any, key: bytes) -> str:
     value = store.peek(key)
-    return "none" if value is None else type_of(value).name
+    return "none" if value is None else type_name_of(value)

@@ -20,10 +20,10 @@ cdef extern from *:
     }
 
     /* MurmurHash64A */
-    static uint64_t hc_murmur(const uint8_t *at, size_t size)
+    static uint64_t hc_murmur(const uint8_t *at, size_t size, uint64_t seed)
     {
         const uint64_t multiplier = 0xC6A4A7935BD1E995ULL;
-        uint64_t found = 0xADC83B19ULL ^ size * multiplier, part;
+        uint64_t found = seed ^ size * multiplier, part;
         for (; size >= 8; at += 8, size -= 8) {
             part = hc_little(at, 8) * multiplier;
             part = (part ^ part >> 47) * multiplier;
@@ -35,8 +35,13 @@ cdef extern from *:
         return found ^ found >> 47;
     }
     """
-    uint64_t hc_murmur(const uint8_t* at, size_t size) noexcept nogil
+    uint64_t hc_murmur(const uint8_t* at, size_t size, uint64_t seed) noexcept nogil
     int __builtin_ctzll(unsigned long long bits) noexcept nogil
+
+
+def murmur64(bytes data not None, uint64_t seed, /):
+    """Return MurmurHash64A."""
+    return hc_murmur(<const uint8_t*>PyBytes_AS_STRING(data), PyBytes_GET_SIZE(data), seed)
 
 
 cdef bint decode_registers(const uint8_t* ptr, size_t size, uint8_t* registers) noexcept nogil:
@@ -227,7 +232,7 @@ cdef bint run_hyperloglog(Engine engine, Request* request, Argument* a, OutputBu
     if op == PFADD:
         changed = records[0] == NULL
         for i in range(2, request.count):
-            hashed = hc_murmur(<const uint8_t*>a[i].ptr, a[i].size)
+            hashed = hc_murmur(<const uint8_t*>a[i].ptr, a[i].size, 0xADC83B19ULL)
             index, run = hashed & (REGISTERS_COUNT - 1), __builtin_ctzll(hashed >> 14 | 1ULL << RUN_BITS) + 1
             if registers[index] < run:
                 registers[index] = run

@@ -47,7 +47,7 @@ cdef bytes type_name(Record* record):
     """Return a record's type name, as TYPE reports it."""
     cdef Py_ssize_t code = 0
     if record.value_size == OBJECT:
-        return type_of(value_of(record)).name.encode()
+        return type_name_of(value_of(record)).encode()
     if record.value_size & PACKED:
         code = <uint8_t>value_ptr(record)[0]
     return _NAMES[code] if code < len(_NAMES) else type_coded(code).name.encode()
@@ -208,7 +208,7 @@ cdef bint list_keys(
                 return False
             seen += 1
             listed[found].ptr, listed[found].size = key_ptr(record), key_size(record)
-            found += (matches_all or is_match(pattern, &listed[found])) and (kind is None or type_name(record) == kind)
+            found += (matches_all or is_match(pattern, &listed[found])) and (kind is None or type_name(record).lower() == kind)
         if not advance_cursor(&position):
             leaf = NULL
             break

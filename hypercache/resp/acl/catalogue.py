@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from hypercache.resp.metadata.categories import CATEGORIES
+from hypercache.resp.metadata.categories import categories_in
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
@@ -61,14 +61,15 @@ class Catalogue:
         self.cross_store = frozenset(entry.name for entry in entries if entry.databases is not None or concerns_all_stores(entry))
         self._all = (1 << len(self._names)) - 1
         self._categories = {
-            category: _union(self._bits[entry.name] for entry in entries if category in entry.categories) for category in CATEGORIES
+            category: _union(self._bits[entry.name] for entry in entries if category in entry.categories)
+            for category in categories_in(table)
         }
         self._rules: dict[str, _Rule | None] = {}
 
     @property
     def names(self) -> list[str]:
         """All command and category names that rules may use."""
-        return [*self._names, *(f"@{category}" for category in CATEGORIES), "@all"]
+        return [*self._names, *(f"@{category}" for category in self._categories), "@all"]
 
     def rule_error(self, rule: str) -> str:
         """Return the error text for an invalid command rule, or "" if it is valid."""

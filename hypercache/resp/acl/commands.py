@@ -13,7 +13,7 @@ from hypercache.errors import CommandError, ConfigurationError
 from hypercache.resp.acl.account import DEFAULT, NODE
 from hypercache.resp.acl.users import Change
 from hypercache.resp.arguments import parse_int
-from hypercache.resp.metadata.categories import CATEGORIES
+from hypercache.resp.metadata.categories import categories_in
 from hypercache.resp.replies import OK, array, bulk, bulks, described, integer, nil, set_of, text
 from hypercache.resp.table import Command, CommandFunction, command, container
 
@@ -154,9 +154,9 @@ def cat(session: Session, args: list[bytes]) -> bytes:
     """List the categories, or the commands in one category."""
     _check_count(args, 3)
     if len(args) == 2:
-        return array([text(category) for category in CATEGORIES])
+        return array([text(category) for category in categories_in(session.server.table)])
     category = args[2].decode("utf-8", "surrogateescape")
-    if category.lower() not in CATEGORIES:
+    if category.lower() not in categories_in(session.server.table):
         raise CommandError(f"ERR Unknown category '{category[:128]}'")
     table = session.server.table.commands.values()
     entries = [each for entry in table for each in (entry, *entry.subcommands.values())]

@@ -14,10 +14,11 @@ from itertools import takewhile
 from typing import TYPE_CHECKING, Final
 
 from hypercache.errors import CommandError
-from hypercache.resp.arguments import parse_int
+from hypercache.resp.arguments import is_integer, parse_int
 from hypercache.resp.execution.call import OUT_OF_MEMORY, call
 from hypercache.resp.execution.confirmation import Confirmation
 from hypercache.resp.execution.internal_request import runs_locally, submit
+from hypercache.resp.execution.plugin_writes import needs_draft
 from hypercache.resp.execution.run_as import as_user, unwrap_request
 from hypercache.resp.lua.eval import fetch
 from hypercache.resp.placement import key_positions
@@ -33,6 +34,7 @@ if TYPE_CHECKING:
     from hypercache.resp.contracts import StoreLike
 
 _BATCH: Final = "hypercache.batch"
+_BATCH_NAME: Final = _BATCH.encode()
 _MARKS: Final = "hypercache.marks"
 _WATCHED: Final = b"hypercache.watched"
 AT_PRIMARY: Final = frozenset(("select", "script|load"))
@@ -44,7 +46,7 @@ _NOT_ALLOWED: Final = "ERR '{name}' cannot be part of a transaction on this stor
 def batch_request(marks: dict[bytes, bytes], keys: Iterable[bytes], requests: Iterable[Sequence[bytes]]) -> list[bytes]:
     """Build a batch request. ``marks`` maps each key that must be unchanged to its mark."""
     others = [key for key in dict.fromkeys(keys) if key not in marks]
-    request = [_BATCH.encode(), b"%d" % (len(marks) + len(others)), *marks, *others, b"%d" % len(marks), *marks.values()]
+    request = [_BATCH_NAME, b"%d" % (len(marks) + len(others)), *marks, *others, b"%d" % len(marks), *marks.values()]
     for each in requests:
         request += (b"%d" % len(each), *each)
     return request
@@ -52,6 +54,12 @@ def batch_request(marks: dict[bytes, bytes], keys: Iterable[bytes], requests: It
 
 def _keys_of(request: Sequence[bytes]) -> Sequence[int]:
     return range(2, 2 + int(request[1])) if request[1].isdigit() else ()
+
+
+def batch_keys(request: list[bytes]) -> list[bytes]:
+    """Return the keys of a batch request; none for any other request."""
+    is_batch = len(request) > 2 and request[0] == _BATCH_NAME and is_integer(request[1])
+    return request[2 : 2 + int(request[1])] if is_batch else []
 
 
 def parse_batch(args: list[bytes]) -> tuple[dict[bytes, bytes], list[list[bytes]]]:
@@ -158,8 +166,8 @@ def run_batch(
     keys = [request[i] for entry, request in commands for i in key_positions(entry, request)]
     requests = [[_WATCHED, other.name.encode(), key, mark] for other, key, mark in watched_elsewhere]
     requests += [as_user(session, *each) for each in commands]
-    has_scripts = any(entry.runs_script for entry, _ in commands)
-    if log is None or not (watched or has_scripts):
+    is_drafted = log is not None and any(entry.runs_script or needs_draft(session, entry, request) for entry, request in commands)
+    if log is None or not (watched or is_drafted):
         submit(session, batch_request(watched, keys, requests), done)
         return
 
@@ -178,7 +186,7 @@ def run_batch(
     refusal = log.refuses(marks, [])
     if refusal is not None:
         done(error(refusal))
-    elif has_scripts:
+    elif is_drafted:
         session.server.scripting.attempt(session, watched, keys, work, done)
     else:
         log.read(propose)

@@ -12,6 +12,7 @@ from hypercache.resp.execution.deferred_reply import PendingBatch, together
 from hypercache.resp.execution.executor import Executor
 from hypercache.resp.execution.failover import closes_connection
 from hypercache.resp.execution.local_run import run_here
+from hypercache.resp.execution.plugin_writes import needs_draft
 from hypercache.resp.parser import RequestError, RequestParser
 from hypercache.resp.replies import Pieces, error
 from hypercache.resp.reply_limit import read_refusal
@@ -330,6 +331,7 @@ class Engine(Executor):
         if log is None:
             return self._route(head)
         writes = "write" in head.flags
+        is_drafted = needs_draft(session, head, self.stalled_requests[0])
         entries = [head]
         if not self._due and session.trace is None:
             # A pause that lets one read or write through lets all of that kind through.
@@ -337,6 +339,8 @@ class Engine(Executor):
             for request in islice(self.stalled_requests, 1, None):
                 entry = self._data_command(request)
                 if entry is None or kind not in entry.flags or log.refuses(entry, request) is not None:
+                    break
+                if writes and needs_draft(session, entry, request) != is_drafted:
                     break
                 if entry.denies_oom and not session.keyspace.make_room(session.store):
                     break
@@ -347,7 +351,11 @@ class Engine(Executor):
             self._observe_batched(len(entries))
             for entry in entries:
                 entry.calls += 1
-            log.write(session.resp, self.stalled_requests[: len(entries)], partial(self._on_replies, run))
+            requests, done = self.stalled_requests[: len(entries)], partial(self._on_replies, run)
+            if is_drafted:
+                session.server.plugin_writes.submit(session, entries, requests, done)
+            else:
+                log.write(session.resp, requests, done)
         else:
             log.read(partial(self._on_replies, run))
         return False

@@ -343,6 +343,8 @@ class Executor:
             return True
         if entry.may_span and self._switch_for(entry, request) is not None:
             return True
+        if entry.answers_later and not entry.built_in and "write" in entry.flags:
+            return self._session.store.log is None  # a log refuses it
         return entry.answers_later or ((entry.may_be_slow or entry.sees_queues) and self._run_later(entry, request) is not None)
 
     def _must_wait(self, entry: Command, request: list[bytes]) -> bool:

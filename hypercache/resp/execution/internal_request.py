@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 from hypercache.levels import QUORUM
 from hypercache.resp.execution.call import OUT_OF_MEMORY, DeferredReplyError, call
 from hypercache.resp.execution.local_run import run_here
+from hypercache.resp.execution.plugin_writes import needs_draft
 from hypercache.resp.replies import error
 
 if TYPE_CHECKING:
@@ -85,6 +86,8 @@ def submit(session: Session, request: list[bytes], done: Callable[[bytes], None]
             refusal = OUT_OF_MEMORY
         if refusal is not None:
             done(error(refusal))
+        elif "write" in entry.flags and needs_draft(session, entry, request):
+            session.server.plugin_writes.submit(session, [entry], [request], lambda replies: done(replies[0]))
         elif "write" in entry.flags:
             log.write(session.resp, [request], lambda outcome: done(error(outcome) if isinstance(outcome, str) else outcome[0]))
         else:

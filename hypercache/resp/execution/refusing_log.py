@@ -18,6 +18,10 @@ class RefusingLog:
     def log_mark(self, expires_ms: int) -> None:
         """Return None: there is no log."""
 
+    def wait_for_retries(self, keys: Any, start: Any) -> None:
+        """Call ``start``: there are no writes."""
+        start()
+
     def write(self, resp: int, requests: Any, done: Any, runs: int = 1) -> None:
         """Never called, because every command is refused."""
         raise AssertionError("a write was refused before")

@@ -21,7 +21,7 @@ from hypercache.resp.replies import ONE, ZERO, array
 from hypercache.resp.reply_scanner import elements
 from hypercache.resp.session import Session
 from hypercache.resp.table import command
-from hypercache.values import type_of
+from hypercache.values import type_name_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -57,7 +57,7 @@ def kind_of(store: StoreLike, key: bytes) -> str:
     value = store.peek(key)
     if value is None:
         return NOTHING if store.leases.get(key) is None else LEASED
-    return type_of(value).name
+    return type_name_of(value)
 
 
 def satisfies(found: str, awaited: str) -> bool:

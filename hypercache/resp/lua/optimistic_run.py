@@ -1,4 +1,4 @@
-"""Optimistic execution of scripts on Raft stores, whose log must contain only deterministic commands.
+"""Optimistic execution of scripts and plug-in commands on Raft stores, whose log has only deterministic, built-in commands.
 
 The script runs on the node that received it, without changing the store. Its writes enter the log as one batch that is
 conditional on every key it accessed. If one has changed by then, it runs again. Its messages are published after the commit.
@@ -12,8 +12,10 @@ from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.limits import RAFT_SCRIPT_MESSAGES_MAX_BYTES, SCRIPT_ATTEMPTS_MAX_COUNT
 from hypercache.resp.commands.streams.entries import xadd_options
-from hypercache.resp.execution.batch import have_changed, propose_if_unchanged, small_digest
-from hypercache.resp.execution.call import call
+from hypercache.resp.execution.batch import have_changed, marks, propose_if_unchanged, small_digest
+from hypercache.resp.execution.call import call, explain
+from hypercache.resp.execution.effects import EffectRecorder
+from hypercache.resp.execution.plugin_writes import needs_draft
 from hypercache.resp.execution.run_at import with_fixed_time
 from hypercache.resp.placement import key_positions
 from hypercache.resp.pubsub.channels import CHANNEL, SHARD
@@ -44,6 +46,7 @@ if TYPE_CHECKING:
 _TOO_MANY_CONFLICTS: Final = "TRYAGAIN the script's keys keep changing"
 _ALL_KEYS: Final = "ERR '{}' does not see what the script has written on this store: call it before the first write"
 _NOT_LOGGED: Final = "ERR '{}' is not allowed from script on this store"
+_NO_DEFERRAL: Final = "ERR '{}' cannot defer its reply on a store of level raft"
 _TOO_MANY_MESSAGES: Final = f"ERR a script on a store of level raft publishes at most {RAFT_SCRIPT_MESSAGES_MAX_BYTES} bytes"
 _PUBLISHED_KINDS: Final = {"publish": CHANNEL, "spublish": SHARD}
 
@@ -81,13 +84,18 @@ class Draft:
         self._large: dict[bytes, bytes] = {}  # the marks of the accessed keys with large values
         # The store's state at the start, and when the large values were last checked.
         self._started = self._checked = self._base_state()
-        self._message_bytes = 0
+        self._message_bytes = self._copied_bytes = 0
         self.marks: dict[bytes, bytes | None] = {}  # each key's content mark at its first access; None if it is large
         self.writes: list[list[bytes]] = []  # the commands to commit
         self.messages: list[tuple[int, bytes, bytes]] = []  # kind, channel and content of what to publish after the commit
         self.abort_error: bytes | None = None  # error text if the draft was discarded
         self.is_stale = False  # whether a large value has changed, so that no more commands can run
         self._access(watched)
+
+    @property
+    def growth(self) -> int:
+        """The memory that the writes will add to the store, in bytes."""
+        return max(0, self._changed.used_bytes() - self._copied_bytes)
 
     def is_current(self) -> bool:
         """Whether all accessed keys are unchanged."""
@@ -115,6 +123,8 @@ class Draft:
         refusal = log.refuses(entry, request) if writes and log is not None else None
         if refusal is not None:
             return error(refusal)
+        if (writes or self.writes) and needs_draft(session, entry, request) and not (entry.everywhere or entry.touches_session):
+            return self.call_plugin(session, entry, request)
         if entry.everywhere:
             if writes or self.writes:
                 return error((_NOT_LOGGED if writes else _ALL_KEYS).format(entry.name))
@@ -131,6 +141,33 @@ class Draft:
         reply = call(session, entry, request)
         if self._changed.dirty and reply is not None:
             self.writes.append(_make_deterministic(session, entry, request, reply))
+        return reply
+
+    def call_plugin(self, session: Session, entry: Command, request: list[bytes]) -> bytes:
+        """Run a plug-in's data command, and record its effects instead of the command."""
+
+        def prepare(key: bytes) -> None:
+            self._access((key,))
+            self._prepare(key, entry)
+
+        recorder: Any = EffectRecorder(self._base, self._changed, prepare, notifies=session.keyspace.events is not None)
+        before = session.store, session.draft
+        session.store, session.draft = recorder, self
+        try:
+            reply = call(session, entry, request, followed=True)
+        finally:
+            session.store, session.draft = before
+        if session.tracking is not None and "readonly" in entry.flags:
+            session.tracking.reads(self._base, [request[i] for i in key_positions(entry, request)])
+        if reply is None:
+            session.later = None
+            reply = error(_NO_DEFERRAL.format(entry.name))
+        try:
+            self.writes += recorder.effects()
+        except Exception as failure:  # noqa: BLE001 - a plug-in's `encode` may raise anything
+            # The scratch store now has a value that the log cannot get.
+            reply = explain(session, entry, failure)
+            self.abort_error = reply[1:-2]
         return reply
 
     def close(self) -> None:
@@ -152,6 +189,7 @@ class Draft:
     def _prepare(self, key: bytes, entry: Command) -> None:
         """Put a key into the scratch store, in a form that a command can use."""
         changed = self._changed
+        used_before = changed.used_bytes()
         if key not in self._copied:
             self._copied.add(key)
             value = self._base.peek(key)
@@ -165,6 +203,7 @@ class Draft:
                 changed.load(key, StringOverlay(value), changed.deadline(key) or 0)
         elif isinstance(value, Overlay) and not _accepts(entry, value):
             changed.load(key, value.copied(), changed.deadline(key) or 0)
+        self._copied_bytes += changed.used_bytes() - used_before
 
     def _publish_later(self, session: Session, kind: int, channel: bytes, message: bytes) -> bytes:
         self._message_bytes += bytes_cost(channel) + bytes_cost(message)
@@ -176,8 +215,8 @@ class Draft:
 
 def _accepts(entry: Command, overlay: Overlay) -> bool:
     """Return True if a command can use an overlay. Any other gets a copy."""
-    if entry.name in _ON_KEYS:
-        return True
+    if entry.name in _ON_KEYS or not entry.built_in:
+        return entry.built_in
     return entry.name in _ON_STRING_RANGES if isinstance(overlay, StringOverlay) else entry.group in _TYPE_GROUPS
 
 
@@ -277,7 +316,11 @@ class OptimisticRun:
             self._done(error(_TOO_MANY_CONFLICTS))
             return
         self._attempts_left -= 1
-        log.read(self._read)
+        refusal = log.refuses(marks, [])
+        if refusal is None:
+            log.read(self._read)
+        else:
+            self._done(error(refusal))  # the store was dropped meanwhile
 
     def _read(self, failure: str | None) -> None:
         """Run the work now that the local copy of the store is up to date."""

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
 
-    from hypercache.resp.table import Command
+    from hypercache.resp.table import Command, CommandTable
 
 CATEGORIES: Final = (
     "keyspace",
@@ -47,7 +47,13 @@ def categories_of(entry: Command) -> tuple[str, ...]:
     found = {*entry.belongs.split(), *_categories_from_flags(entry)}
     if not entry.belongs and not entry.subcommands and entry.group in _BY_GROUP:
         found.add(_BY_GROUP[entry.group])
-    return tuple(name for name in CATEGORIES if name in found)
+    return (*(name for name in CATEGORIES if name in found), *sorted(found.difference(CATEGORIES)))
+
+
+def categories_in(table: CommandTable) -> list[str]:
+    """Return Redis' categories, followed by those that plug-ins add."""
+    entries = [each for entry in table.commands.values() for each in (entry, *entry.subcommands.values())]
+    return list(dict.fromkeys((*CATEGORIES, *(category for entry in entries for category in entry.categories))))
 
 
 def _categories_from_flags(entry: Command) -> Iterator[str]:

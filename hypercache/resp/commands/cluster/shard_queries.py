@@ -22,7 +22,7 @@ from hypercache.resp.glob import Glob
 from hypercache.resp.replies import OK, array, bulk, bulk_or_nil, integer
 from hypercache.resp.table import Command, Walk, command, container
 from hypercache.slots import SLOTS
-from hypercache.values import type_of
+from hypercache.values import type_name_of
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
@@ -79,7 +79,7 @@ def share_count(session: Session, args: list[bytes]) -> bytes:
 def keys_of_type(store: StoreLike, keys: Iterable[bytes], name: bytes) -> list[bytes]:
     """Filter keys by the type of their value."""
     kind = name.decode(errors="replace").lower()
-    return [key for key in keys if (value := store.peek(key)) is not None and type_of(value).name == kind]
+    return [key for key in keys if (value := store.peek(key)) is not None and type_name_of(value).lower() == kind]
 
 
 def _walk_keys(session: Session, args: list[bytes]) -> Walk:

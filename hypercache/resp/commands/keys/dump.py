@@ -15,7 +15,8 @@ from hypercache.resp.replies import OK, array, bulk, integer, nil, text
 from hypercache.resp.reply_scanner import elements
 from hypercache.resp.table import Needs, Shares, command
 from hypercache.slots import SLOTS
-from hypercache.values.rdb import dump, has_deadlines, is_recent, is_string, is_valid_dump, restore
+from hypercache.values import BLOB
+from hypercache.values.rdb import dump, has_deadlines, is_recent, is_string, is_valid_dump, module_code, restore
 
 if COMPILED:
     from hypercache.core._compiled import crc64 as crc64
@@ -52,6 +53,8 @@ def _required_feature(request: Sequence[bytes]) -> str:
         return "TAGS"
     if is_recent(payload):
         return "RECENT_DUMPS"
+    if module_code(payload) == BLOB.code:
+        return "BLOBS"
     return "FIELDS" if has_deadlines(payload) else "" if is_string(payload) else "TYPES"
 
 

@@ -14,7 +14,7 @@ from hypercache.resp.pubsub.keyspace_events import notify
 from hypercache.resp.replies import OK, ONE, ZERO, integer, nil, simple, text
 from hypercache.resp.table import Needs, command, container
 from hypercache.slots import slot_of
-from hypercache.values import type_of
+from hypercache.values import type_name_of, type_of
 from hypercache.values.tags import with_tags
 
 if TYPE_CHECKING:
@@ -130,7 +130,7 @@ def exists(session: Session, args: list[bytes]) -> bytes:
 def type_(session: Session, args: list[bytes]) -> bytes:
     """Reply with the type name, or ``none`` for a missing key."""
     value = look_up(session, args[1])
-    return simple(b"none" if value is None else type_of(value).name.encode())
+    return simple(b"none" if value is None else type_name_of(value).encode())
 
 
 @_command(

@@ -12,6 +12,7 @@ from math import inf, sqrt
 from typing import Final
 
 from hypercache.errors import CommandError
+from hypercache.resp.murmur import murmur64
 
 REGISTERS_COUNT: Final = 1 << 14
 _RUN_BITS: Final = 50
@@ -24,8 +25,6 @@ _STALE: Final = bytes(7) + b"\x80"
 """The cached cardinality field, marked as invalid."""
 
 _ALPHA: Final = 0.721347520444481703680
-_MASK: Final = (1 << 64) - 1
-_MULTIPLIER: Final = 0xC6A4A7935BD1E995
 _SEED: Final = 0xADC83B19
 _INVALID: Final = "INVALIDOBJ Corrupted HLL object detected"
 _NO_HLL: Final = "WRONGTYPE Key is not a valid HyperLogLog string value."
@@ -37,23 +36,9 @@ _RUNS: Final = re.compile(rb"(.)\1*", re.DOTALL)
 EMPTY: Final = _HEAD + bytes((_SPARSE, 0, 0, 0)) + bytes(8) + b"\x7f\xff"
 
 
-def _hash(element: bytes) -> int:
-    """Return MurmurHash64A."""
-    aligned = len(element) & ~7
-    found = _SEED ^ len(element) * _MULTIPLIER & _MASK
-    for pos in range(0, aligned, 8):
-        part = int.from_bytes(element[pos : pos + 8], "little") * _MULTIPLIER & _MASK
-        part = (part ^ part >> 47) * _MULTIPLIER & _MASK
-        found = (found ^ part) * _MULTIPLIER & _MASK
-    if len(element) > aligned:
-        found = (found ^ int.from_bytes(element[aligned:], "little")) * _MULTIPLIER & _MASK
-    found = (found ^ found >> 47) * _MULTIPLIER & _MASK
-    return found ^ found >> 47
-
-
 def register_of(element: bytes) -> tuple[int, int]:
     """Return an element's register index and its minimum register value."""
-    hashed = _hash(element)
+    hashed = murmur64(element, _SEED)
     run = hashed >> 14 | 1 << _RUN_BITS
     return hashed & REGISTERS_COUNT - 1, (run & -run).bit_length()
 

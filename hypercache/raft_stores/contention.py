@@ -1,0 +1,67 @@
+"""Fairness between the members that write the same keys optimistically.
+
+The leader is closer to the log than its followers, so under a steady load it would win every conflict. Every member sees in the
+log whose conditional batch has failed. It delays its own new runs on those keys until that member's retry has succeeded.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from typing import TYPE_CHECKING, Any
+
+from hypercache.limits import RAFT_RETRY_PRIORITY_SECONDS
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable
+
+_Key = tuple[int, bytes]
+"""A store's number and a key."""
+
+
+class Contention:
+    """The pending retries of all members, and the local runs that wait for them."""
+
+    def __init__(self, clock: Any) -> None:
+        self._clock = clock
+        # By key, least recently failed first: the members whose last batch failed, and when they lose their priority.
+        self._retrying: OrderedDict[_Key, tuple[set[int], float]] = OrderedDict()
+        self._waiting: dict[Any, list[_Key]] = {}  # the keys of each waiting run, by its timer
+
+    def batch_applied(self, store: int, keys: Iterable[bytes], proposer: int, succeeded: bool) -> None:
+        """Record the outcome of a member's conditional batch."""
+        if succeeded and not self._retrying:
+            return
+        self._expire()
+        until = self._clock.seconds() + RAFT_RETRY_PRIORITY_SECONDS
+        for key in keys:
+            members, _ = self._retrying.get((store, key), (set(), 0.0))
+            if succeeded:
+                members.discard(proposer)
+                if not members:
+                    self._retrying.pop((store, key), None)
+            else:
+                self._retrying[store, key] = members | {proposer}, until
+                self._retrying.move_to_end((store, key))
+        for timer, awaited in self._waiting.items():
+            if self._retrying.keys().isdisjoint(awaited):
+                timer.reset(0)
+
+    def wait_for_retries(self, store: int, keys: Iterable[bytes], start: Callable[[], None]) -> None:
+        """Call ``start`` once no member is retrying on these keys: at once, or within `RAFT_RETRY_PRIORITY_SECONDS`."""
+        self._expire()
+        awaited = [(store, key) for key in keys]
+        if self._retrying.keys().isdisjoint(awaited):
+            start()
+            return
+
+        def resume() -> None:
+            del self._waiting[timer]
+            start()
+
+        timer = self._clock.callLater(RAFT_RETRY_PRIORITY_SECONDS, resume)
+        self._waiting[timer] = awaited
+
+    def _expire(self) -> None:
+        now = self._clock.seconds()
+        while self._retrying and next(iter(self._retrying.values()))[1] <= now:
+            self._retrying.popitem(last=False)

@@ -1,0 +1,169 @@
+"""Blobs: named, editable byte arrays, in which plug-ins keep large values of their own types.
+
+A blob records which ranges were written, so a change is replicated and logged as a *patch* of those bytes. A node needs no plug-in
+to store a blob or to apply a patch. The bytes are held in immutable pages, which copies share.
+
+The encoding is a u8 length, the type name, and the bytes. A patch is a u32 count of leading bytes that it keeps, the new u32 size,
+and then any number of ranges, each with a u32 offset, a u32 length and the bytes. Integers are big-endian.
+"""
+
+from __future__ import annotations
+
+import re
+import struct
+from typing import Final
+
+from hypercache.errors import MalformedMessageError
+from hypercache.values.registry import BUILT_IN_CODE_MAX, ValueType, register
+
+_PAGE_BITS: Final = 12
+_PAGE_BYTES: Final = 1 << _PAGE_BITS
+_WITHIN_PAGE: Final = _PAGE_BYTES - 1
+_ZERO_PAGE: Final = bytes(_PAGE_BYTES)
+_PAGE_OVERHEAD_BYTES: Final = 56
+_OVERHEAD_BYTES: Final = 240
+_PAIR: Final = struct.Struct(">II")
+_TYPE_NAME: Final = re.compile(r"[A-Za-z0-9_.-]{1,64}")
+
+
+class Blob:
+    """A byte array of ``size`` zeros. ``type_name`` is the reply to TYPE: 1 to 64 letters, digits and any of ``_.-``.
+
+    Access outside of the array raises IndexError.
+    """
+
+    __slots__ = ("_kept", "_pages", "_size", "_written", "type_name")
+
+    def __init__(self, type_name: str, size: int = 0) -> None:
+        if not _TYPE_NAME.fullmatch(type_name):
+            raise ValueError(f"{type_name[:80]!r} is not a valid type name")
+        self.type_name: Final = type_name
+        self._pages: list[bytes] = []  # all are full, except for the last
+        self._size = 0
+        # Since the last patch: the smallest size, and the length of each written range by its offset.
+        self._kept = 0
+        self._written: dict[int, int] = {}
+        self.resize(size)
+
+    def __len__(self) -> int:
+        return self._size
+
+    def __getitem__(self, offset: int) -> int:
+        """Return one byte."""
+        if offset < 0:
+            raise IndexError("negative offset")
+        return self._pages[offset >> _PAGE_BITS][offset & _WITHIN_PAGE]
+
+    def read(self, offset: int, length: int) -> bytes:
+        """Return a range of bytes."""
+        end = offset + length
+        if not 0 <= offset <= end <= self._size:
+            raise IndexError("the range is outside of the blob")
+        first, start = offset >> _PAGE_BITS, offset & _WITHIN_PAGE
+        if 0 < length <= _PAGE_BYTES - start:
+            return self._pages[first][start : start + length]
+        return b"".join(self._pages[first : (end + _WITHIN_PAGE) >> _PAGE_BITS])[start : start + length]
+
+    def write(self, offset: int, data: bytes) -> None:
+        """Overwrite a range of bytes."""
+        if not 0 <= offset <= self._size - len(data):
+            raise IndexError("the range is outside of the blob")
+        if len(data) > self._written.get(offset, 0):
+            self._written[offset] = len(data)
+        pages, done = self._pages, 0
+        while done < len(data):
+            number, start = divmod(offset + done, _PAGE_BYTES)
+            page, chunk = pages[number], data[done : done + _PAGE_BYTES - start]
+            pages[number] = b"".join((page[:start], chunk, page[start + len(chunk) :]))
+            done += len(chunk)
+
+    def resize(self, size: int) -> None:
+        """Truncate the array, or extend it with zeros."""
+        if size < 0:
+            raise IndexError("negative size")
+        if size == self._size:
+            return
+        pages = self._pages
+        count = (size + _WITHIN_PAGE) >> _PAGE_BITS
+        if pages:
+            pages[-1] = pages[-1].ljust(_PAGE_BYTES, b"\0")
+        pages[count:] = [_ZERO_PAGE] * (count - len(pages))
+        if size & _WITHIN_PAGE:
+            pages[-1] = pages[-1][: size & _WITHIN_PAGE]
+        self._size, self._kept = size, min(self._kept, size)
+
+    def copy(self) -> Blob:
+        """Return an independent blob. It costs one pointer per 4 KiB."""
+        clone = Blob(self.type_name)
+        clone._pages, clone._size, clone._kept = self._pages.copy(), self._size, self._size
+        return clone
+
+    @property
+    def is_new(self) -> bool:
+        """Whether the next patch describes the complete blob."""
+        return not self._kept
+
+    def take_patch(self) -> bytes:
+        """Return the changes since the last patch, or since the blob was created, copied or decoded."""
+        size = self._size
+        parts = [_PAIR.pack(self._kept, size)]
+        for offset, length in self._written.items():
+            if offset < size:
+                data = self.read(offset, min(length, size - offset))
+                parts += (_PAIR.pack(offset, len(data)), data)
+        self._kept, self._written = size, {}
+        return b"".join(parts)
+
+
+def patched(base: object, type_name: str, patch: bytes) -> Blob:
+    """Apply a patch to ``base`` in place, or to a new blob if it keeps nothing. Raises MalformedMessageError if it does not fit."""
+    try:
+        kept, size = _PAIR.unpack_from(patch)
+        ranges, pos = [], _PAIR.size
+        while pos < len(patch):
+            offset, length = _PAIR.unpack_from(patch, pos)
+            pos += _PAIR.size + length
+            if pos > len(patch) or offset + length > size:
+                raise MalformedMessageError("a patch has a range that is too long")
+            ranges.append((offset, patch[pos - length : pos]))
+        blob = base if kept else Blob(type_name)
+    except (struct.error, ValueError) as error:
+        raise MalformedMessageError(f"a patch is damaged: {error}") from None
+    if type(blob) is not Blob or blob.type_name != type_name or len(blob) < kept:
+        raise MalformedMessageError("a patch does not fit its value")
+    blob.resize(kept)
+    blob.resize(size)
+    for offset, data in ranges:
+        blob.write(offset, data)
+    blob._kept, blob._written = size, {}
+    return blob
+
+
+def _encode(blob: Blob) -> bytes:
+    return b"".join((bytes((len(blob.type_name),)), blob.type_name.encode(), *blob._pages))
+
+
+def _decode(data: bytes) -> Blob:
+    start = 1 + data[0] if data else 0
+    type_name = data[1:start].decode("latin-1")
+    if len(data) <= start or not _TYPE_NAME.fullmatch(type_name):
+        raise MalformedMessageError("a blob is empty or has no valid type name")
+    blob = Blob(type_name)
+    blob._pages = [data[pos : pos + _PAGE_BYTES] for pos in range(start, len(data), _PAGE_BYTES)]
+    blob._size = blob._kept = len(data) - start
+    return blob
+
+
+BLOB: Final = register(
+    ValueType(
+        name="",
+        code=8,
+        values=Blob,
+        encode=_encode,
+        decode=_decode,
+        copy=Blob.copy,
+        measure=lambda blob: _OVERHEAD_BYTES + blob._size + len(blob._pages) * _PAGE_OVERHEAD_BYTES,
+        encoding=lambda blob, packing: "raw",
+    )
+)
+assert BLOB.code == BUILT_IN_CODE_MAX
