@@ -32,6 +32,7 @@ def plugins_command(file: str | None, overrides: tuple[str, ...], as_json: bool)
     plugins = load_plugins(msgspec.structs.replace(settings.plugins, strict=False))
     if as_json:
         listed = {"found": plugins.found, "disabled": plugins.disabled, "failed": plugins.failed}
+        listed |= {"bundled": plugins.bundled} if plugins.bundled else {}
         click.echo(msgspec.json.format(msgspec.json.encode(listed)).decode())
     else:
         click.echo(as_text(plugins), nl=False)
@@ -41,7 +42,8 @@ def plugins_command(file: str | None, overrides: tuple[str, ...], as_json: bool)
 def as_text(plugins: Plugins) -> str:
     """Format the list: two lines per plug-in, and a third with the error of a failed one."""
     lines: list[str] = []
-    for state, group in (("used", plugins.found), ("disabled", plugins.disabled), ("FAILED", plugins.failed)):
+    groups = {"used": plugins.found, "bundled": plugins.bundled, "disabled": plugins.disabled, "FAILED": plugins.failed}
+    for state, group in groups.items():
         for plugin in group:
             interface = f"  {plugin.interface}" if plugin.interface else ""
             lines += [f"{state}  {plugin.name}{interface}{_origin(plugin)}", f"    {plugin.module}  {plugin.file}"]

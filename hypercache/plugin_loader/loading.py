@@ -21,7 +21,7 @@ from hypercache.interfaces import (
     IRESPCommand,
     IStorageBackendFactory,
 )
-from hypercache.plugin_loader.modules import PluginModule, plugin_modules
+from hypercache.plugin_loader.modules import BUNDLED, PluginModule, plugin_modules
 from hypercache.plugin_loader.validation import INTERFACES, Admission
 from hypercache.resp.table import Command
 from hypercache.store import EvictionPolicy
@@ -48,15 +48,16 @@ class Plugin(msgspec.Struct, frozen=True):
     # The distribution that installed it, and its version; empty if unknown.
     distribution: str
     version: str
-    reason: str = ""  # why it failed to load; empty if it is loaded or disabled
+    reason: str = ""  # why it is not loaded; empty if it is, or if the settings disable it
 
 
 class Plugins(msgspec.Struct, frozen=True):
     """The plug-ins of a node."""
 
-    found: tuple[Plugin, ...] = ()
+    found: tuple[Plugin, ...] = ()  # installed and loaded
+    bundled: tuple[Plugin, ...] = ()  # the loaded modules of `BUNDLED`
     failed: tuple[Plugin, ...] = ()
-    disabled: tuple[Plugin, ...] = ()  # disabled by the settings
+    disabled: tuple[Plugin, ...] = ()  # disabled by the settings, or bundled and replaced by an installed one
     schema: Schema = SCHEMA  # built-in and plug-in messages
     messages: tuple[type[Message], ...] = ()  # plug-in messages only
     handler_factories: tuple[Any, ...] = ()  # `IMessageHandlerFactory` objects
@@ -80,11 +81,11 @@ class Plugins(msgspec.Struct, frozen=True):
 def load_plugins(settings: PluginSettings) -> Plugins:
     """Find, import and validate all plug-ins.
 
-    They are loaded by module name, then in definition order. If two conflict, the first wins. With strict settings, raises a
-    PluginError that names all that failed.
+    They are loaded by module name, then in definition order. If two conflict, the first wins. Bundled modules come last.
+    With strict settings, raises a PluginError that names all that failed.
     """
     findings = _Findings(settings.disabled)
-    for module in plugin_modules(hypercache.plugins, settings.disabled):
+    for module in sorted(plugin_modules(hypercache.plugins, settings.disabled), key=lambda module: module.name in BUNDLED):
         findings.add(module)
     if findings.failed and settings.strict:
         raise PluginError("; ".join(complaint(plugin) for plugin in findings.failed))
@@ -92,6 +93,7 @@ def load_plugins(settings: PluginSettings) -> Plugins:
     taken = admission.taken
     return Plugins(
         found=tuple(findings.found),
+        bundled=tuple(findings.bundled),
         failed=tuple(findings.failed),
         disabled=tuple(findings.disabled),
         schema=admission.schema,
@@ -116,6 +118,9 @@ def log_plugins(plugins: Plugins) -> None:
     """Log the plug-ins that were loaded and those that failed."""
     for plugin in plugins.found:
         _log.info("plug-in {name} ({interface}) from {module}", name=plugin.name, interface=plugin.interface, module=plugin.module)
+    for plugin in plugins.disabled:
+        if plugin.reason:
+            _log.info("{complaint}", complaint=complaint(plugin))
     for plugin in plugins.failed:
         _log.error("{complaint}", complaint=complaint(plugin))
 
@@ -126,6 +131,7 @@ class _Findings:
     def __init__(self, disabled_names: Collection[str]) -> None:
         self.admission = Admission()
         self.found: list[Plugin] = []
+        self.bundled: list[Plugin] = []
         self.failed: list[Plugin] = []
         self.disabled: list[Plugin] = []
         self._disabled_names = disabled_names
@@ -135,6 +141,8 @@ class _Findings:
             self.failed.append(_described(module, reason=module.reason))
         elif module.namespace is None:
             self.disabled.append(_described(module))
+        elif module.name in BUNDLED:
+            self._add_bundled(module, [command for _, command, _ in _candidates(module.namespace)])
         else:
             candidates = list(_candidates(module.namespace))
             for name, candidate, interfaces in candidates:
@@ -142,6 +150,20 @@ class _Findings:
             if not candidates:
                 reason = "it has no object that provides twisted.plugin.IPlugin"
                 self.failed.append(_described(module, reason=reason))
+
+    def _add_bundled(self, module: PluginModule, commands: list[Command]) -> None:
+        """Add a bundled module's commands, or none if an installed plug-in has one of their names: the two would not share data."""
+        names = {each.name for each in commands}
+        other = next((each for each in self.found if each.name in names and each.interface == IRESPCommand.__name__), None)
+        if other is not None:
+            self.disabled.append(_described(module, reason=f"{other.module} has its own {other.name}"))
+            return
+        for each in commands:
+            if each.name in self._disabled_names:
+                self.disabled.append(_described(module, each.name, IRESPCommand))
+            else:
+                self.admission.admit(IRESPCommand, each, module.name)
+        self.bundled.append(_described(module, interface=IRESPCommand))
 
     def _add_object(self, module: PluginModule, name: str, candidate: Any, interfaces: list[Any]) -> None:
         if name in self._disabled_names:

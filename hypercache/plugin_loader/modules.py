@@ -22,6 +22,9 @@ if TYPE_CHECKING:
     from collections.abc import Collection, Iterable
     from types import ModuleType
 
+BUNDLED: Final = frozenset(("hypercache.plugins.bundled_bloom", "hypercache.plugins.bundled_cuckoo"))
+"""The plug-in modules that come with HyperCache."""
+
 _PATH_FILE: Final = ".pth"
 
 
@@ -48,12 +51,13 @@ def plugin_modules(package: ModuleType, disabled: Collection[str]) -> list[Plugi
     """Import a package's modules, except ``disabled`` ones. Return all, sorted by name; a shadowed module follows its namesake."""
     found: list[PluginModule] = []
     locations = _places(package)
-    owners = _Owners(package.__name__) if locations else None
+    has_installed = any(f"{package.__name__}.{each}" not in BUNDLED for each in locations)
+    owners = _Owners(package.__name__) if has_installed else None
     for short_name, candidates in sorted(locations.items()):
         name = f"{package.__name__}.{short_name}"
         first, *others = candidates
         for location in candidates:
-            distribution, version = owners.of(location) if owners is not None else ("", "")
+            distribution, version = owners.of(location) if owners is not None and name not in BUNDLED else ("", "")
             module = PluginModule(name, location.file, distribution, version)
             if location in others:
                 module = msgspec.structs.replace(module, reason=f"{first.file} has the same name and comes first")

@@ -191,7 +191,8 @@ def decoded_or_opaque(data: Encoded) -> Any:
         return decoded(data)
     try:
         value = decoded(data)
-        if encoded(value) == data and type_of(value).parts is None and measured(value) >= 0:
+        kind = type_of(value)
+        if encoded(value) == data and kind.parts is None and kind.encode_for_digest is None and measured(value) >= 0:
             return value
     except MemoryError:
         raise
