@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 from xxhash import xxh3_128_intdigest
 
 from hypercache.core import COMPILED
-from hypercache.levels import ASYNC
+from hypercache.levels import ASYNC, RAFT
 from hypercache.limits import (
     DELTA_VALUE_MIN_BYTES,
     EVICTION_SAMPLES_COUNT,
@@ -766,6 +766,7 @@ class Store:
         deadline, because only the log expires keys.
         """
         store = _ScratchStore(self.name, origin=0, rng=self._rng, ttl_ms=self._ttl_ms)
+        store.level = self.level if self._log is None else RAFT
         store.advance(max(self.now_ms, min(now_ms, self.soonest - 1)))
         return store
 

@@ -15,7 +15,9 @@ from tests.process.test_proxy import Cluster, client_of, session_of
 from tests.routing.test_fill_leases import FETCH, decoded
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Callable, Iterator
+
+    from tests.conftest import NodeProcess
 
 pytestmark = [pytest.mark.trial, pytest.mark.process]
 
@@ -101,8 +103,8 @@ def test_a_fill_that_started_before_an_invalidation_never_lands(cluster: Cluster
             assert filler.execute_command("SET", key, "current", "IFLEASE", token, "TAGS", 1, "tag")
 
 
-def test_a_raft_store_refuses_leases(cluster: Cluster) -> None:
-    with session_of(cluster.nodes[0]) as client:
+def test_a_raft_store_refuses_leases(start_node: Callable[..., NodeProcess]) -> None:
+    with session_of(start_node()) as client:
         client.execute_command("HYPERCACHE.STORE", "CREATE", "ledger", "LEVEL", "raft")
         client.execute_command("SELECT", "ledger")
         for command in ((FETCH, "k", 1000, "BLOCK", 0), ("EVAL", f"return redis.call('{FETCH}', KEYS[1], 1000)", 1, "k")):

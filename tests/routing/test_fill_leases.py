@@ -18,6 +18,7 @@ from hypercache.store import fill_leases
 from tests.cluster.test_features import in_mixed_cluster
 from tests.proxy.proxies import Proxy
 from tests.resp.exchange import EngineClient, request
+from tests.resp.execution.test_raft_stores import RecordingLog
 from tests.routing.routes import LATENCY_SECONDS, Client, Net
 from tests.routing.test_blocked_clients import pass_time, waiting_net
 
@@ -285,6 +286,12 @@ def test_leases_need_level_async_and_an_upgraded_cluster(net: Net, command: str)
     client.session.store.level = QUORUM
     assert client.run(*command.split()) == b"-ERR fill leases require a store of level async\r\n"
     assert in_mixed_cluster(client).run(*command.split()).startswith(b"-ERR fill leases are not supported by cluster member old")
+
+
+def test_the_draft_of_a_script_in_a_raft_store_grants_no_lease(client: Client) -> None:
+    client.session.store.log = RecordingLog()
+    client.session.store = client.session.store.blank(0)
+    assert run(client, FETCH, "k", 1000) == "ERR fill leases require a store of level async"
 
 
 @pytest.mark.skipif(not COMPILED, reason="needs the compiled core")
