@@ -96,7 +96,9 @@ Some would connect to ports and hosts that they take for granted: they reach the
 A node says that it is one of a cluster, and is to be tried as any other client sees it.
 """
 
-TAGS: Final = "-slow -ipv6 -needs:repl"
+TAGS: Final = "-slow -ipv6 -replybufsize -needs:repl"
+"""The blocks tagged ipv6 and replybufsize set parameters that a node refuses, which would end their whole unit."""
+
 TEST_SECONDS: Final = 600
 UNIT_SECONDS: Final = 1200
 JOIN_SECONDS: Final = 120

@@ -35,6 +35,9 @@ if TYPE_CHECKING:
 Answer = int | bytes | bool | None | tuple[bytes, bytes]
 """The result type of `hypercache.scripting.runtime.Host.invoke`."""
 
+_ALLOWED_IN_SCRIPTS: Final = frozenset(("wait",))
+"""Commands that scripts may call, although they keep the ``noscript`` flag of earlier releases."""
+
 _NOT_ALLOWED: Final = "This Redis command is not allowed from script"
 _BAD_ARGUMENT_TYPE: Final = b"Lua redis lib command arguments must be strings or integers"
 _NO_ARGUMENTS: Final = b"Please specify at least one argument for this redis lib call"
@@ -359,7 +362,7 @@ class Scripting:
             return "Unknown Redis command called from script"
         if not entry.accepts(len(request)):
             return "Wrong number of args calling Redis command from script"
-        if "noscript" in entry.flags and not self.allows_noscript:
+        if "noscript" in entry.flags and not (self.allows_noscript or entry.name in _ALLOWED_IN_SCRIPTS):
             return _NOT_ALLOWED
         rights = run.caller.account.permissions
         denial = None if rights is None else rights.denial(entry, request, run.store.name)

@@ -245,7 +245,7 @@ _command = partial(command, group="generic")
 @_command(
     "wait",
     3,
-    "",
+    "noscript",
     "Waits until writes have reached replicas.",
     since="3.0.0",
     belongs="connection",
