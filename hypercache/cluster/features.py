@@ -49,6 +49,7 @@ FEATURES: Final[Mapping[str, Feature]] = {
     "FUNCTIONS": Feature("function libraries", Capability.TYPES, (NodeType.CACHE,)),
     "RAFT_COMMANDS": Feature("newer commands in raft stores", Capability.TYPES, (NodeType.CACHE,)),
     "UNSHARDED": Feature("unsharded stores", Capability.UNSHARDED, (NodeType.CACHE, NodeType.PROXY)),
+    "S3FIFO": Feature("stores with the eviction policy s3fifo", Capability.S3FIFO, (NodeType.CACHE,)),
     "DATABASE_MAP": Feature("database mappings", Capability.DATABASE_MAP, (NodeType.CACHE, NodeType.PROXY)),
     "READ_SETS": Feature("fast conflict checks in raft stores", Capability.READ_SETS, (NodeType.CACHE,)),
     "DATABASE_RULES": Feature("ACL database rules", Capability.DATABASE_RULES, tuple(NodeType)),

@@ -361,6 +361,7 @@ class ReadThrough:
             self._keyspace.make_room(store)
         if not store.apply_reload(record.key, record.value, record.deadline, record.stamp):
             return False
+        store.table.await_reader(record.key)
         existing = store.record(record.key)
         if existing is not None:
             self._queue.reloaded(store.name, record.key, existing.stamp)

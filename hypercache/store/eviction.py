@@ -1,4 +1,4 @@
-"""Eviction policies that score a small sample of keys.
+"""Eviction policies. All but ``s3fifo`` score a small sample of keys.
 
 A policy is a pure function from one `Candidate` to a score. The sampled key with the highest score is evicted, so the cost of an
 eviction is independent of the number of keys. Plug-ins provide `hypercache.interfaces.IEvictionPolicy`.
@@ -120,9 +120,24 @@ class SoonestToExpire(_Sampled):
         return -candidate.deadline
 
 
+class SmallAndMainFifo(_Sampled):
+    """``s3fifo``: the table chooses the key (`hypercache.store.s3fifo`). Keys are sampled only if that key may not be evicted."""
+
+    def score(self, candidate: Candidate) -> float:
+        """Return the idle time."""
+        return candidate.idle_ticks
+
+
 NO_EVICTION: Final[EvictionPolicy] = NoEviction()
 
-_CODES: Final[Mapping[type, int]] = {LeastRecentlyUsed: 1, LeastFrequentlyUsed: 2, RandomChoice: 3, SoonestToExpire: 4}
+S3FIFO_CODE: Final = 5
+_CODES: Final[Mapping[type, int]] = {
+    LeastRecentlyUsed: 1,
+    LeastFrequentlyUsed: 2,
+    RandomChoice: 3,
+    SoonestToExpire: 4,
+    SmallAndMainFifo: S3FIFO_CODE,
+}
 _VOLATILE_CODE: Final = 8
 
 
@@ -149,6 +164,7 @@ def built_in_policies() -> dict[str, EvictionPolicy]:
     """Return the policies that come with HyperCache, by name."""
     policies: list[EvictionPolicy] = [
         NO_EVICTION,
+        SmallAndMainFifo("s3fifo"),
         LeastRecentlyUsed("lru"),
         LeastFrequentlyUsed("lfu"),
         RandomChoice("random"),

@@ -10,11 +10,11 @@ from typing import TYPE_CHECKING, Final
 
 from hypercache.slots import slot_of
 from hypercache.store import field_expiry
-from hypercache.store.eviction import Candidate
+from hypercache.store.eviction import S3FIFO_CODE, Candidate
 from hypercache.store.replica import MS_SHIFT
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
+    from collections.abc import Callable, Iterable, Sequence
 
     from hypercache.store.replica import Backing
     from hypercache.store.store import Store
@@ -54,6 +54,8 @@ def evict_one(store: Store) -> bool:
     policy = store._policy
     if not policy.evicts:
         return False
+    if store.table.policy == S3FIFO_CODE and _evict_s3fifo_victim(store, store.owned):
+        return True
     for _ in range(_SAMPLE_TRIES_COUNT if store._pinned or store._backing is not None else 1):
         sample = sample_keys(store, store.samples, volatile_only=policy.volatile_only)
         if _evict_best(store, sample + [key for key in store._runners_up if _is_evictable(store, key)]):
@@ -85,6 +87,9 @@ def evict_among(store: Store, slots: bytes, count: int) -> int:
     evicted = 0
     while evicted < count and tries > 0:
         tries -= 1
+        if store.table.policy == S3FIFO_CODE and _evict_s3fifo_victim(store, slots):
+            evicted += 1
+            continue
         sample = store.table.sample(store.samples, policy.volatile_only, slots)
         if not sample:
             break
@@ -115,6 +120,9 @@ def victims(store: Store, count: int) -> list[bytes]:
     policy = store._policy
     chosen: dict[bytes, None] = {}
     for _ in range(count if policy.evicts else 0):
+        if store.table.policy == S3FIFO_CODE and (victim := store.table.victim(store.owned)) is not None and victim not in chosen:
+            chosen[victim] = None
+            continue
         sampled = sample_keys(store, store.samples, volatile_only=policy.volatile_only)
         if not sampled:
             break
@@ -251,6 +259,12 @@ def _is_evictable(store: Store, key: bytes) -> bool:
     if deadline is None or (store._policy.volatile_only and not deadline):
         return False
     return store.owned is None or bool(store.owned[slot_of(key)])
+
+
+def _evict_s3fifo_victim(store: Store, slots: Sequence[int] | None) -> bool:
+    """Evict the key that the table chooses. Returns False if there is none, or if it is pinned or not in the storage tier yet."""
+    key = store.table.victim(slots)
+    return key is not None and _evict_best(store, [key])
 
 
 def _evict_best(store: Store, sample: list[bytes]) -> bool:

@@ -17,6 +17,8 @@ from xxhash import xxh64_intdigest
 
 from hypercache.core import COMPILED
 from hypercache.slots import SLOTS, slot_of
+from hypercache.store.eviction import S3FIFO_CODE
+from hypercache.store.s3fifo import S3Fifo
 from hypercache.store.tag_index import TagIndex
 from hypercache.values import decoded, measured, type_of
 from hypercache.values.tags import Tagged, with_tags
@@ -48,7 +50,7 @@ TABLE_BYTES: Final = 10_000
 """Approximate size of an empty table."""
 
 DEADLINES_SLACK_COUNT: Final = 1024
-_RECORDS: Final = ("_slots", "_uses", "_all", "_expiring", "_deadlines", "_tagged", "used_bytes")
+_RECORDS: Final = ("_slots", "_uses", "_all", "_expiring", "_deadlines", "_s3fifo", "_tagged", "used_bytes")
 
 USES_FIRST: Final = 5
 """Initial LFU counter. As in Redis, it keeps a new key from being evicted at once."""
@@ -58,13 +60,13 @@ USES_FACTOR: Final = 10
 
 
 class Use:
-    """Per-record metadata: last access time in milliseconds, LFU counter, and size in bytes when it was stored."""
+    """Per-record metadata: last access time in milliseconds, LFU counter, S3-FIFO state, and size in bytes when stored."""
 
-    __slots__ = ("last_ms", "size", "times")
+    __slots__ = ("last_ms", "size", "state", "times")
 
     def __init__(self, now_ms: int) -> None:
         self.last_ms = now_ms
-        self.size = 0
+        self.size = self.state = 0
         self.times = USES_FIRST
 
 
@@ -80,6 +82,11 @@ class Pool:
 
     def __len__(self) -> int:
         return len(self._keys)
+
+    @property
+    def keys(self) -> Sequence[bytes]:
+        """A live view of the keys."""
+        return self._keys
 
     def add(self, key: bytes) -> None:
         """Add a key that is not in the set."""
@@ -153,6 +160,7 @@ class Table:
         self._uses: dict[bytes, Use] = {}
         self._versions: defaultdict[int, int] = defaultdict(int)
         self._all, self._expiring = Pool(self._random), Pool(self._random)
+        self._s3fifo = S3Fifo(self._uses, self._all.keys)
         # Min-heap. Entries that no longer match their key's deadline are ignored.
         self._deadlines: list[tuple[int, bytes]] = []
         self._tagged: TagIndex | None = None
@@ -273,6 +281,8 @@ class Table:
         value_bytes = len(value) if type(value) is bytes else measured(value)
         self._uses[key].size = RECORD_BYTES + len(key) + value_bytes + len(self.tags(key))
         self.used_bytes += self.size_of(key)
+        if new and self.policy == S3FIFO_CODE:
+            self._s3fifo.admit(self, key)
         return new
 
     def patch(self, key: bytes, at: int, piece: bytes) -> int:
@@ -326,7 +336,9 @@ class Table:
         """Count an access to a record."""
         use = self._uses.get(key)
         if use is not None:
-            if self.counts_uses:
+            if self.policy == S3FIFO_CODE:
+                self._s3fifo.hit(use)
+            elif self.counts_uses:
                 times = self.frequency(key)
                 rare = times > USES_FIRST and self._random.random() * ((times - USES_FIRST) * USES_FACTOR + 1) >= 1
                 use.times = min(USES_MAX, times + (not rare))
@@ -355,6 +367,18 @@ class Table:
             use.last_ms, use.times = self.now_ms, frequency
         elif use is not None:
             use.last_ms = self.now_ms - idle_ticks * TICK_MS
+
+    def await_reader(self, key: bytes) -> None:
+        """Do not count the first access to a new record as a hit, because the reader's miss has caused the insertion."""
+        if self.policy == S3FIFO_CODE and key in self._uses:
+            self._s3fifo.await_reader(self._uses[key])
+
+    def victim(self, slots: Sequence[int] | None) -> bytes | None:
+        """Return the key that ``s3fifo`` evicts next from the slots marked 1 (None: all), or None if they have no records.
+
+        The caller deletes the key. If it does not, the key stays in the main part.
+        """
+        return self._s3fifo.victim(self, slots)
 
     # Slots
 
@@ -491,8 +515,8 @@ class Table:
             self.delete(key)
 
     def release(self, limit: int) -> bool:
-        """Free some memory of removed records. Always returns False here, because Python frees them at once."""
-        return False
+        """Do one step of background freeing. Returns False if there is nothing to do. Python frees removed records at once."""
+        return self._s3fifo.trim(self, limit, is_active=self.policy == S3FIFO_CODE)
 
 
 def new_table(origin: int, rng: random.Random, memory: Any = None) -> Any:

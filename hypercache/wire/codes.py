@@ -112,6 +112,8 @@ class Capability(IntFlag):
     """Stores the tags of records."""
     UNSHARDED = DRAINING
     """Supports unsharded stores."""
+    S3FIFO = DRAINING
+    """Has the eviction policy ``s3fifo``."""
     ZONES = DRAINING
     """Computes replica lists that are spread over zones."""
 

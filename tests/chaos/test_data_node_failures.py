@@ -199,7 +199,8 @@ def test_keys_deleted_flushed_or_expired_during_a_partition_do_not_return(tmp_pa
 
 
 @pytest.mark.long
-def test_all_replicas_agree_on_what_was_evicted(tmp_path: Path, seed: int) -> None:
+@pytest.mark.parametrize("policy", ["lru", "s3fifo"])
+def test_all_replicas_agree_on_what_was_evicted(tmp_path: Path, seed: int, policy: str) -> None:
     async def test(at: Fixture) -> None:
         names = itertools.count()
         written: list[bytes] = []
@@ -213,4 +214,4 @@ def test_all_replicas_agree_on_what_was_evicted(tmp_path: Path, seed: int) -> No
         assert 100 < there < len(written)
         assert await at.ask("DBSIZE") == there
 
-    in_cluster(tmp_path, seed, 3, test, "memory.maxmemory=6mb", "memory.policy=lru")
+    in_cluster(tmp_path, seed, 3, test, "memory.maxmemory=6mb", f"memory.policy={policy}")

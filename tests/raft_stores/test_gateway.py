@@ -245,10 +245,10 @@ def test_evictions_are_proposed_by_the_leader_and_applied_everywhere() -> None:
     assert one.run("exists", "k399") == b":1\r\n"
 
 
-@pytest.mark.parametrize("together", [1, 500])
-def test_writes_carry_enough_evictions_to_fit(together: int) -> None:
+@pytest.mark.parametrize(("together", "policy"), [(1, "lru"), (500, "lru"), (500, "s3fifo")])
+def test_writes_carry_enough_evictions_to_fit(together: int, policy: str) -> None:
     one = RaftNode(others=2)
-    one.create(maxmemory=1_000_000, eviction="lru")
+    one.create(maxmemory=1_000_000, eviction=policy)
     one.run("select", "accounts")
     # No maintenance runs between the writes.
     for first in range(0, 4000, together):

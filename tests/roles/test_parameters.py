@@ -35,6 +35,7 @@ def parameters() -> Parameters:
         ("maxmemory-policy", "ALLKEYS-LRU", "allkeys-lru"),
         ("MaxMemory-Policy", "Volatile-TTL", "volatile-ttl"),
         ("maxmemory-policy", "LFU", "allkeys-lfu"),
+        ("maxmemory-policy", "S3FIFO", "s3fifo"),
         ("MAXMEMORY", "1GB", str(1 << 30)),
         ("maxmemory", "5k", "5000"),
         ("appendonly", "NO", "no"),
@@ -48,6 +49,7 @@ def test_names_and_choices_are_case_insensitive(parameters: Parameters, name: st
 def test_invalid_value_is_refused_and_changes_nothing(parameters: Parameters) -> None:
     for name, value, said in (
         ("maxmemory-policy", "best", "must be one of the following: noeviction, allkeys-lru"),
+        ("maxmemory-policy", "s3-fifo", "volatile-random, s3fifo"),
         ("maxmemory", "99999999999999gb", "must be between 0 and 9223372036854775807"),
     ):
         before = parameters.all()[name].read()

@@ -14,6 +14,7 @@ from hypercache.storage_tier.read_through import UNREADABLE
 from hypercache.storage_tier.server.reads import UNAVAILABLE, ReadHandler
 from hypercache.wire.messages import Command, CommandReply, GenericError
 from tests.storage_tier.nodes import NOW_MS, Context, Node, StorageNode, ThreadlessReactor
+from tests.store.stores import POLICIES
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -334,3 +335,13 @@ def test_long_tier_outage_logs_few_lines(
     lines = [formatEvent(event) for event in events]
     assert len(lines) == 14, "\n".join(lines)
     assert sum("again" in line for line in lines) == 7
+
+
+def test_s3fifo_does_not_count_the_read_that_fetched_a_key_as_a_hit(node: Node, one: StorageNode) -> None:
+    node.store.policy = POLICIES["s3fifo"]
+    keys = [b"%d" % number for number in range(50)]
+    for key in keys:
+        keep(one, key, b"v")
+        got(node, key)
+        assert node.store.get(key) == b"v"
+    assert node.store.victims(3) == keys[40:43]

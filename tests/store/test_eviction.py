@@ -18,7 +18,7 @@ from tests.store.stores import NOW, POLICIES, after, make, make_keyspace, never,
 MIB = 1 << 20
 
 
-@pytest.mark.parametrize("policy", ["lru", "lfu", "random", "ttl", "volatile-lru", "volatile-lfu", "volatile-random"])
+@pytest.mark.parametrize("policy", ["s3fifo", "lru", "lfu", "random", "ttl", "volatile-lru", "volatile-lfu", "volatile-random"])
 def test_memory_stays_within_maxmemory(policy: str) -> None:
     keyspace = make_keyspace(policy)
     store = store_of(keyspace, 0)
@@ -191,7 +191,7 @@ def owned(*slots: int) -> bytearray:
     return marks
 
 
-@pytest.mark.parametrize("policy", ["lru", "lfu", "random", "ttl", "volatile-lru"])
+@pytest.mark.parametrize("policy", ["s3fifo", "lru", "lfu", "random", "ttl", "volatile-lru"])
 def test_only_the_primary_of_a_slot_evicts_from_it(policy: str) -> None:
     store = make(policy, replicating=True)
     keys = [b"%d" % number for number in range(2000)]
@@ -230,7 +230,7 @@ def test_in_place_ownership_change_soon_enables_eviction() -> None:
     assert not store.contains(b"7")
 
 
-@pytest.mark.parametrize("policy", ["lru", "ttl"])
+@pytest.mark.parametrize("policy", ["s3fifo", "lru", "ttl"])
 def test_evict_among_evicts_only_from_the_given_slots(policy: str) -> None:
     store = make(policy, replicating=True)
     keys = [b"%d" % number for number in range(300)]
@@ -335,6 +335,31 @@ def test_lru_and_lfu_hit_more_often_than_random() -> None:
     chance = hit_ratio("random")
     assert hit_ratio("lru") > chance + 0.02
     assert hit_ratio("lfu") > chance + 0.02
+
+
+@pytest.mark.parametrize("way", ["own limit", "full replica", "raft log"])
+def test_s3fifo_chooses_the_victims_of_every_kind_of_eviction(way: str) -> None:
+    store = make("s3fifo")
+    keys = [b"%d" % number for number in range(1000)]
+    for key in keys:
+        store.put(key, b"v")
+    if way == "own limit":
+        assert all(store.evict_one() for _ in range(50))
+    elif way == "full replica":
+        assert store.evict_among(b"\1" * SLOTS, 50) == 50
+    else:
+        assert all(map(store.delete, store.victims(50)))
+    assert [key for key in keys if not store.contains(key)] == keys[800:850]
+
+
+def test_s3fifo_evicts_another_key_if_its_victim_is_pinned() -> None:
+    store = make("s3fifo")
+    keys = [b"%d" % number for number in range(1000)]
+    for key in keys:
+        store.put(key, b"v")
+    store.pin(keys[800:])
+    assert all(store.evict_one() for _ in range(50))
+    assert all(map(store.contains, keys[800:]))
 
 
 def test_larger_sample_improves_the_hit_ratio() -> None:

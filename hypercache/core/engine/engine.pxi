@@ -586,6 +586,8 @@ cdef class Engine:
                 break
             self.identify(&requests[found])
             prefetch_slot(root, requests[found].slot)
+            if self.table.s3fifo.buckets and requests[found].op == SET:
+                prefetch_ghosts(&self.table.s3fifo, requests[found].hashed)
             found += 1
         if found and requests[0].end - requests[0].begin >= LARGE_DATA_BYTES:
             self.large_request_size = min(requests[0].end - requests[0].begin, <size_t>INLINE_MAX_BYTES)

@@ -9,6 +9,7 @@ cdef enum:
     LFU = 2
     RANDOM = 3
     TTL_FIRST = 4
+    S3FIFO = 5
     VOLATILE = 8
 
 
@@ -33,7 +34,9 @@ cdef int evict(Table table) except -1:
     cdef int i, index, count, chosen = 0, evicted = 0
     if table.dirty is not None and not table.alone:
         wanted = 1
-    count = next_sample(table, found, samples * wanted)
+    if table.policy == S3FIFO:
+        return s3fifo_evict(table, wanted)
+    count = next_sample(table, found, samples * wanted, table.owned)
     # A separate loop: no branch depends on a record, so the cache misses overlap.
     for i in range(count):
         found[i].score = score_of(table, record_in(found[i].entry))
@@ -49,9 +52,7 @@ cdef int evict(Table table) except -1:
             index -= 1
         worst[index] = each[0]
     for i in range(chosen):
-        if not table.pinned or key_of(record_in(worst[i].entry)) not in table.pinned:
-            evict_victim(table, &worst[i])
-            evicted += 1
+        evicted += evict_unless_pinned(table, &worst[i])
     prefetch_next_sample(table, count)
     return evicted
 
@@ -81,8 +82,8 @@ cdef void prefetch_next_sample(Table table, int count) noexcept:
             prefetch((leaf + 2 * PREFETCH_DISTANCE).ptr)
 
 
-cdef int next_sample(Table table, Victim* found, int count) except -1:
-    """Collect up to `count` candidates, continuing from the clock hand. Return their number.
+cdef int next_sample(Table table, Victim* found, int count, owned) except -1:
+    """Collect up to `count` candidates of the `owned` slots (None: all), continuing from the clock hand. Return their number.
 
     Hashing already randomizes the order of keys, so a sequential scan is a random sample. It also visits each record once per cycle
     and allows prefetching.
@@ -90,9 +91,8 @@ cdef int next_sample(Table table, Victim* found, int count) except -1:
     cdef Node* leaf
     cdef uint64_t* entries
     cdef uint32_t pos, slot
-    cdef int have = 0
+    cdef int have = 0, resumed = table.hand.digits[table.hand.length - 1] if table.hand_bucket else 0
     cdef bint around = False, expiring = table.policy & VOLATILE != 0
-    cdef object owned = table.owned
     if table.flushed:
         restore_some(table, RESTORE_STEP_COUNT)
     while have < count:
@@ -104,6 +104,9 @@ cdef int next_sample(Table table, Victim* found, int count) except -1:
             table.hand.length = 0
             table.hand_bucket = 0
             continue
+        if table.hand.digits[table.hand.length - 1] != resumed:
+            # The hand has left its leaf, perhaps because an eviction has emptied it.
+            table.hand_bucket = 0
         if table.hand.digits[table.hand.length - 1] + PREFETCH_DISTANCE < fanout(table.hand.length - 1):
             prefetch((leaf + PREFETCH_DISTANCE).ptr)
         slot = table.hand.digits[0] << 7 | table.hand.digits[1]
@@ -143,6 +146,14 @@ cdef inline uint64_t score_of(Table table, Record* record) noexcept:
     if policy == TTL_FIRST:
         return <uint64_t>(NEVER - deadline_of(record))
     return table.next_random()
+
+
+cdef inline bint evict_unless_pinned(Table table, Victim* found) except -1:
+    """Return whether the record was evicted."""
+    if table.pinned and key_of(record_in(found.entry)) in table.pinned:
+        return False
+    evict_victim(table, found)
+    return True
 
 
 cdef int evict_victim(Table table, Victim* found) except -1:

@@ -18,7 +18,7 @@
 
 cdef packed struct Record:
     uint64_t clock     # upper half of the stamp
-    uint32_t used      # LRU time or LFU counter
+    uint32_t used      # access time and the state of the eviction policy
     uint32_t key_size  # length and flags
     uint32_t value_size
 

@@ -12,13 +12,14 @@
 #     lazy_free -> large values waiting to be freed
 #     tagged ----> the records of each tag (tag_index.pxi)
 #
-#   Record.used, LRU:  | 0 | time of last access, in 64 ms ticks: 31 bits      |
-#   Record.used, LFU:  | 1 | minute of last access: 23 bits | counter: 8 bits  |
+#   Record.used, LRU:  | 0 | time of last access, in 64 ms ticks: 31 bits         |
+#   Record.used, LFU:  | 1 | 0 | minute of last access: 22 bits | counter: 8 bits |
+#   Record.used, S3-FIFO: see s3fifo.pxi
 
 cdef enum:
-    COUNTED = 0x80000000  # `Record.used` has the LFU layout
+    COUNTED = 0x80000000  # `Record.used` has the LFU or the S3-FIFO layout
     TICK_MASK = 0x7FFFFFFF
-    MINUTE_MASK = 0x7FFFFF
+    MINUTE_MASK = 0x3FFFFF
     USES_FIRST = 5
     USES_MAX = 255
     USES_FACTOR = 10
@@ -103,6 +104,7 @@ cdef class Table:
     cdef public int64_t hits, misses, expired, evicted
     cdef public int policy, samples
     cdef public Py_ssize_t limit
+    cdef S3Fifo s3fifo
 
     def __cinit__(self, origin, rng, Memory memory=None):
         self.root.due = NEVER
@@ -116,6 +118,7 @@ cdef class Table:
 
     def __dealloc__(self):
         cdef Py_ssize_t used = 0
+        s3fifo_clear(self)
         free_subtree(&self.root, 0, -1, &used, NO_MINIMUM, None)
         if self.memory is not None:
             self.memory.used -= self.bytes_used
@@ -354,6 +357,20 @@ cdef class Table:
         cdef Record* record = self.find(key)
         if record != NULL:
             record.used = COUNTED | self.minute << 8 | frequency if self.counts_uses else self.tick - idle_ticks & TICK_MASK
+
+    def await_reader(self, bytes key not None):
+        """Do not count the first access to a new record as a hit."""
+        cdef Record* record = self.find(key) if self.policy == S3FIFO else NULL
+        if record != NULL and s3fifo_state(record) & (IN_SMALL | HITS_MASK) == IN_SMALL:
+            record.used |= AWAITS_READER
+
+    def victim(self, slots):
+        """Return the key that `s3fifo` evicts next from the flagged slots (None: all), or None if they have no records."""
+        cdef Victim found
+        if take_from_queue(self, slots, &found) or turn_hand(self, slots, &found, 1):
+            return key_of(record_in(found.entry))
+        return None
+
     # Slots
 
     def slots(self, bint sure=True):
@@ -603,6 +620,7 @@ cdef class Table:
         """Remove all records; `release` frees them."""
         if self.root.count or self.reader != NULL:
             self.flushed.append(self.detach())
+        s3fifo_clear(self)
         flushed, self.flushed = self.flushed, []
         self.marked = False
         for tree in flushed:
@@ -637,6 +655,7 @@ cdef class Table:
         discard_tag_index(self)
         self.tagged, other.tagged = other.tagged, None
         other.root = Node(NULL, NEVER, 0, 0, 0, 0)
+        self.s3fifo, other.s3fifo = other.s3fifo, self.s3fifo
         self.garbage += other.garbage
         other.garbage = []
         self.account(other.bytes_used)
@@ -670,6 +689,7 @@ cdef class Table:
         self.flushed, other.flushed = other.flushed, self.flushed
         self.garbage, other.garbage = other.garbage, self.garbage
         self.lazy_free, other.lazy_free = other.lazy_free, self.lazy_free
+        self.s3fifo, other.s3fifo = other.s3fifo, self.s3fifo
         self.hand, other.hand = other.hand, self.hand
         self.hand_bucket, other.hand_bucket = other.hand_bucket, self.hand_bucket
         self.clock = other.clock = max(self.clock, other.clock)
@@ -740,6 +760,8 @@ cdef class Table:
             return True
         if self.flushed:
             restore_some(self, limit)
+            return True
+        if s3fifo_trim(self, limit):
             return True
         # Pins are process-wide. After a flush this table frees all it can; otherwise it frees one per call.
         self.is_shrinking = hc_unpin() and self.is_shrinking
@@ -892,6 +914,8 @@ cdef class Table:
             self.account(used)
         if old != NULL and record != old:
             self.retire_record(old, younger)
+        if entry == NULL and self.policy == S3FIFO:
+            s3fifo_admit(self, record, slot, hashed)
         return 1 if entry == NULL else 0
 
     cdef inline int set(
@@ -1041,6 +1065,9 @@ cdef class Table:
 
     cdef inline void count_use(self, Record* record) noexcept:
         cdef uint32_t uses
+        if self.policy == S3FIFO:
+            s3fifo_hit(self, record)
+            return
         if not self.counts_uses:
             record.used = self.tick
             return
@@ -1052,7 +1079,7 @@ cdef class Table:
     cdef inline uint32_t uses(self, Record* record) noexcept:
         """Return a record's LFU counter, decayed by 1 per minute since the last access."""
         cdef uint32_t uses, minutes
-        if not record.used & COUNTED:
+        if record.used & S3FIFO_LAYOUT != COUNTED:
             return USES_FIRST
         uses = record.used & USES_MAX
         minutes = self.minute - (record.used >> 8) & MINUTE_MASK
@@ -1064,6 +1091,8 @@ cdef class Table:
     cdef inline uint32_t idle(self, Record* record) noexcept:
         cdef uint32_t ticks
         if record.used & COUNTED:
+            if record.used >= S3FIFO_LAYOUT:
+                return s3fifo_idle(self, record)
             ticks = self.minute - (record.used >> 8) & MINUTE_MASK
             return 0 if ticks > MINUTE_MASK >> 1 else min(ticks, <uint32_t>1000000) * 937
         ticks = self.tick - record.used & TICK_MASK

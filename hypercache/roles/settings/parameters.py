@@ -78,7 +78,8 @@ def _of_memory(keyspace: Keyspace, policies: Mapping[str, EvictionPolicy]) -> li
         try:
             keyspace.policy = policy_named(value, policies)
         except ConfigurationError:
-            raise ValueError(f"argument(s) must be one of the following: {', '.join(REDIS_NAMES)}") from None
+            names = (*REDIS_NAMES, *(name for name in policies if name not in redis_names))
+            raise ValueError(f"argument(s) must be one of the following: {', '.join(names)}") from None
 
     return [
         Parameter("maxmemory", lambda: str(keyspace.maxmemory), set_maxmemory),

@@ -387,6 +387,7 @@ class OriginSource:
             return "LOADERR the value does not fit: used memory > 'maxmemory'"
         ttl = self._settings.ttl if loaded.ttl is None else loaded.ttl
         store.put(key, loaded.value, now_ms + int((ttl + self._settings.stale) * 1000) if ttl else 0)
+        store.table.await_reader(key)
         self._changed()
         kept = store.record(key)
         if kept is not None and ttl:

@@ -68,10 +68,11 @@ def noting(client: EngineClient, journal: str) -> None:
 
 @pytest.mark.skipif(not COMPILED, reason="in Python a millisecond of the clock bounds that")
 @pytest.mark.parametrize("journal", ["none", "for the disk", "for others"])
-def test_lowered_maxmemory_is_reached_gradually_without_stalling_writes(journal: str) -> None:
+@pytest.mark.parametrize("policy", ["s3fifo", "lru"])
+def test_lowered_maxmemory_is_reached_gradually_without_stalling_writes(journal: str, policy: str) -> None:
     client = EngineClient()
     noting(client, journal)
-    client.keyspace.policy = built_in_policies()["lru"]
+    client.keyspace.policy = built_in_policies()[policy]
     for number in range(2000):
         client.run("set", number, bytes(100))
     client.keyspace.maxmemory = client.keyspace.used_bytes() // 2
@@ -89,10 +90,11 @@ def test_lowered_maxmemory_is_reached_gradually_without_stalling_writes(journal:
 
 @pytest.mark.parametrize("kind", [EngineClient, PythonClient])
 @pytest.mark.parametrize("journal", ["for the disk", "for others"])
-def test_evictions_and_expirations_are_recorded_for_disk_and_replicas(kind: type[EngineClient], journal: str) -> None:
+@pytest.mark.parametrize("policy", ["s3fifo", "lru"])
+def test_evictions_and_expirations_are_recorded_for_disk_and_replicas(kind: type[EngineClient], journal: str, policy: str) -> None:
     client = kind()
     noting(client, journal)
-    client.keyspace.policy = built_in_policies()["lru"]
+    client.keyspace.policy = built_in_policies()[policy]
     store = client.session.store
     # Only keys for which this node is the primary are evicted.
     owned = store.owned = bytearray(slot % 2 for slot in range(SLOTS))
@@ -120,7 +122,7 @@ def test_evictions_and_expirations_are_recorded_for_disk_and_replicas(kind: type
 
 
 @pytest.mark.parametrize("kind", [EngineClient, PythonClient])
-@pytest.mark.parametrize("policy", ["lru", "lfu"])
+@pytest.mark.parametrize("policy", ["s3fifo", "lru", "lfu"])
 def test_keys_in_use_outlive_others(kind: type[EngineClient], policy: str) -> None:
     client = kind()
     client.keyspace.policy = built_in_policies()[policy]
@@ -136,6 +138,23 @@ def test_keys_in_use_outlive_others(kind: type[EngineClient], policy: str) -> No
     held = client.session.store
     assert held.evicted > 900
     assert sum(held.contains(b"%d" % number) for number in range(200)) >= 180
+
+
+@pytest.mark.parametrize("kind", [EngineClient, PythonClient])
+@pytest.mark.parametrize("write", ["set {} v", "set {} v ex 100", "hset {} f v", "rpush {} v", "incr {}"])
+def test_s3fifo_keeps_its_main_part_while_new_keys_are_written_once(kind: type[EngineClient], write: str) -> None:
+    client = kind()
+    client.keyspace.policy = built_in_policies()["s3fifo"]
+    for number in range(200):
+        client.run("set", f"{{tag}}{number}", "v")
+    client.keyspace.maxmemory = client.keyspace.used_bytes() * 3 // 2
+    for number in range(500):
+        key = f"{{tag}}new:{number}"
+        client.run("get", key)
+        client.run(*write.format(key).split())
+        client.run("expire", key, 100)
+    assert client.session.store.evicted > 100
+    assert sum(client.session.store.contains(b"{tag}%d" % number) for number in range(120)) > 100
 
 
 def forgotten_that_stay(tag: str) -> int:

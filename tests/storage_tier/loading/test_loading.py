@@ -18,7 +18,7 @@ from hypercache.resp import built_in_commands
 from hypercache.storage_tier.loading.loaders import loader_named
 from hypercache.storage_tier.loading.read_through import Loaded, OriginSource
 from tests.resp.exchange import NOW_MS, EngineClient, request
-from tests.store.stores import NOW, make_keyspace
+from tests.store.stores import NOW, POLICIES, make_keyspace
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -459,3 +459,14 @@ def test_pipelined_clients_get_loaded_values_and_errors_in_command_order() -> No
     origin.open[b"number"].callback(b"41")
     assert client.raw(b"") == b":42\r\n"
     assert client.failures == []
+
+
+def test_s3fifo_does_not_count_the_read_that_loaded_a_key_as_a_hit() -> None:
+    cache = Cache()
+    cache.keyspace.policy = POLICIES["s3fifo"]
+    cache.origin.answer = lambda key: b"v"
+    for number in range(200):
+        cache.ask(f"get {number}")
+        cache.clock.advance(0)
+        assert cache.store.get(b"%d" % number) == b"v"
+    assert cache.store.victims(10) == [b"%d" % number for number in range(160, 170)]

@@ -135,6 +135,9 @@ _command = partial(command, group=_GROUP, since="7.0.0")
 def create(session: Session, args: list[bytes]) -> None:
     """Create a store: ``CREATE name [option value …]``. The usage text lists the options."""
     request = _request(args)
+    # An older member would run the store with another policy, or with none.
+    if request.eviction == "s3fifo" and (refusal := session.server.unsupported.get("S3FIFO")):
+        raise CommandError(refusal)
     _then_await_switch(session, request.name, partial(_stores(session).create, request))
 
 
