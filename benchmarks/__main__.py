@@ -24,6 +24,7 @@ NAMES = (
     "consensus",
     "ring",
     "filters",
+    "eviction",
     "persistence",
     "storage",
     "transfer",
@@ -41,10 +42,16 @@ NAMES = (
 @click.option("--quick", is_flag=True, help="Do much less work, to see that it runs.")
 @click.option("--json", "file", type=click.Path(), help="Write the figures to a file as well.")
 @click.option("--markdown", is_flag=True, help="Print the table as Markdown (deployments, peers).")
-@click.option("--only", multiple=True, metavar="PART…", help="Measure only these parts, such as tls (deployments) or SET (peers).")
+@click.option(
+    "--only", multiple=True, metavar="PART…", help="Measure only these parts, such as tls (deployments) or cpu (eviction)."
+)
 @click.option("--depth", type=click.Choice(["1", "16", "100"]), help="Measure only this pipeline depth (deployments, peers).")
 @click.option("--clients", default="1,64", show_default=True, help="The numbers of clients (consensus).")
 @click.option("--seconds", type=click.FloatRange(0, min_open=True), help="The length of one run (deployments, consensus).")
+@click.option(
+    "--traces", type=click.Path(exists=True, file_okay=False, path_type=Path), help="The folder of the traces (eviction)."
+)
+@click.option("--capacity", type=click.FloatRange(0, 1, min_open=True), default=0.1, help="The share of keys that fit (eviction).")
 def main(
     names: tuple[str, ...],
     rounds: int | None,
@@ -55,6 +62,8 @@ def main(
     depth: str | None,
     clients: str,
     seconds: float | None,
+    traces: Path | None,
+    capacity: float,
 ) -> None:
     """Measure HyperCache, as ratios against a peer in the same run on this machine."""
     chosen = [name for name in names if name in NAMES]
@@ -66,6 +75,7 @@ def main(
     options: dict[str, dict[str, Any]] = {
         "consensus": {"clients": [int(count) for count in clients.split(",")], "seconds": seconds or 3.0},
         "deployments": selection | {"seconds": seconds},
+        "eviction": {"only": selection["only"], "folder": traces, "capacity": capacity},
         "peers": selection,
     }
     # Exit normally on SIGTERM, so that the servers are stopped too.
