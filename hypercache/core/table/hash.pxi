@@ -5,6 +5,12 @@ cdef extern from *:
     #include <stdint.h>
     #include <string.h>
 
+    /* GCC finds that a function that only prefetches has no effect, and removes its calls. The empty statement counts as one. */
+    static inline void hc_prefetch(const void *at) {
+        __builtin_prefetch(at);
+        __asm__ volatile("" : : "r"(at));
+    }
+
     /* CRC16 (XMODEM), slicing-by-8: table k is the contribution of a byte that is followed by k more bytes. */
     static uint16_t hc_crc[8][256];
 
@@ -120,7 +126,7 @@ cdef extern from *:
         return crc;
     }
     """
-    void prefetch "__builtin_prefetch"(const void* at) nogil
+    void prefetch "hc_prefetch"(const void* at) nogil
     void hc_crc_make() nogil
     uint32_t hc_crc16(const uint8_t* data, size_t size) nogil
     uint64_t hc_read64(const uint8_t* data) nogil
