@@ -125,7 +125,7 @@ class Bootstrap:
             # It has lost its log, and may only rejoin.
             return
         try:
-            obstacle = "a cluster exists, and this node joins it" if members else self._missing(seeds) or self._agree()
+            obstacle = "a cluster exists, and this node joins it" if members else self._missing(seeds) or self._adopt_roster()
         except ConfigurationError as error:
             obstacle = str(error)
         if not obstacle:
@@ -174,7 +174,7 @@ class Bootstrap:
                 return f"node {node_id} at {address} may have founded it; if that node is gone, remove {self._founders.path}"
         return ""
 
-    def _agree(self) -> str:
+    def _adopt_roster(self) -> str:
         """Adopt this round's roster. Return why this node does not found the cluster now; empty if it does."""
         nodes, own = self._nodes(), self._identity.node_id
         founder = min(nodes)

@@ -192,7 +192,7 @@ class Relays:
     def _send(self, relay: int, target: int, number: int, kind: RelayKind, offset: int = 0, data: bytes = b"") -> None:
         link = self._membership.link_to(relay)
         if link is not None and _can_carry(link):
-            _send_in_pieces(link, Relay(kind, self._own_id, target, number, offset, data))
+            _send_in_fragments(link, Relay(kind, self._own_id, target, number, offset, data))
 
     # Relaying for other nodes
 
@@ -202,7 +202,7 @@ class Relays:
             return
         onward = self._membership.link_to(target)
         if onward is not None and _can_carry(onward):
-            _send_in_pieces(onward, message)
+            _send_in_fragments(onward, message)
             if message.kind == RelayKind.DATA:
                 self._relayed_at[min(source, target), max(source, target)] = self._clock.seconds()
         elif message.kind in (RelayKind.OPEN, RelayKind.DATA):
@@ -223,7 +223,7 @@ def _can_carry(link: PeerLink) -> bool:
     return bool(link.capabilities & Capability.RELAY) and not link.relay
 
 
-def _send_in_pieces(link: PeerLink, message: Relay) -> None:
+def _send_in_fragments(link: PeerLink, message: Relay) -> None:
     """Send a message in as many frames as the link needs for its data."""
     size = min(RELAY_PIECE_BYTES, link.longest[Relay.TYPE] - _HEAD_BYTES)
     data = message.data

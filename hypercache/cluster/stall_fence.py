@@ -80,7 +80,7 @@ class StallFence:
         """Detect a stall: one long pause, or many commands with no `tick` between them. Call it before commands run."""
         now = self._clock.seconds()
         gap = now - self._ticked_at
-        if gap > STALL_SECONDS and self._ring.committed.everyone():
+        if gap > STALL_SECONDS and self._ring.committed.other_nodes():
             self._ticked_at = now
             self.stalls += 1
             _log.warn("this node stalled for {seconds:.1f} s; it confirms its view before it serves its slots", seconds=gap)

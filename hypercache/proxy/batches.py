@@ -58,12 +58,12 @@ class ProxyBatch(ForwardedBatch):
         self._node = node
         self._written = written  # written keys, for invalidation
 
-    def answered(self, response: Message | RequestError) -> bool:
-        """Handle a plain successful response (`ForwardedBatch.answered`)."""
+    def deliver(self, response: Message | RequestError) -> bool:
+        """Handle a plain successful response (`ForwardedBatch.deliver`)."""
         if response.__class__ is not CommandReply:
             return False
         self._batches.forwarding.delivered(self._node, self.session, self._written)
-        return super().answered(response)
+        return super().deliver(response)
 
 
 class GetBatch(ProxyBatch):
@@ -102,12 +102,12 @@ class GetBatch(ProxyBatch):
             tasks[index].sink = _FanOutSink(self._pending, joined, self._batches)
         return tasks
 
-    def answered(self, response: Message | RequestError) -> bool:
-        """Handle a plain successful response if no other GET has joined (`ForwardedBatch.answered`)."""
+    def deliver(self, response: Message | RequestError) -> bool:
+        """Handle a plain successful response if no other GET has joined (`ForwardedBatch.deliver`)."""
         if self._joined:
             return False
         self._close()
-        return super().answered(response)
+        return super().deliver(response)
 
     def _close(self) -> None:
         # This may also remove a newer batch's entry for a key, which only costs an extra request.
@@ -268,4 +268,4 @@ class _FanOutSink:
         self._batches.waiting -= len(self._joined)
         self._pending.put(index, reply)
         for task in self._joined:
-            task.answer(reply)
+            task.reply(reply)

@@ -172,7 +172,7 @@ class ProxyReads:
         if near is not None and policy == PRIMARY:
             reply = near.get(name, key, session.resp)
             if reply is not None:
-                task.answer(reply)
+                task.reply(reply)
                 return None
         lane = self._lanes.get((name, session.resp))
         if lane is None:
@@ -189,7 +189,7 @@ class ProxyReads:
             node = options.choice.choose(policy, primary, view.holders(slot, count), view.live)
         elif policy == PRIMARY and self._filters is not None and not self._filters.may_contain(primary, name, key):
             self.filtered += 1
-            task.answer(NIL2 if session.resp == 2 else NIL3)
+            task.reply(NIL2 if session.resp == 2 else NIL3)
             return None
         elif policy == PRIMARY and near is not None:
             return node, self._start_flight(lane, session, task, slot, node, near, view, count)
@@ -262,7 +262,7 @@ class ProxyReads:
         waiting = flight.waiting
         self._waiting -= len(waiting) - 1
         for task in waiting:
-            task.answer(reply)
+            task.reply(reply)
 
     def _cache_reply(self, flight: InFlightRead, reply: bytes) -> bytes:
         """Cache a HYPERCACHE.NEAR reply if it is still valid, and return the GET reply for the clients."""

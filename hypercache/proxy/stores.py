@@ -182,14 +182,14 @@ class ProxyStores:
 class ProxyMembers:
     """Cluster members on a proxy (`hypercache.resp.contracts.ClusterMembers`)."""
 
-    def __init__(self, client: ClusterClient, own_id: int, slots_held: Callable[[], Mapping[int, int]]) -> None:
+    def __init__(self, client: ClusterClient, own_id: int, slot_counts: Callable[[], Mapping[int, int]]) -> None:
         self._client = client
         self._own_id = own_id
-        self._slots_held = slots_held
+        self._slot_counts = slot_counts
 
     def all(self) -> list[MemberFacts]:
         """Return the members, sorted by id."""
-        state, slots = self._client.state, self._slots_held()
+        state, slots = self._client.state, self._slot_counts()
         return [
             member_facts(state, member, slots.get(node_id, 0), own_id=self._own_id)
             for node_id, member in sorted(state.members.items())

@@ -129,7 +129,7 @@ class ReplicaAcks:
             return 0
         view = self._replicator.ring.view.of(store.name)
         most = self.most(store)
-        if in_sync.issuperset(view.everyone()):
+        if in_sync.issuperset(view.other_nodes()):
             return most
         own, count = view.own_id, self._replicator.replicas_of(store)
         lists = [order[:count] for order in view.table.orders if own in order[:count]]

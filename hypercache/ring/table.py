@@ -99,11 +99,11 @@ class SlotTable:
         is_zoned = len(set(zones.values())) > 1
         for count, walk in _walk(_ranked_tokens(ordered), len(ids) if is_zoned else min(length, len(ids)), places.bounds):
             ranks = _first_spread(walk, zones, length) if is_zoned else walk
-            place = found.setdefault(ranks, len(found))
-            if place == len(sizes):
+            index = found.setdefault(ranks, len(found))
+            if index == len(sizes):
                 sizes.append(0)
-            sizes[place] += count
-            walked += [place] * count
+            sizes[index] += count
+            walked += [index] * count
         orders = tuple([tuple([ids[rank] for rank in ranks]) for ranks in found])
         return cls(tuple(ordered), length, placement, orders, tuple(sizes), places.by_slot(walked))
 

@@ -227,10 +227,10 @@ class View:
         try:
             return self._common_targets[count]
         except KeyError:
-            found = self._common_targets[count] = self.everyone() if self.is_uniform(count) else None
+            found = self._common_targets[count] = self.other_nodes() if self.is_uniform(count) else None
             return found
 
-    def everyone(self) -> Replicas:
+    def other_nodes(self) -> Replicas:
         """Return the other nodes of the current and pending tables, sorted by id."""
         members = self.table.members if self.pending is None else (*self.table.members, *self.pending.members)
         return tuple(sorted({member.node_id for member in members} - {self.own_id}))

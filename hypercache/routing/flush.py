@@ -27,7 +27,7 @@ class OwnSlotsFlush:
     """Deletes the keys in this node's own slots, in small batches so that clients are served in between.
 
     Args:
-        is_crowded: returns whether replicas are lagging, which slows the deletions down.
+        is_backlogged: returns whether replicas are lagging, which slows the deletions down.
         delete: the DEL command. The deletions wait for the same guarantees as a client's DEL.
     """
 
@@ -35,14 +35,14 @@ class OwnSlotsFlush:
         self,
         router: Router,
         clock: Any,
-        is_crowded: Callable[[], bool],
+        is_backlogged: Callable[[], bool],
         delete: Command,
         stores: Iterable[Any],
         done: Callable[[bytes], None],
     ) -> None:
         self._router = router
         self._clock = clock
-        self._is_crowded = is_crowded
+        self._is_backlogged = is_backlogged
         self._delete = delete
         self._done = done
         self._waited = 0.0  # seconds spent waiting for a held slot, without the stall that caused the hold
@@ -95,4 +95,4 @@ class OwnSlotsFlush:
         if replies[0].startswith(b"-"):
             self._done(replies[0])
         else:
-            self._clock.callLater(FORWARD_RETRY_FIRST_SECONDS if self._is_crowded() else 0, self._delete_next_batch)
+            self._clock.callLater(FORWARD_RETRY_FIRST_SECONDS if self._is_backlogged() else 0, self._delete_next_batch)

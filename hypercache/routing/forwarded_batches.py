@@ -89,7 +89,7 @@ class ForwardedBatch:
         """Return the commands as individual tasks."""
         return [CommandTask(self._entries[index], self._requests[index], self._pending, index) for index in self.indexes]
 
-    def answered(self, response: Message | RequestError) -> bool:
+    def deliver(self, response: Message | RequestError) -> bool:
         """Deliver the replies if none is an error. Otherwise return False, and the caller must handle them individually."""
         if response.__class__ is not CommandReply:
             return False

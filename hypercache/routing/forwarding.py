@@ -100,7 +100,7 @@ class CommandTask(msgspec.Struct, eq=False):
     attempts: int = 0
     waits: int = 0
 
-    def answer(self, reply: bytes | Pieces) -> None:
+    def reply(self, reply: bytes | Pieces) -> None:
         """Deliver the reply to the sink."""
         self.sink.put(self.index, reply)
 
@@ -111,7 +111,7 @@ class CommandTask(msgspec.Struct, eq=False):
         except Exception as failure:  # noqa: BLE001 - one command's bug must not leave its client without a reply
             server.report_failure(self.entry.name, failure)
             reply = INTERNAL_ERROR
-        self.answer(reply)
+        self.reply(reply)
 
     def refuse(self, line: str) -> None:
         """Reply with an error."""
@@ -185,7 +185,7 @@ class Forwarding:
             refuse(tasks, f"ERR {loop}")
             return
 
-        def answered(number: int, response: Message | RequestError) -> None:
+        def on_response(number: int, response: Message | RequestError) -> None:
             self.count(-count, -size)
             self.handle_response(node, session, tasks, response)
             if tracking is not None and own:
@@ -204,7 +204,7 @@ class Forwarding:
         message = wire.Command(session.resp, flags, session.store.name, commands)
         try:
             retain = self.retains_values(session, count, size) and any("write" in each.entry.flags for each in tasks)
-            (link.kept if retain else link).ask(message, answered, timeout=self._timeout, extension=extension)
+            (link.kept if retain else link).ask(message, on_response, timeout=self._timeout, extension=extension)
         except MessageTooLargeError as exc:
             refuse(tasks, f"ERR another node holds that key, and does not take so long a command: {exc}")
         except (BusyError, LinkLostError):
@@ -223,15 +223,15 @@ class Forwarding:
             self.send(node, session, forwarded_batch.tasks())
             return
 
-        def answered(number: int, response: Message | RequestError) -> None:
+        def on_response(number: int, response: Message | RequestError) -> None:
             self.count(-count, -size)
-            if forwarded_batch.answered(response):
+            if forwarded_batch.deliver(response):
                 self.answered += count
             else:
                 self.handle_response(node, session, forwarded_batch.tasks(), response)
 
         try:
-            link.ask(wire.Command(session.resp, 0, session.store.name, commands), answered, timeout=self._timeout)
+            link.ask(wire.Command(session.resp, 0, session.store.name, commands), on_response, timeout=self._timeout)
         except (MessageTooLargeError, BusyError, LinkLostError):
             self.send(node, session, forwarded_batch.tasks())
         else:
@@ -305,7 +305,7 @@ class Forwarding:
                         continue
                 remaining.append(task)
             elif reply != NO_ROOM:
-                task.answer(reply)
+                task.reply(reply)
             elif _may_repeat(task):
                 remaining.append(task)
             else:

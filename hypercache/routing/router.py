@@ -238,14 +238,14 @@ class Router:
         alone: bool = False,
     ) -> list[bytes] | bytes | None:
         """Route commands to the nodes that serve their keys. ``alone`` means that this node serves all slots."""
-        if not alone and entries[0].everywhere and (entries[0].flushes == "all" or not self._sends_whole(session)):
+        if not alone and entries[0].everywhere and (entries[0].flushes == "all" or not self._uses_one_primary(session)):
             self.scatter_gather.run(session, CommandTask(entries[0], requests[0], pending, 0))
         elif not self._route_single_key(session, entries, requests, pending):
             pairs = enumerate(zip(entries, requests, strict=True))
             self._dispatch(session, [CommandTask(entry, request, pending, index) for index, (entry, request) in pairs])
         return pending.settle()
 
-    def _sends_whole(self, session: Session) -> bool:
+    def _uses_one_primary(self, session: Session) -> bool:
         """Return whether all of a client's data commands go whole to one primary. Redis Cluster clients are routed by slot."""
         store: Any = session.store
         return not session.clustered and self.is_unsharded(store)
@@ -263,7 +263,7 @@ class Router:
     @property
     def has_peers(self) -> bool:
         """Whether other nodes hold data."""
-        return bool(self._ring.view.everyone())
+        return bool(self._ring.view.other_nodes())
 
     @property
     def holds_all(self) -> bool:
@@ -273,7 +273,7 @@ class Router:
     def lacks_primary(self, session: Session) -> bool:
         """Return whether a client's store is unsharded, and this node neither knows its primary nor expects to soon."""
         store: Any = session.store
-        return self._sends_whole(session) and not self.primaries(store)[0] and not self._awaits_leader(session)
+        return self._uses_one_primary(session) and not self.primaries(store)[0] and not self._awaits_leader(session)
 
     def _route_single_key(
         self, session: Session, entries: Sequence[Command], requests: Sequence[list[bytes]], pending: PendingBatch
@@ -350,7 +350,7 @@ class Router:
             owned = self.owned(store)
             if owned is not None or passed:
                 slots = [slot_of(request[pos]) for pos in key_positions(entry, request)]
-                if not slots and self._sends_whole(session) and not _is_for_this_node(entry):
+                if not slots and self._uses_one_primary(session) and not _is_for_this_node(entry):
                     slots = [0]
                 for slot in slots:
                     if slot in passed or (
@@ -390,8 +390,8 @@ class Router:
             # The store may be unsharded by now, and the command must then be neither split nor refused.
             self._retry_later(session, list(tasks))
             return
-        if self._sends_whole(session):
-            self._dispatch_whole(session, tasks, primaries[0])
+        if self._uses_one_primary(session):
+            self._dispatch_unsharded(session, tasks, primaries[0])
             return
         here: list[CommandTask] = []
         remote: dict[int, list[CommandTask]] = {}
@@ -449,33 +449,33 @@ class Router:
         if deferred:
             self._retry_later(session, deferred)
 
-    def _dispatch_whole(self, session: Session, tasks: Sequence[CommandTask], primary: int) -> None:
+    def _dispatch_unsharded(self, session: Session, tasks: Sequence[CommandTask], primary: int) -> None:
         """Run the tasks of an unsharded store at its primary, whatever their keys."""
         store: Any = session.store
         is_own = primary == self._ring.view.own_id
         is_served = is_own and self.waiting_of(store) is None
         here: list[CommandTask] = []
-        rest: list[CommandTask] = []
+        remote: list[CommandTask] = []
         for task in tasks:
             entry = task.entry
-            if is_served or _is_for_this_node(entry) or (session.readonly and self._may_read_whole(store, entry)):
+            if is_served or _is_for_this_node(entry) or (session.readonly and self._may_read_unsharded(store, entry)):
                 here.append(task)
             elif session.forwarded:
                 task.refuse(self._moved(0, primary))
             elif self._redirect and (moved := self.elsewhere(session, entry, task.request)).startswith("MOVED"):
                 task.refuse(moved)
             else:
-                rest.append(task)
-        if rest and not primary:
-            refuse(rest, NO_PRIMARY)
-        elif rest and is_own:
-            self._retry_later(session, rest)
-        elif rest:
-            self.forwarding.send(primary, session, rest)
+                remote.append(task)
+        if remote and not primary:
+            refuse(remote, NO_PRIMARY)
+        elif remote and is_own:
+            self._retry_later(session, remote)
+        elif remote:
+            self.forwarding.send(primary, session, remote)
         if here:
             self._run_here(session, here)
 
-    def _may_read_whole(self, store: Store, entry: Command) -> bool:
+    def _may_read_unsharded(self, store: Store, entry: Command) -> bool:
         """Like `_may_read_here` for an unsharded store. A command that may read keys which it does not name needs the primary."""
         names_its_keys = entry.has_keys and not entry.runs_script and entry.reaches is None
         return names_its_keys and not entry.between_nodes and self._may_read_here(store, entry, 0)
@@ -594,7 +594,7 @@ class Router:
                 if must_reroute(reply) and not (session.forwarded or self._redirects(session)):
                     moved.append(task)
                 else:
-                    task.answer(reply)
+                    task.reply(reply)
             if moved:
                 self._retry_later(session, moved)
 
@@ -619,7 +619,7 @@ class Router:
         extension = self._timeout if self._ring_age() < self._timeout else 0.0
         wait = next_attempt(tasks, self._clock.seconds() - extension)
         if wait is None:
-            refuse(tasks, NO_PRIMARY if self._sends_whole(session) else _UNREACHABLE)
+            refuse(tasks, NO_PRIMARY if self._uses_one_primary(session) else _UNREACHABLE)
         else:
             self._retry_timers[self._clock.callLater(wait, self._retry, session, tasks)] = None
 

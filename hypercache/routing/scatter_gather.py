@@ -87,7 +87,7 @@ class ScatterGather:
             return
         except Exception as failure:  # noqa: BLE001 - a bug in one command must not take down the connection or the node
             session.server.report_failure(entry.name, failure)
-            task.answer(INTERNAL_ERROR)
+            task.reply(INTERNAL_ERROR)
             return
         self.run_round(session, task, shares, task.sink.deadline - self._clock.seconds())
 
@@ -104,7 +104,7 @@ class ScatterGather:
                 session.server.report_failure(task.entry.name, failure)
                 joined = INTERNAL_ERROR
             if not isinstance(joined, Shares):
-                task.answer(joined)
+                task.reply(joined)
             elif not session.closing:
                 task.sink.deadline = self._clock.seconds() + timeout
                 self._clock.callLater(0, self.run_round, session, task, joined, timeout)
@@ -159,9 +159,9 @@ class ScatterGather:
         def flushed(_: Mapping[int, bytes]) -> None:
             barrier = session.server.barrier
             if barrier is None or not barrier.has_peers:
-                task.answer(OK)
+                task.reply(OK)
             else:
-                barrier.wait(lambda: task.answer(OK), near_caches=True)
+                barrier.wait(lambda: task.reply(OK), near_caches=True)
 
         request = shard_queries.share_request(shard_queries.share_clock, which)
         self._gather_from_live(session, task, nodes, shard_queries.share_clock, request, clocks)
@@ -177,7 +177,7 @@ class ScatterGather:
                 self._options.is_backlogged,
                 delete,
                 shard_queries.stores_to_flush(session, which),
-                task.answer,
+                task.reply,
             )
 
         self._query_primaries(session, task, shard_queries.share_count, [], served)
@@ -187,9 +187,9 @@ class ScatterGather:
 
         def on_committed(reply: bytes) -> None:
             if reply == OK:
-                self._query_primaries(session, task, shard_queries.share_count, [], lambda _: task.answer(OK))
+                self._query_primaries(session, task, shard_queries.share_count, [], lambda _: task.reply(OK))
             else:
-                task.answer(reply)
+                task.reply(reply)
 
         self._options.flush_quorum_store(session.store.name, on_committed)
 
@@ -198,7 +198,7 @@ class ScatterGather:
     def _reachable(self) -> list[int]:
         """Return the reachable nodes that hold data. An unreachable node learns of a flush when it returns."""
         view = self._router.view
-        return sorted({*((view.live | view.syncing) & {view.own_id, *view.everyone()})})
+        return sorted({*((view.live | view.syncing) & {view.own_id, *view.other_nodes()})})
 
     def _query_primaries(
         self, session: Session, task: CommandTask, entry: Command, arguments: list[bytes], callback: OnReplies
@@ -222,7 +222,7 @@ class ScatterGather:
             if error_reply.startswith(_RETRIED) and self._clock.seconds() < task.sink.deadline:
                 self._clock.callLater(FORWARD_RETRY_FIRST_SECONDS, self._query_primaries, session, task, entry, arguments, callback)
             else:
-                task.answer(error_reply)
+                task.reply(error_reply)
 
         self._gather(session, task, sorted(nodes), entry, request, callback, retry)
 
@@ -284,7 +284,7 @@ class ScatterGather:
                     callback(replies)
             elif not reply.startswith(_RETRIED):
                 timer.cancel()
-                task.answer(reply)
+                task.reply(reply)
 
         def attempt(*, may_expire: bool) -> None:
             nonlocal timer
@@ -306,7 +306,7 @@ class ScatterGather:
         store: Any = session.store
 
         def done(replies: list[bytes]) -> None:
-            task.answer(replies[0])
+            task.reply(replies[0])
 
         def call(entry: Command, request: list[bytes]) -> bytes:
             reply = task.sink.call(entry, request)

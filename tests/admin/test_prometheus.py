@@ -135,9 +135,9 @@ def test_process_metrics_are_exported() -> None:
 def test_nodes_in_one_process_export_separate_metrics() -> None:
     one, two = metrics_with_stats(), MessageMetrics(SCHEMA)
     expositions = [Exposition(metrics, lambda: SAMPLE_STATS) for metrics in (one, two)]
-    metrics_by_name = [expositions[place].render("")[0] for place in (0, 1)]
-    assert b'hypercache_messages_sent_total{type="Heartbeat"} 5.0' in metrics_by_name[0]
-    assert b"Heartbeat" not in metrics_by_name[1]
+    bodies = [expositions[place].render("")[0] for place in (0, 1)]
+    assert b'hypercache_messages_sent_total{type="Heartbeat"} 5.0' in bodies[0]
+    assert b"Heartbeat" not in bodies[1]
 
 
 @pytest.mark.parametrize(
@@ -160,5 +160,5 @@ def test_format_follows_the_accept_header(accept: str, kind: str) -> None:
 def test_the_documentation_names_every_metric_and_no_other() -> None:
     metrics = metrics_with_stats()
     documented = set(re.findall(r"^\| `(hypercache_\w+)", DOCS.read_text(), re.MULTILINE))
-    metrics_by_name = {f"{name}_total" if metric.type == "counter" else name for name, metric in exposed(metrics).items()}
-    assert documented == {name for name in metrics_by_name if name.startswith("hypercache_")}
+    names = {f"{name}_total" if metric.type == "counter" else name for name, metric in exposed(metrics).items()}
+    assert documented == {name for name in names if name.startswith("hypercache_")}

@@ -23,12 +23,12 @@ def recover(directory: Path, *options: str) -> Result:
 
 
 def start(net: Network, number: int) -> Node:
-    return net.node(number, join=(f"10.0.0.{1 if number > 1 else 2}:7379",), agrees=True, node_id=number)
+    return net.node(number, join=(f"10.0.0.{1 if number > 1 else 2}:7379",), with_consensus=True, node_id=number)
 
 
 def stopped_cluster(net: Network) -> None:
-    nodes = [net.node(1, agrees=True, node_id=1), start(net, 2), start(net, 3)]
-    net.until(lambda: all(len(node.agreed.voters) == 3 for node in nodes))
+    nodes = [net.node(1, with_consensus=True, node_id=1), start(net, 2), start(net, 3)]
+    net.until(lambda: all(len(node.cluster_state.voters) == 3 for node in nodes))
     assert nodes[0].propose(CreateStore("accounts", "raft")).ok
     net.close()
 
@@ -46,12 +46,12 @@ def test_survivor_leads_and_the_former_majority_stays_out(net: Network, monkeypa
     net.until(lambda: any(node.leads for node in former))
     assert former[0].propose(CreateStore("stale", "raft")).ok
     survivor, new = start(net, 1), start(net, 4)
-    net.until(lambda: new.agreed.voters == (1, 4))
+    net.until(lambda: new.cluster_state.voters == (1, 4))
     net.run(2)
     assert survivor.linked() == {4}
     assert not survivor.left
     assert new.propose(CreateStore("orders", "raft")).ok
-    assert (set(new.agreed.members), set(new.agreed.stores)) == ({1, 4}, {"accounts", "orders"})
+    assert (set(new.cluster_state.members), set(new.cluster_state.stores)) == ({1, 4}, {"accounts", "orders"})
 
 
 def test_nothing_changes_without_confirmation(net: Network) -> None:

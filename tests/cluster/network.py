@@ -303,8 +303,8 @@ class OwnRing:
 
     def become(self, view: View) -> None:
         before, self.view = self.view, view
-        for targets in self.changed:
-            targets(before, view)
+        for callback in self.changed:
+            callback(before, view)
 
 
 class Node:
@@ -323,7 +323,7 @@ class Node:
         outbox: int = 1000,
         ahead: float = 0.0,
         directory: str = "",
-        agrees: bool = False,
+        with_consensus: bool = False,
         follows: int = 0,
         overrides: Iterable[str] = (),
         node_id: int = 0,
@@ -368,7 +368,7 @@ class Node:
         self.failures: list[BaseException] = []
         self.left = False
         bootstraps = False
-        if agrees:
+        if with_consensus:
             given = [f"cluster.join={','.join(seeds)}", f"cluster.max_nodes={max_nodes}", f"cluster.id={cluster_id}", *overrides]
             try:
                 loaded = load_settings(overrides=given)
@@ -390,20 +390,20 @@ class Node:
             watcher=self,
             expects_members=self.replicator.activate,
             max_nodes=max_nodes,
-            founds=not agrees,
+            founds=not with_consensus,
         )
         self.peers.terms = self.membership
         for handler in (
             *membership_handlers(self.membership),
             HeartbeatHandler(),
             *self.replication.handlers(self.applier),
-            *(self.control.handlers() if agrees else ()),
+            *(self.control.handlers() if with_consensus else ()),
             *(self.observer.handlers() if self.observer is not None else ()),
         ):
             router.add(handler)
         self.heartbeats = Heartbeats(self.membership, clock=self.clock, wall=self.wall, load=lambda: 1234)
         net.listeners[self.address] = lambda transport: self.peers.buildProtocol(None)
-        if agrees:
+        if with_consensus:
             self.control.attach(self.membership)
         if self.observer is not None:
             self.observer.attach(self.membership)
@@ -454,7 +454,7 @@ class Node:
             self.control.link_down(link)
 
     @property
-    def agreed(self) -> ControlState:
+    def cluster_state(self) -> ControlState:
         state: ControlState = self.control.state if self.observer is None else self.observer.state
         return state
 

@@ -26,7 +26,7 @@ def publish(net: Network, *numbers: int) -> None:
 
 def start(net: Network, number: int, node_id: int = 0, host: str = "") -> Node:
     overrides = ["cluster.bootstrap_expect=3"]
-    return net.node(number, join=("cache:7379",), agrees=True, overrides=overrides, node_id=node_id or number, host=host)
+    return net.node(number, join=("cache:7379",), with_consensus=True, overrides=overrides, node_id=node_id or number, host=host)
 
 
 def wipe(net: Network, node: Node) -> None:
@@ -40,7 +40,7 @@ def clusters(nodes: Iterable[Node]) -> set[int]:
 
 def form(net: Network, nodes: list[Node]) -> None:
     ids = {node.identity.node_id for node in nodes}
-    net.until(lambda: all(ids <= node.agreed.members.keys() and len(node.agreed.voters) >= 3 for node in nodes), 30)
+    net.until(lambda: all(ids <= node.cluster_state.members.keys() and len(node.cluster_state.voters) >= 3 for node in nodes), 30)
     assert len(clusters(nodes)) == 1
 
 
@@ -140,4 +140,4 @@ def test_inconsistent_dns_answers_never_give_two_clusters(net: Network, seed: in
 
 def test_expecting_nodes_without_addresses_is_refused(net: Network) -> None:
     with pytest.raises(ConfigurationError, match=r"needs cluster\.join"):
-        net.node(1, agrees=True, overrides=["cluster.bootstrap_expect=3"])
+        net.node(1, with_consensus=True, overrides=["cluster.bootstrap_expect=3"])

@@ -18,12 +18,12 @@ if TYPE_CHECKING:
 
 
 def start(net: Network, number: int, *join: Node, **options: Any) -> Node:
-    return net.node(number, agrees=True, node_id=number, cluster_id=77, join=join, **options)
+    return net.node(number, with_consensus=True, node_id=number, cluster_id=77, join=join, **options)
 
 
 def founded(net: Network, first: int, *others: int, **options: Any) -> list[Node]:
     founder = start(net, first, **options)
-    net.until(lambda: founder.agreed.members)
+    net.until(lambda: founder.cluster_state.members)
     nodes = [founder, *(start(net, number, founder) for number in others)]
     settle(net, nodes)
     return nodes
@@ -43,16 +43,16 @@ def test_a_node_with_a_configured_cluster_id_founds_it_if_no_member_connects(net
     node = start(net, 1)
     net.run(FOUNDING_WAIT_SECONDS - 0.1)
     assert not node.identity.cluster_id
-    net.until(lambda: node.agreed.cluster_id == 77, 0.5)
+    net.until(lambda: node.cluster_state.cluster_id == 77, 0.5)
     assert node.control.founding_decided.called
 
 
 def test_a_replaced_first_node_joins_the_members_that_dial_it(net: Network, survivors: list[Node]) -> None:
-    history = survivors[0].agreed.history
+    history = survivors[0].cluster_state.history
     replaced = start(net, 1, directory="empty")
     settle(net, [replaced, *survivors])
-    net.until(lambda: replaced.agreed == survivors[0].agreed)
-    assert (replaced.agreed.history, list(replaced.agreed.stores)) == (history, ["kept"])
+    net.until(lambda: replaced.cluster_state == survivors[0].cluster_state)
+    assert (replaced.cluster_state.history, list(replaced.cluster_state.stores)) == (history, ["kept"])
 
 
 @pytest.mark.parametrize("admits_another", [False, True])
@@ -68,7 +68,7 @@ def test_a_cluster_founded_again_is_never_linked_with_the_first_one(
         net.run(0.1)
         assert all(node.linked() <= {2, 3} for node in survivors)
         assert all(node.linked() <= {1, 4} for node in second)
-    assert set(survivors[0].agreed.members) == {1, 2, 3}
+    assert set(survivors[0].cluster_state.members) == {1, 2, 3}
     assert any("founded separately with the id 77" in line for line in log_lines)
     assert not any(node.identity.forked for node in survivors)
     # A founder without other members must be the duplicate.
@@ -92,7 +92,7 @@ def test_a_node_that_was_started_without_join_by_mistake_cannot_join_with_that_l
     mistaken.kill()
     mistaken = start(net, 2, first)
     net.run(3)
-    assert list(first.agreed.members) == [1]
+    assert list(first.cluster_state.members) == [1]
     assert not (first.linked() or mistaken.linked() or first.identity.forked)
 
 

@@ -34,7 +34,7 @@ def test_members_are_listed_with_their_roles(net: Network) -> None:
     nodes = cluster(net, 2)
     base = connect_raw(net, nodes[0])
     base.send(NodeJoinRequest(77, 7379, NodeType.CACHE, 0, "10.9.9.9"))
-    net.until(lambda: base.of(NodeJoinResponse) and 77 in nodes[1].agreed.members)
+    net.until(lambda: base.of(NodeJoinResponse) and 77 in nodes[1].cluster_state.members)
     leader = leader_of(net, nodes)
     listed = {facts.node_id: facts for facts in members_of(nodes[1]).all()}
     assert {node_id: facts.role for node_id, facts in listed.items()} == {
@@ -49,7 +49,7 @@ def test_remove_replies_after_the_member_is_gone(net: Network) -> None:
     nodes = cluster(net, 3)
     gone = nodes[2].identity.node_id
     assert reply_to(net, members_of(nodes[0]).remove, gone) == b"+OK\r\n"
-    assert gone not in nodes[0].agreed.members
+    assert gone not in nodes[0].cluster_state.members
     net.until(lambda: nodes[2].left)
     assert reply_to(net, members_of(nodes[0]).remove, gone) == b"+OK\r\n"
     assert reply_to(net, members_of(nodes[0]).remove, 12345).startswith(b"-ERR node 12345 is not a member")
@@ -83,7 +83,7 @@ def test_only_the_leader_can_transfer_leadership(net: Network) -> None:
 def test_members_are_weighted_drained_and_listed_with_slot_counts(net: Network) -> None:
     nodes = cluster(net, 2)
     first, second = (node.identity.node_id for node in nodes)
-    net.until(lambda: all(node.agreed.in_ring(second) for node in nodes), 20)
+    net.until(lambda: all(node.cluster_state.in_ring(second) for node in nodes), 20)
     nodes[0].control.data.slot_counts = lambda: {first: 16384, second: 16384}
 
     def listed() -> dict[int, tuple[int, int, bool]]:
@@ -93,8 +93,8 @@ def test_members_are_weighted_drained_and_listed_with_slot_counts(net: Network) 
     assert reply_to(net, members_of(nodes[1]).weigh, second, 64) == b"+OK\r\n"
     net.until(lambda: listed()[second][0] == 64)
     assert reply_to(net, members_of(nodes[1]).weigh, second, 0) == b"+OK\r\n"
-    net.until(lambda: not nodes[0].agreed.in_ring(second))
-    assert nodes[0].agreed.members[second].vnodes == 0
+    net.until(lambda: not nodes[0].cluster_state.in_ring(second))
+    assert nodes[0].cluster_state.members[second].vnodes == 0
     refused = reply_to(net, members_of(nodes[0]).weigh, first, 0)
     assert refused.startswith(b"-ERR node") and b"the last one that can hold data" in refused
     assert reply_to(net, members_of(nodes[0]).weigh, 12345, 1) == b"-ERR node 12345 is not a member\r\n"

@@ -35,7 +35,7 @@ def observer(net: Network, nodes: list[Node], number: int = 8, kind: int = NodeK
     """Return an observer that is linked to all nodes and has their cluster state."""
     node = net.node(number, follows=kind, join=(nodes[0],))
     net.until(lambda: node.linked() == {each.identity.node_id for each in nodes}, 20)
-    net.until(lambda: node.agreed == nodes[0].agreed, 20)
+    net.until(lambda: node.cluster_state == nodes[0].cluster_state, 20)
     return node
 
 
@@ -44,17 +44,17 @@ def test_observer_follows_the_cluster_state(net: Network, kind: int) -> None:
     nodes = cluster(net, 2)
     node = observer(net, nodes, kind=kind)
     own = node.identity.node_id
-    net.until(lambda: nodes[0].agreed.members[own].state is MemberState.UP)
+    net.until(lambda: nodes[0].cluster_state.members[own].state is MemberState.UP)
     for command in (CreateStore("orders", "async", 2), SetUser("ada", b"on"), SetWeight(nodes[1].identity.node_id, 64)):
         assert leader_of(net, nodes).propose(command).ok
-    net.until(lambda: node.agreed == nodes[0].agreed and "orders" in node.agreed.stores)
-    assert node.agreed.users == {"ada": b"on"}
+    net.until(lambda: node.cluster_state == nodes[0].cluster_state and "orders" in node.cluster_state.stores)
+    assert node.cluster_state.users == {"ada": b"on"}
     net.run(3)
-    member = nodes[0].agreed.members[own]
+    member = nodes[0].cluster_state.members[own]
     assert (member.node_type, member.may_vote) == (kind, False)
     for each in nodes:
-        assert own not in (*each.agreed.voters, *each.agreed.learners)
-        assert not each.agreed.in_ring(own)
+        assert own not in (*each.cluster_state.voters, *each.cluster_state.learners)
+        assert not each.cluster_state.in_ring(own)
     assert {each.node_type for each in nodes[1].membership.members} == {NodeType.CACHE, kind}
 
 
@@ -85,10 +85,10 @@ def test_observer_catches_up_on_a_new_link(net: Network) -> None:
     net.reset(node, nodes[0])
     net.until(lambda: not node.linked())
     assert nodes[0].propose(CreateStore("orders", "async")).ok
-    version = nodes[0].agreed.version
-    assert not node.agreed.stores
-    net.until(lambda: "orders" in node.agreed.stores)
-    assert nodes[0].agreed.version == version, "nothing else has changed that it would have been told of"
+    version = nodes[0].cluster_state.version
+    assert not node.cluster_state.stores
+    net.until(lambda: "orders" in node.cluster_state.stores)
+    assert nodes[0].cluster_state.version == version, "nothing else has changed that it would have been told of"
 
 
 def test_group_members_get_the_state_once_per_link_and_then_from_the_log(net: Network) -> None:
@@ -104,7 +104,7 @@ def test_group_members_get_the_state_once_per_link_and_then_from_the_log(net: Ne
     before = counted()
     for number in range(10):
         assert nodes[0].propose(CreateStore(f"s{number}", "async")).ok
-    net.until(lambda: len(node.agreed.stores) == 10)
+    net.until(lambda: len(node.cluster_state.stores) == 10)
     net.run(0.1)
     received = [now - then for then, now in zip(before, counted(), strict=True)]
     assert received[:2] == [0, 0]
@@ -119,7 +119,7 @@ def test_observer_admits_no_nodes_but_links_to_members(net: Network) -> None:
     base.send(NodeJoinRequest(77, 7379, NodeType.CACHE, 0, "10.9.9.9"))
     net.until(lambda: base.of(NodeJoinResponse))
     assert base.of(NodeJoinResponse)[0].status == Status.RETRY_LATER
-    assert 77 not in node.agreed.members
+    assert 77 not in node.cluster_state.members
     # Another proxy that dials it is admitted by a cache node.
     other = net.node(9, follows=NodeKind.PROXY, join=(nodes[0], node))
     net.until(lambda: other.linked() == {nodes[0].identity.node_id, node.identity.node_id}, 20)
@@ -134,7 +134,7 @@ def test_members_redial_a_restarted_observer_whose_seeds_are_gone(net: Network) 
     left = nodes[1:]
     again = net.node(8, follows=NodeKind.PROXY, join=(nodes[0],))
     net.until(lambda: again.linked() == {each.identity.node_id for each in left}, 20)
-    net.until(lambda: again.agreed == left[0].agreed, 20)
+    net.until(lambda: again.cluster_state == left[0].cluster_state, 20)
 
 
 def test_removed_observer_is_notified(net: Network) -> None:
@@ -154,32 +154,32 @@ def test_ring_updates_carry_the_active_weights(net: Network) -> None:
     assert nodes[0].propose(SetWeight(second, 64)).ok
     wanted = {first: VNODES_COUNT, second: 64, 77: 0, proxy.identity.node_id: 0}
 
-    def push_state() -> bool:
+    def has_weights() -> bool:
         updates = base.of(HashRingUpdate)
         return bool(updates) and {node.node_id: node.vnodes for node in updates[-1].nodes} == wanted
 
-    net.until(push_state, 20)
+    net.until(has_weights, 20)
     assert {node.node_id: node.vnodes for node in proxy.membership.ring().nodes} == wanted
 
 
 def test_joining_node_has_no_slots_until_it_announces_its_weight(net: Network) -> None:
-    first = net.node(1, agrees=True, overrides=("cluster.vnodes=256", "replication.replicas=2"))
-    net.until(lambda: first.agreed.ring)
+    first = net.node(1, with_consensus=True, overrides=("cluster.vnodes=256", "replication.replicas=2"))
+    net.until(lambda: first.cluster_state.ring)
     rings: list[tuple[int, ...]] = []
     weights: list[int] = []
-    second = net.node(2, agrees=True, join=(first,), overrides=("cluster.vnodes=32",))
+    second = net.node(2, with_consensus=True, join=(first,), overrides=("cluster.vnodes=32",))
 
     def settled() -> bool:
-        rings.append(tuple(each.vnodes for each in sorted(first.agreed.ring, key=lambda each: -each.vnodes)))
-        weights.extend(member.vnodes for each, member in first.agreed.members.items() if each == second.identity.node_id)
-        return len(first.agreed.ring) == 2
+        rings.append(tuple(each.vnodes for each in sorted(first.cluster_state.ring, key=lambda each: -each.vnodes)))
+        weights.extend(member.vnodes for each, member in first.cluster_state.members.items() if each == second.identity.node_id)
+        return len(first.cluster_state.ring) == 2
 
     net.until(settled, 20)
     net.run(2)
     assert set(rings) == {(256,), (256, 32)}
     assert set(weights) == {0, 32}
     assert settled() and rings[-1] == (256, 32)
-    assert second.agreed.replicas == 2, "the founder's settings hold for all"
+    assert second.cluster_state.replicas == 2, "the founder's settings hold for all"
 
 
 # Observer unit tests

@@ -293,8 +293,8 @@ def test_follower_receiving_a_snapshot_is_not_caught_up() -> None:
 
 
 def test_pending_membership_change_logs_no_warnings() -> None:
-    count: list[Any] = []
-    observe: Any = count.append
+    events: list[Any] = []
+    observe: Any = events.append
     globalLogPublisher.addObserver(observe)
     try:
         net = cluster(5)
@@ -304,7 +304,7 @@ def test_pending_membership_change_logs_no_warnings() -> None:
         net.until(lambda: len(net.voters()) == 3)
     finally:
         globalLogPublisher.removeObserver(observe)
-    own = [each for each in count if each["log_namespace"] == "hypercache.cluster.reconciler"]
+    own = [each for each in events if each["log_namespace"] == "hypercache.cluster.reconciler"]
     assert own
     assert [each for each in own if each["log_level"] is not LogLevel.info] == []
 

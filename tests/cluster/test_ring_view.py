@@ -102,7 +102,7 @@ def test_base_peers_and_members_outside_of_the_ring_hold_no_slot() -> None:
     ring.applied(state_of(*map(member, (1, 2)), *others, ring=ring_of(1, 2)))
     assert {node for order in ring.view.table.orders for node in order} == {1, 2}
     assert set(ring.view.primaries) == {1, 2}
-    assert ring.view.everyone() == (2,)
+    assert ring.view.other_nodes() == (2,)
 
 
 def test_pending_table_becomes_active_when_the_plan_ends() -> None:

@@ -97,10 +97,10 @@ def test_address_from_a_greeting_overrides_the_committed_one() -> None:
 
 def test_address_change_invalidates_cached_replies() -> None:
     cluster = Cluster(member(1), own_addresses=("10.0.0.1:6379", ""))
-    nodes = cluster.topology.reply_cache
-    assert cluster.topology.reply_cache is nodes
+    cache = cluster.topology.reply_cache
+    assert cluster.topology.reply_cache is cache
     cluster.own_addresses = ("10.0.0.1:6379", "10.0.0.1:9379")
-    assert cluster.topology.reply_cache is not nodes
+    assert cluster.topology.reply_cache is not cache
 
 
 def test_base_peers_proxies_and_storage_nodes_are_omitted() -> None:

@@ -32,15 +32,15 @@ def sure(states: str, ring: str, plan: str, ready: dict[int, int]) -> tuple[Cont
 
 
 def end_of(*arguments: object) -> EndPlan | None:
-    action_for = next_ring_action(*sure(*arguments))  # type: ignore[arg-type]
-    assert action_for is None or isinstance(action_for, EndPlan)
-    return action_for
+    action = next_ring_action(*sure(*arguments))  # type: ignore[arg-type]
+    assert action is None or isinstance(action, EndPlan)
+    return action
 
 
 def test_plan_completes_in_the_version_in_which_all_were_ready() -> None:
-    action_for = end_of("uuu", "12", "123", dict.fromkeys((1, 2, 3), VERSION))
-    assert action_for is not None
-    assert (action_for.done, action_for.view) == (True, VERSION)
+    action = end_of("uuu", "12", "123", dict.fromkeys((1, 2, 3), VERSION))
+    assert action is not None
+    assert (action.done, action.view) == (True, VERSION)
 
 
 @pytest.mark.parametrize("late", [1, 2, 3])
@@ -59,10 +59,10 @@ def test_end_of_a_plan_is_stale_in_another_version() -> None:
     state, view = sure("uuu", "12", "123", dict.fromkeys((1, 2, 3), VERSION))
     plane = founded()
     plane.state = state
-    action_for = next_ring_action(state, view)
-    assert isinstance(action_for, EndPlan)
-    assert plane.code(msgspec.structs.replace(action_for, view=VERSION - 1)) is Code.STALE
-    assert plane.code(action_for) is Code.OK
+    action = next_ring_action(state, view)
+    assert isinstance(action, EndPlan)
+    assert plane.code(msgspec.structs.replace(action, view=VERSION - 1)) is Code.STALE
+    assert plane.code(action) is Code.OK
 
 
 def test_member_restart_bumps_the_ring_version_if_quorum_stores_exist() -> None:

@@ -74,14 +74,14 @@ def ring_of(digits: str, weights: dict[int, int] | None = None) -> tuple[RingMem
 def wanted(*args: Any, **view_fields: Any) -> str | None:
     """Return the next action: the digits of a new plan's target, "abort", "active", or None."""
     state, view = cluster(*args, **view_fields)
-    action_for = next_ring_action(state, view)
-    if action_for is None:
+    action = next_ring_action(state, view)
+    if action is None:
         return None
-    if isinstance(action_for, BeginPlan):
-        target = decode_plan(action_for.data).target
+    if isinstance(action, BeginPlan):
+        target = decode_plan(action.data).target
         return "".join(str(each.node_id) for each in target)
-    assert action_for.index == PLAN
-    return "active" if action_for.done else "abort"
+    assert action.index == PLAN
+    return "active" if action.done else "abort"
 
 
 # Beginning
@@ -143,10 +143,10 @@ def test_a_dead_node_that_is_drained_or_leaves_is_not_waited_for() -> None:
 
 def test_weight_change_begins_a_plan() -> None:
     state, view = cluster("uu", "12", weights={2: 64})
-    action_for = next_ring_action(state, view)
-    assert isinstance(action_for, BeginPlan)
-    assert decode_plan(action_for.data).target == ring_of("12", {2: 64})
-    assert action_for.reason == "node 2 has weight 64 instead of 128"
+    action = next_ring_action(state, view)
+    assert isinstance(action, BeginPlan)
+    assert decode_plan(action.data).target == ring_of("12", {2: 64})
+    assert action.reason == "node 2 has weight 64 instead of 128"
 
 
 def test_no_plan_begins_for_an_empty_ring() -> None:
@@ -161,16 +161,16 @@ def test_proxies_storage_nodes_and_base_peers_hold_no_slots(change: dict[str, An
     assert next_ring_action(msgspec.structs.replace(state, members={1: state.members[1], 2: other}), view) is None
     # A node that was a cache node before its last restart gives up its slots.
     state, view = cluster("uu", "12")
-    action_for = next_ring_action(msgspec.structs.replace(state, members={1: state.members[1], 2: other}), view)
-    assert isinstance(action_for, BeginPlan)
-    assert decode_plan(action_for.data).target == ring_of("1")
+    action = next_ring_action(msgspec.structs.replace(state, members={1: state.members[1], 2: other}), view)
+    assert isinstance(action, BeginPlan)
+    assert decode_plan(action.data).target == ring_of("1")
 
 
 def test_plan_states_its_reason() -> None:
     state, view = cluster("u-ludu", "12345", drained="4", down_seconds={5: 99.0})
-    action_for = next_ring_action(state, view)
-    assert isinstance(action_for, BeginPlan)
-    assert action_for.reason == "node 6 joins, node 2 was removed, node 3 leaves, node 4 is drained, node 5 is out"
+    action = next_ring_action(state, view)
+    assert isinstance(action, BeginPlan)
+    assert action.reason == "node 6 joins, node 2 was removed, node 3 leaves, node 4 is drained, node 5 is out"
 
 
 def test_a_long_reason_is_cut_between_characters() -> None:
@@ -178,9 +178,9 @@ def test_a_long_reason_is_cut_between_characters() -> None:
     named = msgspec.structs.replace(state.members[2], name="ö" * 127)
     crowd = {each: msgspec.structs.replace(named, node_id=each) for each in range(2, 9)}
     view = msgspec.structs.replace(view, reachable=range(1, 9))
-    action_for = next_ring_action(msgspec.structs.replace(state, members={1: state.members[1], **crowd}), view)
-    assert isinstance(action_for, BeginPlan)
-    assert 250 < len(action_for.reason.encode()) <= 255
+    action = next_ring_action(msgspec.structs.replace(state, members={1: state.members[1], **crowd}), view)
+    assert isinstance(action, BeginPlan)
+    assert 250 < len(action.reason.encode()) <= 255
 
 
 # Aborting
@@ -232,13 +232,13 @@ def test_draining_a_new_node_aborts_its_plan() -> None:
 
 def test_plan_after_an_abort_begins_from_the_active_ring() -> None:
     state, view = cluster("uudu", "12", "1234", down_seconds={3: 0.0})
-    action_for = next_ring_action(state, view)
-    assert action_for == EndPlan(PLAN, done=False)
-    state = apply(state, action_for, 41, 0).state
+    action = next_ring_action(state, view)
+    assert action == EndPlan(PLAN, done=False)
+    state = apply(state, action, 41, 0).state
     assert state.ring == ring_of("12")
-    action_for = next_ring_action(state, view)
-    assert isinstance(action_for, BeginPlan)
-    assert decode_plan(action_for.data).target == ring_of("124")
+    action = next_ring_action(state, view)
+    assert isinstance(action, BeginPlan)
+    assert decode_plan(action.data).target == ring_of("124")
 
 
 # Completing
@@ -396,9 +396,9 @@ class Scenario:
             out_after_seconds=OUT,
             progress={each: PlanProgress(plan, member.boot) for each, member in state.members.items() if member.is_alive},
         )
-        action_for = next_ring_action(state, view)
-        if action_for is not None:
-            self.apply(action_for)
+        action = next_ring_action(state, view)
+        if action is not None:
+            self.apply(action)
             assert self.state is not state, "what is decided is never refused"
         return self.state is not before
 

@@ -78,7 +78,7 @@ def test_write_targets_are_the_other_replicas_of_both_tables(view: View, count: 
         assert view.newcomers(slot, count) == then
         assert view.holds(slot, count) == (view.own_id in {*now, *then})
     if view.is_uniform(count):
-        assert {frozenset(view.targets(slot, count)) for slot in SOME_SLOTS} == {frozenset(view.everyone())}
+        assert {frozenset(view.targets(slot, count)) for slot in SOME_SLOTS} == {frozenset(view.other_nodes())}
 
 
 @given(views, views)
@@ -153,7 +153,7 @@ def test_view_is_uniform_if_every_node_holds_every_slot() -> None:
     assert not View(TABLES[0], 1, NODES, pending=TABLES[1]).uniform
     assert View(TABLES[0], 1, NODES, pending=table_of(1, 2)).uniform
     assert not View(TABLES[0], 1, NODES).is_uniform(2)
-    assert View(TABLES[0], 2, NODES).everyone() == (1, 3)
+    assert View(TABLES[0], 2, NODES).other_nodes() == (1, 3)
 
 
 @given(views, views)

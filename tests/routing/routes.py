@@ -34,11 +34,11 @@ class Ring:
     def __init__(self, view: View) -> None:
         self.view = view
         # The committed view, if it differs because this node excludes suspected peers.
-        self.agreed: View | None = None
+        self.committed_view: View | None = None
 
     @property
     def committed(self) -> View:
-        return self.agreed or self.view
+        return self.committed_view or self.view
 
 
 class Context:

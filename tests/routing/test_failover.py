@@ -67,11 +67,11 @@ def test_read_that_times_out_is_retried_at_the_new_primary() -> None:
 def test_commands_wait_for_an_election_but_not_for_a_lasting_partition() -> None:
     net = Net(3, replicas=3)
     ring, client = net.nodes[1].ring, net.nodes[1].client()
-    ring.agreed, ring.view = ring.view, View(ring.view.table, 1, (), version=1)
+    ring.committed_view, ring.view = ring.view, View(ring.view.table, 1, (), version=1)
     client.send(request("SET", "k", 1))
     net.clock.pump([0.1] * 20)
     assert client.replies() == b""
-    ring.view = ring.agreed
+    ring.view = ring.committed_view
     assert client.raw(b"") == OK
     ring.view = View(ring.view.table, 1, (), version=1)
     assert client.run("SET", "k", 2).startswith(b"-CLUSTERDOWN ")
@@ -102,7 +102,7 @@ def test_pop_of_a_client_that_leaves_during_an_election_is_dropped() -> None:
     net = Net(3, replicas=3)
     node = net.nodes[1]
     client = node.client()
-    node.ring.agreed, node.ring.view = node.ring.view, View(node.ring.view.table, 1, (), version=1)
+    node.ring.committed_view, node.ring.view = node.ring.view, View(node.ring.view.table, 1, (), version=1)
     client.send(request("BLPOP", "jobs", 0))
     client.session.closing = True
     net.clock.pump([0.1] * 5)

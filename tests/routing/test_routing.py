@@ -143,11 +143,11 @@ def test_node_that_suspects_a_peer_returns_no_partial_key_listing() -> None:
         for key in keys:
             node.store.put(key, b"x")
     doubter = net.nodes[1]
-    doubter.ring.agreed, doubter.ring.view = doubter.ring.view, net.view(1, gone=(3,))
+    doubter.ring.committed_view, doubter.ring.view = doubter.ring.view, net.view(1, gone=(3,))
     for command in (("KEYS", "*"), ("DBSIZE",), ("SCAN", "0", "COUNT", "100000")):
         assert client.run(*command).startswith(b"-TRYAGAIN"), command
     # Soon others suspect it, too.
-    net.clock.callLater(0.5, setattr, net.nodes[2].ring, "agreed", net.nodes[2].ring.view)
+    net.clock.callLater(0.5, setattr, net.nodes[2].ring, "committed_view", net.nodes[2].ring.view)
     net.clock.callLater(0.5, setattr, net.nodes[2].ring, "view", net.view(2, gone=(3,)))
     assert set(elements(client.run("KEYS", "*"))) == set(map(bulk, keys))
     assert client.run("DBSIZE") == integer(27)

@@ -101,7 +101,7 @@ class TierNode:
         """Return the value that a client would read, or its error line."""
         answers: list[str | None] = []
         self.store.pin([key])
-        if not self.tier.reading.prepare(self.store, [COMMANDS["get"]], [[b"get", key]], answers.append):
+        if not self.tier.read_through.prepare(self.store, [COMMANDS["get"]], [[b"get", key]], answers.append):
             answers.append(None)
         self.until(lambda: answers)
         self.store.unpin([key])

@@ -82,9 +82,9 @@ class HotKeys:
         entry = self._server.table.resolve(request)
         if entry is None or not entry.has_keys or not entry.accepts(len(request)):
             return
-        for place in key_positions(entry, request)[:_COMMAND_KEYS_MAX_COUNT]:
-            if _is_primary(session.store, request[place]):
-                self._accesses[session.store.name, request[place]] += 1
+        for index in key_positions(entry, request)[:_COMMAND_KEYS_MAX_COUNT]:
+            if _is_primary(session.store, request[index]):
+                self._accesses[session.store.name, request[index]] += 1
 
 
 class BigKeys:

@@ -150,16 +150,16 @@ class FilterPusher:
             return
         version = self._version()
         while True:
-            following = take_touched(source)
+            next_touched = take_touched(source)
             partial_delta = encode_delta(source, touched, version, 0)
-            final_delta = partial_delta if following else encode_delta(source, touched, version, LAST)
+            final_delta = partial_delta if next_touched else encode_delta(source, touched, version, LAST)
             for link, transfers in self._transfers.items():
                 transfer = transfers.get(name)
                 if transfer is not None and transfer.source is source:
                     self._send(link, name, transfer, DELTA, final_delta if transfer.cursor.is_at_end(source) else partial_delta)
-            if not following:
+            if not next_touched:
                 return
-            touched = following
+            touched = next_touched
 
     def _send_pages(self, now: float) -> bool:
         """Send the next pages of unfinished full transfers. Return whether more remain."""

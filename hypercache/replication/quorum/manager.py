@@ -428,7 +428,7 @@ class QuorumStores(Sink):
         view = self._ring.committed
         up = view.live | view.syncing
         reached = {node_id for node_id in up if node_id == self.own_id or self.is_linked(node_id)}
-        if reached.issuperset(view.everyone()):
+        if reached.issuperset(view.other_nodes()):
             return True, False
         counts = {store.replicas for store in self.stores.values()}
         lacking = [
@@ -439,7 +439,7 @@ class QuorumStores(Sink):
     def _update_tombstone_collection(self, now: float) -> None:
         """Collect tombstones only while all nodes are up. A returning node could otherwise resurrect a deleted record."""
         view = self._ring.committed
-        if not view.live.issuperset((view.own_id, *view.everyone())):
+        if not view.live.issuperset((view.own_id, *view.other_nodes())):
             self._all_up_since = None
         elif self._all_up_since is None:
             self._all_up_since = now
@@ -448,7 +448,7 @@ class QuorumStores(Sink):
             quorum_store.store.forgets = forgets
 
     def _check_links(self) -> None:
-        for node_id in self._ring.committed.everyone():
+        for node_id in self._ring.committed.other_nodes():
             link = self._link_to(node_id)
             before = self._links.get(node_id)
             if link is before:

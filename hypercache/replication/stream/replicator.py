@@ -190,7 +190,7 @@ class RingReplicator(Sink):
             peer = self._peers[link.node_id] = self._new_peer(link.node_id, extended=False)
             peer.follow(link)
             view = self.ring.view
-            peer.feed.start_copy((lambda name: view.of(name).owned) if view.everyone() else None)
+            peer.feed.start_copy((lambda name: view.of(name).owned) if view.other_nodes() else None)
             self.poke()
             return
         self.met(link.node_id)
@@ -220,7 +220,7 @@ class RingReplicator(Sink):
         peer.leave()
         peer.feed.unlinked()
         self.remote_eviction.forget(peer.node_id)
-        if not peer.feed.extended or peer.node_id not in self.ring.view.everyone():
+        if not peer.feed.extended or peer.node_id not in self.ring.view.other_nodes():
             del self._peers[peer.node_id]
         self.on_link_lost(peer.node_id)
         self._check_in_sync()
@@ -375,7 +375,7 @@ class RingReplicator(Sink):
             return plan, True
         view, peers = self.ring.view.of(store.name), self._peers
         common = view.common_targets(count)
-        members = view.everyone() if common is None else common
+        members = view.other_nodes() if common is None else common
         senders = {
             node_id: _compiled.ReplicaSender(peers[node_id], self._plans)
             for node_id in members
@@ -452,7 +452,7 @@ class RingReplicator(Sink):
         if origin_of(floor) != view.own_id or store.level == QUORUM:
             return
         self._forget_plans()
-        for node_id in view.everyone():
+        for node_id in view.other_nodes():
             self._peer_of(node_id)
         for peer in self._peers.values():
             if peer.feed.extended:
@@ -528,7 +528,7 @@ class RingReplicator(Sink):
 
     def _ring_changed(self, old: View, new: View) -> None:
         """Make the feeds recheck each queued key before sending it, since its slot may have moved."""
-        held = set(new.everyone())
+        held = set(new.other_nodes())
         if not held.isdisjoint(old.live - new.live):
             self.lost_ms = self._now_ms()
         for node_id, peer in list(self._peers.items()):

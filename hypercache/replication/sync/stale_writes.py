@@ -141,7 +141,7 @@ class StaleWrites:
         if not self.merges_partitions or view.unsharded or committed.unsharded or has_hash_tag(key):
             return True
         # One of two nodes cannot tell whether it has missed a few writes or was cut off for hours before the other restarted.
-        return link.node_id != failed.node_id or (link.boot != failed.boot and len(view.everyone()) >= _PAIR)
+        return link.node_id != failed.node_id or (link.boot != failed.boot and len(view.other_nodes()) >= _PAIR)
 
 
 def versions_of(message: SlotRecords) -> Iterable[tuple[bytes, int]]:

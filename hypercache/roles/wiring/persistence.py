@@ -321,11 +321,11 @@ class LocalPersistence:
         """Start time of the last snapshot, or else of the node, in Unix milliseconds."""
         return (self._saver.saved_ms if self._saver is not None else 0) or self._started_ms
 
-    def save(self, told: Callable[[str | None], None] | None = None, *, hurried: bool = False) -> None:
+    def save(self, done: Callable[[str | None], None] | None = None, *, hurried: bool = False) -> None:
         """Start a snapshot, or schedule one after the running one."""
         self._changes.drain()
         assert self._saver is not None, "the stores are read first"
-        self._saver.save(told, hurried=hurried)
+        self._saver.save(done, hurried=hurried)
 
     def sync(self, done: Callable[[bool], None]) -> None:
         """Make all changes so far durable. ``done`` gets False if there is no log, or the disk is full."""

@@ -144,7 +144,7 @@ class ShardingWiring(DataPlane):
 
     def is_alone(self, view: View) -> bool:
         """Return whether no other node has a replica. A node that was moved out of the ring may still have some."""
-        return not view.everyone() and not any(
+        return not view.other_nodes() and not any(
             member.may_vote for node_id, member in self._state().members.items() if node_id != view.own_id
         )
 

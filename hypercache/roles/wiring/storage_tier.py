@@ -51,13 +51,13 @@ class StorageTier:
         self.queue = WriteBehind(file, keyspace, changes, settings.storage, link_to=link_to, clock=reactor)
         timeout = settings.storage.timeout
         client, background_client = StorageClient(timeout), StorageClient(max(timeout, STORAGE_SLOW_REQUEST_SECONDS))
-        self.reading = ReadThrough(self._links, self.queue, keyspace, client, background_client, clock=reactor)
+        self.read_through = ReadThrough(self._links, self.queue, keyspace, client, background_client, clock=reactor)
         rate = settings.replication.rebalance_rate
         # Ensures that every storage node has all records.
         self.backfill = Backfill(
             keyspace,
             self.queue,
-            self.reading,
+            self.read_through,
             background_client,
             members=self._members,
             link_to=link_to,
@@ -65,7 +65,7 @@ class StorageTier:
             rate=rate,
             clock=reactor,
         )
-        self.warm_up = WarmUp(self.reading, keyspace, rate=rate, clock=reactor)  # preloads empty slots
+        self.warm_up = WarmUp(self.read_through, keyspace, rate=rate, clock=reactor)  # preloads empty slots
         self._started = False
         self._watch_task = PeriodicTask(self._watch, reactor)
 
@@ -104,8 +104,8 @@ class StorageTier:
             "storage_nodes_failing": sum(bool(sender.failures) for sender in senders),
             "storage_queue_keys": len(self.queue.pending),
             "storage_keys_refused": len(self.queue.rejected),
-            "storage_keys_fetched": self.reading.fetched,
-            "storage_keys_found": self.reading.found,
+            "storage_keys_fetched": self.read_through.fetched,
+            "storage_keys_found": self.read_through.found,
             "storage_writes_waiting": len(self.queue.room),
             "storage_slots_unsettled": self.backfill.unsettled,
             "storage_slots_unfilled": self.backfill.unfilled,
@@ -116,9 +116,9 @@ class StorageTier:
     def _adopt(self, store: Store) -> WriteBehind:
         """Enable read-through for a store, and return the barrier that its replies wait for."""
         self.backfill.back(store)
-        store.pressure = self.reading.pressure
+        store.pressure = self.read_through.pressure
         if store.source is None:
-            store.source = self.reading
+            store.source = self.read_through
         return self.queue
 
     def _watch(self) -> None:

@@ -532,8 +532,8 @@ def test_proxy_trusts_filters_by_its_ring_version() -> None:
     ring = RingView(1, 1)
     filtering = Filtering(ring, clock=Clock())
     new = View(SlotTable.of((RingMember(2, 16),), 1), 1, (2,), version=9)
-    for count in ring.committed_changed:
-        count(ring.committed, new)
+    for callback in ring.committed_changed:
+        callback(ring.committed, new)
     assert filtering.view.version == 9
 
 

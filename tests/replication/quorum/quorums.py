@@ -232,7 +232,7 @@ class Cluster:
         # Few virtual nodes keep ring computation fast.
         options.setdefault("overrides", ("cluster.vnodes=16",))
         options.setdefault("keeps", self.keeps)
-        node = QuorumNode(self.net, known, agrees=True, join=join, **options)
+        node = QuorumNode(self.net, known, with_consensus=True, join=join, **options)
         self.net.nodes.append(node)
         if number:
             self.nodes[number - 1] = node
@@ -246,7 +246,7 @@ class Cluster:
 
     def _is_settled(self) -> bool:
         alive = [node for node in self.nodes if node.clock.alive]
-        states = [node.agreed for node in alive]
+        states = [node.cluster_state for node in alive]
         ids = {node.id for node in alive}
         return all(
             state == states[0]

@@ -51,7 +51,7 @@ def test_a_step_down_leaves_no_write_unknown(cluster: Cluster) -> None:
 def test_the_end_of_a_plan_leaves_no_write_unknown(cluster: Cluster) -> None:
     node = cluster.primary_of(b"k0")
     assert node.propose(SetWeight(node.id, 0)).ok
-    assert errors_until(cluster, lambda: not node.agreed.in_ring(node.id)) == []
+    assert errors_until(cluster, lambda: not node.cluster_state.in_ring(node.id)) == []
 
 
 def test_the_return_of_a_primary_leaves_no_write_unknown(cluster: Cluster) -> None:

@@ -69,7 +69,7 @@ def created_at_once(node: QuorumNode) -> list[bytes]:
 
 
 def test_store_created_before_cluster_bootstrap_is_served(net: Network) -> None:
-    node = QuorumNode(net, 1, agrees=True)
+    node = QuorumNode(net, 1, with_consensus=True)
     net.nodes.append(node)
     replies = created_at_once(node)
     net.until(lambda: replies)

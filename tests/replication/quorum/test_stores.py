@@ -302,12 +302,12 @@ def test_joining_node_has_all_data_before_it_enters_the_ring(cluster: Cluster) -
         assert client.run("set", f"key:{number}", number) == b"+OK\r\n"
     newcomer = cluster.add()
     written = 60
-    state = cluster.nodes[0].agreed
+    state = cluster.nodes[0].cluster_state
     while newcomer.id not in {each.node_id for each in state.ring}:
         assert client.run("set", f"key:{written}", written) == b"+OK\r\n"
         written += 1
         cluster.net.run(0.05)
-        state = cluster.nodes[0].agreed
+        state = cluster.nodes[0].cluster_state
         assert written < 1000
     cluster.settle()
     cluster.served()
@@ -328,7 +328,7 @@ def test_draining_a_node_loses_no_data(net: Network) -> None:
     drained = cluster.nodes[3]
     leader = next(node for node in cluster.nodes if node.leads)
     assert leader.propose(SetWeight(drained.id, 0)).ok
-    net.until(lambda: drained.id not in {each.node_id for each in leader.agreed.ring}, 30)
+    net.until(lambda: drained.id not in {each.node_id for each in leader.cluster_state.ring}, 30)
     net.until(lambda: cluster.serving() == SLOTS, 20)
     drained.kill()
     net.run(0.5)
@@ -348,10 +348,10 @@ def test_plan_waits_until_every_primary_is_ready(net: Network) -> None:
     # One primary cannot reach the new node, so it cannot sync it.
     cluster.net.cut(one, newcomer)
     cluster.net.run(12)
-    assert leader.agreed.plan is not None
+    assert leader.cluster_state.plan is not None
     assert (one.quorum.unready(0) > 0, other.quorum.unready(0)) == (True, 0)
     cluster.net.heal()
-    cluster.net.until(lambda: newcomer.id in {each.node_id for each in leader.agreed.ring}, 20)
+    cluster.net.until(lambda: newcomer.id in {each.node_id for each in leader.cluster_state.ring}, 20)
 
 
 def test_recreated_store_is_empty(whole: Cluster) -> None:

@@ -107,7 +107,7 @@ def test_background_fetch_proceeds_while_clients_fill_memory(start: Callable[...
     # Eviction is off, so memory is full after the first three keys.
     told = node.run(*([b"get", name] for name in names[:3]))
     fetched: list[None] = []
-    node.tier.reading.fetch(node.store, names[3:]).addCallback(fetched.append)
+    node.tier.read_through.fetch(node.store, names[3:]).addCallback(fetched.append)
     node.until(lambda: told and fetched)
     assert told == [VALUE * 250] * 3
     assert node.store.get(names[3]) == VALUE * 250

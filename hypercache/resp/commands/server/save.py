@@ -39,7 +39,7 @@ class Persistence(Protocol):
     def last_save_ms(self) -> int:
         """Start time of the last snapshot, or else of the node, in Unix milliseconds."""
 
-    def save(self, told: Callable[[str | None], None] | None = None, *, hurried: bool = False) -> None:
+    def save(self, done: Callable[[str | None], None] | None = None, *, hurried: bool = False) -> None:
         """Write a snapshot after any in progress. The callback receives None or the error. ``hurried`` disables throttling."""
 
     def sync(self, done: Callable[[bool], None]) -> None:
