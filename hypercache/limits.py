@@ -293,6 +293,9 @@ KEY_TAGS_MAX_COUNT: Final = 32
 # An invalidation examines this many keys between two checks of its time slice. In a raft store, one log entry has at most as many.
 INVALIDATION_STEP_COUNT: Final = 64
 INVALIDATION_ENTRY_COUNT: Final = 256
+# A store with a storage tier remembers this many invalidated tags. All others count as invalidated at the time of the last one
+# that it dropped.
+INVALIDATED_TAGS_MAX_COUNT: Final = 10_000
 FORWARDS_MAX_COUNT: Final = 65_536
 # Bytes of forwarded commands in flight: those that fit into a batch, and larger ones. A single command may exceed the limit.
 FORWARD_MAX_BYTES: Final = 64 * MIB

@@ -116,7 +116,7 @@ def apply_reload(store: Store, key: bytes, value: Any, deadline: int, stamp: int
     """Apply a record loaded from the storage tier and replicate it. Returns whether it was applied.
 
     It never replaces a record, a deletion or a floor (consistency.md, rule 11), but an eviction does not count as a deletion.
-    An expired record is ignored.
+    An expired record is ignored, and one with a tag that was invalidated after it was written is deleted.
     """
     if deadline and deadline <= store.now_ms and store._expires_alone:
         return False
@@ -126,6 +126,9 @@ def apply_reload(store: Store, key: bytes, value: Any, deadline: int, stamp: int
         if is_same_write(stamp, mark):
             stamp = mark + 1
     if is_same_write(stamp, store.table.stamp_of(key)) or not store.is_later(key, stamp):
+        return False
+    if store._invalidated_tags is not None and (invalidated := store._invalidated_tags.latest(value)) > stamp:
+        store.apply_delete(key, invalidated, relay=True)
         return False
     put_received(store, key, value, deadline, stamp)
     if store.dirty is not None:

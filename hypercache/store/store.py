@@ -168,6 +168,7 @@ class Store:
         "_expires_alone",
         "_guard",
         "_histories",
+        "_invalidated_tags",
         "_joint_digests",
         "_log",
         "_missing",
@@ -239,6 +240,7 @@ class Store:
         self._histories: Histories | None = None  # version vectors; None in a last-writer-wins store
         self.leases = FillLeases(self.table)
         self._missing: MissingKeys | None = None  # None until a missing key is watched
+        self._invalidated_tags: tagging.InvalidatedTags | None = None
         self._due: Table | None = None  # field expiry index: each key with its earliest field deadline; created on first use
         self._renewed: dict[bytes, Any] = {}  # values copied since the last snapshot, which are safe to modify in place
         self._digests: dict[int, slot_ops.CachedDigest] = {}  # by slot
@@ -843,6 +845,7 @@ class Store:
     hand_over_tags = tagging.hand_over_tags
     tag_cursor = tagging.tag_cursor
     scan_tags = tagging.scan_tags
+    invalidate_unloaded = tagging.invalidate_unloaded
     tag_stats = tagging.tag_stats
 
     current = field_expiry.current

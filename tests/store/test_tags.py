@@ -8,10 +8,11 @@ import pytest
 
 from hypercache.changes.merge import ConflictResolver
 from hypercache.changes.outbox import Change
-from hypercache.changes.record_batches import encode_batch_in_python, encode_records_batch, take_records
+from hypercache.changes.record_batches import apply_records, encode_batch_in_python, encode_records_batch
 from hypercache.changes.version_vectors import Version
 from hypercache.core import COMPILED
 from hypercache.errors import MalformedMessageError
+from hypercache.limits import INVALIDATED_TAGS_MAX_COUNT
 from hypercache.raft_stores.command_replay import Replayer
 from hypercache.resp.replies import bulks
 from hypercache.slots import slot_of
@@ -39,7 +40,7 @@ def test_a_replica_gets_the_tags(value: Any) -> None:
     assert batch == encode_batch_in_python(primary, keys, 0, ())[0]
     assert replica.apply_put(b"k", record.value, record.deadline, record.stamp)
     assert (replica.record(b"k"), replica.tags(b"k"), replica.tag_stats()[:2]) == (record, TAGS, (3, 3))
-    assert not COMPILED or (take_records(other, batch, NOW, None), other.record(b"k")) == (-1, record)
+    assert not COMPILED or (apply_records(other, batch, NOW, None), other.record(b"k")) == (-1, record)
 
 
 @pytest.mark.parametrize(
@@ -61,7 +62,7 @@ def test_a_replica_gets_the_tags(value: Any) -> None:
 def test_damaged_tags_are_rejected(data: bytes) -> None:
     store = make()
     batch = SlotRecords("s", (QuorumRecord(5, NOW << 16 | 1 << 63, 3, 0, b"k", data),)).encode_payload()
-    assert take_records(store, batch, NOW, None) == 0
+    assert apply_records(store, batch, NOW, None) == 0
     with pytest.raises(MalformedMessageError):
         store.apply_put(b"k", Encoded(data), 0, stamp_at(1))
     assert not len(store)
@@ -98,13 +99,14 @@ def test_a_backup_page_has_the_tags_of_each_key() -> None:
     assert (count, found) == (4, {"plain": (0, []), **dict.fromkeys(VALUES, (NOW + 5, [b"", b"a", b"b"]))})
 
 
+class Backing:
+    solo = False
+
+    def keeps(self, slot: int, key: bytes) -> bool:
+        return False
+
+
 def test_eviction_deletes_a_tagged_key_from_the_storage_tier_too() -> None:
-    class Backing:
-        solo = False
-
-        def keeps(self, slot: int, key: bytes) -> bool:
-            return False
-
     store = make("lru", replicating=True)
     store.backing = Backing()
     store.put(b"tagged", Tagged(b"v", TAGS))
@@ -113,3 +115,18 @@ def test_eviction_deletes_a_tagged_key_from_the_storage_tier_too() -> None:
     assert store.evict_among(b"\1" * 16384, 2) == 2
     assert (store.is_evicted(b"plain"), store.is_evicted(b"tagged"), store.tag_stats()) == (True, False, (0, 0, 0))
     assert store.tombstone(b"tagged")
+
+
+def test_a_record_that_was_invalidated_while_it_was_not_in_memory_is_deleted_when_it_is_loaded() -> None:
+    store, value = make(replicating=True), encoded(Tagged(b"v", TAGS))
+    store.backing = Backing()
+    store.observe(stamp_at(5))
+    store.invalidate_unloaded([b"a"])
+    assert not store.apply_reload(b"before", value, 0, stamp_at(1))
+    assert store.tombstone(b"before") > stamp_at(1)
+    assert b"before" in store.dirty
+    assert store.apply_reload(b"after", value, 0, stamp_at(9))
+    assert store.apply_reload(b"other", encoded(Tagged(b"v", pack_tags([b"c"]))), 0, stamp_at(1))
+    store.invalidate_unloaded([b"%d" % number for number in range(INVALIDATED_TAGS_MAX_COUNT)])
+    assert not store.apply_reload(b"forgotten", value, 0, stamp_at(1))
+    assert store.apply_reload(b"untagged", b"v", 0, stamp_at(1))

@@ -56,6 +56,8 @@ def invalidate_slice(
     if cursor is None:
         cursor = start
         store.leases.invalidate_tags(tags)
+        if invalidation.user is None:
+            store.invalidate_unloaded(tags)
     count = 0
     while cursor.tags_done < len(tags):
         tags_done = cursor.tags_done
