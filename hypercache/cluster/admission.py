@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Protocol
+from collections import deque
+from typing import TYPE_CHECKING, Final, Protocol
 
 from twisted.internet.defer import Deferred, succeed
 from twisted.logger import Logger
@@ -11,7 +12,7 @@ from hypercache.cluster.members import is_intact_member
 from hypercache.cluster_state.commands import AddMember, Code, Outcome, SetMemberState, decode_outcome, proposal
 from hypercache.cluster_state.state import ControlState, MemberState, format_node
 from hypercache.errors import HyperCacheError, MalformedMessageError
-from hypercache.wire import ErrorCode, Status
+from hypercache.wire import Capability, ErrorCode, NodeType, Status
 from hypercache.wire.messages import Hello, HelloReply, NodeJoinRequest, NodeJoinResponse, NodeLeaveResponse
 
 if TYPE_CHECKING:
@@ -19,10 +20,13 @@ if TYPE_CHECKING:
 
     from twisted.python.failure import Failure
 
+    from hypercache.cluster.data_plane import DataPlane
     from hypercache.net.peers.protocol import PeerLink
     from hypercache.persistence.identity import Identity
 
 _log = Logger()
+
+_LACKS_TAGS: Final = "its release cannot store tagged keys; upgrade it, or delete those keys"
 
 
 class AdmissionPlane(Protocol):
@@ -35,6 +39,10 @@ class AdmissionPlane(Protocol):
     @property
     def identity(self) -> Identity:
         """This node's identity."""
+
+    @property
+    def data(self) -> DataPlane:
+        """This node's data."""
 
     def propose(self, data: bytes) -> Deferred[bytes]:
         """Propose an entry."""
@@ -49,6 +57,8 @@ class Admission:
     def __init__(self, plane: AdmissionPlane, max_nodes: int) -> None:
         self._plane = plane
         self._max_nodes = max_nodes
+        # The incompatible nodes that were logged. They retry indefinitely.
+        self._incompatible: deque[int] = deque(maxlen=max_nodes)
         # Pending leave requests, by node id.
         self._leaving: dict[int, list[Deferred[NodeLeaveResponse]]] = {}
 
@@ -60,6 +70,23 @@ class Admission:
     def knows(self, link: PeerLink, node_id: int) -> bool:
         """Return True if the joining node is already a member and has not lost its data."""
         return is_intact_member(self._plane.state, link, node_id)
+
+    def incompatibility(self, link: PeerLink) -> str | None:
+        """Return why a peer's release cannot work with this node's data, or None.
+
+        Feature gates cover only new writes. A cache node that joins or returns would also have to store the existing tags.
+        """
+        greeting = None if link.negotiation is None else link.negotiation.greeting
+        if greeting is None or greeting.node_type != NodeType.CACHE or greeting.capabilities & Capability.TAGS:
+            return None
+        if not self._plane.data.has_tags():
+            return None
+        if greeting.node_id not in self._incompatible:
+            self._incompatible.append(greeting.node_id)
+            _log.error(
+                "link to node {node} refused: {reason}", node=format_node(greeting.node_id, greeting.name), reason=_LACKS_TAGS
+            )
+        return _LACKS_TAGS
 
     def expelled(self) -> None:
         """Handle a member's report that this node was removed. A removed node no longer receives the log."""

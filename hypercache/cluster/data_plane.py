@@ -27,6 +27,10 @@ class DataPlane:
         """Return whether the node is eligible to be a primary."""
         return True
 
+    def has_tags(self) -> bool:
+        """Return whether the node holds tagged keys, which earlier releases cannot store."""
+        return False
+
     def hand_over(self, propose: Callable[[], Deferred[bytes]]) -> Deferred[bytes]:
         """Call ``propose``, which proposes a planned change of primaries, at a suitable moment, and return its result."""
         return propose()

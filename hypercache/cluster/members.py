@@ -105,5 +105,8 @@ class MembershipAuthority(Protocol):
     def admit(self, link: PeerLink, request: NodeJoinRequest, address: str) -> Deferred[NodeJoinResponse]:
         """Propose a node as a member. The Deferred fires with the join response and never fails."""
 
+    def incompatibility(self, link: PeerLink) -> str | None:
+        """Return why a peer's release cannot work with this node's data, or None."""
+
     def expelled(self) -> None:
         """Handle a member's report that this node was removed."""

@@ -220,7 +220,7 @@ class Membership:
         self.has_met_peer = True
         if expected is not None and expected.node_id not in (0, link.node_id):
             return f"expected node {expected.node_id}, found node {link.node_id}"
-        refusal = self._compare_history(link)
+        refusal = self._compare_history(link) or (None if self.authority is None else self.authority.incompatibility(link))
         if refusal is not None:
             return refusal
         if link.dialled and self.authority is not None and self.authority.state.has_left(link.node_id):

@@ -101,6 +101,10 @@ class ClusterObserver:
         """Respond with RETRY_LATER. The joining node also tries other members."""
         return succeed(NodeJoinResponse(Status.RETRY_LATER, 0, 0))
 
+    def incompatibility(self, link: PeerLink) -> str | None:
+        """Return None, because an observer has no stores."""
+        return None
+
     def expelled(self) -> None:
         """Record that this node was removed from the cluster."""
         if not self._ended:

@@ -162,3 +162,21 @@ def test_an_unsharded_store_is_sharded_while_an_older_node_is_a_member(
     until(lambda: in_sync(new, 2) and old.json("/status")["unsharded"])
     with old.client() as client:
         assert client("MSETNX", *keys) == 0
+
+
+def test_an_older_node_cannot_join_while_tags_exist_and_then_disables_them(
+    start: Callable[..., Node], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    extract(SECOND_RELEASE, tmp_path / "release")
+    monkeypatch.chdir(tmp_path)
+    new = start("new")
+    with new.client() as client:
+        client("SET", "k", "v", "TAGS", 1, "t")
+        old = start("old", join=[new], environment={"PYTHONPATH": str(tmp_path / "release")})
+        until(lambda: "its release cannot store tagged keys" in new.log.read_text())
+        assert len(new.json("/status")["members"]) == 1
+        assert client("HYPERCACHE.TAG", "INVALIDATE", "t") == 1
+        until(lambda: in_sync(new, 2))
+        assert "tags are not supported by cluster member old" in str(client.ask("HYPERCACHE.TAG", "INVALIDATE", "t"))
+        assert all(isinstance(client.ask("SET", number, "v", "TAGS", 1, "t"), ReplyError) for number in range(20))
+    assert old.process.poll() is None

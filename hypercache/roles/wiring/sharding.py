@@ -62,6 +62,7 @@ class ShardingWiring(DataPlane):
     ) -> None:
         self._settings = settings
         self._identity = identity
+        self._keyspace = keyspace
         self.alone = alone  # about to bootstrap a cluster, so it owns all slots until a ring is committed
         self._reactor = reactor
         self._wall = wall
@@ -214,6 +215,10 @@ class ShardingWiring(DataPlane):
     def is_fit(self) -> bool:
         """Return whether this node may remain a primary."""
         return self.quorum.can_reach_majority() and not self.replication.failover.is_behind
+
+    def has_tags(self) -> bool:
+        """Return whether any store has a tagged key."""
+        return any(store.tag_stats()[0] for store in self._keyspace.all_stores())
 
     def is_in_sync(self) -> bool:
         """Return whether this boot of the node holds all the data that the ring assigns to it."""
