@@ -105,7 +105,7 @@ class ScatterGather:
                 joined = INTERNAL_ERROR
             if not isinstance(joined, Shares):
                 task.reply(joined)
-            elif not session.closing:
+            elif not session.closing or "write" in joined.entry.flags:
                 task.sink.deadline = self._clock.seconds() + timeout
                 self._clock.callLater(0, self.run_round, session, task, joined, timeout)
 

@@ -38,6 +38,15 @@ def test_each_key_is_invalidated_once_by_its_primary(primary: int, entry: str) -
     assert net.nodes[3].client().run("DBSIZE") == integer(0)
 
 
+def test_an_invalidation_continues_after_its_client_has_disconnected() -> None:
+    net = filled(Net(3))
+    client = net.nodes[1].client()
+    client.send(request(*INVALIDATE))
+    client.session.closing = True
+    net.clock.pump([LATENCY_SECONDS] * 100)
+    assert net.nodes[2].client().run("DBSIZE") == integer(0)
+
+
 def test_an_unreachable_primary_is_an_error() -> None:
     net = filled(Net(3))
     del net.nodes[1].wires[3]

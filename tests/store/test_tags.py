@@ -68,6 +68,17 @@ def test_damaged_tags_are_rejected(data: bytes) -> None:
     assert not len(store)
 
 
+@pytest.mark.parametrize("value", VALUES.values(), ids=VALUES)
+def test_a_snapshot_has_the_tags_of_its_time(value: Any) -> None:
+    store, loaded = make(), make()
+    store.put(b"k", Tagged(value, TAGS))
+    frozen = store.freeze()
+    store.set_tags(b"k", pack_tags([b"later"]))
+    for key, stored, deadline in frozen.records():
+        loaded.load(key, decoded(encoded(stored)), deadline)
+    assert (encoded(loaded.peek(b"k")), loaded.tags(b"k"), store.tag_stats()[:2]) == (encoded(value), TAGS, (1, 1))
+
+
 def test_a_delta_keeps_the_tags() -> None:
     store, base = make(), encoded(Tagged(b"v", TAGS))
     store.apply_put(b"k", base, 0, stamp_at(1))

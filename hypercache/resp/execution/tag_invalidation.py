@@ -1,7 +1,7 @@
 """One node's part of HYPERCACHE.TAG INVALIDATE.
 
-A primary works in time slices, and returns a cursor with each. It keeps no state in between, so an abandoned invalidation leaves
-nothing behind. In a raft store, one node finds the keys and proposes their deletion in batches.
+A primary works in time slices, and returns a cursor with each. It keeps no state in between, so nothing is left behind if the
+coordinating node fails. In a raft store, one node finds the keys and proposes their deletion in batches.
 """
 
 from __future__ import annotations
@@ -151,7 +151,7 @@ class _LoggedInvalidation:
         cursor = store.tag_cursor()
         if self._cursor is not None and self._cursor.index == cursor.index:
             cursor = self._cursor
-        if cursor.tags_done == len(invalidation.tags) or session.closing:
+        if cursor.tags_done == len(invalidation.tags):
             self._done(integer(self._count))
             return
         self._cursor = cursor

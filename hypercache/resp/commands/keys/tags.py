@@ -17,7 +17,7 @@ from hypercache.resp.execution.tag_invalidation import INVALIDATE, Invalidation,
 from hypercache.resp.pubsub.keyspace_events import notify
 from hypercache.resp.replies import ZERO, bulks, error, integer
 from hypercache.resp.reply_scanner import text_of
-from hypercache.resp.table import Shares, command, container
+from hypercache.resp.table import Needs, Shares, command, container
 from hypercache.values.tags import pack_tags, unpack_tags
 
 if TYPE_CHECKING:
@@ -40,6 +40,7 @@ _command = partial(command, group=_GROUP, since=_SINCE)
     "Adds tags to a key.",
     keys=(2, 2, 1),
     access="RW update",
+    needs=Needs.KEY,
     wants=lambda request: "TAGS",
     syntax="&key tag...",
     complexity="O(N) for N tags. The value is copied and replicated.",
@@ -62,6 +63,7 @@ def tag_add(session: Session, args: list[bytes]) -> bytes:
     "readonly fast",
     "Returns the tags of a key.",
     keys=(2, 2, 1),
+    needs=Needs.KEY,
     syntax="&key",
     complexity="O(N) for N tags",
 )
