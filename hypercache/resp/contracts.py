@@ -340,6 +340,7 @@ class StoreLike(Protocol):
     hits: int
     misses: int
     expired: int
+    expired_fields: int
     evicted: int
     exchanges: int
 

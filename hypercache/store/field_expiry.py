@@ -106,6 +106,7 @@ def linger(store: Store, key: bytes, value: Any) -> None:
 
 def _expire_parts(store: Store, key: bytes, value: Any, parts: Parts) -> Any:
     expired = parts.expire(value, store.now_ms)
+    store.expired_fields += len(expired)
     _revise(store, key, value, (parts.command, key, *expired))
     if store._events is not None:
         store._events.happened(store, *parts.event, key)

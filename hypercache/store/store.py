@@ -138,6 +138,7 @@ class Store:
         received: the journal of keys changed by other nodes, like `dirty`; None if it has no consumer.
         invalidated: the journal of keys that expired or were changed by a Raft log, for client-side caching. None if it has no
             consumer, or if the whole content has changed.
+        expired_fields: the number of hash fields that this node removed because they expired.
         level: the consistency level: `async`, `quorum` or `raft`.
         conflict_resolver: resolves concurrent writes (`hypercache.changes.merge`), which requires version vectors. None if the
             later stamp wins.
@@ -186,6 +187,7 @@ class Store:
         "before_flush",
         "created",
         "exchanges",
+        "expired_fields",
         "floor",
         "forgets",
         "instance",
@@ -263,6 +265,7 @@ class Store:
         self.before_flush: Callable[[Store], None] | None = None
         self.instance = b""
         self.level = ASYNC
+        self.expired_fields = 0
         self.replicas = 0
         self.created = self.exchanges = 0
         self.awaited: Awaited | None = None

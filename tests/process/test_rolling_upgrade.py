@@ -180,3 +180,61 @@ def test_an_older_node_cannot_join_while_tags_exist_and_then_disables_them(
         assert "tags are not supported by cluster member old" in str(client.ask("HYPERCACHE.TAG", "INVALIDATE", "t"))
         assert all(isinstance(client.ask("SET", number, "v", "TAGS", 1, "t"), ReplyError) for number in range(20))
     assert old.process.poll() is None
+
+
+def test_streams_stay_identical_and_newer_commands_wait_for_the_upgrade(
+    start: Callable[..., Node], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    extract(SECOND_RELEASE, tmp_path / "release")
+    monkeypatch.chdir(tmp_path)
+    new = start("new")
+    old = start("old", join=[new], environment={"PYTHONPATH": str(tmp_path / "release")})
+    until(lambda: in_sync(new, 2) and in_sync(old, 2))
+    # In a raft store, each member applies this script's write only if its own stream has the same digest.
+    script = "return redis.call('xadd', KEYS[1], '9', 'f', 'v')"
+    keys = [f"s{number}" for number in range(6)]
+    with new.client() as client, old.client() as old_client:
+        client("HYPERCACHE.STORE", "CREATE", "logged", "LEVEL", "raft")
+        for store in ("default", "logged"):
+            for each in (client, old_client):
+                until(lambda each=each, store=store: each("SELECT", store))
+            for key in keys:
+                client("XGROUP", "CREATE", key, "g", "0", "MKSTREAM")
+                client("XGROUP", "CREATECONSUMER", key, "g", "idle")
+                client("XREADGROUP", "GROUP", "g", "polling", "STREAMS", key, ">")
+                client("EVAL", script, 1, key)
+                assert isinstance(client.ask("XDELEX", key, "IDS", 1, 9), ReplyError)
+                assert isinstance(client.ask("SET", f"{key}!", "v", "IFNE", "v"), ReplyError)
+            assert [old_client("XLEN", key) for key in keys] == [1] * len(keys)
+        assert "not supported by cluster member old" in str(client.ask("DELEX", "k"))
+        client("SELECT", "default")
+        assert client("WAIT", 1, 10_000) == 1
+
+    stop(old)
+    old.environment = {}
+    old.start()
+    old.wait_ready()
+    until(lambda: in_sync(new, 2))
+    with old.client() as client:
+        for store in ("default", "logged"):
+            until(lambda store=store: client("SELECT", store))
+            for key in keys:
+                assert b"inactive" in until(lambda key=key: client("XINFO", "CONSUMERS", key, "g"))[0]
+                assert until(lambda key=key: client("XDELEX", key, "IDS", 1, 9)) == [1]
+
+
+def test_msetex_is_split_by_nodes_and_proxies_without_unsharding_the_store(start: Callable[..., Node]) -> None:
+    first = start("first")
+    second = start("second", join=[first])
+    until(lambda: in_sync(first, 2) and in_sync(second, 2))
+    keys = [f"key:{number}" for number in range(20)]
+    for number, node in enumerate((second, start("proxy", role="proxy", join=[first]))):
+        with node.client() as client:
+            assert client("MSETEX", len(keys), *(word for key in keys for word in (key, number)), "EX", 100) == 1
+            assert client("MGET", *keys) == [b"%d" % number] * len(keys)
+            assert all(0 < client("TTL", key) <= 100 for key in keys)
+            assert [client("SET", key, "new", "IFDEQ", client("DIGEST", key), "GET") for key in keys] == [b"%d" % number] * len(
+                keys
+            )
+            assert [client("DELEX", key, "IFEQ", "new") for key in keys] == [1] * len(keys)
+    assert first.json("/status")["unsharded"] == []

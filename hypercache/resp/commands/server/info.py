@@ -127,6 +127,7 @@ def _stats(server: ServerContext) -> Mapping[str, str | int | float]:
         "instantaneous_output_kbps": f"{rates.of('output') / 1024:.2f}",
         "rejected_connections": clients.rejected,
         "client_output_buffer_limit_disconnections": clients.cut,
+        "expired_subkeys": sum(store.expired_fields for store in stores),
         "expired_keys": sum(store.expired for store in stores),
         "evicted_keys": sum(store.evicted for store in stores),
         "evicted_clients": 0,

@@ -271,3 +271,13 @@ def test_option_order_unsupported_by_a_member_is_refused(line: str, *, is_new: b
     client = EngineClient()
     client.server.set_unsupported({"FIELD_OPTIONS": "ERR too new"})
     assert (run(client, line) == "-ERR too new") == is_new
+
+
+def test_info_counts_expired_fields_until_resetstat() -> None:
+    client = EngineClient()
+    run(client, "hsetex h px 5 fields 2 a 1 b 2")
+    client.now_ms += 5
+    assert run(client, "hlen h") == "0"
+    assert b"expired_subkeys:2\r" in client.run("info", "stats")
+    run(client, "config resetstat")
+    assert b"expired_subkeys:0\r" in client.run("info", "stats")
