@@ -17,7 +17,7 @@ from hypercache.values.members import bytes_cost
 from hypercache.values.registry import ValueType, register
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Sequence
+    from collections.abc import Iterator, Sequence
 
     from hypercache.values.encoding_limits import Packing
 
@@ -327,14 +327,20 @@ class Stream:
         del self.nodes[:removed_nodes]
         return removed
 
-    def trim_entries(self, most: int | None, lowest: Id | None, may_remove: Callable[[Id], bool], limit: int) -> list[Id]:
-        """Like an exact `trim`, but skip the entries that ``may_remove`` rejects. Return the ids that were removed."""
+    def trim_entries(self, most: int | None, lowest: Id | None, limit: int, *, keeps_referenced: bool) -> list[Id]:
+        """Like an exact `trim`, but optionally skip the entries for which `is_referenced` holds. Return the removed ids."""
+        # The entries that the slowest group has not read are all referenced, so a backlog need not be scanned.
+        end = min((group.last_id for group in self.groups.values()), default=LAST) if keeps_referenced else LAST
+
+        def may_remove(entry: Id) -> bool:
+            return not (keeps_referenced and self.is_referenced(entry))
+
         removed: list[Id] = []
         number = 0
         while number < len(self.nodes):
             ids = self.nodes[number].ids
             is_excess = self._count - len(ids) >= most if most is not None else ids[-1] < (lowest or ZERO)
-            if limit and len(removed) + len(ids) > limit:
+            if ids[0] > end or (limit and len(removed) + len(ids) > limit):
                 break
             if most is not None:
                 chosen = list(islice(filter(may_remove, ids), max(0, self._count - most)))

@@ -94,10 +94,8 @@ class Trim(msgspec.Struct):
             count = value.trim(self.max_length, self.min_id, whole_nodes=self.inexact, limit=limit)
             return [b"maxlen", b"%d" % len(value)] if count else []
         # Each entry is visited anyway, so that ``~`` only enables the limit, as in Redis.
-        if self.policy == b"ACKED":
-            removed = value.trim_entries(self.max_length, self.min_id, lambda entry: not value.is_referenced(entry), limit)
-        else:
-            removed = value.trim_entries(self.max_length, self.min_id, lambda entry: True, limit)
+        removed = value.trim_entries(self.max_length, self.min_id, limit, keeps_referenced=self.policy == b"ACKED")
+        if self.policy == b"DELREF":
             for entry in removed:
                 value.drop_references(entry)
         if not removed:

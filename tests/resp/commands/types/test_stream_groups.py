@@ -6,6 +6,7 @@ import msgspec
 import pytest
 
 from hypercache.values import Encoded, decoded, encoded
+from hypercache.values.streams import Stream
 from tests.raft_stores.raft_log import RaftNode
 from tests.resp.commands.types.test_hash_expiry import run
 from tests.resp.exchange import EngineClient
@@ -53,6 +54,14 @@ def test_removal_follows_the_reference_policy(client: EngineClient, line: str, r
     client.server.set_unsupported({})
     assert run(client, line) == reply
     assert (ids_in(run(client, "xrange s - +")), ids_in(run(client, "xpending s h - + 9"))) == (entries, pending_in_h)
+
+
+def test_an_acked_trim_does_not_scan_the_unread_backlog(client: EngineClient, monkeypatch: pytest.MonkeyPatch) -> None:
+    client.raw(b"XADD s * f v\r\n" * 500)
+    checked = []
+    monkeypatch.setattr(Stream, "is_referenced", lambda stream, entry: checked.append(entry) or True)
+    assert run(client, "xtrim s maxlen 1 acked") == "0"
+    assert 0 < len(checked) <= client.server.packing.stream_node_max_entries
 
 
 def test_xread_plus_returns_the_last_entry_that_exists(client: EngineClient) -> None:
