@@ -243,6 +243,9 @@ def prepared_source(suite: Suite) -> Path:
         text = unit.read_text()
         if "external:run" not in text:
             unit.write_text(text.replace("external:skip", "external:run", 1))
+    # A node refuses this setting, which would end the unit. The only test that needs it is a known difference.
+    expiry = source / "tests" / "unit" / "expire.tcl"
+    expiry.write_text(expiry.read_text().replace(" overrides {hz 100}}", "}"))
     return source
 
 
