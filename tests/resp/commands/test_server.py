@@ -346,3 +346,4 @@ def test_script_show_returns_the_source_of_a_cached_script() -> None:
     digest = decode(client.run("SCRIPT", "LOAD", "return 1"))
     assert decode(client.run("SCRIPT", "SHOW", digest)) == b"return 1"
     assert client.run("SCRIPT", "SHOW", "0" * 40).startswith(b"-NOSCRIPT")
+    assert b"SHOW <sha1>" in decode(client.run("SCRIPT", "HELP"))

@@ -94,7 +94,6 @@ REQUESTS = (
     ("script", "kill"),
     ("script", "debug", "no"),
     ("script", "debug", "bad"),
-    ("script", "help"),
     ("script", "bad"),
     ("function", "kill"),
     ("function", "stats"),
