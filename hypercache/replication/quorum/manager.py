@@ -185,7 +185,7 @@ class QuorumStores(Sink):
                 seen=(seen and was_registered) or new,
                 restarted=restarted,
                 is_new=new,
-                unsettled=unsettled.get(name, frozenset()),
+                unsettled=unsettled.get(name),
             )
         for node_id, member in state.members.items():
             self._record_boot(node_id, member.boot)

@@ -84,6 +84,9 @@ class QuorumStore:
         self._view: View | None = None
         # The ring version in which each slot's primary took over, as far as this node has seen.
         self._since = array("Q", bytes(8 * SLOTS))
+        # A flush gives the replicas a synced epoch without a takeover, so that epoch does not prove that earlier leases have ended.
+        # These are the epoch, and the time by which they have.
+        self._flush_epoch, self._flush_leases_end = 0, 0.0
 
     def mark_created(self, view: View) -> None:
         """Mark this node's slots as in sync, because the store was just created and nothing can be missing."""
@@ -110,7 +113,7 @@ class QuorumStore:
         seen: bool,
         restarted: frozenset[int],
         is_new: bool,
-        unsettled: frozenset[int] = frozenset(),
+        unsettled: frozenset[int] | None,
     ) -> None:
         """Adopt a new committed ring.
 
@@ -121,7 +124,8 @@ class QuorumStore:
             seen: whether this version directly follows the previous one. Otherwise the primaries in between are unknown.
             restarted: the nodes that have restarted since the previous version.
             is_new: whether the store was created in this version.
-            unsettled: for a recreated store, the slots that this node was still taking over and may need a lease wait for.
+            unsettled: for a recreated store, the slots that this node was still taking over and may need a lease wait for. None
+                if it had no such store.
         """
         count, version = self.replicas, view.version
         before, self._view = self._view, view
@@ -151,13 +155,17 @@ class QuorumStore:
         self._continue_epochs(before, view)
         now = self._node.seconds()
         leases_end = successor_wait(now, self._lease)
+        if before is None and not (is_new and unsettled is None):
+            self._flush_epoch, self._flush_leases_end = version, leases_end
         takeovers: dict[tuple[Acting, float, tuple[int, int] | None], list[int]] = {}
         lists = _Lists(view, count)
         primaries = before.primaries_by(count) if before is not None else ()
         for slot in slots_in(mine & ~stays):
             was = primaries[slot] if primaries else NO_NODE
             former = (was, former_since[slot]) if former_since is not None and was not in (NO_NODE, view.own_id) else None
-            until = now if is_new and slot not in unsettled else leases_end
+            if former is not None and former[1] == self._flush_epoch and now < self._flush_leases_end:
+                former = None
+            until = now if is_new and slot not in (unsettled or ()) else leases_end
             active, planned = lists.of(slot)
             takeovers.setdefault((Acting(version, version, view.own_id, active, planned), until, former), []).append(slot)
         for (acting, until, former), slots in takeovers.items():
