@@ -8,8 +8,8 @@ import sys
 from collections.abc import Callable
 from typing import Any, Final
 
+from hypercache.testing.cluster.quorum_scenarios import DATAPLANE_SECONDS, simulate_data
 from hypercache.testing.cluster.simulation import CLUSTER_SECONDS, simulate_cluster
-from hypercache.testing.quorum.simulation import DATAPLANE_SECONDS, simulate_data
 from hypercache.testing.raft.simulation import SimulationError, simulate
 from hypercache.testing.sim.seeds import run_seeds
 
@@ -51,7 +51,7 @@ def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(prog="python -m hypercache.testing", description="Run deterministic simulations with faults.")
     kind = parser.add_mutually_exclusive_group()
     kind.add_argument(
-        "--dataplane", dest="kind", action="store_const", const="dataplane", help="simulate quorum stores, not Raft groups"
+        "--dataplane", dest="kind", action="store_const", const="dataplane", help="simulate whole nodes with a quorum store"
     )
     kind.add_argument(
         "--cluster", dest="kind", action="store_const", const="cluster", help="simulate whole nodes with async stores"

@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import TYPE_CHECKING, Any
 from unittest.mock import patch
 
 from msgspec.structs import replace
 from twisted.internet.defer import succeed
 
+from hypercache.cluster.control_plane import ControlPlane
+from hypercache.cluster_state import ring_actions
 from hypercache.replication.quorum import store as quorum_store
 from hypercache.replication.quorum.group_writer import GroupWriter
+from hypercache.replication.quorum.guard import QuorumGuard
 from hypercache.replication.quorum.local_ack import LocalAcks
 from hypercache.replication.quorum.manager import QuorumStores
 from hypercache.replication.quorum.model import takeover
@@ -17,44 +20,58 @@ from hypercache.replication.quorum.model.leases import Grants, Lease
 from hypercache.replication.quorum.model.pending_writes import PendingWrites, SlotQuorum
 from hypercache.replication.quorum.model.takeover import Epoch, Phase, Pull
 from hypercache.replication.quorum.model.views import SlotViews
-from hypercache.replication.quorum.primary import QuorumPrimary
 from hypercache.replication.quorum.replica import QuorumReplica
-from hypercache.store import Store
 from hypercache.store.tombstones import Tombstones
-from hypercache.testing.quorum import control
-from hypercache.testing.quorum.disk import DataDisk, Image
-from hypercache.testing.quorum.node import DataNode
+from hypercache.testing.cluster.disk import HostDisk
+from hypercache.testing.cluster.host import Host
+from hypercache.testing.cluster.quorum_load import STORE
 
 from .planting import Mutants
 
-MUTANTS = mutant = Mutants()
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from .planting import Plant
+
+MUTANTS = Mutants()
+SCRIPT_OF: dict[str, str] = {}
+
+
+def mutant(script: str) -> Callable[[Plant], Plant]:
+    """Register a mutant with the fault script that finds it."""
+
+    def register(plant: Plant) -> Plant:
+        SCRIPT_OF[plant.__name__] = script
+        return MUTANTS(plant)
+
+    return register
 
 
 # Rule 1: majorities
 
 
-@mutant
-def answers_writes_before_a_majority_has_them() -> list[Any]:
+@mutant("unreplicated_write")
+def acknowledges_writes_without_a_majority() -> list[Any]:
     real = PendingWrites.hold
     return [patch.object(PendingWrites, "hold", lambda *given, wrote: not wrote and real(*given, wrote=wrote))]
 
 
-@mutant
-def answers_reads_of_what_no_majority_has() -> list[Any]:
+@mutant("unreplicated_write")
+def reads_pending_writes() -> list[Any]:
     real = PendingWrites.hold
     return [patch.object(PendingWrites, "hold", lambda *given, wrote: wrote and real(*given, wrote=wrote))]
 
 
-@mutant
-def one_other_node_is_a_majority() -> list[Any]:
+@mutant("minority_write")
+def two_nodes_are_a_write_majority() -> list[Any]:
     def reached(self: SlotQuorum, held: dict[int, int]) -> int:
         return sorted(held.values(), reverse=True)[1] if len(held) > 1 else 0
 
     return [patch.object(SlotQuorum, "reached", reached)]
 
 
-@mutant
-def counts_who_is_not_level() -> list[Any]:
+@mutant("unsynced_replica")
+def counts_unsynced_replicas() -> list[Any]:
     def reached_by(_self: SlotQuorum, nodes: tuple[int, ...], held: dict[int, int]) -> int:
         stamps = sorted((stamp for node, stamp in held.items() if node in nodes), reverse=True)
         needed = len(nodes) // 2
@@ -63,13 +80,13 @@ def counts_who_is_not_level() -> list[Any]:
     return [patch.object(SlotQuorum, "_reached_by", reached_by)]
 
 
-@mutant
-def serves_before_a_majority_is_level() -> list[Any]:
+@mutant("minority_write")
+def serves_before_a_majority_is_in_sync() -> list[Any]:
     return [patch.object(Epoch, "_is_in_sync", True)]
 
 
-@mutant
-def levels_with_one_replica() -> list[Any]:
+@mutant("lagging_successor")
+def two_nodes_are_a_takeover_majority() -> list[Any]:
     real = Epoch._gathered
 
     def gathered(self: Epoch) -> Any:
@@ -79,8 +96,8 @@ def levels_with_one_replica() -> list[Any]:
     return [patch.object(Epoch, "_gathered", gathered)]
 
 
-@mutant
-def takes_nothing_over() -> list[Any]:
+@mutant("lagging_successor")
+def takeover_pulls_nothing() -> list[Any]:
     def take_next(self: Epoch) -> Any:
         self._planned_pulls.clear()
         self.phase = Phase.WAITING
@@ -89,8 +106,8 @@ def takes_nothing_over() -> list[Any]:
     return [patch.object(Epoch, "_pull_next", take_next)]
 
 
-@mutant
-def takes_back_a_write_that_found_no_majority() -> list[Any]:
+@mutant("unreplicated_write")
+def forgets_timed_out_writes() -> list[Any]:
     """Keys are served again after a writer got an unknown outcome."""
     real = PendingWrites.overdue
 
@@ -104,8 +121,8 @@ def takes_back_a_write_that_found_no_majority() -> list[Any]:
     return [patch.object(PendingWrites, "overdue", overdue)]
 
 
-@mutant
-def a_refused_group_counts_as_stored() -> list[Any]:
+@mutant("unreplicated_write")
+def counts_a_failed_group_as_stored() -> list[Any]:
     real = GroupWriter._on_response
     return [patch.object(GroupWriter, "_on_response", lambda self, group, node_id, _is_stored: real(self, group, node_id, True))]
 
@@ -113,8 +130,8 @@ def a_refused_group_counts_as_stored() -> list[Any]:
 # Rule 2: ring versions and synced epochs
 
 
-@mutant
-def listens_to_former_primaries() -> list[Any]:
+@mutant("former_primary_writes")
+def accepts_writes_of_former_primaries() -> list[Any]:
     real = QuorumStores.handle
 
     def handle(self: QuorumStores, name: str, node_id: int, message: Any) -> Any:
@@ -124,14 +141,14 @@ def listens_to_former_primaries() -> list[Any]:
     return [patch.object(QuorumStores, "handle", handle)]
 
 
-@mutant
-def answers_by_a_version_of_the_ring_that_it_has_not_applied() -> list[Any]:
+@mutant("lagging_replica")
+def responds_before_applying_the_ring_version() -> list[Any]:
     """A message with a later ring version is answered under the node's current version."""
     return [patch.object(QuorumStores, "_is_early", lambda self, _message: not self.registered)]
 
 
-@mutant
-def the_latest_stamp_of_any_replica_wins() -> list[Any]:
+@mutant("divergent_return")
+def takeover_ignores_synced_epochs() -> list[Any]:
     """Treats all responding replicas as if they had the same synced epoch."""
     real = Epoch.on_probe_response
 
@@ -153,21 +170,18 @@ def the_latest_stamp_of_any_replica_wins() -> list[Any]:
 # Rule 3: replicas that lost data
 
 
-@mutant
-def counts_who_has_forgotten() -> list[Any]:
+@mutant("amnesia")
+def keeps_synced_epochs_without_records() -> list[Any]:
     """A restarted node keeps the synced epochs that it had before the crash."""
-    real = DataDisk.crash
 
-    def crash(self: DataDisk, *, durable: bool, stale: bool) -> None:
-        before = Image.of(self._node)
-        real(self, durable=durable, stale=stale)
-        self._found = replace(self._found, levels=before.levels, made=before.made)
+    def crash(self: HostDisk, *, durable: bool) -> None:
+        self.images = {name: image if durable else replace(image, records={}) for name, image in self.capture().items()}
 
-    return [patch.object(DataDisk, "crash", crash)]
+    return [patch.object(HostDisk, "crash", crash)]
 
 
-@mutant
-def takes_part_before_its_start_is_known() -> list[Any]:
+@mutant("amnesia")
+def participates_before_its_boot_is_committed() -> list[Any]:
     real = QuorumStores.applied
 
     def known(self: QuorumStores, state: Any) -> Any:
@@ -180,43 +194,38 @@ def takes_part_before_its_start_is_known() -> list[Any]:
     return [patch.object(QuorumStores, "applied", applied)]
 
 
-@mutant
-def acknowledges_before_the_disk_has_it() -> list[Any]:
-    real = DataDisk.wait
-
-    def wait(self: DataDisk, _done: Any) -> bool:
-        real(self, lambda _: None)
-        return False
-
-    return [patch.object(DataDisk, "wait", wait)]
+@mutant("slow_replica_disk")
+def replica_acknowledges_before_fsync() -> list[Any]:
+    real = QuorumStores._durable
+    return [patch.object(QuorumStores, "_durable", lambda self, response: (real(self, response), response)[1])]
 
 
-@mutant
-def a_primary_counts_itself_before_its_disk_has_it() -> list[Any]:
+@mutant("slow_primary_disk")
+def primary_counts_itself_before_fsync() -> list[Any]:
     return [patch.object(LocalAcks, "waits", False)]
 
 
-@mutant
-def who_was_away_takes_what_it_finds_for_the_store_that_began_anew() -> list[Any]:
-    real = DataDisk.begin
+@mutant("missed_flush")
+def loads_records_from_before_a_flush() -> list[Any]:
+    real = Host.start
 
-    def begin(self: DataDisk, keyspace: Any) -> None:
-        if self._found.made:
-            self._found = replace(self._found, made=self._world.control.state.made)
-        real(self, keyspace)
+    def start(self: Host) -> None:
+        if STORE in self.disk.images:
+            self.disk.images[STORE] = replace(self.disk.images[STORE], created=self._world.log.state.stores[STORE].created_index)
+        real(self)
 
-    return [patch.object(DataDisk, "begin", begin)]
+    return [patch.object(Host, "start", start)]
 
 
-@mutant
-def deletions_outlast_the_store_that_they_were_made_in() -> list[Any]:
+@mutant("deletion_before_flush")
+def tombstones_survive_a_flush() -> list[Any]:
     return [patch.object(Tombstones, "clear", lambda _self: None)]
 
 
 # Rule 4: leases
 
 
-@mutant
+@mutant("former_primary_reads")
 def does_not_wait_for_leases() -> list[Any]:
     return [patch.object(quorum_store, "successor_wait", lambda applied, _seconds: applied)]
 
@@ -228,8 +237,8 @@ class _LateLease(Lease):
         super().granted(self.now(), seconds)
 
 
-@mutant
-def a_lease_runs_from_its_answer() -> list[Any]:
+@mutant("late_lease")
+def lease_starts_at_the_response() -> list[Any]:
     real = QuorumStores.__init__
 
     def init(self: QuorumStores, *arguments: Any, **options: Any) -> None:
@@ -240,24 +249,24 @@ def a_lease_runs_from_its_answer() -> list[Any]:
     return [patch.object(QuorumStores, "__init__", init)]
 
 
-@mutant
-def a_lease_never_ends() -> list[Any]:
+@mutant("former_primary_reads")
+def lease_never_ends() -> list[Any]:
     return [patch.object(Lease, "is_valid", lambda self, _now: self.until > 0)]
 
 
-@mutant
-def grants_to_who_lacks_a_view() -> list[Any]:
+@mutant("former_primary_reads")
+def grants_leases_to_lagging_nodes() -> list[Any]:
     real = Grants.grant
     return [patch.object(Grants, "grant", lambda self, confirmed, _needed, boots: real(self, confirmed, 0, boots))]
 
 
-@mutant
-def grants_without_a_round() -> list[Any]:
-    return [patch.object(control.Leader, "read", lambda _self: succeed(None))]
+@mutant("deposed_leader")
+def grants_leases_without_read_index() -> list[Any]:
+    return [patch.object(ControlPlane, "read", lambda _self: succeed(None))]
 
 
-@mutant
-def anybody_confirms_that_the_lease_is_over() -> list[Any]:
+@mutant("former_primary_reads")
+def any_replica_ends_the_lease_wait() -> list[Any]:
     real = Epoch.on_probe_response
 
     def answered(self: Epoch, node: int, attempt: int, level: int, now: float, *, equal: bool) -> Any:
@@ -270,8 +279,8 @@ def anybody_confirms_that_the_lease_is_over() -> list[Any]:
 # Rule 9: expiry
 
 
-@mutant
-def replicas_expire_alone() -> list[Any]:
+@mutant("replica_clocks_jump")
+def replicas_expire_keys() -> list[Any]:
     real = QuorumStores._open
 
     def opened(self: QuorumStores, name: str, *given: Any) -> bool:
@@ -282,38 +291,28 @@ def replicas_expire_alone() -> list[Any]:
     return [patch.object(QuorumStores, "_open", opened)]
 
 
-@mutant
-def hides_what_has_expired_before_that_is_acknowledged() -> list[Any]:
-    real = DataNode.execute
-    tick = QuorumPrimary.tick
+@mutant("unreplicated_expiry")
+def reveals_unreplicated_expiry() -> list[Any]:
+    real = QuorumGuard.hold
 
-    def execute(self: DataNode, call: Any, key: bytes, slot: int, done: Any) -> None:
-        record = self.store.record(key)
-        late = record is not None and 0 < record.deadline <= self.store.now_ms
-        if call[0] == "get" and late and self.serves(slot) and self.quorum.holds_lease():
-            self._world.expires(key)
-            done(None, None)
-            return
-        real(self, call, key, slot, done)
+    def hold(self: QuorumGuard, entries: Any, requests: Any, done: Any) -> bool:
+        is_miss = requests[0][0] == b"GET" and self._primary.store.record(requests[0][1]) is None
+        return not is_miss and real(self, entries, requests, done)
 
-    def tick_without_expiry(self: QuorumPrimary, now: float) -> None:
-        with patch.object(Store, "due_keys", lambda _self, _limit: []):
-            tick(self, now)
-
-    return [patch.object(DataNode, "execute", execute), patch.object(QuorumPrimary, "tick", tick_without_expiry)]
+    return [patch.object(QuorumGuard, "hold", hold)]
 
 
 # Rule 12: plans
 
 
-@mutant
-def planned_nodes_never_count() -> list[Any]:
+@mutant("write_after_ready")
+def planned_replicas_never_count() -> list[Any]:
     real = SlotQuorum._reached_by
     return [patch.object(SlotQuorum, "reached", lambda self, held: real(self, self.active, held))]
 
 
-@mutant
-def is_ready_before_planned_nodes_have_all() -> list[Any]:
+@mutant("write_during_copy")
+def plan_is_ready_without_confirmation() -> list[Any]:
     real = Epoch._progress
 
     def progress(self: Epoch, node: int | None = None) -> Any:
@@ -325,8 +324,8 @@ def is_ready_before_planned_nodes_have_all() -> list[Any]:
     return [patch.object(Epoch, "_progress", progress)]
 
 
-@mutant
-def a_plan_is_active_without_a_level_majority() -> list[Any]:
+@mutant("unreachable_newcomer")
+def plan_is_ready_without_a_synced_majority() -> list[Any]:
     real = Epoch.changed
 
     def changed(self: Epoch, acting: Any) -> Any:
@@ -338,19 +337,19 @@ def a_plan_is_active_without_a_level_majority() -> list[Any]:
     return [patch.object(Epoch, "changed", changed)]
 
 
-@mutant
-def a_plan_becomes_active_by_the_word_of_a_former_view() -> list[Any]:
-    def end_plan(self: Any) -> None:
-        state = self.state
-        said = [node for node, ready in self._ready.items() if ready.plan == state.plan]
-        if state.plan and all(node in said for node, member in state.members.items() if member.is_alive):
-            self._commit(active=True)
+@mutant("outdated_reports")
+def plan_ends_on_outdated_reports() -> list[Any]:
+    real = ring_actions._is_ready
 
-    return [patch.object(control.Control, "_end_plan", end_plan)]
+    def is_ready(state: Any, view: Any, node_id: int) -> bool:
+        progress = {node: replace(each, view=state.ring_version) for node, each in view.progress.items()}
+        return real(state, replace(view, progress=progress), node_id)
+
+    return [patch.object(ring_actions, "_is_ready", is_ready)]
 
 
-@mutant
-def what_is_older_here_does_not_yield() -> list[Any]:
+@mutant("divergent_return")
+def takeover_keeps_divergent_records() -> list[Any]:
     """An out-of-sync replica takes over with its own divergent records."""
     real = Epoch._pull_next
 

@@ -6,10 +6,6 @@ The runs use subprocesses, whose nodes have few slots.
 from __future__ import annotations
 
 import json
-import os
-import subprocess
-import sys
-from pathlib import Path
 
 import pytest
 
@@ -23,8 +19,8 @@ from hypercache.testing.cluster.scenarios import deaths
 
 from .asked import Asked
 from .cluster_mutants import MUTANTS
+from .subprocesses import run_module
 
-ROOT = Path(__file__).parents[2]
 SEEDS = 2
 SEEDS_LONG = 5_000
 QUICK = (
@@ -38,37 +34,29 @@ QUICK = (
 """Mutants that are found within two runs."""
 
 
-def run(*arguments: str, seed_of_hashes: str = "0") -> str:
-    """Run a Python module and return its output."""
-    environment = {**os.environ, "PYTHONHASHSEED": seed_of_hashes}
-    done = subprocess.run([sys.executable, "-m", *arguments], env=environment, cwd=ROOT, capture_output=True, text=True)
-    assert done.returncode == 0, f"{done.stdout}\n{done.stderr}"
-    return done.stdout
-
-
 def test_invariants_hold_for_many_seeds() -> None:
-    told = run("hypercache.testing", "--cluster", "--seeds", f"0-{SEEDS - 1}", "--seconds", "15", "--jobs", "1")
-    assert told.startswith(f"{SEEDS} runs, ")
+    output = run_module("hypercache.testing", "--cluster", "--seeds", f"0-{SEEDS - 1}", "--seconds", "15", "--jobs", "1")
+    assert output.startswith(f"{SEEDS} runs, ")
 
 
 @pytest.mark.trial
 @pytest.mark.parametrize("seed", [5, 6, 20], ids=["switches", "transfers", "transfers with a one-way partition"])
 def test_invariants_hold_for_unsharded_stores(seed: int) -> None:
-    run("hypercache.testing", "--cluster", "--seed", str(seed), "--seconds", "15")
+    run_module("hypercache.testing", "--cluster", "--seed", str(seed), "--seconds", "15")
 
 
 @pytest.mark.long
 def test_invariants_hold_for_very_many_seeds() -> None:
-    run("hypercache.testing", "--cluster", "--seeds", f"{SEEDS}-{SEEDS_LONG}")
+    run_module("hypercache.testing", "--cluster", "--seeds", f"{SEEDS}-{SEEDS_LONG}")
 
 
 def test_runs_are_equal_in_every_process() -> None:
     arguments = ("hypercache.testing", "--cluster", "--seed", "3", "--seconds", "8", "--trace")
-    assert run(*arguments, seed_of_hashes="1") == run(*arguments, seed_of_hashes="2")
+    assert run_module(*arguments, hash_seed="1") == run_module(*arguments, hash_seed="2")
 
 
 def find(*names: str) -> None:
-    found = json.loads(run("tests.testing.cluster_runs", *names))
+    found = json.loads(run_module("tests.testing.cluster_runs", *names))
     assert [name for name in names if not found[name]] == []
 
 

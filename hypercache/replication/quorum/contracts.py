@@ -13,13 +13,12 @@ if TYPE_CHECKING:
 
 
 class QuorumPersistence(Protocol):
-    """Persistence of quorum stores across restarts; see `hypercache.persistence.stores.synced_epochs`.
+    """Persistence of quorum stores across restarts; see `hypercache.persistence.stores.synced_epochs`."""
 
-    Attributes:
-        waits: whether acknowledged writes must survive a restart. Nothing is then acknowledged before it is on disk.
-    """
-
-    waits: bool
+    @property
+    def waits(self) -> bool:
+        """Whether acknowledged writes must survive a restart. Nothing is then acknowledged before it is on disk."""
+        ...
 
     def wait(self, done: Callable[[bool], None]) -> bool:
         """Call ``done`` once, asynchronously, when all changes so far are durable. Its argument is False if the disk is full.

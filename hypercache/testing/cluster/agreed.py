@@ -59,13 +59,13 @@ class GroupMember:
     @property
     def leader(self) -> int:
         """The leader, as far as this node knows."""
-        leader = self._log.leader
+        leader = self.node_id if self.leads else self._log.leader
         return leader if leader and self._log.reaches(leader, self.node_id) else 0
 
     @property
     def leads(self) -> bool:
-        """Whether this node is the leader."""
-        return self._log.leader == self.node_id
+        """Whether this node believes that it is the leader."""
+        return self.node_id in (self._log.leader, self._log.deposed_leader)
 
     @property
     def state(self) -> State:
@@ -145,8 +145,11 @@ class SimulatedLog:
     def __init__(self, clock: HeapClock, random: random.Random, delivers: Callable[[int, int], bool]) -> None:
         self.machine = ControlMachine()  # the state machine after the last entry
         self.terms = [0]  # the term of each entry
+        self.times_ms = [0]  # the commit time of each entry, in Unix milliseconds
         self.term = 1  # the current term
         self.leader = 0  # 0 for none
+        self.is_scripted = False  # whether a fault script has taken the place of the reconcilers
+        self.deposed_leader = 0  # a node that wrongly believes that it leads; 0 for none
         self.configuration = Configuration()  # the members, as of ``configuration_index``
         self.configuration_index = 0
         self.members: dict[int, GroupMember] = {}  # the running members, by node id
@@ -175,15 +178,15 @@ class SimulatedLog:
     def found(self, members: Sequence[AddMember], replicas: int) -> None:
         """Bootstrap the cluster with members that are up, in sync and have their share of slots."""
         ids = tuple(member.node_id for member in members)
-        self._append(FoundCluster(CLUSTER_ID, members[0], replicas, eager_sharding=True))
+        self.append(FoundCluster(CLUSTER_ID, members[0], replicas, eager_sharding=True))
         for member in members[1:]:
-            self._append(member)
+            self.append(member)
         for member in members:
-            self._append(SetMemberState(member.node_id, MemberState.UP, "it was there from the beginning"))
-        self._append(
+            self.append(SetMemberState(member.node_id, MemberState.UP, "it was there from the beginning"))
+        self.append(
             BeginPlan("the beginning", encode_plan(PlanData(tuple(RingMember(each.node_id, each.vnodes) for each in members))))
         )
-        self._append(EndPlan(self.last, done=True, level=tuple((member.node_id, member.boot) for member in members)))
+        self.append(EndPlan(self.last, done=True, level=tuple((member.node_id, member.boot) for member in members)))
         self._configure(Configuration(ids))
         self.leader = ids[0]
 
@@ -208,6 +211,11 @@ class SimulatedLog:
     def depose(self) -> None:
         """Depose the leader; a new one is elected soon."""
         self.leader = 0
+
+    def appoint(self, leader: int) -> None:
+        """Make a node the leader and the only voter, so that the log does not depend on the others."""
+        self.leader = leader
+        self._configure(Configuration((leader,), learners=tuple(node for node in self.configuration.members() if node != leader)))
 
     # Requests from members
 
@@ -243,18 +251,19 @@ class SimulatedLog:
             self._configure(configuration)
 
     def _confirm(self, seat: GroupMember, read: Deferred[None]) -> None:
-        if seat.leader and self._holds(seat.leader) and (seat.leads or seat.applied == self.last):
+        if 0 != seat.leader == self.leader and self._holds(seat.leader) and (seat.leads or seat.applied == self.last):
             read.callback(None)
         else:
             read.errback(NotLeaderError(0))
 
     # The log
 
-    def _append(self, command: Command) -> None:
+    def append(self, command: Command) -> None:
+        """Commit a command at once, whether or not there is a leader."""
         self._append_encoded(encode_command(command))
 
     def _append_encoded(self, command: bytes) -> bytes:
-        reply = self.machine.apply(self.last + 1, int((EPOCH_SECONDS + self._clock.seconds()) * 1000), command)
+        reply = self.machine.apply(self.last + 1, self._now_ms(), command)
         self.machine.take_forgotten()
         self._note()
         return reply
@@ -267,8 +276,12 @@ class SimulatedLog:
         if self.leader not in configuration.voters:
             self.leader = 0
 
+    def _now_ms(self) -> int:
+        return int((EPOCH_SECONDS + self._clock.seconds()) * 1000)
+
     def _note(self) -> None:
         self.terms.append(self.term)
+        self.times_ms.append(self._now_ms())
         self._states.append(self.state)
         for node in list(self.members):
             self._push(node)
@@ -312,6 +325,8 @@ class SimulatedLog:
         able = [node for node in self.configuration.voters if node in self.members and self._holds(node)]
         if able and now - self._vacant_since >= self._timeout:
             self.leader = self._random.choice(able)
+            if self.deposed_leader == self.leader:
+                self.deposed_leader = 0
             self.term += 1
             # The new leader's no-op entry.
             self._note()

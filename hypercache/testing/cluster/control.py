@@ -14,6 +14,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from hypercache.cluster.data_plane import DataPlane
+    from hypercache.cluster.reconciler import Reconciler
     from hypercache.cluster_state.state import ControlState
     from hypercache.config import Settings
 
@@ -25,7 +26,7 @@ class _Machine:
 
     def __init__(self) -> None:
         self.control = ControlMachine()
-        self.stores = SimpleNamespace(stores={})
+        self.stores = SimpleNamespace(stores={}, now_ms=0)
 
 
 class SimulatedControl(ControlPlane):
@@ -62,8 +63,19 @@ class SimulatedControl(ControlPlane):
 
     @property
     def last_control_index(self) -> int:
-        """The last entry of the log."""
-        return self._log.last
+        """The last entry of this node's log."""
+        return self._seat.applied if self._log.deposed_leader == self._seat.node_id else self._log.last
+
+    @property
+    def reconciler(self) -> Reconciler:
+        """The reconciler of a node that has joined."""
+        assert self._reconciler is not None
+        return self._reconciler
+
+    def report_fitness(self) -> None:
+        """Report a change of fitness, unless a script makes all decisions."""
+        if not self._log.is_scripted:
+            super().report_fitness()
 
     def _found_or_recover(self, *, chosen: bool = False) -> None:
         """Do nothing: simulated nodes never bootstrap a cluster."""
@@ -77,6 +89,7 @@ class SimulatedControl(ControlPlane):
         control = self._machine.control
         before = control.state
         control.adopt(state)
+        self.machine.applying_index, self.machine.stores.now_ms = self._seat.applied, self._log.times_ms[self._seat.applied]
         if state is not before:
             self._agreed_on(before, state)
 

@@ -10,15 +10,18 @@ from hypercache.cluster_state.commands import Command, SetAnchor, SetMemberState
 from hypercache.cluster_state.state import MemberState, Sharding
 from hypercache.slots import SLOTS
 from hypercache.testing.cluster.holdings import STORE
+from hypercache.testing.cluster.node import REQUEST_KINDS
 from hypercache.testing.sim.fault_scheduler import FaultScheduler
 
 if TYPE_CHECKING:
     from hypercache.testing.cluster.host import Host
     from hypercache.testing.cluster.world import World
 
+QUORUM_FAULT_KINDS: Final = ("stall", "depose_primary", "blackout")
 CLUSTER_FAULT_KINDS: Final = (
     *("crash", "doom", "nap", "sleep", "isolate", "split", "reset"),
     *("join", "leave", "drain", "weigh", "lag", "depose", "jump", "slow", "switch"),
+    *QUORUM_FAULT_KINDS,
 )
 MOVES: Final = {"join": 1.0, "leave": 1.0, "drain": 1.0, "weigh": 2.0}
 """Operator actions, which must be invisible to clients."""
@@ -48,6 +51,9 @@ class ClusterFaults(msgspec.Struct, frozen=True, kw_only=True):
     jump: float = 0.0
     slow: float = 0.0  # network latency rises for a while
     switch: float = 0.0  # the store is unsharded, sharded, or gets another anchor slot
+    stall: float = 0.0  # one kind of quorum request from a node is delayed
+    depose_primary: float = 0.0  # a live node is marked as down and does not learn of it; it may believe that it leads
+    blackout: float = 0.0  # several or all nodes lose power at once; their disks survive
     singly: bool = False  # whether a node fails only while all others are in sync
     # Range of a doomed node's downtime, in multiples of ``raft.out_after``.
     away: tuple[float, float] = (1.0, 3.0)
@@ -78,6 +84,8 @@ class ClusterNemesis:
         world.wires.heal()
         world.wires.jitter = 0.001
         world.log.lagging.clear()
+        world.log.deposed_leader = 0
+        world.stalled.clear()
         for host in world.hosts.values():
             if not host.alive and not host.left:
                 host.start()
@@ -122,6 +130,12 @@ class ClusterNemesis:
             self._scheduler.after(
                 self._world.settings.raft.out_after * self._random.uniform(*self._faults.away), self._restart, victim
             )
+
+    def _blackout(self) -> None:
+        hosts = list(self._world.hosts.values())
+        for host in self._random.sample(hosts, self._random.choice((2, len(hosts), len(hosts)))):
+            host.die(keeps=True)
+            self._scheduler.after(self._random.uniform(0.1, 3.0), self._restart, host)
 
     def _kill(self, host: Host) -> None:
         keeps = self._random.random() < self._faults.durable
@@ -171,6 +185,14 @@ class ClusterNemesis:
         one, other = self._random.sample(list(self._world.hosts), 2)
         self._world.trace(f"the connections between {one} and {other} break")
         self._world.wires.reset(one, other)
+
+    def _stall(self) -> None:
+        victim = self._victim()
+        if victim is not None:
+            kind, stalled = self._random.choice(REQUEST_KINDS), self._world.stalled
+            routes = [(victim.number, other, kind) for other in self._world.hosts if self._random.random() < 0.7]
+            stalled.update(routes)
+            self._scheduler.after(self._late(), stalled.difference_update, routes)
 
     def _slow(self) -> None:
         self._world.wires.jitter = self._random.choice((0.02, 0.1))
@@ -232,6 +254,25 @@ class ClusterNemesis:
 
     def _depose(self) -> None:
         self._world.log.depose()
+
+    def _depose_primary(self) -> None:
+        victim, log, wires = self._victim(), self._world.log, self._world.wires
+        if victim is None or victim.number == log.leader or log.deposed_leader:
+            return
+        number = victim.number
+        self._world.trace(f"node {number} is marked as down without its knowledge")
+        # The leader would mark a node that it reaches as up again.
+        pairs = wires.separate([number], [log.leader] if self._random.random() < 0.5 else self._world.hosts)
+        log.lagging.add(number)
+        log.deposed_leader = self._random.choice((0, number))
+        log.append(SetMemberState(number, MemberState.DOWN, was=MemberState.UP))
+
+        def end() -> None:
+            log.lagging.discard(number)
+            log.deposed_leader = 0
+            wires.heal_pairs(pairs)
+
+        self._scheduler.after(self._late(), end)
 
     def _jump(self) -> None:
         victim = self._victim()

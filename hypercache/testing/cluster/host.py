@@ -7,13 +7,13 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 from hypercache.testing.cluster.agreed import CLUSTER_ID, EPOCH_SECONDS
+from hypercache.testing.cluster.disk import HostDisk
 from hypercache.testing.cluster.node import SimulatedNode
 from hypercache.testing.sim.clock import NodeClock
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from hypercache.store import Store
     from hypercache.testing.cluster.world import World
 
 _UNCERTAIN_COUNT: Final = 3
@@ -44,20 +44,14 @@ class MemoryIdentity(msgspec.Struct):
         self.clustered = True
 
 
-class DiskContents(msgspec.Struct):
-    """A store's contents on disk: records (value, deadline, stamp), tombstones and the floor."""
-
-    records: dict[bytes, tuple[bytes, int, int]]
-    buried: dict[bytes, int]
-    floor: int
-
-
 class Host:
     """A machine, numbered with its node's id. A ``member`` is a founder of the cluster; other nodes join it."""
 
     def __init__(self, world: World, number: int, ahead: float, *, member: bool) -> None:
         self.number = number
         self.ahead = ahead  # clock offset from the true time, in seconds
+        self.rate = 1.0  # the rate of its monotonic clock, from the next start
+        self.disk = HostDisk(world.random)
         self.address = f"10.0.0.{number}:7379"
         self.identity = MemoryIdentity(number)
         if member:
@@ -70,7 +64,6 @@ class Host:
         self._world = world
         self._waiting: list[tuple[int, Callable[..., None], tuple[Any, ...]]] = []
         self._clock: NodeClock | None = None
-        self._disk: dict[str, DiskContents] | None = None
 
     @property
     def alive(self) -> bool:
@@ -93,15 +86,13 @@ class Host:
         assert self.node is None
         self.lives += 1
         self.identity.boot += 1
-        self._clock = NodeClock(self._world.clock, run=self._make_soon)
+        self._clock = NodeClock(self._world.clock, rate=self.rate, run=self._make_soon)
         self.node = SimulatedNode(self._world, self, self._clock)
-        disk, self._disk = self._disk, None
-        if disk is not None:
-            self.node.fill(disk)
+        self.disk.load(self.node.keyspace, self.node.sharding.quorum, self._clock)
         self.node.start()
 
     def die(self, *, keeps: bool = False) -> None:
-        """Kill the node, as with kill -9. With ``keeps``, all its records survive on disk."""
+        """Kill the node, as with kill -9. With ``keeps``, its synced records survive on disk."""
         if self.node is None:
             return
         assert self._clock is not None
@@ -109,7 +100,7 @@ class Host:
         # The last commits may not be on disk yet. But a restart never finds less than an earlier one did.
         applied = node.control.applied
         self.applied = max(self.applied, min(applied, 1), applied - self._world.random.randrange(_UNCERTAIN_COUNT))
-        self._disk = {name: _kept(store) for name, store in node.keyspace.stores.items()} if keeps else None
+        self.disk.crash(durable=keeps)
         self._clock.stop()
         self._waiting.clear()
         self.is_asleep = False
@@ -155,13 +146,3 @@ class Host:
     def accept(self) -> Any:
         """Return the protocol for an incoming connection, or None if the node is down."""
         return self.node.cluster_port.peers.buildProtocol(None) if self.node is not None else None
-
-
-def _kept(store: Store) -> DiskContents:
-    records = {}
-    for slot in store.slots_in_use():
-        for key in store.keys_in_slot(slot, 1 << 30):
-            record = store.record(key)
-            if record is not None:
-                records[key] = (record.value, record.deadline, record.stamp)
-    return DiskContents(records, dict(store.buried()), store.floor)

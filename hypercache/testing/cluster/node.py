@@ -1,4 +1,4 @@
-"""A simulated node, wired as in `hypercache.roles.node` but without a disk and with a simulated Raft log."""
+"""A simulated node, wired as in `hypercache.roles.node` but with a simulated disk and Raft log."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ import random
 from typing import TYPE_CHECKING, Any, Final
 
 import hiredis
+from twisted.internet.defer import Deferred, maybeDeferred
 
 from hypercache.cluster.barrier import ClusterBarrier
 from hypercache.cluster.member_commands import MemberCommands
@@ -27,13 +28,18 @@ from hypercache.testing.cluster.control import SimulatedControl
 from hypercache.testing.cluster.wires import Endpoint
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
+    from collections.abc import Callable
 
     from hypercache.cluster_state.state import ControlState
-    from hypercache.testing.cluster.host import DiskContents, Host
+    from hypercache.store import Store
+    from hypercache.testing.cluster.host import Host
     from hypercache.testing.cluster.world import World
     from hypercache.testing.sim.clock import NodeClock
 
+REQUEST_KINDS: Final = ("compare", "write", "packed", "pull", "level")
+"""The requests of `hypercache.replication.quorum.manager.QuorumStores.handle`."""
+
+_STALL_POLL_SECONDS: Final = 0.05
 _MAINTENANCE_SECONDS: Final = 0.25
 _POLL_SECONDS: Final = 0.01
 _PLUGINS: Final = Plugins()
@@ -79,6 +85,7 @@ class SimulatedNode:
             alone=False,
             wall=host.wall,
             report_failure=world.command_failed,
+            epochs=host.disk,
         )
         self.control = control = SimulatedControl(
             settings,
@@ -141,21 +148,13 @@ class SimulatedNode:
         server.waiting = WaitQueues(server, clock)
         self.routing.serve(server)
         self._maintenance = PeriodicTask(self._maintain, clock)
+        self._world = world
+        quorum: Any = self.sharding.quorum
+        self._handle, quorum.handle = quorum.handle, self._handle_unless_stalled
 
     def now_ms(self) -> int:
         """Return its time in Unix milliseconds."""
         return int(self._host.wall() * 1000)
-
-    def fill(self, disk: Mapping[str, DiskContents]) -> None:
-        """Load the records from its disk."""
-        for name, kept in disk.items():
-            store = self.keyspace.by_name(name, create=True)
-            assert store is not None
-            store.apply_flush(kept.floor)
-            for key, (value, deadline, stamp) in kept.records.items():
-                store.apply_put(key, value, deadline, stamp)
-            for key, stamp in kept.buried.items():
-                store.apply_delete(key, stamp)
 
     def start(self) -> None:
         """Join or rejoin the cluster."""
@@ -168,9 +167,25 @@ class SimulatedNode:
         if self.control.consensus is not None:
             self.control.consensus.stop()
 
-    def client(self, done: Callable[[Any], None], *, clustered: bool = False) -> Connection:
+    def client(self, done: Callable[[Any], None], *, clustered: bool = False, store: Store | None = None) -> Connection:
         """Return a new client connection. ``done`` gets each reply, or an exception for an error reply."""
-        return Connection(self, self._clock, done, clustered=clustered)
+        return Connection(self, self._clock, done, clustered=clustered, store=store)
+
+    def _handle_unless_stalled(self, kind: str, sender: int, message: Any) -> Any:
+        """Handle a request for a quorum store, or defer it while it is in `World.stalled`."""
+        route = sender, self._host.number, kind
+        if route not in self._world.stalled:
+            return self._handle(kind, sender, message)
+        response: Deferred[Any] = Deferred()
+
+        def poll() -> None:
+            if route in self._world.stalled:
+                self._clock.callLater(_STALL_POLL_SECONDS, poll)
+            else:
+                maybeDeferred(self._handle, kind, sender, message).chainDeferred(response)
+
+        poll()
+        return response
 
     def _agreed(self, before: ControlState, state: ControlState) -> None:
         # In the order of `hypercache.roles.wiring.consensus`.
@@ -189,13 +204,17 @@ class SimulatedNode:
 class Connection:
     """A client connection that runs one command at a time."""
 
-    def __init__(self, node: SimulatedNode, clock: NodeClock, done: Callable[[Any], None], *, clustered: bool) -> None:
+    def __init__(
+        self, node: SimulatedNode, clock: NodeClock, done: Callable[[Any], None], *, clustered: bool, store: Store | None
+    ) -> None:
         self._node = node
         self._clock = clock
         self._done = done
         self._reader = hiredis.Reader()
         self._session = Session(1, node.keyspace, node.server, node.now_ms())
         self._session.clustered = clustered
+        if store is not None:
+            self._session.use_database(-1, store)
         self._engine = engine_for(self._session, _TABLE, RequestParser(), self._ready)
         self._busy = False
 

@@ -4,11 +4,14 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable
-from typing import Any, Final, TypeAlias
+from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 import msgspec
 
-from hypercache.testing.cluster.faults import CLUSTER_FAULT_KINDS, MOVES, ClusterFaults
+from hypercache.testing.cluster.faults import CLUSTER_FAULT_KINDS, MOVES, QUORUM_FAULT_KINDS, ClusterFaults
+
+if TYPE_CHECKING:
+    from hypercache.testing.cluster.director import Director
 
 _OUT_SECONDS: Final = 10.0
 
@@ -32,6 +35,10 @@ class ClusterScenario(msgspec.Struct, frozen=True, kw_only=True):
     flushes: float = 0.0  # probability that a write is a FLUSHALL
     counts: bool = True  # whether a client periodically runs DBSIZE and SCAN
     transfers: bool = False  # whether the workload is `hypercache.testing.cluster.transfers` instead
+    quorum_replicas: int = 0  # if not 0, the workload is `hypercache.testing.cluster.quorum_load` on so many replicas
+    script: Callable[[Director], None] | None = None  # runs instead of the random faults; the clocks start without errors
+    sync_seconds: float = 0.0  # maximum duration of a disk sync, which quorum stores wait for
+    drift: float = 0.0  # maximum relative error of the monotonic clocks' rates
 
 
 ClusterScenarioMaker: TypeAlias = "Callable[[int], ClusterScenario]"
@@ -175,7 +182,8 @@ def mixed(seed: int) -> ClusterScenario:
     rng = random.Random(seed)
     skew = rng.choice((0.0, 10.0))
     # An unsharded store discards the unreplicated writes of a replaced primary, which the final check would take for a loss.
-    weights: dict[str, Any] = {kind: 0.0 if rng.random() < 0.4 else 1.0 for kind in CLUSTER_FAULT_KINDS if kind != "switch"}
+    kinds = [kind for kind in CLUSTER_FAULT_KINDS if kind not in ("switch", *QUORUM_FAULT_KINDS)]
+    weights: dict[str, Any] = {kind: 0.0 if rng.random() < 0.4 else 1.0 for kind in kinds}
     faults = ClusterFaults(every=rng.choice((1.0, 3.0)), skew=skew, durable=rng.choice((0.0, 0.5, 1.0)), **weights)
     return ClusterScenario(
         weights=_weights(rng),

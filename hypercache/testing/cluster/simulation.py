@@ -3,6 +3,7 @@
 Clients read and write while nodes die, pause, are partitioned, join and leave. If no node is ever declared dead, clients must not
 notice. In every run, the replicas must converge soon after the faults end, non-replicas must hold nothing, no version held by a
 surviving node may be lost, nothing deleted or older may reappear, and DBSIZE and SCAN must agree with the data.
+A quorum store has stronger invariants (`hypercache.testing.cluster.quorum_load`).
 """
 
 from __future__ import annotations
@@ -11,8 +12,10 @@ from typing import TYPE_CHECKING, Final
 
 from hypercache.cluster_state.state import MemberState
 from hypercache.testing.cluster.clients import ClusterLoad
+from hypercache.testing.cluster.director import Director
 from hypercache.testing.cluster.faults import ClusterNemesis
 from hypercache.testing.cluster.holdings import ObservedData, Version, store_of
+from hypercache.testing.cluster.quorum_load import QuorumLoad
 from hypercache.testing.cluster.scenarios import ClusterScenario, cluster_scenario_of
 from hypercache.testing.cluster.transfers import ACCOUNTS, TransferLoad
 from hypercache.testing.cluster.world import World
@@ -45,7 +48,8 @@ def simulate_cluster(
     trace: Trace | None = None
     if traced:
         trace = run.world.tracer = Trace(run.world.clock.seconds)
-    with reported(seed, seconds, trace, lambda: simulate_cluster(seed, seconds, scenario, traced=True), "--cluster "):
+    option = "--dataplane " if isinstance(run.load, QuorumLoad) else "--cluster "
+    with reported(seed, seconds, trace, lambda: simulate_cluster(seed, seconds, scenario, traced=True), option):
         run.play(seconds)
     world = run.world
     digest = trace.digest if trace else 0
@@ -59,9 +63,16 @@ class _Run:
         weights = scenario.weights
         world = self.world = World(seed, weights, [0.0] * len(weights), scenario.settings)
         for host in world.hosts.values():
-            host.ahead = world.random.uniform(-1, 1) * scenario.skew
-        self.load: ClusterLoad | TransferLoad
-        if scenario.transfers:
+            host.ahead = 0.0 if scenario.script else world.random.uniform(-1, 1) * scenario.skew
+            host.disk.sync_seconds = scenario.sync_seconds
+            if scenario.drift:
+                host.rate += world.random.uniform(-1, 1) * scenario.drift
+        self._script = scenario.script
+        self.load: ClusterLoad | TransferLoad | QuorumLoad
+        keys: list[bytes] = []
+        if scenario.quorum_replicas:
+            self.load = QuorumLoad(world, scenario)
+        elif scenario.transfers:
             self.load = TransferLoad(world, scenario, self._break)
             keys = list(ACCOUNTS)
         else:
@@ -79,6 +90,9 @@ class _Run:
         world.clock.advance(_POLL_INTERVAL_SECONDS)
         load = self.load
         load.start()
+        if isinstance(load, QuorumLoad):
+            self._play_quorum(load, seconds)
+            return
         if isinstance(load, TransferLoad):
             # While the store is sharded, a fault may legitimately interrupt a transfer.
             self._wait(lambda: "" if load.transfers else "no transfer has succeeded", _ANSWER_SECONDS, "the store is not unsharded")
@@ -91,7 +105,36 @@ class _Run:
         self._wait(self._is_in_sync, QUIET_SECONDS, "the replicas are not in sync")
         if isinstance(load, ClusterLoad):
             self._hold_against_what_was_seen()
-        self._ask_everybody()
+        self._ask_everybody(load)
+
+    def _play_quorum(self, load: QuorumLoad, seconds: float) -> None:
+        director = Director(self.world, load)
+        if self._script is None:
+            director.must_recover = False
+            self._nemesis.start()
+            self._pass(seconds)
+        else:
+            director.run(self._script)
+        self._nemesis.stop()
+        load.stop()
+        if violation := load.violation():
+            raise InvariantError(violation)
+
+        def unrecovered() -> str:
+            reason = self._is_settled() or load.divergence()
+            return reason if reason and (director.must_recover or load.is_recoverable()) else ""
+
+        # Restarted nodes must open the store before it can be told whether they have lost it.
+        self._pass(_POLL_INTERVAL_SECONDS)
+        self._wait(unrecovered, QUIET_SECONDS, "the quorum store has not recovered")
+        is_served = not load.divergence()
+        replies: list[bool] = []
+        count = load.read_all(replies.append)
+        director.wait(_ANSWER_SECONDS, lambda: len(replies) == count)
+        if violation := load.violation():
+            raise InvariantError(violation)
+        if is_served and not all(replies):
+            raise InvariantError("the final read of all keys failed after all faults were repaired")
 
     def _break(self, reason: str) -> None:
         self._broken = self._broken or reason
@@ -168,10 +211,10 @@ class _Run:
     def _hosts(self) -> list[Host]:
         return [host for host in self.world.hosts.values() if host.alive]
 
-    def _ask_everybody(self) -> None:
+    def _ask_everybody(self, load: ClusterLoad | TransferLoad) -> None:
         """Check that clients can read, count and scan the keys."""
         answered: list[bool] = []
-        self.load.look(lambda: answered.append(True))
+        load.look(lambda: answered.append(True))
         end = self.world.clock.seconds() + _ANSWER_SECONDS
         while not answered:
             if self.world.clock.seconds() >= end:

@@ -39,16 +39,15 @@ class World:
         self.wires = Wires(self.clock, self.random)
         self.log = SimulatedLog(self.clock, self.random, self._delivers)
         self.leaving: set[int] = set()
+        self.stalled: set[tuple[int, int, str]] = set()  # the sender, receiver and kind of quorum requests that are held back
         self.tracer: Callable[[str], None] | None = None  # called with a description of each event, if set
         # The machines, by the ids of their nodes.
         self.hosts = {number: Host(self, number, each, member=True) for number, each in enumerate(ahead, 1)}
         self._table: SlotTable | None = None
         self._table_of: object = None
-        self._founders = len(self.hosts)
-        self.log.found(
-            [_founder(host, vnodes, self.settings) for host, vnodes in zip(self.hosts.values(), weights, strict=True)],
-            self.settings.replication.replicas,
-        )
+        self.founders = {number: _founder(self.hosts[number], vnodes, self.settings) for number, vnodes in enumerate(weights, 1)}
+        self.log.found(list(self.founders.values()), self.settings.replication.replicas)
+        self.founded = self.log.last  # the last entry before the nodes first start
 
     def start(self) -> None:
         """Start all founders."""
@@ -70,7 +69,7 @@ class World:
 
     def settings_of(self, host: Host) -> Settings:
         """Return a node's settings. A joining node gets the others' addresses."""
-        if host.number <= self._founders:
+        if host.number in self.founders:
             return self.settings
         others = tuple(each.address for each in self.hosts.values() if each is not host and not each.left)
         return msgspec.structs.replace(self.settings, cluster=msgspec.structs.replace(self.settings.cluster, join=others))

@@ -8,13 +8,12 @@ from typing import Any
 import pytest
 
 from hypercache.changes.outbox import COPIED
-from hypercache.limits import QUORUM_BATCH_BYTES, QUORUM_BATCH_COUNT
+from hypercache.limits import QUORUM_BATCH_BYTES, QUORUM_BATCH_COUNT, QUORUM_WINDOW_COUNT
 from hypercache.replication.quorum.feed import QuorumFeed, SentChange
 from hypercache.replication.quorum.model.takeover import SETTLED, Epoch, Phase
 from hypercache.replication.quorum.model.views import Acting
 from hypercache.replication.quorum.records import current_record
 from hypercache.slots import slot_of
-from hypercache.testing.quorum.simulation import simulate_data
 from tests.resp.exchange import EngineClient
 
 
@@ -38,11 +37,7 @@ def test_changes_from_a_former_epoch_are_not_sent_before_takeover(phase: Phase) 
     assert (sent, len(feed.outbox)) == ([b"key"] if phase in SETTLED else [], 0)
 
 
-def test_returning_primary_does_not_resurrect_overwritten_writes() -> None:
-    assert simulate_data(15194521).answered
-
-
-def told_in_messages(values: dict[bytes, bytes]) -> list[list[bytes]]:
+def keys_per_message(values: dict[bytes, bytes]) -> list[list[bytes]]:
     """Replicate the records and return the keys of each message sent."""
     store = EngineClient().session.store
     epoch = Epoch(1, Acting(6, 6, 1, (1, 2, 3), ()), synced_epoch=2, until=0.0, now=0.0)
@@ -61,13 +56,28 @@ def told_in_messages(values: dict[bytes, bytes]) -> list[list[bytes]]:
 
 def test_all_pending_changes_of_a_slot_share_one_message() -> None:
     one_slot = [b"{a}%d" % number for number in range(2 * QUORUM_BATCH_COUNT)]
-    assert told_in_messages(dict.fromkeys([one_slot[0], b"{b}", *one_slot], b"")) == [one_slot, [b"{b}"]]
+    assert keys_per_message(dict.fromkeys([one_slot[0], b"{b}", *one_slot], b"")) == [one_slot, [b"{b}"]]
 
 
 def test_small_values_do_not_wait_for_a_large_value_of_another_slot() -> None:
     values = {b"{a}": b"", b"{b}1": b"", b"{b}2": bytes(2 * QUORUM_BATCH_BYTES), b"{c}": b""}
-    assert told_in_messages(values) == [[b"{a}"], [b"{b}1", b"{b}2"], [b"{c}"]]
+    assert keys_per_message(values) == [[b"{a}"], [b"{b}1", b"{b}2"], [b"{c}"]]
 
 
 def test_change_is_resent_if_its_ack_was_lost_with_the_link() -> None:
-    assert simulate_data(900832).answered
+    store, slot = EngineClient().session.store, slot_of(b"key")
+    store.put(b"key", b"value")
+    epoch = Epoch(1, Acting(6, 6, 1, (1, 2, 3), ()), synced_epoch=2, until=0.0, now=0.0)
+    epoch.phase = Phase.SERVING
+    sinks: list[Any] = []
+    primary: Any = SimpleNamespace(epochs={slot: epoch}, store=store, view=6, now=lambda: 0.0)
+    primary.epoch_groups = SimpleNamespace(is_in=lambda slot, epoch: True)
+    primary.request = lambda node_id, message, sink: not sinks.append(sink)
+    primary.current_record = lambda slot, key, epoch: (SentChange(slot, key, 1, epoch), current_record(store, key))
+    feed = QuorumFeed(2, primary, limit=10)
+    feed.add(slot, {b"key": COPIED})
+    # More failures than the window has room for.
+    for attempt in range(QUORUM_WINDOW_COUNT + 1):
+        feed.send(1.0)
+        assert len(sinks) == attempt + 1
+        sinks[-1](None)

@@ -16,7 +16,6 @@ from hypercache.replication.quorum.primary import QuorumPrimary
 from hypercache.replication.quorum.replica import QuorumReplica
 from hypercache.slots import slot_of
 from hypercache.store import Keyspace
-from hypercache.testing.quorum.simulation import simulate_data
 from hypercache.wire.messages import QuorumCompare
 
 KEY = b"{a}key"
@@ -67,8 +66,3 @@ def test_latest_replica_change_wins_regardless_of_the_primary_copy(own: Held, ot
 
 def test_record_only_on_the_lagging_primary_is_dropped() -> None:
     assert taken_over((b"own", 25), None, None) is None
-
-
-@pytest.mark.parametrize("seed", [901122, 901998], ids=["a write that the second replica alone has", "a pull without a link"])
-def test_simulation_regressions(seed: int) -> None:
-    assert simulate_data(seed).answered

@@ -1,1 +1,0 @@
-"""Deterministic simulator for `quorum` stores."""

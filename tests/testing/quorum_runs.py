@@ -1,0 +1,29 @@
+"""Script that runs fault scripts or quorum mutants with few slots, and prints the violation that each run finds."""
+
+from __future__ import annotations
+
+import json
+import sys
+from contextlib import nullcontext
+
+import hypercache.testing.few_slots  # noqa: F401 - must precede any import that uses the slot count
+from hypercache.testing.cluster.quorum_scenarios import scripted, simulate_data
+from hypercache.testing.raft.simulation import SimulationError
+from hypercache.testing.sim.seeds import discard_logs
+
+from .quorum_mutants import MUTANTS, SCRIPT_OF
+
+
+def violation(name: str) -> str:
+    """Run a script, or a mutant under its script."""
+    with MUTANTS.get(name, nullcontext)():
+        try:
+            simulate_data(0, scenario=scripted(SCRIPT_OF.get(name, name)), traced=True)
+        except SimulationError as error:
+            return str(error)
+    return ""
+
+
+if __name__ == "__main__":
+    discard_logs()
+    sys.stdout.write(json.dumps({name: violation(name) for name in sys.argv[1:]}))
