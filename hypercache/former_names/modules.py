@@ -315,6 +315,8 @@ MOVED: Final = {
     "testing.cells": "testing.raft.cells",
     "testing.clock": "testing.sim.clock",
     "testing.crashes": "testing.sim.crashes",
+    "testing.cluster.agreed": "testing.cluster.raft_log",
+    "testing.cluster.holdings": "testing.cluster.observed_data",
     "testing.dataplane": "testing.cluster.quorum_scenarios",
     "testing.dataplane_control": "testing.cluster.control",
     "testing.dataplane_disk": "testing.cluster.disk",

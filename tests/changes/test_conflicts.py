@@ -49,7 +49,7 @@ class Unreliable:
         return made[what - 2]
 
 
-def arbiter_of(resolver: Resolver | None, told: list[str] | None = None) -> ConflictResolver:
+def resolver_of(resolver: Resolver | None, told: list[str] | None = None) -> ConflictResolver:
     return ConflictResolver("some", resolver, (told if told is not None else []).append)
 
 
@@ -65,7 +65,7 @@ def additions(nodes: int) -> st.SearchStrategy[list[tuple[Any, ...]]]:
 @settings(max_examples=100, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 @given(additions(3), st.sampled_from([2, 1000]))
 def test_no_write_is_lost_that_the_resolver_has_not_seen(script: list[tuple[Any, ...]], outbox: int) -> None:
-    nodes = converge(script, 3, outbox=outbox, arbiter=lambda number: arbiter_of(Union()))
+    nodes = converge(script, 3, outbox=outbox, arbiter=lambda number: resolver_of(Union()))
     for key in (b"a", b"b"):
         written = {b"%d" % step[3] for step in script if step[0] == "add" and step[2] == key}
         for node in nodes:
@@ -75,13 +75,13 @@ def test_no_write_is_lost_that_the_resolver_has_not_seen(script: list[tuple[Any,
 @settings(max_examples=100, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 @given(steps(3), st.sampled_from([2, 1000]))
 def test_nodes_converge_after_any_operations_flushes_and_deletions_included(script: list[tuple[Any, ...]], outbox: int) -> None:
-    converge(script, 3, outbox=outbox, arbiter=lambda number: arbiter_of(LaterStamp()))
+    converge(script, 3, outbox=outbox, arbiter=lambda number: resolver_of(LaterStamp()))
 
 
 @settings(max_examples=100, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 @given(steps(3))
 def test_nodes_converge_despite_inconsistent_or_failing_resolvers(script: list[tuple[Any, ...]]) -> None:
-    converge(script, 3, outbox=1000, arbiter=lambda number: arbiter_of(Unreliable(number) if number < 3 else None))
+    converge(script, 3, outbox=1000, arbiter=lambda number: resolver_of(Unreliable(number) if number < 3 else None))
 
 
 def linked(*arbiters: ConflictResolver) -> tuple[list[PureNode], list[Pipe]]:
@@ -104,7 +104,7 @@ def contend(nodes: list[PureNode]) -> None:
 
 def test_concurrent_writes_are_counted_and_merged_once_and_cause_no_endless_exchange() -> None:
     resolvers = [Union(), Union()]
-    nodes, pipes = linked(*[arbiter_of(each) for each in resolvers])
+    nodes, pipes = linked(*[resolver_of(each) for each in resolvers])
     contend(nodes)
     for pipe in pipes:
         pipe.produce()
@@ -121,7 +121,7 @@ def test_concurrent_writes_are_counted_and_merged_once_and_cause_no_endless_exch
 
 
 def test_later_write_replaces_a_merged_value_without_a_conflict() -> None:
-    nodes, pipes = linked(*[arbiter_of(Union()) for _ in range(3)])
+    nodes, pipes = linked(*[resolver_of(Union()) for _ in range(3)])
     contend(nodes)
     settle(pipes)
     before = [node.store().conflict_resolver.conflicts for node in nodes]
@@ -141,7 +141,7 @@ def test_concurrent_deletion_and_write_both_reach_the_resolver() -> None:
             seen.append((earlier.value, later.value))
             return earlier
 
-    nodes, pipes = linked(arbiter_of(Watching()), arbiter_of(Watching()))
+    nodes, pipes = linked(resolver_of(Watching()), resolver_of(Watching()))
     nodes[0].store().put(b"k", b"old")
     settle(pipes)
     nodes[0].now_ms += 1
@@ -156,7 +156,7 @@ def test_concurrent_deletion_and_write_both_reach_the_resolver() -> None:
 
 
 def test_node_without_the_resolver_uses_the_later_stamp_until_it_gets_the_merge() -> None:
-    nodes, pipes = linked(arbiter_of(Union()), arbiter_of(None))
+    nodes, pipes = linked(resolver_of(Union()), resolver_of(None))
     contend(nodes)
     to_second = next(pipe for pipe in pipes if pipe.target is nodes[1])
     to_second.produce()
@@ -173,7 +173,7 @@ def test_resolver_exception_is_reported_and_the_later_stamp_wins() -> None:
             raise RecursionError("too deep")
 
     told: list[str] = []
-    nodes, pipes = linked(arbiter_of(Broken(), told), arbiter_of(Broken()))
+    nodes, pipes = linked(resolver_of(Broken(), told), resolver_of(Broken()))
     contend(nodes)
     settle(pipes)
     assert [node.store().get(b"k") for node in nodes] == [b"2"] * 2
@@ -182,7 +182,7 @@ def test_resolver_exception_is_reported_and_the_later_stamp_wins() -> None:
 
 
 def test_merge_does_not_resurrect_a_flushed_key() -> None:
-    nodes, pipes = linked(*[arbiter_of(Union()) for _ in range(3)])
+    nodes, pipes = linked(*[resolver_of(Union()) for _ in range(3)])
     contend(nodes)
     to_second = next(pipe for pipe in pipes if (pipe.source, pipe.target) == (nodes[0], nodes[1]))
     to_second.produce()
@@ -195,7 +195,7 @@ def test_merge_does_not_resurrect_a_flushed_key() -> None:
 
 
 def test_versioned_change_is_deferred_until_the_store_definition_arrives() -> None:
-    nodes, pipes = linked(arbiter_of(Union()), arbiter_of(Union()))
+    nodes, pipes = linked(resolver_of(Union()), resolver_of(Union()))
     third = PureNode(3)
     for node in nodes:
         node.now_ms += node.origin
@@ -207,6 +207,6 @@ def test_versioned_change_is_deferred_until_the_store_definition_arrives() -> No
     late.apply()
     late.answer()
     assert third.contents() == {}
-    third.store().conflict_resolver = arbiter_of(Union())
+    third.store().conflict_resolver = resolver_of(Union())
     settle([late])
     assert third.contents() == nodes[0].contents()

@@ -26,7 +26,7 @@ class Client:
         self._connection = cluster.node(number).client(self.replies.append, clustered=clustered)
 
     def send(self, *command: object) -> None:
-        self._host.hand(self._connection.ask, *[str(word).encode() for word in command])
+        self._host.call_soon(self._connection.ask, *[str(word).encode() for word in command])
 
     def ask(self, *command: object) -> Any:
         """Send a command and return its reply."""

@@ -47,7 +47,7 @@ class Cluster:
 
     def ask(self, number: int, *command: bytes) -> Any:
         replies: list[Any] = []
-        self.hosts[number].hand(self.node(number).client(replies.append).ask, *command)
+        self.hosts[number].call_soon(self.node(number).client(replies.append).ask, *command)
         self.until(lambda: replies)
         return replies[0]
 
@@ -60,7 +60,7 @@ class Cluster:
 
     def restart(self, *numbers: int, keeps: bool = False) -> None:
         for number in numbers:
-            self.hosts[number].die(keeps=keeps)
+            self.hosts[number].die(durable=keeps)
         for number in numbers:
             self.hosts[number].start()
 
@@ -155,7 +155,7 @@ def test_an_empty_replica_never_wins_after_all_nodes_restart(keeper: int) -> Non
     cluster = Cluster()
     empty = [number for number in cluster.hosts if number != keeper]
     for number, host in cluster.hosts.items():
-        host.die(keeps=number == keeper)
+        host.die(durable=number == keeper)
     for host in cluster.hosts.values():
         host.start()
     cluster.until(lambda: all(member.boot == 2 for member in cluster.world.log.state.members.values()))

@@ -6,39 +6,39 @@ from collections.abc import Callable
 
 import pytest
 
-from tests.testing.asked import Asked
+from tests.testing.simulated_cluster import SimulatedCluster
 
 KEYS = [b"key:%d" % number for number in range(12)]
 
 
-def write(asked: Asked, number: int = 1) -> None:
+def write(asked: SimulatedCluster, number: int = 1) -> None:
     for key in KEYS:
         asked.begin(number, b"SET", key, b"value")
 
 
 @pytest.fixture
-def asked() -> Asked:
-    cluster = Asked(3)
+def asked() -> SimulatedCluster:
+    cluster = SimulatedCluster(3)
     write(cluster)
     cluster.world.clock.advance(1.0)
     return cluster
 
 
 @pytest.mark.parametrize("number", [1, 2, 3])
-def test_wait_returns_once_replicas_have_writes_made_through_any_node(asked: Asked, number: int) -> None:
+def test_wait_returns_once_replicas_have_writes_made_through_any_node(asked: SimulatedCluster, number: int) -> None:
     write(asked, number)
     assert asked.ask(number, b"WAIT", b"2", b"0") == 2
 
 
-def test_wait_for_more_replicas_than_exist_returns_immediately(asked: Asked) -> None:
+def test_wait_for_more_replicas_than_exist_returns_immediately(asked: SimulatedCluster) -> None:
     assert asked.ask(1, b"WAIT", b"9", b"0") == 2
 
 
 def test_single_node_reports_zero_replicas() -> None:
-    assert Asked(1).ask(1, b"WAIT", b"1", b"0") == 0
+    assert SimulatedCluster(1).ask(1, b"WAIT", b"1", b"0") == 0
 
 
-def test_writes_to_a_paused_node_are_not_counted_until_it_resumes(asked: Asked) -> None:
+def test_writes_to_a_paused_node_are_not_counted_until_it_resumes(asked: SimulatedCluster) -> None:
     asked.world.hosts[3].sleep()
     write(asked)
     late = asked.begin(1, b"WAIT", b"1", b"300")
@@ -51,7 +51,7 @@ def test_writes_to_a_paused_node_are_not_counted_until_it_resumes(asked: Asked) 
     assert reply == [2]
 
 
-def test_wait_reports_earlier_writes_as_lost_once_after_a_node_dies(asked: Asked) -> None:
+def test_wait_reports_earlier_writes_as_lost_once_after_a_node_dies(asked: SimulatedCluster) -> None:
     client = asked.client(1)
     client(b"MSET", *[part for key in KEYS for part in (key, b"value")])
     asked.world.clock.advance(1.0)
@@ -64,7 +64,7 @@ def test_wait_reports_earlier_writes_as_lost_once_after_a_node_dies(asked: Asked
     assert asked.ask(1, b"WAIT", b"1", b"0") == 1
 
 
-def test_blocked_wait_returns_zero_when_a_primary_dies(asked: Asked) -> None:
+def test_blocked_wait_returns_zero_when_a_primary_dies(asked: SimulatedCluster) -> None:
     asked.world.hosts[3].sleep()
     write(asked)
     reply = asked.begin(1, b"WAIT", b"2", b"0")
@@ -73,7 +73,7 @@ def test_blocked_wait_returns_zero_when_a_primary_dies(asked: Asked) -> None:
     assert reply == [0]
 
 
-def test_a_copy_counts_once_it_is_acknowledged(asked: Asked) -> None:
+def test_a_copy_counts_once_it_is_acknowledged(asked: SimulatedCluster) -> None:
     node = asked.world.hosts[1].node
     assert node is not None
     assert node.server.copies is not None
@@ -91,7 +91,7 @@ class Log:
 
     mode = "log"
 
-    def __init__(self, asked: Asked, number: int) -> None:
+    def __init__(self, asked: SimulatedCluster, number: int) -> None:
         self.delayed: list[Callable[[bool], None]] | None = None
         asked.world.hosts[number].node.server.saving = self
 
@@ -102,7 +102,7 @@ class Log:
             self.delayed.append(done)
 
 
-def test_waitaof_waits_for_the_fsync_of_every_replica(asked: Asked) -> None:
+def test_waitaof_waits_for_the_fsync_of_every_replica(asked: SimulatedCluster) -> None:
     *_, slow = (Log(asked, number) for number in (1, 2, 3))
     assert asked.ask(1, b"WAITAOF", b"1", b"2", b"0") == [1, 2]
     slow.delayed = []
@@ -117,14 +117,14 @@ def test_waitaof_waits_for_the_fsync_of_every_replica(asked: Asked) -> None:
     assert reply == [[1, 2]]
 
 
-def test_waitaof_does_not_count_a_node_without_a_log(asked: Asked) -> None:
+def test_waitaof_does_not_count_a_node_without_a_log(asked: SimulatedCluster) -> None:
     Log(asked, 1), Log(asked, 2)
     # Node 3 is the primary of some slots, and a replica of the others.
     assert asked.ask(1, b"WAITAOF", b"1", b"2", b"200") == [0, 1]
     assert "appendonly is disabled" in str(asked.ask(3, b"WAITAOF", b"1", b"0", b"0"))
 
 
-def test_waitaof_confirms_nothing_after_a_primary_has_died(asked: Asked) -> None:
+def test_waitaof_confirms_nothing_after_a_primary_has_died(asked: SimulatedCluster) -> None:
     for number in (1, 2, 3):
         Log(asked, number)
     asked.world.hosts[3].sleep()

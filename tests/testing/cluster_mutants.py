@@ -30,18 +30,18 @@ def a_new_primary_does_not_wait_for_the_old_one() -> list[Any]:
 
 
 @mutant
-def a_returned_node_is_primary_before_it_is_level() -> list[Any]:
+def a_returned_node_is_primary_before_it_is_in_sync() -> list[Any]:
     # The node claims to be in sync at once.
     return [patch.object(CatchUp, "is_in_sync", True), patch.object(CatchUp, "_refresh", lambda self, view: None)]
 
 
 @mutant
-def a_plan_is_carried_out_before_its_nodes_have_all() -> list[Any]:
+def a_plan_ends_before_its_nodes_have_their_slots() -> list[Any]:
     return [patch.object(ring_actions, "_is_ready", lambda state, view, node_id: True)]
 
 
 @mutant
-def stamps_do_not_grow_with_those_that_are_seen() -> list[Any]:
+def clock_ignores_received_stamps() -> list[Any]:
     return [patch.object(Store, "observe", lambda self, stamp: None)]
 
 
@@ -51,12 +51,12 @@ def deletions_are_not_remembered() -> list[Any]:
 
 
 @mutant
-def slots_that_were_given_up_stay() -> list[Any]:
+def dropped_slots_keep_their_records() -> list[Any]:
     return [patch.object(Repair, "_give_up", lambda self, store, slots, primaries: None)]
 
 
 @mutant
-def a_flush_is_told_to_nobody_who_was_away() -> list[Any]:
+def offline_members_miss_flushes() -> list[Any]:
     return [patch.object(Feed, "send_floors", lambda self, stores: None), patch.object(Feed, "flushed", lambda self, store: None)]
 
 
@@ -74,7 +74,7 @@ def shares_are_counted_by_different_rings() -> list[Any]:
 
 
 @mutant
-def what_a_member_missed_is_forgotten() -> list[Any]:
+def missed_changes_are_never_repaired() -> list[Any]:
     real = Feed.linked
 
     def linked(self: Feed, *, restarted: bool) -> None:

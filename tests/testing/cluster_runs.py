@@ -17,19 +17,19 @@ from .cluster_mutants import MUTANTS
 RUNS: Final = 8
 SCENARIOS: Final = {
     scenarios.moves: (
-        "stamps_do_not_grow_with_those_that_are_seen",
+        "clock_ignores_received_stamps",
         "deletions_are_not_remembered",
-        "slots_that_were_given_up_stay",
-        "a_flush_is_told_to_nobody_who_was_away",
+        "dropped_slots_keep_their_records",
+        "offline_members_miss_flushes",
         "a_deadline_counts_from_the_arrival",
     ),
     scenarios.hurries: (
         "a_new_primary_does_not_wait_for_the_old_one",
-        "a_plan_is_carried_out_before_its_nodes_have_all",
+        "a_plan_ends_before_its_nodes_have_their_slots",
         "shares_are_counted_by_different_rings",
     ),
-    scenarios.deaths: ("a_returned_node_is_primary_before_it_is_level",),
-    scenarios.partitions: ("what_a_member_missed_is_forgotten",),
+    scenarios.deaths: ("a_returned_node_is_primary_before_it_is_in_sync",),
+    scenarios.partitions: ("missed_changes_are_never_repaired",),
     scenarios.transfers: (
         "an_unsharded_store_is_served_slot_by_slot",
         "a_transaction_is_replicated_change_by_change",

@@ -79,7 +79,7 @@ def vote_leaves_before_fsync() -> list[Any]:
 
 
 @mutant
-def asks_for_votes_before_fsync() -> list[Any]:
+def requests_votes_before_fsync() -> list[Any]:
     original = Outbox.request
 
     def request(self: Outbox, to: int, message: Any) -> int:
@@ -146,7 +146,7 @@ def counts_votes_of_earlier_terms() -> list[Any]:
 
 
 @mutant
-def asking_beforehand_raises_the_term() -> list[Any]:
+def pre_vote_raises_the_term() -> list[Any]:
     def on_pre_vote_request(raft: Raft, sender: int, message: PreVoteRequest, exchange: int) -> None:
         if message.term > raft.term:
             raft.become_follower(message.term, 0)
@@ -219,7 +219,7 @@ def half_of_the_members_commit() -> list[Any]:
 
 
 @mutant
-def follower_commits_beyond_what_it_was_sent() -> list[Any]:
+def follower_commits_beyond_the_last_new_entry() -> list[Any]:
     original = Follower.append
 
     def append(self: Follower, message: AppendEntries) -> AppendResponse:
@@ -244,7 +244,7 @@ def keeps_entries_that_conflict() -> list[Any]:
 
 
 @mutant
-def takes_entries_behind_others_than_the_leaders() -> list[Any]:
+def skips_the_log_matching_check() -> list[Any]:
     original = Follower.append
 
     def append(self: Follower, message: AppendEntries) -> AppendResponse:
@@ -282,7 +282,7 @@ def replaces_committed_entries() -> list[Any]:
 
 
 @mutant
-def takes_a_refusal_for_success() -> list[Any]:
+def treats_a_rejection_as_success() -> list[Any]:
     original = Leader.append_response
 
     def append_response(self: Leader, sender: int, message: AppendResponse, exchange: int) -> None:
@@ -294,7 +294,7 @@ def takes_a_refusal_for_success() -> list[Any]:
 
 
 @mutant
-def applies_what_is_not_committed() -> list[Any]:
+def applies_uncommitted_entries() -> list[Any]:
     original = RaftLog.take_committed
 
     def take_committed(self: RaftLog) -> Any:
@@ -308,7 +308,7 @@ def applies_what_is_not_committed() -> list[Any]:
 
 
 @mutant
-def applies_what_its_own_disk_lacks() -> list[Any]:
+def applies_entries_before_local_fsync() -> list[Any]:
     original = RaftLog.take_committed
 
     def take_committed(self: RaftLog) -> Any:
@@ -365,7 +365,7 @@ def changes_members_without_joint_consensus() -> list[Any]:
 
 
 @mutant
-def keeps_configurations_that_were_cut_off() -> list[Any]:
+def keeps_truncated_configurations() -> list[Any]:
     original = RaftLog.truncate
 
     def truncate(self: RaftLog, index: int) -> None:
@@ -490,7 +490,7 @@ def a_full_disk_counts_as_written() -> list[Any]:
 
 
 @mutant
-def reads_without_asking_a_majority() -> list[Any]:
+def reads_without_a_majority() -> list[Any]:
     def start_read(self: Leader, read: Any) -> None:
         serve_read(self._raft, read, self._raft.log.committed)
 
@@ -512,7 +512,7 @@ def reads_before_the_term_has_a_commit() -> list[Any]:
 
 
 @mutant
-def answers_to_earlier_requests_confirm_reads() -> list[Any]:
+def stale_responses_confirm_reads() -> list[Any]:
     original = ReadQueue.start
 
     def start(self: ReadQueue, read: Any, index: int, barrier: int) -> None:
@@ -575,12 +575,12 @@ def a_retry_is_a_new_proposal() -> list[Any]:
 
 
 @mutant
-def a_proposal_given_up_counts_as_not_done() -> list[Any]:
+def a_timed_out_proposal_counts_as_failed() -> list[Any]:
     return [patch.object(proposals.Proposals, "_given_up", lambda self, proposal: NotLeaderError(0))]
 
 
 @mutant
-def a_follower_prepares_what_it_forwards() -> list[Any]:
+def a_follower_prepares_forwarded_proposals() -> list[Any]:
     original = proposals.Proposals._send
 
     def send(self: Any, proposal: Any) -> None:

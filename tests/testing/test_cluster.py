@@ -13,12 +13,12 @@ from hypercache.limits import BLOCKED_SLICE_SECONDS
 from hypercache.slots import slot_of
 from hypercache.testing.cluster.clients import ClusterLoad
 from hypercache.testing.cluster.faults import CLUSTER_FAULT_KINDS, ClusterFaults
-from hypercache.testing.cluster.holdings import ObservedData
 from hypercache.testing.cluster.keys import Write, WrittenKey
+from hypercache.testing.cluster.observed_data import ObservedData
 from hypercache.testing.cluster.scenarios import deaths
 
-from .asked import Asked
 from .cluster_mutants import MUTANTS
+from .simulated_cluster import SimulatedCluster
 from .subprocesses import run_module
 
 SEEDS = 2
@@ -29,7 +29,7 @@ QUICK = (
     "a_new_primary_does_not_wait_for_the_old_one",
     "deletions_are_not_remembered",
     "shares_are_counted_by_different_rings",
-    "stamps_do_not_grow_with_those_that_are_seen",
+    "clock_ignores_received_stamps",
 )
 """Mutants that are found within two runs."""
 
@@ -78,7 +78,7 @@ def test_every_kind_of_fault_has_a_weight() -> None:
 
 
 def test_restart_never_lowers_the_applied_index() -> None:
-    host = Asked(3).world.hosts[1]
+    host = SimulatedCluster(3).world.hosts[1]
     known = [host.applied]
     for _ in range(8):
         host.die()
@@ -88,91 +88,91 @@ def test_restart_never_lowers_the_applied_index() -> None:
 
 
 def test_write_held_only_by_dead_nodes_may_be_lost() -> None:
-    world = Asked(3).world
+    world = SimulatedCluster(3).world
     replicated, broken = [1], []
     load = ClusterLoad(world, deaths(1), broken.append, lambda _: replicated[0])
     for key in load.keys:
         key.begin(Write(world.clock.seconds()))
-    load.look(lambda: None)
+    load.read_all(lambda: None)
     replicated[0] = 0  # the replicas died before the reply arrived
     world.clock.advance(1.0)
     assert broken == []
     replicated[0] = 1
-    load.look(lambda: None)
+    load.read_all(lambda: None)
     world.clock.advance(1.0)
     assert "is gone" in broken[0]
 
 
 def test_copy_on_a_node_that_gave_up_the_slot_does_not_count() -> None:
-    asked = Asked(3)
-    world = asked.world
-    holdings = ObservedData(world, [b"key"])
-    assert asked.ask(1, b"SET", b"key", b"1") == b"OK"
-    holdings.look()
-    assert holdings.replicated(b"key") == 1
-    assert asked.ask(2, b"HYPERCACHE.NODE", b"DRAIN", b"1") == b"OK"
+    cluster = SimulatedCluster(3)
+    world = cluster.world
+    observed = ObservedData(world, [b"key"])
+    assert cluster.ask(1, b"SET", b"key", b"1") == b"OK"
+    observed.observe()
+    assert observed.replicated(b"key") == 1
+    assert cluster.ask(2, b"HYPERCACHE.NODE", b"DRAIN", b"1") == b"OK"
     world.clock.advance(3.0)
     assert len(world.log.state.ring) == 2
-    assert holdings.replicated(b"key") == 1
+    assert observed.replicated(b"key") == 1
     for number in (2, 3):
         world.hosts[number].die()
-    assert holdings.replicated(b"key") == 0
+    assert observed.replicated(b"key") == 0
 
 
 def test_expire_may_apply_to_the_write_before_a_failed_one() -> None:
     key = WrittenKey(b"key", [], 0.5)
     key.end(key.begin(Write(0.0, expires_from=8.0, expires_until=8.0)), 0.0)
     key.begin(Write(1.0, deletes=True))
-    assert key.wrong(1, 1, 10.0, 10.0)
+    assert key.violation(1, 1, 10.0, 10.0)
     key.expire(1, 12.0)
-    assert not key.wrong(1, 1, 10.0, 10.0)
+    assert not key.violation(1, 1, 10.0, 10.0)
 
 
 # Regressions found by the simulator
 
 
 def test_sole_ring_member_keeps_tombstones_while_others_may_have_copies() -> None:
-    asked = Asked(2, "replication.repair_interval=3600")
-    assert asked.ask(1, b"SET", b"key", b"old") == b"OK"
-    assert asked.ask(1, b"HYPERCACHE.NODE", b"DRAIN", b"2") == b"OK"
-    asked.world.clock.advance(3.0)
-    assert len(asked.world.log.state.ring) == 1
-    assert asked.ask(1, b"DEL", b"key") == 1
-    assert asked.ask(1, b"HYPERCACHE.NODE", b"WEIGHT", b"2", b"128") == b"OK"
-    asked.world.clock.advance(5.0)
-    assert len(asked.world.log.state.ring) == 2
-    assert asked.ask(1, b"GET", b"key") is None
-    assert asked.ask(2, b"GET", b"key") is None
+    cluster = SimulatedCluster(2, "replication.repair_interval=3600")
+    assert cluster.ask(1, b"SET", b"key", b"old") == b"OK"
+    assert cluster.ask(1, b"HYPERCACHE.NODE", b"DRAIN", b"2") == b"OK"
+    cluster.world.clock.advance(3.0)
+    assert len(cluster.world.log.state.ring) == 1
+    assert cluster.ask(1, b"DEL", b"key") == 1
+    assert cluster.ask(1, b"HYPERCACHE.NODE", b"WEIGHT", b"2", b"128") == b"OK"
+    cluster.world.clock.advance(5.0)
+    assert len(cluster.world.log.state.ring) == 2
+    assert cluster.ask(1, b"GET", b"key") is None
+    assert cluster.ask(2, b"GET", b"key") is None
 
 
 def test_node_that_returns_after_being_out_resurrects_no_deleted_key(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("hypercache.replication.sync.repair._SETTLE_MS", 4000)
     monkeypatch.setattr("hypercache.roles.wiring.sharding.TOMBSTONE_SETTLE_SECONDS", 4.0)
-    asked = Asked(3, "replication.repair_interval=3", "replication.replicas=2", "raft.out_after=4")
-    world, keys = asked.world, [b"key:%d" % number for number in range(12)]
-    assert asked.ask(1, b"MSET", *[part for key in keys for part in (key, b"old")]) == b"OK"
-    world.hosts[3].die(keeps=True)
+    cluster = SimulatedCluster(3, "replication.repair_interval=3", "replication.replicas=2", "raft.out_after=4")
+    world, keys = cluster.world, [b"key:%d" % number for number in range(12)]
+    assert cluster.ask(1, b"MSET", *[part for key in keys for part in (key, b"old")]) == b"OK"
+    world.hosts[3].die(durable=True)
     world.clock.advance(5.0)
-    assert asked.ask(1, b"DEL", *keys) == len(keys)
+    assert cluster.ask(1, b"DEL", *keys) == len(keys)
     world.clock.advance(12.0)
     assert len(world.log.state.ring) == 2
     world.hosts[3].start()
     world.clock.advance(8.0)
     assert len(world.log.state.ring) == 3
-    assert asked.ask(1, b"MGET", *keys) == [None] * len(keys)
+    assert cluster.ask(1, b"MGET", *keys) == [None] * len(keys)
 
 
 def test_blocked_client_is_woken_at_once_by_the_new_primary() -> None:
-    asked = Asked(3)
-    world = asked.world
+    cluster = SimulatedCluster(3)
+    world = cluster.world
     assert world.hosts[2].node is not None
     ring = world.hosts[2].node.sharding.ring
     key = next(key for number in range(1000) if ring.view.primaries[slot_of(key := b"%d" % number)] == 1)
-    waits = [asked.begin(number, b"BLPOP", key, b"0") for number in (2, 3)]
-    assert asked.ask(2, b"HYPERCACHE.NODE", b"DRAIN", b"1") == b"OK"
+    waits = [cluster.begin(number, b"BLPOP", key, b"0") for number in (2, 3)]
+    assert cluster.ask(2, b"HYPERCACHE.NODE", b"DRAIN", b"1") == b"OK"
     world.clock.advance(0.5)
     assert ring.view.primaries[slot_of(key)] in (2, 3)
-    asked.begin(3, b"RPUSH", key, b"v", b"v")
+    cluster.begin(3, b"RPUSH", key, b"v", b"v")
     world.clock.advance(0.1)
     # The periodic recheck would come later than this.
     assert BLOCKED_SLICE_SECONDS > 1.7

@@ -33,7 +33,7 @@ class Clocked:
         replies: list[Any] = []
         host = self.world.hosts[number]
         assert host.node is not None
-        host.hand(host.node.client(replies.append).ask, *command)
+        host.call_soon(host.node.client(replies.append).ask, *command)
         self.run(1.0)
         return replies[0]
 
@@ -143,11 +143,11 @@ def test_replicas_converge_when_fast_clocks_are_corrected_one_by_one() -> None:
 def test_isolated_writes_under_a_fast_clock_lose_to_later_writes() -> None:
     cluster = Clocked(0.0, 0.0)
     one, two = cluster.world.hosts[1], cluster.world.hosts[2]
-    two.die(keeps=True)
+    two.die(durable=True)
     cluster.run(5.0)
     one.ahead = HOUR
     assert cluster.ask(1, b"MSET", *values(b"early")) == b"OK"
-    one.die(keeps=True)
+    one.die(durable=True)
     two.start()
     cluster.run(10.0)
     assert cluster.ask(2, b"MSET", *values(b"late")[:200]) == b"OK"

@@ -11,13 +11,13 @@ from hypercache.limits import KEPT_VALUE_MIN_BYTES
 from hypercache.net.peers import value_references
 from hypercache.slots import slot_of
 from hypercache.testing.cluster.wires import ConnectionEnd
-from tests.testing.asked import Asked
+from tests.testing.simulated_cluster import SimulatedCluster
 
 ASKED, PRIMARY, THIRD = 1, 2, 3
 VALUE = random.Random(1).randbytes(KEPT_VALUE_MIN_BYTES)
 
 
-class Counted(Asked):
+class Counted(SimulatedCluster):
     """Three nodes, with a count of the bytes sent between each pair."""
 
     def __init__(self, monkeypatch):

@@ -37,7 +37,7 @@ class Cluster:
     def send(self, number: int, *command: bytes) -> list[Any]:
         """Send a command; return the list that receives its reply."""
         replies: list[Any] = []
-        self.world.hosts[number].hand(self.node(number).client(replies.append).ask, *command)
+        self.world.hosts[number].call_soon(self.node(number).client(replies.append).ask, *command)
         return replies
 
     def reply(self, replies: list[Any]) -> Any:

@@ -163,7 +163,7 @@ def test_client_histories_pass_the_linearizability_checker() -> None:
 @pytest.mark.trial
 def test_the_checker_finds_the_stale_reads_too() -> None:
     found = 0
-    with MUTANTS["reads_without_asking_a_majority"]():
+    with MUTANTS["reads_without_a_majority"]():
         for seed in range(20):
             scenario = simulation.partitions(seed)
             group = SimulatedGroup(seed, scenario.voters, scenario.settings)

@@ -63,13 +63,13 @@ class QuorumNode(Protocol):
     Attributes:
         own_id: the node's id.
         version: the ring version that it has applied.
-        keeping: its persistence.
+        persistence: its persistence.
         replay: runs a delta on a value (`hypercache.raft_stores.command_replay.Replayer.replay`); None if unsupported.
     """
 
     own_id: int
     version: int
-    keeping: QuorumPersistence
+    persistence: QuorumPersistence
     replay: Replay | None
 
     def seconds(self) -> float:

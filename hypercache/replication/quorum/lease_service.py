@@ -155,7 +155,7 @@ class LeaseRenewer:
         self._requested_at = 0.0
         self._in_flight = False
 
-    def look(self) -> None:
+    def renew_if_due(self) -> None:
         """Request a renewal if one is due."""
         stores = self._stores
         now = stores.seconds()

@@ -27,7 +27,7 @@ class LocalAcks:
     @property
     def waits(self) -> bool:
         """Whether this node waits for the disk."""
-        return self._node.keeping.waits
+        return self._node.persistence.waits
 
     def then(self, about: Iterable[Hashable], call: Call) -> None:
         """Register a callback for the next `wait`, replacing earlier callbacks for the same subjects.
@@ -41,7 +41,7 @@ class LocalAcks:
     def wait(self) -> None:
         """Run the registered callbacks once all changes so far are durable."""
         calls, self._calls = self._calls, {}
-        if calls and not self._node.keeping.wait(partial(self._waited, calls)):
+        if calls and not self._node.persistence.wait(partial(self._waited, calls)):
             self._waited(calls, True)
 
     def _waited(self, calls: dict[Hashable, Call], durable: bool) -> None:

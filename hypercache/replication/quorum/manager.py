@@ -75,9 +75,9 @@ class QuorumStores(Sink):
         stores: the stores by name.
         pause: holds back commands around a planned change of primaries.
         has_majorities: whether a majority of every slot's replicas was reachable at the last check.
-        keeping: persists the stores' state across restarts.
+        persistence: persists the stores' state across restarts.
         replay: runs a delta on a large value. If None, this node is sent full values.
-        wants_lease: called on every tick while there are stores.
+        renew_lease: called on every tick while there are stores.
         opened: called when the set of stores changes.
     """
 
@@ -104,9 +104,9 @@ class QuorumStores(Sink):
         self.stores: dict[str, QuorumStore] = {}
         self.value_max = value_max
         self.has_majorities = False
-        self.keeping = NoPersistence() if persistence is None else persistence
+        self.persistence = NoPersistence() if persistence is None else persistence
         self.replay = replay
-        self.wants_lease: Callable[[], None] = _noop
+        self.renew_lease: Callable[[], None] = _noop
         self.opened: Callable[[], None] = _noop
         self._boot = boot
         self._keyspace = keyspace
@@ -229,9 +229,9 @@ class QuorumStores(Sink):
             lease=self._lease_seconds,
             outbox_max=self._outbox_max,
         )
-        for slot, synced_epoch in self.keeping.epochs_of(name, definition.created_index).items():
+        for slot, synced_epoch in self.persistence.epochs_of(name, definition.created_index).items():
             quorum_store.synced.reach(slot, synced_epoch)
-        self.keeping.keep(name, quorum_store.synced)
+        self.persistence.keep(name, quorum_store.synced)
         return True
 
     def _guard_of(self, store: Store) -> QuorumGuard | None:
@@ -384,7 +384,7 @@ class QuorumStores(Sink):
         def done(durable: bool) -> None:
             later.callback(response if durable else _FULL)
 
-        return later if self.keeping.wait(done) else response
+        return later if self.persistence.wait(done) else response
 
     def _is_early(self, message: Any) -> bool:
         """Return True if a message must wait until this node has applied more of the log."""
@@ -416,7 +416,7 @@ class QuorumStores(Sink):
             self._cut_off_since = now
         if self._deferred:
             self._process_deferred()
-        self.wants_lease()
+        self.renew_lease()
         for store in list(self.stores.values()):
             store.primary.tick(now)
             store.replica.resume()
@@ -478,12 +478,12 @@ class QuorumStores(Sink):
 
     def is_in_sync(self) -> bool:
         """Return True if this boot has caught up on all its slots that other nodes serve."""
-        return not self.lacking()
+        return not self.missing_slots()
 
-    def lacking(self) -> int:
+    def missing_slots(self) -> int:
         """Return how many slots this node has yet to receive, summed over the stores."""
         view = self._ring.committed
-        return sum(store.lacking(view) for store in self.stores.values())
+        return sum(store.missing_slots(view) for store in self.stores.values())
 
     def unready(self, plan: int) -> int:
         """Return how many slots block the pending plan, as far as this node knows. ``plan`` is the index of its entry."""

@@ -231,5 +231,5 @@ class QuorumReplica:
             if durable:
                 self._node.notify(node_id, message)
 
-        if not self._node.keeping.wait(done):
+        if not self._node.persistence.wait(done):
             done(True)

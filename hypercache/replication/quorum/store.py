@@ -199,7 +199,7 @@ class QuorumStore:
 
     # Status
 
-    def lacking(self, view: View) -> int:
+    def missing_slots(self, view: View) -> int:
         """Return the number of this node's slots that another live node serves and that have not caught up yet."""
         count = self.replicas
         full = int.from_bytes(self.replica.caught_up) & int.from_bytes(self.synced.proven)

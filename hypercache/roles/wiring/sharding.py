@@ -114,7 +114,7 @@ class ShardingWiring(DataPlane):
         seconds = self._settings.replication.lease
         service = LeaseService(control, seconds=seconds, clock=self._reactor)
         renewer = LeaseRenewer(self.quorum, self._identity.boot, control, service, link_to=link_to, seconds=seconds)
-        self.quorum.wants_lease = renewer.look
+        self.quorum.renew_lease = renewer.renew_if_due
         cluster_port.add_handler(*quorum_handlers(self.quorum, service))
         cluster_port.watch_links(self.clock_skew)
 
@@ -209,7 +209,7 @@ class ShardingWiring(DataPlane):
             return ""
         elif state.plan is None:
             return "it has not been given slots yet"
-        behind = self.replication.groups.behind + self.quorum.lacking()
+        behind = self.replication.groups.behind + self.quorum.missing_slots()
         return f"it is catching up: {behind} slots behind, {self.replication.anti_entropy.records} records copied"
 
     def is_fit(self) -> bool:

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from hypercache.testing.cluster.scenarios import ClusterScenario
     from hypercache.testing.cluster.world import World
 
-    Taker = Callable[[Any], None]
+    ReplyHandler = Callable[[Any], None]
 
 _TIMEOUT_SECONDS: Final = 8.0
 _SCAN_COUNT: Final = b"1000"
@@ -34,12 +34,12 @@ class ClusterLoad:
     """Workload: clients that read and write, and one that runs DBSIZE and SCAN."""
 
     def __init__(
-        self, world: World, scenario: ClusterScenario, broken: Callable[[str], None], replicated: Callable[[bytes], int]
+        self, world: World, scenario: ClusterScenario, on_violation: Callable[[str], None], replicated: Callable[[bytes], int]
     ) -> None:
         self.answered = 0
         self._world = world
         self._scenario = scenario
-        self._broken = broken  # called with a description of each violation
+        self._violation = on_violation  # called with a description of each violation
         self._replicated = replicated  # returns the number of a key's latest write that must survive a failover
         self._active = True
         self._flushes: list[Flush] = []
@@ -65,14 +65,14 @@ class ClusterLoad:
         """Stop sending commands."""
         self._active = False
 
-    def look(self, done: Callable[[], None]) -> None:
+    def read_all(self, done: Callable[[], None]) -> None:
         """Read, count and scan all keys one last time."""
         self._read(self.keys, lambda: self._size(lambda: self._scan(done)))
 
     # Sending commands
 
-    def ask(self, command: Sequence[bytes], taken: Taker, lost: Callable[[str], None]) -> None:
-        """Send a command to a random node. ``taken`` gets the reply; ``lost`` gets the reason for an error or a timeout."""
+    def ask(self, command: Sequence[bytes], on_reply: ReplyHandler, lost: Callable[[str], None]) -> None:
+        """Send a command to a random node. ``on_reply`` gets the reply; ``lost`` gets the reason for an error or a timeout."""
         world = self._world
         hosts = [host for host in world.hosts.values() if host.is_running and host.identity.cluster_id and not host.left]
         if not hosts:
@@ -90,22 +90,24 @@ class ClusterLoad:
                 reason = str(reply)
             if not reason:
                 self.answered += 1
-                taken(reply)
+                on_reply(reply)
                 return
             world.trace(f"{b' '.join(command)!r} at {host.number}: {reason}")
-            if self._scenario.sure and not host.left and host.number not in world.leaving:
-                self._broken(f"{b' '.join(command)!r} at node {host.number} after {world.clock.seconds() - began:.3f} s: {reason}")
+            if self._scenario.must_succeed and not host.left and host.number not in world.leaving:
+                self._violation(
+                    f"{b' '.join(command)!r} at node {host.number} after {world.clock.seconds() - began:.3f} s: {reason}"
+                )
             lost(reason)
 
         assert host.node is not None
         connection = host.node.client(end)
-        host.hand(connection.ask, *command)
+        host.call_soon(connection.ask, *command)
         world.clock.schedule(_TIMEOUT_SECONDS, end, None, "no reply")
 
     def _later(self, call: Callable[[], None], times: float = 1.0) -> None:
-        self._world.clock.schedule(self._world.random.expovariate(1 / self._scenario.think) * times, self._go_on, call)
+        self._world.clock.schedule(self._world.random.expovariate(1 / self._scenario.think) * times, self._continue, call)
 
-    def _go_on(self, call: Callable[[], None]) -> None:
+    def _continue(self, call: Callable[[], None]) -> None:
         if self._active:
             call()
 
@@ -147,85 +149,85 @@ class ClusterLoad:
         write = Write(now, expires_from=ends)
         number = key.begin(write)
 
-        def taken(_: Any) -> None:
+        def on_reply(_: Any) -> None:
             if options:
                 write.expires_until = self._now() + int(options[1]) / 1000
             key.end(number, self._now())
             done()
 
-        self.ask((b"SET", key.name, b"%d" % number, *options), taken, lambda _: done())
+        self.ask((b"SET", key.name, b"%d" % number, *options), on_reply, lambda _: done())
 
     def _write_many(self, keys: list[WrittenKey], done: Callable[[], None]) -> None:
         numbers = [key.begin(Write(self._now())) for key in keys]
 
-        def taken(_: Any) -> None:
+        def on_reply(_: Any) -> None:
             for key, number in zip(keys, numbers, strict=True):
                 key.end(number, self._now())
             done()
 
         pairs = [part for key, number in zip(keys, numbers, strict=True) for part in (key.name, b"%d" % number)]
-        self.ask((b"MSET", *pairs), taken, lambda _: done())
+        self.ask((b"MSET", *pairs), on_reply, lambda _: done())
 
     def _delete(self, key: WrittenKey, done: Callable[[], None]) -> None:
         lowest, began = self._lowest(key), self._now()
         number = key.begin(Write(began, deletes=True))
 
-        def taken(count: int) -> None:
+        def on_reply(count: int) -> None:
             if count:
                 key.end(number, self._now())
             else:
                 # Nothing was deleted. With clock skew, a record that has expired on one node may still exist on another.
-                self._see(key, None, lowest, began)
+                self._check_read(key, None, lowest, began)
             done()
 
-        self.ask((b"DEL", key.name), taken, lambda _: done())
+        self.ask((b"DEL", key.name), on_reply, lambda _: done())
 
     def _expire(self, key: WrittenKey, ttl_ms: int, done: Callable[[], None]) -> None:
         key.expire(self._lowest(key), self._now() + ttl_ms / 1000)
 
-        def taken(reply: Any) -> None:
+        def on_reply(reply: Any) -> None:
             # A failover may lose this like any write, leaving the value without the TTL.
             if reply and self._scenario.strict:
                 key.latest.expires_until = self._now() + ttl_ms / 1000
             done()
 
-        self.ask((b"PEXPIRE", key.name, b"%d" % ttl_ms), taken, lambda _: done())
+        self.ask((b"PEXPIRE", key.name, b"%d" % ttl_ms), on_reply, lambda _: done())
 
     def _read(self, keys: list[WrittenKey], done: Callable[[], None]) -> None:
         began = self._now()
         lowest = [self._lowest(key) for key in keys]
 
-        def taken(reply: Any) -> None:
+        def on_reply(reply: Any) -> None:
             for key, value, at_least in zip(keys, reply, lowest, strict=True):
-                self._see(key, value, at_least, began)
+                self._check_read(key, value, at_least, began)
             done()
 
         if len(keys) == 1:
-            self.ask((b"GET", keys[0].name), lambda reply: taken([reply]), lambda _: done())
+            self.ask((b"GET", keys[0].name), lambda reply: on_reply([reply]), lambda _: done())
         else:
-            self.ask((b"MGET", *(key.name for key in keys)), taken, lambda _: done())
+            self.ask((b"MGET", *(key.name for key in keys)), on_reply, lambda _: done())
 
     def _lowest(self, key: WrittenKey) -> int:
         """Return the oldest write that may be read."""
         return key.acknowledged if self._scenario.strict else self._replicated(key.name)
 
-    def _see(self, key: WrittenKey, value: bytes | None, lowest: int, began: float) -> None:
-        if self._scenario.judged:
+    def _check_read(self, key: WrittenKey, value: bytes | None, lowest: int, began: float) -> None:
+        if self._scenario.checks_reads:
             # All nodes that had a write may have died since the read began.
             lowest = min(lowest, self._lowest(key))
-            violation = key.wrong(None if value is None else int(value), lowest, began, self._now())
+            violation = key.violation(None if value is None else int(value), lowest, began, self._now())
             if violation:
-                self._broken(violation)
+                self._violation(violation)
 
     def _flush(self, done: Callable[[], None]) -> None:
         flush = Flush(self._now())
         self._flushes.append(flush)
 
-        def taken(_: Any) -> None:
+        def on_reply(_: Any) -> None:
             flush.ended = self._now()
             done()
 
-        self.ask((b"FLUSHALL",), taken, lambda _: done())
+        self.ask((b"FLUSHALL",), on_reply, lambda _: done())
 
     # All keys
 
@@ -239,24 +241,24 @@ class ClusterLoad:
     def _size(self, done: Callable[[], None]) -> None:
         lowest = {key: key.acknowledged for key in self.keys}
 
-        def taken(count: int) -> None:
+        def on_reply(count: int) -> None:
             lower = sum(key.is_there(at_least, self._now()) for key, at_least in lowest.items())
             upper = sum(key.may_be_there(at_least) for key, at_least in lowest.items())
             if self._scenario.strict and not lower <= count <= upper:
-                self._broken(f"DBSIZE says {count}; there are {lower} to {upper} keys")
+                self._violation(f"DBSIZE says {count}; there are {lower} to {upper} keys")
             done()
 
-        self.ask((b"DBSIZE",), taken, lambda _: done())
+        self.ask((b"DBSIZE",), on_reply, lambda _: done())
 
     def _scan(self, done: Callable[[], None]) -> None:
         lowest = {key: key.acknowledged for key in self.keys}
         found: list[bytes] = []
 
-        def taken(reply: Any) -> None:
+        def on_reply(reply: Any) -> None:
             cursor, keys = reply
             found.extend(keys)
             if int(cursor):
-                self.ask((b"SCAN", cursor, b"COUNT", _SCAN_COUNT), taken, lambda _: done())
+                self.ask((b"SCAN", cursor, b"COUNT", _SCAN_COUNT), on_reply, lambda _: done())
                 return
             if self._scenario.strict:
                 twice = {key for key in found if found.count(key) > 1}
@@ -264,10 +266,10 @@ class ClusterLoad:
                     key.name for key, at_least in lowest.items() if key.name not in found and key.is_there(at_least, self._now())
                 ]
                 if twice or missing:
-                    self._broken(f"SCAN returned {sorted(twice)} twice, and left out {missing}")
+                    self._violation(f"SCAN returned {sorted(twice)} twice, and left out {missing}")
             done()
 
-        self.ask((b"SCAN", b"0", b"COUNT", _SCAN_COUNT), taken, lambda _: done())
+        self.ask((b"SCAN", b"0", b"COUNT", _SCAN_COUNT), on_reply, lambda _: done())
 
     def _now(self) -> float:
         return self._world.clock.seconds()

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 from hypercache.cluster.control_plane import ControlPlane
 from hypercache.cluster_state.machine import ControlMachine
-from hypercache.testing.cluster.agreed import GroupMember, SimulatedLog
+from hypercache.testing.cluster.raft_log import GroupMember, SimulatedLog
 
 if TYPE_CHECKING:
     import random
@@ -40,14 +40,14 @@ class SimulatedControl(ControlPlane):
         *,
         clock: Any,
         rng: random.Random,
-        agreed: Callable[[ControlState, ControlState], None],  # called with the states before and after each entry
+        on_applied: Callable[[ControlState, ControlState], None],  # called with the states before and after each entry
         since: int,
         data: DataPlane,
         left: Callable[[], None],
     ) -> None:
         self._log = log
-        self._seat = GroupMember(log, identity.node_id)
-        self._agreed_on = agreed
+        self._member = GroupMember(log, identity.node_id)
+        self._on_applied = on_applied
         self._since = since  # the last entry on its disk; 0 for none
         machine: Any = _Machine()
         self.machine = machine
@@ -59,12 +59,12 @@ class SimulatedControl(ControlPlane):
     @property
     def control_index(self) -> int:
         """The last entry that this node has applied."""
-        return self._seat.applied
+        return self._member.applied
 
     @property
     def last_control_index(self) -> int:
         """The last entry of this node's log."""
-        return self._seat.applied if self._log.deposed_leader == self._seat.node_id else self._log.last
+        return self._member.applied if self._log.deposed_leader == self._member.node_id else self._log.last
 
     @property
     def reconciler(self) -> Reconciler:
@@ -81,17 +81,17 @@ class SimulatedControl(ControlPlane):
         """Do nothing: simulated nodes never bootstrap a cluster."""
 
     def _open_group(self) -> Any:
-        self._seat.take = self._take
-        self._log.join_group(self._seat, self._since)
-        return self._seat
+        self._member.apply = self._apply
+        self._log.join_group(self._member, self._since)
+        return self._member
 
-    def _take(self, state: ControlState) -> None:
+    def _apply(self, state: ControlState) -> None:
         control = self._machine.control
         before = control.state
         control.adopt(state)
-        self.machine.applying_index, self.machine.stores.now_ms = self._seat.applied, self._log.times_ms[self._seat.applied]
+        self.machine.applying_index, self.machine.stores.now_ms = self._member.applied, self._log.times_ms[self._member.applied]
         if state is not before:
-            self._agreed_on(before, state)
+            self._on_applied(before, state)
 
 
 def _fail(error: BaseException) -> None:

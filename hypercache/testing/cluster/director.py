@@ -103,7 +103,7 @@ class Director:
     def crash(self, *nodes: int, durable: bool = True) -> None:
         """Kill nodes and mark them as down."""
         for node in nodes:
-            self.world.hosts[node].die(keeps=durable)
+            self.world.hosts[node].die(durable=durable)
         self.mark_down(*nodes)
 
     def restart(self, *nodes: int) -> None:

@@ -9,8 +9,8 @@ import msgspec
 from hypercache.cluster_state.commands import Command, SetAnchor, SetMemberState, SetSharding, SetWeight, proposal
 from hypercache.cluster_state.state import MemberState, Sharding
 from hypercache.slots import SLOTS
-from hypercache.testing.cluster.holdings import STORE
 from hypercache.testing.cluster.node import REQUEST_KINDS
+from hypercache.testing.cluster.observed_data import STORE
 from hypercache.testing.sim.fault_scheduler import FaultScheduler
 
 if TYPE_CHECKING:
@@ -111,7 +111,7 @@ class ClusterNemesis:
             for number, host in world.hosts.items()
         )
 
-    def _late(self) -> float:
+    def _duration(self) -> float:
         """Return a random fault duration in seconds, sometimes longer than the peers' timeouts."""
         return self._random.uniform(*self._random.choice(((0.1, 2.0), (2.0, 6.0), (6.0, 15.0))))
 
@@ -121,7 +121,7 @@ class ClusterNemesis:
         victim = self._victim()
         if victim is not None:
             self._kill(victim)
-            self._scheduler.after(self._random.choice((0.05, self._late())), self._restart, victim)
+            self._scheduler.after(self._random.choice((0.05, self._duration())), self._restart, victim)
 
     def _doom(self) -> None:
         victim = self._victim()
@@ -134,13 +134,13 @@ class ClusterNemesis:
     def _blackout(self) -> None:
         hosts = list(self._world.hosts.values())
         for host in self._random.sample(hosts, self._random.choice((2, len(hosts), len(hosts)))):
-            host.die(keeps=True)
+            host.die(durable=True)
             self._scheduler.after(self._random.uniform(0.1, 3.0), self._restart, host)
 
     def _kill(self, host: Host) -> None:
-        keeps = self._random.random() < self._faults.durable
-        self._world.trace(f"node {host.number} dies, and {'keeps' if keeps else 'loses'} its records")
-        host.die(keeps=keeps)
+        durable = self._random.random() < self._faults.durable
+        self._world.trace(f"node {host.number} dies, and {'keeps' if durable else 'loses'} its records")
+        host.die(durable=durable)
 
     def _restart(self, host: Host) -> None:
         if not host.alive and not host.left:
@@ -151,7 +151,7 @@ class ClusterNemesis:
         self._stop_for(self._random.uniform(0.01, 0.8))
 
     def _sleep(self) -> None:
-        self._stop_for(self._late())
+        self._stop_for(self._duration())
 
     def _stop_for(self, seconds: float) -> None:
         victim = self._victim()
@@ -176,7 +176,7 @@ class ClusterNemesis:
         self._separate(numbers[:half], numbers[half:], one_way=False)
 
     def _separate(self, some: list[int], others: list[int], *, one_way: bool) -> None:
-        duration = self._late()
+        duration = self._duration()
         self._world.trace(f"{some} and {others} are cut off{' one way' if one_way else ''} for {duration:.3f} s")
         wires = self._world.wires
         self._scheduler.after(duration, wires.heal_pairs, wires.separate(some, others, one_way=one_way))
@@ -192,13 +192,13 @@ class ClusterNemesis:
             kind, stalled = self._random.choice(REQUEST_KINDS), self._world.stalled
             routes = [(victim.number, other, kind) for other in self._world.hosts if self._random.random() < 0.7]
             stalled.update(routes)
-            self._scheduler.after(self._late(), stalled.difference_update, routes)
+            self._scheduler.after(self._duration(), stalled.difference_update, routes)
 
     def _slow(self) -> None:
         self._world.wires.jitter = self._random.choice((0.02, 0.1))
-        self._scheduler.after(self._late(), self._hurry)
+        self._scheduler.after(self._duration(), self._restore_latency)
 
-    def _hurry(self) -> None:
+    def _restore_latency(self) -> None:
         self._world.wires.jitter = 0.001
 
     # Members
@@ -237,10 +237,10 @@ class ClusterNemesis:
             self._propose(SetSharding(STORE, Sharding.ON if self._world.log.state.layout.unsharded else Sharding.OFF))
 
     def _propose(self, command: Command) -> None:
-        seats = [host.node.control for host in self._world.hosts.values() if host.is_running and host.node is not None]
+        members = [host.node.control for host in self._world.hosts.values() if host.is_running and host.node is not None]
         self._world.trace(f"an operator asks for {command}")
-        if seats:
-            self._random.choice(seats).propose(proposal(command)).addErrback(lambda _: None)
+        if members:
+            self._random.choice(members).propose(proposal(command)).addErrback(lambda _: None)
 
     # Log and clocks
 
@@ -272,7 +272,7 @@ class ClusterNemesis:
             log.deposed_leader = 0
             wires.heal_pairs(pairs)
 
-        self._scheduler.after(self._late(), end)
+        self._scheduler.after(self._duration(), end)
 
     def _jump(self) -> None:
         victim = self._victim()

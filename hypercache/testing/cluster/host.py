@@ -6,9 +6,9 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
-from hypercache.testing.cluster.agreed import CLUSTER_ID, EPOCH_SECONDS
 from hypercache.testing.cluster.disk import HostDisk
 from hypercache.testing.cluster.node import SimulatedNode
+from hypercache.testing.cluster.raft_log import CLUSTER_ID, EPOCH_SECONDS
 from hypercache.testing.sim.clock import NodeClock
 
 if TYPE_CHECKING:
@@ -35,9 +35,9 @@ class MemoryIdentity(msgspec.Struct):
         self.cluster_id = cluster_id
         self.clustered = self.clustered or joined
 
-    def yield_to_duplicate(self, rival: str) -> None:
+    def yield_to_duplicate(self, other: str) -> None:
         """Record that another process is running with this node id."""
-        self.duplicate = rival
+        self.duplicate = other
 
     def record_clustered(self) -> None:
         """Record that there are other members."""
@@ -57,7 +57,7 @@ class Host:
         if member:
             self.identity.adopt_cluster(CLUSTER_ID, joined=True)
         self.node: SimulatedNode | None = None  # None while it is down
-        self.lives = 0  # number of starts
+        self.starts = 0  # number of starts
         self.is_asleep = False  # whether it is paused
         self.applied = 0  # the last log entry on its disk; 0 for none
         self.left = False  # whether its node was permanently removed from the cluster
@@ -84,15 +84,15 @@ class Host:
     def start(self) -> None:
         """Start the node with the contents of the disk."""
         assert self.node is None
-        self.lives += 1
+        self.starts += 1
         self.identity.boot += 1
-        self._clock = NodeClock(self._world.clock, rate=self.rate, run=self._make_soon)
+        self._clock = NodeClock(self._world.clock, rate=self.rate, run=self._run_timer)
         self.node = SimulatedNode(self._world, self, self._clock)
         self.disk.load(self.node.keyspace, self.node.sharding.quorum, self._clock)
         self.node.start()
 
-    def die(self, *, keeps: bool = False) -> None:
-        """Kill the node, as with kill -9. With ``keeps``, its synced records survive on disk."""
+    def die(self, *, durable: bool = False) -> None:
+        """Kill the node, as with kill -9. With ``durable``, its synced records survive on disk."""
         if self.node is None:
             return
         assert self._clock is not None
@@ -100,7 +100,7 @@ class Host:
         # The last commits may not be on disk yet. But a restart never finds less than an earlier one did.
         applied = node.control.applied
         self.applied = max(self.applied, min(applied, 1), applied - self._world.random.randrange(_UNCERTAIN_COUNT))
-        self.disk.crash(durable=keeps)
+        self.disk.crash(durable=durable)
         self._clock.stop()
         self._waiting.clear()
         self.is_asleep = False
@@ -120,24 +120,24 @@ class Host:
             return
         self.is_asleep = False
         waiting, self._waiting = self._waiting, []
-        for life, call, arguments in waiting:
-            self._world.clock.schedule(0.0, self._make, life, call, arguments)
+        for start, call, arguments in waiting:
+            self._world.clock.schedule(0.0, self._run_in_start, start, call, arguments)
 
-    def hand(self, call: Callable[..., None], *arguments: Any) -> None:
+    def call_soon(self, call: Callable[..., None], *arguments: Any) -> None:
         """Schedule a call for the node's current run. It is deferred while the machine is paused."""
         if self.is_asleep:
-            self._waiting.append((self.lives, call, arguments))
+            self._waiting.append((self.starts, call, arguments))
         else:
-            self._world.clock.schedule(0.0, self._make, self.lives, call, arguments)
+            self._world.clock.schedule(0.0, self._run_in_start, self.starts, call, arguments)
 
-    def _make_soon(self, call: Callable[[], None]) -> None:
-        self._make(self.lives, call, ())
+    def _run_timer(self, call: Callable[[], None]) -> None:
+        self._run_in_start(self.starts, call, ())
 
-    def _make(self, life: int, call: Callable[..., None], arguments: tuple[Any, ...]) -> None:
-        if life != self.lives or self.node is None:
+    def _run_in_start(self, start: int, call: Callable[..., None], arguments: tuple[Any, ...]) -> None:
+        if start != self.starts or self.node is None:
             return
         if self.is_asleep:
-            self._waiting.append((life, call, arguments))
+            self._waiting.append((start, call, arguments))
         else:
             call(*arguments)
 

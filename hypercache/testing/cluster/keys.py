@@ -32,12 +32,12 @@ class Flush(msgspec.Struct):
 class WrittenKey:
     """The write history of one key."""
 
-    def __init__(self, name: bytes, flushes: list[Flush], doubt: float) -> None:
+    def __init__(self, name: bytes, flushes: list[Flush], skew: float) -> None:
         self.name = name
         self.acknowledged = 0  # number of the last acknowledged write, from 1; 0 for none
         self._writes: list[Write] = []
         self._flushes = flushes  # shared by all keys
-        self._doubt = doubt  # clock skew in seconds, by which a key may expire early or late
+        self._skew = skew  # clock skew in seconds, by which a key may expire early or late
 
     @property
     def begun(self) -> int:
@@ -68,20 +68,20 @@ class WrittenKey:
             write.expires_from = min(write.expires_from, ends)
             write.expires_until = inf
 
-    def wrong(self, number: int | None, lowest: int, began: float, ended: float) -> str:
+    def violation(self, number: int | None, lowest: int, began: float, ended: float) -> str:
         """Describe what is wrong with a read, or return an empty string if it is valid.
 
         ``number`` is the write whose value was read, or None for no value. ``lowest`` is the last write acknowledged when the read
         ``began``.
         """
         if number is None:
-            return f"{self.name!r} is gone: {self._shown(lowest)}" if self.is_there(lowest, ended) else ""
+            return f"{self.name!r} is gone: {self._describe(lowest)}" if self.is_there(lowest, ended) else ""
         if not lowest <= number <= self.begun:
-            return f"{self.name!r} stands at {number}: {self._shown(lowest)}"
+            return f"{self.name!r} stands at {number}: {self._describe(lowest)}"
         write = self._writes[number - 1]
         if write.deletes:
             return f"{self.name!r} stands at {number}, which was a deletion"
-        if write.expires_until + self._doubt < began:
+        if write.expires_until + self._skew < began:
             return f"{self.name!r} stands at {number}, which expired {began - write.expires_until:.3f} s ago"
         if any(write.ended < flush.begun and flush.ended < began for flush in self._flushes):
             return f"{self.name!r} stands at {number}, which was flushed"
@@ -91,7 +91,7 @@ class WrittenKey:
         """Return whether the key certainly existed from the acknowledgement of write ``lowest`` until time ``ended``."""
         if not lowest:
             return False
-        if any(write.deletes or write.expires_from <= ended + self._doubt for write in self._since(lowest)):
+        if any(write.deletes or write.expires_from <= ended + self._skew for write in self._since(lowest)):
             return False
         began = self._writes[lowest - 1].begun
         return not any(flush.ended >= began and flush.begun <= ended for flush in self._flushes)
@@ -103,6 +103,6 @@ class WrittenKey:
     def _since(self, lowest: int) -> Iterator[Write]:
         return iter(self._writes[max(0, lowest - 1) :])
 
-    def _shown(self, lowest: int) -> str:
+    def _describe(self, lowest: int) -> str:
         deleted = [number for number, write in enumerate(self._writes, 1) if write.deletes and number >= lowest]
         return f"it was written {lowest} to {self.begun}" + (f", deleted by {deleted}" if deleted else "")

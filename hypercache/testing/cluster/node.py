@@ -71,14 +71,14 @@ class SimulatedNode:
         settings, identity = world.settings_of(host), host.identity
         self._host = host
         self._clock = clock
-        rng = random.Random(f"{world.seed} {host.number} {host.lives}")
+        rng = random.Random(f"{world.seed} {host.number} {host.starts}")
         log = world.log
         self.keyspace = make_keyspace(settings, identity.node_id, built_in_policies(), rng, self.now_ms())
         tracer = Tracer(settings.tracing, rng=rng, wall=host.wall, node_id=identity.node_id)
-        who: Any = identity
+        node_identity: Any = identity
         self.sharding = ShardingWiring(
             settings,
-            who,
+            node_identity,
             self.keyspace,
             reactor=clock,
             tracer=tracer,
@@ -89,19 +89,19 @@ class SimulatedNode:
         )
         self.control = control = SimulatedControl(
             settings,
-            who,
+            node_identity,
             log,
             clock=clock,
             rng=rng,
-            agreed=self._agreed,
+            on_applied=self._on_applied,
             since=host.applied,
             data=self.sharding,
-            left=lambda: host.hand(world.shut_down_removed, host),
+            left=lambda: host.call_soon(world.shut_down_removed, host),
         )
         self._stores = ClusterStores(control, control.machine, self.keyspace, built_in_policies(), clock)
         self.cluster_port = ClusterPort(
             settings,
-            who,
+            node_identity,
             f"n{host.number}",
             _PLUGINS,
             keyspace=self.keyspace,
@@ -187,7 +187,7 @@ class SimulatedNode:
         poll()
         return response
 
-    def _agreed(self, before: ControlState, state: ControlState) -> None:
+    def _on_applied(self, before: ControlState, state: ControlState) -> None:
         # In the order of `hypercache.roles.wiring.consensus`.
         self._stores.changed(before, state)
         self.sharding.ring.applied(state)

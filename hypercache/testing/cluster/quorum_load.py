@@ -100,7 +100,7 @@ class QuorumLoad:
             self.answered += succeeded
             done(succeeded)
 
-        host.hand(host.node.client(finish, store=store).ask, *command)
+        host.call_soon(host.node.client(finish, store=store).ask, *command)
         world.clock.schedule(_TIMEOUT_SECONDS, finish, hiredis.ReplyError("no reply"))
 
     def read_all(self, done: Callable[[bool], None]) -> int:

@@ -22,8 +22,8 @@ class ClusterScenario(msgspec.Struct, frozen=True, kw_only=True):
     weights: tuple[int, ...]  # virtual nodes of each founder
     faults: ClusterFaults
     strict: bool = False  # whether stale reads are violations; only valid if no node dies or is declared dead
-    judged: bool = True  # whether reads are checked; if not strict, only against losing replicated writes
-    sure: bool = False  # whether every command must also succeed
+    checks_reads: bool = True  # whether reads are checked; if not strict, only against losing replicated writes
+    must_succeed: bool = False  # whether every command must also succeed
     settings: tuple[str, ...] = ()  # overrides for all nodes, each ``section.key=value``
     skew: float = 0.0  # maximum clock error in seconds
     clients: int = 4  # number of concurrent clients
@@ -67,7 +67,7 @@ def moves(seed: int) -> ClusterScenario:
         weights=_weights(rng),
         faults=faults,
         strict=True,
-        sure=True,
+        must_succeed=True,
         settings=_settings(rng),
         skew=skew,
         flushes=rng.choice((0.0, 0.02)),
@@ -82,7 +82,7 @@ def hurries(seed: int) -> ClusterScenario:
         weights=(64, 128, 128, 64)[: rng.choice((3, 4))],
         faults=faults,
         strict=True,
-        sure=True,
+        must_succeed=True,
         settings=_settings(rng),
         clients=6,
         keys=4,
@@ -95,7 +95,9 @@ def switches(seed: int) -> ClusterScenario:
     """The store is unsharded and sharded again while slots move and nodes lag. Clients must not notice anything."""
     rng = random.Random(seed)
     faults = only(every=1.0, switch=4.0, lag=1.0, slow=0.5, depose=0.3, **(MOVES if rng.random() < 0.5 else {}))
-    return ClusterScenario(weights=_weights(rng), faults=faults, strict=True, sure=True, settings=_settings(rng), think=0.05)
+    return ClusterScenario(
+        weights=_weights(rng), faults=faults, strict=True, must_succeed=True, settings=_settings(rng), think=0.05
+    )
 
 
 def transfers(seed: int) -> ClusterScenario:
@@ -172,7 +174,7 @@ def partitions(seed: int) -> ClusterScenario:
         settings=(*_settings(rng), f"cluster.on_partition={rng.choice(('serve', 'serve', 'refuse'))}"),
         skew=skew,
         flushes=rng.choice((0.0, 0.02)),
-        judged=False,
+        checks_reads=False,
         counts=False,
     )
 
@@ -191,7 +193,7 @@ def mixed(seed: int) -> ClusterScenario:
         settings=_settings(rng),
         skew=skew,
         flushes=rng.choice((0.0, 0.02)),
-        judged=False,
+        checks_reads=False,
         counts=False,
     )
 

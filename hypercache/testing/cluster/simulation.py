@@ -14,7 +14,7 @@ from hypercache.cluster_state.state import MemberState
 from hypercache.testing.cluster.clients import ClusterLoad
 from hypercache.testing.cluster.director import Director
 from hypercache.testing.cluster.faults import ClusterNemesis
-from hypercache.testing.cluster.holdings import ObservedData, Version, store_of
+from hypercache.testing.cluster.observed_data import ObservedData, Version, store_of
 from hypercache.testing.cluster.quorum_load import QuorumLoad
 from hypercache.testing.cluster.scenarios import ClusterScenario, cluster_scenario_of
 from hypercache.testing.cluster.transfers import ACCOUNTS, TransferLoad
@@ -33,7 +33,7 @@ QUIET_SECONDS: Final = 30.0
 
 _MOVING_SECONDS: Final = 60.0
 _POLL_INTERVAL_SECONDS: Final = 1.0
-_ANSWER_SECONDS: Final = 10.0
+_REPLY_SECONDS: Final = 10.0
 
 
 def simulate_cluster(
@@ -73,14 +73,14 @@ class _Run:
         if scenario.quorum_replicas:
             self.load = QuorumLoad(world, scenario)
         elif scenario.transfers:
-            self.load = TransferLoad(world, scenario, self._break)
+            self.load = TransferLoad(world, scenario, self._record_violation)
             keys = list(ACCOUNTS)
         else:
-            self.load = ClusterLoad(world, scenario, self._break, lambda key: self._holdings.replicated(key))
+            self.load = ClusterLoad(world, scenario, self._record_violation, lambda key: self._observed.replicated(key))
             keys = [key.name for key in self.load.keys]
         self._nemesis = ClusterNemesis(world, scenario.faults)
-        self._holdings = ObservedData(world, keys)
-        self._broken = ""
+        self._observed = ObservedData(world, keys)
+        self._violation = ""
 
     def play(self, seconds: float) -> None:
         """Run the workload with faults, repair them, and check the result. Raises InvariantError on a violation."""
@@ -95,24 +95,24 @@ class _Run:
             return
         if isinstance(load, TransferLoad):
             # While the store is sharded, a fault may legitimately interrupt a transfer.
-            self._wait(lambda: "" if load.transfers else "no transfer has succeeded", _ANSWER_SECONDS, "the store is not unsharded")
+            self._wait(lambda: "" if load.transfers else "no transfer has succeeded", _REPLY_SECONDS, "the store is not unsharded")
         self._nemesis.start()
-        self._pass(seconds)
+        self._advance(seconds)
         self._nemesis.stop()
         self.load.stop()
         # Rebalancing may continue, so the convergence time counts from its end.
         self._wait(self._is_settled, _MOVING_SECONDS, "the members and the ring are not as they should be")
         self._wait(self._is_in_sync, QUIET_SECONDS, "the replicas are not in sync")
         if isinstance(load, ClusterLoad):
-            self._hold_against_what_was_seen()
-        self._ask_everybody(load)
+            self._check_observed_versions()
+        self._check_final_reads(load)
 
     def _play_quorum(self, load: QuorumLoad, seconds: float) -> None:
         director = Director(self.world, load)
         if self._script is None:
             director.must_recover = False
             self._nemesis.start()
-            self._pass(seconds)
+            self._advance(seconds)
         else:
             director.run(self._script)
         self._nemesis.stop()
@@ -125,28 +125,28 @@ class _Run:
             return reason if reason and (director.must_recover or load.is_recoverable()) else ""
 
         # Restarted nodes must open the store before it can be told whether they have lost it.
-        self._pass(_POLL_INTERVAL_SECONDS)
+        self._advance(_POLL_INTERVAL_SECONDS)
         self._wait(unrecovered, QUIET_SECONDS, "the quorum store has not recovered")
         is_served = not load.divergence()
         replies: list[bool] = []
         count = load.read_all(replies.append)
-        director.wait(_ANSWER_SECONDS, lambda: len(replies) == count)
+        director.wait(_REPLY_SECONDS, lambda: len(replies) == count)
         if violation := load.violation():
             raise InvariantError(violation)
         if is_served and not all(replies):
             raise InvariantError("the final read of all keys failed after all faults were repaired")
 
-    def _break(self, reason: str) -> None:
-        self._broken = self._broken or reason
+    def _record_violation(self, reason: str) -> None:
+        self._violation = self._violation or reason
 
-    def _pass(self, seconds: float) -> None:
+    def _advance(self, seconds: float) -> None:
         """Advance time, observing the nodes' data meanwhile."""
         end = self.world.clock.seconds() + seconds
         while self.world.clock.seconds() < end:
             self.world.clock.advance(min(_POLL_INTERVAL_SECONDS, end - self.world.clock.seconds()))
-            self._holdings.look()
-            if self._broken:
-                raise InvariantError(self._broken)
+            self._observed.observe()
+            if self._violation:
+                raise InvariantError(self._violation)
 
     def _wait(self, condition: Callable[[], str], seconds: float, what: str) -> None:
         """Wait until ``condition`` returns no complaint."""
@@ -154,7 +154,7 @@ class _Run:
         while reason := condition():
             if self.world.clock.seconds() >= end:
                 raise InvariantError(f"{seconds:g} s after all faults were repaired, {what}: {reason}")
-            self._pass(_POLL_INTERVAL_SECONDS)
+            self._advance(_POLL_INTERVAL_SECONDS)
 
     def _is_settled(self) -> str:
         """Describe what is unsettled in the membership or the ring, or return an empty string."""
@@ -178,45 +178,47 @@ class _Run:
         table = world.table()
         count = world.settings.replication.replicas
         stores = {host.number: store for host in world.hosts.values() if (store := store_of(host)) is not None}
-        for slot in sorted(self._holdings.slots):
+        for slot in sorted(self._observed.slots):
             holders = table.replicas(slot, count)
             digests = {node: stores[node].slot_digest(slot) for node in holders}
             if len(set(digests.values())) > 1:
                 return f"slot {slot} differs: {digests}"
-            for key in self._holdings.keys_of(slot):
-                records = {node: self._holdings.held_at(world.hosts[node], key) for node in holders}
-                if len({(held.value, held.deadline) for held in records.values()}) > 1:
+            for key in self._observed.keys_of(slot):
+                records = {node: self._observed.version_at(world.hosts[node], key) for node in holders}
+                if len({(version.value, version.deadline) for version in records.values()}) > 1:
                     return f"{key!r} differs: {records}"
             others = [node for node, store in stores.items() if node not in holders and store.count_in_slot(slot)]
             if others:
                 return f"slot {slot} of {holders} is held by {others} too"
         return ""
 
-    def _hold_against_what_was_seen(self) -> None:
+    def _check_observed_versions(self) -> None:
         """Check that no observed version is lost and no deleted key is back."""
-        for key, expected in self._holdings.expected_versions().items():
-            held = self._latest(key)
-            if held.stamp >= expected.stamp or (held.value is None and (expected.value is None or self._has_expired(expected))):
+        for key, expected in self._observed.expected_versions().items():
+            version = self._latest(key)
+            if version.stamp >= expected.stamp or (
+                version.value is None and (expected.value is None or self._has_expired(expected))
+            ):
                 continue
             lost = "is back" if expected.value is None else "is lost"
-            raise InvariantError(f"{key!r} {lost}: {expected} was held by a node that never died, and {held} is there")
+            raise InvariantError(f"{key!r} {lost}: {expected} was held by a node that never died, and {version} is there")
 
     def _latest(self, key: bytes) -> Version:
-        return max((self._holdings.held_at(host, key) for host in self._hosts()), key=lambda held: held.stamp)
+        return max((self._observed.version_at(host, key) for host in self._hosts()), key=lambda version: version.stamp)
 
-    def _has_expired(self, held: Version) -> bool:
+    def _has_expired(self, version: Version) -> bool:
         now = max(host.wall() for host in self._hosts())
-        return 0 < held.deadline <= now * 1000
+        return 0 < version.deadline <= now * 1000
 
     def _hosts(self) -> list[Host]:
         return [host for host in self.world.hosts.values() if host.alive]
 
-    def _ask_everybody(self, load: ClusterLoad | TransferLoad) -> None:
+    def _check_final_reads(self, load: ClusterLoad | TransferLoad) -> None:
         """Check that clients can read, count and scan the keys."""
         answered: list[bool] = []
-        load.look(lambda: answered.append(True))
-        end = self.world.clock.seconds() + _ANSWER_SECONDS
+        load.read_all(lambda: answered.append(True))
+        end = self.world.clock.seconds() + _REPLY_SECONDS
         while not answered:
             if self.world.clock.seconds() >= end:
                 raise InvariantError("the final read of all keys did not complete after all faults were repaired")
-            self._pass(0.1)
+            self._advance(0.1)

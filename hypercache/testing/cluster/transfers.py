@@ -32,14 +32,14 @@ return 1
 
 
 class TransferLoad:
-    """Clients that transfer money, and auditors that add up all accounts. ``broken`` is called with each violation."""
+    """Clients that transfer money, and auditors that add up all accounts. ``on_violation`` is called with each violation."""
 
-    def __init__(self, world: World, scenario: ClusterScenario, broken: Callable[[str], None]) -> None:
+    def __init__(self, world: World, scenario: ClusterScenario, on_violation: Callable[[str], None]) -> None:
         self.answered = 0
         self.transfers = 0  # those that succeeded
         self._world = world
         self._scenario = scenario
-        self._broken = broken
+        self._violation = on_violation
         self._active = True
 
     def start(self) -> None:
@@ -51,7 +51,7 @@ class TransferLoad:
         """Stop sending commands."""
         self._active = False
 
-    def look(self, done: Callable[[], None]) -> None:
+    def read_all(self, done: Callable[[], None]) -> None:
         """Audit the accounts one last time."""
         self._audit((), lambda succeeded: done() if succeeded else None)
 
@@ -73,7 +73,7 @@ class TransferLoad:
         def on_reply(reply: Any) -> None:
             balances = [int(value or 0) for value in reply] if isinstance(reply, list) else []
             if sum(balances) != 0:
-                self._broken(f"{'a READONLY' if setup else 'a'} client sees part of a transfer: {balances}")
+                self._violation(f"{'a READONLY' if setup else 'a'} client sees part of a transfer: {balances}")
             done(isinstance(reply, list))
 
         self._ask([*setup, (b"MGET", *ACCOUNTS)], on_reply)
@@ -97,7 +97,7 @@ class TransferLoad:
 
         def send_next(reply: Any = None) -> None:
             if unsent:
-                host.hand(connection.ask, *unsent.pop(0))
+                host.call_soon(connection.ask, *unsent.pop(0))
             else:
                 end(reply)
 

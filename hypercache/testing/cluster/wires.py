@@ -44,9 +44,9 @@ class ConnectionEnd:
         self._paused = False
         self._reading = True
         # Data blocked by a partition; data waiting to be read; bytes sent but not yet read; arrival time of the last data sent.
-        self._held: deque[bytes | None] = deque()
+        self._blocked: deque[bytes | None] = deque()
         self._unread: deque[bytes | None] = deque()
-        self._on_its_way_bytes = 0
+        self._in_flight_bytes = 0
         self._arrival = 0.0
 
     # Transport interface
@@ -54,9 +54,9 @@ class ConnectionEnd:
     def write(self, data: bytes) -> None:
         """Send bytes."""
         if self.open:
-            self._on_its_way_bytes += len(data)
+            self._in_flight_bytes += len(data)
             self._send(data)
-            if self._on_its_way_bytes > _BUFFER_BYTES and not self._paused and self._producer is not None:
+            if self._in_flight_bytes > _BUFFER_BYTES and not self._paused and self._producer is not None:
                 self._paused = True
                 self._producer.pauseProducing()
 
@@ -67,7 +67,7 @@ class ConnectionEnd:
 
     def abortConnection(self) -> None:
         """Close the connection immediately."""
-        self.host.hand(self._end, error.ConnectionLost())
+        self.host.call_soon(self._end, error.ConnectionLost())
         self._wires.carry(self, None)
 
     def registerProducer(self, producer: Any, streaming: bool) -> None:
@@ -86,7 +86,7 @@ class ConnectionEnd:
         """Resume reading."""
         self._reading = True
         if self._unread:
-            self.host.hand(self._read)
+            self.host.call_soon(self._read)
 
     def getPeer(self) -> IPv4Address:
         """Return the address of the other end."""
@@ -96,7 +96,7 @@ class ConnectionEnd:
 
     def cut(self) -> None:
         """Drop the connection and the data in flight."""
-        self.host.hand(self._end, error.ConnectionLost())
+        self.host.call_soon(self._end, error.ConnectionLost())
 
     def vanish(self) -> None:
         """Close silently because the node has died. The other end notices unless it is partitioned."""
@@ -106,7 +106,7 @@ class ConnectionEnd:
 
     def retransmit(self) -> None:
         """Retransmit the data that a partition blocked."""
-        held, self._held = self._held, deque()
+        held, self._blocked = self._blocked, deque()
         for data in held:
             self._wires.carry(self, data, _RESENT_SECONDS)
 
@@ -123,15 +123,15 @@ class ConnectionEnd:
                 self._wires.carry(self, None)
             return
         self._unread.append(data)
-        self.host.hand(self._read)
+        self.host.call_soon(self._read)
 
     def _send(self, data: bytes | None) -> None:
-        if self._held or self._wires.is_cut(self.host.number, self.peer.number):
-            self._held.append(data)
+        if self._blocked or self._wires.is_cut(self.host.number, self.peer.number):
+            self._blocked.append(data)
         else:
             self._wires.carry(self, data)
         if data is None:
-            self.host.hand(self._end, error.ConnectionDone())
+            self.host.call_soon(self._end, error.ConnectionDone())
 
     def _read(self) -> None:
         while self.open and self._reading and self._unread:
@@ -144,10 +144,10 @@ class ConnectionEnd:
 
     def was_read(self, size: int) -> None:
         """Record that the other end has read ``size`` bytes."""
-        self._on_its_way_bytes -= size
-        if self._paused and self._on_its_way_bytes < _BUFFER_BYTES // 2:
+        self._in_flight_bytes -= size
+        if self._paused and self._in_flight_bytes < _BUFFER_BYTES // 2:
             self._paused = False
-            self.host.hand(self._resume)
+            self.host.call_soon(self._resume)
 
     def _resume(self) -> None:
         if self.open and self._producer is not None:
@@ -184,7 +184,7 @@ class Wires(Partitions):
     def connect(self, caller: Host, called: Host, factory: Any) -> Deferred[Any]:
         """Open a connection. Fires with the protocol that the factory builds."""
         connected: Deferred[Any] = Deferred()
-        self._clock.schedule(self.delay * 2, self._connect, caller, called, factory, connected, caller.lives)
+        self._clock.schedule(self.delay * 2, self._connect, caller, called, factory, connected, caller.starts)
         return connected
 
     def reset(self, one: int, other: int) -> None:
@@ -196,32 +196,32 @@ class Wires(Partitions):
     def heal_pairs(self, pairs: Iterable[tuple[int, int]]) -> None:
         """Heal the partition between some pairs of nodes."""
         super().heal_pairs(pairs)
-        self._find_ways()
+        self._retransmit_blocked()
 
     def heal(self) -> None:
         """Heal all partitions."""
         self.cut.clear()
-        self._find_ways()
+        self._retransmit_blocked()
 
     def ended(self, end: ConnectionEnd) -> None:
         """Unregister a closed end."""
         self.ends.pop(end, None)
 
-    def _find_ways(self) -> None:
+    def _retransmit_blocked(self) -> None:
         for end in list(self.ends):
             if not self.is_cut(end.host.number, end.peer.number):
                 end.retransmit()
 
-    def _connect(self, caller: Host, called: Host, factory: Any, connected: Deferred[Any], life: int) -> None:
-        if connected.called or caller.lives != life or not caller.alive:
+    def _connect(self, caller: Host, called: Host, factory: Any, connected: Deferred[Any], start: int) -> None:
+        if connected.called or caller.starts != start or not caller.alive:
             return
         there_and_back = (caller.number, called.number), (called.number, caller.number)
         if any(pair in self.cut for pair in there_and_back) or called.is_asleep:
-            self._clock.schedule(_DIAL_SECONDS, _fail, caller, life, connected, error.TimeoutError())  # type: ignore[no-untyped-call]
+            self._clock.schedule(_DIAL_SECONDS, _fail, caller, start, connected, error.TimeoutError())  # type: ignore[no-untyped-call]
             return
         protocol = called.accept()
         if protocol is None:
-            self._clock.schedule(0.0, _fail, caller, life, connected, error.ConnectionRefusedError())  # type: ignore[no-untyped-call]
+            self._clock.schedule(0.0, _fail, caller, start, connected, error.ConnectionRefusedError())  # type: ignore[no-untyped-call]
             return
         near, far = ConnectionEnd(self, caller, called), ConnectionEnd(self, called, caller)
         near.other, far.other = far, near
@@ -233,16 +233,16 @@ class Wires(Partitions):
             near.protocol.makeConnection(near)
             connected.callback(near.protocol)
 
-        caller.hand(establish)
+        caller.call_soon(establish)
 
 
 def _failure(reason: Exception) -> Any:
     return Failure(reason)  # type: ignore[no-untyped-call]
 
 
-def _fail(caller: Host, life: int, connected: Deferred[Any], reason: Exception) -> None:
-    if caller.lives == life and not connected.called:
-        caller.hand(_errback, connected, reason)
+def _fail(caller: Host, start: int, connected: Deferred[Any], reason: Exception) -> None:
+    if caller.starts == start and not connected.called:
+        caller.call_soon(_errback, connected, reason)
 
 
 def _errback(connected: Deferred[Any], reason: Exception) -> None:

@@ -15,8 +15,8 @@ from hypercache.cluster_state.state import NodeKind
 from hypercache.config import Settings, load_settings
 from hypercache.ring import SlotTable
 from hypercache.store import DEFAULT_STORE
-from hypercache.testing.cluster.agreed import SimulatedLog
 from hypercache.testing.cluster.host import Host
+from hypercache.testing.cluster.raft_log import SimulatedLog
 from hypercache.testing.cluster.wires import Wires
 from hypercache.testing.sim.clock import HeapClock
 from hypercache.wire import Capability

@@ -90,10 +90,10 @@ class QuorumNode(Node):
         self.quorum.replay = Replayer(lambda _, failure: self.failures.append(failure)).replay
         if self._keeps:
             self.persistence = self._read_back(kept)
-            self.quorum.keeping = self.persistence.levels
+            self.quorum.persistence = self.persistence.levels
         self.service = LeaseService(control, seconds=LEASE_SECONDS, clock=self.clock)
-        keeper = LeaseRenewer(self.quorum, self.identity.boot, control, self.service, link_to=self.link_to, seconds=LEASE_SECONDS)
-        self.quorum.wants_lease = keeper.look
+        renewer = LeaseRenewer(self.quorum, self.identity.boot, control, self.service, link_to=self.link_to, seconds=LEASE_SECONDS)
+        self.quorum.renew_lease = renewer.renew_if_due
         table = built_in_commands()
         self.server = ServerContext(
             version="0",

@@ -82,7 +82,7 @@ def test_requests_to_slow_replicas_are_resent_only_after_link_loss() -> None:
     assert sum(primary.owned) == len(SLOTS)
 
 
-class Asked:
+class ProbingPrimary:
     """Primary of some slots, with its pending requests to replicas."""
 
     def __init__(self) -> None:
@@ -110,7 +110,7 @@ class Asked:
 
 
 def test_slots_with_equal_responses_take_over_as_one_group() -> None:
-    asked = Asked()
+    asked = ProbingPrimary()
     for _ in range(3):
         asked.answer()
     assert sum(asked.primary.owned) == len(SLOTS)
@@ -120,7 +120,7 @@ def test_slots_with_equal_responses_take_over_as_one_group() -> None:
 
 
 def test_slot_with_a_different_response_leaves_its_group() -> None:
-    asked = Asked()
+    asked = ProbingPrimary()
     primary = asked.primary
     # No replica has a synced epoch for slot 7, so that slot has no majority.
     asked.answer(but=(7,))
@@ -135,7 +135,7 @@ def test_slot_with_a_different_response_leaves_its_group() -> None:
 
 
 def test_restarted_takeover_ignores_responses_to_earlier_requests() -> None:
-    asked = Asked()
+    asked = ProbingPrimary()
     primary = asked.primary
     primary.send()
     before, asked.node.waiting = asked.node.waiting, []

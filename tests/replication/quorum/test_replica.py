@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 from typing import TYPE_CHECKING, Any
+from unittest.mock import patch
 
 from hypercache.replication.quorum.contracts import NoPersistence
 from hypercache.replication.quorum.model.views import SlotViews
@@ -35,13 +36,13 @@ class Node:
     """Fake node of a replica. Queues its requests until the test answers them."""
 
     own_id = 1
-    keeping = NoPersistence()
+    persistence = NoPersistence()
     replay = None
 
     def __init__(self) -> None:
         self.version = 7
-        self.asked: list[tuple[QuorumPull, Callable[[Any], None]]] = []
-        self.told: list[Any] = []
+        self.requests: list[tuple[QuorumPull, Callable[[Any], None]]] = []
+        self.notifications: list[Any] = []
 
     def is_linked(self, node_id: int) -> bool:
         return True
@@ -51,14 +52,14 @@ class Node:
 
     def request(self, node_id: int, message: Any, sink: Callable[[Any], None]) -> bool:
         assert node_id == PRIMARY
-        self.asked.append((message, sink))
+        self.requests.append((message, sink))
         return True
 
     def notify(self, node_id: int, message: Any) -> None:
-        self.told.append(message)
+        self.notifications.append(message)
 
 
-class Lacking:
+class LaggingReplica:
     """Replica that is missing one of its primary's records."""
 
     def __init__(self) -> None:
@@ -70,32 +71,42 @@ class Lacking:
         compared = ComparedSlots(EPOCH, False, slots_as_bytes([SLOT]), digests_as_bytes([1]))
         self.replica.compare(PRIMARY, QuorumCompare(self.node.version, "default", (compared,)))
 
-    def answer(self, answer: Any = None) -> None:
+    def respond(self, response: Any = None) -> None:
         """Answer the oldest request, by default with the record."""
-        _, sink = self.node.asked.pop(0)
-        sink(answer or QuorumRecords(1, (LevelSlot(SLOT, EPOCH),), (QuorumRecord(0, 1 << 16, PRIMARY, 0, KEY, b"v"),)))
+        _, sink = self.node.requests.pop(0)
+        sink(response or QuorumRecords(1, (LevelSlot(SLOT, EPOCH),), (QuorumRecord(0, 1 << 16, PRIMARY, 0, KEY, b"v"),)))
 
 
 def test_pull_is_repeated_if_answered_under_an_old_ring_version() -> None:
-    lacking = Lacking()
-    lacking.node.version += 1
-    lacking.replica.resume()
-    lacking.answer()
-    assert lacking.store.record(KEY) is None
-    assert [message.view for message, _ in lacking.node.asked] == [8]
-    lacking.answer()
-    assert lacking.store.record(KEY).value == b"v"
-    assert lacking.replica.caught_up[SLOT]
-    assert not lacking.node.asked
+    lagging = LaggingReplica()
+    lagging.node.version += 1
+    lagging.replica.resume()
+    lagging.respond()
+    assert lagging.store.record(KEY) is None
+    assert [message.view for message, _ in lagging.node.requests] == [8]
+    lagging.respond()
+    assert lagging.store.record(KEY).value == b"v"
+    assert lagging.replica.caught_up[SLOT]
+    assert not lagging.node.requests
 
 
 def test_refused_pull_is_retried_in_the_next_ring_version() -> None:
-    lacking = Lacking()
-    lacking.answer(GenericError(ErrorCode.STALE_RING, 0, "version 7 of the ring is over"))
+    lagging = LaggingReplica()
+    lagging.respond(GenericError(ErrorCode.STALE_RING, 0, "version 7 of the ring is over"))
     # An earlier retry would be refused again.
-    assert not lacking.node.asked
-    lacking.node.version += 1
-    lacking.replica.resume()
-    lacking.answer()
-    assert lacking.replica.caught_up[SLOT]
-    assert len(lacking.node.told) == 1
+    assert not lagging.node.requests
+    lagging.node.version += 1
+    lagging.replica.resume()
+    lagging.respond()
+    assert lagging.replica.caught_up[SLOT]
+    assert len(lagging.node.notifications) == 1
+
+
+def test_pull_that_could_not_be_sent_is_retried() -> None:
+    lagging = LaggingReplica()
+    lagging.respond(GenericError(ErrorCode.STALE_RING, 0, "version 7 of the ring is over"))
+    with patch.object(lagging.node, "request", return_value=False):
+        lagging.replica.resume()
+    lagging.replica.resume()
+    lagging.respond()
+    assert lagging.replica.caught_up[SLOT]

@@ -37,7 +37,7 @@ def whole(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     network.close()
 
 
-def kept_by(cluster: Cluster, key: bytes, value: bytes) -> int:
+def persisted_by(cluster: Cluster, key: bytes, value: bytes) -> int:
     """Return how many nodes hold a value."""
     return sum(node.clock.alive and node.stored(key) == value for node in cluster.nodes)
 
@@ -110,7 +110,7 @@ def test_pending_write_succeeds_if_the_partition_heals_in_time(cluster: Cluster)
         cluster.net.reset(primary, other)
     cluster.net.until(lambda: not writer.waits, TIMEOUT_SECONDS)
     assert writer.replies() == b"+OK\r\n"
-    assert kept_by(cluster, b"k", b"new") >= 2
+    assert persisted_by(cluster, b"k", b"new") >= 2
 
 
 def test_partitioned_primary_serves_no_stale_read_after_failover(cluster: Cluster) -> None:
@@ -277,7 +277,7 @@ def test_value_size_limit_applies_to_compiled_commands(whole: Cluster) -> None:
 def test_expiry_is_a_write_of_the_primary(cluster: Cluster) -> None:
     primary = cluster.primary_of(b"k")
     assert primary.client().run("set", "k", "v", "px", 500) == b"+OK\r\n"
-    cluster.net.until(lambda: kept_by(cluster, b"k", b"v") == 3)
+    cluster.net.until(lambda: persisted_by(cluster, b"k", b"v") == 3)
     cluster.cut(primary)
     cluster.net.run(0.7)
     reader = primary.client()
@@ -315,7 +315,7 @@ def test_joining_node_has_all_data_before_it_enters_the_ring(cluster: Cluster) -
         key = b"key:%d" % number
         # Each key is already present on its primary.
         assert cluster.primary_of(key).stored(key) == b"%d" % number
-        assert kept_by(cluster, key, b"%d" % number) >= 2
+        assert persisted_by(cluster, key, b"%d" % number) >= 2
     assert 0 < sum(newcomer.part.primary.owned) < SLOTS
 
 
@@ -370,7 +370,7 @@ def test_node_that_missed_a_flush_resurrects_no_keys(cluster: Cluster) -> None:
     client = door.client()
     for number in range(20):
         assert client.run("set", f"key:{number}", number) == b"+OK\r\n"
-    cluster.net.until(lambda: kept_by(cluster, b"key:3", b"3") == 3)
+    cluster.net.until(lambda: persisted_by(cluster, b"key:3", b"3") == 3)
     stale, writer = away.client(), away.client()
     cluster.cut(away)
     others = (leader, door)

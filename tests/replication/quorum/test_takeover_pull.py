@@ -34,12 +34,14 @@ def holding(origin: int, level: int, held: Held) -> tuple[Keyspace, SlotViews]:
     return keyspace, synced
 
 
-def taken_over(own: Held, first: Held, second: Held) -> bytes | None:
+def value_after_takeover(own: Held, first: Held, second: Held) -> bytes | None:
     """Return the key's value after a primary of five replicas has pulled the slot from two that are ahead of it."""
-    asked: list[tuple[int, Any, Any]] = []
-    node: Any = SimpleNamespace(own_id=1, version=VIEW, keeping=NoPersistence(), seconds=lambda: 0.0, schedule_send=lambda: None)
+    requests: list[tuple[int, Any, Any]] = []
+    node: Any = SimpleNamespace(
+        own_id=1, version=VIEW, persistence=NoPersistence(), seconds=lambda: 0.0, schedule_send=lambda: None
+    )
     node.is_linked = lambda node_id: node_id in replicas
-    node.request = lambda *question: not asked.append(question)
+    node.request = lambda *question: not requests.append(question)
     replicas = {}
     for node_id, held in ((2, first), (3, second)):
         keyspace, synced = holding(node_id, 5, held)
@@ -48,8 +50,8 @@ def taken_over(own: Held, first: Held, second: Held) -> bytes | None:
     primary = QuorumPrimary(node, keyspace.stores["default"], synced, outbox_max=10)
     primary.begin([SLOT], Acting(VIEW, VIEW, 1, (1, 2, 3, 4, 5)), until=9.0, former=None)
     primary.send()
-    while asked:
-        node_id, message, sink = asked.pop(0)
+    while requests:
+        node_id, message, sink = requests.pop(0)
         replica = replicas[node_id]
         sink(replica.compare(1, message) if isinstance(message, QuorumCompare) else replica.copy(message))
         primary.send()
@@ -61,8 +63,8 @@ def taken_over(own: Held, first: Held, second: Held) -> bytes | None:
 @pytest.mark.parametrize("other", [None, (b"older", 10)])
 def test_latest_replica_change_wins_regardless_of_the_primary_copy(own: Held, other: Held) -> None:
     latest = b"acknowledged", 20
-    assert taken_over(own, other, latest) == taken_over(own, latest, other) == b"acknowledged"
+    assert value_after_takeover(own, other, latest) == value_after_takeover(own, latest, other) == b"acknowledged"
 
 
 def test_record_only_on_the_lagging_primary_is_dropped() -> None:
-    assert taken_over((b"own", 25), None, None) is None
+    assert value_after_takeover((b"own", 25), None, None) is None

@@ -48,7 +48,7 @@ class Steady(Cluster):
     def sent(self) -> int:
         return self.writer.metrics.meter(ReplicateData.TYPE).sent
 
-    def assert_alike(self) -> None:
+    def assert_same(self) -> None:
         """Flush the rest through Python, then check that each node has exactly the records and stamps of its slots."""
         self.writer.replicator.poke()
         self.quiet()
@@ -67,7 +67,7 @@ def test_each_member_gets_one_message_with_the_keys_of_its_slots(net: Network, c
     cluster.store.delete(cluster.keys[1])
     assert cluster.told()
     assert not cluster.store.dirty
-    cluster.assert_alike()
+    cluster.assert_same()
     assert (cluster.feed.window.requests, cluster.feed.window.size) == ({}, 0)
     assert cluster.writer.metrics.meter(ReplicateData.TYPE).round_trips.count == cluster.sent()
 
@@ -86,14 +86,14 @@ def test_large_batch_is_one_message(net: Network) -> None:
     assert cluster.tell(bytes(4000))
     assert len(cluster.keys) * 4000 > REPLICATION_RUN_BYTES
     assert cluster.sent() - before == 2
-    cluster.assert_alike()
+    cluster.assert_same()
 
 
 def test_new_deadline_of_a_small_value_is_sent_by_the_core(net: Network) -> None:
     cluster = Steady(net)
     cluster.store.set_deadline(cluster.keys[0], cluster.writer.now_ms() + 60_000)
     assert cluster.told()
-    cluster.assert_alike()
+    cluster.assert_same()
 
 
 @pytest.mark.parametrize("replicas", [2, 3])
@@ -102,7 +102,7 @@ def test_large_strings_are_sent_by_the_core(net: Network, replicas: int) -> None
     for key, size in zip(cluster.keys, (1, DELTA_VALUE_MIN_BYTES, 100_000, KEPT_VALUE_MIN_BYTES - 1), strict=False):
         cluster.store.put(key, b"v" * size)
     assert cluster.told()
-    cluster.assert_alike()
+    cluster.assert_same()
 
 
 @pytest.mark.parametrize("change", ["value", "delta", "deadline"])
@@ -111,21 +111,21 @@ def test_one_large_value_leaves_the_whole_journal_to_the_feed(net: Network, chan
     long, short = cluster.keys[:2]
     cluster.store.put(long, bytes(KEPT_VALUE_MIN_BYTES if change == "value" else DELTA_VALUE_MIN_BYTES))
     if change == "delta":
-        cluster.assert_alike()
+        cluster.assert_same()
         before_append = cluster.store.table.stamp_of(long)
         cluster.store.put(long, bytes(DELTA_VALUE_MIN_BYTES) + b"!")
         cluster.store.operation_log.note(long, before_append, cluster.store.table.stamp_of(long), (b"APPEND", long, b"!"))
     if change == "deadline":
-        cluster.assert_alike()
+        cluster.assert_same()
         cluster.store.set_deadline(long, cluster.writer.now_ms() + 60_000)
     cluster.store.put(short, b"v")
     before = dict(cluster.store.dirty)
     assert not cluster.told()
     assert cluster.store.dirty == before
-    cluster.assert_alike()
+    cluster.assert_same()
     net.clock.advance(0)
     assert cluster.tell(b"small again")
-    cluster.assert_alike()
+    cluster.assert_same()
 
 
 @pytest.mark.parametrize("options", [{}, {"replication": {"window_bytes": 20_000}}], ids=["count", "bytes"])
@@ -135,7 +135,7 @@ def test_nearly_full_window_is_left_to_the_feed_to_request_acks(net: Network, op
     assert 0 < tellings == len(cluster.feed.window) < cluster.feed.window.max_count
     assert cluster.feed.window.size < cluster.feed.window.max_bytes
     assert set(cluster.store.dirty) == set(cluster.keys)
-    cluster.assert_alike()
+    cluster.assert_same()
 
 
 def test_in_flight_changes_are_resent_after_link_loss(net: Network) -> None:
@@ -146,7 +146,7 @@ def test_in_flight_changes_are_resent_after_link_loss(net: Network) -> None:
     assert not cluster.tell(b"meanwhile")
     cluster.writer.replicator.poke()
     cluster.back()
-    cluster.assert_alike()
+    cluster.assert_same()
 
 
 def test_flush_completes_on_the_last_ack(net: Network) -> None:
@@ -176,7 +176,7 @@ def test_other_sink_receives_all_changes_it_subscribes_to(net: Network, minding:
     assert cluster.tell()
     cluster.writer.replication.changes.add(sink, received=False)
     assert cluster.tell(b"later") != minding
-    cluster.assert_alike()
+    cluster.assert_same()
     assert sink.keys == (cluster.keys if minding else [])
 
 
@@ -201,7 +201,7 @@ def test_the_core_sends_whatever_else_needs_the_changes(net: Network, condition:
     assert sink.keys == cluster.keys
     assert {cluster.reader.store().peek(key) for key in cluster.keys} == {b"later"}
     cluster.back()
-    cluster.assert_alike()
+    cluster.assert_same()
 
 
 def halfway(cluster: Steady) -> None:

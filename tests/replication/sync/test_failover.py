@@ -61,7 +61,7 @@ class Bank(Cluster):
         def is_settled() -> bool:
             live = [number for number in self.replicas if self.state.members[number].may_be_primary]
             assert all(sum(self.balances(number)) == 300 for number in live if number != self.first)
-            return len(live) == len(self.replicas) and self.state.members[self.first].boot == self.world.hosts[self.first].is_alive
+            return len(live) == len(self.replicas) and self.state.members[self.first].boot == self.world.hosts[self.first].starts
 
         self.until(is_settled)
         assert self.balances(self.first) == expected
@@ -156,7 +156,7 @@ def test_unreplicated_writes_of_a_returning_primary_are_discarded(sharding: str,
     if fault == "pause":
         host.sleep()
     elif fault != "partition":
-        host.die(keeps=True)
+        host.die(durable=True)
     if fault == "quick restart":
         bank.world.wires.heal()
         host.start()
@@ -188,7 +188,7 @@ def test_a_stale_write_does_not_return_from_the_disk_after_another_restart() -> 
     bank.stall(bank.second, bank.third)
     bank.transfer(bank.first, 0, 1, 10)
     stale: Any = bank.node(bank.first).keyspace.stores["default"].record(key := bank.accounts[0].encode())
-    bank.world.hosts[bank.first].die(keeps=True)
+    bank.world.hosts[bank.first].die(durable=True)
     bank.world.hosts[bank.first].start()
     bank.successor()
     bank.settle([100, 100, 100])
@@ -199,7 +199,7 @@ def test_one_of_two_nodes_discards_what_the_other_had_not_replicated_before_its_
     bank = Bank("off", size=2)
     bank.stall(bank.second)
     bank.transfer(bank.first, 0, 1, 10)
-    bank.world.hosts[bank.first].die(keeps=True)
+    bank.world.hosts[bank.first].die(durable=True)
     bank.transfer(bank.successor(), 1, 2, 5)
     bank.world.hosts[bank.first].start()
     bank.settle([100, 95, 105])
@@ -223,7 +223,7 @@ def test_the_only_copy_of_a_key_is_not_discarded() -> None:
     for number in (bank.second, bank.third):
         bank.node(number).sharding.replication.inbound.by_node[bank.first].torn = True
     assert store.peek(bank.accounts[0].encode()) == b"90"
-    bank.world.hosts[bank.first].die(keeps=True)
+    bank.world.hosts[bank.first].die(durable=True)
     bank.world.hosts[bank.first].start()
     bank.until(lambda: all(bank.balances(number) == [90, 110, 100] for number in bank.replicas))
 

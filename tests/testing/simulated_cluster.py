@@ -10,7 +10,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
 
-class Asked:
+class SimulatedCluster:
     """Nodes numbered from 1, one second after their start."""
 
     def __init__(self, nodes: int, *settings: str) -> None:
@@ -36,7 +36,7 @@ class Asked:
         connection = host.node.client(replies.append)
 
         def ask(*command: bytes) -> list[Any]:
-            host.hand(connection.ask, *command)
+            host.call_soon(connection.ask, *command)
             return replies
 
         return ask

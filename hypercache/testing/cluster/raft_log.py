@@ -29,9 +29,9 @@ CLUSTER_ID: Final = 1
 EPOCH_SECONDS: Final = 1_800_000_000.0
 _POLL_INTERVAL_SECONDS: Final = 0.25
 _ELECTION_SECONDS: Final = (0.75, 2.0)
-_WAY_SECONDS: Final = (0.001, 0.01)
+_LATENCY_SECONDS: Final = (0.001, 0.01)
 _TIMEOUT_SECONDS: Final = 3.0
-_SNAPSHOT_BEHIND_COUNT: Final = 8
+_SNAPSHOT_LAG_COUNT: Final = 8
 
 
 class Progress(msgspec.Struct, frozen=True):
@@ -49,7 +49,7 @@ class GroupMember:
     def __init__(self, log: SimulatedLog, node_id: int) -> None:
         self.node_id = node_id
         self.applied = 0  # the last entry applied in this run
-        self.take: Callable[[ControlState], None] = lambda _: None  # called with the state after each entry
+        self.apply: Callable[[ControlState], None] = lambda _: None  # called with the state after each entry
         self.changed: Callable[[], None] = lambda: None  # called after entries were applied
         self._log = log
         self.raft = self.log = self.applying = self
@@ -95,8 +95,8 @@ class GroupMember:
     @property
     def progress(self) -> dict[int, Progress]:
         """Each member's position in the log."""
-        seats = self._log.members
-        return {node: Progress(seats[node].applied if node in seats else 0) for node in self.configuration.members()}
+        members = self._log.members
+        return {node: Progress(members[node].applied if node in members else 0) for node in self.configuration.members()}
 
     def term_of(self, index: int) -> int:
         """Return the term of an entry."""
@@ -192,20 +192,20 @@ class SimulatedLog:
 
     def start(self) -> None:
         """Start the periodic election and catch-up check."""
-        self._clock.schedule(_POLL_INTERVAL_SECONDS, self._look)
+        self._clock.schedule(_POLL_INTERVAL_SECONDS, self._poll)
 
-    def join_group(self, seat: GroupMember, since: int) -> None:
+    def join_group(self, member: GroupMember, since: int) -> None:
         """Add a started node. ``since`` is the last entry on its disk; 0 for none."""
-        self.members[seat.node_id] = seat
+        self.members[member.node_id] = member
         if since:
-            seat.applied = since
-            seat.take(self._states[since])
+            member.applied = since
+            member.apply(self._states[since])
 
-    def leave_group(self, seat: GroupMember) -> None:
+    def leave_group(self, member: GroupMember) -> None:
         """Remove a stopped node."""
-        if self.members.get(seat.node_id) is seat:
-            del self.members[seat.node_id]
-            if self.leader == seat.node_id:
+        if self.members.get(member.node_id) is member:
+            del self.members[member.node_id]
+            if self.leader == member.node_id:
                 self.leader = 0
 
     def depose(self) -> None:
@@ -219,39 +219,43 @@ class SimulatedLog:
 
     # Requests from members
 
-    def propose(self, seat: GroupMember, data: bytes) -> Deferred[bytes]:
+    def propose(self, member: GroupMember, data: bytes) -> Deferred[bytes]:
         """Deliver a proposal to the leader, and its result back, with delays."""
-        answer: Deferred[bytes] = Deferred()
-        self._clock.schedule(self._way(), self._decide, seat, data, answer)
-        return answer
+        result: Deferred[bytes] = Deferred()
+        self._clock.schedule(self._latency(), self._decide, member, data, result)
+        return result
 
     def change_members(self, voters: tuple[int, ...], learners: tuple[int, ...]) -> None:
         """Change the members after a delay."""
-        self._clock.schedule(self._way(), self._change, Configuration(voters, learners=learners))
+        self._clock.schedule(self._latency(), self._change, Configuration(voters, learners=learners))
 
-    def read(self, seat: GroupMember) -> Deferred[None]:
+    def read(self, member: GroupMember) -> Deferred[None]:
         """Confirm that a node reaches the leader and has applied all entries."""
         read: Deferred[None] = Deferred()
-        self._clock.schedule(self._way(), self._confirm, seat, read)
+        self._clock.schedule(self._latency(), self._confirm, member, read)
         return read
 
-    def _decide(self, seat: GroupMember, data: bytes, answer: Deferred[bytes]) -> None:
-        if not (self.leader and self.reaches(seat.node_id, self.leader) and self._holds(self.leader)):
-            self._clock.schedule(self._way(), _refuse, seat, self, answer, NotLeaderError(0))
+    def _decide(self, member: GroupMember, data: bytes, result: Deferred[bytes]) -> None:
+        if not (self.leader and self.reaches(member.node_id, self.leader) and self._has_majority(self.leader)):
+            self._clock.schedule(self._latency(), _reject, member, self, result, NotLeaderError(0))
             return
-        if not self.machine.knows(seat.node_id):
+        if not self.machine.knows(member.node_id):
             # Members propose on behalf of joining nodes. Proposals of removed nodes are ignored.
-            self._clock.schedule(_TIMEOUT_SECONDS, _refuse, seat, self, answer, OutcomeUnknownError("no answer"))
+            self._clock.schedule(_TIMEOUT_SECONDS, _reject, member, self, result, OutcomeUnknownError("no answer"))
             return
         reply = self._append_encoded(split_entry(data)[3])
-        self._clock.schedule(self._way(), _answer, seat, self, answer, reply)
+        self._clock.schedule(self._latency(), _resolve, member, self, result, reply)
 
     def _change(self, configuration: Configuration) -> None:
-        if self.leader and self._holds(self.leader):
+        if self.leader and self._has_majority(self.leader):
             self._configure(configuration)
 
-    def _confirm(self, seat: GroupMember, read: Deferred[None]) -> None:
-        if 0 != seat.leader == self.leader and self._holds(seat.leader) and (seat.leads or seat.applied == self.last):
+    def _confirm(self, member: GroupMember, read: Deferred[None]) -> None:
+        if (
+            0 != member.leader == self.leader
+            and self._has_majority(member.leader)
+            and (member.leads or member.applied == self.last)
+        ):
             read.callback(None)
         else:
             read.errback(NotLeaderError(0))
@@ -265,13 +269,13 @@ class SimulatedLog:
     def _append_encoded(self, command: bytes) -> bytes:
         reply = self.machine.apply(self.last + 1, self._now_ms(), command)
         self.machine.take_forgotten()
-        self._note()
+        self._record_entry()
         return reply
 
     def _configure(self, configuration: Configuration) -> None:
         self.configuration = configuration
         self.machine.membership_changed(configuration.voters, configuration.learners)
-        self._note()
+        self._record_entry()
         self.configuration_index = self.last
         if self.leader not in configuration.voters:
             self.leader = 0
@@ -279,7 +283,7 @@ class SimulatedLog:
     def _now_ms(self) -> int:
         return int((EPOCH_SECONDS + self._clock.seconds()) * 1000)
 
-    def _note(self) -> None:
+    def _record_entry(self) -> None:
         self.terms.append(self.term)
         self.times_ms.append(self._now_ms())
         self._states.append(self.state)
@@ -288,27 +292,27 @@ class SimulatedLog:
 
     def _push(self, node: int) -> None:
         """Send a member its missing entries."""
-        seat = self.members[node]
-        if seat.applied == self.last or node in self.lagging or not (self.leader and self._delivers(self.leader, node)):
+        member = self.members[node]
+        if member.applied == self.last or node in self.lagging or not (self.leader and self._delivers(self.leader, node)):
             return
         if self.state.in_group(node):
-            self._clock.schedule(self._way() if node != self.leader else 0.0, self._arrive, seat, self.last)
+            self._clock.schedule(self._latency() if node != self.leader else 0.0, self._arrive, member, self.last)
 
-    def _arrive(self, seat: GroupMember, upto: int) -> None:
-        if self.members.get(seat.node_id) is not seat or not self.reaches(seat.node_id, seat.node_id):
+    def _arrive(self, member: GroupMember, upto: int) -> None:
+        if self.members.get(member.node_id) is not member or not self.reaches(member.node_id, member.node_id):
             return
-        if upto - seat.applied > _SNAPSHOT_BEHIND_COUNT and self._random.random() < 0.5:
+        if upto - member.applied > _SNAPSHOT_LAG_COUNT and self._random.random() < 0.5:
             # Simulate a snapshot by skipping to the last entry.
-            seat.applied = upto - 1
-        while seat.applied < upto and self.members.get(seat.node_id) is seat:
-            seat.applied += 1
-            seat.take(self._states[seat.applied])
-        seat.changed()
+            member.applied = upto - 1
+        while member.applied < upto and self.members.get(member.node_id) is member:
+            member.applied += 1
+            member.apply(self._states[member.applied])
+        member.changed()
 
     # Elections
 
-    def _look(self) -> None:
-        if self.leader and not self._holds(self.leader):
+    def _poll(self) -> None:
+        if self.leader and not self._has_majority(self.leader):
             self.leader = 0
         if self.leader:
             self._vacant_since = None
@@ -316,35 +320,35 @@ class SimulatedLog:
                 self._push(node)
         else:
             self._elect()
-        self._clock.schedule(_POLL_INTERVAL_SECONDS, self._look)
+        self._clock.schedule(_POLL_INTERVAL_SECONDS, self._poll)
 
     def _elect(self) -> None:
         now = self._clock.seconds()
         if self._vacant_since is None:
             self._vacant_since, self._timeout = now, self._random.uniform(*_ELECTION_SECONDS)
-        able = [node for node in self.configuration.voters if node in self.members and self._holds(node)]
+        able = [node for node in self.configuration.voters if node in self.members and self._has_majority(node)]
         if able and now - self._vacant_since >= self._timeout:
             self.leader = self._random.choice(able)
             if self.deposed_leader == self.leader:
                 self.deposed_leader = 0
             self.term += 1
             # The new leader's no-op entry.
-            self._note()
+            self._record_entry()
 
-    def _holds(self, node: int) -> bool:
+    def _has_majority(self, node: int) -> bool:
         voters = self.configuration.voters
-        heard = sum(voter in self.members and self.reaches(node, voter) for voter in voters)
-        return node in self.members and node in voters and heard > len(voters) // 2
+        reached = sum(voter in self.members and self.reaches(node, voter) for voter in voters)
+        return node in self.members and node in voters and reached > len(voters) // 2
 
-    def _way(self) -> float:
-        return self._random.uniform(*_WAY_SECONDS)
-
-
-def _answer(seat: GroupMember, log: SimulatedLog, answer: Deferred[bytes], reply: bytes) -> None:
-    if log.members.get(seat.node_id) is seat:
-        answer.callback(reply)
+    def _latency(self) -> float:
+        return self._random.uniform(*_LATENCY_SECONDS)
 
 
-def _refuse(seat: GroupMember, log: SimulatedLog, answer: Deferred[bytes], reason: Exception) -> None:
-    if log.members.get(seat.node_id) is seat:
-        answer.errback(reason)
+def _resolve(member: GroupMember, log: SimulatedLog, result: Deferred[bytes], reply: bytes) -> None:
+    if log.members.get(member.node_id) is member:
+        result.callback(reply)
+
+
+def _reject(member: GroupMember, log: SimulatedLog, result: Deferred[bytes], reason: Exception) -> None:
+    if log.members.get(member.node_id) is member:
+        result.errback(reason)

@@ -52,11 +52,11 @@ class ObservedData:
         """Return the keys of a slot."""
         return [key for key, of in self._keys if of == slot]
 
-    def look(self) -> None:
+    def observe(self) -> None:
         """Record what the nodes hold now."""
         for host in self._world.hosts.values():
             if host.alive:
-                self._look_at(host)
+                self._observe_host(host)
         self._note_replicated()
 
     def replicated(self, key: bytes) -> int:
@@ -65,18 +65,18 @@ class ObservedData:
         world = self._world
         # Former replicas do not count: their data is now the responsibility of others, which may die.
         holders = world.table().replicas(slot_of(key), world.settings.replication.replicas)
-        hosts = [(world.hosts[node], life) for node, life in witnesses if node in holders]
-        return number if any(host.alive and host.lives == life for host, life in hosts) else 0
+        hosts = [(world.hosts[node], start) for node, start in witnesses if node in holders]
+        return number if any(host.alive and host.starts == start for host, start in hosts) else 0
 
     def expected_versions(self) -> dict[bytes, Version]:
         """Return the latest version of each key observed on a node that has not died since."""
         found: dict[bytes, Version] = {}
         for host in self._world.hosts.values():
             if host.alive:
-                _take_later(found, self._seen.get((host.number, host.lives), {}))
+                _merge_later(found, self._seen.get((host.number, host.starts), {}))
         return found
 
-    def held_at(self, host: Host, key: bytes) -> Version:
+    def version_at(self, host: Host, key: bytes) -> Version:
         """Return a node's version of a key."""
         store = store_of(host)
         if store is None:
@@ -86,25 +86,25 @@ class ObservedData:
             return Version(record.stamp, record.value, record.deadline)
         return Version(max(store.tombstone(key), store.slot_floor(slot_of(key))))
 
-    def _look_at(self, host: Host) -> None:
-        seen = self._seen.setdefault((host.number, host.lives), {})
-        held = {key: self.held_at(host, key) for key, _ in self._keys}
-        holds = self._world.table().replicas
+    def _observe_host(self, host: Host) -> None:
+        seen = self._seen.setdefault((host.number, host.starts), {})
+        version = {key: self.version_at(host, key) for key, _ in self._keys}
+        replicas_of = self._world.table().replicas
         for key, slot in self._keys:
-            if not held[key].stamp and host.number not in holds(slot, self._world.settings.replication.replicas):
+            if not version[key].stamp and host.number not in replicas_of(slot, self._world.settings.replication.replicas):
                 # It has given up the slot: its data is now the responsibility of others, which may die.
                 seen.pop(key, None)
-        _take_later(seen, held)
+        _merge_later(seen, version)
 
     def _note_replicated(self) -> None:
         hosts, count = self._world.hosts, self._world.settings.replication.replicas
         table = self._world.table()
         for key, slot in self._keys:
             holders = [hosts[node] for node in table.replicas(slot, count) if node in hosts and hosts[node].alive]
-            held = [self._seen[host.number, host.lives].get(key, NOTHING) for host in holders]
-            if held and all(each.value is not None for each in held):
-                lives = frozenset((host.number, host.lives) for host in holders)
-                self._replicated[key] = min(int(each.value or 0) for each in held), lives
+            version = [self._seen[host.number, host.starts].get(key, NOTHING) for host in holders]
+            if version and all(each.value is not None for each in version):
+                lives = frozenset((host.number, host.starts) for host in holders)
+                self._replicated[key] = min(int(each.value or 0) for each in version), lives
 
 
 def store_of(host: Host) -> Store | None:
@@ -112,7 +112,7 @@ def store_of(host: Host) -> Store | None:
     return host.node.keyspace.by_name(STORE) if host.node is not None else None
 
 
-def _take_later(known: dict[bytes, Version], others: dict[bytes, Version]) -> None:
-    for key, held in others.items():
-        if held.stamp > known.get(key, NOTHING).stamp:
-            known[key] = held
+def _merge_later(known: dict[bytes, Version], others: dict[bytes, Version]) -> None:
+    for key, version in others.items():
+        if version.stamp > known.get(key, NOTHING).stamp:
+            known[key] = version
