@@ -28,6 +28,7 @@ NAMES = (
     "persistence",
     "storage",
     "transfer",
+    "tags",
     "cluster",
     "cluster_clients",
     "rebalance",
