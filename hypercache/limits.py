@@ -293,6 +293,8 @@ KEY_TAGS_MAX_COUNT: Final = 32
 # An invalidation examines this many keys between two checks of its time slice. In a raft store, one log entry has at most as many.
 INVALIDATION_STEP_COUNT: Final = 64
 INVALIDATION_ENTRY_COUNT: Final = 256
+# The pause between two rounds of a scatter-gather command. It is not 0, because the reactor runs such calls without polling.
+SCATTER_PAUSE_SECONDS: Final = 1e-6
 # A store with a storage tier remembers this many invalidated tags. All others count as invalidated at the time of the last one
 # that it dropped.
 INVALIDATED_TAGS_MAX_COUNT: Final = 10_000

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from hypercache.changes.stamps import milliseconds_of
 from hypercache.errors import CommandError
 from hypercache.levels import QUORUM
-from hypercache.limits import CLOCK_SKEW_MAX_SECONDS, FORWARD_RETRY_FIRST_SECONDS, FORWARD_RETRY_MAX_SECONDS
+from hypercache.limits import CLOCK_SKEW_MAX_SECONDS, FORWARD_RETRY_FIRST_SECONDS, FORWARD_RETRY_MAX_SECONDS, SCATTER_PAUSE_SECONDS
 from hypercache.resp.commands.cluster import shard_queries
 from hypercache.resp.commands.keys.keyspace import check_flush
 from hypercache.resp.execution.call import INTERNAL_ERROR
@@ -107,7 +107,7 @@ class ScatterGather:
                 task.reply(joined)
             elif not session.closing or "write" in joined.entry.flags:
                 task.sink.deadline = self._clock.seconds() + timeout
-                self._clock.callLater(0, self.run_round, session, task, joined, timeout)
+                self._clock.callLater(SCATTER_PAUSE_SECONDS, self.run_round, session, task, joined, timeout)
 
         self._query_primaries(session, task, shares.entry, shares.arguments, on_replies)
 

@@ -74,13 +74,15 @@ def invalidate_slice(
 def _expire(session: Session, key: bytes, stale_ms: int) -> bool:
     """Delete a key, or limit its TTL to ``stale_ms``. Returns False if it is not live."""
     store = session.store
+    if not stale_ms:
+        deleted = store.delete(key)
+        if deleted and store.events is not None:
+            notify(session, "g", "del", key)
+        return deleted
     deadline = store.deadline(key)
     if deadline is None:
         return False
-    if not stale_ms:
-        store.delete(key)
-        notify(session, "g", "del", key)
-    elif not 0 < deadline <= store.now_ms + stale_ms:
+    if not 0 < deadline <= store.now_ms + stale_ms:
         store.set_deadline(key, store.now_ms + stale_ms)
         notify(session, "g", "expire", key)
     return True
