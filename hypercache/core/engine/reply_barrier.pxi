@@ -264,7 +264,10 @@ cdef bint is_admitted(Engine engine, log, Request* request, list arguments) exce
     cdef bint is_plain = request.op == SET and request.count == 3
     if is_plain and post.admitting is log:
         return True
-    if log.refuses(engine.core.entries[request.op], arguments) is not None:
+    entry = engine.core.entries[request.op]
+    if engine.core.writes[request.op] and (not entry.logged or entry.name == "restore"):
+        return False  # it may need a draft (`hypercache.resp.execution.plugin_writes.needs_draft`)
+    if log.refuses(entry, arguments) is not None:
         return False
     if is_plain:
         post.admitting = log
