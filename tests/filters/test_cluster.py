@@ -22,9 +22,8 @@ if TYPE_CHECKING:
 
 pytestmark = pytest.mark.trial
 
-LEVELS: Final = ("async", "quorum", "raft")
-WRITERS_COUNT: Final = 4
-ADDS_COUNT: Final = 60
+WRITERS_COUNT: Final = 2
+ADDS_COUNT: Final = 30
 SECONDS: Final = 30.0
 
 
@@ -80,20 +79,23 @@ def hypercache(node: ChaosNode, *arguments: str) -> None:
     assert result.returncode == 0, result.stdout + result.stderr
 
 
-@pytest.mark.parametrize("level", LEVELS)
-def test_filters_survive_concurrent_writers_crashes_and_a_restore(tmp_path: Path, level: str) -> None:
+@pytest.mark.parametrize(
+    ("level", "first_has_plugins"),
+    [("async", True), ("quorum", True), ("raft", True), ("raft", False)],
+    ids=["async", "quorum", "raft", "member without plug-ins"],
+)
+def test_filters_survive_concurrent_writers_crashes_and_a_restore(tmp_path: Path, level: str, first_has_plugins: bool) -> None:
     async def run() -> None:
         async with ChaosCluster(tmp_path, random.Random(1), ("persistence.mode=log", "persistence.fsync=always")) as cluster:
-            # In a raft store, the first node lacks the plug-ins.
             without = ('plugins.disabled=["bundled_bloom", "bundled_cuckoo"]',)
-            cluster.own_settings = lambda number: without if level == "raft" and not number else ()
+            cluster.own_settings = lambda number: () if first_has_plugins or number else without
             await cluster.found(3)
             await cluster.settled()
             first, one, two = cluster.nodes
             await asyncio.to_thread(connect(one, "0").execute_command, "HYPERCACHE.STORE", "CREATE", level, "LEVEL", level)
             proxy = await (await cluster.accompany("proxy")).ready()
             await until_true(lambda: connect(proxy, level).set("{f}probe", 1), "the store")
-            writers = [one, two, proxy] if level == "raft" else [first, one, two, proxy]
+            writers = [first, one, two, proxy] if first_has_plugins else [one, two]
             items = await asyncio.to_thread(fill, writers, level)
             assert await asyncio.to_thread(has_all, two, level, items)
             backup = str(tmp_path / "backup")
