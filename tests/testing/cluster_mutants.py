@@ -52,7 +52,7 @@ def deletions_are_not_remembered() -> list[Any]:
 
 @mutant
 def dropped_slots_keep_their_records() -> list[Any]:
-    return [patch.object(Repair, "_give_up", lambda self, store, slots, primaries: None)]
+    return [patch.object(Repair, "_drop_slots", lambda self, store, slots, primaries: None)]
 
 
 @mutant
