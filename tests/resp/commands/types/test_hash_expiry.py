@@ -77,7 +77,7 @@ def run(client: EngineClient, line: str) -> str:
         ("hsetex h fxx fields 2 a 5 b 6", "1"),
         ("hsetex h fxx fnx fields 1 a b", "-ERR Only one of FXX or FNX arguments can be specified"),
         ("hsetex h keepttl ex 9 fields 1 a b", "-ERR Only one of EX, PX, EXAT, PXAT or KEEPTTL arguments can be specified"),
-        ("hsetex h nx fields 1 a b", "-ERR unknown argument: nx"),
+        ("hsetex h gt fields 1 a b", "-ERR unknown argument: gt"),
         ("hsetex h ex fields 1 a b", NO_INTEGER),
         ("hsetex h exat -1 1 a b", "-ERR invalid expire time, must be >= 0"),
         ("hsetex h fields x a b", "-ERR invalid number of fields"),
