@@ -238,3 +238,38 @@ def test_msetex_is_split_by_nodes_and_proxies_without_unsharding_the_store(start
             )
             assert [client("DELEX", key, "IFEQ", "new") for key in keys] == [1] * len(keys)
     assert first.json("/status")["unsharded"] == []
+
+
+def test_s3fifo_is_not_handed_to_an_older_node_and_survives_a_failover(
+    start: Callable[..., Node], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    extract(SECOND_RELEASE, tmp_path / "release")
+    monkeypatch.chdir(tmp_path)
+    settings = ["memory.maxmemory=3mb", "persistence.mode=log"]
+    first = start("first", settings=settings)
+    second = start("second", join=[first], settings=settings)
+    old = start("old", join=[first], settings=settings, environment={"PYTHONPATH": str(tmp_path / "release")})
+    until(lambda: in_sync(first, 3))
+    create = ("HYPERCACHE.STORE", "CREATE", "pages", "EVICTION", "s3fifo")
+    with first.client() as client, old.client() as old_client:
+        assert "s3fifo are not supported by cluster member old" in str(client.ask(*create))
+        client("CONFIG", "SET", "maxmemory-policy", "s3fifo")
+        assert old_client("CONFIG", "GET", "maxmemory-policy")[1] == b"noeviction"
+    stop(old)
+    old.environment = {}
+    old.start()
+    old.wait_ready()
+    until(lambda: in_sync(first, 3))
+
+    hot = [f"hot:{number}" for number in range(60)]
+    with old.client() as client:
+        until(lambda: client(*create))
+        until(lambda: b"maxmemory_policy:s3fifo" in client("INFO", "memory"))
+        client.pipeline([("SET", key, bytes(4000)) for key in hot * 2])
+        for scan in ("before", "after"):
+            assert until(lambda: client("TOUCH", *hot)) > 50
+            for number in range(1000):
+                until(lambda key=f"{scan}:{number}": client("SET", key, bytes(4000)))
+            assert client("EXISTS", *hot) > 50
+            assert client("DBSIZE") < 800
+            second.kill()
