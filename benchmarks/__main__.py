@@ -39,7 +39,9 @@ NAMES = (
 
 @click.command()
 @click.argument("names", nargs=-1, metavar=f"[{'|'.join(NAMES)}]…")
-@click.option("--rounds", type=click.IntRange(1), help="Rounds whose median counts.  [default: 5; deployments 3; --quick 1]")
+@click.option(
+    "--rounds", type=click.IntRange(1), help="Rounds whose median counts.  [default: 5; deployments 3; eviction 15; --quick 1]"
+)
 @click.option("--quick", is_flag=True, help="Do much less work, to see that it runs.")
 @click.option("--json", "file", type=click.Path(), help="Write the figures to a file as well.")
 @click.option("--markdown", is_flag=True, help="Print the table as Markdown (deployments, peers).")

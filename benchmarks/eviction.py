@@ -27,6 +27,9 @@ if TYPE_CHECKING:
 
     from benchmarks.workloads import Workload
 
+ROUNDS_COUNT: Final = 15
+"""Many short rounds, so that both nodes meet the same noise."""
+
 _TRACES_FOLDER: Final = Path(__file__).resolve().parents[2] / "shared" / "traces"
 _CREDIT: Final = "web07, web12, orm-busy and orm-night: copyright headissue GmbH, Jens Wilke; CC BY 4.0."
 _PARTS: Final = ("traces", "synthetic", "cpu")
@@ -42,7 +45,7 @@ _KEY: Final = b"%010d"
 _CPU_CASES: Final = ((8, 1_000_000), (64, 1_000_000))
 """Memory limit in MiB and number of keys."""
 
-_CPU_REQUESTS: Final = {1: 20_000, 16: 200_000, 100: 300_000}
+_CPU_REQUESTS: Final = {1: 3000, 16: 50_000, 100: 80_000}
 """Request count per pipeline depth."""
 
 
@@ -108,7 +111,7 @@ class _Cache:
         self._workload = workload
         ttl = (b"PX", b"%d" % workload.ttl_ms) if workload.ttl_ms else ()
         self._sets = [_template(b"SET", b"v" * size, *ttl) for size in workload.value_sizes]
-        # One command for a GET and, after a miss, a SET. So requests can be pipelined, which is five times as fast.
+        # One command for a GET and, after a miss, a SET, so that requests can be pipelined.
         self._reads = [_template(b"SET", b"v" * size, b"NX", b"GET", *ttl) for size in workload.value_sizes]
 
     def request(self, index: int, key: int) -> bytes:
@@ -247,7 +250,8 @@ def _cpu_rows(megabytes: int, keys: int, rounds: int) -> list[Row]:
             load.ask(server, "SET KEY VALUE", keys, keys=keys)
         for depth, count in _CPU_REQUESTS.items():
             results = [[load.ask(each, "SET KEY VALUE", count, keys=keys, depth=depth) for each in servers] for _ in range(rounds)]
-            ours, lru = (median(each.cpu_seconds / each.requests * 1e6 for each in one) for one in zip(*results, strict=True))
+            pairs = [[each.cpu_seconds / each.requests * 1e6 for each in result] for result in results]
+            ours, lru = map(median, zip(*pairs, strict=True))
             what = f"SET, {megabytes} MiB full, -P {depth}: µs, s3fifo against lru"
-            rows.append(Row(what, ours, lru, ours / lru, 1.0, at_most=True))
+            rows.append(Row(what, ours, lru, median(first / second for first, second in pairs), 1.0, at_most=True))
     return rows
