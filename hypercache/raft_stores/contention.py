@@ -1,7 +1,8 @@
-"""Fairness between the members that write the same keys optimistically.
+"""Keeps followers from starving when several members run plug-in commands on the same keys of a Raft store.
 
-The leader is closer to the log than its followers, so under a steady load it would win every conflict. Every member sees in the
-log whose conditional batch has failed. It delays its own new runs on those keys until that member's retry has succeeded.
+These run optimistically (`hypercache.resp.lua.optimistic_run`) and are retried after a conflict. The leader's proposals reach the
+log first, so under a steady load it would win every conflict. Every member sees in the log whose proposal has failed, and delays
+its own new attempts on those keys until that member's retry has succeeded, for at most `RAFT_RETRY_PRIORITY_SECONDS`.
 """
 
 from __future__ import annotations

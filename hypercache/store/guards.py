@@ -1,4 +1,8 @@
-"""Combines the barriers that delay a store's replies, such as fsync and quorum (`hypercache.resp.contracts.Guard`)."""
+"""Combines several reply guards into one.
+
+A guard (`hypercache.resp.contracts.Guard`) delays a store's replies until its writes are safe: synced to disk, or acknowledged by a
+majority of replicas. With several guards, a reply waits for all of them.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A filter by hash slot, with which a write skips the lookup in a small set of keys."""
+"""Tracks which hash slots contain a key of a small set, such as the leased keys. Writes to other slots skip the lookup in it."""
 
 from __future__ import annotations
 

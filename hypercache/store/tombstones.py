@@ -1,9 +1,12 @@
-"""Tombstones: the stamps of deleted keys, which stop older copies from resurrecting them (consistency.md, rules 7 and 11).
+"""Tombstones: the timestamps of deletions, which stop older copies from resurrecting a key (consistency.md, rules 7 and 11).
 
-A tombstone is removed when all replicas of its slot have it (`collect_slot`), or by age. Their number is also limited. Near the
-limit, a slot's oldest tombstones are folded into its *floor*: a received record at or below the floor whose key is missing counts
-as deleted. This is safe only if all replicas are in sync up to that stamp (`slot_in_sync`). Tombstones of other slots stay until
-the limit is reached. Those dropped then are counted as lost, because a replica that missed the deletion may resurrect the key.
+A tombstone is removed when all replicas of its slot have it (`collect_slot`), or by age. Their number is also limited:
+
+- Near the limit, a slot's oldest tombstones are replaced by one timestamp, the slot's *floor*. A received record counts as deleted
+  if its key is missing here and it is not newer than the floor. This is safe only up to the timestamp at which all replicas of the
+  slot were in sync (`slot_in_sync`), so newer tombstones stay.
+- At the limit, the oldest tombstone is dropped. Unless a floor covers it, it is counted as lost, because a replica that missed the
+  deletion may resurrect the key.
 """
 
 from __future__ import annotations

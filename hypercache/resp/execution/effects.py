@@ -1,7 +1,8 @@
-"""The effects of a plug-in command on a Raft store, as built-in commands.
+"""Records the writes of a plug-in command on a Raft store, and turns them into built-in commands for the log.
 
 The Raft log never contains a plug-in's command: another member may lack the plug-in or have another version, and the command need
-not be deterministic. The command runs on one member, on a draft, and the log gets the values that it wrote.
+not be deterministic. One member runs it on a scratch copy of its keys (`hypercache.resp.lua.optimistic_run.Draft`), and the log
+gets the values that it wrote.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Runs the write commands of plug-ins on Raft stores, optimistically like scripts (`hypercache.resp.lua.optimistic_run`).
 
-Runs on the same keys exclude each other, and each takes a round trip through the log. So the commands that wait for the same keys
-share one draft and one proposal (group commit).
+Concurrent proposals on the same keys would conflict, and each takes a round trip through the log. So the commands that wait for
+the same keys run together and share one proposal (group commit).
 """
 
 from __future__ import annotations

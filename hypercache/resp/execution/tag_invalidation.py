@@ -1,7 +1,8 @@
 """One node's part of HYPERCACHE.TAG INVALIDATE.
 
-A primary works in time slices, and returns a cursor with each. It keeps no state in between, so nothing is left behind if the
-coordinating node fails. In a raft store, one node finds the keys and proposes their deletion in batches.
+Each request lets a primary invalidate keys for one time slice and returns a cursor. The primary keeps no state between requests,
+so nothing is left behind if the coordinating node fails. In a raft store, one node finds the keys and proposes their deletion in
+batches.
 """
 
 from __future__ import annotations

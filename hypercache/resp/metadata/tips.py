@@ -1,7 +1,7 @@
-"""Command tips for COMMAND: request and response policies, and nondeterministic output.
+"""The command tips in COMMAND replies: request and response policies, and nondeterministic output.
 
-The policies tell Redis Cluster clients which nodes to query and how to combine the replies. On the cluster port each node reports
-only its own share (`Session.clustered`), so such commands go to all nodes.
+The policies tell Redis Cluster clients which nodes to query and how to combine the replies. On the Redis Cluster port a node serves
+only its own slots (`Session.clustered`), so a client must send commands such as DBSIZE and KEYS to all nodes.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The steps of a fault script: commands, faults and control plane decisions, all chosen by the script."""
+"""Runs the steps of a fault script (`hypercache.testing.cluster.scripts`): commands, faults and control plane decisions."""
 
 from __future__ import annotations
 

@@ -1,7 +1,8 @@
 """Commands on all keys of a store: DBSIZE, KEYS, SCAN, RANDOMKEY, FLUSHDB, FLUSHALL, SWAPDB.
 
-In a cluster, the first four run as scatter-gather queries instead of through their functions. Their ``shares`` define the per-node
-request and how the responses are merged (`hypercache.routing.scatter_gather`).
+The handlers of the first four read only the local store. In a cluster, these commands run as scatter-gather queries instead
+(`hypercache.routing.scatter_gather`): the ``shares`` argument of each declaration builds the request for the nodes and merges their
+responses.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""What the node presents itself as: ROLE, the matching INFO fields, standalone mode, LOLWUT and MODULE."""
+"""Reports the server's role and identity to clients: ROLE, the matching INFO fields, standalone mode, LOLWUT and MODULE."""
 
 from __future__ import annotations
 

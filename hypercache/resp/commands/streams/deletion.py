@@ -1,4 +1,4 @@
-"""XDELEX and XACKDEL, which delete stream entries with regard to the consumer groups that refer to them."""
+"""XDELEX and XACKDEL: delete stream entries, with a choice of what happens if consumer groups still refer to them."""
 
 from __future__ import annotations
 
