@@ -83,7 +83,7 @@ class _Patterns:
 
 
 def run(rounds: int, quick: bool, clients: Sequence[int] = CLIENTS, seconds: float = SECONDS) -> list[Row]:
-    """Return throughput compared with both systems, failover time compared with etcd, and supporting figures.
+    """Return throughput compared with both systems, failover time compared with etcd, and related results.
 
     Args:
         rounds: number of runs; the medians are reported.

@@ -133,7 +133,7 @@ class _Runs:
         self._depth = depth
 
     def measure(self, scenario: Scenario, systems: Systems) -> Iterator[Measurement]:
-        """Yield the figures of a scenario."""
+        """Yield the measurements of a scenario."""
         kinds = {"requests": self._requests, "connections": self._connections, "jobs": self._jobs}
         return kinds[scenario.kind](scenario, systems)
 

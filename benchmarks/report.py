@@ -65,11 +65,11 @@ class Measurement(msgspec.Struct):
 
 
 def machine(figures: list[Measurement]) -> str:
-    """Describe the machine, and the versions of the servers in the figures."""
+    """Describe the machine, and the versions of the servers that were measured."""
     model = re.search(r"model name\s*: (.*)", Path("/proc/cpuinfo").read_text())
     parts = [f"{os.cpu_count()} cores of {model[1] if model else platform.machine()}", f"Linux {platform.release()}"]
     parts.append(f"Python {platform.python_version()}")
-    # These figures have the versions in the names of their servers.
+    # These measurements have the versions in the names of their servers.
     parts += dict.fromkeys(name for figure in figures if figure.against_best for name in list(figure.values)[1:])
     for name in filter(shutil.which, () if all(figure.against_best for figure in figures) else ("redis-server", "memcached")):
         output = subprocess.run([name, "--version"], capture_output=True, text=True, check=True).stdout

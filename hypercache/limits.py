@@ -188,15 +188,15 @@ FOUNDING_WAIT_SECONDS: Final = 4.0
 BOOTSTRAP_ROUND_SECONDS: Final = 0.3
 SEED_REFRESH_SECONDS: Final = 2.0
 HEARTBEAT_INTERVAL_SECONDS: Final = 0.5
-# A node becomes idle after this long without activity. It then wakes up once per tick. To a member that it hears anyway it sends
-# only every nth heartbeat, which carries its clock.
+# A node becomes idle after this long without activity. It then wakes up once per tick. To a member from which it receives other
+# messages, it sends only every nth heartbeat, which carries its clock.
 REST_AFTER_SECONDS: Final = 2.0
 REST_TICK_SECONDS: Final = 0.5
 REST_HEARTBEATS_COUNT: Final = 4
 LINK_SILENCE_SECONDS: Final = 5.0
 LINK_LINGER_SECONDS: Final = 5.0
 INCUMBENT_SILENCE_SECONDS: Final = 2.0
-# A member that was not heard for this long, and for at least this many heartbeats, is probed through this many others at a time.
+# A member that is silent for this long, and for at least this many heartbeats, is probed through this many others at a time.
 RELAY_AFTER_SECONDS: Final = INCUMBENT_SILENCE_SECONDS
 RELAY_AFTER_HEARTBEATS_COUNT: Final = 4
 RELAY_PROBES_COUNT: Final = 3
@@ -379,7 +379,7 @@ REPAIR_SUSPECTS_MAX_COUNT: Final = 65_536
 REPAIR_STRIKES_COUNT: Final = 8
 # A tombstone is kept at least this long after all replicas were seen in sync.
 TOMBSTONE_SETTLE_SECONDS: Final = 60.0
-# For how long a new primary can tell by the tombstones that a watched key has stayed missing. Later, EXEC aborts.
+# For how long the tombstones prove to a new primary that a watched key has stayed missing. Later, EXEC aborts.
 WATCH_HANDOVER_SECONDS: Final = TOMBSTONE_SETTLE_SECONDS / 2
 
 # Stores
@@ -626,12 +626,12 @@ SUSPICION_SAMPLES_MIN_COUNT: Final = 4
 SUSPICION_DEVIATION_MIN_SECONDS: Final = 0.1
 SUSPICION_PAUSE_SECONDS: Final = 1.0
 SUSPICION_REPORT_SECONDS: Final = 3.0
-# A reply waits at most this long for a member that is heard but does not catch up. Silent members are looked for this often.
+# A reply waits at most this long for a live member that does not catch up. The check for silent members runs this often.
 BARRIER_MAX_SECONDS: Final = 3.0
 BARRIER_CHECK_SECONDS: Final = 0.05
 # A node that has not run for this long confirms its view before it serves. No shorter silence makes others suspect it.
 STALL_SECONDS: Final = SUSPICION_PAUSE_SECONDS
-# How long it waits for a leader if it may serve without one, and how often it asks. Held commands time out later than that.
+# How long it waits for a leader if it may serve without one, and how often it retries. Held commands time out later than that.
 STALL_CONFIRM_SECONDS: Final = 4.0
 STALL_CONFIRM_RETRY_SECONDS: Final = 0.1
 PLAN_REPORT_SECONDS: Final = 3.0

@@ -12,7 +12,7 @@ class TokenBucket:
     """Tokens that accrue with time, up to a burst; it starts full.
 
     It counts fractions so small that each nanosecond brings a whole number of them. So the level depends on the time alone, not on
-    how often it was asked for. ``per_second`` is above 0. ``now`` is in seconds, by the clock of all later calls.
+    how often it is read. ``per_second`` is above 0. ``now`` is in seconds, by the clock of all later calls.
     """
 
     __slots__ = ("_full", "_last", "_level", "_rate", "_unit")

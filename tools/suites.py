@@ -188,7 +188,7 @@ def three_nodes(fsync: str) -> Iterator[int]:
 
 
 def redis_server(port: int) -> list[str]:
-    """Return what starts a redis-server alike."""
+    """Return the command line of a redis-server to compare with."""
     return [
         "redis-server",
         "--port",
@@ -297,7 +297,7 @@ def _failures_in(unit: str, lines: Sequence[str]) -> dict[str, str]:
 
 
 def run_redis_py(wanted: Sequence[str], known: Collection[str]) -> dict[str, str]:
-    """Run redis-py's tests against a node, and against redis-server beside it; return what fails at the node alone."""
+    """Run redis-py's tests against a node and against redis-server; return those that fail only on the node."""
     python = WORK / "redis-py" / "bin" / "python"
     if not python.exists():
         subprocess.run([sys.executable, "-m", "venv", python.parents[1]], check=True)

@@ -100,7 +100,7 @@ def _resources(name: str, report: dict[str, Any], *, holds_keys: bool) -> Iterat
             f"{name} accepts only {limits['max_clients']} clients, because it may open only {limits['open_files']} files",
             "raise the limit with ulimit -n or LimitNOFILE, and restart it",
         )
-    # A snapshot is written beside the previous one.
+    # The previous snapshot stays on disk while a new one is written.
     is_persistent = report["settings"].get("persistence.mode") in ("snapshot", "log")
     if disk["total"] and disk["free"] < max(disk["total"] * DOCTOR_DISK_FREE_SHARE, memory["used"] if is_persistent else 0):
         yield WARNING, f"the disk of {name} has only {disk['free'] // MIB:,} MiB free", "free or add space in node.data_dir"

@@ -22,7 +22,7 @@ _T = TypeVar("_T")
 
 Command = tuple[str | bytes | int, ...]
 Cleanup = Callable[[Any], Command | None]
-"""Takes a reply that nobody waits for any more, and returns the command that undoes its effect, if one is needed."""
+"""Takes the reply to a cancelled call, and returns the command that undoes its effect, if one is needed."""
 
 
 def is_async(client: Any) -> bool:
@@ -41,7 +41,7 @@ def run_sync(coroutine: Coroutine[Any, Any, _T]) -> _T:
 
 
 class SharedState:
-    """What the concurrent calls of one cached function or cache backend share."""
+    """State shared by the concurrent calls of one cached function or cache backend."""
 
     def __init__(self) -> None:
         self.next_warning_at = 0.0  # the monotonic time from which an outage is logged again

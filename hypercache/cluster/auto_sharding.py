@@ -33,7 +33,7 @@ _log = Logger()
 
 
 class _Status(NamedTuple):
-    """What the cluster state says about one store."""
+    """One store's sharding status, derived from the cluster state."""
 
     unsharded: bool
     records: Use  # the least use that is news to the cluster and would unshard the store; `Use.NONE` if no use would

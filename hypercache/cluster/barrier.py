@@ -4,7 +4,7 @@ A round sends one Barrier request over each link. Links deliver in order, so a r
 member's earlier messages, such as its subscriptions. The request may also name a cluster state that the peer must reach first.
 
 A barrier never fails. It stops waiting for a member when its link is lost or silent for as long as the failure detector tolerates,
-and later rounds skip that member until it is heard again. Members of earlier releases are not waited for.
+and later rounds skip that member until it sends a message. Members of earlier releases are not waited for.
 """
 
 from __future__ import annotations
@@ -56,12 +56,12 @@ class ClusterBarrier:
         # Takes another member's request, and calls the callback once this member has done what it demands.
         self._catch_up = catch_up
         self._clock = clock
-        # A live member is heard at least every 2 heartbeats.
+        # A live member sends a message at least every 2 heartbeat intervals.
         self._silence_max = SUSPICION_PAUSE_SECONDS + 2 * heartbeat
         self._links: dict[int, PeerLink] = {}
         self._queued: dict[Barrier, list[Callable[[], None]]] = {}
         self._rounds: dict[_Round, None] = {}
-        self._suspects: dict[int, float] = {}  # when each suspected member was last heard
+        self._suspects: dict[int, float] = {}  # the time of the last message from each suspected member
         self._checking = False
 
     @property

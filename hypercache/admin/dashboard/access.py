@@ -38,10 +38,10 @@ class ApiError(HyperCacheError):
 
 
 class AccessPolicy(msgspec.Struct, frozen=True):
-    """Who may use the API. The client port's protection by network address or certificate applies to the dashboard too."""
+    """Access rules of the API. The client port's protection by network address or certificate applies to the dashboard too."""
 
     hosts: frozenset[str]  # the host names of the admin port, in lower case, besides localhost and IP addresses
-    refusal: str = ""  # why nobody may log in; empty if users may
+    refusal: str = ""  # why logins are disabled; empty if they are enabled
     trusts_local: bool = False  # a user without a password may log in from this machine
     trusts_remote: bool = False  # likewise from other machines
 

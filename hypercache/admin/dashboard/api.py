@@ -63,7 +63,7 @@ class Arguments(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class DataAccess(msgspec.Struct, frozen=True):
-    """What the routes for users need. A storage node has none of it."""
+    """Dependencies of the routes for logins and keys. A storage node has none."""
 
     logins: Logins
     commands: UserCommands

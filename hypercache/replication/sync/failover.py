@@ -5,8 +5,8 @@ with its position in that node's stream. A replica that is further ahead sends t
 end up with the longest history that any of them has, which includes every write that WAIT has confirmed.
 
 A replica that has a part of a transaction, or is too far behind for that, reports itself as not in sync if another one is. It is
-then not promoted, and catches up as after a restart. The replicas that are in sync discard whatever else turns up of the failed
-node's writes (`hypercache.replication.sync.stale_writes`).
+then not promoted, and catches up as after a restart. The replicas that are in sync discard any writes of the failed node that
+arrive later (`hypercache.replication.sync.stale_writes`).
 """
 
 from __future__ import annotations

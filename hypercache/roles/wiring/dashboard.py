@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
 
 def access_policy(settings: Settings) -> AccessPolicy:
-    """Return the policy under which the dashboard admits nobody whom the client port would keep out."""
+    """Return the dashboard's access policy, which is at least as strict as the client port's."""
     hosts = host_names((*settings.admin.hosts, platform.node(), settings.node.advertise, settings.resp.advertise))
     resp, admin = (bool(tls.certificate) and tls.clients == "require" for tls in (settings.resp_tls, settings.admin_tls))
     if resp and not admin:

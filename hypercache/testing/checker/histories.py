@@ -17,7 +17,7 @@ NEVER: Final = 1 << 62
 
 
 class Outcome(IntEnum):
-    """What the client knows about its operation."""
+    """The outcome of an operation, as its client saw it."""
 
     OK = 1
     """It took effect exactly once, between invocation and response."""

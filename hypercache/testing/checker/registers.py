@@ -31,7 +31,7 @@ class AllExcept(NamedTuple):
 
 
 class Effect(NamedTuple):
-    """What a call implies about the states before and after it. Used to prune the search."""
+    """The constraints that a call puts on the states before and after it. Used to prune the search."""
 
     # The mark that the previous state must have for this result or, if the result is unknown, for the call to have an effect. EVERY
     # or `AllExcept` for many states; SOME if unknown.

@@ -124,7 +124,7 @@ class _Run:
             reason = self._is_settled() or load.divergence()
             return reason if reason and (director.must_recover or load.is_recoverable()) else ""
 
-        # Restarted nodes must open the store before it can be told whether they have lost it.
+        # Restarted nodes must open the store before the check can detect that they have lost it.
         self._advance(_POLL_INTERVAL_SECONDS)
         self._wait(unrecovered, QUIET_SECONDS, "the quorum store has not recovered")
         is_served = not load.divergence()

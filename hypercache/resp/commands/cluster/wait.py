@@ -69,7 +69,7 @@ _NOWHERE: Final = Copies(0, 0)
 
 
 class _Query(NamedTuple):
-    """What waiters must have in common to share a query."""
+    """The parameters of a query. Waiters with equal parameters share one."""
 
     store: StoreLike
     durable: bool

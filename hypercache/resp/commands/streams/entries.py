@@ -26,7 +26,7 @@ _BOTH: Final = "ERR syntax error, MAXLEN and MINID options at the same time are 
 
 
 REFERENCE_POLICIES: Final = (b"KEEPREF", b"DELREF", b"ACKED")
-"""What a removal does if consumer groups refer to an entry: keep its pending ID, remove that too, or keep the entry."""
+"""Policy for deleting an entry that consumer groups refer to: keep its pending ID, remove that too, or keep the entry."""
 
 POLICY_SYNTAX: Final = "[condition=(KEEPREF|DELREF|ACKED)]"
 
