@@ -9,11 +9,12 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import timedelta
+from functools import partial
 from typing import Any, Final, Protocol
 
 from redis import exceptions
 
-from hypercache.caching.keys import Tag
+from hypercache.caching.keys import Tag, tag_list
 from hypercache.caching.transports import Command, Transport
 from hypercache.limits import (
     CACHED_BLOCK_SECONDS,
@@ -66,7 +67,7 @@ def invalidation(tags: Sequence[Tag], stale: Duration) -> Command:
         raise ValueError("at least one tag is required")
     stale_ms = milliseconds(stale, "stale", may_be_zero=True)
     # A tag named "stale" must not be second to last, where it would be read as the option.
-    ordered = sorted(tags, key=lambda tag: tag.upper() in ("STALE", b"STALE"))
+    ordered = sorted(tag_list(tags), key=lambda tag: tag.upper() in ("STALE", b"STALE"))
     return ("HYPERCACHE.TAG", "INVALIDATE", *ordered, *(("STALE", stale_ms) if stale_ms else ()))
 
 
@@ -143,7 +144,8 @@ class Fill:
             # The client must not time out while the server blocks.
             socket_timeout = self._transport.client.get_connection_kwargs().get("socket_timeout") or math.inf
             block_ms = math.ceil(1000 * min(left, CACHED_BLOCK_SECONDS, socket_timeout / 2))
-            _, data, token = await self._execute((*fetch, "BLOCK", block_ms), wait=left) or (None, None, None)
+            wait = partial(self._transport.wait, self._key, left, fetch, block_ms, self._release_unused)
+            _, data, token = await self._retry(wait) or (None, None, None)
         return data, token
 
     async def _store(self, value: Any, tags: Sequence[Tag], token: bytes, began: float) -> bool:
@@ -167,19 +169,19 @@ class Fill:
     def _release_unused(self, reply: Sequence[bytes | None]) -> Command | None:
         return None if reply[2] is None else ("HYPERCACHE.RELEASE", self._key, reply[2])
 
-    async def _execute(self, command: Command, wait: float = 0.0) -> Any:
-        """Run a command, with ``wait`` after the other waiters. A burst of calls may exhaust the pool, which is no outage."""
-        transport = self._transport
+    async def _execute(self, command: Command) -> Any:
+        return await self._retry(partial(self._transport.execute, command, self._release_unused if command[0] == _FETCH else None))
+
+    async def _retry(self, request: Callable[[], Awaitable[Any]]) -> Any:
+        """Repeat a request until it gets a connection. A burst of calls may exhaust the pool, which is no outage."""
         while True:
             try:
-                if wait:
-                    return await transport.execute_in_turn(self._key, wait, command, self._release_unused)
-                return await transport.execute(command, self._release_unused if command[0] == _FETCH else None)
+                return await request()
             except exceptions.ConnectionError as error:
                 is_exhausted = isinstance(error, exceptions.MaxConnectionsError) or str(error) == "Too many connections"
                 if not is_exhausted or time.monotonic() >= self._give_up_at:
                     raise
-            await transport.sleep(CACHED_POOL_RETRY_SECONDS)
+            await self._transport.sleep(CACHED_POOL_RETRY_SECONDS)
 
     async def _tolerate(self, step: Awaitable[Any]) -> Any:
         """Return a step's result, or None if the cache is unavailable and the policy allows that."""

@@ -5,6 +5,8 @@ from __future__ import annotations
 import dataclasses
 import inspect
 import re
+import sys
+from collections import OrderedDict
 from collections.abc import Callable, Iterable, Mapping
 from collections.abc import Set as AbstractSet
 from datetime import date, time, timedelta
@@ -26,8 +28,12 @@ _FIELD_ROOT: Final = re.compile(r"[^.\[]*")
 
 
 def tag_list(tags: Tags) -> list[Tag]:
-    """Return one tag or several as a list."""
-    return [tags] if isinstance(tags, str | bytes) else list(tags)
+    """Return one tag or several as a list. Raises TypeError if one is no string."""
+    listed = [tags] if isinstance(tags, str | bytes) else list(tags)
+    for tag in listed:
+        if not isinstance(tag, str | bytes):
+            raise TypeError(f"a tag must be a str or bytes, not a {type(tag).__qualname__}")
+    return listed
 
 
 def _canonical(value: object) -> str:
@@ -48,19 +54,40 @@ def _canonical(value: object) -> str:
     elif isinstance(value, _IDENTIFIED_BY_STR):
         content = ascii(str(value))
     elif isinstance(value, type):
-        content = f"{value.__module__}.{value.__qualname__}"
+        content = _class_name(value)
     elif dataclasses.is_dataclass(value):
         content = ",".join(_canonical(getattr(value, field.name)) for field in dataclasses.fields(value))
     elif isinstance(value, tuple | list):
         content = ",".join(map(_canonical, value))
     elif isinstance(value, AbstractSet):
         content = ",".join(sorted(map(_canonical, value)))
-    elif isinstance(value, Mapping):
-        content = ",".join(sorted(f"{_canonical(name)}:{_canonical(item)}" for name, item in value.items()))
+    elif isinstance(value, OrderedDict):
+        content = _canonical(list(OrderedDict.items(value)))
+    elif isinstance(value, dict) or (isinstance(value, Mapping) and _is_standard(kind)):
+        # The `items` of other mappings may hide values, as those for the query strings of web frameworks do.
+        items = dict.items(value) if isinstance(value, dict) else value.items()
+        content = ",".join(sorted(f"{_canonical(name)}:{_canonical(item)}" for name, item in items))
     else:
         raise TypeError(f"cannot derive a cache key from a {kind.__qualname__}; use key= or ignore=, or define __cache_key__")
+    return f"{_class_name(kind)}({content})"
+
+
+def _is_standard(kind: type) -> bool:
+    return kind.__module__.partition(".")[0] in sys.stdlib_module_names
+
+
+def _class_name(kind: type) -> str:
     # The module of a standard type, such as pathlib's, changes between Python versions.
-    return f"{kind.__qualname__}({content})"
+    return kind.__qualname__ if _is_standard(kind) else f"{_import_name(kind.__module__)}.{kind.__qualname__}"
+
+
+def _import_name(module: str) -> str:
+    """Return the name under which other programs import a module. All scripts call themselves ``__main__``."""
+    if module not in ("__main__", "__mp_main__"):
+        return module
+    script = sys.modules.get(module)
+    spec = getattr(script, "__spec__", None)
+    return PurePath(getattr(script, "__file__", "__main__")).stem if spec is None else str(spec.name)
 
 
 class CallKeys:
@@ -109,7 +136,7 @@ def _name_of(function: Callable[..., object]) -> str:
     name = getattr(function, "__qualname__", "<lambda>")
     if name.endswith("<lambda>"):
         raise ValueError(f"{function!r} has no name of its own; pass name=")
-    return f"{function.__module__}.{name}"
+    return f"{_import_name(function.__module__)}.{name}"
 
 
 def _fields_in(templates: Iterable[Tag]) -> set[str]:

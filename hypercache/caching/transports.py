@@ -7,10 +7,12 @@ from __future__ import annotations
 
 import asyncio
 import inspect
+import math
 import threading
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Coroutine
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from typing import Any, Final, TypeVar
 from weakref import WeakValueDictionary
@@ -18,16 +20,29 @@ from weakref import WeakValueDictionary
 from redis.client import NEVER_DECODE
 from redis.exceptions import RedisClusterException, RedisError
 
+from hypercache.limits import CACHED_BLOCKED_MAX_COUNT, CACHED_POLL_SECONDS
+
 _T = TypeVar("_T")
 
 Command = tuple[str | bytes | int, ...]
 Cleanup = Callable[[Any], Command | None]
 """Takes the reply to a cancelled call, and returns the command that undoes its effect, if one is needed."""
 
+_blocked: Final[set[Transport]] = set()
+"""The calls of this process that occupy a connection while they wait."""
+
 
 def is_async(client: Any) -> bool:
     """Return whether a client is one of ``redis.asyncio``."""
     return inspect.iscoroutinefunction(client.execute_command) or hasattr(client, "__await__")
+
+
+def _connection_limit(client: Any) -> float:
+    """Return how many connections a client may open to one server."""
+    if getattr(client, "single_connection_client", False) or getattr(client, "connection", None) is not None:
+        return 1
+    pool = getattr(client, "connection_pool", None)
+    return getattr(pool, "max_connections", None) or client.get_connection_kwargs().get("max_connections") or math.inf
 
 
 def run_sync(coroutine: Coroutine[Any, Any, _T]) -> _T:
@@ -37,6 +52,11 @@ def run_sync(coroutine: Coroutine[Any, Any, _T]) -> _T:
     except StopIteration as stop:
         result: _T = stop.value
         return result
+    except RuntimeError as error:
+        # Python replaces a StopIteration that leaves a coroutine, but the caller expects the exception of a plain function.
+        if isinstance(error.__cause__, StopIteration) and str(error) == "coroutine raised StopIteration":
+            raise error.__cause__ from None
+        raise
     raise AssertionError("a synchronous call has suspended")
 
 
@@ -66,12 +86,32 @@ class Transport(ABC):
         """Return a command's reply, undecoded. ``cleanup`` is used if the caller is cancelled meanwhile."""
 
     @abstractmethod
-    async def execute_in_turn(self, key: str, seconds: float, command: Command, cleanup: Cleanup) -> Any:
-        """Run a blocking command after the other callers that wait for a key. Return None if these take over ``seconds``."""
+    async def wait(self, key: str, seconds: float, fetch: Command, block_ms: int, cleanup: Cleanup) -> Any:
+        """Run ``fetch`` after the other callers that wait for a key, and wait up to ``block_ms`` for a value or a token.
+
+        Return the reply, or None if the other callers take over ``seconds``.
+        """
 
     @abstractmethod
     async def sleep(self, seconds: float) -> None:
         """Wait."""
+
+    @abstractmethod
+    async def _request(self, command: Command, *, blocks: bool = False) -> Any:
+        """Send a command and return its reply."""
+
+    async def _block_or_poll(self, fetch: Command, block_ms: int) -> Any:
+        """Block at the server, unless that would leave too few connections for the calls that store the awaited values."""
+        _blocked.add(self)
+        try:
+            if len(_blocked) <= min(CACHED_BLOCKED_MAX_COUNT, _connection_limit(self.client) / 2):
+                return await self._request((*fetch, "BLOCK", block_ms), blocks=True)
+        finally:
+            _blocked.discard(self)
+        _, data, token = reply = await self._request(fetch)
+        if data is None and token is None:
+            await self.sleep(min(CACHED_POLL_SECONDS, block_ms / 1000))
+        return reply
 
     def _send(self, command: Command) -> Any:
         options: dict[str, Any] = {NEVER_DECODE: True}
@@ -93,13 +133,13 @@ class SyncTransport(Transport):
         """See `Transport.execute`."""
         return self._send(command)
 
-    async def execute_in_turn(self, key: str, seconds: float, command: Command, cleanup: Cleanup) -> Any:
-        """See `Transport.execute_in_turn`."""
+    async def wait(self, key: str, seconds: float, fetch: Command, block_ms: int, cleanup: Cleanup) -> Any:
+        """See `Transport.wait`."""
         lock = self.shared.lock(key, threading.Lock)
         if not lock.acquire(timeout=seconds):
             return None
         try:
-            return self._send(command)
+            return await self._block_or_poll(fetch, block_ms)
         finally:
             lock.release()
 
@@ -107,13 +147,49 @@ class SyncTransport(Transport):
         """See `Transport.sleep`."""
         time.sleep(seconds)
 
+    async def _request(self, command: Command, *, blocks: bool = False) -> Any:
+        return self._send(command)
+
 
 class AsyncioTransport(Transport):
-    """Suspends the calling task. A synchronous client runs in the event loop's default executor."""
+    """Suspends the calling task. A synchronous client runs in threads."""
 
     async def execute(self, command: Command, cleanup: Cleanup | None = None) -> Any:
-        """See `Transport.execute`. The command finishes even if the caller is cancelled, so that no lease is left behind."""
-        task = asyncio.ensure_future(self._send_async(command))
+        """See `Transport.execute`."""
+        return await self._shield(self._request(command), cleanup)
+
+    async def wait(self, key: str, seconds: float, fetch: Command, block_ms: int, cleanup: Cleanup) -> Any:
+        """See `Transport.wait`."""
+        lock = self.shared.lock((asyncio.get_running_loop(), key), asyncio.Lock)
+        try:
+            async with asyncio.timeout(seconds):
+                await lock.acquire()
+        except TimeoutError:
+            return None
+        try:
+            return await self._shield(self._block_or_poll(fetch, block_ms), cleanup)
+        finally:
+            lock.release()
+
+    async def sleep(self, seconds: float) -> None:
+        """See `Transport.sleep`."""
+        await asyncio.sleep(seconds)
+
+    async def _request(self, command: Command, *, blocks: bool = False) -> Any:
+        if is_async(self.client):
+            return await self._send(command)
+        if not blocks:
+            return await asyncio.to_thread(self._send, command)
+        # The default executor has few threads, and the awaited value may need one of them to be stored.
+        executor = ThreadPoolExecutor(1, "hypercache-wait")
+        try:
+            return await asyncio.get_running_loop().run_in_executor(executor, self._send, command)
+        finally:
+            executor.shutdown(wait=False)
+
+    async def _shield(self, request: Coroutine[Any, Any, Any], cleanup: Cleanup | None) -> Any:
+        """Finish a request even if the caller is cancelled, so that no lease is left behind."""
+        task = asyncio.ensure_future(request)
         try:
             return await asyncio.shield(task)
         except asyncio.CancelledError:
@@ -122,30 +198,10 @@ class AsyncioTransport(Transport):
             cleaning.add_done_callback(self.shared.cleanups.discard)
             raise
 
-    async def execute_in_turn(self, key: str, seconds: float, command: Command, cleanup: Cleanup) -> Any:
-        """See `Transport.execute_in_turn`."""
-        lock = self.shared.lock((asyncio.get_running_loop(), key), asyncio.Lock)
-        try:
-            async with asyncio.timeout(seconds):
-                await lock.acquire()
-        except TimeoutError:
-            return None
-        try:
-            return await self.execute(command, cleanup)
-        finally:
-            lock.release()
-
-    async def sleep(self, seconds: float) -> None:
-        """See `Transport.sleep`."""
-        await asyncio.sleep(seconds)
-
-    async def _send_async(self, command: Command) -> Any:
-        return await (self._send(command) if is_async(self.client) else asyncio.to_thread(self._send, command))
-
     async def _clean_up(self, task: asyncio.Future[Any], cleanup: Cleanup | None) -> None:
         # After an error, the lease times out.
         with suppress(RedisError, RedisClusterException):
             reply = await task
             command = None if cleanup is None else cleanup(reply)
             if command is not None:
-                await self._send_async(command)
+                await self._request(command)

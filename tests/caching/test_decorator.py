@@ -18,6 +18,7 @@ from redis.backoff import NoBackoff
 from redis.retry import Retry
 
 from hypercache import cached, invalidate_tags
+from hypercache.caching import fill
 from tests.conftest import PATIENCE_SECONDS, NodeProcess, wait_until
 
 if TYPE_CHECKING:
@@ -112,6 +113,45 @@ def test_threads_wait_on_one_connection_and_take_over_after_an_exception(client:
         futures = [pool.submit(report) for _ in range(8)]
     assert sorted(repr(each.exception() or each.result()) for each in futures) == [*["'done'"] * 7, "LookupError()"]
     assert len(calls) == 2
+
+
+@pytest.mark.parametrize("scarce", ["threads", "connections", "single connection"])
+def test_waiting_tasks_leave_threads_and_connections_to_other_calls(
+    node: NodeProcess, client: redis.Redis, scarce: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(fill, "CACHED_BLOCK_SECONDS", 60)
+
+    async def main() -> None:
+        asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(2))
+        module: Any = redis if scarce == "threads" else redis.asyncio
+        options = {"connections": {"max_connections": 4}, "single connection": {"single_connection_client": True}}.get(scarce, {})
+        own = module.Redis(port=node.resp_port, socket_timeout=None, **options)
+
+        @cached(own, ttl=60, serializer=json)
+        async def find(number: int) -> int:
+            return number
+
+        for number in range(8):
+            client.execute_command("HYPERCACHE.FETCH", find.key(number), 60_000)
+        client.config_resetstat()
+        waiters = asyncio.gather(*map(find, range(8)))
+        try:
+            async with asyncio.timeout(PATIENCE_SECONDS):
+                while client.info("commandstats").get("cmdstat_hypercache.fetch", {}).get("calls", 0) <= 8:
+                    await asyncio.sleep(0.01)
+                assert await find(8) == 8
+        finally:
+            client.mset({find.key(number): -number for number in range(8)})
+        assert await waiters == [-number for number in range(8)]
+        own.close() if scarce == "threads" else await own.aclose()
+
+    asyncio.run(main())
+
+
+def test_stop_iteration_reaches_the_caller(client: redis.Redis) -> None:
+    with pytest.raises(StopIteration):
+        cached(client, ttl=60, name="f")(lambda: next(iter(())))()
+    assert active_leases(client) == 0
 
 
 def test_stale_result_is_served_while_one_caller_recomputes(client: redis.Redis) -> None:

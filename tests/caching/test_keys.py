@@ -10,9 +10,12 @@ import pickle
 import subprocess
 import sys
 import typing
+from collections import OrderedDict, UserDict
 from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
+from importlib.machinery import ModuleSpec
 from pathlib import PurePosixPath
+from types import MappingProxyType, SimpleNamespace
 from typing import Any
 from uuid import UUID
 
@@ -60,6 +63,39 @@ def test_different_values_have_different_keys() -> None:
         *(date(2020, 1, 1), datetime(2020, 1, 1), datetime(2020, 1, 1, tzinfo=UTC), timedelta(1)),
     ]
     assert len({lookup.key(value) for value in values}) == len(values)
+
+
+def test_classes_of_the_same_name_in_two_modules_have_different_keys() -> None:
+    first, second = (enum.Enum("Status", "OPEN", module=module) for module in ("billing", "shipping"))  # type: ignore[misc]
+    assert lookup.key(first(1)) != lookup.key(second(1))
+
+
+def test_mappings_do_not_hide_values_or_their_order() -> None:
+    class QueryDict(dict[str, list[int]]):
+        """Like Django's, it shows only the last value of a name."""
+
+        def items(self) -> Any:
+            return [(name, values[-1]) for name, values in super().items()]
+
+    class Parameters(UserDict[str, int]): ...
+
+    assert lookup.key(QueryDict(id=[1, 2])) != lookup.key(QueryDict(id=[2]))
+    assert lookup.key(OrderedDict(a=1, b=2)) != lookup.key(OrderedDict(b=2, a=1))
+    assert lookup.key(MappingProxyType({"a": 1})) != lookup.key(MappingProxyType({"a": 2}))
+    with pytest.raises(TypeError, match=r"cannot derive a cache key from a .*Parameters"):
+        lookup.key(Parameters(id=2))
+
+
+@pytest.mark.parametrize("module", ["__main__", "__mp_main__"])
+@pytest.mark.parametrize(("spec", "name"), [(None, "report"), (ModuleSpec("jobs.report", None), "jobs.report")])
+def test_function_of_a_script_is_named_as_if_it_were_imported(
+    monkeypatch: pytest.MonkeyPatch, module: str, spec: ModuleSpec | None, name: str
+) -> None:
+    def load() -> None: ...
+
+    load.__module__, load.__qualname__ = module, "load"
+    monkeypatch.setitem(sys.modules, module, SimpleNamespace(__spec__=spec, __file__="/srv/jobs/report.py"))
+    assert cached(ttl=1)(load).key().startswith(f"{name}.load:")
 
 
 def test_keys_are_equal_in_another_process_which_imports_no_reactor() -> None:
@@ -121,6 +157,8 @@ def test_misuse_is_refused() -> None:
         cached(redis.asyncio.Redis(), ttl=1, name="f")(lambda: 0)()
     with pytest.raises(ValueError, match="at least one tag"):
         invalidate_tags()
+    with pytest.raises(TypeError, match="a tag must be a str or bytes, not a list"):
+        invalidate_tags(["a", "b"])  # type: ignore[call-overload]
 
 
 def test_tag_named_stale_is_not_sent_as_the_option() -> None:
