@@ -157,13 +157,13 @@ class DirectoryDisk:
             data = os.pread(descriptor, max_bytes, offset)
             if len(data) == max_bytes or not data:
                 return data
-            pieces = [data]
+            chunks = [data]
             missing = max_bytes - len(data)
             while missing and data:
                 data = os.pread(descriptor, missing, offset + max_bytes - missing)
-                pieces.append(data)
+                chunks.append(data)
                 missing -= len(data)
-            return b"".join(pieces)
+            return b"".join(chunks)
         finally:
             os.close(descriptor)
 
@@ -207,11 +207,11 @@ class _DescriptorFile:
         self._end += written
         if written == len(data):
             return
-        rest = memoryview(data)[written:]
-        while rest:
-            written = os.pwrite(self._descriptor, rest, self._end)
+        remaining = memoryview(data)[written:]
+        while remaining:
+            written = os.pwrite(self._descriptor, remaining, self._end)
             self._end += written
-            rest = rest[written:]
+            remaining = remaining[written:]
 
     def sync(self) -> None:
         _sync_data(self._descriptor)

@@ -146,14 +146,14 @@ class Identity:
     def _write(self) -> None:
         # Write a temporary file, sync and rename it, so that a crash leaves either the old or the new content.
         data = msgspec.json.encode(_Stored(self.node_id, self.boot, self.cluster_id, self.clustered))
-        beside = self._path.with_suffix(".new")
+        temporary = self._path.with_suffix(".new")
         try:
             for path in (self._path.with_suffix(_COPY_SUFFIX), self._path):
-                with beside.open("wb") as file:
+                with temporary.open("wb") as file:
                     file.write(data)
                     file.flush()
                     os.fsync(file.fileno())
-                beside.replace(path)
+                temporary.replace(path)
             directory = os.open(self._path.parent, os.O_RDONLY)
             try:
                 os.fsync(directory)

@@ -97,11 +97,11 @@ class JournalThread:
                 self._finished.append((done, result, failure))
                 wake, self._waking = not self._waking, True
             if wake and not self._stopped:
-                self._reactor.callFromThread(self._tell)
+                self._reactor.callFromThread(self._notify)
             # Release the references while waiting for the next job.
             del job, work, done, result, failure
 
-    def _tell(self) -> None:
+    def _notify(self) -> None:
         with self._lock:
             finished = list(self._finished)
             self._finished.clear()
@@ -155,7 +155,7 @@ class KernelJournal:
         try:
             descriptor = storage.append(batch)
         except Exception as error:  # noqa: BLE001 - passed to the callback, asynchronously
-            self._reactor.callLater(0, self._tell, done, error)
+            self._reactor.callLater(0, self._notify, done, error)
             return
         if descriptor is None:
             self._thread.write(storage, batch, done)
@@ -175,9 +175,9 @@ class KernelJournal:
             storage.synced(failure)
         except StorageError as error:
             failure = error
-        self._tell(done, failure)
+        self._notify(done, failure)
 
-    def _tell(self, done: Done, failure: BaseException | None) -> None:
+    def _notify(self, done: Done, failure: BaseException | None) -> None:
         if self._stopped:
             return
         try:

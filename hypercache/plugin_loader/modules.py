@@ -50,7 +50,7 @@ class _Location(msgspec.Struct, frozen=True):
 def plugin_modules(package: ModuleType, disabled: Collection[str]) -> list[PluginModule]:
     """Import a package's modules, except ``disabled`` ones. Return all, sorted by name; a shadowed module follows its namesake."""
     found: list[PluginModule] = []
-    locations = _places(package)
+    locations = _find_modules(package)
     has_installed = any(f"{package.__name__}.{each}" not in BUNDLED for each in locations)
     owners = _Owners(package.__name__) if has_installed else None
     for short_name, candidates in sorted(locations.items()):
@@ -67,7 +67,7 @@ def plugin_modules(package: ModuleType, disabled: Collection[str]) -> list[Plugi
     return found
 
 
-def _places(package: ModuleType) -> dict[str, list[_Location]]:
+def _find_modules(package: ModuleType) -> dict[str, list[_Location]]:
     locations: dict[str, list[_Location]] = {}
     seen: set[str] = set()
     for directory in package.__path__:

@@ -41,7 +41,7 @@ _log = Logger()
 class Disk(Enum):
     """State of the disk."""
 
-    SOUND = "sound"
+    HEALTHY = "sound"
     FULL = "full"
     """Nothing can be made durable, so this node neither leads nor votes."""
 
@@ -90,14 +90,14 @@ class Consensus:
         self._failed = failed
         resend = raft.options.election_ticks
         timeout_ticks = max(1, round(limits.patience / limits.tick))
-        self._proposals = Proposals(raft, boot, machine.prepare, patience=timeout_ticks, resend=resend)
-        self._reads = Reads(raft, boot, patience=timeout_ticks, resend=resend)
+        self._proposals = Proposals(raft, boot, machine.prepare, timeout=timeout_ticks, resend=resend)
+        self._reads = Reads(raft, boot, timeout=timeout_ticks, resend=resend)
         self.applying = EntryApplier(machine, raft.node_id, self._proposals.answered)
         self._snapshots = Snapshots(raft, self.applying, storage, journal, snapshot_journal, limits, self._fail)
         # The readies being written, and those queued for the next write.
         self._writing: list[Ready] = []
         self._waiting: list[Ready] = []
-        self._disk = Disk.SOUND
+        self._disk = Disk.HEALTHY
         self._turning = False
         self._turn_call: Any = None
         self._tick_call: Any = None
@@ -333,7 +333,7 @@ class Consensus:
     # Disk writes
 
     def _write(self) -> None:
-        if self._waiting and not self._writing and self._disk is Disk.SOUND:
+        if self._waiting and not self._writing and self._disk is Disk.HEALTHY:
             self._begin_write()
 
     def _begin_write(self) -> None:
@@ -352,7 +352,7 @@ class Consensus:
             return
         self.writes += 1
         if self._disk is Disk.FULL:
-            self._disk = Disk.SOUND
+            self._disk = Disk.HEALTHY
             _log.info("the Raft log is writable again")
         self._note_written()
 
@@ -380,7 +380,7 @@ class Consensus:
 
     def _disk_filled(self, error: BaseException) -> None:
         """Step down and acknowledge nothing until the disk has space. Retry the write periodically."""
-        if self._disk is Disk.SOUND:
+        if self._disk is Disk.HEALTHY:
             self._disk = Disk.FULL
             _log.critical("{reason}; this node does not take part in Raft until there is disk space", reason=error)
         self.raft.become_follower(self.raft.term, 0)
@@ -440,7 +440,7 @@ class Consensus:
         # More ticks than this have no further effect on the core.
         for number in range(min(due, 2 * self.raft.options.election_ticks)):
             # A node that cannot persist its vote must not start an election.
-            if number < counted and self._disk is Disk.SOUND:
+            if number < counted and self._disk is Disk.HEALTHY:
                 self.raft.tick()
             self._proposals.tick()
             self._reads.tick()

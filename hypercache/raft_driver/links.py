@@ -57,7 +57,7 @@ class Links:
         self._timeout = timeout
         self._numbers = 0
         # Peer requests that the core has not answered yet, each with its link.
-        self._asked: dict[int, tuple[Deferred[Message], PeerLink]] = {}
+        self._pending_requests: dict[int, tuple[Deferred[Message], PeerLink]] = {}
         # Links that buffer their output until `flush`: Python links, and connections of the compiled core.
         self._written: list[PeerLink] = []
         self._lines: list[Any] = []
@@ -67,7 +67,7 @@ class Links:
         """Send a message from the core; it may be lost (`hypercache.raft_driver.contracts.Transport`)."""
         message = outbound.message
         if outbound.reply:
-            pending = self._asked.pop(outbound.exchange, None)
+            pending = self._pending_requests.pop(outbound.exchange, None)
             if pending is not None:
                 response, source = pending
                 if response.__class__ is Deferred:
@@ -112,7 +112,7 @@ class Links:
     def stop(self) -> None:
         """Answer pending and future requests with SHUTTING_DOWN, so that peers do not time out and links close gracefully."""
         self._stopped = True
-        pending, self._asked = self._asked, {}
+        pending, self._pending_requests = self._pending_requests, {}
         for response, _ in pending.values():
             response.callback(_shutting_down())
 
@@ -142,16 +142,16 @@ class Links:
         if self._stopped:
             response.callback(_shutting_down())
             return response
-        if len(self._asked) >= RAFT_ANSWERS_MAX_COUNT:
+        if len(self._pending_requests) >= RAFT_ANSWERS_MAX_COUNT:
             # The oldest entries are requests that the core will never answer, such as those of a past term.
             raise BusyError("too many Raft requests are pending")
         self._numbers += 1
         number = self._numbers
-        self._asked[number] = response, link
+        self._pending_requests[number] = response, link
         try:
             self._step(link.node_id, message, number)
         except MalformedMessageError:
-            self._asked.pop(number, None)
+            self._pending_requests.pop(number, None)
             raise
         return response
 

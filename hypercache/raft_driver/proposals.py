@@ -33,11 +33,11 @@ class _Proposal(msgspec.Struct):
 class Proposals:
     """The pending proposals of one boot of a node."""
 
-    def __init__(self, raft: Raft, boot: int, prepare: Callable[[bytes], bytes], *, patience: int, resend: int) -> None:
+    def __init__(self, raft: Raft, boot: int, prepare: Callable[[bytes], bytes], *, timeout: int, resend: int) -> None:
         self._raft = raft
         self._boot = boot  # the node's start count
         self._prepare = prepare  # run by the leader on each proposal (`StateMachine.prepare`)
-        self._timeout = patience  # timeout in ticks
+        self._timeout = timeout  # timeout in ticks
         self._resend = resend  # retry interval in ticks
         self._ticks = 0
         self._counter = 0

@@ -29,12 +29,12 @@ class Reads:
     """The pending reads of a node.
 
     Reads that arrive during a ReadIndex round share the next one. ``boot`` prevents a response to an earlier boot from confirming a
-    read. A read times out after ``patience`` ticks, and a round is considered lost after ``resend`` ticks.
+    read. A read times out after ``timeout`` ticks, and a round is considered lost after ``resend`` ticks.
     """
 
-    def __init__(self, raft: Raft, boot: int, *, patience: int, resend: int) -> None:
+    def __init__(self, raft: Raft, boot: int, *, timeout: int, resend: int) -> None:
         self._raft = raft
-        self._timeout = patience
+        self._timeout = timeout
         self._resend = resend
         self._ticks = 0
         self._contexts = sequence_of(boot, 0)
@@ -42,7 +42,7 @@ class Reads:
         # The round in flight: its context (0 if none), the tick at which it is considered lost, and its reads.
         self._round = 0
         self._lost = 0
-        self._asked: list[_PendingRead] = []
+        self._requested: list[_PendingRead] = []
         self._gathered: list[_PendingRead] = []
         # A round was refused. An immediate retry would be refused too, so wait for the next tick.
         self._refused = False
@@ -72,7 +72,7 @@ class Reads:
             return
         self._round = self._contexts
         self._lost = self._ticks + self._resend
-        self._asked, self._gathered = self._gathered, []
+        self._requested, self._gathered = self._gathered, []
 
     def indexed(self, states: Iterable[ReadState]) -> None:
         """Handle the results of rounds."""
@@ -80,8 +80,8 @@ class Reads:
             if state.context != self._round:
                 continue
             if state.index:
-                self._indexed.append((state.index, self._asked))
-                self._asked = []
+                self._indexed.append((state.index, self._requested))
+                self._requested = []
             else:
                 self._refused = True
             self._resend_reads()
@@ -124,8 +124,8 @@ class Reads:
 
     def _resend_reads(self) -> None:
         self._round = 0
-        self._gathered = self._asked + self._gathered
-        self._asked = []
+        self._gathered = self._requested + self._gathered
+        self._requested = []
 
     def _give_up(self, expired: list[_PendingRead]) -> None:
         self._count -= len(expired)

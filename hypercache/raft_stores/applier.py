@@ -29,7 +29,7 @@ if COMPILED:
 
 _INTERNAL_ERROR: Final = error("ERR internal error, see the node's log")
 _REFUSED: Final = error("ERR this command does not run on a store of level raft")
-_ANSWER_FULL: Final = error("ERR not done: the replies to the commands before it are too long together")
+_REPLIES_TOO_LARGE: Final = error("ERR not done: the replies to the commands before it are too long together")
 _OTHER_STORES: Final = "ERR a store of level raft exchanges no keys with others"
 
 
@@ -118,13 +118,13 @@ class Applier:
         self._report_failure = report_failure
         self._server = _Server(self._table, value_max_bytes, report_failure)
         self._session: Any = _Session(self._server)
-        self._answer_bytes = 0
+        self._reply_bytes = 0
 
     def begin(self, seed: int, *, uses_legacy_rules: bool = False) -> None:
         """Start an entry with the leader's 64-bit random seed."""
         self._server.uses_legacy_rules = uses_legacy_rules
         self._server.draw(seed)
-        self._answer_bytes = 0
+        self._reply_bytes = 0
 
     def run(self, store: Store, resp: int, requests: list[list[bytes]]) -> list[bytes]:
         """Run the commands of a unit and return their replies."""
@@ -137,8 +137,8 @@ class Applier:
         while len(replies) < len(requests):
             request = requests[len(replies)]
             if len(request) != 3 or request[0] not in (b"SET", b"set"):
-                reply = self._run_one(request) if self._answer_bytes <= RAFT_ANSWER_MAX_BYTES else _ANSWER_FULL
-                self._answer_bytes += len(reply)
+                reply = self._run_one(request) if self._reply_bytes <= RAFT_ANSWER_MAX_BYTES else _REPLIES_TOO_LARGE
+                self._reply_bytes += len(reply)
                 replies.append(reply)
             elif is_bare and (count := _compiled.run_simple_sets(table, requests, len(replies)) - len(replies)):
                 replies += [OK] * count

@@ -30,7 +30,7 @@ _ARRAY: Final = struct.Struct(">BI")
 _ARRAY_32: Final = 0xDD
 _encode: Final = msgspec.msgpack.Encoder().encode
 _units: Final = msgspec.msgpack.Decoder(list[Unit])
-_answer: Final = msgspec.msgpack.Decoder(list[int | list[bytes]])
+_replies: Final = msgspec.msgpack.Decoder(list[int | list[bytes]])
 
 
 def encode_unit(store: int, resp: int, requests: list[list[bytes]]) -> bytes:
@@ -59,6 +59,6 @@ def encode_answer(replies: list[list[bytes]]) -> bytes:
 def decode_answer(data: bytes) -> list[list[bytes]]:
     """Decode the replies to each unit. Raises MalformedMessageError if they are malformed."""
     try:
-        return [[OK] * unit if isinstance(unit, int) else unit for unit in _answer.decode(data)]
+        return [[OK] * unit if isinstance(unit, int) else unit for unit in _replies.decode(data)]
     except msgspec.MsgspecError as error:
         raise MalformedMessageError(f"the answer to a batch of commands is damaged: {error}") from None

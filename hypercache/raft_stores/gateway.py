@@ -45,7 +45,7 @@ _BROKEN: Final = "ERR internal error, see the node's log"
 _Writer = tuple[int, "Callable[[Sequence[bytes] | str], None]"]
 """The number of replies that a writer expects, and its callback."""
 
-_NOBODY: Final[_Writer] = (1, lambda replies: None)
+_NO_WRITER: Final[_Writer] = (1, lambda replies: None)
 """The placeholder writer of an eviction unit."""
 
 _CURRENT_RULES: Final = encode_unit(*CURRENT_RULES)
@@ -102,10 +102,10 @@ class Gateway:
         self._call: Any = None
         self._units: list[bytes] = []
         self._writers: list[_Writer] = []
-        self._size = self._runs = 0
+        self._size = self._queued_batches = 0
         # The number of command batches in flight, and the timer that ends the wait for more writes.
-        self._under_way = 0
-        self._held: Any = None
+        self._in_flight = 0
+        self._gather_timer: Any = None
         self._readers: list[Callable[[str | None], None]] = []
         self._stores = stores
         # The number of queued commands per store, and the stores with an eviction in flight.
@@ -123,7 +123,7 @@ class Gateway:
         if self._size and self._size + len(unit) > RAFT_APPEND_MAX_BYTES:
             self._propose()
         self._units.append(unit)
-        self._runs += runs
+        self._queued_batches += runs
         self._writers.append((len(requests), done))
         self._counts[store] = self._counts.get(store, 0) + len(requests)
         self._size += len(unit)
@@ -143,22 +143,22 @@ class Gateway:
     def _flush(self) -> None:
         self._call = None
         if self._units:
-            if self._suffices:
+            if self._should_propose:
                 self._propose()
-            elif self._held is None:
-                self._held = self._clock.callLater(RAFT_GATHER_SECONDS, self._let_go)
+            elif self._gather_timer is None:
+                self._gather_timer = self._clock.callLater(RAFT_GATHER_SECONDS, self._end_gathering)
         if self._readers:
             readers, self._readers = self._readers, []
-            self._log.read().addCallbacks(_let_read, _refuse_reads, callbackArgs=(readers,), errbackArgs=(readers,))
+            self._log.read().addCallbacks(_allow_reads, _refuse_reads, callbackArgs=(readers,), errbackArgs=(readers,))
         self._log.turn()
 
     @property
-    def _suffices(self) -> bool:
+    def _should_propose(self) -> bool:
         """Whether the queued writes justify a proposal, relative to those in flight."""
-        return 2 * self._runs >= self._under_way or self._size >= RAFT_GATHER_BYTES
+        return 2 * self._queued_batches >= self._in_flight or self._size >= RAFT_GATHER_BYTES
 
-    def _let_go(self) -> None:
-        self._held = None
+    def _end_gathering(self) -> None:
+        self._gather_timer = None
         self._propose()
         self._log.turn()
 
@@ -166,17 +166,17 @@ class Gateway:
         units, self._units = self._units, []
         writers, self._writers = self._writers, []
         counts, self._counts = self._counts, {}
-        runs, self._runs, self._size = self._runs, 0, 0
-        self._under_way += runs
-        if self._held is not None:
-            self._held.cancel()
-            self._held = None
+        runs, self._queued_batches, self._size = self._queued_batches, 0, 0
+        self._in_flight += runs
+        if self._gather_timer is not None:
+            self._gather_timer.cancel()
+            self._gather_timer = None
         evicted = self._evictions(counts)
-        units, writers = [*evicted.values(), *units], [_NOBODY] * len(evicted) + writers
+        units, writers = [*evicted.values(), *units], [_NO_WRITER] * len(evicted) + writers
         if "NEWER_COMMANDS" not in self.unsupported():
             units.insert(0, _CURRENT_RULES)
             writers.insert(0, _RULES_WRITER)
-        self._log.propose(batch_entry(units)).addBoth(self._returned, runs, evicted, writers)
+        self._log.propose(batch_entry(units)).addBoth(self._on_result, runs, evicted, writers)
 
     def _evictions(self, counts: Mapping[int, int]) -> dict[int, bytes]:
         """Return, by store, the eviction unit to apply before this many commands."""
@@ -190,16 +190,16 @@ class Gateway:
         self._evicting.update(evicted)
         return evicted
 
-    def _returned(self, result: bytes | Failure, count: int, evicted: Collection[int], writers: list[_Writer]) -> None:
-        self._under_way -= count
+    def _on_result(self, result: bytes | Failure, count: int, evicted: Collection[int], writers: list[_Writer]) -> None:
+        self._in_flight -= count
         self._evicting.difference_update(evicted)
-        if self._held is not None and self._suffices:
+        if self._gather_timer is not None and self._should_propose:
             # Wait briefly: the clients that get a reply now are likely to send their next write.
-            self._held.reset(RAFT_GATHER_AGAIN_SECONDS)
+            self._gather_timer.reset(RAFT_GATHER_AGAIN_SECONDS)
         if isinstance(result, bytes):
-            _answer(result, writers)
+            _deliver_replies(result, writers)
         else:
-            _tell(refusal_line(result, UNKNOWN), [done for _, done in writers])
+            _notify_all(refusal_line(result, UNKNOWN), [done for _, done in writers])
 
 
 class _StoreLog:
@@ -243,14 +243,14 @@ def _restores_blob(entry: Command, request: list[bytes]) -> bool:
     return is_blob and sum(map(len, request)) <= RAFT_BLOB_MAX_BYTES + RAFT_APPEND_MAX_BYTES
 
 
-def _answer(result: bytes, writers: list[_Writer]) -> None:
+def _deliver_replies(result: bytes, writers: list[_Writer]) -> None:
     try:
         replies = decode_answer(result)
     except MalformedMessageError as exc:
         _log.error("{fault}", fault=exc)
         replies = []
     if [len(each) for each in replies] != [count for count, _ in writers]:
-        _tell(_BROKEN, [done for _, done in writers])
+        _notify_all(_BROKEN, [done for _, done in writers])
         return
     for (_, done), unit in zip(writers, replies, strict=True):
         try:
@@ -259,12 +259,12 @@ def _answer(result: bytes, writers: list[_Writer]) -> None:
             _log.failure("cannot reply to a client")
 
 
-def _let_read(_: None, readers: list[Callable[[str | None], None]]) -> None:
-    _tell(None, readers)
+def _allow_reads(_: None, readers: list[Callable[[str | None], None]]) -> None:
+    _notify_all(None, readers)
 
 
 def _refuse_reads(failure: Failure, readers: list[Callable[[str | None], None]]) -> None:
-    _tell(refusal_line(failure, NO_LEADER), readers)
+    _notify_all(refusal_line(failure, NO_LEADER), readers)
 
 
 def refusal_line(failure: Failure, otherwise: str) -> str:
@@ -278,7 +278,7 @@ def refusal_line(failure: Failure, otherwise: str) -> str:
     return otherwise
 
 
-def _tell(outcome: str | None, callbacks: Sequence[Callable[[Any], None]]) -> None:
+def _notify_all(outcome: str | None, callbacks: Sequence[Callable[[Any], None]]) -> None:
     for done in callbacks:
         try:
             done(outcome)

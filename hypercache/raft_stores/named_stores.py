@@ -87,7 +87,7 @@ class ClusterStores:
             known = str(exc).partition("; ")[2]
             self._clock.callLater(0, done, error(f"ERR unknown eviction policy {request.eviction!r}; {known}"))
             return
-        if 0 < request.maxmemory < (minimum := _least_bytes()):
+        if 0 < request.maxmemory < (minimum := _min_maxmemory()):
             refusal = (
                 f"MAXMEMORY is {request.maxmemory} bytes, and a store with a single key takes {minimum}; it may be written 64mb"
             )
@@ -257,7 +257,7 @@ def request_of(definition: StoreDefinition) -> StoreRequest:
 
 
 @cache
-def _least_bytes() -> int:
+def _min_maxmemory() -> int:
     """Return the memory use of a store with one minimal record."""
     store = Store("", origin=0, rng=random.Random(0))
     store.put(b"k", b"")

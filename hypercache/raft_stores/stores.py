@@ -43,10 +43,10 @@ _RECORD_BYTES: Final = 16
 _TYPED: Final = 1
 """The MessagePack extension type for values other than strings."""
 
-_Row = tuple[bytes, bytes | Ext, int]
+_Record = tuple[bytes, bytes | Ext, int]
 _encode: Final = msgspec.msgpack.Encoder().encode
 _head: Final = msgspec.msgpack.Decoder(int)
-_rows: Final = msgspec.msgpack.Decoder(tuple[int, list[_Row]])
+_records: Final = msgspec.msgpack.Decoder(tuple[int, list[_Record]])
 
 
 def dropped_log(name: str) -> RefusingLog:
@@ -194,7 +194,7 @@ class RaftStores:
     def freeze(self) -> Iterator[bytes]:
         """Return a point-in-time snapshot as chunks, which may be consumed later or on another thread."""
         frozen = [(number, store.freeze()) for number, store in sorted(self._by_number.items())]
-        return _pieces(self.now_ms, frozen)
+        return _snapshot_chunks(self.now_ms, frozen)
 
     def load(self, stream: Iterable[bytes], definitions: Mapping[str, StoreDefinition]) -> LoadedStores:
         """Decode the chunks of `freeze` without changing live state. Raises MalformedMessageError if they are corrupt."""
@@ -208,7 +208,7 @@ class RaftStores:
             for payload in payloads:
                 if not payload:
                     break
-                number, records = _rows.decode(payload)
+                number, records = _records.decode(payload)
                 load = stores[number].load
                 for key, value, deadline in records:
                     load(key, _value_in(value) if isinstance(value, Ext) else value, deadline)
@@ -256,11 +256,11 @@ def _value_in(written: Ext) -> Any:
     return logged_value(bytes(written.data))
 
 
-def _pieces(now_ms: int, stores: list[tuple[int, Frozen]]) -> Iterator[bytes]:
+def _snapshot_chunks(now_ms: int, stores: list[tuple[int, Frozen]]) -> Iterator[bytes]:
     yield frame(_encode(now_ms))
     while stores:
         number, frozen = stores.pop(0)
-        records: list[_Row] = []
+        records: list[_Record] = []
         size = 0
         for key, stored, deadline in frozen.records():
             value = encoded(stored)

@@ -54,7 +54,7 @@ class StorageClient:
 
         return self._request(link, store, [STAMPS, *keys]).addCallback(read)
 
-    def parts(self, link: PeerLink, store: str, places: list[tuple[int, bytes]], count: int) -> Deferred[Any]:
+    def parts(self, link: PeerLink, store: str, cursors: list[tuple[int, bytes]], count: int) -> Deferred[Any]:
         """Scan a page of each of several slots.
 
         ``count`` is the maximum number of records per slot; it is reduced if the reply exceeds a frame. Fires with the next cursor
@@ -62,24 +62,24 @@ class StorageClient:
         """
 
         def read(replies: Any) -> list[tuple[bytes, list[StoredRecord]]]:
-            _check_length(replies, places)
+            _check_length(replies, cursors)
             return [
                 (bytes(cursor_after), [unpack(store, key, data) for key, data in zip(rest[::2], rest[1::2], strict=True)])
                 for cursor_after, *rest in replies
             ]
 
         def retry_smaller(failure: Failure) -> Any:
-            if TOO_LARGE not in str(failure.value) or (len(places) == 1 and count == 1):
+            if TOO_LARGE not in str(failure.value) or (len(cursors) == 1 and count == 1):
                 return failure
-            if len(places) == 1:
-                return self.parts(link, store, places, count // 2)
-            half = len(places) // 2
+            if len(cursors) == 1:
+                return self.parts(link, store, cursors, count // 2)
+            half = len(cursors) // 2
             both = gatherResults(
-                [self.parts(link, store, some, count) for some in (places[:half], places[half:])], consumeErrors=True
+                [self.parts(link, store, some, count) for some in (cursors[:half], cursors[half:])], consumeErrors=True
             )
             return both.addCallbacks(lambda found: found[0] + found[1], first_failure)
 
-        arguments = [argument for slot, cursor in places for argument in (b"%d" % slot, cursor)]
+        arguments = [argument for slot, cursor in cursors for argument in (b"%d" % slot, cursor)]
         return self._request(link, store, [PARTS, b"%d" % count, *arguments]).addCallbacks(read, retry_smaller)
 
     def floor(self, link: PeerLink, store: str) -> Deferred[Any]:

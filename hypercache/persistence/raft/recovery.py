@@ -66,11 +66,11 @@ class _Reader:
             reason = f"the segment before it is missing: it begins after entry {head.prev_index}"
             reason += f", and the snapshot ends with entry {self._covered}" if self._snapshot else ", and there is no snapshot"
             raise damaged(disk, segment_name(number), 0, reason)
-        kept = heads[start:]
-        found.leftovers = [*(number for number in numbers if number < kept[0][0]), *found.leftovers]
-        found.segments = [(number, head.prev_index) for number, head in kept]
-        found.terms = Terms(kept[0][1].prev_index, kept[0][1].prev_term)
-        for number, head in kept:
+        retained = heads[start:]
+        found.leftovers = [*(number for number in numbers if number < retained[0][0]), *found.leftovers]
+        found.segments = [(number, head.prev_index) for number, head in retained]
+        found.terms = Terms(retained[0][1].prev_index, retained[0][1].prev_term)
+        for number, head in retained:
             self._read_segment(number, head, last=number == numbers[-1])
         return found
 
@@ -83,25 +83,25 @@ class _Reader:
                 read += 1
                 if read == 2:
                     return True
-            fault = BadRecord(0, "")
+            error = BadRecord(0, "")
         except BadRecord as found:
-            fault = found
-        self._require_torn(number, 0, fault)
+            error = found
+        self._require_torn(number, 0, error)
         return False
 
-    def _require_torn(self, number: int, begin: int, fault: BadRecord) -> None:
+    def _require_torn(self, number: int, begin: int, error: BadRecord) -> None:
         name = segment_name(number)
-        rest = self._disk.read(name, begin, self._disk.size(name))
-        if fault.checksum_ok or not is_torn(rest, begin, fault.offset - begin):
-            raise damaged(self._disk, name, fault.offset, fault.reason)
+        tail = self._disk.read(name, begin, self._disk.size(name))
+        if error.checksum_ok or not is_torn(tail, begin, error.offset - begin):
+            raise damaged(self._disk, name, error.offset, error.reason)
 
     def _head(self, number: int) -> LogSegment:
         """Return a segment's first record."""
         name = segment_name(number)
         try:
             _, record = next(read_records(self._disk, name), (0, None))
-        except BadRecord as fault:
-            raise damaged(self._disk, name, fault.offset, fault.reason) from None
+        except BadRecord as error:
+            raise damaged(self._disk, name, error.offset, error.reason) from None
         if not isinstance(record, LogSegment) or record.number != number:
             raise damaged(self._disk, name, 0, f"it does not begin as segment {number}")
         if (record.cluster_id, record.node_id) != (self._cluster_id, self._node_id):
@@ -129,8 +129,8 @@ class _Reader:
                     begin = offset + BATCH_END_BYTES
                 elif offset:
                     self._take(offset, record)
-        except BadRecord as fault:
-            bad = fault
+        except BadRecord as error:
+            bad = error
         size = self._disk.size(name)
         end = bad.offset if bad else size
         if bad is not None:
@@ -165,10 +165,10 @@ class _Reader:
         terms.replace(prev + 1, entries)
         covered = self._covered
         if prev >= covered:
-            kept = found.entries
-            if prev - covered < len(kept):
-                del kept[prev - covered :]
-            kept += entries
+            retained = found.entries
+            if prev - covered < len(retained):
+                del retained[prev - covered :]
+            retained += entries
         else:
             found.entries = list(entries[covered - prev :])
         if record.leader_commit > found.state.commit:

@@ -50,11 +50,11 @@ class SnapshotWriter:
     def append(self, data: bytes, *, done: bool) -> None:
         """Append stream data in frames of `RAFT_CHUNK_BYTES`. Raises OSError on failure."""
         for start in range(0, len(data), RAFT_CHUNK_BYTES) if len(data) > RAFT_CHUNK_BYTES else (0,):
-            piece = data[start : start + RAFT_CHUNK_BYTES]
+            chunk = data[start : start + RAFT_CHUNK_BYTES]
             last = done and start + RAFT_CHUNK_BYTES >= len(data)
-            frame = InstallSnapshot(0, 0, self.index, self.term, self.frame_index.size, last, piece).encode_frame()
+            frame = InstallSnapshot(0, 0, self.index, self.term, self.frame_index.size, last, chunk).encode_frame()
             self._file.append(frame)
-            self.frame_index.add(len(piece))
+            self.frame_index.add(len(chunk))
             self._unsynced_bytes += len(frame)
         self.whole = done
         # Sync regularly: otherwise a concurrent sync of the log would wait for all this dirty data.
@@ -86,11 +86,11 @@ class SnapshotWriter:
             self._disk.remove(self.name)
 
 
-def chunked(pieces: Iterable[bytes]) -> Iterator[tuple[bytes, bool]]:
+def chunked(chunks: Iterable[bytes]) -> Iterator[tuple[bytes, bool]]:
     """Split a stream into at least one chunk of up to `RAFT_CHUNK_BYTES`, and yield each with whether it is the last."""
     buffer = bytearray()
-    for piece in pieces:
-        buffer += piece
+    for chunk in chunks:
+        buffer += chunk
         while len(buffer) > RAFT_CHUNK_BYTES:
             yield bytes(memoryview(buffer)[:RAFT_CHUNK_BYTES]), False
             del buffer[:RAFT_CHUNK_BYTES]

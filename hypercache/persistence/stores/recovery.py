@@ -116,7 +116,7 @@ class StoreRecovery:
         # The newest snapshot's number, the files that it makes obsolete, and a segment whose header was never written.
         self._base = 0
         self._leftovers: list[str] = []
-        self._unbegun: list[str] = []
+        self._headerless: list[str] = []
         # Repair of the last segment: its name, the offset to truncate at, and the value of a batch end marker to append, if any.
         self._cut: tuple[str, int, int | None] | None = None
         self._last: StoreFile | None = None
@@ -148,21 +148,21 @@ class StoreRecovery:
         if PART_NAME in names:
             self._leftovers.append(PART_NAME)
         if numbers and not self._has_header(numbers[-1]):
-            self._unbegun.append(segment_name(numbers.pop()))
-        kept = [number for number in numbers if number >= base]
+            self._headerless.append(segment_name(numbers.pop()))
+        retained = [number for number in numbers if number >= base]
         self._leftovers += [segment_name(number) for number in numbers if number < base]
         expected = base or 1
-        for number in kept:
+        for number in retained:
             if number != expected:
                 raise self._damaged(segment_name(expected), 0, f"the segment is missing, and segment {number} is there")
             expected += 1
-        self.bytes_total = sum(disk.size(segment_name(number)) for number in kept)
+        self.bytes_total = sum(disk.size(segment_name(number)) for number in retained)
         if base:
             self.snapshot_bytes = disk.size(snapshot_name(base))
             self.bytes_total += self.snapshot_bytes
-            yield from self._read_snapshot(base, followed=bool(kept))
-        for number in kept:
-            yield from self._read_segment(number, last=number == kept[-1])
+            yield from self._read_snapshot(base, followed=bool(retained))
+        for number in retained:
+            yield from self._read_segment(number, last=number == retained[-1])
         self.next_number = expected
         self.complete = self._is_complete()
 
@@ -178,9 +178,9 @@ class StoreRecovery:
             last.sync()
             last.close()
         self._remove(self._leftovers)
-        if not self._update_manifest() and (self._cut is not None or self._unbegun):
+        if not self._update_manifest() and (self._cut is not None or self._headerless):
             raise DiskFullError(f"{self._disk.path}: cannot repair the log after a crash: the disk is full, or read-only")
-        self._remove(self._unbegun)
+        self._remove(self._headerless)
         if self._cut is not None:
             name, end, begin = self._cut
             file = self._disk.open(name)
@@ -229,8 +229,8 @@ class StoreRecovery:
                 else:
                     ended = found.kind == END
                 self.bytes_read = reader.offset
-        except BadRecord as fault:
-            raise self._damaged(name, fault.offset, fault.reason) from None
+        except BadRecord as bad_record:
+            raise self._damaged(name, bad_record.offset, bad_record.reason) from None
         if head is None or not done:
             raise self._damaged(name, self.snapshot_bytes, "the end of the snapshot is missing")
         if head.kind == BASE and not followed:
@@ -250,10 +250,10 @@ class StoreRecovery:
                 marks += not isinstance(found, list)
                 if marks == 2:
                     return True
-            fault = BadRecord(0, "")
-        except BadRecord as found_fault:
-            fault = found_fault
-        self._require_torn(name, 0, fault)
+            bad_record = BadRecord(0, "")
+        except BadRecord as raised:
+            bad_record = raised
+        self._require_torn(name, 0, bad_record)
         return False
 
     def _read_segment(self, number: int, *, last: bool) -> Iterator[None]:
@@ -266,7 +266,7 @@ class StoreRecovery:
         batch: list[tuple[int, list[Extended]]] = []
         before, ended = self._last, self._ended
         self._ended = False
-        fault: BadRecord | None = None
+        bad_record: BadRecord | None = None
         reader = StoreReader(self._disk, name)
         try:
             for offset, found in reader:
@@ -292,21 +292,25 @@ class StoreRecovery:
                     end = reader.offset
                     self.bytes_read = base + end
         except BadRecord as raised:
-            fault = raised
+            bad_record = raised
         self.segments.append((number, end))
-        if fault is None and end == size and head is not None:
+        if bad_record is None and end == size and head is not None:
             self.bytes_read = base + size
             return
         if not last:
-            raise self._damaged(name, fault.offset if fault else size, fault.reason if fault else "the end of a batch is missing")
+            raise self._damaged(
+                name,
+                bad_record.offset if bad_record else size,
+                bad_record.reason if bad_record else "the end of a batch is missing",
+            )
         self.cut_bytes = size - end
-        if fault is not None:
-            rest = self._require_torn(name, end, fault)
-            self.cut_bytes = content_end(rest)
-            if is_batch_end(rest[fault.offset - end :]):
+        if bad_record is not None:
+            tail = self._require_torn(name, end, bad_record)
+            self.cut_bytes = content_end(tail)
+            if is_batch_end(tail[bad_record.offset - end :]):
                 # Only the last batch's end marker is damaged. It carries no data, so the batch is complete.
                 yield from self._apply_batch(batch)
-                end, self.cut_bytes = fault.offset, 0
+                end, self.cut_bytes = bad_record.offset, 0
                 self._cut = (name, end, durable)
                 self.segments[-1] = (number, end + BATCH_END_BYTES)
         if self._cut is None:
@@ -327,12 +331,12 @@ class StoreRecovery:
         self.stamp = max(self.stamp, head.hlc << 64)
         return head
 
-    def _require_torn(self, name: str, begin: int, fault: BadRecord) -> bytes:
+    def _require_torn(self, name: str, begin: int, bad_record: BadRecord) -> bytes:
         """Return the file's content from ``begin`` on if the bad record was never durable. Otherwise raise LogDamagedError."""
-        rest = self._disk.read(name, begin, self._disk.size(name))
-        if fault.checksum_ok or not is_unsynced(rest, begin, fault.offset - begin, KINDS):
-            raise self._damaged(name, fault.offset, fault.reason)
-        return rest
+        tail = self._disk.read(name, begin, self._disk.size(name))
+        if bad_record.checksum_ok or not is_unsynced(tail, begin, bad_record.offset - begin, KINDS):
+            raise self._damaged(name, bad_record.offset, bad_record.reason)
+        return tail
 
     def _is_complete(self) -> bool:
         last = self._last

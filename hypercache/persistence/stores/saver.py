@@ -11,7 +11,7 @@ from twisted.logger import Logger
 from hypercache.changes.dispatcher import Sink
 from hypercache.errors import ConfigurationError
 from hypercache.limits import PERSIST_REST_SECONDS, PERSIST_SLICE_SECONDS
-from hypercache.persistence.stores.snapshot import SnapshotFile, frozen_pieces, snapshot_error
+from hypercache.persistence.stores.snapshot import SnapshotFile, frozen_chunks, snapshot_error
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
@@ -93,10 +93,10 @@ class Saver(Sink):
         self._next_callbacks: list[Saved] = []
         self._hurried = False
         self._file: SnapshotFile | None = None
-        self._pieces: Iterator[bytes | None] = iter(())
+        self._chunks: Iterator[bytes | None] = iter(())
         self._changes_before = 0
         self._began_at = self._ended_at = 0.0
-        self._begun_ms = 0
+        self._started_ms = 0
         self.changes = 0  # keys changed since the last snapshot or startup
         self.running = self.scheduled = False  # `scheduled`: whether another snapshot follows the running one
         self.saves = 0
@@ -196,9 +196,9 @@ class Saver(Sink):
         self._waits_for_script = self._in_script()
         if self._waits_for_script:
             return
-        self._begun_ms = int(self._wall() * 1000)
+        self._started_ms = int(self._wall() * 1000)
         self._changes_before = self.changes
-        self._pieces = frozen_pieces(self._stores(), self._levels.all())
+        self._chunks = frozen_chunks(self._stores(), self._levels.all())
         followed = self._log is not None
         self._file = SnapshotFile(self._disk, self._node_id, self._boot, number, followed=followed, manifest=self._manifest)
         self._journal.run(partial(self._file.begin, self._now_hlc()), self._on_written)
@@ -214,9 +214,9 @@ class Saver(Sink):
         file = self._file
         assert file is not None, "a snapshot is under way"
         end = self._timer() + PERSIST_SLICE_SECONDS
-        for piece in self._pieces:
-            if piece is not None:
-                self._journal.run(partial(file.add, piece), self._on_written)
+        for chunk in self._chunks:
+            if chunk is not None:
+                self._journal.run(partial(file.add, chunk), self._on_written)
                 return
             if self._timer() >= end:
                 self._clock.callLater(0 if self._hurried else PERSIST_REST_SECONDS, self._step)
@@ -229,7 +229,7 @@ class Saver(Sink):
             self._abort(error)
             return
         self.saves += 1
-        self.saved_ms = self._begun_ms
+        self.saved_ms = self._started_ms
         self.size = file.size
         self.changes -= self._changes_before
         if self._log is not None:
@@ -239,7 +239,7 @@ class Saver(Sink):
     def _abort(self, error: BaseException | None) -> None:
         """Remove the partial file. The previous snapshot remains."""
         failure = snapshot_error(self._disk, error) if isinstance(error, OSError) else error
-        file, self._pieces = self._file, iter(())
+        file, self._chunks = self._file, iter(())
         assert file is not None, "a snapshot is under way"
         self._journal.run(file.abandon, lambda _, __: self._end(str(failure)))
 

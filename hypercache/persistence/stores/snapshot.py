@@ -51,13 +51,13 @@ class SnapshotFile:
         self._file = self._disk.create(PART_NAME)
         self.add(self._mark(self._kind, hlc))
 
-    def add(self, piece: bytes) -> None:
+    def add(self, chunk: bytes) -> None:
         """Append data."""
         file = self._file
         assert file is not None, "it is begun first"
-        file.append(piece)
-        self.size += len(piece)
-        self._unsynced_bytes += len(piece)
+        file.append(chunk)
+        self.size += len(chunk)
+        self._unsynced_bytes += len(chunk)
         # Sync regularly: otherwise a concurrent sync of the log would wait for all this dirty data.
         if self._unsynced_bytes >= PERSIST_SNAPSHOT_SYNC_BYTES:
             file.sync()
@@ -105,7 +105,7 @@ def snapshot_error(disk: Disk, error: OSError) -> StorageError:
     return translate_error(error, what) or StorageError(f"{what}: {error}")
 
 
-def frozen_pieces(stores: Iterable[Store], levels: Mapping[str, Mapping[int, int]]) -> Iterator[bytes | None]:
+def frozen_chunks(stores: Iterable[Store], levels: Mapping[str, Mapping[int, int]]) -> Iterator[bytes | None]:
     """Freeze the stores and return an iterator over their encoded snapshot. The stores may change during the iteration.
 
     The iterator yields data, or None at points where the caller may pause.
@@ -119,10 +119,10 @@ def frozen_pieces(stores: Iterable[Store], levels: Mapping[str, Mapping[int, int
         if levels.get(store.name):
             # These only take effect once the snapshot is complete.
             batch.levels(name, levels[store.name], stamp)
-    return _pieces(frozen, batch)
+    return _chunks(frozen, batch)
 
 
-def _pieces(frozen: list[tuple[Store, Frozen, FrozenVectors | None, int, int]], batch: Batch) -> Iterator[bytes | None]:
+def _chunks(frozen: list[tuple[Store, Frozen, FrozenVectors | None, int, int]], batch: Batch) -> Iterator[bytes | None]:
     # Tombstones are not frozen, so write them first, as close to the snapshot's time as possible. One that a record has since
     # replaced is missing, and newer ones are skipped; the log covers both cases.
     for store, _, _, floor, stamp in frozen:

@@ -294,17 +294,17 @@ class RedisEngine:
     @contextmanager
     def _translate_errors(self) -> Iterator[None]:
         """Translate redis-py errors to backend errors."""
-        import redis.exceptions as faults
+        import redis.exceptions as errors
 
         try:
             yield
-        except (faults.AuthenticationError, faults.AuthorizationError, faults.NoPermissionError) as error:
+        except (errors.AuthenticationError, errors.AuthorizationError, errors.NoPermissionError) as error:
             raise BackendRefusedError(f"redis: {error}") from None
-        except faults.ResponseError as error:
+        except errors.ResponseError as error:
             # Search the whole message: a pipeline prefixes the server's error with the failed command.
             retryable = any(word in str(error) for word in _TRANSIENT_ERRORS)
             raise (BackendUnavailableError if retryable else BackendRefusedError)(f"redis: {error}") from None
-        except (faults.RedisError, OSError) as error:
+        except (errors.RedisError, OSError) as error:
             raise BackendUnavailableError(f"redis: {error}") from None
 
 

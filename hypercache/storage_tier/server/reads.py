@@ -51,7 +51,7 @@ FILLED: Final = b"HYPERCACHE.FILLED"
 TOO_LARGE: Final = "TOOLARGE the response exceeds the frame limit; request less"
 """Error reply that makes the requester retry with fewer keys."""
 
-_FRAME_ROOM_BYTES: Final = 1024
+_FRAME_OVERHEAD_BYTES: Final = 1024
 _SINCE_BYTES: Final = 8
 
 UNAVAILABLE: Final = "TRYAGAIN the storage backend cannot be read now"
@@ -94,7 +94,7 @@ class ReadHandler:
 
     def _join_replies(self, replies: list[bytes], max_size: int) -> CommandReply:
         joined = b"".join(replies)
-        if len(joined) + _FRAME_ROOM_BYTES > max_size:
+        if len(joined) + _FRAME_OVERHEAD_BYTES > max_size:
             joined = error(TOO_LARGE) * len(replies)
         return CommandReply(joined)
 
@@ -131,10 +131,10 @@ class ReadHandler:
 
     def _found(self, records: list[StoredRecord | None]) -> bytes:
         self.found += sum(record is not None for record in records)
-        pieces = [b"*%d\r\n" % len(records)]
+        parts = [b"*%d\r\n" % len(records)]
         for record in records:
-            pieces += (nil(_RESP),) if record is None else _encode_record(record)
-        return b"".join(pieces)
+            parts += (nil(_RESP),) if record is None else _encode_record(record)
+        return b"".join(parts)
 
     def _parts(self, store: str, arguments: list[bytes]) -> Deferred[bytes]:
         if len(arguments) < 3 or not len(arguments) % 2:
@@ -218,10 +218,10 @@ class ReadHandler:
 
 
 def _encode_page(cursor: bytes, records: list[StoredRecord]) -> bytes:
-    pieces = [b"*%d\r\n" % (1 + 2 * len(records)), bulk(cursor)]
+    parts = [b"*%d\r\n" % (1 + 2 * len(records)), bulk(cursor)]
     for record in records:
-        pieces += (bulk(record.key), *_encode_record(record))
-    return b"".join(pieces)
+        parts += (bulk(record.key), *_encode_record(record))
+    return b"".join(parts)
 
 
 def _encode_record(record: StoredRecord) -> tuple[bytes, ...]:

@@ -64,7 +64,7 @@ class WriteBehind(Sink):
         *,
         link_to: Callable[[int], PeerLink | None],
         clock: Any,
-        kept_there: Callable[[Store], bool] = lambda store: True,
+        is_backed: Callable[[Store], bool] = lambda store: True,
     ) -> None:
         self._file = file
         self._keyspace = keyspace
@@ -72,7 +72,7 @@ class WriteBehind(Sink):
         self._settings = settings
         self._link_to = link_to
         self._clock = clock
-        self._is_backed = kept_there
+        self._is_backed = is_backed
         self._thread: JournalThread | None = None
         self.senders: dict[int, Sender] = {}  # by storage node
         self.rejected = RejectedChanges(self._retry_rejected, clock=clock)  # changes that a storage node rejected individually
