@@ -270,7 +270,7 @@ FORWARD_RETRY_MAX_SECONDS: Final = 0.25
 # Clients are not redirected for this long after a ring change: a node with the old ring would redirect them back.
 REDIRECT_DELAY_SECONDS: Final = 1.0
 # The time in which a Redis Cluster client sends a keyless command to every node, although one node runs it for all.
-ASKED_OF_ALL_SECONDS: Final = 10.0
+SCATTER_GATHER_TIMEOUT_SECONDS: Final = 10.0
 FORWARD_BATCH_BYTES: Final = 1 * MIB
 FORWARD_REPLIES_BYTES: Final = 4 * MIB
 FORWARD_REPLIES_SLICE_BYTES: Final = 64 * KIB

@@ -100,7 +100,7 @@ MISSING = {
 HEAD = """
 # Commands
 
-HyperCache implements the commands of Redis 7.4, and the small ones of Redis 8 and Valkey 9. Any node or proxy accepts any
+HyperCache implements the commands of Redis 7.4, and some of Redis 8 and Valkey 9. Any node or proxy accepts any
 command, and the tables show where it runs. "One slot" means that the keys must share a hash slot (use a `{hash tag}`), or the
 command fails with `-CROSSSLOT` on a [sharded store](../guide/stores.md#sharded-and-unsharded-stores).
 Differences from Redis are listed below each table.

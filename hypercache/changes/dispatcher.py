@@ -64,10 +64,11 @@ class Changes:
 
     Attributes:
         active: whether journaling is on.
-        awaited: returns True if a sink needs its `Sink.on_iteration_end` call even without changes. `poke` always causes one.
+        awaited: returns True if a sink needs its `Sink.on_iteration_end` call even without changes.
+            `schedule_dispatch` always causes one.
         script_suspended: returns True while a script is paused mid-run. Its writes are held back, so that sinks get all
-            of them or none. The owner of this callback calls `poke` when the script ends.
-        plans: cache for sinks that read journals directly. `poke` and `drain` clear it.
+            of them or none. The owner of this callback calls `schedule_dispatch` when the script ends.
+        plans: cache for sinks that read journals directly. `schedule_dispatch` and `drain` clear it.
     """
 
     def __init__(self, keyspace: Keyspace, clock: Any) -> None:
@@ -133,19 +134,19 @@ class Changes:
             return False
         return not any(each is not sink and each.wants_changes(store) for each in self._sinks)
 
-    def look(self) -> None:
+    def dispatch_if_changed(self) -> None:
         """Schedule a dispatch for the end of this reactor iteration if anything changed."""
         if (
             self.active
             and not self._scheduled
             and (self._reported or self._invalidation_sinks or self.awaited() or self._has_changed())
         ):
-            self.poke()
+            self.schedule_dispatch()
 
     def check_logged(self) -> None:
         """Schedule a dispatch after Raft entries were applied, if a sink subscribes to such changes."""
         if self._invalidation_sinks:
-            self.poke()
+            self.schedule_dispatch()
 
     def _has_changed(self) -> bool:
         for store in self._keyspace.stores.values():
@@ -153,7 +154,7 @@ class Changes:
                 return True
         return False
 
-    def poke(self) -> None:
+    def schedule_dispatch(self) -> None:
         """Schedule a dispatch, including `Sink.on_iteration_end`, for the end of this reactor iteration."""
         if self.active and not self._scheduled:
             self._scheduled = True
@@ -207,7 +208,7 @@ class Changes:
         for sink in self._sinks:
             sink.correcting(store, limit)
         count = store.correct(limit, anew=anew)
-        self.poke()
+        self.schedule_dispatch()
         return count
 
     def _dispatch(self) -> None:
@@ -222,7 +223,7 @@ class Changes:
         self.drain()
         for sink in self._sinks:
             sink.flushing(store)
-        self.poke()
+        self.schedule_dispatch()
 
 
 def _never() -> bool:

@@ -20,7 +20,7 @@ RECORD: Final = 0
 TOMBSTONE: Final = 1
 NOTHING: Final = 2
 EVICTED: Final = 3
-AMENDED: Final = 4
+DELTA: Final = 4
 """A delta. Its value field holds the stamp of the base record and the commands."""
 
 TYPED: Final = 5

@@ -46,12 +46,12 @@ def recover(data_dir: Path, dry_run: bool, yes: bool, as_json: bool) -> None:
     try:
         with open_survivor(data_dir) as survivor:
             report = _report(survivor)
-            asks = not (yes or dry_run)
-            if asks or not as_json:
+            needs_confirmation = not (yes or dry_run)
+            if needs_confirmation or not as_json:
                 click.echo(_text(report), err=as_json)
-            if asks and not sys.stdin.isatty():
+            if needs_confirmation and not sys.stdin.isatty():
                 raise click.ClickException("nothing was changed; pass --yes to accept this loss")
-            if asks:
+            if needs_confirmation:
                 click.confirm("This cannot be undone. Continue?", abort=True, err=True)
             if not dry_run:
                 with Console(stderr=True).status("writing the snapshot"):

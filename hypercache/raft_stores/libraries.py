@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from hypercache.cluster_state.commands import ChangeLibraries, decode_outcome, proposal
-from hypercache.limits import ASKED_OF_ALL_SECONDS
+from hypercache.limits import SCATTER_GATHER_TIMEOUT_SECONDS
 from hypercache.raft_stores.gateway import UNKNOWN, Log, refusal_line
 from hypercache.resp.replies import OK, error
 
@@ -38,7 +38,7 @@ class ClusterLibraries:
         now = self._clock.seconds()
         self._recent_changes = {name: until for name, until in self._recent_changes.items() if until > now}
         changed = [name for name in {**old, **new} if old.get(name) != new.get(name)]
-        self._recent_changes.update(dict.fromkeys(changed, now + ASKED_OF_ALL_SECONDS))
+        self._recent_changes.update(dict.fromkeys(changed, now + SCATTER_GATHER_TIMEOUT_SECONDS))
 
     def all(self) -> Mapping[str, Library]:
         """Return the libraries by name; the same object until one changes."""

@@ -38,7 +38,7 @@ class RaftMaintenance:
         self._stores = stores
         self._wall = wall
         self._proposed = False
-        self._loop = PeriodicTask(self.look, clock, rests=True)
+        self._loop = PeriodicTask(self.poll, clock, rests=True)
 
     def start(self) -> None:
         """Start the periodic check."""
@@ -48,7 +48,7 @@ class RaftMaintenance:
         """Stop the periodic check."""
         self._loop.stop()
 
-    def look(self) -> None:
+    def poll(self) -> None:
         """Propose any due expiry or eviction, if this node leads and has no proposal in flight."""
         if self._proposed or not self._log.leads:
             return

@@ -50,7 +50,7 @@ class ClockSkewMonitor:
 
     # Input from members
 
-    def heard(self, node_id: int, now_ms: int) -> None:
+    def on_peer_clock(self, node_id: int, now_ms: int) -> None:
         """Record a member's reported time, in Unix milliseconds."""
         if node_id in self._offsets:
             self._offsets[node_id] = now_ms - self._steady_ms()

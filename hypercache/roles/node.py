@@ -126,7 +126,7 @@ class NodeService(Role):
             control=control,
             replication=self.replication,
             applier=sharding.applier,
-            on_peer_clock=sharding.clock_skew.heard,
+            on_peer_clock=sharding.clock_skew.on_peer_clock,
             capabilities=Capability.CUCKOO_FILTERS,
         )
         sharding.attach(control, cluster_port)
@@ -144,7 +144,7 @@ class NodeService(Role):
         )
 
         # The client port, its statistics, and the context that commands run in.
-        self.clients = self.client_factory = clients = make_client_factory(context, after_feed=changes.look)
+        self.clients = self.client_factory = clients = make_client_factory(context, after_feed=changes.dispatch_if_changed)
         self.process = ProcessStats(keyspace, clients)
         self.paths = CompiledPaths(self.ports, cluster_port.peers)
         self.stats = NodeStats(
@@ -220,7 +220,7 @@ class NodeService(Role):
             clock=self._reactor,
             wall=time.time,
             rng=self._context.rng,
-            changed=self.replication.changes.poke,
+            changed=self.replication.changes.schedule_dispatch,
         )
         server.sections["loading"] = loading.stats
         return loading
@@ -335,7 +335,7 @@ class NodeService(Role):
             self._events.leader_known(control.state, control.leader, control.consensus.raft.term)
         if self._next_step is None:
             self._maintain_some()
-        self._idle_detector.look()
+        self._idle_detector.poll()
 
     def _activity(self) -> object:
         """Return a value that changes with every request and every key, link or log change; None if work is due soon."""
@@ -370,7 +370,7 @@ class NodeService(Role):
         # A single large value can exceed the step's time budget.
         server.monitor.latencies.sample("expire-cycle", self.keyspace.now_ms, time.perf_counter() - begin)
         # Replicate expirations and evictions incrementally too.
-        self.replication.changes.look()
+        self.replication.changes.dispatch_if_changed()
         if time.perf_counter() > end and self._maintenance.running:
             # The budget ran out before the work was finished.
             self._next_step = self._reactor.callLater(MAINTENANCE_PAUSE_SECONDS, self._maintain_some)

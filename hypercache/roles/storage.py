@@ -71,7 +71,7 @@ class StorageService(Role):
         self.cluster_port = context.cluster_port(
             Keyspace(origin=self.identity.node_id, rng=context.rng),
             control=self.observer,
-            after_read=self.writes.poke,
+            after_read=self.writes.schedule_flush,
             node_type=NodeType.STORAGE,
         )
         applier: Any = self.writes  # it writes replicated records to the backend instead of to stores

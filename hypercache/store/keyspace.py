@@ -393,7 +393,7 @@ class Keyspace:
         if self.logged:
             used += sum(map(Store.used_bytes, self.logged.values()))
         if self.memory is not None:
-            self.memory.beside = used - self.memory.used
+            self.memory.overhead = used - self.memory.used
         if used > self.peak_bytes:
             self.peak_bytes = used
         return used

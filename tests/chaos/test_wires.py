@@ -36,14 +36,14 @@ class Echo:
 
     def __init__(self) -> None:
         self.wires = Wires(random.Random(1), lambda ports: DIALLER)
-        self.heard = b""
+        self.seen = b""
         self.ended = 0
         self.port = self.relay_port = 0
 
     async def serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         with contextlib.suppress(ConnectionError):
             while data := await reader.read(1 << 16):
-                self.heard += data
+                self.seen += data
                 writer.write(data)
         self.ended += 1
 
@@ -106,7 +106,7 @@ def test_blocked_data_arrives_after_healing() -> None:
         echo.wires.set([THERE], BLOCKED)
         writer.write(b"b")
         await asyncio.sleep(0.2)
-        assert echo.heard == b"a"
+        assert echo.seen == b"a"
         echo.wires.heal()
         assert await reader.readexactly(1) == b"b"
 
@@ -122,10 +122,10 @@ def test_close_is_not_delivered_while_blocked() -> None:
         writer.write(b"b")
         writer.close()
         await asyncio.sleep(0.2)
-        assert (echo.heard, echo.ended) == (b"a", 0)
+        assert (echo.seen, echo.ended) == (b"a", 0)
         echo.wires.heal()
         await eventually(lambda: echo.ended, SOON_SECONDS, "the end of the connection")
-        assert echo.heard == b"ab"
+        assert echo.seen == b"ab"
 
     on_wires(test)
 
@@ -137,7 +137,7 @@ def test_blocking_the_return_path_leaves_the_forward_path_open() -> None:
         assert await reader.readexactly(1) == b"a"
         echo.wires.set([BACK], BLOCKED)
         writer.write(b"b")
-        await eventually(lambda: echo.heard == b"ab", SOON_SECONDS, "the way there")
+        await eventually(lambda: echo.seen == b"ab", SOON_SECONDS, "the way there")
         try:
             async with asyncio.timeout(0.2):
                 raise AssertionError(f"heard {await reader.read(1)!r} though the way back is blocked")
@@ -153,11 +153,11 @@ def test_no_connection_is_made_while_either_way_is_blocked() -> None:
     async def test(echo: Echo, connect: Callable[[], Awaitable[Any]]) -> None:
         for way in (THERE, BACK):
             echo.wires.set([way], BLOCKED)
-            echo.heard = b""
+            echo.seen = b""
             reader, writer = await connect()
             writer.write(b"x")
             await asyncio.sleep(0.2)
-            assert echo.heard == b""
+            assert echo.seen == b""
             echo.wires.heal()
             assert await reader.readexactly(1) == b"x"
 
@@ -168,7 +168,7 @@ def test_blocked_sender_gets_back_pressure() -> None:
     async def test(echo: Echo, connect: Callable[[], Awaitable[Any]]) -> None:
         _, writer = await connect()
         writer.write(b"x")
-        await eventually(lambda: echo.heard, SOON_SECONDS, "the connection")
+        await eventually(lambda: echo.seen, SOON_SECONDS, "the connection")
         echo.wires.set([THERE], BLOCKED)
         writer.write(bytes(10 * HELD_MAX_BYTES))
         await eventually(lambda: any(lane.held > HELD_MAX_BYTES for lane in echo.wires.lanes), SOON_SECONDS, "bytes held back")
@@ -185,7 +185,7 @@ def test_break_share_breaks_connections() -> None:
         writer.write(b"x")
         with contextlib.suppress(ConnectionError):
             assert await reader.read(1) == b""
-        assert echo.heard == b""
+        assert echo.seen == b""
 
     on_wires(test)
 

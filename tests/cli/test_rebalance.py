@@ -41,7 +41,7 @@ class StatusPages:
         self.pages.append(status_report(self.plane.state, GroupStatus(1, leader=1, progress=progress)))
 
     def turn(self) -> None:
-        self.port.tell(self.pages[0] if len(self.pages) == 1 else self.pages.pop(0))
+        self.port.serve(self.pages[0] if len(self.pages) == 1 else self.pages.pop(0))
 
 
 @pytest.fixture
@@ -70,7 +70,7 @@ def watched(port: Port, status_pages: StatusPages, monkeypatch: pytest.MonkeyPat
 
 
 def test_without_a_plan_the_ring_is_shown(port: Port) -> None:
-    port.tell(status_report(founded(2).state, GroupStatus(1)))
+    port.serve(status_report(founded(2).state, GroupStatus(1)))
     result = run(port, "--watch")
     assert (result.exit_code, port.asked) == (0, ["/status"])
     assert result.output == "no rebalancing in progress; ring version 2: n1 (128)\n"
@@ -108,7 +108,7 @@ def test_aborted_plan_is_not_reported_as_finished(port: Port, monkeypatch: pytes
 def test_watch_ends_with_an_error_if_the_node_stops_serving(port: Port, monkeypatch: pytest.MonkeyPatch) -> None:
     status_pages = StatusPages(port)
     status_pages.turn()
-    monkeypatch.setattr("hypercache.cli.rebalance.time.sleep", lambda seconds: port.tell(json.loads("{}"), 503))
+    monkeypatch.setattr("hypercache.cli.rebalance.time.sleep", lambda seconds: port.serve(json.loads("{}"), 503))
     result = run(port, "--watch")
     assert result.exit_code == 1
     assert f"{port.address} answers 503" in result.output

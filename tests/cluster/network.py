@@ -357,7 +357,7 @@ class Node:
         router = Router(SCHEMA)
         settings = LinkSettings(max_frame=max_frame, resync_bytes_max=1 << 20, errors_max=16)
         self.peers = PeerFactory(router, self.metrics, settings, clock=self.clock, wall=self.wall)
-        self.peers.after_read = self.replication.changes.look
+        self.peers.after_read = self.replication.changes.dispatch_if_changed
         self.applier = Applier(self.keyspace)
         self.dialer = Dialer(
             self.peers, self.clock, rng, endpoint_for=lambda host, port: Endpoint(net, self.address, f"{host}:{port}")

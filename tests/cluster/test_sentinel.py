@@ -28,7 +28,7 @@ class Client:
 
     def send(self, *command):
         self._reader.feed(self._engine.feed(request(*command), self._node.now_ms()))
-        self._node.sharding.replication.changes.poke()
+        self._node.sharding.replication.changes.schedule_dispatch()
 
     def run(self, *command):
         """Return the reply, or the text of an error."""

@@ -85,26 +85,26 @@ class Node:
         self.disk = DirectoryDisk(directory)
         self.storage, _ = reopen(self.disk)
         self.journal = KernelJournal(self.loop, self.sync)  # type: ignore[arg-type]
-        self.heard: list[tuple[str, BaseException | None]] = []
+        self.seen: list[tuple[str, BaseException | None]] = []
         self.last = 0
 
     def write(self, name: str, size: int = 10) -> None:
         self.last += 1
         readies = [ready(self.last, entry(1, b"x" * size), state=(1, 0, 0))]
-        self.journal.write(self.storage, readies, lambda _, fault: self.heard.append((name, fault)))
+        self.journal.write(self.storage, readies, lambda _, fault: self.seen.append((name, fault)))
 
     def run(self, name: str, work: Callable[[], Any] = int) -> None:
-        self.journal.run(work, lambda _, fault: self.heard.append((name, fault)))
+        self.journal.run(work, lambda _, fault: self.seen.append((name, fault)))
 
     def hear(self, count: int) -> list[str]:
         """Wait for ``count`` jobs to complete and return their names."""
         waiting = threading.Event()
         for _ in range(1000):
             self.loop.turn()
-            if len(self.heard) >= count:
+            if len(self.seen) >= count:
                 break
             waiting.wait(0.01)
-        return [name for name, _ in self.heard]
+        return [name for name, _ in self.seen]
 
 
 @pytest.fixture
@@ -118,18 +118,18 @@ def test_small_write_is_appended_immediately_and_completes_after_the_sync(node: 
     node.write("first")
     assert node.sync.started
     node.loop.turn()
-    assert not node.heard, "it is not durable yet"
+    assert not node.seen, "it is not durable yet"
     node.journal.doRead()
-    assert node.heard == [("first", None)]
+    assert node.seen == [("first", None)]
     assert [each.data for each in reopen(node.disk)[1].entries] == [b"x" * 10]
 
 
 def test_jobs_wait_for_a_running_kernel_sync(node: Node) -> None:
     node.write("first")
-    node.run("second", lambda: node.heard.append(("work", None)))
+    node.run("second", lambda: node.seen.append(("work", None)))
     node.write("third")
     node.loop.turn()
-    assert not node.heard
+    assert not node.seen
     assert len(node.sync.started) == 1
     node.journal.doRead()
     assert node.hear(4) == ["first", "work", "second", "third"] or node.hear(4) == ["work", "first", "second", "third"]
@@ -156,12 +156,12 @@ def test_failed_sync_is_reported_and_fails_later_writes(node: Node) -> None:
     node.sync.error = OSError(errno.EIO, "on purpose")
     node.write("first")
     node.journal.doRead()
-    ((_, fault),) = node.heard
+    ((_, fault),) = node.seen
     assert isinstance(fault, StorageError)
     node.write("second")
-    assert len(node.heard) == 1, "who writes is not called before it has returned"
+    assert len(node.seen) == 1, "who writes is not called before it has returned"
     node.loop.turn()
-    assert isinstance(node.heard[1][1], StorageError)
+    assert isinstance(node.seen[1][1], StorageError)
 
 
 def test_kernel_refusal_falls_back_to_the_thread_permanently(node: Node) -> None:
@@ -172,7 +172,7 @@ def test_kernel_refusal_falls_back_to_the_thread_permanently(node: Node) -> None
     node.write("second")
     assert node.hear(2) == ["first", "second"]
     assert not node.sync.started
-    assert all(fault is None for _, fault in node.heard)
+    assert all(fault is None for _, fault in node.seen)
 
 
 def test_failing_callback_does_not_block_the_next(node: Node) -> None:
@@ -200,7 +200,7 @@ def test_stop_waits_for_the_sync_and_runs_no_callbacks(tmp_path: Path) -> None:
     node.journal.stop()
     assert node.sync.ended == 1
     node.loop.turn()
-    assert not node.heard
+    assert not node.seen
     assert not node.loop.readers
     with pytest.raises(BusyError, match="stopped"):
         node.write("third")
@@ -216,17 +216,17 @@ def test_a_real_kernel_wakes_a_real_reactor(tmp_path: Path) -> Any:
     journal = make_journal(global_reactor)
     storage, _ = reopen(DirectoryDisk(tmp_path))
     for index in range(1, 30):
-        heard: Deferred[BaseException | None] = Deferred()
-        journal.write(storage, _readies(index), partial(_hear, heard))
-        assert (yield heard) is None
+        seen: Deferred[BaseException | None] = Deferred()
+        journal.write(storage, _readies(index), partial(_hear, seen))
+        assert (yield seen) is None
     journal.stop()
     # An event that the reactor already polled must be harmless.
     yield task.deferLater(global_reactor, 0)
     assert len(reopen(DirectoryDisk(tmp_path))[1].entries) == 29
 
 
-def _hear(heard: Deferred[BaseException | None], _: object, fault: BaseException | None) -> None:
-    heard.callback(fault)
+def _hear(seen: Deferred[BaseException | None], _: object, fault: BaseException | None) -> None:
+    seen.callback(fault)
 
 
 def _readies(index: int) -> list[Ready]:

@@ -120,7 +120,9 @@ def pusher_of(node: Node) -> Invalidator:
         clock = node.net.clock
         changes = Changes(node.keyspace, clock)
         node.server.near = Invalidator(changes, clock=clock, view_of=lambda slot: 1)
-        node.handler = CommandHandler(node.server, node.server.table, clock=clock, wall=node.net.wall, after=changes.poke)
+        node.handler = CommandHandler(
+            node.server, node.server.table, clock=clock, wall=node.net.wall, after=changes.schedule_dispatch
+        )
     assert isinstance(node.server.near, Invalidator)
     return node.server.near
 

@@ -68,7 +68,7 @@ def test_heartbeats_return_to_every_tick_after_idling() -> None:
     group = resting()
     group.until(lambda: group[1].sent)
     group[1].sent.clear()
-    group.clock.rest.look()
+    group.clock.rest.poll()
     group.run(3 * TICK_SECONDS + LATENCY_SECONDS)
     assert len([each for each in group[1].sent if each.to == 2]) >= 3
 

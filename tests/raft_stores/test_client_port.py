@@ -97,7 +97,7 @@ def test_tracking_client_is_invalidated_by_log_entries() -> None:
     changes = Changes(server.keyspace, door.clock)  # type: ignore[arg-type]
     TrackingSink(server.trackers, changes)
     server.trackers.clock = door.clock
-    door.machine.stores.touched = changes.poke
+    door.machine.stores.touched = changes.schedule_dispatch
     client, wire = door.client()
     client.dataReceived(request(b"HELLO", b"3") + request(b"CLIENT", b"TRACKING", b"ON") + GET)
     door.turn()

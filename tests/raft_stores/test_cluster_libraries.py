@@ -9,7 +9,7 @@ from twisted.internet.task import Clock
 
 from hypercache.cluster_state.entries import split_entry
 from hypercache.cluster_state.machine import ControlMachine
-from hypercache.limits import ASKED_OF_ALL_SECONDS
+from hypercache.limits import SCATTER_GATHER_TIMEOUT_SECONDS
 from hypercache.raft_stores.libraries import ClusterLibraries
 from hypercache.resp.replies import OK
 from hypercache.scripting.libraries import Library, LibraryFunction
@@ -72,7 +72,7 @@ def test_different_library_with_the_same_name_is_refused() -> None:
 def test_repeat_after_the_broadcast_window_is_refused() -> None:
     cluster = Cluster()
     assert cluster.ask(0, add=[MINE]) == OK
-    cluster.clock.advance(ASKED_OF_ALL_SECONDS)
+    cluster.clock.advance(SCATTER_GATHER_TIMEOUT_SECONDS)
     assert cluster.ask(1, add=[MINE]) == EXISTS
 
 

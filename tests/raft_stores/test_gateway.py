@@ -221,9 +221,9 @@ def test_a_tick_that_finds_no_leader_is_tried_again() -> None:
     upkeep = RaftMaintenance(one.log, one.machine.stores, one.clock, lambda: one.client.now_ms / 1000)
     one.run("set", "a", 1, "px", 150)
     one.client.now_ms += 150
-    upkeep.look()
+    upkeep.poll()
     one.log.fail(NotLeaderError(0))
-    upkeep.look()
+    upkeep.poll()
     one.turn()
     assert len(one.store()) == 0
 
@@ -237,7 +237,7 @@ def test_evictions_are_proposed_by_the_leader_and_applied_everywhere() -> None:
     for number in range(400):
         refused += one.run("set", f"k{number}", "v" * 3000) != OK
         one.client.now_ms += 100
-        upkeep.look()
+        upkeep.poll()
         one.turn()
     assert refused == 0
     assert one.store().used_bytes() < 425_000
@@ -291,7 +291,7 @@ def test_nothing_is_proposed_if_nothing_is_evictable() -> None:
     one.log.commit(batch_entry([encode_unit(1, 2, [[b"SET", b"a", b"1"]])]))
     upkeep = RaftMaintenance(one.log, one.machine.stores, one.clock, lambda: one.client.now_ms / 1000)
     assert one.machine.stores.over_bound()
-    upkeep.look()
+    upkeep.poll()
     assert one.log.waiting == []
 
 

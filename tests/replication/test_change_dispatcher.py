@@ -21,22 +21,22 @@ NOW_MS = 1_800_000_000_000
 
 class Recorder(Sink):
     def __init__(self) -> None:
-        self.heard: list[tuple[Any, ...]] = []
+        self.seen: list[tuple[Any, ...]] = []
 
     def changed(self, store: Store, whole: Mapping[bytes, Change], deadlines: Mapping[bytes, Change]) -> None:
-        self.heard.append(("changed", store.name, sorted(whole), sorted(deadlines)))
+        self.seen.append(("changed", store.name, sorted(whole), sorted(deadlines)))
 
     def received(self, store: Store, keys: Collection[bytes]) -> None:
-        self.heard.append(("received", store.name, sorted(keys)))
+        self.seen.append(("received", store.name, sorted(keys)))
 
     def flushing(self, store: Store) -> None:
-        self.heard.append(("flushing", store.name, sorted(store.keys())))
+        self.seen.append(("flushing", store.name, sorted(store.keys())))
 
     def flushed(self, store: Store, floor: int) -> None:
-        self.heard.append(("flushed", store.name, floor))
+        self.seen.append(("flushed", store.name, floor))
 
     def on_iteration_end(self) -> None:
-        self.heard.append(("turned",))
+        self.seen.append(("turned",))
 
 
 class Noted:
@@ -53,10 +53,10 @@ class Noted:
         return store
 
     def turn(self) -> list[tuple[Any, ...]]:
-        self.changes.poke()
+        self.changes.schedule_dispatch()
         self.clock.advance(0)
-        heard, self.sink.heard = self.sink.heard, []
-        return heard
+        seen, self.sink.seen = self.sink.seen, []
+        return seen
 
 
 def test_nothing_is_journaled_before_a_sink_is_added() -> None:
@@ -79,7 +79,7 @@ def test_changes_are_dispatched_once_per_iteration_grouped_by_store() -> None:
     noted.store().delete(b"never there")
     noted.store("db3").put(b"c", b"v")
     for _ in range(3):
-        noted.changes.poke()
+        noted.changes.schedule_dispatch()
     assert noted.turn() == [("changed", "default", [b"b"], [b"a"]), ("changed", "db3", [b"c"], []), ("turned",)]
     assert noted.turn() == [("turned",)]
 
@@ -89,10 +89,10 @@ def test_poll_without_changes_dispatches_nothing() -> None:
     noted.changes.add(noted.sink)
 
     def looked() -> list[tuple[Any, ...]]:
-        noted.changes.look()
+        noted.changes.dispatch_if_changed()
         noted.clock.advance(0)
-        heard, noted.sink.heard = noted.sink.heard, []
-        return heard
+        seen, noted.sink.seen = noted.sink.seen, []
+        return seen
 
     assert looked() == []
     noted.store().put(b"a", b"v")
@@ -121,7 +121,7 @@ def test_remote_changes_go_only_to_sinks_that_request_them() -> None:
     noted.store().apply_put(b"k", b"w", 0, noted.store().next_stamp())
     noted.store("db3").apply_delete(b"gone", noted.store().next_stamp())
     assert noted.turn() == [("turned",)]
-    assert other.heard == [("received", "default", [b"k"]), ("received", "db3", [b"gone"]), ("turned",)]
+    assert other.seen == [("received", "default", [b"k"]), ("received", "db3", [b"gone"]), ("turned",)]
 
 
 def test_flush_is_dispatched_in_order_with_other_changes() -> None:
@@ -153,7 +153,7 @@ def test_drain_dispatches_immediately() -> None:
     noted.changes.add(noted.sink)
     noted.store().put(b"k", b"v")
     noted.changes.drain()
-    assert noted.sink.heard == [("changed", "default", [b"k"], [])]
+    assert noted.sink.seen == [("changed", "default", [b"k"], [])]
 
 
 def test_new_sink_gets_no_earlier_changes() -> None:

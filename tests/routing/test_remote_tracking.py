@@ -65,7 +65,7 @@ class RecordingLink:
         server.near = Invalidator(changes, clock=clock, view_of=lambda slot: 1)
         self.elsewhere[number] = RemoteTracking(server.trackers)
         self.tracked[number] = TrackingSink(server.trackers, changes)
-        node.handler = CommandHandler(server, server.table, clock=clock, wall=self.net.wall, after=changes.poke)
+        node.handler = CommandHandler(server, server.table, clock=clock, wall=self.net.wall, after=changes.schedule_dispatch)
 
     def _taker(self, sender: int, receiver: int) -> Callable[[Any], None]:
         def take(message: Any) -> None:
@@ -92,7 +92,7 @@ class RecordingLink:
         def pushes() -> bytes:
             for _ in range(5):
                 for changes in self.changes.values():
-                    changes.poke()
+                    changes.schedule_dispatch()
                 self.net.clock.advance(LATENCY_SECONDS)
             messages = b"".join(pushed)
             pushed.clear()

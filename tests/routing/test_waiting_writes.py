@@ -81,7 +81,7 @@ def test_blocked_write_is_not_retried_forever() -> None:
     for _ in range(2 * FORWARD_WAITS_MAX_COUNT):
         net.clock.pump([0.1] * 10)
         # Other writes use up any free capacity.
-        gate.room.look()
+        gate.room.poll()
     assert client.replies().startswith(b"-OOM node 2 ")
 
 
@@ -119,7 +119,7 @@ def test_nothing_overtakes_a_blocked_command_whose_slot_moved_away_and_back() ->
     client.send(b"".join(request("SET", each, number) for number in (1, 2) for each in (other, key)))
     net.change(gone={2}, version=2, nodes=[2])
     gate.open = 2
-    gate.room.look()
+    gate.room.poll()
     assert not gate.open
     net.change(version=3)
     gate.open = 100

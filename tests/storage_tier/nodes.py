@@ -182,7 +182,7 @@ class Link:
             message = ReplicateData.decode_payload(body)
             answering: Deferred[Any] = maybeDeferred(self._to.intake.apply, message, extension, NOW_MS, member=True)
             answering.addCallback(partial(self._answer, number))
-        self._to.intake.poke()
+        self._to.intake.schedule_flush()
 
     def _answer(self, number: int, answer: Any) -> None:
         sink = self._open.pop(number, None)

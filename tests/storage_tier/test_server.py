@@ -51,7 +51,7 @@ def test_changes_of_one_read_are_written_together_and_acked_once_stored(storage:
     storage.backend.held = []
     answers = [tell(storage, Operation.SET, b"%d" % number, b"v") for number in range(50)]
     answers.append(tell(storage, Operation.DELETE, b"0", stamp=STAMP + 1))
-    storage.intake.poke()
+    storage.intake.schedule_flush()
     assert answers == [[]] * 51
     flushed: list[Any] = []
     storage.intake.flush().addCallback(flushed.append)
@@ -67,13 +67,13 @@ def test_a_long_read_is_written_in_batches(storage: StorageNode) -> None:
     for number in range(250):
         tell(storage, Operation.SET, b"%d" % number, b"v")
     assert storage.backend.writes == [100, 100]
-    storage.intake.poke()
+    storage.intake.schedule_flush()
     assert storage.backend.writes == [100, 100, 50]
 
 
 def test_deadlines_count_from_the_stamp(storage: StorageNode) -> None:
     tell(storage, Operation.SET, b"k", b"v", ttl=5 * SECOND + 1, stamp=(NOW_MS - 1000) << 80)
-    storage.intake.poke()
+    storage.intake.schedule_flush()
     assert storage.backend.records["default", b"k"].deadline == NOW_MS - 1000 + 5001
 
 
@@ -89,7 +89,7 @@ def test_eviction_is_not_stored_as_a_deletion(storage: StorageNode) -> None:
     extension = Extension(1, stamp=STAMP + 1, more=More(follows=STAMP))
     answer: Any = storage.intake.apply(message, extension, NOW_MS, member=True)
     assert answer.status == Status.SUCCESS
-    storage.intake.poke()
+    storage.intake.schedule_flush()
     assert storage.backend.records == {}
 
 
@@ -104,7 +104,7 @@ def test_non_members_and_unstamped_changes_are_rejected(storage: StorageNode) ->
     for extension, member in ((None, True), (Extension(1), True), (Extension(1, stamp=STAMP), False)):
         answer: Any = storage.intake.apply(message, extension, NOW_MS, member=member)
         assert answer.status == Status.ERROR
-    storage.intake.poke()
+    storage.intake.schedule_flush()
     assert storage.backend.writes == []
 
 
@@ -119,7 +119,7 @@ def test_stamp_too_far_ahead_is_deferred_and_counted(storage: StorageNode) -> No
 def test_backend_errors_are_reported_to_the_sender(storage: StorageNode, fault: Exception, status: Status) -> None:
     storage.backend.fault = fault
     told = tell(storage, Operation.SET, b"k", b"v")
-    storage.intake.poke()
+    storage.intake.schedule_flush()
     assert told == [status]
     assert tell(storage, Operation.APPLY, b"", FLUSH_COMMAND) == [status]
     assert storage.intake.records == 0
@@ -129,6 +129,6 @@ def test_backend_errors_are_reported_to_the_sender(storage: StorageNode, fault: 
 def test_a_backend_that_holds_only_strings_is_sent_no_other_value(storage: StorageNode) -> None:
     storage.intake.strings_only = True
     answers = [tell(storage, Operation.SET_TYPED, b"h", b"\x04\x90"), tell(storage, Operation.SET, b"s", b"v")]
-    storage.intake.poke()
+    storage.intake.schedule_flush()
     assert answers == [[Status.ERROR], [Status.SUCCESS]]
     assert [key for _, key in storage.backend.records] == [b"s"]

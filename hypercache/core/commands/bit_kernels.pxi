@@ -62,21 +62,21 @@ cdef extern from *:
 
 def count_ones(bytes text not None, size_t first, size_t end):
     """Return the number of set bits in the bytes from `first` up to `end`."""
-    cdef const uint8_t* at = <const uint8_t*>PyBytes_AS_STRING(text)
+    cdef const uint8_t* ptr = <const uint8_t*>PyBytes_AS_STRING(text)
     cdef int64_t count
     end = min(end, <size_t>PyBytes_GET_SIZE(text))
     with nogil:
-        count = hc_ones(at + first, end - first) if first < end else 0
+        count = hc_ones(ptr + first, end - first) if first < end else 0
     return count
 
 
 def first_mismatch(bytes text not None, size_t first, size_t end, uint8_t dull):
     """Return the offset of the first byte from `first` on that differs from the given one, or ``end``."""
-    cdef const uint8_t* at = <const uint8_t*>PyBytes_AS_STRING(text)
+    cdef const uint8_t* ptr = <const uint8_t*>PyBytes_AS_STRING(text)
     cdef size_t count
     end = min(end, <size_t>PyBytes_GET_SIZE(text))
     with nogil:
-        count = hc_skip(at + first, end - first, dull) if first < end else 0
+        count = hc_skip(ptr + first, end - first, dull) if first < end else 0
     return first + count
 
 

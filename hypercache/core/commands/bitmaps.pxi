@@ -29,15 +29,15 @@ cdef struct StringLookup:
     size_t size
 
 
-cdef bint lookup_string(Engine engine, Argument* key, StringLookup* text) except -1:
+cdef bint lookup_string(Engine engine, Argument* key, StringLookup* string) except -1:
     """Look up a short string; a missing key counts as empty. Return False for any other value."""
-    text.ptr, text.size = NULL, 0
-    if not lookup_key(engine, key, &text.found):
+    string.ptr, string.size = NULL, 0
+    if not lookup_key(engine, key, &string.found):
         return False
-    if text.found.record != NULL:
-        if text.found.record.value_size >= DELTA_VALUE_BYTES:
+    if string.found.record != NULL:
+        if string.found.record.value_size >= DELTA_VALUE_BYTES:
             return False
-        text.ptr, text.size = <const uint8_t*>value_ptr(text.found.record), text.found.record.value_size
+        string.ptr, string.size = <const uint8_t*>value_ptr(string.found.record), string.found.record.value_size
     return True
 
 
@@ -45,91 +45,91 @@ cdef bint run_on_bits(Engine engine, Request* request, Argument* a, OutputBuffer
     """Run a bitmap command. Return False to fall back to Python; only `out` may have changed."""
     cdef int op = request.op, count = request.count
     cdef int64_t number = 0, first = 0, last = -1
-    cdef size_t place
+    cdef size_t index
     cdef uint8_t byte = 0, mask, dull
-    cdef StringLookup text
-    cdef Argument piece
+    cdef StringLookup string
+    cdef Argument chunk
     if op == BITOP:
         return combine_bits(engine, a, count, out)
     if op == LCS:
         return run_lcs(engine, a, count, out)
-    if not lookup_string(engine, &a[1], &text):
+    if not lookup_string(engine, &a[1], &string):
         return False
     if op in (BITFIELD, BITFIELD_RO):
-        return run_on_fields(engine, a, count, op == BITFIELD, &text, out)
+        return run_on_fields(engine, a, count, op == BITFIELD, &string, out)
     if op == BITCOUNT:
         if count == 4:
             if not to_int64(a[2].ptr, a[2].size, &first) or not to_int64(a[3].ptr, a[3].size, &last):
                 return False
             if first < 0 and last < first:
-                last = first = text.size
+                last = first = string.size
         elif count != 2:
             return False
-        first = max(<int64_t>0, first + <int64_t>text.size) if first < 0 else first
-        last = min(max(<int64_t>0, last + <int64_t>text.size) if last < 0 else last, <int64_t>text.size - 1)
-        count_read(engine, &text.found)
-        add_number(out, c":", hc_ones(text.ptr + first, last - first + 1) if first <= last else 0)
+        first = max(<int64_t>0, first + <int64_t>string.size) if first < 0 else first
+        last = min(max(<int64_t>0, last + <int64_t>string.size) if last < 0 else last, <int64_t>string.size - 1)
+        count_read(engine, &string.found)
+        add_number(out, c":", hc_ones(string.ptr + first, last - first + 1) if first <= last else 0)
         return True
     if count != (3 if op in (BITPOS, GETBIT) else 4) or not to_int64(a[2].ptr, a[2].size, &number) or not 0 <= number >> 3 < DELTA_VALUE_BYTES:
         return False
     if op == BITPOS:
         if number > 1:
             return False
-        count_read(engine, &text.found)
+        count_read(engine, &string.found)
         dull = 0 if number else 0xFF
-        place = hc_skip(text.ptr, text.size, dull) if text.size else 0
-        if place < text.size:
-            byte = text.ptr[place] ^ dull
-            number = 8 * place
+        index = hc_skip(string.ptr, string.size, dull) if string.size else 0
+        if index < string.size:
+            byte = string.ptr[index] ^ dull
+            number = 8 * index
             while not byte & 0x80:
                 byte <<= 1
                 number += 1
             add_number(out, c":", number)
         else:
             # Bits past the end count as 0, as do those of a missing key. An existing empty string gives -1.
-            add_number(out, c":", -1 if number or (text.found.record != NULL and not text.size) else 8 * text.size)
+            add_number(out, c":", -1 if number or (string.found.record != NULL and not string.size) else 8 * string.size)
         return True
     if op == SETRANGE:
         if not a[3].size:
-            add_number(out, c":", text.size)
+            add_number(out, c":", string.size)
             return True
-        return patch(engine, &text, <size_t>number, &a[3], out)
-    place, mask = <size_t>number >> 3, 0x80 >> (number & 7)
-    byte = text.ptr[place] if place < text.size else 0
+        return patch(engine, &string, <size_t>number, &a[3], out)
+    index, mask = <size_t>number >> 3, 0x80 >> (number & 7)
+    byte = string.ptr[index] if index < string.size else 0
     add_number(out, c":", byte & mask != 0)
     if op == GETBIT:
-        count_read(engine, &text.found)
+        count_read(engine, &string.found)
         return True
     if a[3].size != 1 or not c"0" <= a[3].ptr[0] <= c"1":
         return False
     byte = byte | mask if a[3].ptr[0] == c"1" else byte & ~mask
-    if place < text.size and byte == text.ptr[place]:
-        engine.table.count_use(text.found.record)
+    if index < string.size and byte == string.ptr[index]:
+        engine.table.count_use(string.found.record)
         return True
-    piece.ptr, piece.size = <const char*>&byte, 1
-    return patch(engine, &text, place, &piece, NULL)
+    chunk.ptr, chunk.size = <const char*>&byte, 1
+    return patch(engine, &string, index, &chunk, NULL)
 
 
-cdef bint patch(Engine engine, StringLookup* text, size_t place, Argument* piece, OutputBuffer* out) except -1:
+cdef bint patch(Engine engine, StringLookup* string, size_t index, Argument* chunk, OutputBuffer* out) except -1:
     """Overwrite part of a string, padding with zeros if needed. Reply with the new length unless `out` is NULL."""
     cdef char* buffer = engine.core.scratch
     cdef Argument value
-    value.ptr, value.size = buffer, max(text.size, place + piece.size)
+    value.ptr, value.size = buffer, max(string.size, index + chunk.size)
     if value.size >= DELTA_VALUE_BYTES or value.size > <size_t>engine.reader.length_max:
         return False
-    if text.size:
-        memcpy(buffer, text.ptr, text.size)
-    memset(buffer + text.size, 0, value.size - text.size)
-    memcpy(buffer + place, piece.ptr, piece.size)
+    if string.size:
+        memcpy(buffer, string.ptr, string.size)
+    memset(buffer + string.size, 0, value.size - string.size)
+    memcpy(buffer + index, chunk.ptr, chunk.size)
     if out != NULL:
         add_number(out, c":", value.size)
-    engine.set(text.found.key, &value, text.found.deadline, text.found.slot, text.found.hashed, 0, True)
+    engine.set(string.found.key, &value, string.found.deadline, string.found.slot, string.found.hashed, 0, True)
     return True
 
 
 cdef bint combine_bits(Engine engine, Argument* a, int count, OutputBuffer* out) except -1:
     """Run ``BITOP AND|OR|XOR|NOT destination key …``."""
-    cdef StringLookup[SOURCES_MAX_COUNT] texts
+    cdef StringLookup[SOURCES_MAX_COUNT] strings
     cdef KeyLookup target
     cdef Argument value
     cdef uint8_t* buffer = <uint8_t*>engine.core.scratch
@@ -149,21 +149,21 @@ cdef bint combine_bits(Engine engine, Argument* a, int count, OutputBuffer* out)
         return False
     value.ptr, value.size = <const char*>buffer, 0
     for i in range(count):
-        if not lookup_string(engine, &a[3 + i], &texts[i]):
+        if not lookup_string(engine, &a[3 + i], &strings[i]):
             return False
-        value.size = max(value.size, texts[i].size)
+        value.size = max(value.size, strings[i].size)
     if not value.size and target.record != NULL and not can_delete(engine):
         return False
     for i in range(count):
-        count_read(engine, &texts[i].found)
+        count_read(engine, &strings[i].found)
         if i or how == 3:
-            hc_combine(how, buffer, texts[i].ptr, texts[i].size)
+            hc_combine(how, buffer, strings[i].ptr, strings[i].size)
             if how == 0:
-                memset(buffer + texts[i].size, 0, value.size - texts[i].size)
+                memset(buffer + strings[i].size, 0, value.size - strings[i].size)
         else:
-            if texts[0].size:
-                memcpy(buffer, texts[0].ptr, texts[0].size)
-            memset(buffer + texts[0].size, 0, value.size - texts[0].size)
+            if strings[0].size:
+                memcpy(buffer, strings[0].ptr, strings[0].size)
+            memset(buffer + strings[0].size, 0, value.size - strings[0].size)
     add_number(out, c":", value.size)
     if value.size:
         engine.set(&a[2], &value, 0, target.slot, target.hashed)
@@ -208,14 +208,14 @@ cdef inline Wide wrap_to_field(Field* field, Wide number) noexcept nogil:
     return number - end if field.signed and number >> (field.width - 1) else number
 
 
-cdef bint run_on_fields(Engine engine, Argument* a, int count, bint may_write, StringLookup* text, OutputBuffer* out) except -1:
+cdef bint run_on_fields(Engine engine, Argument* a, int count, bint may_write, StringLookup* string, OutputBuffer* out) except -1:
     cdef Field[FIELDS_MAX_COUNT] fields
     cdef Field* field
     cdef uint8_t* buffer = <uint8_t*>engine.core.scratch
     cdef Overflow overflow = WRAPS
     cdef Argument value
     cdef int i = 2, steps = 0, index
-    cdef size_t size = text.size, bit
+    cdef size_t size = string.size, bit
     cdef bint writes = False, changed
     cdef Wide old, number, lowest, highest
     while i < count:
@@ -248,11 +248,11 @@ cdef bint run_on_fields(Engine engine, Argument* a, int count, bint may_write, S
             writes = True
             size = max(size, field.offset + field.width + 7 >> 3)
     if not writes:
-        count_read(engine, &text.found)
-    changed = size > text.size
-    if text.size:
-        memcpy(buffer, text.ptr, text.size)
-    memset(buffer + text.size, 0, size - text.size)
+        count_read(engine, &string.found)
+    changed = size > string.size
+    if string.size:
+        memcpy(buffer, string.ptr, string.size)
+    memset(buffer + string.size, 0, size - string.size)
     add_number(out, c"*", steps)
     for index in range(steps):
         field = &fields[index]
@@ -285,7 +285,7 @@ cdef bint run_on_fields(Engine engine, Argument* a, int count, bint may_write, S
         add_number(out, c":", <int64_t>(old if field.step == SET else number))
     if changed:
         value.ptr, value.size = <const char*>buffer, size
-        engine.set(text.found.key, &value, text.found.deadline, text.found.slot, text.found.hashed, 0, True)
+        engine.set(string.found.key, &value, string.found.deadline, string.found.slot, string.found.hashed, 0, True)
     return True
 
 
@@ -301,7 +301,7 @@ cdef bint run_lcs(Engine engine, Argument* a, int count, OutputBuffer* out) exce
     cdef StringLookup first, second
     cdef uint16_t* lengths = <uint16_t*>engine.core.scratch
     cdef size_t i, j, width, left
-    cdef char* at
+    cdef char* ptr
     if count > 4 or (count == 4 and not is_word(&a[3], b"LEN", 3)):
         return False
     if not lookup_string(engine, &a[1], &first) or not lookup_string(engine, &a[2], &second):
@@ -325,13 +325,13 @@ cdef bint run_lcs(Engine engine, Argument* a, int count, OutputBuffer* out) exce
         add_number(out, c":", left)
         return True
     add_number(out, c"$", left)
-    at = reserve(out, left + 2)
+    ptr = reserve(out, left + 2)
     out.size += left + 2
-    at[left], at[left + 1] = c"\r", c"\n"
+    ptr[left], ptr[left + 1] = c"\r", c"\n"
     while left:
         if first.ptr[i - 1] == second.ptr[j - 1]:
             i, j, left = i - 1, j - 1, left - 1
-            at[left] = <char>first.ptr[i]
+            ptr[left] = <char>first.ptr[i]
         elif lengths[(i - 1) * width + j] > lengths[i * width + j - 1]:
             i -= 1
         else:

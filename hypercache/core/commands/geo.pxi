@@ -109,14 +109,14 @@ cdef bint to_location(Argument* text, Location* location) except -1:
     return fabs(location.longitude) <= LONGITUDE_MAX and fabs(location.latitude) <= LATITUDE_MAX
 
 
-cdef bint to_unit(Argument* text, double* meters) noexcept nogil:
-    if is_word(text, b"M", 1):
+cdef bint to_unit(Argument* string, double* meters) noexcept nogil:
+    if is_word(string, b"M", 1):
         meters[0] = 1
-    elif is_word(text, b"KM", 2):
+    elif is_word(string, b"KM", 2):
         meters[0] = 1000
-    elif is_word(text, b"FT", 2):
+    elif is_word(string, b"FT", 2):
         meters[0] = 0.3048
-    elif is_word(text, b"MI", 2):
+    elif is_word(string, b"MI", 2):
         meters[0] = 1609.34
     else:
         return False
@@ -204,12 +204,12 @@ cdef struct GeoAdd:
 cdef bint parse_geoadd(Request* request, Argument* a, GeoAdd* placing) except -1:
     """Parse ``GEOADD key [NX|XX] [CH] longitude latitude member …``. Return False to fall back to Python."""
     cdef int count = request.count, i = 2, some
-    cdef Argument* texts = placing.texts
+    cdef Argument* strings = placing.texts
     cdef Location location
     cdef Cell cell
     placing.request = request[0]
     while i < count and i < 5 and (is_word(&a[i], b"NX", 2) or is_word(&a[i], b"XX", 2) or is_word(&a[i], b"CH", 2)):
-        texts[i] = a[i]
+        strings[i] = a[i]
         i += 1
     if i == count or (count - i) % 3 or (count - i) // 3 > GEOADD_MAX_COUNT:
         return False
@@ -218,9 +218,9 @@ cdef bint parse_geoadd(Request* request, Argument* a, GeoAdd* placing) except -1
         if not to_location(&a[i], &location):
             return False
         cell = cell_of(&location, GEOHASH_STEPS, LATITUDE_MAX)
-        texts[placing.request.count].ptr = placing.digits[some]
-        texts[placing.request.count].size = format_int64(<int64_t>number_of(&cell), placing.digits[some])
-        texts[placing.request.count + 1] = a[i + 2]
+        strings[placing.request.count].ptr = placing.digits[some]
+        strings[placing.request.count].size = format_int64(<int64_t>number_of(&cell), placing.digits[some])
+        strings[placing.request.count + 1] = a[i + 2]
         placing.request.count += 2
         i += 3
     return True
@@ -306,11 +306,11 @@ cdef int reply_matches(Engine engine, Search* search, GeoMatch* found, int64_t s
 
 cdef bint locate(Source* source, LargeSortedSet large, Argument* member, Location* location) noexcept:
     """Find a member's location. Return False if it has none."""
-    cdef DictEntry* row
+    cdef DictEntry* entry
     cdef int there
     if large is not None:
-        row = dict_find(&large.entries, member)
-        return row != NULL and location_of_score(entry_score(row), location)
+        entry = dict_find(&large.entries, member)
+        return entry != NULL and location_of_score(entry_score(entry), location)
     there = member_index(source.members, source.count, member)
     return there >= 0 and location_of_score(source.members[there].score, location)
 
@@ -483,8 +483,8 @@ cdef int cells_around(Search* search, Cell* found) noexcept nogil:
     cdef double up = high / EARTH_RADIUS_METERS / DEGREE
     # The latitude at which the area spans the most degrees.
     cdef double edge = latitude - up if latitude < 0 else latitude + up
-    cdef double aside = wide / EARTH_RADIUS_METERS / cos(edge * DEGREE) / DEGREE
-    cdef double west = longitude - aside, south = latitude - up, east = longitude + aside, north = latitude + up
+    cdef double across = wide / EARTH_RADIUS_METERS / cos(edge * DEGREE) / DEGREE
+    cdef double west = longitude - across, south = latitude - up, east = longitude + across, north = latitude + up
     cdef int steps = steps_for(sqrt(wide * wide + high * high) if search.boxed else search.radius, latitude)
     cdef Cell middle = cell_of(&search.center, steps, LATITUDE_MAX)
     cdef Cell[4] sides

@@ -205,7 +205,7 @@ cdef bint run_hyperloglog(Engine engine, Request* request, Argument* a, OutputBu
     cdef int[64] counts
     cdef uint64_t hashed
     cdef uint8_t run
-    cdef Argument text
+    cdef Argument string
     if request.count > KEYS_COUNT or (engine.core.grows[op] and not engine.ensure_memory()):
         return False
     keys[0] = request[0]
@@ -238,8 +238,8 @@ cdef bint run_hyperloglog(Engine engine, Request* request, Argument* a, OutputBu
                 registers[index] = run
                 changed = True
     if op != PFCOUNT and (changed or op == PFMERGE):
-        text.ptr, text.size = <const char*>others, encode_hyperloglog(engine, registers, others, dense)
-        if op == PFADD and table.dirty is not None and text.size >= DELTA_VALUE_BYTES:
+        string.ptr, string.size = <const char*>others, encode_hyperloglog(engine, registers, others, dense)
+        if op == PFADD and table.dirty is not None and string.size >= DELTA_VALUE_BYTES:
             return False
     for i in range(count):
         engine.count_lookup(records[i])
@@ -250,7 +250,7 @@ cdef bint run_hyperloglog(Engine engine, Request* request, Argument* a, OutputBu
         add_number(out, c":", estimate(counts))
         return True
     if changed or op == PFMERGE:
-        engine.set(&a[1], &text, 0 if records[0] == NULL else deadline_of(records[0]), request.slot, request.hashed, 0, True)
+        engine.set(&a[1], &string, 0 if records[0] == NULL else deadline_of(records[0]), request.slot, request.hashed, 0, True)
     if op == PFADD:
         add_number(out, c":", changed)
     else:

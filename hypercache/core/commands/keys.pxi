@@ -67,7 +67,7 @@ cdef bint reply_encoding(Engine engine, Argument* key, OutputBuffer* out) except
     """Run ``OBJECT ENCODING key``. The types in `hypercache.values` define the names that Redis would report."""
     cdef KeyLookup found
     cdef PackedReader value
-    cdef Argument text
+    cdef Argument string
     cdef const char* name = b"listpack"
     cdef int64_t number = 0
     cdef size_t longest
@@ -99,8 +99,8 @@ cdef bint reply_encoding(Engine engine, Argument* key, OutputBuffer* out) except
                 value.count, longest = 0, 0
                 name = b"skiplist" if code == ZSET_CODE else b"hashtable"
             while value.count:
-                next_string(&value, &text)
-                if text.size > longest:
+                next_string(&value, &string)
+                if string.size > longest:
                     name = b"skiplist" if code == ZSET_CODE else b"hashtable"
                     break
                 if code == ZSET_CODE:
@@ -245,7 +245,7 @@ cdef inline int add_length(OutputBuffer* out, size_t size) except -1:
 cdef bint add_rdb_value(Record* record, bint with_key, OutputBuffer* out) except -1:
     """Append the RDB type, the key if wanted, and the value. Return False unless it is a string or a packed collection."""
     cdef PackedReader value
-    cdef Argument text
+    cdef Argument string
     cdef double score
     cdef int code = 0
     if record.value_size == OBJECT:
@@ -265,9 +265,9 @@ cdef bint add_rdb_value(Record* record, bint with_key, OutputBuffer* out) except
         return True
     add_length(out, value.count // (2 if code >= ZSET_CODE else 1))
     while value.count:
-        next_string(&value, &text)
-        add_length(out, text.size)
-        add(out, text.ptr, text.size)
+        next_string(&value, &string)
+        add_length(out, string.size)
+        add(out, string.ptr, string.size)
         if code == ZSET_CODE:
             score = next_score(&value)
             add(out, <char*>&score, 8)

@@ -26,10 +26,10 @@ cdef inline void count_read(Engine engine, KeyLookup* found) noexcept:
 
 cdef int store_packed(Engine engine, KeyLookup* found, PackedBuilder* builder, int code, bint modifies=True) except -1:
     """Store a packed value, or delete the key if it is empty. The key keeps its deadline and tags if the command `modifies` it."""
-    cdef Argument text
+    cdef Argument string
     if builder.count:
-        finish(builder, code, &text)
-        engine.set(found.key, &text, found.deadline if modifies else 0, found.slot, found.hashed, PACKED, modifies)
+        finish(builder, code, &string)
+        engine.set(found.key, &string, found.deadline if modifies else 0, found.slot, found.hashed, PACKED, modifies)
     elif found.record != NULL:
         remove_key(engine, found.key, found.slot, found.hashed)
     return 0

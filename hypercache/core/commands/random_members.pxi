@@ -39,7 +39,7 @@ cdef bint scan_packed(Request* request, Argument* a, PackedReader* value, int st
     """Run ``… key 0 [MATCH pattern] [COUNT count]``, returning the whole collection. Each member takes `step` items."""
     cdef int64_t number = 1
     cdef Argument pattern
-    cdef Argument[2 * MEMBERS_MAX_COUNT] texts
+    cdef Argument[2 * MEMBERS_MAX_COUNT] strings
     cdef int found = 0, i
     if a[2].size != 1 or a[2].ptr[0] != c"0" or not read_scan(request, a, &number, &pattern):
         return False
@@ -49,48 +49,48 @@ cdef bint scan_packed(Request* request, Argument* a, PackedReader* value, int st
         add_strings(out, value)
         return True
     while value.count:
-        next_string(value, &texts[found])
+        next_string(value, &strings[found])
         if step == 2:
-            next_string(value, &texts[found + 1])
-        if is_match(&pattern, &texts[found]):
+            next_string(value, &strings[found + 1])
+        if is_match(&pattern, &strings[found]):
             found += step
     add_number(out, c"*", found)
     for i in range(found):
-        add_bulk(out, texts[i].ptr, texts[i].size)
+        add_bulk(out, strings[i].ptr, strings[i].size)
     return True
 
 
 cdef bint reply_random_members(Engine engine, Request* request, Argument* a, PackedReader* value, int step, OutputBuffer* out) except -1:
     """Run ``SRANDMEMBER key [count]`` or ``HRANDFIELD key [count [WITHVALUES]]``. Each member takes `step` items."""
-    cdef Argument[2 * MEMBERS_MAX_COUNT] texts
+    cdef Argument[2 * MEMBERS_MAX_COUNT] strings
     cdef int64_t wanted = 0
     cdef int count = 0, index
     cdef bint paired = False
     cdef size_t start = out.size
-    cdef Argument* text
+    cdef Argument* string
     while value.count:
-        next_string(value, &texts[count])
+        next_string(value, &strings[count])
         count += 1
     if request.count == 2:
-        text = &texts[step * random_index(engine.core.server.rng, count // step)]
-        add_bulk(out, text.ptr, text.size)
+        string = &strings[step * random_index(engine.core.server.rng, count // step)]
+        add_bulk(out, string.ptr, string.size)
         return True
     if request.count == 4 and step == 2:
         paired = is_word(&a[3], b"WITHVALUES", 10)
     if request.count != 3 + paired or not to_int64(a[2].ptr, a[2].size, &wanted) or not -RANDOM_MAX_COUNT < wanted < RANDOM_MAX_COUNT:
         return False
-    places = drawn(engine.core.server.rng, range(count // step), wanted) if wanted else ()
-    add_number(out, c"*", len(places) * (2 if paired and not engine.resp3 else 1))
-    for index in places:
+    positions = drawn(engine.core.server.rng, range(count // step), wanted) if wanted else ()
+    add_number(out, c"*", len(positions) * (2 if paired and not engine.resp3 else 1))
+    for index in positions:
         if wanted < 0 and out.size - start > REPLY_UNCHECKED_BYTES:
             out.size = start
             return False
-        text = &texts[step * index]
+        string = &strings[step * index]
         if paired and engine.resp3:
             add(out, b"*2\r\n", 4)
-        add_bulk(out, text.ptr, text.size)
+        add_bulk(out, string.ptr, string.size)
         if paired:
-            add_bulk(out, text[1].ptr, text[1].size)
+            add_bulk(out, string[1].ptr, string[1].size)
     return True
 
 
@@ -99,16 +99,16 @@ cdef int pop_random_packed(Engine engine, Request* request, Argument* a, PackedR
     cdef Argument[MEMBERS_MAX_COUNT] members
     # The remaining members in order, and each member's index in that order.
     cdef int[MEMBERS_MAX_COUNT] rows
-    cdef int[MEMBERS_MAX_COUNT] places
+    cdef int[MEMBERS_MAX_COUNT] positions
     cdef int64_t wanted = 1, number
-    cdef int count = 0, words = 0, place
+    cdef int count = 0, words = 0, index
     cdef list chosen
     if request.count > 3 or (request.count == 3 and not (to_int64(a[2].ptr, a[2].size, &wanted) and 0 <= wanted < RANDOM_MAX_COUNT)):
         return FALLBACK
     while value.count:
         next_string(value, &members[count])
         words += not to_int64(members[count].ptr, members[count].size, &number)
-        rows[count] = places[count] = count
+        rows[count] = positions[count] = count
         count += 1
     if (0 < words < count and words <= wanted) or (wanted >= count and not can_delete(engine)):
         # Either only integers may remain, and a packed set cannot record that it is not an intset; or the key is deleted and needs
@@ -121,15 +121,15 @@ cdef int pop_random_packed(Engine engine, Request* request, Argument* a, PackedR
     else:
         chosen = drawn(rng, range(count), wanted)
         add_number(out, c"~" if engine.resp3 else c"*", len(chosen))
-    for place in chosen:
+    for index in chosen:
         if request.count == 3:
-            add_bulk(out, members[place].ptr, members[place].size)
+            add_bulk(out, members[index].ptr, members[index].size)
         # The last member takes its position.
         count -= 1
-        rows[places[place]] = rows[count]
-        places[rows[count]] = places[place]
+        rows[positions[index]] = rows[count]
+        positions[rows[count]] = positions[index]
     begin_empty(made, engine.core.scratch)
-    for place in range(count):
-        splice(made, made.size, 0, &members[rows[place]])
+    for index in range(count):
+        splice(made, made.size, 0, &members[rows[index]])
     made.count = count
     return CHANGED if chosen else UNCHANGED

@@ -87,11 +87,11 @@ cdef bint sort_integers(Engine engine, Argument* members, int count) except -1:
 
 cdef int reply_members(Engine engine, Argument* members, int count, OutputBuffer* out) except -1:
     """Reply with a set."""
-    cdef int at
+    cdef int pos
     sort_integers(engine, members, count)
     add_number(out, c"~" if engine.resp3 else c"*", count)
-    for at in range(count):
-        add_bulk(out, members[at].ptr, members[at].size)
+    for pos in range(count):
+        add_bulk(out, members[pos].ptr, members[pos].size)
     return 0
 
 

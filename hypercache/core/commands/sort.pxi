@@ -79,7 +79,7 @@ cdef bint parse_sort(Argument* a, int count, bint may_store, SortOptions* sortin
     return True
 
 
-cdef bint find_by_pattern(Engine engine, SortOptions* sorting, Argument* pattern, Argument* member, Argument* text) except -1:
+cdef bint find_by_pattern(Engine engine, SortOptions* sorting, Argument* pattern, Argument* member, Argument* string) except -1:
     """Look up the string or hash field that a pattern gives for a member; NULL if missing. Return False to fall back to Python."""
     cdef const char* star = <const char*>memchr(pattern.ptr, c"*", pattern.size)
     cdef char[NAMED_KEY_MAX_BYTES] name
@@ -87,10 +87,10 @@ cdef bint find_by_pattern(Engine engine, SortOptions* sorting, Argument* pattern
     cdef Argument key, field
     cdef KeyLookup found
     cdef PackedReader value
-    text.ptr, text.size = NULL, 0
+    string.ptr, string.size = NULL, 0
     if star == NULL:
         if pattern.size == 1 and pattern.ptr[0] == c"#":
-            text[0] = member[0]
+            string[0] = member[0]
         return True
     end = before = star - pattern.ptr
     while end + 2 < pattern.size and not (pattern.ptr[end] == c"-" and pattern.ptr[end + 1] == c">"):
@@ -111,13 +111,13 @@ cdef bint find_by_pattern(Engine engine, SortOptions* sorting, Argument* pattern
     sorting.hits += 1
     engine.table.count_use(found.record)
     if end == pattern.size:
-        text.ptr, text.size = value_ptr(found.record), found.record.value_size
+        string.ptr, string.size = value_ptr(found.record), found.record.value_size
         return found.record.value_size < PACKED
     field.ptr, field.size = pattern.ptr + end + 2, pattern.size - end - 2
     if not open_record(found.record, HASH_CODE, &value):
         return False
     if find_string(&value, &field, 2, &key):
-        next_string(&value, text)
+        next_string(&value, string)
     return True
 
 
@@ -155,8 +155,8 @@ cdef bint sort_members(Engine engine, int op, Argument* a, int count, OutputBuff
     cdef SortOptions sorting
     cdef KeyLookup found, target
     cdef PackedBuilder made
-    cdef Argument member, text
-    cdef int64_t first, most, at
+    cdef Argument member, string
+    cdef int64_t first, limit, pos
     cdef int members, which, width
     cdef size_t start = out.size
     if not parse_sort(a, count, op == SORT, &sorting) or not lookup_key(engine, &a[1], &found) or found.record == NULL:
@@ -168,28 +168,28 @@ cdef bint sort_members(Engine engine, int op, Argument* a, int count, OutputBuff
     if members < 0:
         return False
     first = min(max(sorting.first, <int64_t>0), <int64_t>members)
-    most = members - first if sorting.maximum < 0 else min(sorting.maximum, members - first)
+    limit = members - first if sorting.maximum < 0 else min(sorting.maximum, members - first)
     width = max(1, sorting.gets_count)
     begin_empty(&made, engine.core.scratch)
-    add_number(out, c"*" if sorting.target == NULL else c":", most * width)
-    for at in range(first, first + most):
-        member = sort_items[members - 1 - at if sorting.descending else at].string
+    add_number(out, c"*" if sorting.target == NULL else c":", limit * width)
+    for pos in range(first, first + limit):
+        member = sort_items[members - 1 - pos if sorting.descending else pos].string
         for which in range(width):
-            text = member
+            string = member
             if out.size - start > REPLY_UNCHECKED_BYTES:
                 return False
-            if sorting.gets_count and not find_by_pattern(engine, &sorting, sorting.gets[which], &member, &text):
+            if sorting.gets_count and not find_by_pattern(engine, &sorting, sorting.gets[which], &member, &string):
                 return False
             if sorting.target != NULL:
-                if text.ptr == NULL:
-                    text.ptr = b""
+                if string.ptr == NULL:
+                    string.ptr = b""
                 made.count += 1
-                if not splice(&made, made.size, 0, &text):
+                if not splice(&made, made.size, 0, &string):
                     return False
-            elif text.ptr == NULL:
+            elif string.ptr == NULL:
                 engine.reply_nil(out)
             else:
-                add_bulk(out, text.ptr, text.size)
+                add_bulk(out, string.ptr, string.size)
     if sorting.target != NULL and not (
         made.count and fits(&made, LIST_CODE) and lookup_key(engine, sorting.target, &target) and not has_blocked_client(engine, sorting.target)
     ):

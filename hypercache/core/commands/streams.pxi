@@ -54,11 +54,11 @@ cdef int64_t stream_memory(object value) except -1:
 cdef int add_row(object value, tuple entry, tuple row, object packing) except -1:
     """Append an entry, as `Stream.add` does."""
     cdef list nodes = value.nodes
-    cdef int64_t packed = 0, maximum = packing.stream_node_max_entries, most_bytes = packing.stream_node_max_bytes
+    cdef int64_t packed = 0, maximum = packing.stream_node_max_entries, max_bytes = packing.stream_node_max_bytes
     cdef object node = nodes[len(nodes) - 1] if nodes else None
     for text in row:
         packed += PyBytes_GET_SIZE(text)
-    if node is None or (maximum and <int64_t>node.added >= maximum) or <int64_t>node.size + packed >= (most_bytes or 1 << 30):
+    if node is None or (maximum and <int64_t>node.added >= maximum) or <int64_t>node.size + packed >= (max_bytes or 1 << 30):
         node = StreamNode([], [])
         nodes.append(node)
     (<list>node.ids).append(entry)
@@ -79,20 +79,20 @@ cdef struct Trim:
     bint inexact
 
 
-cdef int read_trim(Argument* a, int at, int count, Trim* trim) except -2:
+cdef int read_trim(Argument* a, int pos, int count, Trim* trim) except -2:
     """Parse an optional ``MAXLEN|MINID [=|~] threshold``. Return the next argument's index, or -1 to fall back to Python."""
-    cdef bint by_id = at + 1 < count and is_word(&a[at], b"MINID", 5)
+    cdef bint by_id = pos + 1 < count and is_word(&a[pos], b"MINID", 5)
     trim.maximum, trim.lowest, trim.inexact = -1, NULL, False
-    if not by_id and not (at + 1 < count and is_word(&a[at], b"MAXLEN", 6)):
-        return at
-    at += 1
-    if at + 1 < count and a[at].size == 1 and a[at].ptr[0] in (c"~", c"="):
-        trim.inexact = a[at].ptr[0] == c"~"
-        at += 1
+    if not by_id and not (pos + 1 < count and is_word(&a[pos], b"MAXLEN", 6)):
+        return pos
+    pos += 1
+    if pos + 1 < count and a[pos].size == 1 and a[pos].ptr[0] in (c"~", c"="):
+        trim.inexact = a[pos].ptr[0] == c"~"
+        pos += 1
     if by_id:
-        trim.lowest = &a[at]
-        return at + 1 if read_id(&a[at]) is not None else -1
-    return at + 1 if to_int64(a[at].ptr, a[at].size, &trim.maximum) and trim.maximum >= 0 else -1
+        trim.lowest = &a[pos]
+        return pos + 1 if read_id(&a[pos]) is not None else -1
+    return pos + 1 if to_int64(a[pos].ptr, a[pos].size, &trim.maximum) and trim.maximum >= 0 else -1
 
 
 cdef int64_t apply_trim(Engine engine, Trim* trim, object value) except -1:
@@ -302,12 +302,12 @@ cdef bint read_stream(Engine engine, Request* request, Argument* a, OutputBuffer
     return True
 
 
-cdef object read_id(Argument* text):
+cdef object read_id(Argument* string):
     """Parse a full id or just milliseconds. Return None to fall back to Python."""
     cdef int64_t milliseconds = 0
-    if to_int64(text.ptr, text.size, &milliseconds) and milliseconds >= 0:
+    if to_int64(string.ptr, string.size, &milliseconds) and milliseconds >= 0:
         return milliseconds, 0
-    return None if text.size == 1 else parse_full_id(text)
+    return None if string.size == 1 else parse_full_id(string)
 
 
 cdef list entries_after(object value, tuple after, int64_t maximum):
@@ -363,15 +363,15 @@ cdef bint run_xrange(Request* request, Argument* a, object value, OutputBuffer* 
     return True
 
 
-cdef object parse_full_id(Argument* text):
+cdef object parse_full_id(Argument* string):
     """Parse a full id, ``-`` or ``+``. Return None to fall back to Python."""
     cdef int64_t milliseconds = 0, number = 0
     cdef const char* dash
-    if text.size == 1 and text.ptr[0] in (c"-", c"+"):
-        return ZERO if text.ptr[0] == c"-" else LAST
-    dash = <const char*>memchr(text.ptr, c"-", text.size)
-    if dash == NULL or not to_int64(text.ptr, dash - text.ptr, &milliseconds):
+    if string.size == 1 and string.ptr[0] in (c"-", c"+"):
+        return ZERO if string.ptr[0] == c"-" else LAST
+    dash = <const char*>memchr(string.ptr, c"-", string.size)
+    if dash == NULL or not to_int64(string.ptr, dash - string.ptr, &milliseconds):
         return None
-    if not to_int64(dash + 1, text.ptr + text.size - dash - 1, &number) or milliseconds < 0 or number < 0:
+    if not to_int64(dash + 1, string.ptr + string.size - dash - 1, &number) or milliseconds < 0 or number < 0:
         return None
     return milliseconds, number

@@ -141,14 +141,14 @@ cdef bint append_string(Engine engine, Request* request, Argument* a, Record* re
 
 cdef bint may_expire(Record* record, Argument* condition, int64_t deadline) noexcept:
     """Return whether NX, XX, GT or LT allows a new deadline. No deadline counts as infinite."""
-    cdef int64_t held = deadline_of(record) if record.key_size & EXPIRES else 0
+    cdef int64_t stored = deadline_of(record) if record.key_size & EXPIRES else 0
     if is_word(condition, b"NX", 2):
-        return not held
+        return not stored
     if is_word(condition, b"XX", 2):
-        return held != 0
+        return stored != 0
     if is_word(condition, b"GT", 2):
-        return held != 0 and deadline > held
-    return not held or deadline < held
+        return stored != 0 and deadline > stored
+    return not stored or deadline < stored
 
 
 cdef bint run_expiry_command(Engine engine, Request* request, Argument* a, OutputBuffer* out) except -1:
@@ -283,7 +283,7 @@ cdef bint run_on_many(Engine engine, Request* request, Argument* a, OutputBuffer
 cdef bint set_with_options(Engine engine, Request* request, Argument* a, OutputBuffer* out) except -1:
     """Run ``SET key value [NX|XX] [GET] [EX s|PX ms|EXAT s|PXAT ms|KEEPTTL] [TAGS numtags tag ...]``."""
     cdef int i = 3, condition = 0
-    cdef bint answers = False, keeps = False, expires = False
+    cdef bint returns_old = False, keeps = False, expires = False
     cdef int64_t deadline = 0, tag_count = 0
     cdef Record* record = NULL
     cdef Argument tags
@@ -293,7 +293,7 @@ cdef bint set_with_options(Engine engine, Request* request, Argument* a, OutputB
         elif is_word(&a[i], b"XX", 2) and condition <= 0:
             condition = -1
         elif is_word(&a[i], b"GET", 3):
-            answers = True
+            returns_old = True
         elif is_word(&a[i], b"KEEPTTL", 7) and not expires:
             keeps = True
         elif i + 1 < request.count and not keeps and not expires and parse_expiry(engine, &a[i], &a[i + 1], &deadline):
@@ -308,15 +308,15 @@ cdef bint set_with_options(Engine engine, Request* request, Argument* a, OutputB
         else:
             return False
         i += 1
-    if condition or answers or keeps:
+    if condition or returns_old or keeps:
         if not engine.find(request, &record):
             return False
-        if answers and record != NULL and not is_string(record):
+        if returns_old and record != NULL and not is_string(record):
             return False
-    if answers:
+    if returns_old:
         engine.reply_value(record, out)
     if (condition > 0 and record != NULL) or (condition < 0 and record == NULL):
-        if not answers:
+        if not returns_old:
             engine.reply_nil(out)
         return True
     if keeps and record != NULL:
@@ -325,7 +325,7 @@ cdef bint set_with_options(Engine engine, Request* request, Argument* a, OutputB
         set_tagged(engine.table, &a[1], &a[2], &tags, deadline, request.slot, request.hashed)
     else:
         engine.set(&a[1], &a[2], deadline, request.slot, request.hashed)
-    if not answers:
+    if not returns_old:
         add(out, b"+OK\r\n", 5)
     return True
 

@@ -31,30 +31,30 @@ cdef tuple SUBCOMMAND_NAMES = (
 )  # fmt: skip
 
 
-cdef bint run_subcommand(Engine engine, int part, Request* request, Argument* a, OutputBuffer* out) except -1:
+cdef bint run_subcommand(Engine engine, int subcommand, Request* request, Argument* a, OutputBuffer* out) except -1:
     """Run a subcommand. Return False, with nothing changed, to fall back to Python."""
     if not engine.core.minimum[request.op] <= request.count <= engine.core.maximum[request.op]:
         return False
-    if part == ECHO:
+    if subcommand == ECHO:
         add_bulk(out, a[1].ptr, a[1].size)
         return True
-    if part == SELECT:
+    if subcommand == SELECT:
         return select_store(engine, &a[1], out)
-    if part == CLIENT_ID:
+    if subcommand == CLIENT_ID:
         add_number(out, c":", engine.session.client_id)
         return True
-    if part == SWAPDB:
+    if subcommand == SWAPDB:
         return run_swapdb(engine, a, out)
-    if part == TIME:
+    if subcommand == TIME:
         reply_time(engine.core.server.microseconds(), out)
         return True
-    if part == SPUBLISH:
+    if subcommand == SPUBLISH:
         return publish(engine, SHARD_KIND, request, a, out)
-    if part <= OBJECT_FREQ:
-        return describe_value(engine, part, &a[2], out)
-    if part >= XGROUP_CREATE:
-        return change_groups(engine, part, request, a, out)
-    return run_xinfo(engine, part, request, a, out)
+    if subcommand <= OBJECT_FREQ:
+        return describe_value(engine, subcommand, &a[2], out)
+    if subcommand >= XGROUP_CREATE:
+        return change_groups(engine, subcommand, request, a, out)
+    return run_xinfo(engine, subcommand, request, a, out)
 
 
 cdef int reply_time(int64_t microseconds, OutputBuffer* out) except -1:
@@ -101,27 +101,27 @@ cdef bint run_swapdb(Engine engine, Argument* a, OutputBuffer* out) except -1:
 
 # OBJECT
 
-cdef bint describe_value(Engine engine, int part, Argument* key, OutputBuffer* out) except -1:
+cdef bint describe_value(Engine engine, int subcommand, Argument* key, OutputBuffer* out) except -1:
     """Run ``OBJECT ENCODING|REFCOUNT|IDLETIME|FREQ key``."""
     cdef Table table = engine.table
     cdef KeyLookup found
-    cdef int64_t number = 0, answer = 1
-    if part == OBJECT_ENCODING:
+    cdef int64_t number = 0, result = 1
+    if subcommand == OBJECT_ENCODING:
         return reply_encoding(engine, key, out)
-    if not lookup_key(engine, key, &found) or found.record == NULL or table.counts_uses != (part == OBJECT_FREQ):
+    if not lookup_key(engine, key, &found) or found.record == NULL or table.counts_uses != (subcommand == OBJECT_FREQ):
         return False
-    if part == OBJECT_FREQ:
-        answer = table.uses(found.record)
-    elif part == OBJECT_IDLETIME:
-        answer = table.idle(found.record) * TICK_MILLISECONDS // 1000
+    if subcommand == OBJECT_FREQ:
+        result = table.uses(found.record)
+    elif subcommand == OBJECT_IDLETIME:
+        result = table.idle(found.record) * TICK_MILLISECONDS // 1000
     elif engine.core.keyspace.maxmemory:
         # The result then depends on the eviction policy.
         return False
     elif is_string(found.record) and found.record.value_size <= 4 and to_int64(value_ptr(found.record), found.record.value_size, &number):
         # Redis shares the objects of small integers.
-        answer = 0x7FFFFFFF if number >= 0 else 1
+        result = 0x7FFFFFFF if number >= 0 else 1
     table.hits += 1
-    add_number(out, c":", answer)
+    add_number(out, c":", result)
     return True
 
 
@@ -155,17 +155,17 @@ cdef int add_count(Engine engine, object number, OutputBuffer* out) except -1:
     return add(out, PyBytes_AS_STRING(text), PyBytes_GET_SIZE(text))
 
 
-cdef bint run_xinfo(Engine engine, int part, Request* request, Argument* a, OutputBuffer* out) except -1:
+cdef bint run_xinfo(Engine engine, int subcommand, Request* request, Argument* a, OutputBuffer* out) except -1:
     """Run ``XINFO STREAM key``, ``XINFO GROUPS key`` or ``XINFO CONSUMERS key group``."""
     cdef Record* record = NULL
     cdef object value = stream_at(engine, request, &record)
     cdef dict groups
-    if value is None or (part == XINFO_STREAM and request.count != 3):
+    if value is None or (subcommand == XINFO_STREAM and request.count != 3):
         return False
     groups = value.groups
-    if part == XINFO_STREAM:
+    if subcommand == XINFO_STREAM:
         reply_stream_info(engine, value, out)
-    elif part == XINFO_GROUPS:
+    elif subcommand == XINFO_GROUPS:
         add_number(out, c"*", len(groups))
         for name in sorted(groups):
             group = groups[name]
@@ -237,11 +237,11 @@ cdef int reply_stream_info(Engine engine, object value, OutputBuffer* out) excep
 
 # XGROUP
 
-cdef bint change_groups(Engine engine, int part, Request* request, Argument* a, OutputBuffer* out) except -1:
+cdef bint change_groups(Engine engine, int subcommand, Request* request, Argument* a, OutputBuffer* out) except -1:
     """Run ``XGROUP CREATE|SETID key group id|$``, ``DESTROY key group``, ``CREATECONSUMER|DELCONSUMER key group consumer``."""
     cdef Record* record = NULL
     cdef object value, after = None
-    cdef int64_t answer = 1
+    cdef int64_t result = 1
     cdef bint changes = True
     cdef list by = None
     if request.count > 5 or engine.table.copies or not engine.ensure_memory() or has_blocked_client(engine, &a[2]):
@@ -251,37 +251,37 @@ cdef bint change_groups(Engine engine, int part, Request* request, Argument* a, 
         return False
     name = bytes_of(&a[3])
     group = (<dict>value.groups).get(name)
-    if (group is None) != (part == XGROUP_CREATE):
+    if (group is None) != (subcommand == XGROUP_CREATE):
         return False
-    if part <= XGROUP_SETID:
+    if subcommand <= XGROUP_SETID:
         after = value.last_id if a[4].size == 1 and a[4].ptr[0] == c"$" else read_id(&a[4])
         if after is None:
             return False
-    if part == XGROUP_CREATE:
+    if subcommand == XGROUP_CREATE:
         (<dict>value.groups)[name] = StreamGroup(after, UNKNOWN)
-    elif part == XGROUP_SETID:
+    elif subcommand == XGROUP_SETID:
         group.last_id, group.entries_read = after, UNKNOWN
-    elif part == XGROUP_DESTROY:
+    elif subcommand == XGROUP_DESTROY:
         del (<dict>value.groups)[name]
-    elif part == XGROUP_CREATECONSUMER:
+    elif subcommand == XGROUP_CREATECONSUMER:
         name = bytes_of(&a[4])
-        answer = changes = name not in <dict>group.consumers
+        result = changes = name not in <dict>group.consumers
         if changes:
             group.consumer(name, engine.table.now)
     else:
         gone = group.drop(bytes_of(&a[4]))
-        answer, changes = gone or 0, gone is not None
+        result, changes = gone or 0, gone is not None
     engine.table.hits += 1
     if not changes:
         engine.table.count_use(record)
     else:
         if engine.table.dirty is not None:
             by = engine.list_of(request)
-            if part == XGROUP_CREATECONSUMER:
+            if subcommand == XGROUP_CREATECONSUMER:
                 by = [b"hypercache.at", b"%d" % engine.table.now, *by]
         commit_in_place(engine, &a[2], request.slot, request.hashed, record, value, by)
-    if part <= XGROUP_SETID:
+    if subcommand <= XGROUP_SETID:
         add(out, b"+OK\r\n", 5)
     else:
-        add_number(out, c":", answer)
+        add_number(out, c":", result)
     return True

@@ -213,10 +213,10 @@ cdef bint put_sorted_set(Engine engine, Argument* key, uint32_t slot, uint64_t h
 
     The key keeps the deadline and the tags of `modified`, which is its record or NULL.
     """
-    cdef Argument text
+    cdef Argument string
     if builder.count:
-        finish(builder, ZSET_CODE, &text)
-        engine.set(key, &text, 0 if modified == NULL else deadline_of(modified), slot, hashed, PACKED, modified != NULL)
+        finish(builder, ZSET_CODE, &string)
+        engine.set(key, &string, 0 if modified == NULL else deadline_of(modified), slot, hashed, PACKED, modified != NULL)
     elif engine.table.is_leased(key, slot):
         return False
     elif engine.table.find_in(slot, hashed, key.ptr, key.size) != NULL:
@@ -324,7 +324,7 @@ cdef bint pop_scored(Engine engine, Request* request, Argument* a, OutputBuffer*
     return True
 
 
-cdef inline bint read_timeout(Argument* text) noexcept nogil:
+cdef inline bint read_timeout(Argument* string) noexcept nogil:
     """Return whether a timeout is a whole number of seconds. Python handles other forms."""
     cdef int64_t seconds = 0
-    return to_int64(text.ptr, text.size, &seconds) and 0 <= seconds < 1 << 30
+    return to_int64(string.ptr, string.size, &seconds) and 0 <= seconds < 1 << 30

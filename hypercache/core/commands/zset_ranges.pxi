@@ -16,12 +16,12 @@ cdef struct Span:
     int64_t end
 
 
-cdef bint to_bound(Argument* text, double* score, bint* without) except -1:
+cdef bint to_bound(Argument* string, double* score, bint* without) except -1:
     """Parse a score bound. A leading ``(`` makes it exclusive."""
-    cdef size_t head = text.size > 0 and text.ptr[0] == c"("
+    cdef size_t head = string.size > 0 and string.ptr[0] == c"("
     cdef Argument rest
     without[0] = head > 0
-    rest.ptr, rest.size = text.ptr + head, text.size - head
+    rest.ptr, rest.size = string.ptr + head, string.size - head
     if rest.size == 4 and rest.ptr[0] in (c"+", c"-"):
         score[0] = -INFINITY if rest.ptr[0] == c"-" else INFINITY
         rest.ptr, rest.size = rest.ptr + 1, 3
@@ -32,14 +32,14 @@ cdef bint to_bound(Argument* text, double* score, bint* without) except -1:
 cdef int64_t before_score(Ranked* ranked, double score, bint with_it) noexcept nogil:
     """Return the number of members with a lower score, optionally including equal scores."""
     cdef const char* text = b""
-    cdef int64_t place = 0
+    cdef int64_t index = 0
     if with_it:
         text = NULL
     if ranked.order != NULL:
         return rank_of_position(ranked.order, seek_score(ranked.order, score, text, 0, False))
-    while place < ranked.count and (ranked.members[place].score < score or (with_it and ranked.members[place].score == score)):
-        place += 1
-    return place
+    while index < ranked.count and (ranked.members[index].score < score or (with_it and ranked.members[index].score == score)):
+        index += 1
+    return index
 
 
 cdef bint by_score(Argument* lowest, Argument* highest, Ranked* ranked, Span* span) except -1:
@@ -53,24 +53,24 @@ cdef bint by_score(Argument* lowest, Argument* highest, Ranked* ranked, Span* sp
     return True
 
 
-cdef inline bint is_lex_bound(Argument* text) noexcept nogil:
-    return text.size > 0 and (text.ptr[0] in (c"[", c"(") or (text.size == 1 and text.ptr[0] in (c"-", c"+")))
+cdef inline bint is_lex_bound(Argument* string) noexcept nogil:
+    return string.size > 0 and (string.ptr[0] in (c"[", c"(") or (string.size == 1 and string.ptr[0] in (c"-", c"+")))
 
 
 cdef int64_t rank_of_lex_bound(Argument* bound, Ranked* ranked, bint with_it) noexcept nogil:
     """Return the number of members before a lexicographic bound, optionally including it."""
     cdef Argument text
-    cdef int64_t place = 0
+    cdef int64_t index = 0
     if bound.ptr[0] in (c"-", c"+"):
         return 0 if bound.ptr[0] == c"-" else ranked.count
     text.ptr, text.size = bound.ptr + 1, bound.size - 1
     if ranked.order != NULL:
         return rank_of_position(ranked.order, seek_score(ranked.order, ranked.order.firsts[0].score, text.ptr, text.size, with_it))
-    while place < ranked.count and (
-        comes_before(&ranked.members[place].string, &text) or (with_it and is_same(&ranked.members[place].string, &text))
+    while index < ranked.count and (
+        comes_before(&ranked.members[index].string, &text) or (with_it and is_same(&ranked.members[index].string, &text))
     ):
-        place += 1
-    return place
+        index += 1
+    return index
 
 
 cdef inline bint has_one_score(Ranked* ranked) noexcept nogil:
@@ -98,34 +98,34 @@ cdef bint by_rank(Argument* first, Argument* last, int64_t count, Span* span) no
     return True
 
 
-cdef bint read_range(Request* request, Argument* a, int at, Ranked* ranked, Span* span, bint* backwards, bint* scores) except -1:
+cdef bint read_range(Request* request, Argument* a, int pos, Ranked* ranked, Span* span, bint* backwards, bint* scores) except -1:
     """Find a range, given the index of the first option after its two bounds. Return False to fall back to Python."""
-    cdef int op = request.op, count = request.count, first = at - 2
+    cdef int op = request.op, count = request.count, first = pos - 2
     cdef bint reverse = op in (ZREVRANGE, ZREVRANGEBYSCORE, ZREVRANGEBYLEX), chooses = op in (ZRANGE, ZRANGESTORE)
-    cdef bint scored = op in (ZRANGEBYSCORE, ZREVRANGEBYSCORE), texts = op in (ZRANGEBYLEX, ZREVRANGEBYLEX)
+    cdef bint scored = op in (ZRANGEBYSCORE, ZREVRANGEBYSCORE), strings = op in (ZRANGEBYLEX, ZREVRANGEBYLEX)
     cdef bint with_scores = False, limited = False
-    cdef int64_t skipped = 0, most = -1
-    while at < count:
-        if is_word(&a[at], b"WITHSCORES", 10):
+    cdef int64_t skipped = 0, limit = -1
+    while pos < count:
+        if is_word(&a[pos], b"WITHSCORES", 10):
             with_scores = True
-        elif chooses and not reverse and is_word(&a[at], b"REV", 3):
+        elif chooses and not reverse and is_word(&a[pos], b"REV", 3):
             reverse = True
-        elif chooses and not scored and not texts and is_word(&a[at], b"BYSCORE", 7):
+        elif chooses and not scored and not strings and is_word(&a[pos], b"BYSCORE", 7):
             scored = True
-        elif chooses and not scored and not texts and is_word(&a[at], b"BYLEX", 5):
-            texts = True
-        elif is_word(&a[at], b"LIMIT", 5) and at + 2 < count:
-            if not to_int64(a[at + 1].ptr, a[at + 1].size, &skipped) or not to_int64(a[at + 2].ptr, a[at + 2].size, &most):
+        elif chooses and not scored and not strings and is_word(&a[pos], b"BYLEX", 5):
+            strings = True
+        elif is_word(&a[pos], b"LIMIT", 5) and pos + 2 < count:
+            if not to_int64(a[pos + 1].ptr, a[pos + 1].size, &skipped) or not to_int64(a[pos + 2].ptr, a[pos + 2].size, &limit):
                 return False
             limited = True
-            at += 2
+            pos += 2
         else:
             return False
-        at += 1
+        pos += 1
     if scored:
         if not by_score(&a[first + reverse], &a[first + 1 - reverse], ranked, span):
             return False
-    elif texts:
+    elif strings:
         if with_scores or not by_member(&a[first + reverse], &a[first + 1 - reverse], ranked, span):
             return False
     elif limited or not by_rank(&a[first], &a[first + 1], ranked.count, span):
@@ -136,12 +136,12 @@ cdef bint read_range(Request* request, Argument* a, int at, Ranked* ranked, Span
         span.end = span.begin
     elif reverse:
         span.end -= skipped
-        if 0 <= most < span.end - span.begin:
-            span.begin = span.end - most
+        if 0 <= limit < span.end - span.begin:
+            span.begin = span.end - limit
     else:
         span.begin += skipped
-        if 0 <= most < span.end - span.begin:
-            span.end = span.begin + most
+        if 0 <= limit < span.end - span.begin:
+            span.end = span.begin + limit
     backwards[0], scores[0] = reverse, with_scores
     return True
 
@@ -158,24 +158,24 @@ cdef bint reply_range(Engine engine, Request* request, Argument* a, Ranked* rank
 
 cdef int add_span(Engine engine, Ranked* ranked, Span* span, bint reverse, bint with_scores, bint nested, OutputBuffer* out) except -1:
     """Append the members of a range. With ``nested``, each member and its score form an array."""
-    cdef int64_t place
-    cdef Argument text
+    cdef int64_t index
+    cdef Argument string
     cdef double score
     cdef ScorePosition spot
     cdef ScoreItem* each
     if ranked.order != NULL and span.begin < span.end:
         spot = position_of_rank(ranked.order, span.end if reverse else span.begin)
-    for place in range(span.end - span.begin):
+    for index in range(span.end - span.begin):
         if ranked.order != NULL:
             each = previous_item(ranked.order, &spot) if reverse else next_item(ranked.order, &spot)
-            view_member(each.row, &text)
+            view_member(each.row, &string)
             score = each.score
         else:
-            text = ranked.members[span.end - 1 - place if reverse else span.begin + place].string
-            score = ranked.members[span.end - 1 - place if reverse else span.begin + place].score
+            string = ranked.members[span.end - 1 - index if reverse else span.begin + index].string
+            score = ranked.members[span.end - 1 - index if reverse else span.begin + index].score
         if with_scores and nested:
             add(out, b"*2\r\n", 4)
-        add_bulk(out, text.ptr, text.size)
+        add_bulk(out, string.ptr, string.size)
         if with_scores:
             reply_score(engine, score, out)
     return 0

@@ -51,25 +51,25 @@ cdef inline size_t element_bytes(size_t size) noexcept nogil:
     return size + (2 if size < LONG_ELEMENT else 10)
 
 
-cdef inline void write_element(char* ptr, Argument* text) noexcept nogil:
-    cdef uint32_t size = <uint32_t>text.size
+cdef inline void write_element(char* ptr, Argument* string) noexcept nogil:
+    cdef uint32_t size = <uint32_t>string.size
     if size < LONG_ELEMENT:
         ptr[0] = ptr[size + 1] = <char>size
-        memcpy(ptr + 1, text.ptr, size)
+        memcpy(ptr + 1, string.ptr, size)
         return
     ptr[0] = ptr[size + 9] = <char>LONG_ELEMENT
     memcpy(ptr + 1, &size, 4)
-    memcpy(ptr + 5, text.ptr, size)
+    memcpy(ptr + 5, string.ptr, size)
     memcpy(ptr + 5 + size, &size, 4)
 
 
-cdef inline void read_element(char* ptr, Argument* text) noexcept nogil:
+cdef inline void read_element(char* ptr, Argument* string) noexcept nogil:
     """Read the element that starts at a pointer."""
     cdef uint32_t size = <uint8_t>ptr[0]
     if size == LONG_ELEMENT:
         memcpy(&size, ptr + 1, 4)
         ptr += 4
-    text.ptr, text.size = ptr + 1, size
+    string.ptr, string.size = ptr + 1, size
 
 
 cdef inline size_t bytes_before(char* end) noexcept nogil:
@@ -115,22 +115,22 @@ cdef bint copy_chunks(ChunkList* chunks, ChunkList* copy) noexcept nogil:
 
 cdef Chunk* insert_chunk(ChunkList* chunks, uint32_t which, size_t capacity) noexcept nogil:
     """Insert an empty chunk. Return NULL if out of memory."""
-    cdef uint32_t places, first
+    cdef uint32_t bucket_count, first
     cdef Chunk** ptr
     cdef Chunk* chunk
     if capacity > <size_t>0xFFFFFFFF:
         return NULL
     if (which or not chunks.first) and chunks.first + chunks.used == chunks.capacity:
-        places = 2 * chunks.used + 4
-        first = (places - chunks.used) // 2
-        ptr = <Chunk**>malloc(places * sizeof(Chunk*))
+        bucket_count = 2 * chunks.used + 4
+        first = (bucket_count - chunks.used) // 2
+        ptr = <Chunk**>malloc(bucket_count * sizeof(Chunk*))
         if ptr == NULL:
             return NULL
         if chunks.used:
             memcpy(&ptr[first], &chunks.ptr[chunks.first], chunks.used * sizeof(Chunk*))
         free(chunks.ptr)
-        chunks.bytes_used += (places - <Py_ssize_t>chunks.capacity) * <Py_ssize_t>sizeof(Chunk*)
-        chunks.ptr, chunks.first, chunks.capacity = ptr, first, places
+        chunks.bytes_used += (bucket_count - <Py_ssize_t>chunks.capacity) * <Py_ssize_t>sizeof(Chunk*)
+        chunks.ptr, chunks.first, chunks.capacity = ptr, first, bucket_count
     chunk = <Chunk*>hc_alloc(sizeof(Chunk) + capacity)
     if chunk == NULL:
         return NULL
@@ -163,9 +163,9 @@ cdef inline size_t new_chunk_capacity(ChunkList* chunks, size_t size) noexcept n
     return max(size, min(4 * size, <size_t>CHUNK_MAX_BYTES) if chunks.used > 4 else 0, <size_t>CHUNK_CAPACITY_BYTES)
 
 
-cdef bint push_element(ChunkList* chunks, Argument* text, bint left) noexcept nogil:
+cdef bint push_element(ChunkList* chunks, Argument* string, bint left) noexcept nogil:
     """Add an element at one end. Return False if out of memory."""
-    cdef size_t size = element_bytes(text.size)
+    cdef size_t size = element_bytes(string.size)
     cdef Chunk* chunk = NULL
     if chunks.used:
         chunk = chunk_at(chunks, 0 if left else chunks.used - 1)
@@ -177,26 +177,26 @@ cdef bint push_element(ChunkList* chunks, Argument* text, bint left) noexcept no
             chunk.begin = chunk.end = chunk.capacity
     if left:
         chunk.begin -= <uint32_t>size
-        write_element(chunk_data(chunk) + chunk.begin, text)
+        write_element(chunk_data(chunk) + chunk.begin, string)
     else:
-        write_element(chunk_data(chunk) + chunk.end, text)
+        write_element(chunk_data(chunk) + chunk.end, string)
         chunk.end += <uint32_t>size
     chunk.count += 1
     chunks.total += 1
     return True
 
 
-cdef void peek_end(ChunkList* chunks, bint left, Argument* text) noexcept nogil:
+cdef void peek_end(ChunkList* chunks, bint left, Argument* string) noexcept nogil:
     """Read the element at one end of a non-empty list."""
     cdef Chunk* chunk = chunk_at(chunks, 0 if left else chunks.used - 1)
     cdef char* end = chunk_data(chunk) + chunk.end
-    read_element(chunk_data(chunk) + chunk.begin if left else end - bytes_before(end), text)
+    read_element(chunk_data(chunk) + chunk.begin if left else end - bytes_before(end), string)
 
 
 cdef void drop_elements(ChunkList* chunks, int64_t count, bint left) noexcept nogil:
     """Remove `count` elements from one end. The list must have that many."""
     cdef Chunk* chunk
-    cdef Argument text
+    cdef Argument string
     chunks.total -= count
     while count:
         chunk = chunk_at(chunks, 0 if left else chunks.used - 1)
@@ -207,8 +207,8 @@ cdef void drop_elements(ChunkList* chunks, int64_t count, bint left) noexcept no
         chunk.count -= <uint32_t>count
         while count:
             if left:
-                read_element(chunk_data(chunk) + chunk.begin, &text)
-                chunk.begin += <uint32_t>element_bytes(text.size)
+                read_element(chunk_data(chunk) + chunk.begin, &string)
+                chunk.begin += <uint32_t>element_bytes(string.size)
             else:
                 chunk.end -= <uint32_t>bytes_before(chunk_data(chunk) + chunk.end)
             count -= 1
@@ -217,7 +217,7 @@ cdef void drop_elements(ChunkList* chunks, int64_t count, bint left) noexcept no
 cdef ListPosition element_at(ChunkList* chunks, int64_t index) noexcept nogil:
     """Find the element with a valid index, starting at the nearer end."""
     cdef ListPosition element
-    cdef Argument text
+    cdef Argument string
     cdef Chunk* chunk
     cdef int64_t left = chunks.total - index
     element.chunk = 0
@@ -236,8 +236,8 @@ cdef ListPosition element_at(ChunkList* chunks, int64_t index) noexcept nogil:
     if index < left:
         element.offset = chunk.begin
         while index:
-            read_element(chunk_data(chunk) + element.offset, &text)
-            element.offset += <uint32_t>element_bytes(text.size)
+            read_element(chunk_data(chunk) + element.offset, &string)
+            element.offset += <uint32_t>element_bytes(string.size)
             index -= 1
     else:
         element.offset = chunk.end
@@ -247,14 +247,14 @@ cdef ListPosition element_at(ChunkList* chunks, int64_t index) noexcept nogil:
     return element
 
 
-cdef inline bint next_element(ChunkList* chunks, ListPosition* element, Argument* text) noexcept nogil:
+cdef inline bint next_element(ChunkList* chunks, ListPosition* element, Argument* string) noexcept nogil:
     """Read an element and advance. Return False at the end of the list."""
     cdef Chunk* chunk
     if element.chunk == chunks.used:
         return False
     chunk = chunk_at(chunks, element.chunk)
-    read_element(chunk_data(chunk) + element.offset, text)
-    element.offset += <uint32_t>element_bytes(text.size)
+    read_element(chunk_data(chunk) + element.offset, string)
+    element.offset += <uint32_t>element_bytes(string.size)
     if element.offset == chunk.end:
         element.chunk += 1
         if element.chunk < chunks.used:
@@ -287,10 +287,10 @@ cdef void trim_chunk(ChunkList* chunks, uint32_t which) noexcept nogil:
         realloc_chunk(chunks, which, buffer)
 
 
-cdef bint splice_element(ChunkList* chunks, ListPosition element, size_t gone, Argument* text) noexcept nogil:
+cdef bint splice_element(ChunkList* chunks, ListPosition element, size_t gone, Argument* string) noexcept nogil:
     """Replace some bytes with an element (NULL: none). Return False if out of memory. The caller updates the counts."""
     cdef Chunk* chunk = chunk_at(chunks, element.chunk)
-    cdef size_t size = 0 if text == NULL else element_bytes(text.size)
+    cdef size_t size = 0 if string == NULL else element_bytes(string.size)
     cdef char* ptr
     if chunk.end + size - gone > chunk.capacity:
         element.offset -= chunk.begin
@@ -300,8 +300,8 @@ cdef bint splice_element(ChunkList* chunks, ListPosition element, size_t gone, A
     ptr = chunk_data(chunk) + element.offset
     memmove(ptr + size, ptr + gone, chunk.end - element.offset - gone)
     chunk.end += <uint32_t>size - <uint32_t>gone
-    if text != NULL:
-        write_element(ptr, text)
+    if string != NULL:
+        write_element(ptr, string)
     return True
 
 
@@ -310,12 +310,12 @@ cdef void split_chunk(ChunkList* chunks, uint32_t which) noexcept nogil:
     cdef Chunk* chunk = chunk_at(chunks, which)
     cdef Chunk* other
     cdef uint32_t pos = chunk.begin, count = 0, size
-    cdef Argument text
+    cdef Argument string
     if chunk.count < 2 or chunk.end - chunk.begin <= 2 * CHUNK_CAPACITY_BYTES:
         return
     while count < chunk.count - 1 and pos - chunk.begin < (chunk.end - chunk.begin) // 2:
-        read_element(chunk_data(chunk) + pos, &text)
-        pos += <uint32_t>element_bytes(text.size)
+        read_element(chunk_data(chunk) + pos, &string)
+        pos += <uint32_t>element_bytes(string.size)
         count += 1
     size = chunk.end - pos
     other = insert_chunk(chunks, which + 1, max(<size_t>size, <size_t>CHUNK_CAPACITY_BYTES))

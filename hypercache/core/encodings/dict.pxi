@@ -43,139 +43,139 @@ cdef enum:
     PARTS_COUNT = 256
 
 
-cdef inline char* entry_member(DictEntry* row) noexcept nogil:
-    return <char*>row + DICT_ENTRY_HEAD_BYTES
+cdef inline char* entry_member(DictEntry* entry) noexcept nogil:
+    return <char*>entry + DICT_ENTRY_HEAD_BYTES
 
 
-cdef inline char* entry_payload(DictEntry* row) noexcept nogil:
-    return <char*>row + DICT_ENTRY_HEAD_BYTES + row.size
+cdef inline char* entry_payload(DictEntry* entry) noexcept nogil:
+    return <char*>entry + DICT_ENTRY_HEAD_BYTES + entry.size
 
 
 cdef inline DictEntry* bucket_entry(uint64_t entry) noexcept nogil:
     return <DictEntry*>(entry & ADDRESS)
 
 
-cdef inline uint64_t make_bucket(DictEntry* row, uint64_t hashed) noexcept nogil:
-    return <uint64_t>row | hashed >> 48 << 48
+cdef inline uint64_t make_bucket(DictEntry* entry, uint64_t hashed) noexcept nogil:
+    return <uint64_t>entry | hashed >> 48 << 48
 
 
-cdef inline DictShard* shard_for(Dict* rows, uint64_t hashed) noexcept nogil:
-    return &rows.shards[hashed >> 40 & rows.shard_mask]
+cdef inline DictShard* shard_for(Dict* entries, uint64_t hashed) noexcept nogil:
+    return &entries.shards[hashed >> 40 & entries.shard_mask]
 
 
-cdef bint dict_init(Dict* rows) noexcept nogil:
+cdef bint dict_init(Dict* entries) noexcept nogil:
     """Initialize an empty dict. Return False if out of memory."""
-    memset(rows, 0, sizeof(Dict))
-    rows.shards = <DictShard*>calloc(1, sizeof(DictShard))
-    return rows.shards != NULL and resize_shard(rows, rows.shards, SHARD_MIN_SIZE)
+    memset(entries, 0, sizeof(Dict))
+    entries.shards = <DictShard*>calloc(1, sizeof(DictShard))
+    return entries.shards != NULL and resize_shard(entries, entries.shards, SHARD_MIN_SIZE)
 
 
-cdef void dict_free(Dict* rows) noexcept nogil:
-    while dict_free_some(rows, SHARDED_COUNT):
+cdef void dict_free(Dict* entries) noexcept nogil:
+    while dict_free_some(entries, SHARDED_COUNT):
         pass
 
 
-cdef bint dict_free_some(Dict* rows, uint32_t maximum) noexcept nogil:
+cdef bint dict_free_some(Dict* entries, uint32_t maximum) noexcept nogil:
     """Free up to `maximum` entries, leaving the dict unusable. Return whether any remain."""
     cdef uint32_t part
-    if rows.shards != NULL:
-        for part in range(rows.shard_mask + 1):
-            free(rows.shards[part].ptr)
-        free(rows.shards)
-        rows.shards = NULL
-    while rows.count and maximum:
-        rows.count -= 1
+    if entries.shards != NULL:
+        for part in range(entries.shard_mask + 1):
+            free(entries.shards[part].ptr)
+        free(entries.shards)
+        entries.shards = NULL
+    while entries.count and maximum:
+        entries.count -= 1
         maximum -= 1
-        hc_free(rows.ptr[rows.count])
-    if not rows.count:
-        free(rows.ptr)
-        rows.ptr = NULL
-    return rows.count > 0
+        hc_free(entries.ptr[entries.count])
+    if not entries.count:
+        free(entries.ptr)
+        entries.ptr = NULL
+    return entries.count > 0
 
 
-cdef inline uint64_t* dict_bucket(Dict* rows, uint64_t hashed, Argument* text) noexcept nogil:
+cdef inline uint64_t* dict_bucket(Dict* entries, uint64_t hashed, Argument* string) noexcept nogil:
     """Return a member's bucket, or the empty bucket where it would be inserted."""
-    cdef DictShard* part = shard_for(rows, hashed)
-    cdef uint32_t pos = home_bucket(hashed, part.mask + 1)
+    cdef DictShard* shard = shard_for(entries, hashed)
+    cdef uint32_t pos = home_bucket(hashed, shard.mask + 1)
     cdef uint64_t entry
-    cdef DictEntry* row
+    cdef DictEntry* item
     while True:
-        entry = part.ptr[pos]
+        entry = shard.ptr[pos]
         if not entry:
-            return &part.ptr[pos]
+            return &shard.ptr[pos]
         if entry >> 48 == hashed >> 48:
-            row = bucket_entry(entry)
-            if row.size == text.size and not memcmp(entry_member(row), text.ptr, text.size):
-                return &part.ptr[pos]
-        pos = (pos + 1) & part.mask
+            item = bucket_entry(entry)
+            if item.size == string.size and not memcmp(entry_member(item), string.ptr, string.size):
+                return &shard.ptr[pos]
+        pos = (pos + 1) & shard.mask
 
 
-cdef inline DictEntry* dict_find(Dict* rows, Argument* text) noexcept nogil:
+cdef inline DictEntry* dict_find(Dict* entries, Argument* string) noexcept nogil:
     """Return a member's entry, or NULL."""
-    return bucket_entry(dict_bucket(rows, hash_of(text.ptr, text.size), text)[0])
+    return bucket_entry(dict_bucket(entries, hash_of(string.ptr, string.size), string)[0])
 
 
-cdef bint resize_shard(Dict* rows, DictShard* part, uint32_t size) noexcept nogil:
+cdef bint resize_shard(Dict* members, DictShard* shard, uint32_t size) noexcept nogil:
     """Rehash a shard into `size` buckets, a power of two. Return False if out of memory."""
     cdef uint64_t* entries = <uint64_t*>calloc(size, sizeof(uint64_t))
     cdef uint32_t i
     if entries == NULL:
         return False
-    if part.ptr != NULL:
-        for i in range(part.mask + 1):
-            if part.ptr[i]:
-                add_entry(entries, size, part.ptr[i])
-        free(part.ptr)
-        rows.bytes_used -= allocation_size((part.mask + 1) * sizeof(uint64_t))
-    part.ptr, part.mask = entries, size - 1
-    rows.bytes_used += allocation_size(size * sizeof(uint64_t))
+    if shard.ptr != NULL:
+        for i in range(shard.mask + 1):
+            if shard.ptr[i]:
+                add_entry(entries, size, shard.ptr[i])
+        free(shard.ptr)
+        members.bytes_used -= allocation_size((shard.mask + 1) * sizeof(uint64_t))
+    shard.ptr, shard.mask = entries, size - 1
+    members.bytes_used += allocation_size(size * sizeof(uint64_t))
     return True
 
 
-cdef bint shard_index(Dict* rows) noexcept nogil:
+cdef bint shard_index(Dict* entries) noexcept nogil:
     """Split the index into shards. Return False if out of memory."""
     cdef DictShard* parts = <DictShard*>calloc(PARTS_COUNT, sizeof(DictShard))
-    cdef DictShard* whole = rows.shards
-    cdef DictShard* part
+    cdef DictShard* whole = entries.shards
+    cdef DictShard* shard
     cdef uint32_t i, to, size = 2 * SHARDED_COUNT // PARTS_COUNT
     cdef uint64_t hashed
     if parts == NULL:
         return False
     for i in range(PARTS_COUNT):
-        if not resize_shard(rows, &parts[i], size):
+        if not resize_shard(entries, &parts[i], size):
             for to in range(i):
                 free(parts[to].ptr)
-            rows.bytes_used -= i * allocation_size(size * sizeof(uint64_t))
+            entries.bytes_used -= i * allocation_size(size * sizeof(uint64_t))
             free(parts)
             return False
-    rows.shards, rows.shard_mask = parts, PARTS_COUNT - 1
-    for i in range(rows.count):
-        hashed = hash_of(entry_member(rows.ptr[i]), rows.ptr[i].size)
-        part = shard_for(rows, hashed)
-        if 4 * part.used >= 3 * part.mask and not resize_shard(rows, part, 2 * (part.mask + 1)):
+    entries.shards, entries.shard_mask = parts, PARTS_COUNT - 1
+    for i in range(entries.count):
+        hashed = hash_of(entry_member(entries.ptr[i]), entries.ptr[i].size)
+        shard = shard_for(entries, hashed)
+        if 4 * shard.used >= 3 * shard.mask and not resize_shard(entries, shard, 2 * (shard.mask + 1)):
             break
-        add_entry(part.ptr, part.mask + 1, make_bucket(rows.ptr[i], hashed))
-        part.used += 1
+        add_entry(shard.ptr, shard.mask + 1, make_bucket(entries.ptr[i], hashed))
+        shard.used += 1
     else:
-        rows.bytes_used -= allocation_size((whole.mask + 1) * sizeof(uint64_t))
+        entries.bytes_used -= allocation_size((whole.mask + 1) * sizeof(uint64_t))
         free(whole.ptr)
         free(whole)
         return True
     for i in range(PARTS_COUNT):
-        rows.bytes_used -= allocation_size((parts[i].mask + 1) * sizeof(uint64_t))
+        entries.bytes_used -= allocation_size((parts[i].mask + 1) * sizeof(uint64_t))
         free(parts[i].ptr)
     free(parts)
-    rows.shards, rows.shard_mask = whole, 0
+    entries.shards, entries.shard_mask = whole, 0
     return False
 
 
-cdef DictEntry* dict_add(Dict* rows, uint64_t hashed, Argument* text, size_t behind) noexcept nogil:
+cdef DictEntry* dict_add(Dict* rows, uint64_t hashed, Argument* string, size_t suffix_size) noexcept nogil:
     """Add a member that is not yet present, with space for its payload. Return NULL if out of memory."""
     cdef uint32_t capacity
-    cdef size_t size = DICT_ENTRY_HEAD_BYTES + text.size + behind
-    cdef DictShard* part
+    cdef size_t size = DICT_ENTRY_HEAD_BYTES + string.size + suffix_size
+    cdef DictShard* shard
     cdef DictEntry** ptr
-    cdef DictEntry* row
+    cdef DictEntry* entry
     if rows.count == rows.capacity:
         capacity = rows.capacity + rows.capacity // 2 if rows.capacity else DICT_MIN_CAPACITY
         ptr = <DictEntry**>realloc(rows.ptr, capacity * sizeof(DictEntry*)) if capacity > rows.capacity else NULL
@@ -185,40 +185,40 @@ cdef DictEntry* dict_add(Dict* rows, uint64_t hashed, Argument* text, size_t beh
         rows.ptr, rows.capacity = ptr, capacity
     if rows.count >= SHARDED_COUNT and not rows.shard_mask and not shard_index(rows):
         return NULL
-    part = shard_for(rows, hashed)
-    if 4 * part.used >= 3 * part.mask and not resize_shard(rows, part, 2 * (part.mask + 1)):
+    shard = shard_for(rows, hashed)
+    if 4 * shard.used >= 3 * shard.mask and not resize_shard(rows, shard, 2 * (shard.mask + 1)):
         return NULL
-    row = <DictEntry*>hc_alloc(usable_size(size))
-    if row == NULL:
+    entry = <DictEntry*>hc_alloc(usable_size(size))
+    if entry == NULL:
         return NULL
-    row.index, row.size = rows.count, <uint32_t>text.size
-    memcpy(entry_member(row), text.ptr, text.size)
-    rows.ptr[rows.count] = row
+    entry.index, entry.size = rows.count, <uint32_t>string.size
+    memcpy(entry_member(entry), string.ptr, string.size)
+    rows.ptr[rows.count] = entry
     rows.count += 1
-    add_entry(part.ptr, part.mask + 1, make_bucket(row, hashed))
-    part.used += 1
+    add_entry(shard.ptr, shard.mask + 1, make_bucket(entry, hashed))
+    shard.used += 1
     rows.bytes_used += allocation_size(size)
-    return row
+    return entry
 
 
-cdef DictEntry* dict_unlink(Dict* rows, Argument* text) noexcept nogil:
+cdef DictEntry* dict_unlink(Dict* entries, Argument* string) noexcept nogil:
     """Unlink a member and return its entry for the caller to free, or NULL. The last entry takes over its index."""
-    cdef uint64_t hashed = hash_of(text.ptr, text.size)
-    cdef DictShard* part = shard_for(rows, hashed)
-    cdef uint64_t* entry = dict_bucket(rows, hashed, text)
+    cdef uint64_t hashed = hash_of(string.ptr, string.size)
+    cdef DictShard* shard = shard_for(entries, hashed)
+    cdef uint64_t* entry = dict_bucket(entries, hashed, string)
     cdef DictEntry* taken = bucket_entry(entry[0])
     if taken == NULL:
         return NULL
-    remove_entry(part.ptr, part.mask + 1, <uint32_t>(entry - part.ptr))
-    part.used -= 1
-    rows.count -= 1
-    rows.ptr[taken.index] = rows.ptr[rows.count]
-    rows.ptr[taken.index].index = taken.index
-    if 8 * part.used < part.mask and part.mask >= 2 * SHARD_MIN_SIZE:
+    remove_entry(shard.ptr, shard.mask + 1, <uint32_t>(entry - shard.ptr))
+    shard.used -= 1
+    entries.count -= 1
+    entries.ptr[taken.index] = entries.ptr[entries.count]
+    entries.ptr[taken.index].index = taken.index
+    if 8 * shard.used < shard.mask and shard.mask >= 2 * SHARD_MIN_SIZE:
         # If this fails, the shard just stays larger.
-        resize_shard(rows, part, (part.mask + 1) // 4)
-    if 4 * rows.count < rows.capacity and rows.capacity >= 4 * DICT_MIN_CAPACITY:
-        dict_shrink(rows)
+        resize_shard(entries, shard, (shard.mask + 1) // 4)
+    if 4 * entries.count < entries.capacity and entries.capacity >= 4 * DICT_MIN_CAPACITY:
+        dict_shrink(entries)
     return taken
 
 
@@ -229,57 +229,57 @@ cdef void dict_shrink(Dict* rows) noexcept nogil:
         rows.ptr, rows.capacity = ptr, rows.capacity // 2
 
 
-cdef inline void dict_free_entry(Dict* rows, DictEntry* row, size_t behind) noexcept nogil:
+cdef inline void dict_free_entry(Dict* entries, DictEntry* entry, size_t suffix_size) noexcept nogil:
     """Free an entry returned by `dict_unlink`."""
-    rows.bytes_used -= allocation_size(DICT_ENTRY_HEAD_BYTES + row.size + behind)
-    hc_free(row)
+    entries.bytes_used -= allocation_size(DICT_ENTRY_HEAD_BYTES + entry.size + suffix_size)
+    hc_free(entry)
 
 
-cdef inline void view_member(DictEntry* row, Argument* text) noexcept nogil:
-    text.ptr, text.size = entry_member(row), row.size
+cdef inline void view_member(DictEntry* entry, Argument* string) noexcept nogil:
+    string.ptr, string.size = entry_member(entry), entry.size
 
 
-cdef bint dict_copy(Dict* rows, Dict* copy, size_t (*behind)(DictEntry*) noexcept nogil) noexcept nogil:
+cdef bint dict_copy(Dict* entries, Dict* copy, size_t (*behind)(DictEntry*) noexcept nogil) noexcept nogil:
     """Copy a dict, given a function that returns an entry's payload size. Return False if out of memory."""
     cdef uint32_t i, index
     cdef uint64_t entry
     cdef size_t size
-    cdef DictShard* part
+    cdef DictShard* shard
     dict_free(copy)
-    copy.shards = <DictShard*>calloc(rows.shard_mask + 1, sizeof(DictShard))
-    copy.ptr = <DictEntry**>malloc(rows.capacity * sizeof(DictEntry*))
-    if copy.shards == NULL or (copy.ptr == NULL and rows.capacity):
+    copy.shards = <DictShard*>calloc(entries.shard_mask + 1, sizeof(DictShard))
+    copy.ptr = <DictEntry**>malloc(entries.capacity * sizeof(DictEntry*))
+    if copy.shards == NULL or (copy.ptr == NULL and entries.capacity):
         return False
-    copy.shard_mask, copy.capacity, copy.bytes_used = rows.shard_mask, rows.capacity, rows.bytes_used
-    for i in range(rows.count):
-        size = DICT_ENTRY_HEAD_BYTES + rows.ptr[i].size + behind(rows.ptr[i])
+    copy.shard_mask, copy.capacity, copy.bytes_used = entries.shard_mask, entries.capacity, entries.bytes_used
+    for i in range(entries.count):
+        size = DICT_ENTRY_HEAD_BYTES + entries.ptr[i].size + behind(entries.ptr[i])
         copy.ptr[i] = <DictEntry*>hc_alloc(usable_size(size))
         if copy.ptr[i] == NULL:
             return False
-        memcpy(copy.ptr[i], rows.ptr[i], size)
+        memcpy(copy.ptr[i], entries.ptr[i], size)
         copy.count += 1
-    for i in range(rows.shard_mask + 1):
-        part = &copy.shards[i]
-        part.mask, part.used = rows.shards[i].mask, rows.shards[i].used
-        part.ptr = <uint64_t*>malloc((part.mask + 1) * sizeof(uint64_t))
-        if part.ptr == NULL:
+    for i in range(entries.shard_mask + 1):
+        shard = &copy.shards[i]
+        shard.mask, shard.used = entries.shards[i].mask, entries.shards[i].used
+        shard.ptr = <uint64_t*>malloc((shard.mask + 1) * sizeof(uint64_t))
+        if shard.ptr == NULL:
             return False
-        for index in range(part.mask + 1):
-            entry = rows.shards[i].ptr[index]
-            part.ptr[index] = make_bucket(copy.ptr[bucket_entry(entry).index], entry) if entry else 0
+        for index in range(shard.mask + 1):
+            entry = entries.shards[i].ptr[index]
+            shard.ptr[index] = make_bucket(copy.ptr[bucket_entry(entry).index], entry) if entry else 0
     return True
 
 
-cdef inline bytes bytes_of(Argument* text):
-    return PyBytes_FromStringAndSize(text.ptr, text.size)
+cdef inline bytes bytes_of(Argument* string):
+    return PyBytes_FromStringAndSize(string.ptr, string.size)
 
 
-cdef inline void view_bytes(bytes given, Argument* text) noexcept:
-    text.ptr, text.size = PyBytes_AS_STRING(given), PyBytes_GET_SIZE(given)
+cdef inline void view_bytes(bytes given, Argument* string) noexcept:
+    string.ptr, string.size = PyBytes_AS_STRING(given), PyBytes_GET_SIZE(given)
 
 
-cdef inline bytes member_bytes(DictEntry* row):
-    return PyBytes_FromStringAndSize(entry_member(row), row.size)
+cdef inline bytes member_bytes(DictEntry* entry):
+    return PyBytes_FromStringAndSize(entry_member(entry), entry.size)
 
 
 @cython.final
@@ -293,24 +293,24 @@ cdef class MemberView:
         return self.entries.count
 
     def __contains__(self, bytes given not None):
-        cdef Argument text
-        view_bytes(given, &text)
-        return dict_find(self.entries, &text) != NULL
+        cdef Argument string
+        view_bytes(given, &string)
+        return dict_find(self.entries, &string) != NULL
 
     def __getitem__(self, places):
-        cdef int64_t place
+        cdef int64_t index
         if isinstance(places, slice):
-            return [self[place] for place in range(*places.indices(self.entries.count))]
-        place = places + self.entries.count if places < 0 else places
-        if not 0 <= place < self.entries.count:
+            return [self[index] for index in range(*places.indices(self.entries.count))]
+        index = places + self.entries.count if places < 0 else places
+        if not 0 <= index < self.entries.count:
             raise IndexError("index out of range")
-        return member_bytes(self.entries.ptr[place])
+        return member_bytes(self.entries.ptr[index])
 
     def __iter__(self):
-        cdef int64_t place = 0
-        while place < self.entries.count:
-            yield member_bytes(self.entries.ptr[place])
-            place += 1
+        cdef int64_t index = 0
+        while index < self.entries.count:
+            yield member_bytes(self.entries.ptr[index])
+            index += 1
 
     def scan(self, int64_t cursor, int64_t count):
         """Return the next cursor (0 at the end) and some members, as `Members.scan` does."""
@@ -319,10 +319,10 @@ cdef class MemberView:
         return first, self[first:end]
 
 
-cdef MemberView member_view(object owner, Dict* rows):
-    cdef MemberView texts = MemberView.__new__(MemberView)
-    texts.owner, texts.entries = owner, rows
-    return texts
+cdef MemberView member_view(object owner, Dict* entries):
+    cdef MemberView strings = MemberView.__new__(MemberView)
+    strings.owner, strings.entries = owner, entries
+    return strings
 
 
 Sequence.register(MemberView)

@@ -73,7 +73,7 @@ cdef inline bint open_record(Record* record, int code, PackedReader* value) noex
 cdef bint open_expiring(Record* record, int64_t now, PackedReader* value) noexcept nogil:
     """Start reading a packed hash with field TTLs. Return False for any other value, or if a field has expired."""
     cdef PackedReader left
-    cdef Argument text
+    cdef Argument string
     cdef uint32_t count
     cdef const uint8_t* ptr = <const uint8_t*>value_ptr(record)
     cdef size_t size
@@ -86,7 +86,7 @@ cdef bint open_expiring(Record* record, int64_t now, PackedReader* value) noexce
     while left.count:
         if left.end - left.ptr < 3:
             return False
-        next_string(&left, &text)
+        next_string(&left, &string)
         if left.ptr >= left.end:
             return False
     ptr = left.ptr + (1 if count < 16 else 3)
@@ -100,14 +100,14 @@ cdef bint open_expiring(Record* record, int64_t now, PackedReader* value) noexce
     return count == 0
 
 
-cdef inline void next_string(PackedReader* value, Argument* text) noexcept nogil:
+cdef inline void next_string(PackedReader* value, Argument* string) noexcept nogil:
     if value.ptr[0] == BIN_8:
-        text.size = value.ptr[1]
-        text.ptr = <const char*>value.ptr + 2
+        string.size = value.ptr[1]
+        string.ptr = <const char*>value.ptr + 2
     else:
-        text.size = value.ptr[1] << 8 | value.ptr[2]
-        text.ptr = <const char*>value.ptr + 3
-    value.ptr = <const uint8_t*>text.ptr + text.size
+        string.size = value.ptr[1] << 8 | value.ptr[2]
+        string.ptr = <const char*>value.ptr + 3
+    value.ptr = <const uint8_t*>string.ptr + string.size
     value.count -= 1
 
 
@@ -230,9 +230,9 @@ cdef inline size_t packed_size(size_t size) noexcept nogil:
     return size + (2 if size < 256 else 3)
 
 
-cdef inline bint splice(PackedBuilder* builder, size_t index, size_t gone, Argument* text, double* score=NULL) noexcept nogil:
+cdef inline bint splice(PackedBuilder* builder, size_t index, size_t gone, Argument* string, double* score=NULL) noexcept nogil:
     """Replace some bytes with a string and a score, either of which may be NULL. Return False if the result is too large."""
-    cdef size_t size = 0 if text == NULL else packed_size(text.size)
+    cdef size_t size = 0 if string == NULL else packed_size(string.size)
     cdef size_t whole = size + (SCORE_BYTES if score != NULL else 0)
     cdef uint8_t* ptr = <uint8_t*>builder.ptr + index
     cdef uint64_t bits
@@ -241,15 +241,15 @@ cdef inline bint splice(PackedBuilder* builder, size_t index, size_t gone, Argum
     if whole != gone:
         memmove(ptr + whole, ptr + gone, builder.size - index - gone)
         builder.size += whole - gone
-    if text != NULL:
-        if text.size < 256:
+    if string != NULL:
+        if string.size < 256:
             ptr[0] = BIN_8
-            ptr[1] = <uint8_t>text.size
+            ptr[1] = <uint8_t>string.size
         else:
             ptr[0] = BIN_16
-            ptr[1] = <uint8_t>(text.size >> 8)
-            ptr[2] = <uint8_t>text.size
-        memcpy(ptr + size - text.size, text.ptr, text.size)
+            ptr[1] = <uint8_t>(string.size >> 8)
+            ptr[2] = <uint8_t>string.size
+        memcpy(ptr + size - string.size, string.ptr, string.size)
     if score != NULL:
         memcpy(&bits, score, 8)
         ptr[size] = FLOAT_64
@@ -257,21 +257,21 @@ cdef inline bint splice(PackedBuilder* builder, size_t index, size_t gone, Argum
     return True
 
 
-cdef inline void view(PackedBuilder* made, PackedReader* value) noexcept nogil:
-    value.ptr = <const uint8_t*>made.ptr
-    value.end = value.ptr + made.size
-    value.count = made.count
+cdef inline void view(PackedBuilder* builder, PackedReader* value) noexcept nogil:
+    value.ptr = <const uint8_t*>builder.ptr
+    value.end = value.ptr + builder.size
+    value.count = builder.count
 
 
-cdef inline void finish(PackedBuilder* made, int code, Argument* text) noexcept nogil:
+cdef inline void finish(PackedBuilder* builder, int code, Argument* string) noexcept nogil:
     """Write the header before the elements and return the complete encoding in the last argument."""
-    cdef size_t head = 2 if made.count < 16 else 4
-    cdef uint8_t* ptr = <uint8_t*>made.ptr - head
+    cdef size_t head = 2 if builder.count < 16 else 4
+    cdef uint8_t* ptr = <uint8_t*>builder.ptr - head
     ptr[0] = <uint8_t>code
     if head == 2:
-        ptr[1] = <uint8_t>(ARRAY | made.count)
+        ptr[1] = <uint8_t>(ARRAY | builder.count)
     else:
         ptr[1] = ARRAY_16
-        ptr[2] = <uint8_t>(made.count >> 8)
-        ptr[3] = <uint8_t>made.count
-    text.ptr, text.size = <const char*>ptr, made.size + head
+        ptr[2] = <uint8_t>(builder.count >> 8)
+        ptr[3] = <uint8_t>builder.count
+    string.ptr, string.size = <const char*>ptr, builder.size + head

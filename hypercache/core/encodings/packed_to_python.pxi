@@ -12,7 +12,7 @@ cdef Py_ssize_t _SCORED_BYTES = SortedSet(((b"", 0.0),)).size - SortedSet().size
 cdef object unpacked(const char* ptr, size_t size):
     """Convert a packed value to a Python collection."""
     cdef PackedReader value
-    cdef Argument text
+    cdef Argument string
     cdef Py_ssize_t length = 0, count
     cdef int code = ptr[0]
     cdef list rows = []
@@ -22,21 +22,21 @@ cdef object unpacked(const char* ptr, size_t size):
     if code == HASH_CODE:
         found = Hash.__new__(Hash)
         while value.count:
-            next_string(&value, &text)
-            length += text.size
-            field = bytes_of(&text)
-            next_string(&value, &text)
-            length += text.size
-            PyDict_SetItem(found, field, bytes_of(&text))
+            next_string(&value, &string)
+            length += string.size
+            field = bytes_of(&string)
+            next_string(&value, &string)
+            length += string.size
+            PyDict_SetItem(found, field, bytes_of(&string))
         found._fields = None
         found.size = _HASH_BYTES + count * _STRING_BYTES + length
         return found
     if code == ZSET_CODE:
         found = SortedSet.__new__(SortedSet)
         while value.count:
-            next_string(&value, &text)
-            length += text.size
-            member, score = bytes_of(&text), next_score(&value)
+            next_string(&value, &string)
+            length += string.size
+            member, score = bytes_of(&string), next_score(&value)
             PyDict_SetItem(found, member, score)
             rows.append((score, member))
         found.order = Pairs(rows)
@@ -44,9 +44,9 @@ cdef object unpacked(const char* ptr, size_t size):
         found.size = _ZSET_BYTES + count // 2 * _SCORED_BYTES + length
         return found
     while value.count:
-        next_string(&value, &text)
-        length += text.size
-        rows.append(bytes_of(&text))
+        next_string(&value, &string)
+        length += string.size
+        rows.append(bytes_of(&string))
     if code == LIST_CODE:
         found = List.__new__(List)
         found.extend(rows)
@@ -60,7 +60,7 @@ cdef object unpacked(const char* ptr, size_t size):
     return found
 
 
-cdef bint pack(object value, char* buffer, Argument* text) except -1:
+cdef bint pack(object value, char* buffer, Argument* string) except -1:
     """Pack a Python collection into a buffer. Return False if it is too large or Python must encode it."""
     cdef PackedBuilder builder
     cdef PackedReader all
@@ -68,7 +68,7 @@ cdef bint pack(object value, char* buffer, Argument* text) except -1:
     cdef double score
     cdef int code
     if kind in _LARGE:
-        return pack_large(value, buffer, text)
+        return pack_large(value, buffer, string)
     if kind is Hash:
         code = HASH_CODE
     elif kind is List:
@@ -98,12 +98,12 @@ cdef bint pack(object value, char* buffer, Argument* text) except -1:
         view(&builder, &all)
         if code == SET_CODE and value._only_integers is False and not has_non_integer(&all):
             return False
-    finish(&builder, code, text)
+    finish(&builder, code, string)
     return True
 
 
 cdef inline bint append_bytes(PackedBuilder* builder, bytes given, double* score=NULL) except -1:
-    cdef Argument text
-    text.ptr, text.size = PyBytes_AS_STRING(given), PyBytes_GET_SIZE(given)
+    cdef Argument string
+    string.ptr, string.size = PyBytes_AS_STRING(given), PyBytes_GET_SIZE(given)
     builder.count += 1 if score == NULL else 2
-    return splice(builder, builder.size, 0, &text, score)
+    return splice(builder, builder.size, 0, &string, score)

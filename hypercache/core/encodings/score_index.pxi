@@ -143,9 +143,9 @@ cdef ScorePosition position_of_rank(ScoreIndex* order, int64_t index) noexcept n
     return spot
 
 
-cdef bint score_index_insert(ScoreIndex* order, double score, DictEntry* row) noexcept nogil:
+cdef bint score_index_insert(ScoreIndex* order, double score, DictEntry* entry) noexcept nogil:
     """Insert an entry in order. Return False if out of memory."""
-    cdef ScorePosition spot = seek_score(order, score, entry_member(row), row.size, False)
+    cdef ScorePosition spot = seek_score(order, score, entry_member(entry), entry.size, False)
     cdef ScoreItem* block
     cdef uint32_t count
     if not order.used:
@@ -176,7 +176,7 @@ cdef bint score_index_insert(ScoreIndex* order, double score, DictEntry* row) no
         order.blocks[spot.block] = block
     memmove(&block[spot.offset + 1], &block[spot.offset], (count - spot.offset) * sizeof(ScoreItem))
     block[spot.offset].score = score
-    block[spot.offset].row = row
+    block[spot.offset].row = entry
     order.counts[spot.block] = count + 1
     order.total += 1
     if not spot.offset:
@@ -238,9 +238,9 @@ cdef bint split_block(ScoreIndex* order, uint32_t pos) noexcept nogil:
     return True
 
 
-cdef void score_index_remove(ScoreIndex* order, double score, DictEntry* row) noexcept nogil:
+cdef void score_index_remove(ScoreIndex* order, double score, DictEntry* entry) noexcept nogil:
     """Remove an entry that is present with this score."""
-    score_index_remove_at(order, seek_score(order, score, entry_member(row), row.size, False))
+    score_index_remove_at(order, seek_score(order, score, entry_member(entry), entry.size, False))
 
 
 cdef void score_index_remove_at(ScoreIndex* order, ScorePosition spot) noexcept nogil:

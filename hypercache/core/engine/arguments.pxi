@@ -67,17 +67,17 @@ cdef inline bint is_word(Argument* argument, const char* word, size_t size) noex
 
 cdef bint to_int64(const char* text, size_t size, int64_t* number) noexcept nogil:
     """Parse a 64-bit integer in canonical form. Return False for any other input."""
-    cdef uint64_t value = 0, most = <uint64_t>MAX_INT64
+    cdef uint64_t value = 0, limit = <uint64_t>MAX_INT64
     cdef bint negative = size > 1 and text[0] == c"-"
-    cdef size_t at = 1 if negative else 0
-    if not 0 < size <= 20 or (text[at] == c"0" and size > 1):
+    cdef size_t pos = 1 if negative else 0
+    if not 0 < size <= 20 or (text[pos] == c"0" and size > 1):
         return False
-    while at < size:
-        if not c"0" <= text[at] <= c"9" or value > most // 10:
+    while pos < size:
+        if not c"0" <= text[pos] <= c"9" or value > limit // 10:
             return False
-        value = value * 10 + <uint64_t>(text[at] - c"0")
-        at += 1
-    if value > most + negative:
+        value = value * 10 + <uint64_t>(text[pos] - c"0")
+        pos += 1
+    if value > limit + negative:
         return False
     number[0] = <int64_t>(0 - value) if negative else <int64_t>value
     return True
@@ -101,10 +101,10 @@ cdef size_t add_float_strings(Argument* one, Argument* other, char* sum) noexcep
 
 cdef bint is_float(const char* text, size_t size) noexcept nogil:
     """Return whether a string is a simple decimal number."""
-    cdef size_t at
+    cdef size_t pos
     if not 0 < size < 40:
         return False
-    for at in range(size):
-        if not (c"0" <= text[at] <= c"9" or text[at] == c"." or (text[at] == c"-" and not at)):
+    for pos in range(size):
+        if not (c"0" <= text[pos] <= c"9" or text[pos] == c"." or (text[pos] == c"-" and not pos)):
             return False
     return True

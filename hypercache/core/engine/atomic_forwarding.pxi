@@ -79,12 +79,12 @@ cdef bint is_forwarded_whole(Engine engine, Request* request) except -1:
     return (engine.sends_whole or slot_of_keys(NULL, a, keys) == <int>request.slot) and not competes_with_waiters(engine, request)
 
 
-cdef int note_written(Engine engine, NodeBatch bundle, Request* request) except -1:
+cdef int note_written(Engine engine, NodeBatch batch, Request* request) except -1:
     """On a proxy, record the keys that a forwarded command writes."""
     cdef Argument* a = &engine.reader.arguments[request.first]
     cdef KeyRange keys
     if find_keys(engine.core, request, a, &keys):
-        bundle.written += [bytes_of(&a[i]) for i in range(keys.first, keys.last + 1, keys.step)]
+        batch.written += [bytes_of(&a[i]) for i in range(keys.first, keys.last + 1, keys.step)]
     return 0
 
 
@@ -115,11 +115,11 @@ cdef inline int add_decimal(OutputBuffer* out, int64_t number) except -1:
     return add_bulk(out, digits, format_int64(number, digits))
 
 
-cdef int encode_transaction(Engine engine, NodeBatch bundle) except -1:
+cdef int encode_transaction(Engine engine, NodeBatch batch) except -1:
     """Append the open transaction to a node batch as a ``hypercache.batch`` command."""
     cdef SharedState core = engine.core
     cdef Transaction queue = engine.queue
-    cdef OutputBuffer* out = &bundle.out
+    cdef OutputBuffer* out = &batch.out
     cdef dict watched = engine.session.watched
     cdef int i, k, marks_count = len(watched), keys_count = marks_count
     cdef Argument* a
@@ -141,7 +141,7 @@ cdef int encode_transaction(Engine engine, NodeBatch bundle) except -1:
         while k <= keys.last:
             add_bulk(out, a[k].ptr, a[k].size)
             if engine.relays and core.writes[queue.requests[i].op]:
-                bundle.written.append(PyBytes_FromStringAndSize(a[k].ptr, a[k].size))
+                batch.written.append(PyBytes_FromStringAndSize(a[k].ptr, a[k].size))
             k += keys.step
     add_decimal(out, marks_count)
     for text in watched.values():
@@ -154,14 +154,14 @@ cdef int encode_transaction(Engine engine, NodeBatch bundle) except -1:
     return 0
 
 
-cdef int forward_exec(ForwardQueue post, PendingBatch pending, node) except -1:
+cdef int forward_exec(ForwardQueue forward_queue, PendingBatch pending, node) except -1:
     """Queue the open transaction for a node, and close it."""
     cdef Engine engine = pending.engine
     cdef SharedState core = engine.core
     cdef Transaction queue = engine.queue
-    cdef int i, index = forwarded_batch_for(post, pending, node)
+    cdef int i, index = forwarded_batch_for(forward_queue, pending, node)
     encode_transaction(engine, (<ForwardedBatch>pending.forwarded_batches[index]).bundle)
-    count_forwarded(post, pending, index, core.exec_op)
+    count_forwarded(forward_queue, pending, index, core.exec_op)
     core.queued -= queue.count
     for i in range(queue.count):
         core.record_time(queue.requests[i].op, 0)
@@ -171,7 +171,7 @@ cdef int forward_exec(ForwardQueue post, PendingBatch pending, node) except -1:
     return 0
 
 
-cdef bint add_to_pending(ForwardQueue post, PendingBatch pending, const char* base, Request* request) except -1:
+cdef bint add_to_pending(ForwardQueue queue, PendingBatch pending, const char* base, Request* request) except -1:
     """Add a request that follows a forwarded EXEC to its pending batch. Return False, with nothing done, if it must wait."""
     cdef Engine engine = pending.engine
     cdef SharedState core = engine.core
@@ -180,12 +180,12 @@ cdef bint add_to_pending(ForwardQueue post, PendingBatch pending, const char* ba
     if engine.queue is None and request.op != core.multi_op:
         if is_own(engine, request) or not is_batchable(engine, request):
             return False
-        queue_forwarded(post, pending, base, request, 1)
+        queue_forwarded(queue, pending, base, request, 1)
         return True
     if request.op == core.exec_op:
         node = node_for_exec(engine, request)
         if node:
-            forward_exec(post, pending, node)
+            forward_exec(queue, pending, node)
         return bool(node)
     if not engine.runs_here(request):
         return False
@@ -202,7 +202,7 @@ cdef bint start_remote_exec(Engine engine, const char* base, size_t size, Reques
     Return False, with nothing done, if the transaction runs here or needs Python.
     """
     cdef PendingBatch pending
-    cdef ForwardQueue post
+    cdef ForwardQueue queue
     cdef size_t begin = requests[pos].begin
     cdef int status = PARSE_COMPLETE
     if not (engine.plain or engine.relays) or engine.core.paused or engine.table.source_needs:
@@ -212,14 +212,14 @@ cdef bint start_remote_exec(Engine engine, const char* base, size_t size, Reques
     node = node_for_exec(engine, &requests[pos]) if engine.primaries else 0
     if not node:
         return False
-    post = engine.router.forward_queue
-    if post.count > QUEUED_MAX_COUNT or post.size > QUEUED_MAX_BYTES:
-        post.flush()
+    queue = engine.router.forward_queue
+    if queue.count > QUEUED_MAX_COUNT or queue.size > QUEUED_MAX_BYTES:
+        queue.flush()
     pending = PendingBatch(engine)
     pending.writes = True
-    post.busy += 1
+    queue.busy += 1
     try:
-        forward_exec(post, pending, node)
+        forward_exec(queue, pending, node)
         while True:
             pending.end_at = requests[pos].end
             pos += 1
@@ -229,10 +229,10 @@ cdef bint start_remote_exec(Engine engine, const char* base, size_t size, Reques
                 pos, found = 0, engine.read_batch(base, size, requests, &status)
             if pos == found or requests[pos].end - begin > PENDING_BATCH_BYTES // 4 or not pending.is_last():
                 break
-            if not add_to_pending(post, pending, base, &requests[pos]):
+            if not add_to_pending(queue, pending, base, &requests[pos]):
                 break
     finally:
-        post.busy -= 1
+        queue.busy -= 1
     engine.core.record_batch_time()
     pending.begin()
     return True

@@ -149,25 +149,25 @@ cdef class Engine:
             self.run_and_flush(PyBytes_AS_STRING(data), PyBytes_GET_SIZE(data), now_ms, &out)
             if self.large_strings is None:
                 return PyBytes_FromStringAndSize(out.ptr, out.size)
-            pieces = self.reply_chunks(&out)
-            return pieces if self.returns_chunks else b"".join(pieces)
+            chunks = self.reply_chunks(&out)
+            return chunks if self.returns_chunks else b"".join(chunks)
         finally:
             self.large_strings = None
             self.core.release_buffer(&out)
 
     cdef list reply_chunks(self, OutputBuffer* out):
         """Return the replies as a list in which each large string is a separate item."""
-        cdef list pieces = []
+        cdef list chunks = []
         cdef size_t pos = 0, end
         for end, text in self.large_strings:
             if end > pos:
-                pieces.append(PyBytes_FromStringAndSize(out.ptr + pos, end - pos))
-            pieces.append(text if type(text) is bytes else bytes(text))
+                chunks.append(PyBytes_FromStringAndSize(out.ptr + pos, end - pos))
+            chunks.append(text if type(text) is bytes else bytes(text))
             pos = end
         if out.size > pos:
-            pieces.append(PyBytes_FromStringAndSize(out.ptr + pos, out.size - pos))
+            chunks.append(PyBytes_FromStringAndSize(out.ptr + pos, out.size - pos))
         self.large_strings = None
-        return pieces
+        return chunks
 
     cdef int run_and_flush(self, const char* data, size_t size, int64_t now_ms, OutputBuffer* out) except -1:
         """Run received data and flush forwarded requests. Continue if their replies are available at once."""
@@ -287,15 +287,15 @@ cdef class Engine:
     cdef char* reserve_input(self, size_t size) except NULL:
         """Ensure space for `size` more bytes of input, at least 1, and return a pointer to it."""
         cdef size_t capacity
-        cdef char* held
+        cdef char* stored
         if self.buffered_size + size > self.buffer_capacity:
             capacity = max(self.buffered_size + size, min(2 * self.buffer_capacity, self.buffer_capacity + (64 << 20)))
-            held = <char*>realloc(self.buffered, capacity)
-            if held == NULL:
+            stored = <char*>realloc(self.buffered, capacity)
+            if stored == NULL:
                 raise MemoryError
             if self.buffered_size:
-                self.reader.move(self.buffered, held)
-            self.buffered, self.buffer_capacity = held, capacity
+                self.reader.move(self.buffered, stored)
+            self.buffered, self.buffer_capacity = stored, capacity
         return self.buffered + self.buffered_size
 
     cdef inline size_t expected_bytes(self) noexcept:
@@ -423,10 +423,10 @@ cdef class Engine:
         cdef const char* end = NULL
         if reader.large_args is not None and not begin:
             # Earlier large arguments are not in the buffer. Any unusual argument is an error, so parse only that one.
-            fault = self.parser.first(b"*1\r\n" + PyBytes_FromStringAndSize(base + reader.cursor, size - reader.cursor))[2]
-            if fault is None:
+            error = self.parser.first(b"*1\r\n" + PyBytes_FromStringAndSize(base + reader.cursor, size - reader.cursor))[2]
+            if error is None:
                 return PARSE_INCOMPLETE
-            self.refuse(fault, out)
+            self.refuse(error, out)
             return PARSE_UNUSUAL
         if not reader.missing:
             # Pass only the first line, which is decisive: the rest may be large.
@@ -443,10 +443,10 @@ cdef class Engine:
                 return PARSE_COMPLETE
         if end != NULL:
             length = min(length, <size_t>(end - base) - begin + 2)
-        request, used, fault = self.parser.first(PyBytes_FromStringAndSize(base + begin, length))
-        if fault is not None:
+        request, used, error = self.parser.first(PyBytes_FromStringAndSize(base + begin, length))
+        if error is not None:
             reader.restart(size)
-            self.refuse(fault, out)
+            self.refuse(error, out)
             return PARSE_UNUSUAL
         if request is None:
             reader.restart(begin)
@@ -456,9 +456,9 @@ cdef class Engine:
             self.run_in_python([request], <size_t>used, out)
         return PARSE_COMPLETE
 
-    cdef int refuse(self, fault, OutputBuffer* out) except -1:
+    cdef int refuse(self, error, OutputBuffer* out) except -1:
         """Reply with a protocol error and close the connection."""
-        self.add_python_replies(self.python_engine.refuse(fault), out)
+        self.add_python_replies(self.python_engine.refuse(error), out)
         return 0
 
     cdef list list_of(self, Request* request):
@@ -955,7 +955,7 @@ cdef class Engine:
                     gone = evict(table)
                     if not gone:
                         break
-                if memory.used + memory.beside <= memory.bound:
+                if memory.used + memory.overhead <= memory.bound:
                     memory.minimum, memory.ahead = MAX_INT64, 0
                     return True
                 if (tries >= EVICTIONS_MIN_COUNT or gone > EVICTIONS_MIN_COUNT) and memory.used <= memory.minimum:
@@ -978,5 +978,5 @@ cdef class Engine:
         if before * (TOMBSTONES_SHARE - 1) <= table.bytes_used:
             return False
         shed = self.store.shed_tombstones()
-        self.core.memory.beside += <Py_ssize_t>table.deleted.used_bytes - before
+        self.core.memory.overhead += <Py_ssize_t>table.deleted.used_bytes - before
         return shed

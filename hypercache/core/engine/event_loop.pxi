@@ -1,4 +1,4 @@
-# Compiled event loop: serves client and peer sockets without entering Python while they carry only requests and replies.
+# Compiled event loop: reads requests from client and peer sockets and writes the replies, without entering Python.
 #
 # The sockets are in a separate epoll instance, which the reactor treats as one reader (`hypercache.net.reactor.epoll`). Python
 # handles everything else, such as disconnects, partial writes and stalled requests, and gets that socket's events until it is
@@ -348,15 +348,15 @@ cdef class EventLoop:
 
         Clients whose requests were read but may not have run are disconnected. Sockets that were not read are still ready.
         """
-        cdef ClientConnection line
+        cdef ClientConnection conn
         readers, self.readers = self.readers, []
         self.read_size = 0
         self.is_busy = False
         self.end_round()
-        for line in readers:
-            if line.is_open():
-                self.clients[line.fd] = None
-            line.protocol.failed(error)
+        for conn in readers:
+            if conn.is_open():
+                self.clients[conn.fd] = None
+            conn.protocol.failed(error)
 
     cdef void arm_flush_timer(self) noexcept:
         """Arm the timer that flushes pending changes to replicas if no request arrives first.
@@ -421,12 +421,12 @@ cdef class EventLoop:
         self.end_round()
         return others
 
-    cdef int note_change(self, Table table, teller) except -1:
+    cdef int note_change(self, Table table, sender) except -1:
         """Call the observer's ``changed()`` at the next flush of changes, or at once if no round is running."""
         if self.serving:
-            self.changed[table] = teller
+            self.changed[table] = sender
         else:
-            teller.changed()
+            sender.changed()
         return 0
 
     cdef int end_round(self) except -1:
@@ -436,14 +436,14 @@ cdef class EventLoop:
         return self.send_replies()
 
     cdef inline int flush_forwards(self) except -1:
-        cdef ForwardQueue post
+        cdef ForwardQueue queue
         if self.post is not None:
-            post, self.post = self.post, None
-            post.loop_will_flush, post.ends_round = False, True
+            queue, self.post = self.post, None
+            queue.loop_will_flush, queue.ends_round = False, True
             try:
-                post.flush()
+                queue.flush()
             finally:
-                post.ends_round = False
+                queue.ends_round = False
         return 0
 
     cdef inline int append_to_buffer(self, ClientConnection conn, OutputBuffer* out) except -1:
@@ -467,14 +467,14 @@ cdef class EventLoop:
         self.buffered_size = 0
         return 0
 
-    cdef int poll(self, epoll_event* events, int64_t most_ns) noexcept:
+    cdef int poll(self, epoll_event* events, int64_t max_ns) noexcept:
         """Poll for ready sockets, waiting briefly if requests are frequent. Return their number."""
         cdef KernelTimespec pause
         cdef int count
-        if self.has_pending_call or not self.is_busy or most_ns <= 0:
+        if self.has_pending_call or not self.is_busy or max_ns <= 0:
             return epoll_wait(self.epoll, events, EVENTS_COUNT, 0)
-        most_ns = min(most_ns, self.longest_ns)
-        pause.seconds, pause.nanoseconds = most_ns // 1000000000, most_ns % 1000000000
+        max_ns = min(max_ns, self.longest_ns)
+        pause.seconds, pause.nanoseconds = max_ns // 1000000000, max_ns % 1000000000
         with nogil:
             count = syscall(EPOLL_PWAIT2, self.epoll, events, <int>EVENTS_COUNT, &pause, NULL, <size_t>0)
         if count < 0:
@@ -523,54 +523,54 @@ cdef class EventLoop:
             self.fast_path_only = self.fast_path_only and received > 0
         return received
 
-    cdef bint read(self, int fd, ClientConnection line) except -1:
+    cdef bint read(self, int fd, ClientConnection conn) except -1:
         """Read from a client for `run_reads`. Return False on EOF or an error, which Python handles."""
         cdef Read* read = &self.reads[len(self.readers)]
         cdef char* ptr = &self.buffer[self.read_size]
         cdef ssize_t size = 0
         cdef Argument key
-        cdef size_t expected = line.engine.expected_bytes()
+        cdef size_t expected = conn.engine.expected_bytes()
         # The end of a separate argument is read as usual, because there is no space after it.
-        if expected > (0 if line.engine.arriving is None else READ_BYTES):
-            return self.read_large(fd, line, expected)
+        if expected > (0 if conn.engine.arriving is None else READ_BYTES):
+            return self.read_large(fd, conn, expected)
         try:
-            size = self.receive(fd, line.tls, ptr, READ_BYTES)
+            size = self.receive(fd, conn.tls, ptr, READ_BYTES)
         except BaseException as error:
             self.clients[fd] = None
-            line.protocol.failed(error)
+            conn.protocol.failed(error)
         if size <= 0:
             return size == 0
-        line.busy = 0
+        conn.busy = 0
         if size >= BUSY_READ_BYTES:
             self.busy_reads += 1
-            line.busy = self.busy_reads
+            conn.busy = self.busy_reads
         read[0] = Read(fd, ptr, size, 0, 0)
         if self.readers and find_key(ptr, size, &key):
             read.slot, read.hashed = slot_of(key.ptr, key.size), hash_of(key.ptr, key.size)
-            prefetch_slot(&line.engine.table.root, read.slot)
-        self.readers.append(line)
+            prefetch_slot(&conn.engine.table.root, read.slot)
+        self.readers.append(conn)
         self.read_size += size
         if self.read_size >= READ_BATCH_BYTES or len(self.readers) == READS_MAX_COUNT:
             self.run_reads()
         return True
 
-    cdef bint read_large(self, int fd, ClientConnection line, size_t expected) except -1:
+    cdef bint read_large(self, int fd, ClientConnection conn, size_t expected) except -1:
         """Read a large request directly into the client's engine, and run it. The result is as for `read`."""
-        cdef Engine engine = line.engine
+        cdef Engine engine = conn.engine
         # This reference keeps the buffer valid.
         cdef bytes arriving = engine.arriving
         cdef size_t room
         cdef ssize_t size
         try:
             if arriving is None:
-                room = wire_bytes(line.tls, min(expected, <size_t>LARGE_READ_BYTES) + LARGE_READ_SLACK_BYTES)
-                size = self.receive(fd, line.tls, engine.reserve_input(room + (0 if line.tls is None else TLS_RECORD_BYTES)), room)
+                room = wire_bytes(conn.tls, min(expected, <size_t>LARGE_READ_BYTES) + LARGE_READ_SLACK_BYTES)
+                size = self.receive(fd, conn.tls, engine.reserve_input(room + (0 if conn.tls is None else TLS_RECORD_BYTES)), room)
             else:
-                room = min(<size_t>LARGE_READ_BYTES, expected - (0 if line.tls is None else TLS_RECORD_BYTES))
-                size = self.receive(fd, line.tls, PyBytes_AS_STRING(arriving) + engine.arrived, room)
+                room = min(<size_t>LARGE_READ_BYTES, expected - (0 if conn.tls is None else TLS_RECORD_BYTES))
+                size = self.receive(fd, conn.tls, PyBytes_AS_STRING(arriving) + engine.arrived, room)
         except BaseException as error:
             self.clients[fd] = None
-            line.protocol.failed(error)
+            conn.protocol.failed(error)
             return True
         if size <= 0:
             return size == 0
@@ -580,11 +580,11 @@ cdef class EventLoop:
         else:
             engine.arrived += size
         engine.core.received += size
-        line.busy = 0
+        conn.busy = 0
         if size >= BUSY_READ_BYTES:
             self.busy_reads += 1
-            line.busy = self.busy_reads
-        self.run(fd, line, NULL, 0)
+            conn.busy = self.busy_reads
+        self.run(fd, conn, NULL, 0)
         if self.post is not None and self.post.size >= LARGE_DATA_BYTES:
             # Sent now, it is still in the processor's cache, and its batch is not copied in order to grow.
             self.flush_forwards()
@@ -650,14 +650,14 @@ cdef class EventLoop:
             conn.loop = None
         return True
 
-    cdef int run(self, int fd, ClientConnection line, const char* data, size_t size) except -1:
+    cdef int run(self, int fd, ClientConnection conn, const char* data, size_t size) except -1:
         """Run a client's buffered and new input, and send or buffer the replies."""
-        cdef Engine engine = line.engine
+        cdef Engine engine = conn.engine
         cdef PendingBatch pending
         cdef ssize_t sent = 0
         cdef OutputBuffer out = engine.core.acquire_buffer()
         try:
-            line.release()
+            conn.release()
             engine.run(data, size, wall_ms(), &out)
             self.check_python_calls(engine.core)
             pending = engine.pending
@@ -665,35 +665,35 @@ cdef class EventLoop:
                 if self.serving:
                     self.post = engine.router.forward_queue
                     self.post.loop_will_flush = True
-            if engine.large_strings is not None and self.clients[fd] is line:
-                line.send_large_replies(&out)
+            if engine.large_strings is not None and self.clients[fd] is conn:
+                conn.send_large_replies(&out)
             if engine.large_strings is not None:
                 engine.core.sent += out.size + engine.large_bytes
                 self.clients[fd] = None
                 self.fast_path_only = False
-                line.protocol.served(engine.reply_chunks(&out))
+                conn.protocol.served(engine.reply_chunks(&out))
                 return 0
             # A push message may have blocked meanwhile, and the replies must follow it.
-            if out.size and self.clients[fd] is line:
+            if out.size and self.clients[fd] is conn:
                 if self.serving and out.size <= READ_BYTES and not engine.must_stop():
-                    self.append_to_buffer(line, &out)
+                    self.append_to_buffer(conn, &out)
                     sent = out.size
                 else:
-                    sent = line.send(out.ptr, out.size)
+                    sent = conn.send(out.ptr, out.size)
                     engine.core.sent += out.size
             if <size_t>sent < out.size or engine.closing or engine.large or (engine.waits and (pending is None or engine.buffered_size)):
                 self.clients[fd] = None
                 self.fast_path_only = False
-                line.protocol.served(PyBytes_FromStringAndSize(out.ptr + sent, out.size - sent))
+                conn.protocol.served(PyBytes_FromStringAndSize(out.ptr + sent, out.size - sent))
                 return 0
             if pending is not None:
                 # The batch resumes this connection when it completes.
-                pending.loop, pending.conn, pending.fd = self, line, fd
+                pending.loop, pending.conn, pending.fd = self, conn, fd
             if engine.table.dirty or engine.table.invalidated:
-                self.note_change(engine.table, line.protocol)
+                self.note_change(engine.table, conn.protocol)
         except BaseException as error:
             self.clients[fd] = None
-            line.protocol.failed(error)
+            conn.protocol.failed(error)
         finally:
             engine.large_strings = None
             engine.core.release_buffer(&out)

@@ -75,10 +75,10 @@ cdef class ForwardQueue:
     cdef NodeBatch bundle_for(self, node, store, bint resp3, bint writes, PendingBatch owner):
         """Return the batch for a node: the one that all connections share, or with an `owner`, one of its own."""
         key = (node, store, resp3, writes, owner)
-        bundle = self.bundles.get(key)
-        if bundle is None:
-            bundle = self.bundles[key] = NodeBatch(self, node, store, resp3, writes)
-        return <NodeBatch>bundle
+        batch = self.bundles.get(key)
+        if batch is None:
+            batch = self.bundles[key] = NodeBatch(self, node, store, resp3, writes)
+        return <NodeBatch>batch
 
     cdef object lane_for(self, Engine engine):
         """Return the in-flight reads that a client's GETs may join, by key, or None."""
@@ -88,35 +88,35 @@ cdef class ForwardQueue:
             self.lane_store, self.lane_level, self.lane_resp3 = engine.store, level, engine.resp3
         return self.lane
 
-    cdef bint send(self, NodeBatch bundle) except -1:
+    cdef bint send(self, NodeBatch batch) except -1:
         """Send a small batch to a healthy node. Return False, with nothing done, to fall back to Python.
 
         The batch is sent now, or with the changes that Python replicates to that node at the end of this iteration.
         """
-        cdef Sender line = self.lines.get(bundle.node)
-        cdef size_t size = bundle.out.size, waiting, waiting_bytes
+        cdef Sender line = self.lines.get(batch.node)
+        cdef size_t size = batch.out.size, waiting, waiting_bytes
         cdef uint8_t[3] head
         cdef uint32_t number
         cdef bytes store
-        if line is None or not line.peer.member or bundle.node in self.failing_nodes:
+        if line is None or not line.peer.member or batch.node in self.failing_nodes:
             return False
-        waiting, waiting_bytes = self.forwarding.waiting + bundle.count, self.forwarding.waiting_bytes + size
-        if size > SMALL_BATCH_BYTES or size >= bundle.count * KEPT_BYTES or waiting > IN_FLIGHT_MAX_COUNT or waiting_bytes > IN_FLIGHT_MAX_BYTES:
+        waiting, waiting_bytes = self.forwarding.waiting + batch.count, self.forwarding.waiting_bytes + size
+        if size > SMALL_BATCH_BYTES or size >= batch.count * KEPT_BYTES or waiting > IN_FLIGHT_MAX_COUNT or waiting_bytes > IN_FLIGHT_MAX_BYTES:
             return False
-        number, store = line.next_number(), bundle.store.encode()
+        number, store = line.next_number(), batch.store.encode()
         if not number:
             return False
-        head[0], head[1], head[2] = <uint8_t>PyBytes_GET_SIZE(store), <uint8_t>bundle.resp, 0
+        head[0], head[1], head[2] = <uint8_t>PyBytes_GET_SIZE(store), <uint8_t>batch.resp, 0
         line.begin(COMMAND, IS_NUMBERED, number)
         add(&line.out, <char*>head, 3)
         add(&line.out, PyBytes_AS_STRING(store), PyBytes_GET_SIZE(store))
-        if not line.end_with(bundle.out.ptr, size):
+        if not line.end_with(batch.out.ptr, size):
             return False
-        bundle.deadline = <double>line.seconds() + self.timeout
-        line.expect(number, COMMAND, COMMAND_REPLY, bundle, self.timeout)
+        batch.deadline = <double>line.seconds() + self.timeout
+        line.expect(number, COMMAND, COMMAND_REPLY, batch, self.timeout)
         self.forwarding.waiting, self.forwarding.waiting_bytes = waiting, waiting_bytes
-        self.forwarding.sent += bundle.count
-        line.send(self.ends_round or not bundle.writes)
+        self.forwarding.sent += batch.count
+        line.send(self.ends_round or not batch.writes)
         return True
 
     cdef int hand_in(self) except -1:
@@ -174,8 +174,8 @@ cdef class NodeBatch:
     cdef list forwarded_batches
     cdef OutputBuffer out
 
-    def __cinit__(self, ForwardQueue post, node, store, bint resp3, bint writes):
-        self.post = post
+    def __cinit__(self, ForwardQueue queue, node, store, bint resp3, bint writes):
+        self.post = queue
         self.node = node
         self.store = store
         self.resp = 3 if resp3 else 2
@@ -201,7 +201,7 @@ cdef class NodeBatch:
         """The session of one of the clients."""
         return (<ForwardedBatch>self.forwarded_batches[0]).pending.engine.session
 
-    def __call__(self, number, answer):
+    def __call__(self, number, response):
         """Handle the response: raw replies, a message with replies, or a failure."""
         forwarding = self.post.forwarding
         if self.out.size > SMALL_BATCH_BYTES:
@@ -209,9 +209,9 @@ cdef class NodeBatch:
         else:
             forwarding.waiting -= self.count
             forwarding.waiting_bytes -= self.out.size
-        replies = answer if type(answer) is bytes else getattr(answer, "replies", None)
+        replies = response if type(response) is bytes else getattr(response, "replies", None)
         if replies is None:
-            self.post.fallback.handle_failure(self, answer)
+            self.post.fallback.handle_failure(self, response)
             return
         if self.written or self.node in self.post.failing_nodes:
             forwarding.delivered(self.node, self.session, self.written)
@@ -225,7 +225,7 @@ cdef class NodeBatch:
         malformed.
         """
         cdef ForwardedBatch forwarded_batch
-        cdef const char* at = PyBytes_AS_STRING(replies)
+        cdef const char* ptr = PyBytes_AS_STRING(replies)
         cdef size_t size = PyBytes_GET_SIZE(replies), begin = 0, end = 0, next
         cdef int found
         cdef bint valid = True, plain
@@ -237,8 +237,8 @@ cdef class NodeBatch:
                 found = 0
                 plain = True
                 while valid and found < forwarded_batch.count and end < size:
-                    plain = plain and at[end] != c"-"
-                    next = reply_end(at, end, size)
+                    plain = plain and ptr[end] != c"-"
+                    next = reply_end(ptr, end, size)
                     if not next:
                         valid = False
                         break
@@ -338,19 +338,19 @@ cdef class ForwardedBatch:
 
 cdef int complete_joined(list joined, bytes replies, size_t begin, size_t end, bint valid, list left) except -1:
     """Give the GET replies in a range to the coalesced GETs that wait for them; see `NodeBatch.distribute`."""
-    cdef const char* at = PyBytes_AS_STRING(replies)
+    cdef const char* ptr = PyBytes_AS_STRING(replies)
     cdef list ends = [begin]
     cdef ForwardedBatch waiting
     cdef size_t first, last
     while valid and begin < end:
-        begin = reply_end(at, begin, end)
+        begin = reply_end(ptr, begin, end)
         ends.append(begin)
-    for place, waiting in joined:
-        if not valid or place + 1 >= len(ends):
+    for index, waiting in joined:
+        if not valid or index + 1 >= len(ends):
             left.append((waiting, b"" if valid else None))
             continue
-        first, last = ends[place], ends[place + 1]
-        if at[first] == c"-":
+        first, last = ends[index], ends[index + 1]
+        if ptr[first] == c"-":
             left.append((waiting, replies[first:last]))
         else:
             waiting.settle(replies, first, last)
@@ -434,21 +434,21 @@ cdef class PendingBatch:
         return 0
 
 
-cdef bint start_pending_batch(Engine engine, const char* base, size_t size, Request* requests, int at, int found) except -1:
+cdef bint start_pending_batch(Engine engine, const char* base, size_t size, Request* requests, int pos, int found) except -1:
     """Start a pending batch with these requests and those that follow. Return False, with nothing done, to fall back to Python."""
     cdef RequestParser reader = engine.reader
     cdef PendingBatch pending
     cdef BarrierBatch gated = None
-    cdef ForwardQueue post
+    cdef ForwardQueue queue
     cdef list long_texts = engine.large_strings
-    cdef size_t long_bytes = engine.large_bytes, begin = requests[at].begin
-    cdef int place, end, status = PARSE_COMPLETE
+    cdef size_t long_bytes = engine.large_bytes, begin = requests[pos].begin
+    cdef int index, end, status = PARSE_COMPLETE
     cdef bint writes = False, are_gets = engine.relays
     cdef bint guarded = engine.table.guarded
     if not (engine.plain or engine.relays) or engine.core.paused or engine.queue is not None:
         return False
     if guarded:
-        if not is_on_one_key(engine, &requests[at]):
+        if not is_on_one_key(engine, &requests[pos]):
             return False
         engine.refresh_owned_slots()
         engine.primaries = engine.router.guarded_fast_path_primaries(engine.session)
@@ -458,79 +458,79 @@ cdef bint start_pending_batch(Engine engine, const char* base, size_t size, Requ
         engine.primaries = engine.router.fast_path_primaries(engine.session)
     if not engine.primaries:
         return False
-    for place in range(at, found):
-        if place > at and requests[place].op == engine.core.multi_op:
+    for index in range(pos, found):
+        if index > pos and requests[index].op == engine.core.multi_op:
             # The transaction starts the next pending batch.
-            found, status = place, PARSE_INCOMPLETE
+            found, status = index, PARSE_INCOMPLETE
             break
-        if not is_batchable(engine, &requests[place]):
+        if not is_batchable(engine, &requests[index]):
             return False
-        writes = writes or engine.core.writes[requests[place].op]
-        are_gets = are_gets and requests[place].op == GET
+        writes = writes or engine.core.writes[requests[index].op]
+        are_gets = are_gets and requests[index].op == GET
     engine.core.record_batch_time()
-    post = engine.router.forward_queue
-    reads = post.lane_for(engine) if are_gets else None
+    queue = engine.router.forward_queue
+    reads = queue.lane_for(engine) if are_gets else None
     if reads:
-        pending = joined_reads(engine, post, reads, requests, at, found)
+        pending = joined_reads(engine, queue, reads, requests, pos, found)
         if pending is not None:
             pending.end_at = requests[found - 1].end
             pending.begin()
             return True
-    if post.count > QUEUED_MAX_COUNT or post.size > QUEUED_MAX_BYTES:
-        post.flush()
+    if queue.count > QUEUED_MAX_COUNT or queue.size > QUEUED_MAX_BYTES:
+        queue.flush()
     pending = PendingBatch(engine)
     pending.writes = writes
     if engine.table.source_needs:
-        pending.may_wait = may_wait_for_source(engine, &requests[at], found - at)
+        pending.may_wait = may_wait_for_source(engine, &requests[pos], found - pos)
         # That holds only for these requests.
         status = PARSE_INCOMPLETE
-    post.busy += 1
+    queue.busy += 1
     # The saved large strings belong to earlier replies.
     engine.large_strings = None
     try:
-        while at < found:
-            while found > at and requests[found - 1].end - begin > PENDING_BATCH_BYTES:
+        while pos < found:
+            while found > pos and requests[found - 1].end - begin > PENDING_BATCH_BYTES:
                 # The rest goes into the next pending batch.
                 found -= 1
                 status = PARSE_INCOMPLETE
-            if found == at:
+            if found == pos:
                 break
             # A write may evict the key of a later command, which then needs the source after all.
-            end = at + 1 if writes and engine.table.source_needs and has_memory_limit(engine) else found
-            if queue_forwarded(post, pending, base, &requests[at], end - at):
-                run_all_local(pending, &requests[at], end - at)
+            end = pos + 1 if writes and engine.table.source_needs and has_memory_limit(engine) else found
+            if queue_forwarded(queue, pending, base, &requests[pos], end - pos):
+                run_all_local(pending, &requests[pos], end - pos)
                 if guarded:
-                    gated = add_to_barrier(pending, gated, post, &requests[at], end - at)
+                    gated = add_to_barrier(pending, gated, queue, &requests[pos], end - pos)
             if reads is not None and pending.count <= JOINED_MAX_COUNT:
-                open_reads(engine, post, pending, reads, &requests[at], end - at)
+                open_reads(engine, queue, pending, reads, &requests[pos], end - pos)
             pending.end_at = requests[end - 1].end
             if not pending.is_last() or pending.own.size + engine.large_bytes > engine.replies_max:
                 break
             if end < found and is_batchable(engine, &requests[end]):
-                at = end
+                pos = end
                 continue
             if end < found or status != PARSE_COMPLETE:
                 break
             reader.discard_complete()
-            at = 0
+            pos = 0
             found = engine.read_batch(base, size, requests, &status)
-            for place in range(found):
+            for index in range(found):
                 if (
-                    not is_batchable(engine, &requests[place])
-                    or (engine.core.writes[requests[place].op] and not writes)
-                    or (are_gets and requests[place].op != GET)
+                    not is_batchable(engine, &requests[index])
+                    or (engine.core.writes[requests[index].op] and not writes)
+                    or (are_gets and requests[index].op != GET)
                 ):
                     # Keep writes out of a read batch, where they could delay the reads. Keep other commands out of a batch of GETs
                     # that can be joined.
-                    found = place
+                    found = index
                     break
     finally:
-        post.busy -= 1
+        queue.busy -= 1
         pending.large_strings = engine.large_strings
         engine.large_strings, engine.large_bytes = long_texts, long_bytes
     if guarded and not pending.missing and not engine.session.forwarded:
         # Forwarded commands run in `run_and_flush`, which continues at once.
-        resume_after_round(pending, post)
+        resume_after_round(pending, queue)
     pending.begin()
     return True
 
@@ -540,20 +540,20 @@ cdef inline bytes sole_key(Engine engine, Request* request):
     return PyBytes_FromStringAndSize(key.ptr, key.size)
 
 
-cdef PendingBatch joined_reads(Engine engine, ForwardQueue post, dict reads, Request* requests, int at, int found):
+cdef PendingBatch joined_reads(Engine engine, ForwardQueue queue, dict reads, Request* requests, int pos, int found):
     """Coalesce GETs with reads in flight if all of them qualify; otherwise return None (`hypercache.proxy.batches`)."""
     cdef PendingBatch pending
     cdef ForwardedBatch other, waiting
     cdef int64_t seen = engine.session.seen
-    cdef int place
+    cdef int index
     cdef list others = []
-    for place in range(at, found):
-        key = sole_key(engine, &requests[place])
+    for index in range(pos, found):
+        key = sole_key(engine, &requests[index])
         each = reads.get(key)
         if each is None or (<ForwardedBatch>each).number <= seen:
             return None
         others.append((key, each))
-    if not post.reads.joins(len(others)):
+    if not queue.reads.joins(len(others)):
         return None
     pending = PendingBatch(engine)
     for key, each in others:
@@ -572,19 +572,19 @@ cdef PendingBatch joined_reads(Engine engine, ForwardQueue post, dict reads, Req
     return pending
 
 
-cdef int open_reads(Engine engine, ForwardQueue post, PendingBatch pending, dict reads, Request* requests, int count) except -1:
+cdef int open_reads(Engine engine, ForwardQueue queue, PendingBatch pending, dict reads, Request* requests, int count) except -1:
     """Register queued GETs so that later GETs can join them."""
     cdef ForwardedBatch forwarded_batch
-    cdef int at, first = pending.count - count
-    cdef int64_t number = post.reads.number + 1
-    post.reads.number = number
-    for at in range(count):
-        forwarded_batch = pending.forwarded_batches[pending.reply_slots[first + at].forwarded_batch]
+    cdef int pos, first = pending.count - count
+    cdef int64_t number = queue.reads.number + 1
+    queue.reads.number = number
+    for pos in range(count):
+        forwarded_batch = pending.forwarded_batches[pending.reply_slots[first + pos].forwarded_batch]
         if forwarded_batch.keys is None:
             forwarded_batch.keys = []
             forwarded_batch.lane = reads
             forwarded_batch.number = number
-        key = sole_key(engine, &requests[at])
+        key = sole_key(engine, &requests[pos])
         forwarded_batch.keys.append(key)
         reads[key] = forwarded_batch
     return 0
@@ -638,23 +638,23 @@ cdef inline int forwarded_batch_for(ForwardQueue post, PendingBatch pending, nod
     return len(pending.forwarded_batches) - 1
 
 
-cdef inline int count_forwarded(ForwardQueue post, PendingBatch pending, int index, int op) except -1:
+cdef inline int count_forwarded(ForwardQueue queue, PendingBatch pending, int index, int op) except -1:
     """Account for the command that has just been appended to the node batch of a pending batch's forwarded batch."""
     cdef ForwardedBatch forwarded_batch = pending.forwarded_batches[index]
     cdef size_t end = forwarded_batch.bundle.out.size
     forwarded_batch.bundle.count += 1
-    post.count += 1
-    post.size += end - forwarded_batch.last
+    queue.count += 1
+    queue.size += end - forwarded_batch.last
     forwarded_batch.count += 1
     forwarded_batch.last = end
     pending.engine.last_op = op
     return pending.add(index, op)
 
 
-cdef bint queue_forwarded(ForwardQueue post, PendingBatch pending, const char* base, Request* requests, int count) except -1:
+cdef bint queue_forwarded(ForwardQueue queue, PendingBatch pending, const char* base, Request* requests, int count) except -1:
     """Add remote commands to their node batches. Return whether any command is local."""
     cdef Engine engine = pending.engine
-    cdef NodeBatch bundle
+    cdef NodeBatch batch
     cdef Request* request
     cdef int i, index
     cdef bint own = False
@@ -665,15 +665,15 @@ cdef bint queue_forwarded(ForwardQueue post, PendingBatch pending, const char* b
             pending.add(-1, request.op)
             own = True
             continue
-        index = forwarded_batch_for(post, pending, engine.primaries[request.slot])
-        bundle = (<ForwardedBatch>pending.forwarded_batches[index]).bundle
-        add(&bundle.out, base + request.begin, request.end - request.begin)
-        count_forwarded(post, pending, index, request.op)
+        index = forwarded_batch_for(queue, pending, engine.primaries[request.slot])
+        batch = (<ForwardedBatch>pending.forwarded_batches[index]).bundle
+        add(&batch.out, base + request.begin, request.end - request.begin)
+        count_forwarded(queue, pending, index, request.op)
         if engine.relays and engine.core.writes[request.op]:
             if engine.core.has_slot[request.op]:
-                bundle.written.append(sole_key(engine, request))
+                batch.written.append(sole_key(engine, request))
             else:
-                note_written(engine, bundle, request)
+                note_written(engine, batch, request)
     engine.runs += count
     return own
 
@@ -682,12 +682,12 @@ cdef int run_all_local(PendingBatch pending, Request* requests, int count) excep
     """Run the local commands."""
     cdef Engine engine = pending.engine
     cdef ReplySlot* stop
-    cdef int at
-    for at in range(count):
-        engine.prefetch_ahead(requests, at, count)
-        if is_own(engine, &requests[at]):
-            run_local(engine, &requests[at], &pending.own)
-            stop = &pending.reply_slots[pending.count - count + at]
+    cdef int pos
+    for pos in range(count):
+        engine.prefetch_ahead(requests, pos, count)
+        if is_own(engine, &requests[pos]):
+            run_local(engine, &requests[pos], &pending.own)
+            stop = &pending.reply_slots[pending.count - count + pos]
             stop.own_end, stop.long_count = pending.own.size, 0 if engine.large_strings is None else len(engine.large_strings)
     return 0
 
@@ -716,7 +716,7 @@ cdef bint finish_pending_batch(Engine engine, OutputBuffer* out) except -1:
     cdef SharedState core = engine.core
     cdef int64_t took
     cdef const char* replies
-    cdef int at, which, text = 0
+    cdef int pos, which, text = 0
     cdef size_t begin = 0, end
     if pending.missing:
         return False
@@ -729,9 +729,9 @@ cdef bint finish_pending_batch(Engine engine, OutputBuffer* out) except -1:
         run_cleared(engine, pending, out)
     took = max(<int64_t>0, monotonic_ns() - pending.since_ns)
     core.serves_peer = engine.forwarded
-    for at in range(pending.count):
-        if pending.reply_slots[at].op >= 0:
-            core.record_time(pending.reply_slots[at].op, took)
+    for pos in range(pending.count):
+        if pending.reply_slots[pos].op >= 0:
+            core.record_time(pending.reply_slots[pos].op, took)
     cdef bint in_one_piece = pending.large_strings is None and not pending.may_have_errors
     if in_one_piece and not pending.forwarded_batches:
         add(out, pending.own.ptr, pending.own.size)
@@ -739,15 +739,15 @@ cdef bint finish_pending_batch(Engine engine, OutputBuffer* out) except -1:
         forwarded_batch = pending.forwarded_batches[0]
         add_slice(engine, forwarded_batch, forwarded_batch.end, out)
     else:
-        for at in range(pending.count):
-            which = pending.reply_slots[at].forwarded_batch
+        for pos in range(pending.count):
+            which = pending.reply_slots[pos].forwarded_batch
             if which < 0:
-                while text < pending.reply_slots[at].long_count:
+                while text < pending.reply_slots[pos].long_count:
                     end, long_text = pending.large_strings[text]
                     add(out, pending.own.ptr + begin, end - begin)
                     engine.add_reply_data(long_text, out)
                     begin, text = end, text + 1
-                end = pending.reply_slots[at].own_end
+                end = pending.reply_slots[pos].own_end
                 if pending.may_have_errors and closes_connection(engine, pending.own.ptr + begin, end - begin):
                     break
                 add(out, pending.own.ptr + begin, end - begin)
@@ -782,7 +782,7 @@ cdef inline int add_slice(Engine engine, ForwardedBatch forwarded_batch, size_t 
     return engine.add_large_string(memoryview(forwarded_batch.replies)[begin:end], out)
 
 
-cdef size_t reply_end(const char* data, size_t at, size_t size) noexcept nogil:
+cdef size_t reply_end(const char* data, size_t pos, size_t size) noexcept nogil:
     """Return the end of the reply at an offset, or 0 if it is incomplete (`hypercache.resp.reply_scanner.reply_end`)."""
     cdef int64_t missing = 1, number
     cdef size_t begin
@@ -790,38 +790,38 @@ cdef size_t reply_end(const char* data, size_t at, size_t size) noexcept nogil:
     cdef bint negative
     while missing:
         missing -= 1
-        if at >= size:
+        if pos >= size:
             return 0
-        kind = data[at]
-        at += 1
+        kind = data[pos]
+        pos += 1
         if kind in (c"+", c"-", c":", c"_", c",", c"#", c"("):
-            while at < size and data[at] != c"\r":
-                at += 1
-            if size - at < 2 or at >= size:
+            while pos < size and data[pos] != c"\r":
+                pos += 1
+            if size - pos < 2 or pos >= size:
                 return 0
-            at += 2
+            pos += 2
             continue
-        negative = at < size and data[at] == c"-"
-        at += negative
+        negative = pos < size and data[pos] == c"-"
+        pos += negative
         number = 0
-        begin = at
-        while at < size and c"0" <= data[at] <= c"9" and at - begin < 18:
-            number = number * 10 + (data[at] - c"0")
-            at += 1
-        if at == begin or at + 2 > size or data[at] != c"\r":
+        begin = pos
+        while pos < size and c"0" <= data[pos] <= c"9" and pos - begin < 18:
+            number = number * 10 + (data[pos] - c"0")
+            pos += 1
+        if pos == begin or pos + 2 > size or data[pos] != c"\r":
             return 0
-        at += 2
+        pos += 2
         if negative:
             number = -1
         if kind in (c"$", c"=", c"!"):
             if number >= 0:
-                if <uint64_t>number + 2 > size - at:
+                if <uint64_t>number + 2 > size - pos:
                     return 0
-                at += <size_t>number + 2
+                pos += <size_t>number + 2
         elif kind in (c"*", c"~", c">"):
             missing += max(<int64_t>0, number)
         elif kind in (c"%", c"|"):
             missing += 2 * max(<int64_t>0, number) + (kind == c"|")
         else:
             return 0
-    return at
+    return pos

@@ -22,29 +22,29 @@ cdef enum:
     IS_LARGE_ARG = -2  # as a length: the argument is the last of `RequestParser.large_args`
 
 
-cdef inline int read_head(const char* base, size_t size, size_t* cursor, char kind, int64_t most, int64_t* number) noexcept nogil:
+cdef inline int read_head(const char* base, size_t size, size_t* cursor, char kind, int64_t limit, int64_t* number) noexcept nogil:
     """Parse an array or bulk string header and advance the cursor. Return PARSE_UNUSUAL unless it is canonical."""
-    cdef size_t first = cursor[0] + 1, at = first
+    cdef size_t first = cursor[0] + 1, pos = first
     cdef int64_t value = 0
     if first > size:
         return PARSE_INCOMPLETE
     if base[first - 1] != kind:
         return PARSE_UNUSUAL
-    while at < size and c"0" <= base[at] <= c"9":
-        if at - first >= LENGTH_MAX_DIGITS:
+    while pos < size and c"0" <= base[pos] <= c"9":
+        if pos - first >= LENGTH_MAX_DIGITS:
             return PARSE_UNUSUAL
-        value = value * 10 + (base[at] - c"0")
-        at += 1
-    if at == size:
+        value = value * 10 + (base[pos] - c"0")
+        pos += 1
+    if pos == size:
         return PARSE_INCOMPLETE
-    if base[at] != c"\r" or at == first or (base[first] == c"0" and at > first + 1):
+    if base[pos] != c"\r" or pos == first or (base[first] == c"0" and pos > first + 1):
         return PARSE_UNUSUAL
-    if at + 2 > size:
+    if pos + 2 > size:
         return PARSE_INCOMPLETE
-    if value > most:
+    if value > limit:
         return PARSE_UNUSUAL
     number[0] = value
-    cursor[0] = at + 2
+    cursor[0] = pos + 2
     return PARSE_COMPLETE
 
 

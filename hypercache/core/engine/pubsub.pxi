@@ -116,7 +116,7 @@ cdef class FanOut:
             self.routes.pop(name, None)
         self.subscriber_sets.pop(name, None)
 
-    def tell(self, int kind, bytes channel not None, bytes message not None):
+    def publish(self, int kind, bytes channel not None, bytes message not None):
         """Publish to this node's subscribers. Return their number."""
         return self.buffer_message(self.route_to(kind, channel), PyBytes_AS_STRING(message), PyBytes_GET_SIZE(message))
 
@@ -124,17 +124,17 @@ cdef class FanOut:
         cdef tuple name = (kind, channel)
         cdef object found = self.routes.get(name)
         cdef Route route
-        cdef Subscribers audience
+        cdef Subscribers subscribers
         if found is not None:
             return <Route>found
         route = Route()
         route.subscriber_sets, route.heads = [], []
         route.elsewhere = self.channels.has_remote_subscribers(kind, channel)
         for each, listeners, head in self.channels.subscribers_of(kind, channel):
-            audience = self.subscriber_sets.get(each)
-            if audience is None:
-                audience = self.subscriber_sets[each] = Subscribers(listeners)
-            route.subscriber_sets.append(audience)
+            subscribers = self.subscriber_sets.get(each)
+            if subscribers is None:
+                subscribers = self.subscriber_sets[each] = Subscribers(listeners)
+            route.subscriber_sets.append(subscribers)
             route.heads.append(head)
         if len(self.routes) >= ROUTES_MAX_COUNT:
             self.routes.clear()
@@ -144,11 +144,11 @@ cdef class FanOut:
 
     cdef Py_ssize_t buffer_message(self, Route route, const char* text, size_t size) except -1:
         cdef Py_ssize_t receivers = 0
-        cdef Subscribers audience
+        cdef Subscribers subscribers
         cdef bytes head
         cdef BufferedMessage* message
-        for audience, head in zip(route.subscriber_sets, route.heads):
-            receivers += len(audience.listeners)
+        for subscribers, head in zip(route.subscriber_sets, route.heads):
+            receivers += len(subscribers.listeners)
             if self.count == FAN_OUT_MAX_COUNT or self.buffer.size >= FAN_OUT_MAX_BYTES:
                 self.flush()
             message = &self.messages[self.count]
@@ -156,13 +156,13 @@ cdef class FanOut:
             add(&self.buffer, PyBytes_AS_STRING(head), PyBytes_GET_SIZE(head))
             add_bulk(&self.buffer, text, size)
             message.size = self.buffer.size - message.offset
-            if audience.number < 0:
-                audience.number, audience.first = len(self.due), self.count
-                self.due.append(audience)
+            if subscribers.number < 0:
+                subscribers.number, subscribers.first = len(self.due), self.count
+                self.due.append(subscribers)
             else:
-                self.messages[audience.last].next = self.count
-            audience.last = self.count
-            message.subscriber_set = audience.number
+                self.messages[subscribers.last].next = self.count
+            subscribers.last = self.count
+            message.subscriber_set = subscribers.number
             self.count += 1
         if self.count and not self.scheduled:
             clock = self.channels.clock
@@ -195,7 +195,7 @@ cdef class FanOut:
         cdef SubscriberGroup share
         cdef bytes message, as_push
         cdef int64_t before = self.published_bytes, end
-        cdef int told = 0
+        cdef int delivered = 0
         cdef bint in_turn = self.channels.clock is not None, at_once
         while self.behind() > FAN_OUT_BACKLOG_MAX_BYTES:
             self.send_backlog()
@@ -211,8 +211,8 @@ cdef class FanOut:
             for session in share.sessions:
                 if at_once:
                     session.push(message if session.resp == 2 else as_push)
-                    told += 1
-                    at_once = not in_turn or told % CLOCK_CHECK_COUNT or monotonic_ns() < end
+                    delivered += 1
+                    at_once = not in_turn or delivered % CLOCK_CHECK_COUNT or monotonic_ns() < end
                 else:
                     self.add_to_backlog(session, message if session.resp == 2 else as_push, before)
         if self.backlog and not self.resume_scheduled:
@@ -222,28 +222,28 @@ cdef class FanOut:
 
     cdef int add_to_backlog(self, session, bytes text, int64_t before) except -1:
         """Add output to a client's backlog."""
-        cdef object texts = self.backlog.get(session)
-        if texts is None:
+        cdef object strings = self.backlog.get(session)
+        if strings is None:
             self.backlog[session] = text
             self.waiting.append((session, before))
-        elif type(texts) is list:
-            texts.append(text)
+        elif type(strings) is list:
+            strings.append(text)
         else:
-            self.backlog[session] = [texts, text]
+            self.backlog[session] = [strings, text]
         return 0
 
     cdef int settle(self, session) except -1:
         """Send a client its whole backlog."""
-        cdef object texts = self.backlog.pop(session, None)
+        cdef object strings = self.backlog.pop(session, None)
         cdef list together
         cdef size_t size = 0
         cdef bytes text
-        if type(texts) is not list:
-            if texts is not None:
-                session.push(texts)
+        if type(strings) is not list:
+            if strings is not None:
+                session.push(strings)
             return 0
         together = []
-        for text in texts:
+        for text in strings:
             # Do not join for a client that is not reading, so that all such clients share the same buffers.
             if together and (size + PyBytes_GET_SIZE(text) > JOINED_OUTPUT_MAX_BYTES or not is_served(session)):
                 session.push(b"".join(together))
@@ -260,11 +260,11 @@ cdef class FanOut:
     cdef int send_backlog(self) except -1:
         """Send backlogged output for one time budget."""
         cdef int64_t end = monotonic_ns() + ITERATION_NS * min(FAN_OUT_BUDGET_MAX_FACTOR, 1 + self.behind() // FAN_OUT_MAX_BYTES)
-        cdef int told = 0
+        cdef int delivered = 0
         while self.waiting:
             self.settle(self.waiting.popleft()[0])
-            told += 1
-            if told % CLOCK_CHECK_COUNT == 0 and monotonic_ns() > end:
+            delivered += 1
+            if delivered % CLOCK_CHECK_COUNT == 0 and monotonic_ns() > end:
                 break
         return 0
 
@@ -277,9 +277,9 @@ cdef class FanOut:
             self.channels.clock.callLater(FAN_OUT_PAUSE_SECONDS, self.resume)
 
     cdef void drop(self):
-        cdef Subscribers audience
-        for audience in self.due:
-            audience.number = -1
+        cdef Subscribers subscribers
+        for subscribers in self.due:
+            subscribers.number = -1
         self.due.clear()
         self.count = 0
         self.buffer.size = 0
@@ -317,21 +317,21 @@ cdef class FanOut:
         """Encode a group's messages as RESP2 arrays or as RESP3 pushes."""
         cdef OutputBuffer out = OutputBuffer(NULL, 0, 0)
         cdef BufferedMessage* message
-        cdef uint8_t[FAN_OUT_MAX_COUNT] heard
+        cdef uint8_t[FAN_OUT_MAX_COUNT] is_subscribed
         cdef int pos
         cdef bint only = share.before is None
         if not any([(session.resp != 2) == as_push for session in share.sessions]):
             # Also the case if all sessions have moved on to a child group.
             return None
-        memset(heard, 0, FAN_OUT_MAX_COUNT)
+        memset(is_subscribed, 0, FAN_OUT_MAX_COUNT)
         pos = (<Subscribers>self.due[share.number]).first if only else 0
         while share is not None:
-            heard[share.number] = 1
+            is_subscribed[share.number] = 1
             share = share.before
         try:
             while 0 <= pos < self.count:
                 message = &self.messages[pos]
-                if heard[message.subscriber_set]:
+                if is_subscribed[message.subscriber_set]:
                     add(&out, self.buffer.ptr + message.offset, message.size)
                     if as_push:
                         out.ptr[out.size - message.size] = c">"

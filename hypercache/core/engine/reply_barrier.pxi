@@ -29,15 +29,15 @@ cdef class BarrierBatch:
     cdef bint is_submitted, is_answered
     cdef object outcome
 
-    def __cinit__(self, PendingBatch pending, ForwardQueue post):
+    def __cinit__(self, PendingBatch pending, ForwardQueue queue):
         cdef Engine engine = pending.engine
-        self.pending, self.post = pending, post
+        self.pending, self.post = pending, queue
         self.guard, self.log, self.owned = engine.store.guard, engine.store.log, engine.owned
         self.resp = 3 if engine.resp3 else 2
         self.entries, self.requests, self.slots = [], [], []
         pending.missing += 1
-        post.barrier_batches.append(self)
-        engine.core.post = post
+        queue.barrier_batches.append(self)
+        engine.core.post = queue
 
     cdef int add(self, Request* request, list arguments) except -1:
         self.entries.append(self.pending.engine.core.entries[request.op])
@@ -85,7 +85,7 @@ cdef class BarrierBatch:
         cdef PendingBatch pending = self.pending
         cdef Engine engine = pending.engine
         cdef bytes reply
-        cdef int i, at = 0
+        cdef int i, pos = 0
         if type(outcome) is str:
             outcome = [b"-%b\r\n" % outcome.encode()] * len(self.entries)
         entries = self.entries
@@ -95,11 +95,11 @@ cdef class BarrierBatch:
             outcome = outcome[:1] * len(entries)
         pending.own.size, pending.large_strings, pending.may_have_errors = 0, None, True
         for entry, reply in zip(entries, outcome):
-            while pending.reply_slots[at].forwarded_batch >= 0:
-                at += 1
+            while pending.reply_slots[pos].forwarded_batch >= 0:
+                pos += 1
             add_reply(engine, entry, reply, &pending.own)
-            pending.reply_slots[at].own_end, pending.reply_slots[at].long_count = pending.own.size, 0
-            at += 1
+            pending.reply_slots[pos].own_end, pending.reply_slots[pos].long_count = pending.own.size, 0
+            pos += 1
         self.end()
 
     def cleared(self, fault):
@@ -155,36 +155,36 @@ cdef class MergedWrites:
     def applied(self, outcome):
         """Complete the batches with one reply per command, or with one error text for all."""
         cdef BarrierBatch batch
-        cdef Py_ssize_t at = 0
-        fault = None
+        cdef Py_ssize_t pos = 0
+        error = None
         for batch in self.batches:
-            at += len(batch.requests)
+            pos += len(batch.requests)
             try:
-                batch.applied(outcome if type(outcome) is str else outcome[at - len(batch.requests) : at])
+                batch.applied(outcome if type(outcome) is str else outcome[pos - len(batch.requests) : pos])
             except Exception as failure:
                 # One connection's bug must not leave the others without replies.
-                fault = failure
-        if fault is not None:
-            raise fault
+                error = failure
+        if error is not None:
+            raise error
 
 
-cdef BarrierBatch add_to_barrier(PendingBatch pending, BarrierBatch batch, ForwardQueue post, Request* requests, int count):
+cdef BarrierBatch add_to_barrier(PendingBatch pending, BarrierBatch batch, ForwardQueue queue, Request* requests, int count):
     """Add local commands that have just run to a batch, creating it if necessary. Reads of a settled store need no barrier."""
     cdef Engine engine = pending.engine
     cdef int i
     if not pending.writes and engine.router.is_settled(engine.store):
         return batch
     if batch is None:
-        batch = BarrierBatch(pending, post)
+        batch = BarrierBatch(pending, queue)
     for i in range(count):
         if is_own(engine, &requests[i]):
             batch.add(&requests[i], engine.list_of(&requests[i]))
     return batch
 
 
-cdef int resume_after_round(PendingBatch pending, ForwardQueue post) except -1:
+cdef int resume_after_round(PendingBatch pending, ForwardQueue queue) except -1:
     """Have a pending batch that waits for nothing end when the queue is flushed."""
-    cdef BarrierBatch batch = BarrierBatch(pending, post)
+    cdef BarrierBatch batch = BarrierBatch(pending, queue)
     batch.is_submitted = batch.is_answered = True
     return 0
 
@@ -260,9 +260,9 @@ cdef bint start_log_batch(Engine engine, const char* base, size_t size, Request*
 
 cdef bint is_admitted(Engine engine, log, Request* request, list arguments) except -1:
     """Return whether a log accepts a command. The result for one simple SET is reused for the whole round."""
-    cdef ForwardQueue post = engine.router.forward_queue
+    cdef ForwardQueue queue = engine.router.forward_queue
     cdef bint is_plain = request.op == SET and request.count == 3
-    if is_plain and post.admitting is log:
+    if is_plain and queue.admitting is log:
         return True
     entry = engine.core.entries[request.op]
     if engine.core.writes[request.op] and (not entry.logged or entry.name == "restore"):
@@ -270,7 +270,7 @@ cdef bint is_admitted(Engine engine, log, Request* request, list arguments) exce
     if log.refuses(entry, arguments) is not None:
         return False
     if is_plain:
-        post.admitting = log
+        queue.admitting = log
     return True
 
 

@@ -124,19 +124,19 @@ def stage_for(str lua_module, long memory_max):
         lua_module: path of the extension module that contains Lua.
         memory_max: Lua memory use in bytes above which each command goes through Python.
     """
-    cdef LuaRuntime stage
+    cdef LuaRuntime runtime
     cdef void* library = dlopen(lua_module.encode(), RTLD_LAZY | RTLD_NOLOAD)
     cdef void** functions = <void**>&lua
     global new_state
     if library == NULL:
         return None
-    for place, name in enumerate(_LUA_NAMES):
-        functions[place] = dlsym(library, name)
-        if functions[place] == NULL:
+    for index, name in enumerate(_LUA_NAMES):
+        functions[index] = dlsym(library, name)
+        if functions[index] == NULL:
             return None
-    stage = LuaRuntime(memory_max)
-    new_state = &stage.state
-    return stage
+    runtime = LuaRuntime(memory_max)
+    new_state = &runtime.state
+    return runtime
 
 
 @cython.final
@@ -160,8 +160,8 @@ cdef class CachedScript:
     cdef bint named, is_plain, reads_only
     cdef public bint used
 
-    def __cinit__(self, LuaRuntime stage, int place, bint named, bint is_plain, bint reads_only):
-        self.stage, self.place = stage, place
+    def __cinit__(self, LuaRuntime runtime, int index, bint named, bint is_plain, bint reads_only):
+        self.stage, self.place = runtime, index
         self.named, self.is_plain, self.reads_only = named, is_plain, reads_only
 
 
@@ -210,11 +210,11 @@ cdef class LuaRuntime:
 
         The result is (script, caller's session, request, is read-only, has written).
         """
-        cdef ScriptBatch programme = self.script_batch
+        cdef ScriptBatch batch = self.script_batch
         if running_state != &self.state or self.run is not None:
             return None
-        request = programme.caller.list_of(&programme.requests[programme.done])
-        return self.script, programme.caller.session, request, self.reads_only, self.wrote
+        request = batch.caller.list_of(&batch.requests[batch.done])
+        return self.script, batch.caller.session, request, self.reads_only, self.wrote
 
     def follow(self, run):
         """Report the script's further actions to `run`."""
@@ -223,14 +223,14 @@ cdef class LuaRuntime:
     cdef bint run_selected(self) except -1:
         """Run the selected script. Return whether it was suspended at some point."""
         global running_state
-        cdef LuaState* scene = &self.state
-        running_state = scene
-        scene.reply.size = 0
-        lua.rawgeti(scene.lua, REGISTRY, scene.body)
-        if lua.pcall(scene.lua, 0, 0, 0):
-            lua.settop(scene.lua, -2)
-            scene.reply.size = 0
-            add(&scene.reply, b"-ERR not enough memory for scripts\r\n", 36)
+        cdef LuaState* state = &self.state
+        running_state = state
+        state.reply.size = 0
+        lua.rawgeti(state.lua, REGISTRY, state.body)
+        if lua.pcall(state.lua, 0, 0, 0):
+            lua.settop(state.lua, -2)
+            state.reply.size = 0
+            add(&state.reply, b"-ERR not enough memory for scripts\r\n", 36)
         running_state = NULL
         if self.run is None:
             return False
@@ -449,7 +449,7 @@ cdef class ScriptBatch:
         cdef SharedState core = self.core
         cdef LuaRuntime stage
         cdef int64_t took, now
-        cdef int at, op
+        cdef int pos, op
         while True:
             stage, op = self.stage, self.requests[self.done].op
             was_left = stage.run_selected()
@@ -458,8 +458,8 @@ cdef class ScriptBatch:
             now = monotonic_ns()
             took = max(<int64_t>0, now - core.since_ns)
             core.since_ns = now
-            for at in range(stage.ops_run_count):
-                core.record_time(stage.ops_run[at], 0 if was_left else took // stage.ops_run_count)
+            for pos in range(stage.ops_run_count):
+                core.record_time(stage.ops_run[pos], 0 if was_left else took // stage.ops_run_count)
             if was_left:
                 return PyBytes_FromStringAndSize(stage.state.reply.ptr, stage.state.reply.size)
             core.record_time(op, took)
@@ -483,36 +483,36 @@ cdef class ScriptBatch:
 cdef int run_scripts(Engine caller, Request* requests, int count, OutputBuffer* out) except -1:
     """Run the leading script calls among some requests. Return how many were handled; 0 to fall back to Python."""
     cdef SharedState core = caller.core
-    cdef ScriptBatch programme
+    cdef ScriptBatch batch
     if core.script_batch is None:
         # The node's first script: start Lua.
         core.server.scripting.scripts.begin()
-    programme = core.script_batch
-    if programme is None or caller.session.tracking is not None or out.size > caller.replies_max:
+    batch = core.script_batch
+    if batch is None or caller.session.tracking is not None or out.size > caller.replies_max:
         return 0
     core.hand_in()
-    programme.caller, programme.count, programme.done, programme.must_serve_blocked = caller, count, 0, False
-    programme.replies.size, programme.capacity = 0, caller.replies_max - out.size
-    memcpy(programme.requests, requests, count * sizeof(Request))
-    if not programme.select_next():
+    batch.caller, batch.count, batch.done, batch.must_serve_blocked = caller, count, 0, False
+    batch.replies.size, batch.capacity = 0, caller.replies_max - out.size
+    memcpy(batch.requests, requests, count * sizeof(Request))
+    if not batch.select_next():
         return 0
     if core.ran_count:
         core.record_batch_time()
-    aside = core.server.scheduler
-    found = programme.run() if aside.switch is None else aside.switch(programme.work)
-    count = programme.done
+    scheduler = core.server.scheduler
+    found = batch.run() if scheduler.switch is None else scheduler.switch(batch.work)
+    count = batch.done
     if isinstance(found, Exception):
         raise found
-    add(out, programme.replies.ptr, programme.replies.size)
+    add(out, batch.replies.ptr, batch.replies.size)
     if count:
         caller.last_op = requests[count - 1].op
         caller.runs += count
     if found is not None:
         # The script was suspended, so its reply is delivered as a deferred reply.
-        aside.leave(caller.session)
+        scheduler.leave(caller.session)
         caller.add_python_replies(caller.python_engine.defer_reply(caller.list_of(&requests[count]), monotonic_ns() - core.since_ns), out)
         return count + 1
-    if programme.must_serve_blocked:
+    if batch.must_serve_blocked:
         core.server.waiting.serve()
     if out.size + caller.large_bytes > caller.replies_max:
         caller.large = True
@@ -525,31 +525,31 @@ cdef int run_scripts(Engine caller, Request* requests, int count, OutputBuffer* 
 cdef int enter(lua_State* state) noexcept nogil:
     """Register the sandbox's values. Return `redis.call`, `redis.pcall`, and functions that retain and release a script."""
     global new_state
-    cdef LuaState* scene = new_state
+    cdef LuaState* lua_state = new_state
     cdef int i
-    if scene == NULL or lua.gettop(state) != SANDBOX_REFS_COUNT:
+    if lua_state == NULL or lua.gettop(state) != SANDBOX_REFS_COUNT:
         return 0
     new_state = NULL
-    scene.lua = state
+    lua_state.lua = state
     for i in range(SANDBOX_REFS_COUNT - 1, -1, -1):
-        scene.sandbox_refs[i] = lua.ref(state, REGISTRY)
+        lua_state.sandbox_refs[i] = lua.ref(state, REGISTRY)
     for i in range(SHAPES_COUNT):
         lua.pushlstring(state, hc_shapes[i], strlen(hc_shapes[i]))
-        scene.shapes[i] = lua.ref(state, REGISTRY)
+        lua_state.shapes[i] = lua.ref(state, REGISTRY)
     lua.pushcclosure(state, <hc_lua_function>script_body, 0)
-    scene.body = lua.ref(state, REGISTRY)
-    push_caller(scene, scene.sandbox_refs[CALL], scene.sandbox_refs[SETTLE])
-    push_caller(scene, scene.sandbox_refs[PROTECTED_CALL], scene.sandbox_refs[PROTECTED_SETTLE])
+    lua_state.body = lua.ref(state, REGISTRY)
+    push_caller(lua_state, lua_state.sandbox_refs[CALL], lua_state.sandbox_refs[SETTLE])
+    push_caller(lua_state, lua_state.sandbox_refs[PROTECTED_CALL], lua_state.sandbox_refs[PROTECTED_SETTLE])
     lua.pushcclosure(state, keep, 0)
     lua.pushcclosure(state, let_go, 0)
     return 4
 
 
-cdef void push_caller(LuaState* scene, int call, int settle) noexcept nogil:
-    lua.pushlightuserdata(scene.lua, scene)
-    lua.rawgeti(scene.lua, REGISTRY, call)
-    lua.rawgeti(scene.lua, REGISTRY, settle)
-    lua.pushcclosure(scene.lua, redis_call, 3)
+cdef void push_caller(LuaState* state, int call, int settle) noexcept nogil:
+    lua.pushlightuserdata(state.lua, state)
+    lua.rawgeti(state.lua, REGISTRY, call)
+    lua.rawgeti(state.lua, REGISTRY, settle)
+    lua.pushcclosure(state.lua, redis_call, 3)
 
 
 cdef int keep(lua_State* state) noexcept nogil:
@@ -565,63 +565,63 @@ cdef int let_go(lua_State* state) noexcept nogil:
 
 cdef int redis_call(lua_State* state) noexcept nogil:
     """Run a command for a script: ``redis.call(name, argument, …)``."""
-    cdef LuaState* scene = <LuaState*>lua.touserdata(state, GLOBALS_AT - 1)
+    cdef LuaState* lua_state = <LuaState*>lua.touserdata(state, GLOBALS_AT - 1)
     cdef int count = lua.gettop(state)
-    if running_state != scene or not (<CommandRunner>run_command_callback)(scene, state, count):
+    if running_state != lua_state or not (<CommandRunner>run_command_callback)(lua_state, state, count):
         lua.pushvalue(state, GLOBALS_AT - 2)
         lua.insert(state, 1)
         lua.call(state, count, MULTRET)
         return lua.gettop(state)
     lua.settop(state, 0)
-    if push_reply(state, scene.command_reply.ptr, NESTED_MAX_COUNT) == NULL:
+    if push_reply(state, lua_state.command_reply.ptr, NESTED_MAX_COUNT) == NULL:
         # An error or a rare reply type: convert it in Lua.
         lua.settop(state, 0)
         lua.pushvalue(state, GLOBALS_AT - 3)
-        lua.pushlstring(state, scene.command_reply.ptr, scene.command_reply.size)
+        lua.pushlstring(state, lua_state.command_reply.ptr, lua_state.command_reply.size)
         lua.pushlstring(state, b"reply", 5)
         lua.call(state, 2, 1)
     return 1
 
 
-cdef const char* push_reply(lua_State* state, const char* at, int depth) noexcept nogil:
+cdef const char* push_reply(lua_State* state, const char* ptr, int depth) noexcept nogil:
     """Convert a reply to a Lua value and push it. Return the end of the reply, or NULL if Lua code must convert it."""
-    cdef char kind = at[0]
-    cdef bint negative = at[1] == c"-"
+    cdef char kind = ptr[0]
+    cdef bint negative = ptr[1] == c"-"
     cdef const char* end
     # Without a sign, because -2^63 has no positive counterpart.
     cdef uint64_t number = 0
-    cdef int place
+    cdef int index
     if kind == c"+":
-        end = <const char*>memchr(at, c"\r", 1 << 20)
+        end = <const char*>memchr(ptr, c"\r", 1 << 20)
         lua.createtable(state, 0, 1)
-        lua.pushlstring(state, at + 1, end - at - 1)
+        lua.pushlstring(state, ptr + 1, end - ptr - 1)
         lua.setfield(state, -2, b"ok")
         return end + 2
     if kind != c":" and kind != c"$" and kind != c"*":
         return NULL
-    at += 1 + negative
-    while at[0] != c"\r":
-        number = number * 10 + (at[0] - c"0")
-        at += 1
-    at += 2
+    ptr += 1 + negative
+    while ptr[0] != c"\r":
+        number = number * 10 + (ptr[0] - c"0")
+        ptr += 1
+    ptr += 2
     if kind == c":":
         lua.pushnumber(state, -<double>number if negative else <double>number)
-        return at
+        return ptr
     if negative:
         lua.pushboolean(state, 0)
-        return at
+        return ptr
     if kind == c"$":
-        lua.pushlstring(state, at, <size_t>number)
-        return at + number + 2
+        lua.pushlstring(state, ptr, <size_t>number)
+        return ptr + number + 2
     if not depth or not lua.checkstack(state, 4):
         return NULL
     lua.createtable(state, <int>number, 0)
-    for place in range(<int>number):
-        at = push_reply(state, at, depth - 1)
-        if at == NULL:
+    for index in range(<int>number):
+        ptr = push_reply(state, ptr, depth - 1)
+        if ptr == NULL:
             return NULL
-        lua.rawseti(state, -2, place + 1)
-    return at
+        lua.rawseti(state, -2, index + 1)
+    return ptr
 
 
 # These are called only while the core runs a script.
@@ -629,50 +629,50 @@ cdef const char* push_reply(lua_State* state, const char* at, int depth) noexcep
 ctypedef bint (*CommandRunner)(LuaState* scene, lua_State* state, int count) noexcept nogil
 
 
-cdef bint run_command_callback(LuaState* scene, lua_State* state, int count) noexcept:
-    return (<LuaRuntime>scene.stage).run_lua_command(state, count)
+cdef bint run_command_callback(LuaState* lua_state, lua_State* state, int count) noexcept:
+    return (<LuaRuntime>lua_state.stage).run_lua_command(state, count)
 
 
 cdef int script_body(lua_State* state) noexcept:
     """Run the selected script and write its reply."""
-    cdef LuaState* scene = running_state
-    cdef OutputBuffer* reply = &scene.reply
-    cdef ScriptCall play = (<LuaRuntime>scene.stage).script_call
-    cdef Argument* a = play.arguments
+    cdef LuaState* lua_state = running_state
+    cdef OutputBuffer* reply = &lua_state.reply
+    cdef ScriptCall call = (<LuaRuntime>lua_state.stage).script_call
+    cdef Argument* a = call.arguments
     cdef const char* text
     cdef size_t size
     cdef int i
-    lua.rawgeti(state, REGISTRY, scene.sandbox_refs[PREPARE])
-    lua.pushnumber(state, 3 if play.resp3 else 2)
+    lua.rawgeti(state, REGISTRY, lua_state.sandbox_refs[PREPARE])
+    lua.pushnumber(state, 3 if call.resp3 else 2)
     lua.call(state, 1, 0)
-    lua.rawgeti(state, REGISTRY, scene.sandbox_refs[EXPLAINED])
-    lua.rawgeti(state, REGISTRY, play.place)
-    lua.createtable(state, play.keys_count, 0)
-    for i in range(play.keys_count):
+    lua.rawgeti(state, REGISTRY, lua_state.sandbox_refs[EXPLAINED])
+    lua.rawgeti(state, REGISTRY, call.place)
+    lua.createtable(state, call.keys_count, 0)
+    for i in range(call.keys_count):
         lua.pushlstring(state, a[i].ptr, a[i].size)
         lua.rawseti(state, -2, i + 1)
-    a += play.keys_count
-    lua.createtable(state, play.args_count, 0)
-    for i in range(play.args_count):
+    a += call.keys_count
+    lua.createtable(state, call.args_count, 0)
+    for i in range(call.args_count):
         lua.pushlstring(state, a[i].ptr, a[i].size)
         lua.rawseti(state, -2, i + 1)
-    if play.named:
-        lua.rawgeti(state, REGISTRY, scene.sandbox_refs[GLOBALS])
+    if call.named:
+        lua.rawgeti(state, REGISTRY, lua_state.sandbox_refs[GLOBALS])
         lua.pushvalue(state, 3)
         lua.setfield(state, 5, b"KEYS")
         lua.pushvalue(state, 4)
         lua.setfield(state, 5, b"ARGV")
         lua.settop(state, 4)
     if lua.pcall(state, 2, 1, 1):
-        lua.rawgeti(state, REGISTRY, scene.sandbox_refs[FAILURE])
+        lua.rawgeti(state, REGISTRY, lua_state.sandbox_refs[FAILURE])
         lua.insert(state, 2)
         lua.call(state, 1, 1)
-    elif uses_resp2(scene) and write_reply(state, 2, reply, scene.shapes, play.resp3, NESTED_MAX_COUNT):
+    elif uses_resp2(lua_state) and write_reply(state, 2, reply, lua_state.shapes, call.resp3, NESTED_MAX_COUNT):
         return 0
     else:
         reply.size = 0
         lua.settop(state, 2)
-        lua.rawgeti(state, REGISTRY, scene.sandbox_refs[REPLY_TO])
+        lua.rawgeti(state, REGISTRY, lua_state.sandbox_refs[REPLY_TO])
         lua.insert(state, 2)
         lua.call(state, 1, 1)
     text = lua.tolstring(state, 2, &size)
@@ -680,9 +680,9 @@ cdef int script_body(lua_State* state) noexcept:
     return 0
 
 
-cdef bint uses_resp2(LuaState* scene) noexcept:
+cdef bint uses_resp2(LuaState* state) noexcept:
     """Return whether the script still uses RESP2 for its commands. That affects how its result is converted."""
-    return (<LuaRuntime>scene.stage).run is None or (<LuaRuntime>scene.stage).engine.session.resp == 2
+    return (<LuaRuntime>state.stage).run is None or (<LuaRuntime>state.stage).engine.session.resp == 2
 
 
 cdef bint write_reply(lua_State* state, int pos, OutputBuffer* out, int* shapes, bint resp3, int depth) noexcept:

@@ -137,14 +137,14 @@ cdef class SharedState:
             simple: names of commands that have no keys but, like data commands, reply at once.
             quiet: those of them that do not affect how later commands run.
         """
-        cdef int place
+        cdef int index
         self.quiet = quiet
-        for place in range(NAME_BUCKETS_COUNT):
-            self.ops[place] = -1
-        for place, name in enumerate(NAMES):
+        for index in range(NAME_BUCKETS_COUNT):
+            self.ops[index] = -1
+        for index, name in enumerate(NAMES):
             entry = own.get(name.decode().lower())
             if entry is not None:
-                self.register(place, entry, entry.only_runs)
+                self.register(index, entry, entry.only_runs)
         self.known = OPS_COUNT
         self.time_op = self.multi_op = self.exec_op = self.discard_op = self.publish_op = self.select_op = self.batch_op = -2
         for entry in commands:
@@ -264,16 +264,16 @@ cdef class SharedState:
 
     def settle(self):
         """Add the core's counters to the command statistics. Return the number of commands added."""
-        cdef int op, place
+        cdef int op, index
         cdef int64_t calls, total = self.queued
         self.queued = 0
         for op in range(self.known):
             calls = 0
-            for place in range(DURATIONS_COUNT):
-                if self.durations[op][place]:
-                    calls += self.durations[op][place]
-                    self.entries[op].durations.counts[place] += self.durations[op][place]
-                    self.durations[op][place] = 0
+            for index in range(DURATIONS_COUNT):
+                if self.durations[op][index]:
+                    calls += self.durations[op][index]
+                    self.entries[op].durations.counts[index] += self.durations[op][index]
+                    self.durations[op][index] = 0
             if calls:
                 self.entries[op].calls += calls
                 self.entries[op].durations.total_ns += self.total_ns[op]

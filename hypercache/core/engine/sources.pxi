@@ -85,7 +85,7 @@ cdef inline bint has_memory_limit(Engine engine) noexcept:
 cdef inline bint must_evict(Engine engine) noexcept:
     """Return whether a write may evict before it runs."""
     cdef Py_ssize_t bound = engine.core.memory.bound
-    return engine.table.limit != 0 or (bound != 0 and engine.core.memory.used + engine.core.memory.beside > bound)
+    return engine.table.limit != 0 or (bound != 0 and engine.core.memory.used + engine.core.memory.overhead > bound)
 
 
 cdef bint runs_without_source(Engine engine, Request* request) except -1:

@@ -39,15 +39,15 @@ cdef class Transaction:
     @property
     def queued(self):
         """The commands, each with its arguments."""
-        cdef int at, place
+        cdef int at, index
         cdef Argument* a
         found = []
         for at in range(self.count):
             a = &self.reader.arguments[self.requests[at].first]
-            texts = [
-                PyBytes_FromStringAndSize(self.data + <size_t>a[place].ptr, a[place].size) for place in range(self.requests[at].count)
+            strings = [
+                PyBytes_FromStringAndSize(self.data + <size_t>a[index].ptr, a[index].size) for index in range(self.requests[at].count)
             ]
-            found.append((self.core.entries[self.requests[at].op], texts))
+            found.append((self.core.entries[self.requests[at].op], strings))
         return found
 
     cdef int add(self, Request* request, Argument* a) except -1:
@@ -238,7 +238,7 @@ cdef int run_queue(Engine engine, Transaction queue, OutputBuffer* out) except -
     cdef RequestParser reader = engine.reader
     cdef Request* request
     cdef int i
-    cdef bint asked_python = False
+    cdef bint called_python = False
     cdef size_t start = out.size + engine.large_bytes, size
     core.record_batch_time()
     add_number(out, c"*", queue.count)
@@ -257,7 +257,7 @@ cdef int run_queue(Engine engine, Transaction queue, OutputBuffer* out) except -
                 continue
             if not engine.execute(request, out):
                 core.record_batch_time()
-                asked_python = True
+                called_python = True
                 call_python(engine, request, out)
                 continue
             core.ran[core.ran_count] = request.op
@@ -267,7 +267,7 @@ cdef int run_queue(Engine engine, Transaction queue, OutputBuffer* out) except -
         core.record_batch_time()
     finally:
         engine.reader = reader
-    if asked_python:
+    if called_python:
         waiting = core.server.waiting
         if waiting is not None and waiting.pending:
             waiting.serve()

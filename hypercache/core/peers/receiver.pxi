@@ -284,10 +284,10 @@ cdef class PeerConnection(Sender):
             return handle_quorum_written(self, frame)
         return handle_raft_request(self, frame) if is_raft_request(frame.type) else handle_raft_response(self, frame)
 
-    cdef int deliver(self, sink, uint32_t number, answer) except -1:
+    cdef int deliver(self, sink, uint32_t number, response) except -1:
         """Pass a response to its sink."""
         try:
-            sink(number, answer)
+            sink(number, response)
         except Exception:
             self.link.sink_failed()
         return 0
@@ -439,8 +439,8 @@ cdef bint handle_command(PeerConnection conn, Frame* frame) except -1:
             # The response may be ready at once and must follow the earlier ones.
             conn.fast_path_only = False
             conn.send(False)
-            pieces = engine.reply_chunks(&out) if engine.large_strings is not None else [PyBytes_FromStringAndSize(out.ptr, out.size)]
-            conn.link.answer(desk.desk.answer(b"".join(pieces)), COMMAND, frame.exchange)
+            chunks = engine.reply_chunks(&out) if engine.large_strings is not None else [PyBytes_FromStringAndSize(out.ptr, out.size)]
+            conn.link.answer(desk.desk.answer(b"".join(chunks)), COMMAND, frame.exchange)
             desk.desk.handler.changed()
     except Exception:
         # A command's bug must not break the link: the peer gets an internal error.

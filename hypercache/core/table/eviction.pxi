@@ -176,7 +176,7 @@ cdef int evict_victim(Table table, Victim* found) except -1:
         before = table.deleted.used_bytes
         table.deleted.bury(found.slot, key, stamp)
         if table.memory is not None:
-            table.memory.beside += <Py_ssize_t>table.deleted.used_bytes - before
+            table.memory.overhead += <Py_ssize_t>table.deleted.used_bytes - before
     return 0
 
 

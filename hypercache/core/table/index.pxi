@@ -90,8 +90,8 @@ cdef inline Node* leaf_of(Node* root, uint32_t slot, uint64_t hashed) noexcept n
 cdef inline uint64_t* entry_of(Node* leaf, uint64_t hashed, const char* key, size_t size) noexcept nogil:
     """Return a pointer to a key's entry in its leaf, or NULL if the key is absent."""
     cdef uint64_t* entries = <uint64_t*>leaf.ptr
-    cdef uint32_t places = leaf.size
-    cdef uint32_t pos = home_bucket(hashed, places)
+    cdef uint32_t bucket_count = leaf.size
+    cdef uint32_t pos = home_bucket(hashed, bucket_count)
     cdef uint64_t entry
     cdef Record* record
     while True:
@@ -103,7 +103,7 @@ cdef inline uint64_t* entry_of(Node* leaf, uint64_t hashed, const char* key, siz
             if key_size(record) == size and memcmp(key_ptr(record), key, size) == 0:
                 return &entries[pos]
         pos += 1
-        if pos == places:
+        if pos == bucket_count:
             pos = 0
 
 
@@ -142,25 +142,25 @@ cdef inline void prefetch_record(Node* root, uint32_t slot, uint64_t hashed) noe
         prefetch(record + 111)
 
 
-cdef inline void add_entry(uint64_t* entries, uint32_t places, uint64_t entry) noexcept nogil:
-    cdef uint32_t pos = home_bucket(entry, places)
+cdef inline void add_entry(uint64_t* entries, uint32_t bucket_count, uint64_t entry) noexcept nogil:
+    cdef uint32_t pos = home_bucket(entry, bucket_count)
     while entries[pos]:
         pos += 1
-        if pos == places:
+        if pos == bucket_count:
             pos = 0
     entries[pos] = entry
 
 
-cdef void remove_entry(uint64_t* entries, uint32_t places, uint32_t pos) noexcept nogil:
+cdef void remove_entry(uint64_t* entries, uint32_t bucket_count, uint32_t pos) noexcept nogil:
     """Remove an entry and shift displaced entries back into the gap."""
     cdef uint32_t hole = pos, home
     while True:
         pos += 1
-        if pos == places:
+        if pos == bucket_count:
             pos = 0
         if not entries[pos]:
             break
-        home = home_bucket(entries[pos], places)
+        home = home_bucket(entries[pos], bucket_count)
         # An entry stays if its home bucket is in the cyclic range (hole, entry].
         if (hole < home <= pos) if hole <= pos else (hole < home or home <= pos):
             continue
@@ -169,22 +169,22 @@ cdef void remove_entry(uint64_t* entries, uint32_t places, uint32_t pos) noexcep
     entries[hole] = 0
 
 
-cdef bint resize(Node* leaf, uint32_t places, Py_ssize_t* used) noexcept nogil:
+cdef bint resize(Node* leaf, uint32_t bucket_count, Py_ssize_t* used) noexcept nogil:
     """Rehash a leaf into a new number of buckets. Return False if out of memory."""
     cdef uint64_t* old = <uint64_t*>leaf.ptr
-    cdef uint64_t* entries = <uint64_t*>calloc(places, sizeof(uint64_t))
+    cdef uint64_t* entries = <uint64_t*>calloc(bucket_count, sizeof(uint64_t))
     cdef uint32_t i
     if entries == NULL:
         return False
     for i in range(leaf.size):
         if old[i]:
-            add_entry(entries, places, old[i])
-    used[0] += allocation_size(places * sizeof(uint64_t))
+            add_entry(entries, bucket_count, old[i])
+    used[0] += allocation_size(bucket_count * sizeof(uint64_t))
     if old != NULL:
         used[0] -= allocation_size(leaf.size * sizeof(uint64_t))
         free(old)
     leaf.ptr = entries
-    leaf.size = places
+    leaf.size = bucket_count
     return True
 
 

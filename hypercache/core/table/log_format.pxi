@@ -247,7 +247,7 @@ def whole_batches(bytes data not None, size_t pos, uint64_t base, uint64_t durab
     cdef const uint8_t* frame
     cdef size_t size = PyBytes_GET_SIZE(data), end = pos, length
     cdef uint32_t count = 0, kind
-    cdef uint64_t says
+    cdef uint64_t declared
     while pos <= size and size - pos >= FRAME_HEAD_BYTES:
         frame = start + pos
         length = hc_u32(frame + 6)
@@ -264,10 +264,10 @@ def whole_batches(bytes data not None, size_t pos, uint64_t base, uint64_t durab
             break
         pos += FRAME_HEAD_BYTES + length
         if kind == BATCH_END_FRAME:
-            says = hc_u64(frame + FRAME_HEAD_BYTES)
-            if not durable <= says <= base + end:
+            declared = hc_u64(frame + FRAME_HEAD_BYTES)
+            if not durable <= declared <= base + end:
                 break
-            durable = says
+            durable = declared
             end = pos
             count = 0
     return end, durable

@@ -218,9 +218,9 @@ cdef inline size_t size_of(Record* record) noexcept nogil:
 
 
 cdef inline ObjectRef object_ref_of(Record* record) noexcept nogil:
-    cdef ObjectRef held
-    memcpy(&held, value_ptr(record), sizeof(ObjectRef))
-    return held
+    cdef ObjectRef stored
+    memcpy(&stored, value_ptr(record), sizeof(ObjectRef))
+    return stored
 
 
 cdef inline Py_ssize_t record_memory(Record* record) noexcept nogil:
@@ -284,14 +284,14 @@ cdef inline object stamp_from(uint64_t clock, uint64_t origin):
 
 cdef void free_record(Record* record, list lazy_free):
     """Free a record and release its object. A large object with no other reference goes to `lazy_free` instead."""
-    cdef ObjectRef held
+    cdef ObjectRef stored
     if record.value_size == OBJECT:
-        held = object_ref_of(record)
-        if held.weight > LAZY_FREE_BYTES and lazy_free is not None and Py_REFCNT(held.value) == 1:
+        stored = object_ref_of(record)
+        if stored.weight > LAZY_FREE_BYTES and lazy_free is not None and Py_REFCNT(stored.value) == 1:
             # Clients can overwrite strings faster than the steps free them.
-            if len(lazy_free) < LAZY_FREE_MAX_COUNT or type(<object>held.value) is not bytes:
-                lazy_free.append(<object>held.value)
-        Py_XDECREF(held.value)
+            if len(lazy_free) < LAZY_FREE_MAX_COUNT or type(<object>stored.value) is not bytes:
+                lazy_free.append(<object>stored.value)
+        Py_XDECREF(stored.value)
     hc_free(record)
 
 

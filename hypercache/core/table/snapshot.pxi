@@ -43,9 +43,9 @@ cdef class Snapshot:
         table.copies += 1
 
     def __dealloc__(self):
-        cdef size_t at
-        for at in range(self.saved_count):
-            free_record(self.saved[at], None)
+        cdef size_t pos
+        for pos in range(self.saved_count):
+            free_record(self.saved[pos], None)
         free(self.saved)
         self.detach(False)
         self.table.copies -= 1

@@ -35,11 +35,11 @@ cdef class Memory:
 
     Attributes:
         used: bytes used by records.
-        beside: other bytes that count towards the limit.
+        overhead: other bytes that count towards the limit.
         bound: the limit in bytes; 0 for none.
     """
 
-    cdef public Py_ssize_t used, beside, bound
+    cdef public Py_ssize_t used, overhead, bound
     # Usage after the last write that left it over the limit, and the usage up to which writes need no eviction.
     cdef int64_t minimum, ahead
 
@@ -299,36 +299,36 @@ cdef class Table:
         The caller must then call `put`. Return -1 and change nothing if the string is stored inline or is shared.
         """
         cdef Record* record = self.find(key)
-        cdef ObjectRef held
+        cdef ObjectRef stored
         cdef PyObject* text
         cdef Py_ssize_t size
         if record == NULL or record.value_size != OBJECT or self.copies:
             return -1
-        held = object_ref_of(record)
-        if type(<object>held.value) is not bytes or Py_REFCNT(held.value) != 1:
+        stored = object_ref_of(record)
+        if type(<object>stored.value) is not bytes or Py_REFCNT(stored.value) != 1:
             return -1
-        size = PyBytes_GET_SIZE(<object>held.value)
-        text = hc_resize(held.value, max(size, at + PyBytes_GET_SIZE(piece)))
+        size = PyBytes_GET_SIZE(<object>stored.value)
+        text = hc_resize(stored.value, max(size, at + PyBytes_GET_SIZE(piece)))
         if text == NULL:
             raise MemoryError
-        held.value = text
-        memcpy(value_ptr(record), &held, sizeof(ObjectRef))
+        stored.value = text
+        memcpy(value_ptr(record), &stored, sizeof(ObjectRef))
         if at > size:
-            memset(PyBytes_AS_STRING(<object>held.value) + size, 0, at - size)
-        memcpy(PyBytes_AS_STRING(<object>held.value) + at, PyBytes_AS_STRING(piece), PyBytes_GET_SIZE(piece))
-        return PyBytes_GET_SIZE(<object>held.value)
+            memset(PyBytes_AS_STRING(<object>stored.value) + size, 0, at - size)
+        memcpy(PyBytes_AS_STRING(<object>stored.value) + at, PyBytes_AS_STRING(piece), PyBytes_GET_SIZE(piece))
+        return PyBytes_GET_SIZE(<object>stored.value)
 
     def retime(self, bytes key not None, int64_t deadline, stamp):
         """Set the deadline and stamp of an existing record."""
-        cdef const char* at = PyBytes_AS_STRING(key)
+        cdef const char* ptr = PyBytes_AS_STRING(key)
         cdef size_t size = PyBytes_GET_SIZE(key)
-        self.change_deadline(at, size, slot_of(at, size), hash_of(at, size), deadline, stamp >> 64, stamp & 0xFFFFFFFFFFFFFFFF)
+        self.change_deadline(ptr, size, slot_of(ptr, size), hash_of(ptr, size), deadline, stamp >> 64, stamp & 0xFFFFFFFFFFFFFFFF)
 
     def delete(self, bytes key not None):
         """Remove a record. Return whether it existed."""
-        cdef const char* at = PyBytes_AS_STRING(key)
+        cdef const char* ptr = PyBytes_AS_STRING(key)
         cdef size_t size = PyBytes_GET_SIZE(key)
-        return self.remove(at, size, slot_of(at, size), hash_of(at, size))
+        return self.remove(ptr, size, slot_of(ptr, size), hash_of(ptr, size))
 
     # Access tracking
 
@@ -420,15 +420,15 @@ cdef class Table:
 
     def keys(self, uint32_t slot, int64_t now_ms=0):
         """Return the keys of a slot. With `now_ms`, omit those expired by then."""
-        cdef uint32_t at
+        cdef uint32_t pos
         cdef RecordArray found = RecordArray()
         cdef int64_t deadline
         cdef list keys = []
         found.gather(self.slot_node(slot))
-        for at in range(found.count):
-            deadline = deadline_of(found.ptr[at]) if now_ms else 0
+        for pos in range(found.count):
+            deadline = deadline_of(found.ptr[pos]) if now_ms else 0
             if not deadline or deadline > now_ms:
-                keys.append(key_of(found.ptr[at]))
+                keys.append(key_of(found.ptr[pos]))
         return keys
 
     def scan(self, uint32_t slot, int64_t wanted, int64_t now_ms, bytes pattern not None):
@@ -448,7 +448,7 @@ cdef class Table:
         cdef Argument glob, key
         cdef Record* record
         cdef uint64_t* entries
-        cdef uint32_t place, next = slot
+        cdef uint32_t index, next = slot
         cdef int64_t seen = 0, deadline
         cdef list found = []
         cdef bint matches_all = pattern == b"*"
@@ -465,10 +465,10 @@ cdef class Table:
                 return 0, found
             slot = next
             entries = <uint64_t*>leaf.ptr
-            for place in range(leaf.size):
-                if not entries[place]:
+            for index in range(leaf.size):
+                if not entries[index]:
                     continue
-                record = record_in(entries[place])
+                record = record_in(entries[index])
                 deadline = deadline_of(record) if now_ms else 0
                 if deadline and deadline <= now_ms:
                     continue
@@ -481,13 +481,13 @@ cdef class Table:
 
     def stamps(self, uint32_t slot):
         """Return (xxh64 of the key, stamp) for each record of a slot."""
-        cdef uint32_t at
+        cdef uint32_t pos
         cdef RecordArray found = RecordArray()
         cdef Record* record
         cdef list summary = []
         found.gather(self.slot_node(slot))
-        for at in range(found.count):
-            record = found.ptr[at]
+        for pos in range(found.count):
+            record = found.ptr[pos]
             summary.append(
                 (hc_xxh64(<const uint8_t*>key_ptr(record), key_size(record)), stamp_from(record.clock, origin_of(record, self.own)))
             )
@@ -498,14 +498,14 @@ cdef class Table:
 
         Records expired at ``now_ms`` are omitted; 0 omits none.
         """
-        cdef uint32_t at
+        cdef uint32_t pos
         cdef RecordArray found = RecordArray()
         cdef Record* record
         cdef uint64_t total = 0
         cdef int64_t since = 0, until = NEVER, deadline
         found.gather(self.slot_node(slot))
-        for at in range(found.count):
-            record = found.ptr[at]
+        for pos in range(found.count):
+            record = found.ptr[pos]
             deadline = deadline_of(record) if now_ms else 0
             if deadline and deadline <= now_ms:
                 since = max(since, deadline)
@@ -529,7 +529,7 @@ cdef class Table:
         """
         cdef Record* found[256]
         cdef int number = sample_records(self, found, min(count, 256), expiring, owned)
-        return [key_of(found[at]) for at in range(number)]
+        return [key_of(found[pos]) for pos in range(number)]
 
     # Expiry
 
@@ -574,7 +574,7 @@ cdef class Table:
         cdef Node* group
         cdef Node* node
         cdef int which, slot
-        cdef uint32_t at
+        cdef uint32_t pos
         cdef int64_t deadline, soonest
         restore_all(self)
         if self.root.ptr == NULL or self.root.due > self.now:
@@ -590,12 +590,12 @@ cdef class Table:
                 found = RecordArray()
                 found.gather(node)
                 soonest = NEVER
-                for at in range(found.count):
-                    deadline = deadline_of(found.ptr[at])
+                for pos in range(found.count):
+                    deadline = deadline_of(found.ptr[pos])
                     if deadline:
                         soonest = min(soonest, deadline)
                         if deadline <= self.now:
-                            keys.append(key_of(found.ptr[at]))
+                            keys.append(key_of(found.ptr[pos]))
                             if len(keys) >= limit:
                                 return keys
                 if node.size != FORK:

@@ -99,8 +99,8 @@ cdef class TagIndex:
         return self.tags.bytes_used + self.entries_bytes
 
     cdef inline TagEntries* find(self, Argument* tag) noexcept:
-        cdef DictEntry* row = dict_find(&self.tags, tag) if self.tags.count else NULL
-        return NULL if row == NULL else <TagEntries*>entry_payload(row)
+        cdef DictEntry* entry = dict_find(&self.tags, tag) if self.tags.count else NULL
+        return NULL if entry == NULL else <TagEntries*>entry_payload(entry)
 
     cdef bint reserve(self, Argument tags) noexcept:
         """Make space for one more entry of each tag, so that `link` cannot fail. Return False if out of memory."""
@@ -117,15 +117,15 @@ cdef class TagIndex:
 
     cdef bint reserve_one(self, Argument* tag) noexcept:
         cdef TagEntries* entries = self.find(tag)
-        cdef DictEntry* row
+        cdef DictEntry* entry
         if entries == NULL:
             if self.tags.shards == NULL and not dict_init(&self.tags):
                 self.free_dict()
                 return False
-            row = dict_add(&self.tags, hash_of(tag.ptr, tag.size), tag, sizeof(TagEntries))
-            if row == NULL:
+            entry = dict_add(&self.tags, hash_of(tag.ptr, tag.size), tag, sizeof(TagEntries))
+            if entry == NULL:
                 return False
-            entries = <TagEntries*>entry_payload(row)
+            entries = <TagEntries*>entry_payload(entry)
             memset(entries, 0, sizeof(TagEntries))
         if entries.count < entries.capacity:
             return True

@@ -73,7 +73,7 @@ class Dispatcher:
                 frame_error = error(event)
                 self.responder.refuse(frame_error, event.extension if kind is events.UnknownType else None)
                 if frame_error.stream:
-                    link.streams.skipped(frame_error.stream, frame_error.size, told=frame_error.exchange is not None)
+                    link.streams.skipped(frame_error.stream, frame_error.size, is_reported=frame_error.exchange is not None)
             elif kind is events.Garbage:
                 self._factory.metrics.garbage_bytes += event.count
                 self._factory.reports.warn(
@@ -410,4 +410,4 @@ class Dispatcher:
         elif isinstance(message, StreamReset):
             self._link.streams.reset_received(message)
         elif isinstance(message, Goodbye):
-            self._link.shutdown.heard(message)
+            self._link.shutdown.on_goodbye(message)

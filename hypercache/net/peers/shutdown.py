@@ -40,7 +40,7 @@ class GracefulShutdown:
         link.ending = reason
         self._send_goodbye(code, reason)
 
-    def heard(self, goodbye: Goodbye) -> None:
+    def on_goodbye(self, goodbye: Goodbye) -> None:
         """Handle the peer's Goodbye: stop sending requests, but finish responding to the peer's."""
         link = self._link
         if not link.ending:

@@ -355,7 +355,7 @@ class EpollReactor:
         if self._soon_calls:
             self._reschedule_soon_calls()
         if self.rest.is_on:
-            self.rest.look()
+            self.rest.poll()
 
     def _reschedule_soon_calls(self) -> None:
         calls, self._soon_calls = self._soon_calls, []

@@ -38,7 +38,7 @@ class FileWatch:
         """Stop polling."""
         self._loop.stop()
 
-    def look(self) -> None:
+    def poll(self) -> None:
         """Report a change now, without waiting for a second poll. The caller asserts that the files are stable."""
         state = self._read_state()
         if state != self._accepted and self._changed():

@@ -29,7 +29,7 @@ class IdleDetector:
         self._since = 0.0
         self._wake_callbacks: dict[Callable[[], None], None] = {}
 
-    def look(self) -> None:
+    def poll(self) -> None:
         """Become idle after `REST_AFTER_SECONDS` without activity. On activity, leave that state and call the wake callbacks."""
         activity, now = self.activity(), self._clock.seconds()
         if activity is not None and activity == self._seen:

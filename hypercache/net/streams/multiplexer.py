@@ -149,20 +149,20 @@ class Streams:
             return None
         return stream
 
-    def skipped(self, stream_id: int, size: int, *, told: bool) -> None:
+    def skipped(self, stream_id: int, size: int, *, is_reported: bool) -> None:
         """Account for a received message that is not handled, because a layer rejected it or its type is unknown.
 
         Args:
             stream_id: the stream id in the frame.
             size: as for `arrived`.
-            told: whether the sender gets an error that identifies the message. If not, the transfer would have an undetected gap,
-                so the stream is reset.
+            is_reported: whether the sender gets an error that identifies the message. If not, the transfer would have an
+                undetected gap, so the stream is reset.
         """
         stream = self.arrived(stream_id, size)
         if stream is None:
             return
         stream.consumed(size)
-        if not told:
+        if not is_reported:
             self._abort(stream, REFUSED, "a message was refused")
 
     def credited(self, update: WindowUpdate) -> None:

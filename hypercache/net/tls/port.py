@@ -117,7 +117,7 @@ class PortTLS:
     def reread(self) -> None:
         """Reload the files now if they have changed. A failure is logged even if it was logged before."""
         self._reported = ""
-        self._watch.look()
+        self._watch.poll()
 
     def stop(self) -> None:
         """Stop the checks. Open connections are unaffected."""

@@ -152,7 +152,7 @@ class StoreLog(Sink):
             self._clock.callLater(0, done, NOT_KEPT)
         else:
             self._waiting.append(done)
-            self._changes.poke()
+            self._changes.schedule_dispatch()
 
     def sync(self, done: Callable[[str | None], None]) -> None:
         """Like `wait`, but make the changes durable under any fsync policy."""

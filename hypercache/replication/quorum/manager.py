@@ -420,7 +420,7 @@ class QuorumStores(Sink):
         for store in list(self.stores.values()):
             store.primary.tick(now)
             store.replica.resume()
-        self._changes.poke()
+        self._changes.schedule_dispatch()
         self._send()
 
     def _reach(self) -> tuple[bool, bool]:

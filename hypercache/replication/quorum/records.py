@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Final
 
 from xxhash import xxh64_intdigest
 
-from hypercache.changes.record_codec import AMENDED, NOTHING, RECORD, RECORD_BYTES, TOMBSTONE, entry, stamp_in, value_in
+from hypercache.changes.record_codec import DELTA, NOTHING, RECORD, RECORD_BYTES, TOMBSTONE, entry, stamp_in, value_in
 from hypercache.changes.stamps import halves, joined
 from hypercache.core import COMPILED
 from hypercache.limits import DELTA_VALUE_MIN_BYTES, QUORUM_BATCH_BYTES, QUORUM_PULL_BYTES
@@ -178,7 +178,7 @@ def logged_operation(store: Store, key: bytes, follows: int) -> QuorumRecord | N
     value = follows.to_bytes(_STAMP_BYTES, "big") + b"".join(map(bulks, commands))
     if len(value) >= record.size // 2:
         return None
-    return entry(AMENDED, key, record.stamp, record.deadline, value)
+    return entry(DELTA, key, record.stamp, record.deadline, value)
 
 
 def apply_delta(store: Store, record: QuorumRecord, replay: Replay | None) -> None:

@@ -7,7 +7,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from hypercache.changes.record_batches import apply_newer_records
-from hypercache.changes.record_codec import AMENDED, TOMBSTONE, latest_stamp_in, stamp_in
+from hypercache.changes.record_codec import DELTA, TOMBSTONE, latest_stamp_in, stamp_in
 from hypercache.changes.stamps import halves, is_too_far_ahead
 from hypercache.core import COMPILED
 from hypercache.limits import (
@@ -142,12 +142,12 @@ class QuorumReplica:
             stamp = stamp_in(record)
             if limited and record.kind != TOMBSTONE:
                 keyspace.make_room(store)
-            if record.kind == AMENDED:
+            if record.kind == DELTA:
                 apply_delta(store, record, self._node.replay)
             else:
                 apply_if_newer(store, record)
             held = stamp_of(store, record.key)
-            if held > stamp or (record.kind == AMENDED and held != stamp):
+            if held > stamp or (record.kind == DELTA and held != stamp):
                 ahead.append(LaterRecord(index, *halves(held)))
         return QuorumWritten(Status.SUCCESS, tuple(ahead))
 

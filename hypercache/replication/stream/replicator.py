@@ -249,7 +249,7 @@ class RingReplicator(Sink):
         """Schedule a send for the end of this reactor iteration."""
         self._forget_plans()
         if self._active:
-            self._changes.poke()
+            self._changes.schedule_dispatch()
 
     def is_backlogged(self) -> bool:
         """Return True if the outbox of a connected member is more than half full."""
@@ -465,7 +465,7 @@ class RingReplicator(Sink):
         if not is_suspended and any(store.dirty for store in stores.values()):
             # Another sink has let commands run. A unit reads the current records, so it must include their keys.
             self._changes.drain()
-            self._changes.poke()
+            self._changes.schedule_dispatch()
         if self._collected:
             self._send_collected()
         if self.traced.traces:

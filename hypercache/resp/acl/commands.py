@@ -286,15 +286,15 @@ _command = partial(command, group="server")
 )
 def change_users(session: Session, args: list[bytes]) -> None:
     """Commit a user change through Raft, unless a conflicting change was committed first."""
-    keeper = session.server.users.committer
-    if keeper is None:
+    committer = session.server.users.committer
+    if committer is None:
         raise CommandError("ERR this node is not in the Raft group, which stores the users")
     try:
         change = msgspec.msgpack.decode(args[1], type=Change)
     except (msgspec.MsgspecError, UnicodeDecodeError):
         raise CommandError("ERR malformed user change") from None
     session.server.users.check_supported(change)
-    session.later = partial(keeper.change, change, _raise_stale)
+    session.later = partial(committer.change, change, _raise_stale)
 
 
 def _raise_stale() -> Change:

@@ -218,9 +218,9 @@ class Users:
         """
         change = make()
         self.check_supported(change)
-        keeper = self.committer
+        committer = self.committer
         self._changing.add(session)
-        if keeper is None:
+        if committer is None:
             users = {name: rules for name, rules in self.agreed.items() if name not in change.drop}
             self.take(users | {name: rules for name, _, rules in change.put})
             session.closing = session.closing or _must_close(session)
@@ -234,7 +234,7 @@ class Users:
             if client is not None and _must_close(session):
                 client.finish()
 
-        session.later = lambda done: keeper.change(change, make, partial(on_reply, done))
+        session.later = lambda done: committer.change(change, make, partial(on_reply, done))
         return None
 
     def take(self, agreed: Mapping[str, bytes]) -> None:

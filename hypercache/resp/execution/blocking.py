@@ -163,9 +163,9 @@ class RemoteWaiter(Waiter):
 
     __slots__ = ("origin_link",)
 
-    def __init__(self, waiting: WaitQueues, asker: object, store_key: Place, kind: str, done: Callable[[bytes], None]) -> None:
+    def __init__(self, waiting: WaitQueues, requester: object, store_key: Place, kind: str, done: Callable[[bytes], None]) -> None:
         super().__init__(waiting, [store_key], kind, done, needs_key=kind == NON_CONSUMING_TYPE)
-        self.origin_link = asker  # the link to that node
+        self.origin_link = requester  # the link to that node
 
 
 class WaitQueues:
@@ -261,26 +261,26 @@ class WaitQueues:
         submit(session, request, on_reply)
 
     def watch(
-        self, asker: Any, store: StoreLike, key: bytes, kind: str, *, notified: bool = False, waited: float | None = None
+        self, requester: Any, store: StoreLike, key: bytes, kind: str, *, notified: bool = False, waited: float | None = None
     ) -> None:
         """Notify another node once when a key has a value of a type or, for a stream, when the key is deleted.
 
         ``notified`` means that the value already exists and the caller notifies the node. ``waited`` is for how many seconds
         that node's first client has been blocked; without it, the node goes to the end of the queue.
         """
-        name = asker, store.name, key, kind
-        self.release(asker, store, key)
+        name = requester, store.name, key, kind
+        self.release(requester, store, key)
         watcher = self._watched.get(name)
         if watcher is None:
 
             def end(reply: bytes) -> None:
                 del self._watched[name]
                 if reply != ZERO:
-                    self._server.channels.notify_node(asker, store.name, key, kind, kind_of(store, key))
+                    self._server.channels.notify_node(requester, store.name, key, kind, kind_of(store, key))
                 elif kind_of(store, key) != NOTHING:
                     self.changed(store, key)
 
-            watcher = self._watched[name] = RemoteWaiter(self, asker, (store, key), kind, end)
+            watcher = self._watched[name] = RemoteWaiter(self, requester, (store, key), kind, end)
             watcher.timer = self._clock.callLater(SUBSCRIPTION_SECONDS, watcher.end, ZERO)
             watcher.since = self._clock.seconds()
             self._add(watcher)
@@ -290,10 +290,10 @@ class WaitQueues:
         watcher.trying = notified
         watcher.timer.reset(BLOCKED_PRIORITY_SECONDS if notified else SUBSCRIPTION_SECONDS)
 
-    def release(self, asker: Any, store: StoreLike, key: bytes) -> None:
+    def release(self, requester: Any, store: StoreLike, key: bytes) -> None:
         """End the priority of another node's clients on a key."""
         for watcher in self._being_served((store, key)):
-            if isinstance(watcher, RemoteWaiter) and watcher.origin_link is asker:
+            if isinstance(watcher, RemoteWaiter) and watcher.origin_link is requester:
                 watcher.end(ZERO)
 
     def _add(self, waiter: Waiter) -> None:
@@ -375,14 +375,14 @@ class WaitQueues:
         else:
             self.defer(claimed, resume)
 
-    def _is_claimed(self, store_key: Place, asker: object = None) -> bool:
+    def _is_claimed(self, store_key: Place, requester: object = None) -> bool:
         """Return True if waiters are about to get a key's data, unless they are those of the node ``origin_link``."""
         if not self._is_local(store_key):
             return store_key in self._ready or any(waiter.trying for waiter in islice(self._queues.get(store_key, ()), 1))
         if kind_of(*store_key) == NOTHING:
             return False
         served = self._being_served(store_key)
-        if any(isinstance(waiter, RemoteWaiter) and waiter.origin_link is asker for waiter in served):
+        if any(isinstance(waiter, RemoteWaiter) and waiter.origin_link is requester for waiter in served):
             return False
         return bool(served) or store_key in self._ready
 

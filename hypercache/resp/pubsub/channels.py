@@ -102,7 +102,7 @@ class Channels:
     def publish_local(self, kind: int, channel: bytes, message: bytes) -> int:
         """Publish to local subscribers and return their number."""
         if self.fan_out is not None:
-            receivers: int = self.fan_out.tell(kind, channel, message)
+            receivers: int = self.fan_out.publish(kind, channel, message)
             return receivers
         receivers = 0
         for _, subscribers, head in self.subscribers_of(kind, channel):

@@ -118,7 +118,7 @@ def _configure(server: ServerContext, settings: Settings) -> None:
 def connect_scripts(server: ServerContext, changes: Changes, reactor: Any) -> None:
     """Let scripts write to the log and be suspended. The changes of a suspended script are dispatched when it has ended."""
     server.scheduler.clock = reactor
-    server.scheduler.on_idle = changes.poke
+    server.scheduler.on_idle = changes.schedule_dispatch
     changes.script_suspended = partial(getattr, server.scheduler, "suspended")
     server.scripting.seconds = reactor.seconds
     server.scripting.warn = lambda text: _log.warn("{text}", text=text)

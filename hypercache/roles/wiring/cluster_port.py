@@ -127,7 +127,7 @@ class ClusterPort:
             layers=[*built_in, *plugins.layers],
             tracer=tracer,
             before_responses=None if control is None else control.turn,
-            after_read=after_read if replication is None else replication.changes.look,
+            after_read=after_read if replication is None else replication.changes.dispatch_if_changed,
         )
         # Peers cannot be authenticated until `join` sets the handshake policy.
         self.peers.accepting = False

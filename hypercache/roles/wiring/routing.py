@@ -94,7 +94,7 @@ class RoutingWiring:
                 stores.empty,
                 replication.replicator.is_backlogged,
                 int(settings.replication.clock_skew_max * 1000),
-                replication.changes.look,
+                replication.changes.dispatch_if_changed,
             ),
             may_be_outdated=self._may_be_outdated,
             is_consistent_with=replication.is_consistent_with,
@@ -174,7 +174,7 @@ class RoutingWiring:
         cluster_port.add_handler(
             self._filtering.handler(),
             OneWayHandler(Invalidate, tracking.on_invalidate),
-            CommandHandler(server, server.table, clock=self._reactor, wall=self._wall, after=changes.look),
+            CommandHandler(server, server.table, clock=self._reactor, wall=self._wall, after=changes.dispatch_if_changed),
         )
         self._sharding.ring.changed += (self._near.ring_changed, tracking.ring_changed)
 

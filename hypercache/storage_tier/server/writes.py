@@ -91,7 +91,7 @@ class WriteHandler:
             return self._raise_floor(store, stamp)
         return REJECTED_SINGLE
 
-    def poke(self) -> None:
+    def schedule_flush(self) -> None:
         """Write the changes collected from the last socket read."""
         if self._buffered:
             pending, self._buffered, self._pending_bytes = self._buffered, [], 0
@@ -99,7 +99,7 @@ class WriteHandler:
 
     def flush(self) -> Deferred[Any]:
         """Return a Deferred that fires when all accepted changes are written."""
-        self.poke()
+        self.schedule_flush()
         return DeferredList([_observe(each) for each in self._in_flight]) if self._in_flight else succeed(None)
 
     # Internals
@@ -109,12 +109,12 @@ class WriteHandler:
         self._buffered.append((record, ack))
         self._pending_bytes += len(record.value) if record.value is not None else 0
         if len(self._buffered) >= self._batch or self._pending_bytes >= STORAGE_BATCH_MAX_BYTES:
-            self.poke()
+            self.schedule_flush()
         return ack
 
     def _raise_floor(self, store: str, stamp: int) -> Answer:
         # Write the changes that preceded the flush first.
-        self.poke()
+        self.schedule_flush()
         ack: Answer = Deferred()
         self._track(self._write_floor(store, stamp, ack))
         return ack

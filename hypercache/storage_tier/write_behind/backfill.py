@@ -311,7 +311,7 @@ class Backfill:
                 for name, owned in self._owned.items():
                     if owned[slot]:
                         self._backings[name].settled[slot] = 1
-        self._queue.room.look()
+        self._queue.room.poll()
 
     def _all_settled(self, slot: int) -> bool:
         return all(self._backings[name].settled[slot] for name, owned in self._owned.items() if owned[slot])

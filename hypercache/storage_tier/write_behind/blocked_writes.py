@@ -76,7 +76,7 @@ class BlockedWrites:
         self._bytes += size
         self._set_timer()
 
-    def look(self) -> None:
+    def poll(self) -> None:
         """Record progress, and resume the commands for which there is space."""
         self._blocked_at = self._clock.seconds() if self._waiting else None
         self._resume_ready()

@@ -177,7 +177,7 @@ class WriteBehind(Sink):
     def catch_up(self) -> None:
         """Collect the changes made so far in this reactor iteration, and schedule their commit for its end."""
         self._changes.drain()
-        self._changes.poke()
+        self._changes.schedule_dispatch()
 
     @property
     def length(self) -> int:
@@ -211,7 +211,7 @@ class WriteBehind(Sink):
     def reloaded(self, store: str, key: bytes, stamp: int) -> None:
         """Note a record loaded from the tier, so that it is not written back."""
         self._reloaded.setdefault(store, {})[key] = stamp
-        self._changes.poke()
+        self._changes.schedule_dispatch()
 
     def flush_large_values(self) -> None:
         """Send the held-back large values now if nothing else is pending. Called while commands are blocked."""
@@ -257,7 +257,7 @@ class WriteBehind(Sink):
             if record.value is not None and (store is None or store.record(record.key) is None):
                 self._in_transit.add(name)
             self._buffer(QueuedChange(0, record))
-            self._changes.poke()
+            self._changes.schedule_dispatch()
 
     def when_delivered(self, node_id: int) -> Deferred[None]:
         """Return a Deferred that fires when a storage node has all changes queued so far, or fails if the node leaves."""
@@ -379,7 +379,7 @@ class WriteBehind(Sink):
             self._commit()
         if len(self.room):
             self.flush_large_values()
-        self.room.look()
+        self.room.poll()
 
     def _retry_rejected(self, numbers: list[int]) -> None:
         def found(some: list[QueuedChange]) -> None:
@@ -406,7 +406,7 @@ class WriteBehind(Sink):
         record = store.record(name[1]) if store is not None and name[1] not in (store.dirty or ()) else None
         if store is not None and record is not None and record.stamp >= lagging:
             self._buffer(self._large_values.full_change(store, name[1], record))
-            self._changes.poke()
+            self._changes.schedule_dispatch()
             return
         # The key has expired, is being changed or its slot has moved, so only the queue has the acknowledged value.
         self._large_values.postpone(name)

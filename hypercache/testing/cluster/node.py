@@ -107,7 +107,7 @@ class SimulatedNode:
             keyspace=self.keyspace,
             replication=self.sharding.replication,
             applier=self.sharding.applier,
-            on_peer_clock=self.sharding.clock_skew.heard,
+            on_peer_clock=self.sharding.clock_skew.on_peer_clock,
             reactor=clock,
             rng=rng,
             wall=host.wall,
@@ -230,7 +230,7 @@ class Connection:
         self._busy = True
         self._reader.feed(self._engine.feed(data, self._node.now_ms()))
         self._busy = False
-        self._node.sharding.replication.changes.poke()
+        self._node.sharding.replication.changes.schedule_dispatch()
         reply = self._reader.gets()
         if reply is not False:
             self._done(reply)

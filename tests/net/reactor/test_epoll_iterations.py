@@ -201,7 +201,7 @@ def test_call_from_a_thread_during_wakeup_is_not_lost(iteration: Iterations, mon
 def test_back_to_back_iteration_ends_idle_mode(iteration: Iterations) -> None:
     epoll_loop = iteration.epoll_loop
     epoll_loop.rest.activity = lambda: len(iteration.seen)
-    epoll_loop.rest.look()
+    epoll_loop.rest.poll()
     epoll_loop.rest.is_on = True
     epoll_loop.doRead()
     assert epoll_loop.rest.is_on

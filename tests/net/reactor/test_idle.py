@@ -18,7 +18,7 @@ class Process(Clock):
         self.asked: int | None = 0
         self.rest = IdleDetector(self)
         self.rest.activity = lambda: self.asked
-        PeriodicTask(self.rest.look, self, rests=True).start(INTERVAL_SECONDS)
+        PeriodicTask(self.rest.poll, self, rests=True).start(INTERVAL_SECONDS)
 
     def run(self, seconds: float) -> None:
         self.pump([INTERVAL_SECONDS] * round(seconds / INTERVAL_SECONDS))
@@ -61,7 +61,7 @@ def test_request_restores_the_task_interval_but_restarts_no_stopped_task() -> No
     (_, times), (stopped, never) = counted(process), counted(process)
     stopped.stop()
     process.asked = 1
-    process.rest.look()
+    process.rest.poll()
     process.run(2 * INTERVAL_SECONDS)
     assert times == [REST_AFTER_SECONDS + INTERVAL_SECONDS, REST_AFTER_SECONDS + 2 * INTERVAL_SECONDS]
     assert not never

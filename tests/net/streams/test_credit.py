@@ -195,7 +195,7 @@ def test_excess_credit_is_clamped() -> None:
 def test_skipped_messages_are_credited() -> None:
     listener = Side(dialled=False)
     for _ in range(STREAM_WINDOW_COUNT // 2):
-        listener.streams.skipped(1, 10, told=True)
+        listener.streams.skipped(1, 10, is_reported=True)
     assert listener.urgent == deque([WindowUpdate(1, STREAM_WINDOW_COUNT // 2, STREAM_WINDOW_COUNT // 2 * 10)])
 
 

@@ -40,7 +40,7 @@ class Reloading:
     async def listen(self, sockets: Sockets, epoll_loop: EpollReactor) -> None:
         self.port = await sockets.listen(ENDPOINT, self.tls.server(self.nears), epoll_loop)
 
-    def look(self, count: int = 2) -> list[str]:
+    def poll(self, count: int = 2) -> list[str]:
         """Advance through `count` file checks and return the logged lines."""
         with logged("certificate") as lines:
             for _ in range(count):
@@ -71,14 +71,14 @@ async def test_new_connections_see_the_new_certificate_and_the_old_ones_stay_ope
     await old.take(6)
     first = old.transport.getPeerCertificate().get_serial_number()
     reloading.authority.node(1, name="own")
-    (line,) = reloading.look()
+    (line,) = reloading.poll()
     assert line.startswith(TOOK)
     assert reloading.tls.reloads == 1
     second = await reloading.serial(sockets)
     assert second != first
     old.transport.write(b"after")
     assert await old.take(5) == b"after"
-    assert reloading.look(5) == []
+    assert reloading.poll(5) == []
     assert await reloading.serial(sockets) == second
 
 
@@ -94,7 +94,7 @@ async def test_dialer_presents_the_new_certificate(sockets: Sockets, epoll_loop:
         await until(near.transport.getPeerCertificate)
         serials.append(near.transport.getPeerCertificate().get_serial_number())
         reloading.authority.node(1, name="own")
-        reloading.look()
+        reloading.poll()
     assert serials[0] != serials[1]
 
 
@@ -118,22 +118,22 @@ async def test_broken_files_are_logged_once_and_the_old_certificates_stay_until_
     trusted = Files(reloading.files.certificate, reloading.files.key, tmp_path / "kept.pem")
     trusted.ca.write_bytes(authority)
     break_them(reloading.files)
-    (line,) = reloading.look(6)
+    (line,) = reloading.poll(6)
     assert line.startswith("cannot load the new certificates, keeping the old ones: cluster_tls.")
     assert text in line
     assert await reloading.serial(sockets, trusted) == before
     reloading.files.ca.write_bytes(authority)
     reloading.authority.node(1, name="own")
-    (line,) = reloading.look(4)
+    (line,) = reloading.poll(4)
     assert line.startswith(TOOK)
     assert await reloading.serial(sockets, trusted) != before
 
 
 def test_different_error_is_logged_again(reloading: Reloading) -> None:
     reloading.files.certificate.write_bytes(b"nothing")
-    assert len(reloading.look(4)) == 1
+    assert len(reloading.poll(4)) == 1
     reloading.files.certificate.unlink()
-    assert len(reloading.look(4)) == 1
+    assert len(reloading.poll(4)) == 1
 
 
 def test_repair_without_a_size_or_mtime_change_is_detected(reloading: Reloading) -> None:
@@ -141,16 +141,16 @@ def test_repair_without_a_size_or_mtime_change_is_detected(reloading: Reloading)
     key = reloading.files.key.read_bytes()
     reloading.files.key.write_bytes(b"x" * len(key))
     moment = reloading.files.key.stat().st_mtime_ns
-    assert len(reloading.look(4)) == 1
+    assert len(reloading.poll(4)) == 1
     reloading.files.key.write_bytes(key)
     os.utime(reloading.files.key, ns=(moment, moment))
-    (line,) = reloading.look(1)
+    (line,) = reloading.poll(1)
     assert line.startswith(TOOK)
 
 
 def test_certificate_of_another_node_is_not_loaded(reloading: Reloading) -> None:
     reloading.authority.node(9, name="own")
-    (line,) = reloading.look(4)
+    (line,) = reloading.poll(4)
     assert line.endswith(
         f"names node 9 of cluster {CLUSTER}, and this is node 1 of cluster {CLUSTER}; give the node a certificate of its own"
     )
@@ -180,7 +180,7 @@ async def test_new_ca_applies_to_new_connections_and_the_file_may_hold_both_cas(
     await open_one.take(1)
     for trusts, in_first, in_second in ((first + second, True, True), (second, False, True), (first, True, False)):
         reloading.files.ca.write_bytes(trusts)
-        assert len(reloading.look()) == 1
+        assert len(reloading.poll()) == 1
         assert await gets_in(sockets, reloading, ours, trusted) is in_first
         assert await gets_in(sockets, reloading, theirs, trusted) is in_second
     open_one.transport.write(b"y")
@@ -191,10 +191,10 @@ async def test_new_ca_applies_to_new_connections_and_the_file_may_hold_both_cas(
 def test_stop_ends_file_polling(reloading: Reloading) -> None:
     reloading.tls.stop()
     reloading.authority.node(1, name="own")
-    assert reloading.look(5) == []
+    assert reloading.poll(5) == []
     assert not reloading.clock.getDelayedCalls()
     reloading.tls.start()
-    assert len(reloading.look()) == 1
+    assert len(reloading.poll()) == 1
 
 
 class Watched:
@@ -212,32 +212,32 @@ class Watched:
         self.calls += 1
         return self.takes
 
-    def look(self, count: int = 1) -> int:
+    def poll(self, count: int = 1) -> int:
         for _ in range(count):
             self.clock.advance(1.0)
         return self.calls
 
 
 def test_unchanged_files_trigger_no_callback(tmp_path: Path) -> None:
-    assert Watched(tmp_path).look(10) == 0
+    assert Watched(tmp_path).poll(10) == 0
 
 
 def test_callback_fires_once_after_the_files_stop_changing(tmp_path: Path) -> None:
     watched = Watched(tmp_path)
     for size in range(2, 6):
         watched.paths[size % 2].write_bytes(b"x" * size)
-        assert watched.look() == 0
-    assert watched.look() == 1
-    assert watched.look(5) == 1
+        assert watched.poll() == 0
+    assert watched.poll() == 1
+    assert watched.poll(5) == 1
 
 
 def test_rejected_change_is_retried_at_each_poll(tmp_path: Path) -> None:
     watched = Watched(tmp_path)
     watched.takes = False
     watched.paths[0].write_bytes(b"22")
-    assert watched.look(4) == 3
+    assert watched.poll(4) == 3
     watched.takes = True
-    assert watched.look(4) == 4
+    assert watched.poll(4) == 4
 
 
 def test_retargeted_symlink_is_a_change_despite_equal_size_and_mtime(tmp_path: Path) -> None:
@@ -248,4 +248,4 @@ def test_retargeted_symlink_is_a_change_despite_equal_size_and_mtime(tmp_path: P
     os.utime(other, ns=(status.st_atime_ns, status.st_mtime_ns))
     watched.paths[0].unlink()
     watched.paths[0].symlink_to(other)
-    assert watched.look(3) == 1
+    assert watched.poll(3) == 1

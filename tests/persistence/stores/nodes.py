@@ -152,7 +152,7 @@ class StoreNode:
     def turn(self) -> None:
         """End a reactor iteration without running disk jobs."""
         self.keyspace.advance(self.now_ms)
-        self.changes.poke()
+        self.changes.schedule_dispatch()
         self.clock.advance(0)
         self.clock.advance(0)
 

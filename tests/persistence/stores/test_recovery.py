@@ -465,7 +465,7 @@ def test_writes_after_a_clock_correction_win_on_recovery() -> None:
     node.keyspace.advance(node.now_ms + 3_600_000)
     for key in (b"kept", b"changed", b"deleted", b"expires"):
         node.store.put(key, b"early")
-    node.changes.poke()
+    node.changes.schedule_dispatch()
     node.work()
     node.keyspace.advance(node.now_ms)
     node.changes.correct(node.store, (node.now_ms + 60_000) << 80, anew=True)

@@ -109,7 +109,7 @@ class Pair:
             step = min(left, 0.01)
             self.clock.advance(step)
             self.keyspace.advance(NOW + int(self.clock.seconds() * 1000))
-            self.changes.poke()
+            self.changes.schedule_dispatch()
             self.carry()
             left -= step
 

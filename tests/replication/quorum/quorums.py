@@ -119,7 +119,7 @@ class QuorumNode(Node):
             flush=FlushOptions(self.named.empty),
         )
         self.quorum.opened = lambda: self.keyspace.own_slots(self.router.owned)
-        poke = self.replication.changes.poke
+        poke = self.replication.changes.schedule_dispatch
         for handler in (
             *quorum_handlers(self.quorum, self.service),
             CommandHandler(self.server, table, clock=self.clock, wall=self.wall, after=poke),
@@ -185,7 +185,7 @@ class Client:
 
     def _feed(self, data: bytes) -> None:
         self._replies.append(self._engine.feed(data, self._node.now_ms()))
-        self._node.replication.changes.poke()
+        self._node.replication.changes.schedule_dispatch()
 
     def _ready(self) -> None:
         self._feed(b"")

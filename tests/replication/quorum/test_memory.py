@@ -101,7 +101,7 @@ def load_into(cluster: Cluster, origin: Origin) -> None:
             clock=node.clock,
             wall=node.wall,
             rng=random.Random(1),
-            changed=node.replication.changes.poke,
+            changed=node.replication.changes.schedule_dispatch,
         )
         loading.attach()
 

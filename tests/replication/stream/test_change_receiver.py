@@ -48,13 +48,13 @@ class Replica:
         self.factory = peer_factory(handler, OneWayHandler(RecordsTaken, handle_batched_acks), clock=self.clock)
         self.factory.wall = lambda: NOW_MS / 1000
         self.looks = 0
-        self.factory.after_read = self.look
+        self.factory.after_read = self.poll
         self.link, self.wire = linked(self.factory)
         extend(self.link)
         self.link.member = True
         self.link.capabilities |= Capability.JOINT_ANSWERS
 
-    def look(self) -> None:
+    def poll(self) -> None:
         self.looks += 1
 
     def read(self, data: bytes) -> dict[int, ReplicateResponse | str]:

@@ -34,7 +34,7 @@ class Steady(Cluster):
         self.quiet()
         self.feed = self.writer.replicator.feeds[self.reader.identity.node_id]
 
-    def tell(self, value: bytes = b"v") -> bool:
+    def send(self, value: bytes = b"v") -> bool:
         """Write a value to all keys. Return True if the compiled sender sent every change."""
         for key in self.keys:
             self.store.put(key, value)
@@ -62,7 +62,7 @@ def test_each_member_gets_one_message_with_the_keys_of_its_slots(net: Network, c
     cluster = Steady(net, count, replicas)
     before = cluster.sent()
     cluster.store.put(cluster.keys.pop(), b"for a while", cluster.writer.now_ms() + 60_000)
-    assert cluster.tell()
+    assert cluster.send()
     assert cluster.sent() - before == count - 1
     cluster.store.delete(cluster.keys[1])
     assert cluster.told()
@@ -76,14 +76,14 @@ def test_changes_in_two_stores_are_left_to_the_feed_together(net: Network) -> No
     cluster = Steady(net)
     other: Any = cluster.writer.keyspace.by_index(1)
     other.put(cluster.keys[0], b"moved")
-    assert not cluster.tell()
+    assert not cluster.send()
     assert set(cluster.store.dirty) == set(cluster.keys)
 
 
 def test_large_batch_is_one_message(net: Network) -> None:
     cluster = Steady(net)
     before = cluster.sent()
-    assert cluster.tell(bytes(4000))
+    assert cluster.send(bytes(4000))
     assert len(cluster.keys) * 4000 > REPLICATION_RUN_BYTES
     assert cluster.sent() - before == 2
     cluster.assert_same()
@@ -124,15 +124,15 @@ def test_one_large_value_leaves_the_whole_journal_to_the_feed(net: Network, chan
     assert cluster.store.dirty == before
     cluster.assert_same()
     net.clock.advance(0)
-    assert cluster.tell(b"small again")
+    assert cluster.send(b"small again")
     cluster.assert_same()
 
 
 @pytest.mark.parametrize("options", [{}, {"replication": {"window_bytes": 20_000}}], ids=["count", "bytes"])
 def test_nearly_full_window_is_left_to_the_feed_to_request_acks(net: Network, options: dict[str, Any]) -> None:
     cluster = Steady(net, **options)
-    tellings = next(number for number in range(1000) if not cluster.tell(b"%d" % number))
-    assert 0 < tellings == len(cluster.feed.window) < cluster.feed.window.max_count
+    sends = next(number for number in range(1000) if not cluster.send(b"%d" % number))
+    assert 0 < sends == len(cluster.feed.window) < cluster.feed.window.max_count
     assert cluster.feed.window.size < cluster.feed.window.max_bytes
     assert set(cluster.store.dirty) == set(cluster.keys)
     cluster.assert_same()
@@ -140,10 +140,10 @@ def test_nearly_full_window_is_left_to_the_feed_to_request_acks(net: Network, op
 
 def test_in_flight_changes_are_resent_after_link_loss(net: Network) -> None:
     cluster = Steady(net)
-    assert cluster.tell()
+    assert cluster.send()
     cluster.away(cluster.reader)
     assert cluster.feed.waiting == len(cluster.keys)
-    assert not cluster.tell(b"meanwhile")
+    assert not cluster.send(b"meanwhile")
     cluster.writer.replicator.poke()
     cluster.back()
     cluster.assert_same()
@@ -151,10 +151,10 @@ def test_in_flight_changes_are_resent_after_link_loss(net: Network) -> None:
 
 def test_flush_completes_on_the_last_ack(net: Network) -> None:
     cluster = Steady(net)
-    assert cluster.tell()
+    assert cluster.send()
     done: list[Any] = []
     cluster.writer.replicator.flush().addCallback(done.append)
-    assert not cluster.tell(b"behind")
+    assert not cluster.send(b"behind")
     net.until(lambda: done, 1.0)
 
 
@@ -173,9 +173,9 @@ class Listening(Sink):
 @pytest.mark.parametrize("minding", [True, False])
 def test_other_sink_receives_all_changes_it_subscribes_to(net: Network, minding: bool) -> None:
     cluster, sink = Steady(net), Listening(minding=minding)
-    assert cluster.tell()
+    assert cluster.send()
     cluster.writer.replication.changes.add(sink, received=False)
-    assert cluster.tell(b"later") != minding
+    assert cluster.send(b"later") != minding
     cluster.assert_same()
     assert sink.keys == (cluster.keys if minding else [])
 
@@ -196,7 +196,7 @@ def test_the_core_sends_whatever_else_needs_the_changes(net: Network, condition:
         cluster.store.put(key, b"later")
         # A guard drains the journal after each write.
         changes.drain()
-    changes.look()
+    changes.dispatch_if_changed()
     net.run(0.05)
     assert sink.keys == cluster.keys
     assert {cluster.reader.store().peek(key) for key in cluster.keys} == {b"later"}
@@ -224,33 +224,33 @@ def unread(cluster: Steady) -> None:
 @pytest.mark.parametrize("happen", [halfway, traced, flushed, unread])
 def test_fast_path_sends_nothing_in_special_states(net: Network, happen: Callable[[Steady], None]) -> None:
     cluster = Steady(net)
-    assert cluster.tell()
+    assert cluster.send()
     before = cluster.sent()
     happen(cluster)
-    assert not cluster.tell(b"later")
+    assert not cluster.send(b"later")
     assert (cluster.sent(), set(cluster.store.dirty)) == (before, set(cluster.keys))
 
 
 def test_sender_uses_the_current_ring_and_replica_count(net: Network) -> None:
     cluster = Steady(net)
-    assert cluster.tell()
+    assert cluster.send()
     before = cluster.sent()
     cluster.store.replicas = 1
-    assert cluster.tell(b"for nobody")
+    assert cluster.send(b"for nobody")
     assert cluster.sent() == before
     cluster.store.replicas = 0
-    assert cluster.tell()
+    assert cluster.send()
     cluster.ring.become(cluster.nodes[:2])
-    assert not cluster.tell(b"by another ring")
+    assert not cluster.send(b"by another ring")
 
 
 def test_backoff_resets_once_the_replica_accepts_everything(net: Network) -> None:
     cluster = Steady(net)
     cluster.reader.keyspace.undefined["default"] = cluster.reader.store()
-    assert cluster.tell()
+    assert cluster.send()
     net.until(lambda: cluster.feed.backs_off)
     del cluster.reader.keyspace.undefined["default"]
     net.until(lambda: len(cluster.feed.window) and cluster.feed.is_idle)
-    assert cluster.tell(b"later")
+    assert cluster.send(b"later")
     cluster.quiet()
     assert not cluster.feed.backs_off

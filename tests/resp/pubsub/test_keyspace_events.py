@@ -10,11 +10,11 @@ class Listener(EngineClient):
 
     def __init__(self, classes):
         super().__init__()
-        self.heard = []
+        self.seen = []
         events = self.server.events
         publish = self.server.channels.publish
         self.server.channels.publish = lambda kind, channel, message: (
-            self.heard.append((channel.decode(), message.decode())) or publish(kind, channel, message)
+            self.seen.append((channel.decode(), message.decode())) or publish(kind, channel, message)
         )
         events.classes = classes
 
@@ -43,14 +43,14 @@ def test_each_change_is_published_once(commands, events):
     for request in commands.split(";"):
         listener.run(*request.split())
     told = events.split()
-    assert [(channel.partition("__:")[2], key) for channel, key in listener.heard] == list(zip(told[::2], told[1::2], strict=True))
+    assert [(channel.partition("__:")[2], key) for channel, key in listener.seen] == list(zip(told[::2], told[1::2], strict=True))
 
 
 def test_channels_name_the_database_and_the_key():
     listener = Listener("KE$")
     listener.run("select", 3)
     listener.run("set", "a", 1)
-    assert listener.heard == [("__keyspace@3__:a", "set"), ("__keyevent@3__:set", "a")]
+    assert listener.seen == [("__keyspace@3__:a", "set"), ("__keyevent@3__:set", "a")]
 
 
 def test_lazy_and_active_expiry_both_publish_an_event():
@@ -60,7 +60,7 @@ def test_lazy_and_active_expiry_both_publish_an_event():
     listener.now_ms += 10
     listener.run("get", "a")
     listener.session.store.maintain(lambda: False)
-    assert sorted(key for _, key in listener.heard) == ["a", "b", "c"]
+    assert sorted(key for _, key in listener.seen) == ["a", "b", "c"]
 
 
 def test_new_key_and_key_miss_events_are_published_if_enabled():
@@ -68,7 +68,7 @@ def test_new_key_and_key_miss_events_are_published_if_enabled():
     for key in "aab":
         listener.run("set", key, 1)
     listener.run("get", "c")
-    assert listener.heard == [("__keyevent@0__:new", "a"), ("__keyevent@0__:new", "b"), ("__keyevent@0__:keymiss", "c")]
+    assert listener.seen == [("__keyevent@0__:new", "a"), ("__keyevent@0__:new", "b"), ("__keyevent@0__:keymiss", "c")]
 
 
 @pytest.mark.parametrize(
@@ -89,5 +89,5 @@ def test_an_unknown_class_changes_nothing():
 def test_nothing_is_published_without_the_k_or_e_class():
     listener = Listener("A")
     listener.run("set", "a", 1)
-    assert not listener.heard
+    assert not listener.seen
     assert listener.session.store.table.direct

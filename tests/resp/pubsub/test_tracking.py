@@ -30,7 +30,7 @@ class Client:
 
     def run(self, *args: bytes | str | int) -> bytes:
         replies: bytes = self.engine.feed(request(*args), self.node.door.now_ms)
-        self.node.changes.poke()
+        self.node.changes.schedule_dispatch()
         return replies
 
     def told(self) -> bytes:
@@ -70,7 +70,7 @@ class Node:
         self.door.now_ms += 1000
         self.door.keyspace.advance(self.door.now_ms)
         self.door.keyspace.maintain(lambda: False)
-        self.changes.poke()
+        self.changes.schedule_dispatch()
 
 
 def invalid(*keys: str) -> bytes:

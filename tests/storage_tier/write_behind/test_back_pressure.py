@@ -288,7 +288,7 @@ def test_blocked_writes_are_limited_by_count(reactor: ThreadlessReactor) -> None
     reactor.advance(0)
     assert waiters.told == ["OOM too many commands are waiting for the storage tier"]
     waiters.open = 3
-    waiters.room.look()
+    waiters.room.poll()
     assert waiters.told[1:] == [None] * 3
     assert len(waiters.room) == STORAGE_WAITING_MAX_COUNT - 3
 
@@ -300,7 +300,7 @@ def test_blocked_writes_are_limited_by_bytes_but_one_batch_always_fits(reactor: 
     reactor.advance(0)
     assert len(waiters.told) == len(waiters.room) == 1
     waiters.open = 1
-    waiters.room.look()
+    waiters.room.poll()
     waiters.wait(STORAGE_WAITING_MAX_BYTES - 1)
     waiters.wait(1)
     reactor.advance(0)
@@ -312,7 +312,7 @@ def test_blocked_write_times_out_if_no_memory_is_freed(reactor: ThreadlessReacto
     waiters.wait()
     for _ in range(int(STORAGE_WAITING_MAX_SECONDS)):
         assert waiters.told == []
-        waiters.room.look()
+        waiters.room.poll()
         reactor.pump([0.1] * 10)
     reactor.pump([0.1] * 5)
     assert waiters.told == ["OOM the storage tier is too slow: 60 seconds of waiting freed no memory"]

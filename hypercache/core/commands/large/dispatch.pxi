@@ -133,7 +133,7 @@ cdef int commit_in_place(
     """
     cdef Table table = engine.table
     cdef Node* node
-    cdef ObjectRef held
+    cdef ObjectRef stored
     cdef int64_t weight, count = len(value)
     cdef object follows = None
     cdef bytes name = None
@@ -150,10 +150,10 @@ cdef int commit_in_place(
     if table.flushed or table.reader != NULL or record.key_size & FOREIGN or (packs and is_small_again(count, weight)):
         table.put(bytes_of(key), value, deadline_of(record), stamp_from(table.clock, table.own), True)
     else:
-        held = object_ref_of(record)
-        table.account(<Py_ssize_t>(weight - held.weight))
-        held.weight = weight
-        memcpy(value_ptr(record), &held, sizeof(ObjectRef))
+        stored = object_ref_of(record)
+        table.account(<Py_ssize_t>(weight - stored.weight))
+        stored.weight = weight
+        memcpy(value_ptr(record), &stored, sizeof(ObjectRef))
         record.clock = table.clock
         table.count_use(record)
         node = child_at(child_at(&table.root, slot >> 7), slot & 127)
@@ -170,12 +170,12 @@ cdef inline bint is_small_again(int64_t count, int64_t weight) noexcept nogil:
     return count <= PACKED_AGAIN_MAX_COUNT and weight <= <int64_t>COMPACT_MAX_BYTES
 
 
-cdef bint pack_large(object value, char* buffer, Argument* text) except -1:
+cdef bint pack_large(object value, char* buffer, Argument* string) except -1:
     """Like `pack`, for a large collection that has become small."""
     cdef object kind = type(value)
     cdef PackedBuilder builder
     cdef PackedReader all
-    cdef Dict* rows
+    cdef Dict* entries
     cdef Argument each, other
     cdef ListPosition element
     cdef ScorePosition spot
@@ -207,14 +207,14 @@ cdef bint pack_large(object value, char* buffer, Argument* text) except -1:
             builder.count += 2
     else:
         code = HASH_CODE if kind is LargeHash else SET_CODE
-        rows = &(<LargeHash>value).entries if kind is LargeHash else &(<LargeSet>value).entries
-        for index in range(rows.count):
-            view_member(rows.ptr[index], &each)
+        entries = &(<LargeHash>value).entries if kind is LargeHash else &(<LargeSet>value).entries
+        for index in range(entries.count):
+            view_member(entries.ptr[index], &each)
             if not splice(&builder, builder.size, 0, &each):
                 return False
             builder.count += 1
             if code == HASH_CODE:
-                view_value(rows.ptr[index], &other)
+                view_value(entries.ptr[index], &other)
                 if not splice(&builder, builder.size, 0, &other):
                     return False
                 builder.count += 1
@@ -222,77 +222,77 @@ cdef bint pack_large(object value, char* buffer, Argument* text) except -1:
         if code == SET_CODE and (<LargeSet>value).has_non_integers and not has_non_integer(&all):
             # A packed set cannot record that it once had non-integer members.
             return False
-    finish(&builder, code, text)
+    finish(&builder, code, string)
     return True
 
 
 # Shared by hashes, sets and sorted sets
 
-cdef int scan_dict(Request* request, Argument* a, Dict* rows, int op, OutputBuffer* out) except -1:
+cdef int scan_dict(Request* request, Argument* a, Dict* entries, int op, OutputBuffer* out) except -1:
     """Run ``HSCAN|SSCAN|ZSCAN key cursor [MATCH pattern] [COUNT count]``, from last to first (`hypercache.values.members`)."""
     cdef int64_t cursor = 0, count = 10, end, index
     cdef int64_t matching
     cdef char[NUMBER_MAX_BYTES] digits
-    cdef Argument text, pattern
-    cdef DictEntry* row
+    cdef Argument string, pattern
+    cdef DictEntry* entry
     if not to_int64(a[2].ptr, a[2].size, &cursor) or cursor < 0 or not read_scan(request, a, &count, &pattern):
         return FALLBACK
-    if rows.count <= FULL_SCAN_MAX_COUNT:
+    if entries.count <= FULL_SCAN_MAX_COUNT:
         count = max(count, <int64_t>FULL_SCAN_MAX_COUNT)
-    end = min(cursor, <int64_t>rows.count) if cursor else rows.count
+    end = min(cursor, <int64_t>entries.count) if cursor else entries.count
     cursor = max(<int64_t>0, end - count)
     matching = end - cursor
     if pattern.ptr != NULL:
         matching = 0
         for index in range(cursor, end):
-            row = rows.ptr[index]
-            text.ptr, text.size = entry_member(row), row.size
-            matching += is_match(&pattern, &text)
+            entry = entries.ptr[index]
+            string.ptr, string.size = entry_member(entry), entry.size
+            matching += is_match(&pattern, &string)
     add(out, b"*2\r\n", 4)
     add_bulk(out, digits, format_int64(cursor, digits))
     add_number(out, c"*", matching * (1 if op == SSCAN else 2))
     for index in range(cursor, end):
-        row = rows.ptr[index]
-        text.ptr, text.size = entry_member(row), row.size
-        if pattern.ptr != NULL and not is_match(&pattern, &text):
+        entry = entries.ptr[index]
+        string.ptr, string.size = entry_member(entry), entry.size
+        if pattern.ptr != NULL and not is_match(&pattern, &string):
             continue
-        add_bulk(out, entry_member(row), row.size)
+        add_bulk(out, entry_member(entry), entry.size)
         if op == HSCAN:
-            view_value(row, &text)
-            add_bulk(out, text.ptr, text.size)
+            view_value(entry, &string)
+            add_bulk(out, string.ptr, string.size)
         elif op == ZSCAN:
-            add_score(entry_score(row), out)
+            add_score(entry_score(entry), out)
     return UNCHANGED
 
 
-cdef int reply_random_entries(Engine engine, Request* request, Argument* a, Dict* rows, int op, OutputBuffer* out) except -1:
+cdef int reply_random_entries(Engine engine, Request* request, Argument* a, Dict* entries, int op, OutputBuffer* out) except -1:
     """Run ``SRANDMEMBER key [count]`` or ``HRANDFIELD key [count [WITHVALUES]]``."""
     cdef int64_t wanted = 0
     cdef bint paired = False
     cdef size_t start = out.size
-    cdef Argument text
-    cdef DictEntry* row
-    if rows.count > <uint32_t>RANDOM_SOURCE_MAX_COUNT:
+    cdef Argument string
+    cdef DictEntry* entry
+    if entries.count > <uint32_t>RANDOM_SOURCE_MAX_COUNT:
         return FALLBACK
     if request.count == 2:
-        row = rows.ptr[random_index(engine.core.server.rng, <int>rows.count)]
-        add_bulk(out, entry_member(row), row.size)
+        entry = entries.ptr[random_index(engine.core.server.rng, <int>entries.count)]
+        add_bulk(out, entry_member(entry), entry.size)
         return UNCHANGED
     if request.count == 4 and op == HRANDFIELD:
         paired = is_word(&a[3], b"WITHVALUES", 10)
     if request.count != 3 + paired or not to_int64(a[2].ptr, a[2].size, &wanted) or not -RANDOM_MAX_COUNT < wanted < RANDOM_MAX_COUNT:
         return FALLBACK
-    places = drawn(engine.core.server.rng, range(rows.count), wanted) if wanted else ()
-    add_number(out, c"*", len(places) * (2 if paired and not engine.resp3 else 1))
-    for index in places:
+    positions = drawn(engine.core.server.rng, range(entries.count), wanted) if wanted else ()
+    add_number(out, c"*", len(positions) * (2 if paired and not engine.resp3 else 1))
+    for index in positions:
         if wanted < 0 and out.size - start > REPLY_UNCHECKED_BYTES:
             out.size = start
             return FALLBACK
-        row = rows.ptr[<uint32_t>index]
+        entry = entries.ptr[<uint32_t>index]
         if paired and engine.resp3:
             add(out, b"*2\r\n", 4)
-        add_bulk(out, entry_member(row), row.size)
+        add_bulk(out, entry_member(entry), entry.size)
         if paired:
-            view_value(row, &text)
-            add_bulk(out, text.ptr, text.size)
+            view_value(entry, &string)
+            add_bulk(out, string.ptr, string.size)
     return UNCHANGED

@@ -40,23 +40,23 @@ cdef class LargeHash:
 
     def get(self, bytes field not None, other=None):
         """Return a field's value, or the default if it is absent."""
-        cdef Argument text
-        cdef DictEntry* row
-        view_bytes(field, &text)
-        row = dict_find(&self.entries, &text)
-        if row == NULL:
+        cdef Argument string
+        cdef DictEntry* entry
+        view_bytes(field, &string)
+        entry = dict_find(&self.entries, &string)
+        if entry == NULL:
             return other
-        view_value(row, &text)
-        return bytes_of(&text)
+        view_value(entry, &string)
+        return bytes_of(&string)
 
     def items(self):
         """Yield each field and its value."""
-        cdef Argument text
-        cdef uint32_t place = 0
-        while place < self.entries.count:
-            view_value(self.entries.ptr[place], &text)
-            yield member_bytes(self.entries.ptr[place]), bytes_of(&text)
-            place += 1
+        cdef Argument string
+        cdef uint32_t index = 0
+        while index < self.entries.count:
+            view_value(self.entries.ptr[index], &string)
+            yield member_bytes(self.entries.ptr[index]), bytes_of(&string)
+            index += 1
 
     def keys(self):
         """Return the fields."""
@@ -78,10 +78,10 @@ cdef class LargeHash:
 
     def put(self, bytes field not None, bytes value not None):
         """Set a field; return whether it is new."""
-        cdef Argument name, text
+        cdef Argument name, string
         view_bytes(field, &name)
-        view_bytes(value, &text)
-        return hash_set(&self.entries, &name, &text) == 1
+        view_bytes(value, &string)
+        return hash_set(&self.entries, &name, &string) == 1
 
     def put_keeping_ttl(self, bytes field not None, bytes value not None):
         """Set a field's value, adding the field if needed."""
@@ -89,9 +89,9 @@ cdef class LargeHash:
 
     def discard(self, bytes field not None):
         """Remove a field. Return whether it existed."""
-        cdef Argument text
-        view_bytes(field, &text)
-        return drop_field(&self.entries, &text)
+        cdef Argument string
+        view_bytes(field, &string)
+        return drop_field(&self.entries, &string)
 
     def copied(self):
         """Return a copy."""
@@ -103,13 +103,13 @@ cdef class LargeHash:
     def encoded(self):
         """Serialize as `HASH.encode` does."""
         cdef OutputBuffer out
-        cdef Argument text
-        cdef uint32_t place
+        cdef Argument string
+        cdef uint32_t index
         begin_encoding(&out, 2 * <uint64_t>self.entries.count)
-        for place in range(self.entries.count):
-            encode_string(&out, entry_member(self.entries.ptr[place]), self.entries.ptr[place].size)
-            view_value(self.entries.ptr[place], &text)
-            encode_string(&out, text.ptr, text.size)
+        for index in range(self.entries.count):
+            encode_string(&out, entry_member(self.entries.ptr[index]), self.entries.ptr[index].size)
+            view_value(self.entries.ptr[index], &string)
+            encode_string(&out, string.ptr, string.size)
         return end_encoding(&out)
 
     def shed(self, int most):
@@ -117,75 +117,75 @@ cdef class LargeHash:
         return dict_free_some(&self.entries, most)
 
 
-cdef inline void view_value(DictEntry* row, Argument* text) noexcept nogil:
+cdef inline void view_value(DictEntry* entry, Argument* string) noexcept nogil:
     """Get the value of a hash entry."""
     cdef uint32_t size
-    memcpy(&size, entry_payload(row), LENGTH_BYTES)
-    text.ptr, text.size = entry_payload(row) + LENGTH_BYTES, size
+    memcpy(&size, entry_payload(entry), LENGTH_BYTES)
+    string.ptr, string.size = entry_payload(entry) + LENGTH_BYTES, size
 
 
-cdef size_t hash_payload_size(DictEntry* row) noexcept nogil:
-    cdef Argument text
-    view_value(row, &text)
-    return LENGTH_BYTES + text.size
+cdef size_t hash_payload_size(DictEntry* entry) noexcept nogil:
+    cdef Argument string
+    view_value(entry, &string)
+    return LENGTH_BYTES + string.size
 
 
-cdef int hash_set(Dict* rows, Argument* field, Argument* value) except -1:
+cdef int hash_set(Dict* entries, Argument* field, Argument* value) except -1:
     """Set a field. Return 1 if it is new, otherwise 0."""
     cdef uint64_t hashed = hash_of(field.ptr, field.size)
-    cdef uint64_t* entry = dict_bucket(rows, hashed, field)
+    cdef uint64_t* entry = dict_bucket(entries, hashed, field)
     cdef size_t before, after = DICT_ENTRY_HEAD_BYTES + field.size + LENGTH_BYTES + value.size
     cdef uint32_t size = <uint32_t>value.size
-    cdef DictEntry* row = bucket_entry(entry[0])
-    cdef bint is_new = row == NULL
+    cdef DictEntry* item = bucket_entry(entry[0])
+    cdef bint is_new = item == NULL
     if is_new:
-        row = dict_add(rows, hashed, field, LENGTH_BYTES + value.size)
+        item = dict_add(entries, hashed, field, LENGTH_BYTES + value.size)
     else:
-        before = DICT_ENTRY_HEAD_BYTES + field.size + hash_payload_size(row)
+        before = DICT_ENTRY_HEAD_BYTES + field.size + hash_payload_size(item)
         if allocation_size(before) != allocation_size(after):
-            row = <DictEntry*>realloc(row, usable_size(after))
-            if row != NULL:
-                rows.ptr[row.index] = row
-                entry[0] = make_bucket(row, hashed)
-                rows.bytes_used += allocation_size(after) - allocation_size(before)
-    if row == NULL:
+            item = <DictEntry*>realloc(item, usable_size(after))
+            if item != NULL:
+                entries.ptr[item.index] = item
+                entry[0] = make_bucket(item, hashed)
+                entries.bytes_used += allocation_size(after) - allocation_size(before)
+    if item == NULL:
         raise MemoryError
-    memcpy(entry_payload(row), &size, LENGTH_BYTES)
-    memcpy(entry_payload(row) + LENGTH_BYTES, value.ptr, value.size)
+    memcpy(entry_payload(item), &size, LENGTH_BYTES)
+    memcpy(entry_payload(item) + LENGTH_BYTES, value.ptr, value.size)
     return is_new
 
 
-cdef bint drop_field(Dict* rows, Argument* field) noexcept nogil:
+cdef bint drop_field(Dict* entries, Argument* field) noexcept nogil:
     """Remove a field. Return whether it existed."""
-    cdef DictEntry* row = dict_unlink(rows, field)
+    cdef DictEntry* entry = dict_unlink(entries, field)
     cdef Argument value
-    if row == NULL:
+    if entry == NULL:
         return False
-    view_value(row, &value)
-    dict_free_entry(rows, row, LENGTH_BYTES + value.size)
+    view_value(entry, &value)
+    dict_free_entry(entries, entry, LENGTH_BYTES + value.size)
     return True
 
 
 cdef int run_on_large_hash(Engine engine, Request* request, Argument* a, LargeHash value, OutputBuffer* out) except -1:
     cdef int op = request.op, count = request.count, i = 2
-    cdef Dict* rows = &value.entries
-    cdef DictEntry* row
+    cdef Dict* entries = &value.entries
+    cdef DictEntry* entry
     cdef size_t start = out.size
     cdef bint checked = False
-    cdef Argument text
-    cdef int64_t answer = 0
+    cdef Argument string
+    cdef int64_t result = 0
     if op == HGET or op == HSTRLEN or op == HEXISTS:
         if count != 3:
             return FALLBACK
-        row = dict_find(rows, &a[2])
-        if row != NULL:
-            view_value(row, &text)
+        entry = dict_find(entries, &a[2])
+        if entry != NULL:
+            view_value(entry, &string)
         if op != HGET:
-            add_number(out, c":", 0 if row == NULL else 1 if op == HEXISTS else <int64_t>text.size)
-        elif row == NULL:
+            add_number(out, c":", 0 if entry == NULL else 1 if op == HEXISTS else <int64_t>string.size)
+        elif entry == NULL:
             engine.reply_nil(out)
         else:
-            add_bulk(out, text.ptr, text.size)
+            add_bulk(out, string.ptr, string.size)
         return UNCHANGED
     if op == HMGET:
         add_number(out, c"*", count - 2)
@@ -195,92 +195,92 @@ cdef int run_on_large_hash(Engine engine, Request* request, Argument* a, LargeHa
                 if has_repeats(a, 2, count):
                     out.size = start
                     return FALLBACK
-            row = dict_find(rows, &a[i])
-            if row == NULL:
+            entry = dict_find(entries, &a[i])
+            if entry == NULL:
                 engine.reply_nil(out)
             else:
-                view_value(row, &text)
-                add_bulk(out, text.ptr, text.size)
+                view_value(entry, &string)
+                add_bulk(out, string.ptr, string.size)
         return UNCHANGED if count > 2 else FALLBACK
     if op == HLEN:
-        add_number(out, c":", rows.count)
+        add_number(out, c":", entries.count)
         return UNCHANGED if count == 2 else FALLBACK
     if op in (HGETALL, HKEYS, HVALS):
-        return reply_fields(engine, request, rows, out)
+        return reply_fields(engine, request, entries, out)
     if op == HSCAN:
-        return scan_dict(request, a, rows, op, out)
+        return scan_dict(request, a, entries, op, out)
     if op == HRANDFIELD:
-        return reply_random_entries(engine, request, a, rows, op, out)
+        return reply_random_entries(engine, request, a, entries, op, out)
     if op == HDEL:
-        if count < 3 or (rows.count <= <uint32_t>count and not can_delete(engine)):
+        if count < 3 or (entries.count <= <uint32_t>count and not can_delete(engine)):
             return FALLBACK
         for i in range(2, count):
-            answer += drop_field(rows, &a[i])
-        add_number(out, c":", answer)
-        return CHANGED if answer else UNCHANGED
+            result += drop_field(entries, &a[i])
+        add_number(out, c":", result)
+        return CHANGED if result else UNCHANGED
     if op in (HINCRBY, HINCRBYFLOAT):
-        return increment_large_field(request, a, rows, out)
+        return increment_large_field(request, a, entries, out)
     if count < 4 or count & 1 or (op == HSETNX and count != 4):
         return FALLBACK
-    if op == HSETNX and dict_find(rows, &a[2]) != NULL:
+    if op == HSETNX and dict_find(entries, &a[2]) != NULL:
         add(out, b":0\r\n", 4)
         return UNCHANGED
     while i < count:
-        answer += hash_set(rows, &a[i], &a[i + 1])
+        result += hash_set(entries, &a[i], &a[i + 1])
         i += 2
     if op == HMSET:
         add(out, b"+OK\r\n", 5)
     else:
-        add_number(out, c":", answer)
+        add_number(out, c":", result)
     return CHANGED
 
 
-cdef int reply_fields(Engine engine, Request* request, Dict* rows, OutputBuffer* out) except -1:
+cdef int reply_fields(Engine engine, Request* request, Dict* entries, OutputBuffer* out) except -1:
     """Run HGETALL, HKEYS or HVALS."""
     cdef int op = request.op
     cdef uint32_t index
-    cdef Argument text
+    cdef Argument string
     if request.count != 2:
         return FALLBACK
     if op == HGETALL and engine.resp3:
-        add_number(out, c"%", rows.count)
+        add_number(out, c"%", entries.count)
     else:
-        add_number(out, c"*", 2 * <int64_t>rows.count if op == HGETALL else rows.count)
-    for index in range(rows.count):
+        add_number(out, c"*", 2 * <int64_t>entries.count if op == HGETALL else entries.count)
+    for index in range(entries.count):
         if op != HVALS:
-            add_bulk(out, entry_member(rows.ptr[index]), rows.ptr[index].size)
+            add_bulk(out, entry_member(entries.ptr[index]), entries.ptr[index].size)
         if op != HKEYS:
-            view_value(rows.ptr[index], &text)
-            add_bulk(out, text.ptr, text.size)
+            view_value(entries.ptr[index], &string)
+            add_bulk(out, string.ptr, string.size)
     return UNCHANGED
 
 
-cdef int increment_large_field(Request* request, Argument* a, Dict* rows, OutputBuffer* out) except -1:
+cdef int increment_large_field(Request* request, Argument* a, Dict* entries, OutputBuffer* out) except -1:
     """Run ``HINCRBY key field integer`` or ``HINCRBYFLOAT key field number``."""
     cdef char[FLOAT_BUFFER_BYTES] sum
-    cdef DictEntry* row
-    cdef Argument text
+    cdef DictEntry* entry
+    cdef Argument string
     cdef int64_t number = 0, by = 0
     if request.count != 4:
         return FALLBACK
-    text.ptr, text.size = b"0", 1
-    row = dict_find(rows, &a[2])
-    if row != NULL:
-        view_value(row, &text)
+    string.ptr, string.size = b"0", 1
+    entry = dict_find(entries, &a[2])
+    if entry != NULL:
+        view_value(entry, &string)
     if request.op == HINCRBYFLOAT:
-        text.size = add_float_strings(&text, &a[3], sum)
-        if not text.size:
+        string.size = add_float_strings(&string, &a[3], sum)
+        if not string.size:
             return FALLBACK
     else:
-        if not to_int64(a[3].ptr, a[3].size, &by) or not to_int64(text.ptr, text.size, &number):
+        if not to_int64(a[3].ptr, a[3].size, &by) or not to_int64(string.ptr, string.size, &number):
             return FALLBACK
         if (by > 0 and number > MAX_INT64 - by) or (by < 0 and number < -MAX_INT64 - 1 - by):
             return FALLBACK
-        text.size = format_int64(number + by, sum)
-    text.ptr = sum
-    hash_set(rows, &a[2], &text)
+        string.size = format_int64(number + by, sum)
+    string.ptr = sum
+    hash_set(entries, &a[2], &string)
     if request.op == HINCRBY:
         add_number(out, c":", number + by)
     else:
-        add_bulk(out, text.ptr, text.size)
+        add_bulk(out, string.ptr, string.size)
     return CHANGED

@@ -21,27 +21,27 @@ cdef class LargeList:
         return self.chunks.total
 
     def __getitem__(self, int64_t place):
-        cdef Argument text
+        cdef Argument string
         cdef ListPosition element
         if place < 0:
             place += self.chunks.total
         if not 0 <= place < self.chunks.total:
             raise IndexError("index out of range")
         element = element_at(&self.chunks, place)
-        next_element(&self.chunks, &element, &text)
-        return bytes_of(&text)
+        next_element(&self.chunks, &element, &string)
+        return bytes_of(&string)
 
     def __iter__(self):
-        cdef int64_t place = 0
-        while place < self.chunks.total:
-            yield from self.cut(place, place + ITERATION_STEP_COUNT)
-            place += ITERATION_STEP_COUNT
+        cdef int64_t index = 0
+        while index < self.chunks.total:
+            yield from self.cut(index, index + ITERATION_STEP_COUNT)
+            index += ITERATION_STEP_COUNT
 
     def __reversed__(self):
-        cdef int64_t place = self.chunks.total
-        while place > 0:
-            yield from reversed(self.cut(max(<int64_t>0, place - ITERATION_STEP_COUNT), place))
-            place -= ITERATION_STEP_COUNT
+        cdef int64_t index = self.chunks.total
+        while index > 0:
+            yield from reversed(self.cut(max(<int64_t>0, index - ITERATION_STEP_COUNT), index))
+            index -= ITERATION_STEP_COUNT
 
     @property
     def size(self):
@@ -50,10 +50,10 @@ cdef class LargeList:
 
     def push(self, elements, *, bint left):
         """Push elements at one end, one by one."""
-        cdef Argument text
+        cdef Argument string
         for element in elements:
-            view_bytes(element, &text)
-            if not push_element(&self.chunks, &text, left):
+            view_bytes(element, &string)
+            if not push_element(&self.chunks, &string, left):
                 raise MemoryError
 
     def take(self, int64_t count, *, bint left):
@@ -67,35 +67,35 @@ cdef class LargeList:
     def cut(self, int64_t begin, int64_t end):
         """Return the slice from `begin` to `end`, which must not be negative."""
         cdef list found = []
-        cdef Argument text
+        cdef Argument string
         cdef ListPosition element
         end = min(end, self.chunks.total)
         if begin < end:
             element = element_at(&self.chunks, begin)
         while begin < end:
-            next_element(&self.chunks, &element, &text)
-            found.append(bytes_of(&text))
+            next_element(&self.chunks, &element, &string)
+            found.append(bytes_of(&string))
             begin += 1
         return found
 
     def set(self, int64_t place, bytes element not None):
         """Replace an element."""
-        cdef Argument text
-        view_bytes(element, &text)
-        replace_element(&self.chunks, place + self.chunks.total if place < 0 else place, &text)
+        cdef Argument string
+        view_bytes(element, &string)
+        replace_element(&self.chunks, place + self.chunks.total if place < 0 else place, &string)
 
     def insert_next_to(self, bytes pivot not None, bytes element not None, *, bint before):
         """Insert an element next to the first occurrence of `pivot`. Return False if there is none."""
-        cdef Argument text, other
+        cdef Argument string, other
         view_bytes(pivot, &other)
-        view_bytes(element, &text)
-        return insert_at_pivot(&self.chunks, &other, &text, before)
+        view_bytes(element, &string)
+        return insert_at_pivot(&self.chunks, &other, &string, before)
 
     def drop(self, bytes element not None, int64_t count):
         """Remove the first `count` occurrences of an element (negative: the last; 0: all). Return the number removed."""
-        cdef Argument text
-        view_bytes(element, &text)
-        return remove_equal(&self.chunks, &text, count)
+        cdef Argument string
+        view_bytes(element, &string)
+        return remove_equal(&self.chunks, &string, count)
 
     def copied(self):
         """Return a copy."""
@@ -107,12 +107,12 @@ cdef class LargeList:
     def encoded(self):
         """Serialize as `LIST.encode` does."""
         cdef OutputBuffer out
-        cdef Argument text
+        cdef Argument string
         cdef ListPosition element
         element.chunk, element.offset = 0, chunk_at(&self.chunks, 0).begin if self.chunks.used else 0
         begin_encoding(&out, self.chunks.total)
-        while next_element(&self.chunks, &element, &text):
-            encode_string(&out, text.ptr, text.size)
+        while next_element(&self.chunks, &element, &string):
+            encode_string(&out, string.ptr, string.size)
         return end_encoding(&out)
 
     def shed(self, int most):
@@ -124,18 +124,18 @@ cdef enum:
     ITERATION_STEP_COUNT = 256
 
 
-cdef int replace_element(ChunkList* chunks, int64_t index, Argument* text) except -1:
+cdef int replace_element(ChunkList* chunks, int64_t index, Argument* string) except -1:
     cdef ListPosition element = element_at(chunks, index)
     cdef Argument old
     read_element(chunk_data(chunk_at(chunks, element.chunk)) + element.offset, &old)
-    if not splice_element(chunks, element, element_bytes(old.size), text):
+    if not splice_element(chunks, element, element_bytes(old.size), string):
         raise MemoryError
     split_chunk(chunks, element.chunk)
     trim_chunk(chunks, element.chunk)
     return 0
 
 
-cdef bint insert_at_pivot(ChunkList* chunks, Argument* pivot, Argument* text, bint before) except -1:
+cdef bint insert_at_pivot(ChunkList* chunks, Argument* pivot, Argument* string, bint before) except -1:
     """Insert an element next to the first occurrence of `pivot`. Return False if there is none."""
     cdef ListPosition element, next
     cdef Argument found
@@ -148,7 +148,7 @@ cdef bint insert_at_pivot(ChunkList* chunks, Argument* pivot, Argument* text, bi
             break
     if not before:
         element.offset += <uint32_t>element_bytes(found.size)
-    if not splice_element(chunks, element, 0, text):
+    if not splice_element(chunks, element, 0, string):
         raise MemoryError
     chunk_at(chunks, element.chunk).count += 1
     chunks.total += 1
@@ -161,7 +161,7 @@ cdef int64_t remove_equal(ChunkList* chunks, Argument* wanted, int64_t count) no
     cdef int64_t left = chunks.total, gone = 0
     cdef uint32_t which = chunks.used - 1 if count < 0 else 0, pos
     cdef ListPosition element
-    cdef Argument text
+    cdef Argument string
     cdef Chunk* chunk
     cdef size_t size
     if count and -left < count < left:
@@ -172,9 +172,9 @@ cdef int64_t remove_equal(ChunkList* chunks, Argument* wanted, int64_t count) no
         while left and pos != (chunk.begin if count < 0 else chunk.end):
             if count < 0:
                 pos -= <uint32_t>bytes_before(chunk_data(chunk) + pos)
-            read_element(chunk_data(chunk) + pos, &text)
-            size = element_bytes(text.size)
-            if is_same(&text, wanted):
+            read_element(chunk_data(chunk) + pos, &string)
+            size = element_bytes(string.size)
+            if is_same(&string, wanted):
                 element.chunk, element.offset = which, pos
                 # Shrinking cannot fail.
                 splice_element(chunks, element, size, NULL)
@@ -203,7 +203,7 @@ cdef int run_on_large_list(Engine engine, Request* request, Argument* a, LargeLi
     cdef ChunkList* chunks = &value.chunks
     cdef int64_t first = 0, last = 0, size = chunks.total
     cdef ListPosition element
-    cdef Argument text
+    cdef Argument string
     if op == LLEN:
         add_number(out, c":", size)
         return UNCHANGED if count == 2 else FALLBACK
@@ -221,8 +221,8 @@ cdef int run_on_large_list(Engine engine, Request* request, Argument* a, LargeLi
         if count != 3:
             return FALLBACK
         element.chunk, element.offset = 0, chunk_at(chunks, 0).begin
-        while next_element(chunks, &element, &text):
-            if is_same(&text, &a[2]):
+        while next_element(chunks, &element, &string):
+            if is_same(&string, &a[2]):
                 add_number(out, c":", first)
                 return UNCHANGED
             first += 1
@@ -241,8 +241,8 @@ cdef int run_on_large_list(Engine engine, Request* request, Argument* a, LargeLi
     if op == LINDEX:
         if -size <= first < size:
             element = element_at(chunks, first + size if first < 0 else first)
-            next_element(chunks, &element, &text)
-            add_bulk(out, text.ptr, text.size)
+            next_element(chunks, &element, &string)
+            add_bulk(out, string.ptr, string.size)
         else:
             engine.reply_nil(out)
         return UNCHANGED
@@ -275,8 +275,8 @@ cdef int run_on_large_list(Engine engine, Request* request, Argument* a, LargeLi
     if first < last:
         element = element_at(chunks, first)
     while first < last:
-        next_element(chunks, &element, &text)
-        add_bulk(out, text.ptr, text.size)
+        next_element(chunks, &element, &string)
+        add_bulk(out, string.ptr, string.size)
         first += 1
     return UNCHANGED
 
@@ -297,10 +297,10 @@ cdef int pop_large(Engine engine, Request* request, Argument* a, ChunkList* chun
 
 cdef int pop_elements(ChunkList* chunks, int64_t count, bint left, OutputBuffer* out) except -1:
     """Pop `count` elements from one end and append them to the reply. The list must have that many."""
-    cdef Argument text
+    cdef Argument string
     while count:
-        peek_end(chunks, left, &text)
-        add_bulk(out, text.ptr, text.size)
+        peek_end(chunks, left, &string)
+        add_bulk(out, string.ptr, string.size)
         drop_elements(chunks, 1, left)
         count -= 1
     return 0

@@ -42,15 +42,15 @@ cdef class LargeSet:
 
     def put(self, bytes member not None):
         """Add a member. Return whether it is new."""
-        cdef Argument text
-        view_bytes(member, &text)
-        return put_in_set(self, &text) == 1
+        cdef Argument string
+        view_bytes(member, &string)
+        return put_in_set(self, &string) == 1
 
     def discard(self, bytes member not None):
         """Remove a member. Return whether it existed."""
-        cdef Argument text
-        view_bytes(member, &text)
-        return drop_from_set(self, &text)
+        cdef Argument string
+        view_bytes(member, &string)
+        return drop_from_set(self, &string)
 
     def scan(self, cursor, count):
         """Return the next cursor (0 at the end) and some members."""
@@ -79,10 +79,10 @@ cdef class LargeSet:
     def encoded(self):
         """Serialize as `SET.encode` does."""
         cdef OutputBuffer out
-        cdef uint32_t place
+        cdef uint32_t index
         begin_encoding(&out, self.entries.count)
-        for place in range(self.entries.count):
-            encode_string(&out, entry_member(self.entries.ptr[place]), self.entries.ptr[place].size)
+        for index in range(self.entries.count):
+            encode_string(&out, entry_member(self.entries.ptr[index]), self.entries.ptr[index].size)
         return end_encoding(&out)
 
     def shed(self, int most):
@@ -98,7 +98,7 @@ cdef bint is_integer(bytes member) noexcept:
     return to_int64(PyBytes_AS_STRING(member), PyBytes_GET_SIZE(member), &number)
 
 
-cdef size_t set_payload_size(DictEntry* row) noexcept nogil:
+cdef size_t set_payload_size(DictEntry* entry) noexcept nogil:
     return 0
 
 
@@ -116,70 +116,70 @@ cdef int put_in_set(LargeSet value, Argument* member) except -1:
 
 cdef bint drop_from_set(LargeSet value, Argument* member) noexcept nogil:
     """Remove a member. Return whether it existed."""
-    cdef DictEntry* row = dict_unlink(&value.entries, member)
-    if row != NULL:
-        dict_free_entry(&value.entries, row, 0)
-    return row != NULL
+    cdef DictEntry* entry = dict_unlink(&value.entries, member)
+    if entry != NULL:
+        dict_free_entry(&value.entries, entry, 0)
+    return entry != NULL
 
 
 cdef int run_on_large_set(Engine engine, Request* request, Argument* a, LargeSet value, OutputBuffer* out) except -1:
-    cdef int op = request.op, count = request.count, at
-    cdef Dict* rows = &value.entries
-    cdef int64_t answer = 0
-    cdef uint32_t place
+    cdef int op = request.op, count = request.count, pos
+    cdef Dict* entries = &value.entries
+    cdef int64_t result = 0
+    cdef uint32_t index
     if op == SISMEMBER:
         if count != 3:
             return FALLBACK
-        add_number(out, c":", dict_find(rows, &a[2]) != NULL)
+        add_number(out, c":", dict_find(entries, &a[2]) != NULL)
         return UNCHANGED
     if op == SMISMEMBER:
         add_number(out, c"*", count - 2)
-        for at in range(2, count):
-            add_number(out, c":", dict_find(rows, &a[at]) != NULL)
+        for pos in range(2, count):
+            add_number(out, c":", dict_find(entries, &a[pos]) != NULL)
         return UNCHANGED if count > 2 else FALLBACK
     if op == SCARD:
-        add_number(out, c":", rows.count)
+        add_number(out, c":", entries.count)
         return UNCHANGED if count == 2 else FALLBACK
     if op == SMEMBERS:
         if count != 2 or not value.has_non_integers:
             return FALLBACK
-        add_number(out, c"~" if engine.resp3 else c"*", rows.count)
-        for place in range(rows.count):
-            add_bulk(out, entry_member(rows.ptr[place]), rows.ptr[place].size)
+        add_number(out, c"~" if engine.resp3 else c"*", entries.count)
+        for index in range(entries.count):
+            add_bulk(out, entry_member(entries.ptr[index]), entries.ptr[index].size)
         return UNCHANGED
     if op == SSCAN:
-        return scan_dict(request, a, rows, op, out)
+        return scan_dict(request, a, entries, op, out)
     if op == SRANDMEMBER:
-        return reply_random_entries(engine, request, a, rows, op, out)
+        return reply_random_entries(engine, request, a, entries, op, out)
     if op == SPOP:
         return pop_random_large(engine, request, a, value, out)
-    if count < 3 or (op == SREM and rows.count <= <uint32_t>count and not can_delete(engine)):
+    if count < 3 or (op == SREM and entries.count <= <uint32_t>count and not can_delete(engine)):
         return FALLBACK
-    for at in range(2, count):
-        answer += put_in_set(value, &a[at]) if op == SADD else drop_from_set(value, &a[at])
-    add_number(out, c":", answer)
-    return CHANGED if answer else UNCHANGED
+    for pos in range(2, count):
+        result += put_in_set(value, &a[pos]) if op == SADD else drop_from_set(value, &a[pos])
+    add_number(out, c":", result)
+    return CHANGED if result else UNCHANGED
 
 
 cdef int pop_random_large(Engine engine, Request* request, Argument* a, LargeSet value, OutputBuffer* out) except -1:
     """Run ``SPOP key [count]``."""
-    cdef Dict* rows = &value.entries
+    cdef Dict* entries = &value.entries
     cdef int64_t wanted = 1
-    cdef Argument text
+    cdef Argument string
     cdef list taken = []
     if request.count > 3 or (request.count == 3 and not (to_int64(a[2].ptr, a[2].size, &wanted) and 0 <= wanted < RANDOM_MAX_COUNT)):
         return FALLBACK
-    if rows.count > <uint32_t>RANDOM_SOURCE_MAX_COUNT or (wanted >= rows.count and not can_delete(engine)):
+    if entries.count > <uint32_t>RANDOM_SOURCE_MAX_COUNT or (wanted >= entries.count and not can_delete(engine)):
         return FALLBACK
     rng = engine.core.server.rng
     if request.count == 3:
-        add_number(out, c"~" if engine.resp3 else c"*", min(wanted, <int64_t>rows.count))
-    for place in drawn(rng, range(rows.count), wanted) if request.count == 3 else (random_index(rng, <int>rows.count),):
-        taken.append(member_bytes(rows.ptr[<uint32_t>place]))
+        add_number(out, c"~" if engine.resp3 else c"*", min(wanted, <int64_t>entries.count))
+    for index in drawn(rng, range(entries.count), wanted) if request.count == 3 else (random_index(rng, <int>entries.count),):
+        taken.append(member_bytes(entries.ptr[<uint32_t>index]))
     for member in taken:
-        view_bytes(member, &text)
-        add_bulk(out, text.ptr, text.size)
-        drop_from_set(value, &text)
+        view_bytes(member, &string)
+        add_bulk(out, string.ptr, string.size)
+        drop_from_set(value, &string)
     if not taken:
         return UNCHANGED
     # Replicate the result, because the choice is random.
@@ -189,18 +189,18 @@ cdef int pop_random_large(Engine engine, Request* request, Argument* a, LargeSet
 
 cdef bint combine_large(Engine engine, Request* request, Argument* a, KeyLookup* found, int count, int64_t most, OutputBuffer* out) except -1:
     """`run_on_sets` if any of the sets is large. Return False to fall back to Python."""
-    cdef int op = request.op, at, smallest = 0
+    cdef int op = request.op, pos, smallest = 0
     cdef bint stores = op in (SINTERSTORE, SUNIONSTORE, SDIFFSTORE)
     cdef list sets = []
     cdef LargeSet value, result
     cdef int64_t kept = 0
-    for at in range(count):
-        held = None if found[at].record == NULL else value_of(found[at].record)
-        if held is not None and type(held) is not LargeSet and type(held) is not Set:
+    for pos in range(count):
+        stored = None if found[pos].record == NULL else value_of(found[pos].record)
+        if stored is not None and type(stored) is not LargeSet and type(stored) is not Set:
             return False
-        sets.append(held if type(held) is LargeSet else LargeSet(held or ()))
-        if len(sets[at]) < len(sets[smallest]):
-            smallest = at
+        sets.append(stored if type(stored) is LargeSet else LargeSet(stored or ()))
+        if len(sets[pos]) < len(sets[smallest]):
+            smallest = pos
     if op in (SUNION, SUNIONSTORE):
         result = LargeSet()
         for value in sets:
@@ -223,14 +223,14 @@ cdef bint combine_large(Engine engine, Request* request, Argument* a, KeyLookup*
     else:
         members = result.shown(engine.core.server.packing) if not result.has_non_integers else None
         add_number(out, c"~" if engine.resp3 else c"*", result.entries.count)
-        for at in range(<int>result.entries.count):
+        for pos in range(<int>result.entries.count):
             if members is None:
-                add_bulk(out, entry_member(result.entries.ptr[at]), result.entries.ptr[at].size)
+                add_bulk(out, entry_member(result.entries.ptr[pos]), result.entries.ptr[pos].size)
             else:
-                member = members[at]
+                member = members[pos]
                 add_bulk(out, PyBytes_AS_STRING(member), PyBytes_GET_SIZE(member))
-    for at in range(count):
-        count_read(engine, &found[at])
+    for pos in range(count):
+        count_read(engine, &found[pos])
     if stores and result.entries.count:
         engine.store.put(bytes_of(&a[1]), result)
     elif stores:
@@ -243,19 +243,19 @@ cdef int64_t keep_members(LargeSet result, LargeSet value, tuple others, bint wa
 
     Stops at the given maximum (0: no limit) and returns their number. If `result` is None, they are only counted.
     """
-    cdef Argument text
+    cdef Argument string
     cdef uint32_t index
     cdef LargeSet other
     cdef int64_t kept = 0
     for index in range(value.entries.count):
-        view_member(value.entries.ptr[index], &text)
+        view_member(value.entries.ptr[index], &string)
         for other in others:
-            if (dict_find(&other.entries, &text) != NULL) != wanted:
+            if (dict_find(&other.entries, &string) != NULL) != wanted:
                 break
         else:
             kept += 1
             if result is not None:
-                put_in_set(result, &text)
+                put_in_set(result, &string)
             if kept == maximum:
                 break
     return kept

@@ -42,18 +42,18 @@ cdef class LargeSortedSet:
 
     def get(self, bytes member not None, other=None):
         """Return a member's score, or the default if it is absent."""
-        cdef Argument text
-        cdef DictEntry* row
-        view_bytes(member, &text)
-        row = dict_find(&self.entries, &text)
-        return other if row == NULL else entry_score(row)
+        cdef Argument string
+        cdef DictEntry* entry
+        view_bytes(member, &string)
+        entry = dict_find(&self.entries, &string)
+        return other if entry == NULL else entry_score(entry)
 
     def items(self):
         """Yield each member and its score, unsorted."""
-        cdef uint32_t place = 0
-        while place < self.entries.count:
-            yield member_bytes(self.entries.ptr[place]), entry_score(self.entries.ptr[place])
-            place += 1
+        cdef uint32_t index = 0
+        while index < self.entries.count:
+            yield member_bytes(self.entries.ptr[index]), entry_score(self.entries.ptr[index])
+            index += 1
 
     @property
     def members(self):
@@ -74,23 +74,23 @@ cdef class LargeSortedSet:
 
     def put(self, bytes member not None, double score):
         """Set a member's score."""
-        cdef Argument text
-        view_bytes(member, &text)
-        put_score(self, &text, score)
+        cdef Argument string
+        view_bytes(member, &string)
+        put_score(self, &string, score)
 
     def discard(self, bytes member not None):
         """Remove a member. Return whether it existed."""
-        cdef Argument text
-        view_bytes(member, &text)
-        return drop_scored(self, &text)
+        cdef Argument string
+        view_bytes(member, &string)
+        return drop_scored(self, &string)
 
     def rank(self, bytes member not None):
         """Return a member's rank, or None if it is absent."""
-        cdef Argument text
-        cdef DictEntry* row
-        view_bytes(member, &text)
-        row = dict_find(&self.entries, &text)
-        return None if row == NULL else rank_of(&self.ranks, row)
+        cdef Argument string
+        cdef DictEntry* entry
+        view_bytes(member, &string)
+        entry = dict_find(&self.entries, &string)
+        return None if entry == NULL else rank_of(&self.ranks, entry)
 
     def between(self, double low, double high):
         """Return the (score, member) pairs with low <= score < high."""
@@ -117,15 +117,15 @@ cdef class LargeSortedSet:
         cdef LargeSortedSet copy = LargeSortedSet()
         cdef ScoreItem* each
         cdef ScorePosition spot
-        cdef Argument text
-        cdef int64_t place
+        cdef Argument string
+        cdef int64_t index
         if not dict_copy(&self.entries, &copy.entries, zset_payload_size):
             raise MemoryError
         spot.block = spot.offset = 0
-        for place in range(self.ranks.total):
+        for index in range(self.ranks.total):
             each = next_item(&self.ranks, &spot)
-            view_member(each.row, &text)
-            if not score_index_insert(&copy.ranks, each.score, dict_find(&copy.entries, &text)):
+            view_member(each.row, &string)
+            if not score_index_insert(&copy.ranks, each.score, dict_find(&copy.entries, &string)):
                 raise MemoryError
         return copy
 
@@ -134,10 +134,10 @@ cdef class LargeSortedSet:
         cdef OutputBuffer out
         cdef ScoreItem* each
         cdef ScorePosition spot
-        cdef int64_t place
+        cdef int64_t index
         spot.block = spot.offset = 0
         begin_encoding(&out, 2 * self.ranks.total)
-        for place in range(self.ranks.total):
+        for index in range(self.ranks.total):
             each = next_item(&self.ranks, &spot)
             encode_string(&out, entry_member(each.row), each.row.size)
             encode_score(&out, each.score)
@@ -176,7 +176,7 @@ cdef class Ranking:
             return self[begin : begin + 1][0]
         begin, end, step = places.indices(order.total)
         if step != 1:
-            return [self[place] for place in range(begin, end, step)]
+            return [self[index] for index in range(begin, end, step)]
         if begin < end:
             spot = position_of_rank(order, begin)
         while begin < end:
@@ -186,42 +186,42 @@ cdef class Ranking:
         return found
 
     def __iter__(self):
-        cdef int64_t place = 0
-        while place < self.owner.ranks.total:
-            yield from self[place : place + BLOCK_COUNT]
-            place += BLOCK_COUNT
+        cdef int64_t index = 0
+        while index < self.owner.ranks.total:
+            yield from self[index : index + BLOCK_COUNT]
+            index += BLOCK_COUNT
 
 
 Sequence.register(Ranking)
 
 
-cdef inline double entry_score(DictEntry* row) noexcept nogil:
+cdef inline double entry_score(DictEntry* entry) noexcept nogil:
     cdef double score
-    memcpy(&score, entry_payload(row), DOUBLE_BYTES)
+    memcpy(&score, entry_payload(entry), DOUBLE_BYTES)
     return score
 
 
-cdef size_t zset_payload_size(DictEntry* row) noexcept nogil:
+cdef size_t zset_payload_size(DictEntry* entry) noexcept nogil:
     return DOUBLE_BYTES
 
 
-cdef inline int64_t rank_of(ScoreIndex* order, DictEntry* row) noexcept nogil:
-    return rank_of_position(order, seek_score(order, entry_score(row), entry_member(row), row.size, False))
+cdef inline int64_t rank_of(ScoreIndex* order, DictEntry* entry) noexcept nogil:
+    return rank_of_position(order, seek_score(order, entry_score(entry), entry_member(entry), entry.size, False))
 
 
 cdef int put_score(LargeSortedSet value, Argument* member, double score) except -1:
     """Set a member's score. Return 1 if it is new, otherwise 0."""
     cdef uint64_t hashed = hash_of(member.ptr, member.size)
-    cdef DictEntry* row = bucket_entry(dict_bucket(&value.entries, hashed, member)[0])
-    cdef bint is_new = row == NULL
+    cdef DictEntry* entry = bucket_entry(dict_bucket(&value.entries, hashed, member)[0])
+    cdef bint is_new = entry == NULL
     if is_new:
-        row = dict_add(&value.entries, hashed, member, DOUBLE_BYTES)
-        if row == NULL:
+        entry = dict_add(&value.entries, hashed, member, DOUBLE_BYTES)
+        if entry == NULL:
             raise MemoryError
     else:
-        score_index_remove(&value.ranks, entry_score(row), row)
-    memcpy(entry_payload(row), &score, DOUBLE_BYTES)
-    if not score_index_insert(&value.ranks, score, row):
+        score_index_remove(&value.ranks, entry_score(entry), entry)
+    memcpy(entry_payload(entry), &score, DOUBLE_BYTES)
+    if not score_index_insert(&value.ranks, score, entry):
         dict_free_entry(&value.entries, dict_unlink(&value.entries, member), DOUBLE_BYTES)
         raise MemoryError
     return is_new
@@ -229,68 +229,68 @@ cdef int put_score(LargeSortedSet value, Argument* member, double score) except 
 
 cdef bint drop_scored(LargeSortedSet value, Argument* member) noexcept nogil:
     """Remove a member. Return whether it existed."""
-    cdef DictEntry* row = dict_unlink(&value.entries, member)
-    if row == NULL:
+    cdef DictEntry* entry = dict_unlink(&value.entries, member)
+    if entry == NULL:
         return False
-    score_index_remove(&value.ranks, entry_score(row), row)
-    dict_free_entry(&value.entries, row, DOUBLE_BYTES)
+    score_index_remove(&value.ranks, entry_score(entry), entry)
+    dict_free_entry(&value.entries, entry, DOUBLE_BYTES)
     return True
 
 
 cdef void drop_span(LargeSortedSet value, Span* span) noexcept nogil:
     """Remove a non-empty range of members."""
     cdef ScorePosition spot = position_of_rank(&value.ranks, span.begin)
-    cdef Argument text
+    cdef Argument string
     cdef int64_t index
     for index in range(span.end - span.begin):
-        view_member(next_item(&value.ranks, &spot).row, &text)
-        dict_free_entry(&value.entries, dict_unlink(&value.entries, &text), DOUBLE_BYTES)
+        view_member(next_item(&value.ranks, &spot).row, &string)
+        dict_free_entry(&value.entries, dict_unlink(&value.entries, &string), DOUBLE_BYTES)
     score_index_remove_range(&value.ranks, span.begin, span.end)
 
 
 cdef int run_on_large_zset(Engine engine, Request* request, Argument* a, LargeSortedSet value, OutputBuffer* out) except -1:
     cdef int op = request.op, count = request.count, i, found = 0
-    cdef Dict* rows = &value.entries
+    cdef Dict* entries = &value.entries
     cdef Member[MEMBERS_MAX_COUNT] members
-    cdef DictEntry* row
+    cdef DictEntry* entry
     cdef Span span
     cdef Ranked ranked = value.ranked()
     if op in (ZSCORE, ZRANK, ZREVRANK):
         if count != 3:
             return FALLBACK
-        row = dict_find(rows, &a[2])
-        if row == NULL:
+        entry = dict_find(entries, &a[2])
+        if entry == NULL:
             engine.reply_nil(out)
         elif op == ZSCORE:
-            reply_score(engine, entry_score(row), out)
+            reply_score(engine, entry_score(entry), out)
         else:
-            add_number(out, c":", rank_of(&value.ranks, row) if op == ZRANK else rows.count - 1 - rank_of(&value.ranks, row))
+            add_number(out, c":", rank_of(&value.ranks, entry) if op == ZRANK else entries.count - 1 - rank_of(&value.ranks, entry))
         return UNCHANGED
     if op == ZMSCORE:
         add_number(out, c"*", count - 2)
         for i in range(2, count):
-            row = dict_find(rows, &a[i])
-            if row == NULL:
+            entry = dict_find(entries, &a[i])
+            if entry == NULL:
                 engine.reply_nil(out)
             else:
-                reply_score(engine, entry_score(row), out)
+                reply_score(engine, entry_score(entry), out)
         return UNCHANGED if count > 2 else FALLBACK
     if op == ZCARD:
-        add_number(out, c":", rows.count)
+        add_number(out, c":", entries.count)
         return UNCHANGED if count == 2 else FALLBACK
     if op in (GEOPOS, GEOHASH, GEODIST):
         if count > 2 + <int>MEMBERS_MAX_COUNT:
             return FALLBACK
         # Treat the requested members as a small sorted set.
         for i in range(2, count):
-            row = dict_find(rows, &a[i])
-            if row != NULL:
-                view_member(row, &members[found].string)
-                members[found].score = entry_score(row)
+            entry = dict_find(entries, &a[i])
+            if entry != NULL:
+                view_member(entry, &members[found].string)
+                members[found].score = entry_score(entry)
                 found += 1
         return UNCHANGED if reply_locations(engine, request, a, members, found, out) else FALLBACK
     if op == ZSCAN:
-        return scan_dict(request, a, rows, op, out)
+        return scan_dict(request, a, entries, op, out)
     if op in (ZCOUNT, ZLEXCOUNT):
         if count != 4 or not (by_score(&a[2], &a[3], &ranked, &span) if op == ZCOUNT else by_member(&a[2], &a[3], &ranked, &span)):
             return FALLBACK
@@ -303,9 +303,9 @@ cdef int run_on_large_zset(Engine engine, Request* request, Argument* a, LargeSo
 
 cdef int change_large_zset(Engine engine, Request* request, Argument* a, LargeSortedSet value, OutputBuffer* out) except -1:
     cdef int op = request.op, count = request.count, i
-    cdef int64_t answer = 0
+    cdef int64_t result = 0
     cdef double score = 0
-    cdef DictEntry* row
+    cdef DictEntry* entry
     cdef Span span
     cdef GeoAdd placing
     cdef Ranked ranked = value.ranked()
@@ -316,23 +316,23 @@ cdef int change_large_zset(Engine engine, Request* request, Argument* a, LargeSo
     if op == ZINCRBY:
         if count != 4 or not to_score(a[2].ptr, a[2].size, &score):
             return FALLBACK
-        row = dict_find(&value.entries, &a[3])
-        if row != NULL:
-            score += entry_score(row)
+        entry = dict_find(&value.entries, &a[3])
+        if entry != NULL:
+            score += entry_score(entry)
         if score != score:
             return FALLBACK
-        if row == NULL or score != entry_score(row):
+        if entry == NULL or score != entry_score(entry):
             put_score(value, &a[3], score)
-            answer = 1
+            result = 1
         reply_score(engine, score, out)
-        return CHANGED if answer else UNCHANGED
+        return CHANGED if result else UNCHANGED
     if op == ZREM:
         if count < 3 or (value.entries.count <= <uint32_t>count and not can_delete(engine)):
             return FALLBACK
         for i in range(2, count):
-            answer += drop_scored(value, &a[i])
-        add_number(out, c":", answer)
-        return CHANGED if answer else UNCHANGED
+            result += drop_scored(value, &a[i])
+        add_number(out, c":", result)
+        return CHANGED if result else UNCHANGED
     if op in (ZPOPMIN, ZPOPMAX):
         return pop_large_members(engine, request, a, value, out)
     if count != 4:
@@ -361,7 +361,7 @@ cdef int add_large_members(Engine engine, Request* request, Argument* a, LargeSo
     cdef int64_t added = 0, updated = 0
     cdef double score = 0, before = 0
     cdef ZaddOptions adding
-    cdef DictEntry* row
+    cdef DictEntry* entry
     if not parse_zadd(request, a, &adding):
         return FALLBACK
     for i in range(adding.first_score, count, 2):
@@ -369,14 +369,14 @@ cdef int add_large_members(Engine engine, Request* request, Argument* a, LargeSo
             return FALLBACK
     for i in range(adding.first_score, count, 2):
         to_score(a[i].ptr, a[i].size, &score)
-        row = dict_find(&value.entries, &a[i + 1])
-        if row == NULL:
+        entry = dict_find(&value.entries, &a[i + 1])
+        if entry == NULL:
             is_set = not adding.old_only
             if is_set:
                 put_score(value, &a[i + 1], score)
                 added += 1
             continue
-        before = entry_score(row)
+        before = entry_score(entry)
         if adding.sums:
             score += before
             if score != score:
@@ -408,14 +408,14 @@ cdef list pop_scores(Engine engine, Argument* key, LargeSortedSet value, int64_t
     """Pop `count` members, which must exist, into the reply. Return the command to replicate."""
     cdef Ranked ranked = value.ranked()
     cdef Span span
-    cdef list told = None
+    cdef list delta = None
     span.begin = ranked.count - count if highest else 0
     span.end = span.begin + count
     add_span(engine, &ranked, &span, highest, True, nested, out)
     if engine.table.dirty is not None:
-        told = [b"zrem", bytes_of(key), *(member for _, member in value.order[span.begin : span.end])]
+        delta = [b"zrem", bytes_of(key), *(member for _, member in value.order[span.begin : span.end])]
     drop_span(value, &span)
-    return told
+    return delta
 
 
 cdef bint pop_large_scored(
@@ -423,7 +423,7 @@ cdef bint pop_large_scored(
 ) except -1:
     """`pop_scored` (BZPOPMIN and similar) for a large sorted set. Return False to fall back to Python."""
     cdef object value = value_of(source.record)
-    cdef list told
+    cdef list delta
     if type(value) is not LargeSortedSet or engine.table.copies:
         return False
     maximum = min(maximum, (<LargeSortedSet>value).ranks.total)
@@ -433,6 +433,6 @@ cdef bint pop_large_scored(
     add_bulk(out, key.ptr, key.size)
     if nested:
         add_number(out, c"*", maximum)
-    told = pop_scores(engine, key, value, maximum, highest, nested, out)
-    commit_in_place(engine, key, source.key.slot, source.key.hashed, source.record, value, told)
+    delta = pop_scores(engine, key, value, maximum, highest, nested, out)
+    commit_in_place(engine, key, source.key.slot, source.key.hashed, source.record, value, delta)
     return True

@@ -150,17 +150,17 @@ cdef bint read_packed(Engine engine, Request* request, Argument* a, Record* reco
 
 cdef int add_strings(OutputBuffer* out, PackedReader* value, int skipped=0) except -1:
     """Append the remaining items as bulk strings. Of each pair, `skipped` < 0 keeps only the first, > 0 only the second."""
-    cdef Argument text
+    cdef Argument string
     while value.count:
-        next_string(value, &text)
+        next_string(value, &string)
         if not skipped:
-            add_bulk(out, text.ptr, text.size)
+            add_bulk(out, string.ptr, string.size)
         elif skipped > 0:
-            next_string(value, &text)
-            add_bulk(out, text.ptr, text.size)
+            next_string(value, &string)
+            add_bulk(out, string.ptr, string.size)
         else:
-            add_bulk(out, text.ptr, text.size)
-            next_string(value, &text)
+            add_bulk(out, string.ptr, string.size)
+            next_string(value, &string)
     return 0
 
 
@@ -217,6 +217,6 @@ cdef bint change_packed(Engine engine, Request* request, Argument* a, Record* re
     return True
 
 
-cdef inline size_t start_of(PackedBuilder* builder, Argument* text) noexcept nogil:
+cdef inline size_t start_of(PackedBuilder* builder, Argument* string) noexcept nogil:
     """Return the offset of the encoded element that contains a string."""
-    return text.ptr - builder.ptr - (packed_size(text.size) - text.size)
+    return string.ptr - builder.ptr - (packed_size(string.size) - string.size)

@@ -1,18 +1,18 @@
 # Commands on one packed hash.
 
 cdef bint read_hash(Engine engine, Request* request, Argument* a, PackedReader* all, OutputBuffer* out) except -1:
-    cdef int op = request.op, count = request.count, at
+    cdef int op = request.op, count = request.count, pos
     cdef PackedReader value = all[0]
-    cdef Argument text
+    cdef Argument string
     if op == HMGET:
         if count < 3 or (<size_t>count * <size_t>(value.end - value.ptr) > REPLY_UNCHECKED_BYTES and has_repeats(a, 2, count)):
             return False
         add_number(out, c"*", count - 2)
-        for at in range(2, count):
+        for pos in range(2, count):
             value = all[0]
-            if find_string(&value, &a[at], 2, &text):
-                next_string(&value, &text)
-                add_bulk(out, text.ptr, text.size)
+            if find_string(&value, &a[pos], 2, &string):
+                next_string(&value, &string)
+                add_bulk(out, string.ptr, string.size)
             else:
                 engine.reply_nil(out)
         return True
@@ -34,38 +34,38 @@ cdef bint read_hash(Engine engine, Request* request, Argument* a, PackedReader* 
         return reply_random_members(engine, request, a, &value, 2, out)
     if count != 3:
         return False
-    if not find_string(&value, &a[2], 2, &text):
+    if not find_string(&value, &a[2], 2, &string):
         if op == HGET:
             engine.reply_nil(out)
         else:
             add(out, b":0\r\n", 4)
         return True
-    next_string(&value, &text)
+    next_string(&value, &string)
     if op == HGET:
-        add_bulk(out, text.ptr, text.size)
+        add_bulk(out, string.ptr, string.size)
     else:
-        add_number(out, c":", 1 if op == HEXISTS else <int64_t>text.size)
+        add_number(out, c":", 1 if op == HEXISTS else <int64_t>string.size)
     return True
 
 
 cdef int change_hash(Engine engine, Request* request, Argument* a, PackedBuilder* builder, OutputBuffer* out) except -1:
     cdef int op = request.op, count = request.count, i = 2
-    cdef int64_t number = 0, by = 0, answer = 0
+    cdef int64_t number = 0, by = 0, result = 0
     cdef char[NUMBER_MAX_BYTES] digits
     cdef PackedReader value
-    cdef Argument found, text
+    cdef Argument found, string
     if op == HINCRBY:
         if count != 4 or not to_int64(a[3].ptr, a[3].size, &by):
             return FALLBACK
         view(builder, &value)
         if find_string(&value, &a[2], 2, &found):
-            next_string(&value, &text)
-            if not to_int64(text.ptr, text.size, &number):
+            next_string(&value, &string)
+            if not to_int64(string.ptr, string.size, &number):
                 return FALLBACK
         if (by > 0 and number > MAX_INT64 - by) or (by < 0 and number < -MAX_INT64 - 1 - by):
             return FALLBACK
-        text.ptr, text.size = digits, format_int64(number + by, digits)
-        if put_field(builder, &a[2], &text) < 0:
+        string.ptr, string.size = digits, format_int64(number + by, digits)
+        if put_field(builder, &a[2], &string) < 0:
             return FALLBACK
         add_number(out, c":", number + by)
         return CHANGED
@@ -77,12 +77,12 @@ cdef int change_hash(Engine engine, Request* request, Argument* a, PackedBuilder
         for i in range(2, count):
             view(builder, &value)
             if find_string(&value, &a[i], 2, &found):
-                next_string(&value, &text)
-                splice(builder, start_of(builder, &found), packed_size(found.size) + packed_size(text.size), NULL)
+                next_string(&value, &string)
+                splice(builder, start_of(builder, &found), packed_size(found.size) + packed_size(string.size), NULL)
                 builder.count -= 2
-                answer += 1
-        add_number(out, c":", answer)
-        return CHANGED if answer else UNCHANGED
+                result += 1
+        add_number(out, c":", result)
+        return CHANGED if result else UNCHANGED
     if count < 4 or count & 1 or (op == HSETNX and count != 4):
         return FALLBACK
     if op == HSETNX:
@@ -94,24 +94,24 @@ cdef int change_hash(Engine engine, Request* request, Argument* a, PackedBuilder
         number = put_field(builder, &a[i], &a[i + 1])
         if number < 0:
             return FALLBACK
-        answer += number
+        result += number
         i += 2
     if op == HMSET:
         add(out, b"+OK\r\n", 5)
     else:
-        add_number(out, c":", answer)
+        add_number(out, c":", result)
     return CHANGED
 
 
-cdef int put_field(PackedBuilder* builder, Argument* field, Argument* text) noexcept nogil:
+cdef int put_field(PackedBuilder* builder, Argument* field, Argument* string) noexcept nogil:
     """Set a field. Return 1 if it is new, 0 if it existed, or -1 if it does not fit."""
     cdef PackedReader value
     cdef Argument found
     view(builder, &value)
     if find_string(&value, field, 2, &found):
         next_string(&value, &found)
-        return 0 if splice(builder, start_of(builder, &found), packed_size(found.size), text) else -1
-    if not splice(builder, builder.size, 0, field) or not splice(builder, builder.size, 0, text):
+        return 0 if splice(builder, start_of(builder, &found), packed_size(found.size), string) else -1
+    if not splice(builder, builder.size, 0, field) or not splice(builder, builder.size, 0, string):
         return -1
     builder.count += 2
     return 1
@@ -121,18 +121,18 @@ cdef int add_to_field(Engine engine, Argument* a, int count, PackedBuilder* buil
     """Run ``HINCRBYFLOAT key field number``."""
     cdef char[FLOAT_BUFFER_BYTES] sum
     cdef PackedReader value
-    cdef Argument found, text
+    cdef Argument found, string
     view(builder, &value)
-    text.ptr, text.size = b"0", 1
+    string.ptr, string.size = b"0", 1
     if find_string(&value, &a[2], 2, &found):
-        next_string(&value, &text)
+        next_string(&value, &string)
     if count != 4:
         return FALLBACK
-    text.size = add_float_strings(&text, &a[3], sum)
-    text.ptr = sum
-    if not text.size or put_field(builder, &a[2], &text) < 0:
+    string.size = add_float_strings(&string, &a[3], sum)
+    string.ptr = sum
+    if not string.size or put_field(builder, &a[2], &string) < 0:
         return FALLBACK
-    add_bulk(out, text.ptr, text.size)
+    add_bulk(out, string.ptr, string.size)
     return CHANGED
 
 
@@ -142,7 +142,7 @@ cdef bint keep_deadlines(PackedBuilder* builder, PackedReader* before, Request* 
     HSET clears the TTL of the fields that it sets. Existing fields keep their order, and new ones follow them.
     """
     cdef PackedReader left = before[0], fields
-    cdef Argument field, known, text
+    cdef Argument field, known, string
     cdef uint32_t count = builder.count // 2
     cdef bint expires = False
     # Each deadline is a 9-byte integer, or a single 0 for none (`open_expiring`).
@@ -156,11 +156,11 @@ cdef bint keep_deadlines(PackedBuilder* builder, PackedReader* before, Request* 
     view(builder, &fields)
     while fields.count:
         next_string(&fields, &field)
-        next_string(&fields, &text)
+        next_string(&fields, &string)
         deadline = NULL
         while left.count and deadline == NULL:
             next_string(&left, &known)
-            next_string(&left, &text)
+            next_string(&left, &string)
             if is_same(&known, &field):
                 deadline = next
             next += 9 if next[0] else 1

@@ -3,7 +3,7 @@
 cdef bint read_list(Engine engine, Request* request, Argument* a, PackedReader* value, OutputBuffer* out) except -1:
     cdef int op = request.op, count = request.count
     cdef int64_t first = 0, last = 0, size = value.count, index
-    cdef Argument text
+    cdef Argument string
     if op == LLEN:
         if count != 2:
             return False
@@ -15,12 +15,12 @@ cdef bint read_list(Engine engine, Request* request, Argument* a, PackedReader* 
             engine.reply_nil(out)
             return True
         for index in range((first + size if first < 0 else first) + 1):
-            next_string(value, &text)
-        add_bulk(out, text.ptr, text.size)
+            next_string(value, &string)
+        add_bulk(out, string.ptr, string.size)
     elif op == LPOS:
         if count != 3:
             return False
-        if find_string(value, &a[2], 1, &text):
+        if find_string(value, &a[2], 1, &string):
             add_number(out, c":", size - value.count - 1)
         else:
             engine.reply_nil(out)
@@ -30,9 +30,9 @@ cdef bint read_list(Engine engine, Request* request, Argument* a, PackedReader* 
         bound(&first, &last, size)
         add_number(out, c"*", last - first)
         for index in range(last):
-            next_string(value, &text)
+            next_string(value, &string)
             if index >= first:
-                add_bulk(out, text.ptr, text.size)
+                add_bulk(out, string.ptr, string.size)
     return True
 
 
@@ -40,7 +40,7 @@ cdef int change_list(Request* request, Argument* a, PackedBuilder* builder, Outp
     cdef int op = request.op, count = request.count, i
     cdef int64_t first = 0, last = 0, index
     cdef PackedReader value
-    cdef Argument text
+    cdef Argument string
     if op in (LPUSH, RPUSH, LPUSHX, RPUSHX):
         if count < 3:
             return FALLBACK
@@ -57,11 +57,11 @@ cdef int change_list(Request* request, Argument* a, PackedBuilder* builder, Outp
             return CHANGED if first else UNCHANGED
         if count != 2:
             return FALLBACK
-        next_string(&value, &text)
+        next_string(&value, &string)
         while op == RPOP and value.count:
-            next_string(&value, &text)
-        add_bulk(out, text.ptr, text.size)
-        splice(builder, start_of(builder, &text), packed_size(text.size), NULL)
+            next_string(&value, &string)
+        add_bulk(out, string.ptr, string.size)
+        splice(builder, start_of(builder, &string), packed_size(string.size), NULL)
         builder.count -= 1
         return CHANGED
     if op == LINSERT:
@@ -74,8 +74,8 @@ cdef int change_list(Request* request, Argument* a, PackedBuilder* builder, Outp
         if not -<int64_t>value.count <= first < <int64_t>value.count:
             return FALLBACK
         for index in range((first + value.count if first < 0 else first) + 1):
-            next_string(&value, &text)
-        if not splice(builder, start_of(builder, &text), packed_size(text.size), &a[3]):
+            next_string(&value, &string)
+        if not splice(builder, start_of(builder, &string), packed_size(string.size), &a[3]):
             return FALLBACK
     else:
         if not to_int64(a[3].ptr, a[3].size, &last):
@@ -85,7 +85,7 @@ cdef int change_list(Request* request, Argument* a, PackedBuilder* builder, Outp
     return CHANGED
 
 
-cdef int insert(Argument* a, int count, PackedBuilder* made, PackedReader* value, OutputBuffer* out) except -1:
+cdef int insert(Argument* a, int count, PackedBuilder* builder, PackedReader* value, OutputBuffer* out) except -1:
     """Run ``LINSERT key BEFORE|AFTER pivot element``."""
     cdef Argument found
     cdef bint before = is_word(&a[2], b"BEFORE", 6)
@@ -94,30 +94,30 @@ cdef int insert(Argument* a, int count, PackedBuilder* made, PackedReader* value
     if not find_string(value, &a[3], 1, &found):
         add(out, b":-1\r\n", 5)
         return UNCHANGED
-    if not splice(made, start_of(made, &found) + (0 if before else packed_size(found.size)), 0, &a[4]):
+    if not splice(builder, start_of(builder, &found) + (0 if before else packed_size(found.size)), 0, &a[4]):
         return FALLBACK
-    made.count += 1
-    add_number(out, c":", made.count)
+    builder.count += 1
+    add_number(out, c":", builder.count)
     return CHANGED
 
 
-cdef int drop(Argument* wanted, int64_t most, PackedBuilder* made, PackedReader* value, OutputBuffer* out) except -1:
+cdef int drop(Argument* wanted, int64_t limit, PackedBuilder* builder, PackedReader* value, OutputBuffer* out) except -1:
     """Remove a number of occurrences of an element, from the head or, if it is negative, from the tail. 0 removes all."""
     cdef PackedReader left = value[0]
     cdef Argument found
     cdef int64_t there = 0, skipped = 0, gone = 0
     while find_string(&left, wanted, 1, &found):
         there += 1
-    if most < 0:
-        skipped = max(<int64_t>0, there + most)
-    elif most:
-        there = min(there, most)
+    if limit < 0:
+        skipped = max(<int64_t>0, there + limit)
+    elif limit:
+        there = min(there, limit)
     while skipped + gone < there:
-        view(made, &left)
+        view(builder, &left)
         for _ in range(skipped + 1):
             find_string(&left, wanted, 1, &found)
-        splice(made, start_of(made, &found), packed_size(found.size), NULL)
-        made.count -= 1
+        splice(builder, start_of(builder, &found), packed_size(found.size), NULL)
+        builder.count -= 1
         gone += 1
     add_number(out, c":", gone)
     return CHANGED if gone else UNCHANGED
@@ -127,12 +127,12 @@ cdef void trim(PackedBuilder* builder, PackedReader* value, int64_t first, int64
     """Keep only the elements in a range."""
     cdef size_t begin = 0, end = 0
     cdef int64_t index
-    cdef Argument text
+    cdef Argument string
     bound(&first, &last, value.count)
     for index in range(last):
         if index == first:
             begin = <const char*>value.ptr - builder.ptr
-        next_string(value, &text)
+        next_string(value, &string)
     end = <const char*>value.ptr - builder.ptr if last else 0
     builder.size = end - begin
     builder.count = <uint32_t>(last - first)
@@ -207,7 +207,7 @@ cdef bint is_timeout(Argument* seconds) noexcept nogil:
     return to_int64(seconds.ptr, seconds.size, &number) and 0 <= number < 1 << 30
 
 
-cdef bint pop_first(Engine engine, Argument* keys, int count, int64_t wanted, bint left, bint answers_nothing, OutputBuffer* out) except -1:
+cdef bint pop_first(Engine engine, Argument* keys, int count, int64_t wanted, bint left, bint is_empty_reply, OutputBuffer* out) except -1:
     """Pop from the first non-empty list. If `wanted` is 0, pop one element and do not wrap it in an array."""
     cdef KeyLookup found
     cdef PackedReader value
@@ -220,7 +220,7 @@ cdef bint pop_first(Engine engine, Argument* keys, int count, int64_t wanted, bi
         if found.record != NULL:
             break
     else:
-        if not answers_nothing:
+        if not is_empty_reply:
             # The client blocks.
             return False
         engine.table.misses += count
@@ -252,7 +252,7 @@ cdef bint pop_first(Engine engine, Argument* keys, int count, int64_t wanted, bi
     return True
 
 
-cdef bint move_element(Engine engine, Argument* a, bint from_left, bint to_left, bint answers_nothing, OutputBuffer* out) except -1:
+cdef bint move_element(Engine engine, Argument* a, bint from_left, bint to_left, bint is_empty_reply, OutputBuffer* out) except -1:
     """Pop an element from one list and push it onto another list or the same one."""
     cdef KeyLookup source, target
     cdef PackedReader value, other
@@ -262,10 +262,10 @@ cdef bint move_element(Engine engine, Argument* a, bint from_left, bint to_left,
     if not lookup_key(engine, &a[1], &source) or not lookup_key(engine, &a[2], &target) or has_blocked_client(engine, &a[2]):
         return False
     if source.record == NULL:
-        if answers_nothing:
+        if is_empty_reply:
             engine.table.misses += 1
             engine.reply_nil(out)
-        return answers_nothing
+        return is_empty_reply
     if source.record.value_size == OBJECT or (target.record != NULL and target.record.value_size == OBJECT):
         return move_large_element(engine, &source, &target, from_left, to_left, out)
     same = source.record == target.record

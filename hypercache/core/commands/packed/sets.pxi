@@ -1,16 +1,16 @@
 # Commands on one packed set.
 
 cdef bint read_set(Engine engine, Request* request, Argument* a, PackedReader* all, OutputBuffer* out) except -1:
-    cdef int op = request.op, count = request.count, at
+    cdef int op = request.op, count = request.count, pos
     cdef PackedReader value = all[0]
-    cdef Argument text
+    cdef Argument string
     if op == SMISMEMBER:
         if count < 3:
             return False
         add_number(out, c"*", count - 2)
-        for at in range(2, count):
+        for pos in range(2, count):
             value = all[0]
-            add_number(out, c":", find_string(&value, &a[at], 1, &text))
+            add_number(out, c":", find_string(&value, &a[pos], 1, &string))
         return True
     if op == SSCAN:
         return scan_packed(request, a, &value, 1, out)
@@ -19,7 +19,7 @@ cdef bint read_set(Engine engine, Request* request, Argument* a, PackedReader* a
     if count != (3 if op == SISMEMBER else 2):
         return False
     if op == SISMEMBER:
-        add_number(out, c":", find_string(&value, &a[2], 1, &text))
+        add_number(out, c":", find_string(&value, &a[2], 1, &string))
     elif op == SCARD:
         add_number(out, c":", value.count)
     elif has_non_integer(&value):
@@ -33,18 +33,18 @@ cdef bint read_set(Engine engine, Request* request, Argument* a, PackedReader* a
 cdef bint has_non_integer(PackedReader* value) noexcept nogil:
     """Return whether a set has a non-integer member."""
     cdef PackedReader left = value[0]
-    cdef Argument text
+    cdef Argument string
     cdef int64_t number
     while left.count:
-        next_string(&left, &text)
-        if not to_int64(text.ptr, text.size, &number):
+        next_string(&left, &string)
+        if not to_int64(string.ptr, string.size, &number):
             return True
     return False
 
 
 cdef int change_set(Request* request, Argument* a, PackedBuilder* builder, OutputBuffer* out) except -1:
     cdef int i
-    cdef int64_t number, answer = 0
+    cdef int64_t number, result = 0
     cdef PackedReader value
     cdef Argument found
     if request.count < 3:
@@ -63,9 +63,9 @@ cdef int change_set(Request* request, Argument* a, PackedBuilder* builder, Outpu
             if not to_int64(a[i].ptr, a[i].size, &number) and builder.count and not has_non_integer(&value):
                 # Only integers remain, and a packed set cannot record that it is not an intset.
                 return FALLBACK
-        answer += 1
-    add_number(out, c":", answer)
-    return CHANGED if answer else UNCHANGED
+        result += 1
+    add_number(out, c":", result)
+    return CHANGED if result else UNCHANGED
 
 
 cdef void remove_from_set(PackedBuilder* builder, PackedReader* left, Argument* found) noexcept nogil:

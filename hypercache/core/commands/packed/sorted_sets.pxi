@@ -56,17 +56,17 @@ cdef bint to_score(const char* text, size_t size, double* score) except -1:
     cdef int64_t digits = 0
     cdef int behind = 0, count = 0
     cdef bint pointed = False, negative = size > 0 and text[0] == c"-"
-    cdef size_t at
+    cdef size_t pos
     if size >= SCORE_MAX_BYTES:
         return False
-    for at in range(1 if negative else 0, size):
-        if text[at] == c"." and not pointed:
+    for pos in range(1 if negative else 0, size):
+        if text[pos] == c"." and not pointed:
             pointed = True
-        elif c"0" <= text[at] <= c"9":
+        elif c"0" <= text[pos] <= c"9":
             count += 1
             behind += pointed
             if count <= 18:
-                digits = 10 * digits + (text[at] - c"0")
+                digits = 10 * digits + (text[pos] - c"0")
         else:
             return False
     if not count:
@@ -164,7 +164,7 @@ cdef bint read_zset(Engine engine, Request* request, Argument* a, PackedReader* 
 
 cdef int change_zset(Engine engine, Request* request, Argument* a, PackedBuilder* builder, OutputBuffer* out) except -1:
     cdef int op = request.op, count = request.count, i, size
-    cdef int64_t answer = 0
+    cdef int64_t result = 0
     cdef double score = 0, before = 0
     cdef PackedReader value
     cdef Member[MEMBERS_MAX_COUNT] members
@@ -178,9 +178,9 @@ cdef int change_zset(Engine engine, Request* request, Argument* a, PackedBuilder
         if count < 3:
             return FALLBACK
         for i in range(2, count):
-            answer += remove_member(builder, &a[i], &before)
-        add_number(out, c":", answer)
-        return CHANGED if answer else UNCHANGED
+            result += remove_member(builder, &a[i], &before)
+        add_number(out, c":", result)
+        return CHANGED if result else UNCHANGED
     if op == ZINCRBY:
         if count != 4 or not to_score(a[2].ptr, a[2].size, &score):
             return FALLBACK

@@ -15,10 +15,10 @@ if TYPE_CHECKING:
     class NearReads(Protocol):
         """Sends invalidations to near caches. Implemented by `hypercache.proxy.near_cache.invalidator.NearPusher`."""
 
-        def reads(self, asker: Any, store: Any, key: bytes) -> tuple[int, int]:
+        def reads(self, requester: Any, store: Any, key: bytes) -> tuple[int, int]:
             """Subscribe ``origin_link`` to a key's changes. Return the slot's view and the sequence number of its next change."""
 
-        def reader(self, asker: Any, *, skips_own_writes: bool) -> Any:
+        def reader(self, requester: Any, *, skips_own_writes: bool) -> Any:
             """Return a `Session.tracking` object that records the reads of another node's tracking clients.
 
             ``skips_own_writes`` means that the other node itself invalidates the keys that these commands write.

@@ -234,7 +234,7 @@ def test_keyspace_events_match_redis(commands: str, events: str) -> None:
             listener.keyspace.maintain(lambda: False)
         else:
             listener.run(*line.split())
-    assert [event for _, event in listener.heard] == events.split()
+    assert [event for _, event in listener.seen] == events.split()
 
 
 @pytest.mark.parametrize("line", ["hexpire h 9 fields 1 a", "hsetex h fields 1 a 1", "hgetdel h fields 1 a"])
