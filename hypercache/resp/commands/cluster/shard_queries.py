@@ -182,6 +182,10 @@ def share_invalidate_logged(session: Session, args: list[bytes]) -> None:
     session.later = partial(invalidate_logged, session, _decoded(args[2], Invalidation))
 
 
+# `CommandTable.of` does not see this module, and a raft store refuses the deferred writes of plug-ins.
+share_invalidate_logged.built_in = True
+
+
 def stores_to_flush(session: Session, which: bytes) -> Iterable[StoreLike]:
     """Return the stores to flush: the selected one for ``store``, or all of level `async` for ``all``."""
     if which != b"all":
