@@ -56,9 +56,8 @@ class HyperCache(RedisCache):  # type: ignore[misc]
         if self.get_backend_timeout(timeout) == 0:
             return super().get_or_set(key, default, timeout, version)
         fill = self._fill(SyncTransport, key, timeout, version, stale)
-        value = run_sync(fill.get(compute, lambda: self._make_tags(tags)))
         # As in Django, a value that another caller has set meanwhile wins.
-        return self.get(key, value, version) if fill.was_overtaken else value
+        return run_sync(fill.get(compute, lambda: self._make_tags(tags), rereads=True))
 
     async def aget_or_set(
         self,
@@ -80,8 +79,25 @@ class HyperCache(RedisCache):  # type: ignore[misc]
             value = await self.aget(key, self._missing_key, version)
             return await compute() if value is self._missing_key else value
         fill = self._fill(AsyncioTransport, key, timeout, version, stale)
-        value = await fill.get(compute, lambda: self._make_tags(tags))
-        return await self.aget(key, value, version) if fill.was_overtaken else value
+        return await fill.get(compute, lambda: self._make_tags(tags), rereads=True)
+
+    async def aincr(self, key: str, delta: int = 1, version: int | None = None) -> int:
+        """Like ``incr``. Django's default overwrites the key, which would remove its tags."""
+        return await asyncio.to_thread(self.incr, key, delta, version)
+
+    def incr_version(self, key: str, delta: int = 1, version: int | None = None) -> int:
+        """Move a value and its tags to another version, and return that."""
+        # RENAME would need both keys in one hash slot.
+        client = self._cache.get_client(write=True)
+        tags = client.execute_command("HYPERCACHE.TAG", "LIST", self.make_and_validate_key(key, version=version))
+        new_version: int = super().incr_version(key, delta, version)
+        if tags:
+            client.execute_command("HYPERCACHE.TAG", "ADD", self.make_key(key, version=new_version), *tags)
+        return new_version
+
+    async def aincr_version(self, key: str, delta: int = 1, version: int | None = None) -> int:
+        """Like `incr_version`."""
+        return await asyncio.to_thread(self.incr_version, key, delta, version)
 
     def invalidate_tags(self, *tags: Tag, stale: Duration = 0) -> int:
         """Delete the keys with one of these tags, or let them expire within ``stale`` seconds. Return their number."""

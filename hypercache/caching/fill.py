@@ -93,21 +93,19 @@ class Policy:
 
 
 class Fill:
-    """One call's attempt to get the value of a key.
-
-    Attributes:
-        was_overtaken: whether the computed value was not stored, because its lease had ended.
-    """
+    """One call's attempt to get the value of a key."""
 
     def __init__(self, transport: Transport, policy: Policy, key: str) -> None:
-        self.was_overtaken = False
         self._transport = transport
         self._policy = policy
         self._key = key
         self._give_up_at = time.monotonic() + CACHED_WAIT_LEASES_COUNT * policy.lease_ms / 1000
 
-    async def get(self, compute: Callable[[], Awaitable[Any]], tags: Callable[[], Sequence[Tag]]) -> Any:
-        """Return the cached value, or that of ``compute``, which is stored with ``tags``."""
+    async def get(self, compute: Callable[[], Awaitable[Any]], tags: Callable[[], Sequence[Tag]], *, rereads: bool = False) -> Any:
+        """Return the cached value, or that of ``compute``, which is stored with ``tags``.
+
+        With ``rereads``, a value that another caller has set during the computation is returned instead.
+        """
         data, token = await self._fetch()
         if data is not None and token is None:
             try:
@@ -130,7 +128,8 @@ class Fill:
             raise
         if stored is None:
             await self._release(token)
-        self.was_overtaken = stored is False
+        elif not stored and rereads and (current := await self._execute(("GET", self._key))) not in (None, data):
+            return self._policy.serializer.loads(current)
         return value
 
     async def _fetch(self) -> tuple[bytes | None, bytes | None]:

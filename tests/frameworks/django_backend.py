@@ -6,6 +6,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 
 import redis
+from asgiref.sync import async_to_sync
 from django.conf import settings
 from django.core.cache import cache, caches
 
@@ -51,6 +52,21 @@ def tags_belong_to_the_key_prefix() -> None:
     assert cache.get_or_set("article", lambda: cache.get_or_set("article", "", stale=60) + " and new", stale=60) == "old and new"
 
 
+def tags_survive_increments() -> None:
+    for name in ("incr", "aincr", "incr_version", "aincr_version"):
+        cache.get_or_set(name, 1, tags="counters")
+        result = getattr(cache, name)(name)
+        assert (asyncio.run(result) if name.startswith("a") else result) == 2
+        assert cache.invalidate_tags("counters") == 1, name
+
+
+def overtaken_refresh_returns_the_newest_value() -> None:
+    for get_or_set in (cache.get_or_set, async_to_sync(cache.aget_or_set)):
+        cache.set("story", "old", 10)
+        assert get_or_set("story", lambda: cache.invalidate_tags("news", stale=60) or "new", stale=60, tags="news") == "new"
+        assert get_or_set("story", lambda: cache.set("story", "set") or "new", stale=60) == "set"
+
+
 async def tasks_compute_once() -> None:
     calls = []
 
@@ -70,5 +86,7 @@ if __name__ == "__main__":
     behaves_like_the_built_in_backend()
     threads_compute_once()
     tags_belong_to_the_key_prefix()
+    tags_survive_increments()
+    overtaken_refresh_returns_the_newest_value()
     asyncio.run(tasks_compute_once())
     assert "twisted" not in sys.modules
