@@ -78,6 +78,8 @@ class StoreLog(Sink):
         self._failed = failed  # called on a disk failure, after which the process must exit
         self._pending: dict[str, _Pending] = {}
         self._waiting: list[Callable[[str | None], None]] = []
+        # The callbacks that also wait for changes in the stores' journals, which a suspended script holds back.
+        self._journal_waiters: list[Callable[[str | None], None]] = []
         # The write in progress: its remaining batches, the next batch, and the callbacks that wait for all of them.
         self._batches: Iterator[bytes] = iter(())
         self._batch: bytes | None = None
@@ -106,7 +108,7 @@ class StoreLog(Sink):
     @property
     def unwritten(self) -> bool:
         """Whether a change is still unwritten or, under `ALWAYS`, not yet durable."""
-        return bool(self._busy or self._pending or self._batch or self._awaited or self._waiting)
+        return bool(self._busy or self._pending or self._batch or self._awaited or self._waiting or self._journal_waiters)
 
     @property
     def is_syncing(self) -> bool:
@@ -146,12 +148,15 @@ class StoreLog(Sink):
 
     # Waiting and control
 
-    def wait(self, done: Callable[[str | None], None]) -> None:
-        """Call ``done`` when all changes so far are written (under `ALWAYS`, durable), or with an error if the disk is full."""
+    def wait(self, done: Callable[[str | None], None], *, during_script: bool = False) -> None:
+        """Call ``done`` when all changes so far are written (under `ALWAYS`, durable), or with an error if the disk is full.
+
+        With ``during_script`` it does not wait for a suspended script, and covers only the changes that the sinks can get.
+        """
         if self.full:
             self._clock.callLater(0, done, NOT_KEPT)
         else:
-            self._waiting.append(done)
+            (self._waiting if during_script else self._journal_waiters).append(done)
             self._changes.schedule_dispatch()
 
     def sync(self, done: Callable[[str | None], None]) -> None:
@@ -225,6 +230,9 @@ class StoreLog(Sink):
                 done(None)
             # Leave out the writes of a paused script: they go into a later batch.
             self._changes.drain()
+            if self._journal_waiters and not self._changes.script_suspended():
+                self._waiting += self._journal_waiters
+                self._journal_waiters = []
             levels = self._levels.changed()
             if self._pending or self._waiting or levels:
                 generation, self._pending = self._pending, {}
@@ -309,8 +317,8 @@ class StoreLog(Sink):
             _log.error("{reason}; changes are kept in memory until there is space", reason=error)
         self.full = True
         self.fault = str(error)
-        refused = self._awaited + self._waiting
-        self._awaited, self._waiting = [], []
+        refused = self._awaited + self._waiting + self._journal_waiters
+        self._awaited, self._waiting, self._journal_waiters = [], [], []
         self._clock.callLater(PERSIST_RETRY_SECONDS, self._try_again)
         for done in refused:
             done(NOT_KEPT)

@@ -66,7 +66,7 @@ class SyncedEpochs:
         """
         if self._log is None:
             return False
-        self._log.wait(lambda error: done(error is None))
+        self._log.wait(lambda error: done(error is None), during_script=True)
         return True
 
     # For the log and snapshot writers

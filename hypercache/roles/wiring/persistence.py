@@ -40,7 +40,6 @@ _log = Logger()
 _MANIFEST_NAME: Final = f"{STORES_DIRECTORY}.json"
 LOADING: Final = "LOADING HyperCache is reading its stores from the disk"
 _PROGRESS_SECONDS: Final = 5.0
-_SCRIPT_POLL_SECONDS: Final = 0.01
 _REDIS_FILES: Final = ("dump.rdb", "appendonly.aof", "appendonlydir")
 _PERSISTENT_MODES: Final = ("snapshot", "log")
 _Result = TypeVar("_Result")
@@ -332,9 +331,6 @@ class LocalPersistence:
         log = self._log
         if log is None:
             done(False)
-        elif self._changes.script_suspended():
-            # The log holds back all local changes until the script ends.
-            self._reactor.callLater(_SCRIPT_POLL_SECONDS, self.sync, done)
         else:
             log.sync(lambda error: done(error is None))
 

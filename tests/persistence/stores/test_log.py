@@ -483,3 +483,31 @@ def test_sync_fails_without_a_log() -> None:
     results: list[bool] = []
     StoreNode(SimulatedDisk(), "mode=snapshot").kept.sync(results.append)
     assert results == [False]
+
+
+@pytest.mark.parametrize("fsync", ["always", "everysec", "no"])
+def test_sync_waits_for_a_script_that_is_suspended_in_the_same_iteration(fsync: str) -> None:
+    disk = SimulatedDisk()
+    node = StoreNode(disk, "mode=log", f"fsync={fsync}")
+    syncs, results = disk.syncs, []
+    node.store.put(b"key", b"value")
+    node.kept.sync(results.append)
+    node.changes.script_suspended = lambda: True
+    node.settle()
+    assert (results, told(disk)) == ([], [])
+    node.changes.script_suspended = lambda: False
+    node.settle()
+    assert (results, len(told(disk)), disk.syncs) == ([True], 1, syncs + 1)
+
+
+def test_reply_to_a_write_waits_for_a_script_that_is_suspended_in_the_same_iteration() -> None:
+    disk = SimulatedDisk()
+    node = StoreNode(disk, *ALWAYS)
+    client = Door(node)
+    client.send("SET", "key", "value")
+    node.changes.script_suspended = lambda: True
+    node.settle()
+    assert (client.take(), told(disk)) == (b"", [])
+    node.changes.script_suspended = lambda: False
+    node.settle()
+    assert (client.take(), len(told(disk))) == (b"+OK\r\n", 1)
