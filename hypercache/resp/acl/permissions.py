@@ -211,10 +211,12 @@ class _CompiledSelector:
         if entry.databases is None:
             return 0 if _uses_selected_store(entry) and not self.may_use(store) else None
         for name in entry.databases(request):
-            # The command itself rejects invalid numbers. Only SELECT takes the name of a store.
             if is_integer(name):
-                is_forbidden = 0 <= int(name) < self._keyspace.databases and int(name) not in allowed
+                # The command itself rejects an invalid number, but one with keys may run on a node that has more databases.
+                may_exist = int(name) >= 0 and (entry.has_keys or int(name) < self._keyspace.databases)
+                is_forbidden = may_exist and int(name) not in allowed
             else:
+                # Only SELECT takes the name of a store.
                 is_forbidden = entry.name == "select" and not self.may_use(name.decode("utf-8", "replace"))
             if is_forbidden:
                 return request.index(name, 1)

@@ -191,7 +191,7 @@ class Executor:
             transaction.broken = True
             return self._refuse(entry, elsewhere)
         if entry.name == "select":
-            transaction.selected = name_after_select(self._session, request[1], selected_store(self._session))
+            transaction.selected = name_after_select(self._session, request[1])
         return transaction.queue(entry, request)
 
     @property

@@ -180,3 +180,11 @@ def test_blocked_client_is_released_when_it_loses_its_database() -> None:
     server.clients = MagicMock(__iter__=lambda _: iter([client]), get=lambda _: None)
     server.users.take({"u": b"on nopass ~* +@all db=1"})
     assert str(replies[-1]) == "NOPERM No permissions to access database"
+
+
+def test_database_beyond_the_local_count_is_denied_because_the_primary_may_have_it() -> None:
+    client = logged_in("+@all ~* db=0")
+    beyond = client.keyspace.databases
+    assert client.run("SELECT", beyond) == b"-ERR DB index is out of range\r\n"
+    assert client.run("MOVE", "k", beyond) == client.run("COPY", "k", "l", "DB", beyond) == DENIED
+    assert client.raw(b"MULTI\r\nSELECT %d\r\nGET k\r\n" % beyond) == OK + b"+QUEUED\r\n" + DENIED

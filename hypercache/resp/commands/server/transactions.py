@@ -69,15 +69,12 @@ def selected_store(session: Session) -> str:
     return session.store.name if transaction is None or transaction.selected is None else transaction.selected
 
 
-def name_after_select(session: Session, argument: bytes, before: str) -> str:
+def name_after_select(session: Session, argument: bytes) -> str:
     """Return the name of the selected store after a SELECT that has not run yet.
 
-    It is empty for a name that this node does not know. Another node may know it, so only ``alldbs`` allows further commands.
+    It is empty for a store that this node does not know. Another node may know it, so only ``alldbs`` allows further commands.
     """
-    if is_integer(argument):
-        store = session.keyspace.by_index(int(argument))
-        return before if store is None else store.name
-    store = session.keyspace.named(argument.decode(errors="replace"))
+    store = _selected_by(session, argument)
     return "" if store is None else store.name
 
 
@@ -267,10 +264,9 @@ def _shares_primary(session: Session, store: StoreLike) -> bool:
     return router.primaries(store)[0] == router.primaries(session.store)[0]
 
 
-def _selected_by(session: Session, name: bytes, before: StoreLike) -> StoreLike:
-    """Return the store that is selected after SELECT, which is ``before`` if this node knows none of that name or number."""
-    store = session.keyspace.by_index(int(name)) if is_integer(name) else session.keyspace.named(name.decode(errors="replace"))
-    return before if store is None else store
+def _selected_by(session: Session, name: bytes) -> StoreLike | None:
+    """Return the store that SELECT chooses, or None if this node knows none of that name or number."""
+    return session.keyspace.by_index(int(name)) if is_integer(name) else session.keyspace.named(name.decode(errors="replace"))
 
 
 def _check_selected(session: Session, queued: Sequence[tuple[Command, list[bytes]]]) -> None:
@@ -278,7 +274,8 @@ def _check_selected(session: Session, queued: Sequence[tuple[Command, list[bytes
     router, store = session.server.router, session.store
     for entry, request in queued if router is not None else ():
         if entry.name == "select":
-            store = _selected_by(session, request[1], store)
+            chosen = _selected_by(session, request[1])
+            store = store if chosen is None else chosen
         elif not entry.touches_session and store.level == ASYNC and not _shares_primary(session, store):
             assert router is not None
             if router.owned(store) is not None or not runs_locally(session):
@@ -312,7 +309,7 @@ def _run_as_batch(
         is_local = entry.touches_session and not is_batchable(session, entry)
         refusals.append(None if is_local else _acl_error(session, entry, request, selected))
         if entry.name == "select" and not refusals[-1]:
-            selected = name_after_select(session, request[1], selected)
+            selected = name_after_select(session, request[1])
     sent = [each for each, refusal in zip(queued, refusals, strict=True) if refusal == ""]
 
     def on_reply(reply: bytes) -> None:
