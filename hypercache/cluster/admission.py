@@ -12,6 +12,7 @@ from hypercache.cluster.members import is_intact_member
 from hypercache.cluster_state.commands import AddMember, Code, Outcome, SetMemberState, decode_outcome, proposal
 from hypercache.cluster_state.state import ControlState, MemberState, format_node
 from hypercache.errors import HyperCacheError, MalformedMessageError
+from hypercache.resp.acl.rules import limits_databases
 from hypercache.wire import Capability, ErrorCode, NodeType, Status
 from hypercache.wire.messages import Hello, HelloReply, NodeJoinRequest, NodeJoinResponse, NodeLeaveResponse
 
@@ -27,6 +28,7 @@ if TYPE_CHECKING:
 _log = Logger()
 
 _LACKS_TAGS: Final = "its release cannot store tagged keys; upgrade it, or delete those keys"
+_LACKS_DATABASE_RULES: Final = "its release cannot enforce the ACL rule db=; upgrade it, or remove that rule from all users"
 
 
 class AdmissionPlane(Protocol):
@@ -74,19 +76,24 @@ class Admission:
     def incompatibility(self, link: PeerLink) -> str | None:
         """Return why a peer's release cannot work with this node's data, or None.
 
-        Feature gates cover only new writes. A cache node that joins or returns would also have to store the existing tags.
+        Feature gates cover only new writes. A member that joins or returns would also have to support what exists already.
         """
         greeting = None if link.negotiation is None else link.negotiation.greeting
-        if greeting is None or greeting.node_type != NodeType.CACHE or greeting.capabilities & Capability.TAGS:
+        if greeting is None:
             return None
-        if not self._plane.data.has_tags():
-            return None
-        if greeting.node_id not in self._incompatible:
+        reason = self._missing_feature(greeting)
+        if reason is not None and greeting.node_id not in self._incompatible:
             self._incompatible.append(greeting.node_id)
-            _log.error(
-                "link to node {node} refused: {reason}", node=format_node(greeting.node_id, greeting.name), reason=_LACKS_TAGS
-            )
-        return _LACKS_TAGS
+            _log.error("link to node {node} refused: {reason}", node=format_node(greeting.node_id, greeting.name), reason=reason)
+        return reason
+
+    def _missing_feature(self, greeting: Hello | HelloReply) -> str | None:
+        if greeting.node_type == NodeType.CACHE and not greeting.capabilities & Capability.TAGS and self._plane.data.has_tags():
+            return _LACKS_TAGS
+        if greeting.node_type == NodeType.STORAGE or greeting.capabilities & Capability.DATABASE_RULES:
+            return None
+        # It would fail to parse the users, and then serve clients without the default user's password.
+        return _LACKS_DATABASE_RULES if any(map(limits_databases, self._plane.state.users.values())) else None
 
     def expelled(self) -> None:
         """Handle a member's report that this node was removed. A removed node no longer receives the log."""

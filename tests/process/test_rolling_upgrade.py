@@ -273,3 +273,19 @@ def test_s3fifo_is_not_handed_to_an_older_node_and_survives_a_failover(
             assert client("EXISTS", *hot) > 50
             assert client("DBSIZE") < 800
             second.kill()
+
+
+def test_an_older_proxy_cannot_join_while_a_user_has_database_rules(
+    start: Callable[..., Node], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    extract(SECOND_RELEASE, tmp_path / "release")
+    monkeypatch.chdir(tmp_path)
+    new = start("new")
+    with new.client() as client:
+        client("ACL", "SETUSER", "app", "on", "nopass", "~*", "+@all", "db=1")
+        old = start("old", role="proxy", join=[new], environment={"PYTHONPATH": str(tmp_path / "release")})
+        until(lambda: "cannot enforce the ACL rule db=" in new.log.read_text() or len(new.json("/status")["members"]) == 2)
+        assert len(new.json("/status")["members"]) == 1
+        client("ACL", "SETUSER", "app", "alldbs")
+    with old.client() as client:
+        assert until(lambda: client("AUTH", "app", "x")) == b"OK"
