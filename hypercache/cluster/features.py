@@ -52,7 +52,7 @@ FEATURES: Final[Mapping[str, Feature]] = {
     "S3FIFO": Feature("stores with the eviction policy s3fifo", Capability.S3FIFO, (NodeType.CACHE,)),
     "DATABASE_MAP": Feature("database mappings", Capability.DATABASE_MAP, (NodeType.CACHE, NodeType.PROXY)),
     "READ_SETS": Feature("fast conflict checks in raft stores", Capability.READ_SETS, (NodeType.CACHE,)),
-    "DATABASE_RULES": Feature("ACL database rules", Capability.DATABASE_RULES, tuple(NodeType)),
+    "DATABASE_RULES": Feature("ACL database rules", Capability.DATABASE_RULES, (NodeType.CACHE, NodeType.PROXY)),
     "FILL_LEASES": Feature("fill leases", Capability.FILL_LEASES, (NodeType.CACHE,)),
     "BLOBS": Feature("Bloom filters, cuckoo filters and other blobs", Capability.PLUGIN_WRITES, _DATA_ROLES),
     "PLUGIN_WRITES": Feature("plug-in writes in raft stores", Capability.PLUGIN_WRITES, (NodeType.CACHE,)),

@@ -11,7 +11,7 @@ from hypercache.errors import CommandError
 from hypercache.raft_stores.gateway import UNKNOWN, Log, refusal_line
 from hypercache.resp.acl.rules import limits_databases
 from hypercache.resp.replies import OK, error
-from hypercache.wire import Capability
+from hypercache.wire import Capability, NodeType
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -85,7 +85,9 @@ class ClusterUsers:
         if missing and not state.has_capability(Capability.USERS):
             _log.warn("resp.users_file applies only to this node: other members run a release without ACL users")
             return
-        if any(limits_databases(each.rules) for each in missing) and not state.has_capability(Capability.DATABASE_RULES):
+        with_clients = [each for each in state.members.values() if each.extended and each.node_type != NodeType.STORAGE]
+        is_enforced = all(each.capabilities & Capability.DATABASE_RULES for each in with_clients)
+        if not is_enforced and any(limits_databases(each.rules) for each in missing):
             _log.warn("resp.users_file applies only to this node: other members run a release without the ACL rule db=")
             return
 

@@ -41,7 +41,7 @@ def in_mixed_cluster(client: EngineClient) -> EngineClient:
         (old(state=MemberState.DOWN), set(FEATURES)),
         (
             old(NodeKind.STORAGE),
-            {"TYPES", "FIELDS", "FIELD_OPTIONS", "RECENT_DUMPS", "STREAM_REFERENCES", "TAGS", "DATABASE_RULES", "USERS", "BLOBS"},
+            {"TYPES", "FIELDS", "FIELD_OPTIONS", "RECENT_DUMPS", "STREAM_REFERENCES", "TAGS", "USERS", "BLOBS"},
         ),
         (old(NodeKind.PROXY), {"DATABASE_MAP", "UNSHARDED", "DATABASE_RULES", "USERS"}),
         (Member(2, "", extended=False), set()),
