@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     class WaitingLog(Protocol):
         """The subset of `hypercache.persistence.stores.log.StoreLog` used to wait for durability."""
 
-        def wait(self, done: Callable[[str | None], None]) -> None:
+        def wait(self, done: Callable[[str | None], None], *, during_script: bool = False) -> None:
             """Call ``done`` when all changes so far are durable, or with an error reply if the disk is full."""
 
 
