@@ -269,7 +269,7 @@ class ProxyReads:
         try:
             parsed = NearReply.parse(reply)
         except MalformedMessageError as malformed:
-            _log.error("node {node} sent a malformed reply to a read: {fault}", node=flight.node, malformed=malformed)
+            _log.error("node {node} sent a malformed reply to a read: {malformed}", node=flight.node, malformed=malformed)
             return _INTERNAL_ERROR
         if parsed is None:
             return reply

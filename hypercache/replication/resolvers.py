@@ -70,7 +70,7 @@ class ConflictResolvers:
 
     def _failed(self, store: str, name: str, problem: str) -> None:
         self._errors.error(
-            "the conflict resolver {resolver} of store {store} failed, so the later stamp wins: {fault}",
+            "the conflict resolver {resolver} of store {store} failed, so the later stamp wins: {problem}",
             resolver=name,
             store=store,
             problem=problem,

@@ -45,8 +45,8 @@ def test_a_resolver_that_always_fails_does_not_fill_the_log(log: list[dict[str, 
     arbiter = ConflictResolvers({"broken": Broken()}, Clock()).of("carts", "broken")
     for number in range(REPORTS_MAX_COUNT * 3):
         assert arbiter.resolve("carts", b"%d" % number, ONE, OTHER) is None
-    faults = [event for event in log if "fault" in event]
-    assert (faults[0]["resolver"], faults[0]["fault"]) == ("broken", "ValueError: b'0'")
+    errors = [event for event in log if "problem" in event]
+    assert (errors[0]["resolver"], errors[0]["problem"]) == ("broken", "ValueError: b'0'")
     assert len(log) == REPORTS_MAX_COUNT + 2
     assert arbiter.failures == REPORTS_MAX_COUNT * 3
 
