@@ -175,7 +175,7 @@ def client_info(session: Session, args: list[bytes]) -> bytes:
     complexity="O(N) for N connections, or for N given IDs",
 )
 def client_list(session: Session, args: list[bytes]) -> bytes:
-    chosen = matching_clients(session, args[2:], skip_me=False)
+    chosen = matching_clients(session, args[2:], kills=False)
     lines = [describe(client, args if client.session is session else ()) for client in chosen]
     return verbatim(session.resp, "".join(lines))
 
@@ -197,7 +197,7 @@ def client_kill(session: Session, args: list[bytes]) -> bytes:
             raise CommandError("ERR No such client")
         _kill(session, matches)
         return OK
-    matches = matching_clients(session, args[2:], skip_me=True)
+    matches = matching_clients(session, args[2:], kills=True)
     _kill(session, matches)
     return integer(len(matches))
 

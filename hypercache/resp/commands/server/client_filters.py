@@ -51,14 +51,15 @@ def flags_of(session: Session) -> str:
     ) or "N"
 
 
-def matching_clients(session: Session, args: list[bytes], *, skip_me: bool) -> list[Client]:
+def matching_clients(session: Session, args: list[bytes], *, kills: bool) -> list[Client]:
     """Return the clients that match all filters. Raises CommandError for an invalid one.
 
-    A repeated filter replaces the earlier one, except that ID and NOT-ID add to it. ``skip_me`` is the default of SKIPME.
+    A repeated filter replaces the earlier one, except that ID and NOT-ID add to it. CLIENT KILL (``kills``) skips the caller
+    by default.
     """
     predicates: dict[str, Predicate] = {}
     ids: dict[str, set[int]] = {}
-    i = 0
+    i, skip_me = 0, kills
     while i < len(args):
         option = args[i].upper().decode(errors="replace")
         if i + 1 == len(args):
@@ -66,10 +67,10 @@ def matching_clients(session: Session, args: list[bytes], *, skip_me: bool) -> l
         value = args[i + 1]
         if option in ("ID", "NOT-ID"):
             numbers = [int(each) for each in takewhile(is_integer, map(args.__getitem__, range(i + 1, len(args))))]
-            if min(numbers, default=1) < 1:
+            if not numbers and not kills:
+                raise CommandError("ERR Invalid client ID")
+            if min(numbers, default=0) < 1:
                 raise CommandError("ERR client-id should be greater than 0")
-            if not numbers:
-                raise CommandError(SYNTAX_ERROR)
             ids.setdefault(option, set()).update(numbers)
             i += len(numbers) - 1
         elif option == "SKIPME" and value.lower() in (b"yes", b"no"):
