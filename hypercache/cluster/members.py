@@ -8,13 +8,13 @@ import msgspec
 import xxhash
 
 from hypercache.cluster_state.state import MemberState
+from hypercache.net.peers.factory import PeerLink
 from hypercache.wire import Capability, NodeType
 
 if TYPE_CHECKING:
     from twisted.internet.defer import Deferred
 
     from hypercache.cluster_state.state import ControlState
-    from hypercache.net.peers.factory import PeerLink
     from hypercache.wire.messages import NodeJoinRequest, NodeJoinResponse
 
 CAPABILITIES: Final = (

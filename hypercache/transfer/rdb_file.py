@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import re
 import struct
+from collections.abc import Sequence
 from typing import TYPE_CHECKING, BinaryIO, Final
 
 import msgspec
@@ -25,7 +26,7 @@ else:
     from hypercache.values.crc64 import crc64
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Sequence
+    from collections.abc import Callable, Iterator
 
 RDB_HEADER: Final = b"REDIS%04d" % rdb.VERSION
 BACKUP_HEADER: Final = b"HCBACK001"

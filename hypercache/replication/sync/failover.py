@@ -21,7 +21,9 @@ from twisted.logger import Logger
 
 from hypercache.errors import HyperCacheError
 from hypercache.limits import FAILOVER_MAX_SECONDS, FAILOVER_SUPPLY_SECONDS, HANDOVER_RETRY_SECONDS
+from hypercache.replication.stream.inbound import Backlog
 from hypercache.replication.stream.peer_feed import AckWatch
+from hypercache.ring import View
 from hypercache.slots import slot_of
 from hypercache.wire import Capability, ErrorCode, Extension, More
 from hypercache.wire.messages import FailoverRequest, FailoverResponse, GenericError
@@ -30,9 +32,8 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from hypercache.errors import RequestError
-    from hypercache.replication.stream.inbound import Backlog, InboundStreams
+    from hypercache.replication.stream.inbound import InboundStreams
     from hypercache.replication.stream.replicator import RingReplicator
-    from hypercache.ring import View
     from hypercache.store import Keyspace
     from hypercache.wire import Message
 

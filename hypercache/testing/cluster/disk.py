@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import TYPE_CHECKING, Final
 
 import msgspec
@@ -10,7 +11,7 @@ from hypercache.raft_stores.stores import RefusingLog
 
 if TYPE_CHECKING:
     import random
-    from collections.abc import Callable, Mapping
+    from collections.abc import Callable
 
     from hypercache.replication.quorum.manager import QuorumStores
     from hypercache.replication.quorum.model.views import SlotViews

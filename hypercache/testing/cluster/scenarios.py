@@ -4,14 +4,12 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Final, TypeAlias
+from typing import Any, Final, TypeAlias
 
 import msgspec
 
+from hypercache.testing.cluster.director import Director
 from hypercache.testing.cluster.faults import CLUSTER_FAULT_KINDS, MOVES, QUORUM_FAULT_KINDS, ClusterFaults
-
-if TYPE_CHECKING:
-    from hypercache.testing.cluster.director import Director
 
 _OUT_SECONDS: Final = 10.0
 
