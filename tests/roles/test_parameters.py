@@ -11,6 +11,7 @@ import pytest
 from hypercache.config import load_settings
 from hypercache.errors import CommandError
 from hypercache.resp.parameters import Parameters
+from hypercache.resp.stats.slowlog_monitor import CommandMonitor
 from hypercache.roles.settings.parameters import node_parameters
 from hypercache.roles.wiring.client_port import client_limits
 from hypercache.store import Keyspace, built_in_policies
@@ -20,7 +21,7 @@ from hypercache.values.encoding_limits import Packing
 @pytest.fixture
 def parameters() -> Parameters:
     settings = load_settings()
-    monitor = SimpleNamespace(reports_latencies=True, percentiles=())
+    monitor = CommandMonitor(SimpleNamespace())
     users = SimpleNamespace(denials=None)
     server: Any = SimpleNamespace(
         password=b"", packing=Packing(), monitor=monitor, events=None, scripting=None, trackers=None, users=users

@@ -78,7 +78,7 @@ class Written:
         )
         self.metrics = MessageMetrics(SCHEMA)
         self.streams = Streams(
-            dialled=True, most=16, metrics=self.metrics, send_urgent=self._send_urgent, stir=self.out.schedule_flush
+            dialled=True, most=16, metrics=self.metrics, send_urgent=self._send_urgent, schedule_flush=self.out.schedule_flush
         )
         self.out.streams = self.streams
 

@@ -304,14 +304,14 @@ def test_traced_write_keys_are_recorded_only_with_replicas() -> None:
     tracer = RecordingTracer(1)
     client = traced_client(tracer)
     client.run("SET", "early", "v")
-    assert tracer.changed.held == {}
+    assert tracer.changed.traces == {}
     tracer.replicates = True
     client.run("SELECT", 2)
     client.raw(
         request("GET", "read") + request("MSET", "a", 1, "b", 2) + request("INCR", "a", "wrong") + request("SETRANGE", "c", -1, "x")
     )
-    assert list(tracer.changed.held) == [("db2", b"a"), ("db2", b"b")]
-    assert len({trace.request_id for trace in tracer.changed.held.values()}) == 1
+    assert list(tracer.changed.traces) == [("db2", b"a"), ("db2", b"b")]
+    assert len({trace.request_id for trace in tracer.changed.traces.values()}) == 1
 
 
 def test_recorded_keys_are_limited_in_number_and_size() -> None:
@@ -319,11 +319,11 @@ def test_recorded_keys_are_limited_in_number_and_size() -> None:
     tracer.replicates = True
     client = traced_client(tracer)
     client.run("SET", b"x" * 1025, "v")
-    assert tracer.changed.held == {}
+    assert tracer.changed.traces == {}
     for number in range(1100):
         client.run("SET", number, "v")
     client.run("SET", 500, "again")
-    held = [key for _, key in tracer.changed.held]
+    held = [key for _, key in tracer.changed.traces]
     assert len(held) == 1024
     assert held[0] == b"76"
     assert held[-1] == b"500"

@@ -122,7 +122,7 @@ def test_a_traced_command_that_changes_nothing_leaves_no_trace_for_a_later_chang
     net.run(0.1)
     cluster.run("SET", "k", "x")
     assert traced_changes(cluster.tracers[1]) == []
-    assert cluster.tracers[0].changed.held == {}
+    assert cluster.tracers[0].changed.traces == {}
 
 
 def test_same_key_in_another_store_is_not_traced(net: Network) -> None:
@@ -145,7 +145,7 @@ def test_change_from_a_member_is_not_propagated(net: Network) -> None:
     sent = cluster.nodes[1].metrics.meter(ReplicateData.TYPE).sent
     cluster.run("SET", "k", "v", traced=True)
     assert cluster.nodes[1].metrics.meter(ReplicateData.TYPE).sent == sent
-    assert cluster.tracers[1].changed.held == {}
+    assert cluster.tracers[1].changed.traces == {}
     assert traced_changes(cluster.tracers[0]) == []
 
 
@@ -159,7 +159,7 @@ def test_a_base_peer_gets_its_change_without_a_trace(net: Network) -> None:
     net.run(0.2)
     assert [(message.key, message.value) for message in peer.of(ReplicateData)] == [(b"k", b"w")]
     assert [span.name for span in tracer.spans] == ["set"]
-    assert tracer.changed.held == {}
+    assert tracer.changed.traces == {}
 
 
 def test_peer_without_the_tracing_capability_gets_no_trace(net: Network) -> None:
@@ -196,7 +196,7 @@ def test_trace_from_a_non_member_is_propagated_to_members(net: Network) -> None:
     (span,) = traced_changes(cluster.tracers[1])
     assert span.trace.path == (999, node.identity.node_id)
     assert span.trace.parent_id == trace.request_id
-    assert tracer.changed.held == {}
+    assert tracer.changed.traces == {}
 
 
 def test_trace_at_the_hop_limit_is_dropped_and_the_change_replicates(net: Network) -> None:
@@ -290,8 +290,8 @@ def test_traced_keys_are_bounded_and_the_oldest_goes_first() -> None:
     keys, trace = TracedKeys(3), some_trace()
     for key in (b"a", b"b", b"c", b"a", b"d"):
         keys.add("s", key, trace)
-    assert [key for _, key in keys.held] == [b"c", b"a", b"d"]
+    assert [key for _, key in keys.traces] == [b"c", b"a", b"d"]
     keys.add("t", b"e", trace)
     keys.forget_store("s")
-    assert list(keys.take()) == [("t", b"e")]
-    assert keys.held == {}
+    assert list(keys.pop_all()) == [("t", b"e")]
+    assert keys.traces == {}

@@ -142,12 +142,12 @@ def test_traced_change_from_a_non_member_is_recorded_for_replication() -> None:
         return ReplicateResponse(Status.SUCCESS, 0)
 
     tracer.serve(handle, received(trace, member=False), change)
-    assert tracer.changed.held == {}
+    assert tracer.changed.traces == {}
     tracer.replicates = True
     tracer.serve(handle, received(trace, member=True), change)
-    assert tracer.changed.held == {}
+    assert tracer.changed.traces == {}
     tracer.serve(handle, received(trace, member=False), change)
-    assert tracer.changed.held == {("default", b"k"): trace}
+    assert tracer.changed.traces == {("default", b"k"): trace}
 
 
 # Log lines

@@ -30,7 +30,7 @@ class SlowReplicas:
 
     own_id = 1
     version = VIEW
-    keeping = NoPersistence()
+    persistence = NoPersistence()
 
     def __init__(self) -> None:
         self.time = 100.0

@@ -10,7 +10,7 @@ import hiredis
 import pytest
 from twisted.internet.task import Clock
 
-from hypercache.resp.commands.cluster.wait import WaitService
+from hypercache.resp.commands.cluster.wait import Copies, WaitService
 from hypercache.resp.topology import TopologyLink, TopologyNode, format_node_id, node_of, slot_ranges
 from hypercache.slots import SLOTS, slot_of
 from tests.resp.exchange import EngineClient
@@ -241,12 +241,13 @@ class Waiting:
     """Stub that records WAIT requests."""
 
     def __init__(self) -> None:
-        self.asked: list[tuple[object, int, int, Callable[[int], None]]] = []
+        self.asked: list[tuple[object, Copies, int, Callable[[Copies], None]]] = []
 
     def known(self, session: object) -> None:
         """Return None, so that the replicas must be queried."""
 
-    def wait(self, session: object, count: int, timeout_ms: int, done: Callable[[int], None]) -> None:
+    def wait(self, session: object, count: Copies, timeout_ms: int, done: Callable[[Copies], None], *, durable: bool) -> None:
+        assert not durable
         self.asked.append((session, count, timeout_ms, done))
 
 
@@ -260,9 +261,9 @@ def test_wait_replies_when_the_replicas_acknowledge(client: EngineClient) -> Non
     waiting = wait_of(client)
     assert client.run("wait", 2, 500) == b""
     [(session, count, timeout_ms, done)] = waiting.asked
-    assert (session, count, timeout_ms) == (client.session, 2, 500)
+    assert (session, count, timeout_ms) == (client.session, Copies(0, 2), 500)
     assert client.run("ping") == b""
-    done(3)
+    done(Copies(0, 3))
     assert client.raw(b"") == b":3\r\n+PONG\r\n"
 
 

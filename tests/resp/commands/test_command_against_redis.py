@@ -143,3 +143,10 @@ def test_keys_and_names_are_found_in_subcommands_and_scripts_too(command: tuple[
 def test_every_public_command_states_its_complexity() -> None:
     entries = [each for entry in EngineClient().server.table.commands.values() for each in (entry, *entry.subcommands.values())]
     assert [entry.name for entry in entries if not (entry.complexity or entry.between_nodes)] == []
+
+
+@pytest.mark.parametrize(
+    ("name", "line"), [("ping", b"The command has no key arguments"), ("get", b"Invalid number of arguments specified for command")]
+)
+def test_getkeys_of_a_bare_command_name_says_what_is_wrong(name: str, line: bytes) -> None:
+    assert EngineClient().run("command", "getkeys", name) == b"-ERR " + line + b"\r\n"

@@ -130,7 +130,7 @@ async def test_silent_link_is_replaced_by_a_new_one_after_two_seconds(nodes: Nod
     await linked(one, two)
     incumbent = two.link_to(one)
     assert not incumbent.dialled
-    joins = two.membership._joining
+    joins = two.membership._connector
     reach = Reconnector(one.address, 1, joins._dialer, joins._introduce)
     reach.start()
     clock: Any = reactor

@@ -189,7 +189,7 @@ def serial(link: PeerLink) -> int:
 async def renew(dialler: LinkedNode, listener: LinkedNode) -> tuple[int, int]:
     """Replace the link between two nodes and return the serial numbers of the certificates presented."""
     before = dialler.link_to(listener), listener.link_to(dialler)
-    dialler.membership._joining.renew(before[0])
+    dialler.membership._connector.renew(before[0])
     await until(lambda: dialler.link_to(listener) is not before[0] and listener.link_to(dialler) is not before[1])
     await until(lambda: not any(link.connected_now for link in before))
     return serial(dialler.link_to(listener)), serial(listener.link_to(dialler))

@@ -141,3 +141,8 @@ def test_no_op_bitfield_does_not_modify_the_key() -> None:
         assert client.session.store.mark(b"key") == before
     client.run("bitfield", "key", "set", "u8", 8, 0)
     assert client.session.store.mark(b"key") != before
+
+
+@pytest.mark.parametrize("command", ["bitcount", "bitpos"])
+def test_range_is_checked_even_if_the_key_is_missing(client: EngineClient, command: str) -> None:
+    assert client.run(command, "missing", 1, "x") == b"-ERR value is not an integer or out of range\r\n"
