@@ -145,6 +145,7 @@ def test_an_unsharded_store_is_sharded_while_an_older_node_is_a_member(
     monkeypatch.chdir(tmp_path)
     keys = [f"key:{number}" for number in range(20)]
     new = start("new")
+    until(lambda: in_sync(new, 1))
     with new.client() as client:
         assert client("MSETNX", *(word for key in keys for word in (key, key))) == 1
     until(lambda: new.json("/status")["unsharded"])

@@ -31,6 +31,8 @@ UNORDERED: Final = frozenset(name for family in FAMILIES.values() for name in fa
 _DRAWING: Final = frozenset((b"spop", b"srandmember", b"hrandfield", b"zrandmember"))
 # A random MULTI would stay open after its pipeline and queue commands with another hash tag.
 _FRAMING: Final = frozenset((b"multi", b"exec", b"discard"))
+# Redis 7.0 refuses these in scripts; later versions and HyperCache run them without blocking.
+_BLOCKING: Final = frozenset(b"blpop brpop brpoplpush blmove blmpop bzpopmin bzpopmax bzmpop".split())
 _MISPLACED_INSIDE: Final = ([b"multi"], [b"exec"], [b"exec", b"x"], [b"discard"])
 _MISPLACED_OUTSIDE: Final = _MISPLACED_INSIDE[1:]
 _RELATIVE: Final = frozenset((b"ex", b"px", b"bylex"))
@@ -107,6 +109,8 @@ def pipeline(rng: random.Random, tag: bytes) -> list[Sent]:
             sent.append(Sent(rng.choice(_MISPLACED_OUTSIDE), True))
         elif chance < 0.25:
             inner = command(rng, tag)
+            while inner.args[0].lower() in _BLOCKING:
+                inner = command(rng, tag)
             script = rng.choice((SCRIPT, CATCHING))
             # Quorum stores require all keys to be declared.
             keys = dict.fromkeys([tag + b"K", *(each for each in inner.args if each.startswith(tag))])
