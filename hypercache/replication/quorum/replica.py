@@ -48,7 +48,7 @@ from hypercache.wire.messages import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Iterable, Mapping
 
     from hypercache.replication.quorum.contracts import QuorumNode
     from hypercache.replication.quorum.model.views import SlotViews
@@ -183,6 +183,10 @@ class QuorumReplica:
         return QuorumRecords(0, tuple(slots), records)
 
     # Pulling
+
+    def queue_pulls(self, node_id: int, slots: Iterable[int]) -> None:
+        """Queue slots to pull from their primary at the next `resume`."""
+        self._pulls[node_id].add(SYNC_PULL, slots)
 
     def resume(self) -> None:
         """Retry failed pulls after a ring change or a reconnection."""

@@ -136,7 +136,7 @@ class QuorumStore:
             elif seen:
                 self._discard_epochs(view, planned=True)
             else:
-                self.synced.clear()
+                self._resync(before, view)
         former_since: array[int] | None = None
         if before is None or not seen:
             changed = _ALL
@@ -187,6 +187,18 @@ class QuorumStore:
                 sorted_slots.setdefault(lists.of(slot), []).append(slot)
             for (active, planned), some in sorted_slots.items():
                 primary.continue_epoch(epoch, some, Acting(view.version, acting.epoch, view.own_id, active, planned))
+
+    def _resync(self, before: View | None, view: View) -> None:
+        """Clear all synced epochs after skipped ring versions, and pull the slots that have kept their primary.
+
+        Such a primary may still count this node as in sync, and then never probes it. A new primary probes every replica.
+        """
+        if before is not None:
+            count = self.replicas
+            kept = int.from_bytes(self.synced.proven) & view.slots_of(count) & ~moved_slots(before, view, count)
+            for node_id in view.other_nodes():
+                self.replica.queue_pulls(node_id, slots_in(kept & view.served_by((node_id,), count)))
+        self.synced.clear()
 
     def _discard_epochs(self, view: View, *, planned: bool) -> None:
         """Clear the synced epochs of slots that this node no longer holds.

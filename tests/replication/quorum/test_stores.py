@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
+from unittest.mock import patch
 
 import pytest
 
@@ -162,6 +163,22 @@ def test_successor_skips_the_lease_wait_after_a_step_down(cluster: Cluster) -> N
     primary.control.step_back()
     cluster.net.until(lambda: any(node.part.primary.owned[slot] for node in cluster.others(primary)), LEASE_SECONDS / 2)
     assert not primary.part.primary.owned[slot]
+
+
+def test_replica_that_skips_a_ring_version_syncs_with_unchanged_primaries(cluster: Cluster) -> None:
+    leader = next(node for node in cluster.nodes if node.leads)
+    replica = cluster.others(leader)[0]
+    cluster.net.until(lambda: all(replica.part.synced.proven), 10)
+    version = replica.quorum.version
+    # The replica never sees this version, as if a snapshot had covered it.
+    with patch.object(replica.quorum, "applied"):
+        assert leader.propose(CreateStore("skipped", "quorum", 0)).ok
+        cluster.net.until(lambda: replica.cluster_state.ring_version > version, 10)
+    assert leader.propose(CreateStore("seen", "quorum", 0)).ok
+    cluster.net.until(lambda: replica.quorum.version > version, 10)
+    assert not all(replica.part.synced.proven)
+    cluster.net.until(lambda: all(replica.part.synced.proven), 10)
+    assert replica.quorum.is_in_sync()
 
 
 def test_acknowledged_writes_survive_the_loss_of_their_primary(cluster: Cluster) -> None:
