@@ -73,7 +73,7 @@ def test_user_created_anywhere_applies_everywhere_and_persists(
                 key = f"app:{number}"
                 assert client.eval("return redis.call('set', KEYS[1], ARGV[1])", 1, key, "x") == b"OK"
                 refused = client.eval("return redis.pcall('get', 'x{' .. KEYS[1] .. '}').err", 1, key)
-                assert b"can't access at least one of the keys" in refused
+                assert b"ACL failure in script: No permissions to access a key" in refused
                 with client.pipeline() as pipeline:
                     assert pipeline.get(key).evalsha(digest, 1, key).execute() == [b"x", b"x"]
             with pytest.raises(redis.exceptions.NoPermissionError):
