@@ -10,6 +10,7 @@ import pytest
 
 import hypercache
 from hypercache.former_names.modules import MOVED
+from hypercache.resp import placement
 
 SAME_OBJECT = """
 from {former} import {name} as former
@@ -72,3 +73,8 @@ def test_no_current_module_has_a_former_name():
     package = Path(hypercache.__file__).parent
     paths = [package / name.replace(".", "/") for name in MOVED]
     assert [path for path in paths if path.with_suffix(".py").exists() or (path / "__init__.py").exists()] == []
+
+
+@pytest.mark.parametrize("name", ["added", "all_ok", "in_their_places"])
+def test_joiners_that_a_release_documented_keep_their_names(name: str) -> None:
+    assert callable(getattr(placement, name))

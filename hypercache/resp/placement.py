@@ -113,7 +113,7 @@ def join(entry: Command, parts: Sequence[Part], replies: Sequence[bytes]) -> byt
     return entry.joiner(parts, replies)
 
 
-def merge_in_key_order(parts: Sequence[Part], replies: Sequence[bytes]) -> bytes:
+def in_their_places(parts: Sequence[Part], replies: Sequence[bytes]) -> bytes:
     """Joiner for array replies with one element per key, such as MGET. Restores the original key order."""
     values = [b""] * sum(len(part.places) for part in parts)
     for part, reply in zip(parts, replies, strict=True):

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Final
 from hypercache.limits import BLOCKED_SLICE_COUNT, BLOCKED_SLICE_SECONDS
 from hypercache.resp.arguments import parse_int
 from hypercache.resp.execution.internal_request import submit
-from hypercache.resp.placement import merge_in_key_order
+from hypercache.resp.placement import in_their_places
 from hypercache.resp.replies import ONE, ZERO, array
 from hypercache.resp.reply_scanner import elements
 from hypercache.resp.session import Session
@@ -180,7 +180,7 @@ def _for_each(handle: Callable[[bytes], None], replies: list[bytes]) -> None:
     "Returns which keys have values of a type, and subscribes the sending node to the others.",
     keys=(2, -1, 1),
     group="server",
-    joiner=merge_in_key_order,
+    joiner=in_their_places,
     between_nodes=True,
 )
 def await_(session: Session, args: list[bytes]) -> bytes:
@@ -209,7 +209,7 @@ def await_(session: Session, args: list[bytes]) -> bytes:
     "Subscribes the sending node to keys, at the position in their wait queues that its clients are due.",
     keys=(2, -1, 2),
     group="server",
-    joiner=merge_in_key_order,
+    joiner=in_their_places,
     between_nodes=True,
 )
 def enqueue(session: Session, args: list[bytes]) -> bytes:

@@ -26,7 +26,7 @@ from hypercache.resp.arguments import (
 )
 from hypercache.resp.execution.fill_lease_issuer import issuer_for
 from hypercache.resp.execution.incremental import run_incrementally
-from hypercache.resp.placement import all_ok, merge_in_key_order
+from hypercache.resp.placement import all_ok, in_their_places
 from hypercache.resp.pubsub.keyspace_events import notify
 from hypercache.resp.replies import EMPTY_BULK, OK, ONE, ZERO, Pieces, bulk, bulk_or_nil, integer, nil
 from hypercache.resp.reply_limit import check_repeats
@@ -384,7 +384,7 @@ def psetex(session: Session, args: list[bytes]) -> bytes:
     "readonly fast",
     "Returns the string values of one or more keys.",
     keys=(1, -1, 1),
-    joiner=merge_in_key_order,
+    joiner=in_their_places,
     syntax="&key...",
     tips="request_policy:multi_shard",
     complexity="O(N) for N keys",
