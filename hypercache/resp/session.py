@@ -159,3 +159,11 @@ class Session:
         self.trace: object | None = None  # the trace for the next command (`hypercache.resp.stats.tracing`)
         self.transaction: Transaction | None = None  # the commands queued since MULTI
         self.watched: dict[tuple[StoreLike, bytes], bytes] = {}  # watched keys with their version marks at the time of WATCH
+
+
+def internal_session(server: ServerContext, store: StoreLike, now_ms: int) -> Session:
+    """Return a session for the node's own commands on a store. It has no connection and no ACL checks."""
+    session = Session(0, server.keyspace, server, now_ms)
+    session.trust()
+    session.store = store
+    return session

@@ -14,7 +14,7 @@ import msgspec
 from hypercache.limits import RAFT_PLUGIN_GROUP_MAX_BYTES, RAFT_PLUGIN_GROUP_MAX_COUNT
 from hypercache.resp.placement import key_positions
 from hypercache.resp.replies import OK
-from hypercache.resp.session import Session
+from hypercache.resp.session import Session, internal_session
 from hypercache.values.rdb import module_code
 from hypercache.values.registry import BUILT_IN_CODE_MAX
 
@@ -87,9 +87,7 @@ class PluginWrites:
                 job.done(job.replies)
 
         # The run has its own session, because a client may disconnect meanwhile.
-        session = Session(0, first.keyspace, first.server, first.last_ms)
-        session.trust()
-        session.store = store
+        session = internal_session(first.server, store, first.last_ms)
         assert store.log is not None, "only Raft stores have drafts"
         store.log.wait_for_retries(keys, lambda: session.server.scripting.attempt(session, {}, keys, work, on_outcome))
 

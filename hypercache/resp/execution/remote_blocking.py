@@ -19,7 +19,7 @@ from hypercache.resp.execution.internal_request import submit
 from hypercache.resp.placement import in_their_places
 from hypercache.resp.replies import ONE, ZERO, array
 from hypercache.resp.reply_scanner import elements
-from hypercache.resp.session import Session
+from hypercache.resp.session import Session, internal_session
 from hypercache.resp.table import command
 from hypercache.values import type_name_of
 
@@ -128,9 +128,7 @@ class RemoteSubscriptions:
         self._flush_call = None
         unsent, self._unsent = self._unsent, {}
         for (store, kind), keys in unsent.items():
-            internal = Session(0, self._server.keyspace, self._server, store.now_ms)
-            internal.trust()
-            internal.store = store
+            internal = internal_session(self._server, store, store.now_ms)
             for i in range(0, len(keys), BLOCKED_SLICE_COUNT):
                 batch = keys[i : i + BLOCKED_SLICE_COUNT]
                 request, on_reply = self._request(store, kind, batch), partial(self._on_reply, store, kind, batch)

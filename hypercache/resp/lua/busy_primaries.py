@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.limits import BUSY_NOTICE_SECONDS
 from hypercache.resp.replies import OK
-from hypercache.resp.session import Session
+from hypercache.resp.session import Session, internal_session
 from hypercache.resp.table import command
 
 if TYPE_CHECKING:
@@ -49,9 +49,7 @@ class BusyPrimaries:
             return
         stores = [store for store in server.keyspace.all_stores() if router.is_unsharded(store) and router.owned(store) is None]
         if stores:
-            internal = Session(0, server.keyspace, server, server.keyspace.now_ms)
-            internal.trust()
-            internal.store = stores[0]
+            internal = internal_session(server, stores[0], server.keyspace.now_ms)
             request = [_BUSY.encode(), error.encode(), *(store.name.encode() for store in stores)]
             router.run_on_others(internal, busy, request, lambda _: None)
 

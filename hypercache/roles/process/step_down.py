@@ -9,7 +9,8 @@ from twisted.logger import Logger
 
 from hypercache.levels import ASYNC, QUORUM
 from hypercache.limits import STEP_DOWN_SECONDS
-from hypercache.resp import RequestParser, ServerContext, Session, engine_for
+from hypercache.resp import RequestParser, ServerContext, engine_for
+from hypercache.resp.session import internal_session
 
 if TYPE_CHECKING:
     from hypercache.cluster.control_plane import ControlPlane
@@ -43,13 +44,11 @@ async def hand_over(server: ServerContext, control: ControlPlane, ring: RingView
 def _served(server: ServerContext, name: str, clock: Any) -> Deferred[bytes]:
     """Run DBSIZE on a store and return the reply."""
     served: Deferred[bytes] = Deferred()
-    session = Session(0, server.keyspace, server, server.keyspace.now_ms)
-    session.trust()
     store = server.keyspace.named(name)
     if store is None:
         served.callback(b":0\r\n")
         return served
-    session.store = store
+    session = internal_session(server, store, server.keyspace.now_ms)
 
     def ready() -> None:
         served.callback(engine.feed(b"", server.keyspace.now_ms))

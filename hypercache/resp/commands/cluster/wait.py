@@ -13,7 +13,7 @@ from hypercache.levels import RAFT
 from hypercache.resp.arguments import parse_int
 from hypercache.resp.replies import ONE, ZERO, array, integer
 from hypercache.resp.reply_scanner import elements
-from hypercache.resp.session import Session
+from hypercache.resp.session import Session, internal_session
 from hypercache.resp.table import Command, command
 
 if TYPE_CHECKING:
@@ -160,9 +160,7 @@ class WaitService:
     def _send(self, store: StoreLike, entry: Command, request: list[bytes], done: Callable[[list[bytes]], None], node: int) -> None:
         server = self._server
         assert server.router is not None, "a node with this service has a router"
-        internal = Session(0, server.keyspace, server, store.now_ms)
-        internal.trust()
-        internal.store = store
+        internal = internal_session(server, store, store.now_ms)
         server.router.run_on_others(internal, entry, request, done, node)
 
     def _enqueue(self, store: StoreLike, durable: bool, waiters: list[_Waiter]) -> None:
