@@ -18,6 +18,7 @@ import msgspec
 
 from hypercache.limits import FILL_LEASE_TAGS_MAX_COUNT
 from hypercache.slots import slot_of
+from hypercache.store.invalidated_tags import InvalidatedTags
 from hypercache.store.marked_slots import MarkedSlots
 
 if TYPE_CHECKING:
@@ -41,17 +42,14 @@ class FillLease(msgspec.Struct, eq=False):
 class FillLeases:
     """The fill leases of one store. Its table reports writes only while there are any."""
 
-    __slots__ = ("_granted", "_leases", "_marked", "_table", "_tags", "_tags_floor")
+    __slots__ = ("_granted", "_leases", "_marked", "_table", "_tags")
 
     def __init__(self, table: LeasedTable) -> None:
         self._table = table
         self._leases: OrderedDict[bytes, FillLease] = OrderedDict()  # oldest first
         self._marked = MarkedSlots()
         self._granted = 0
-        # For each invalidated tag, the number of the last lease that was granted before, in ascending order.
-        self._tags: OrderedDict[bytes, int] = OrderedDict()
-        # Leases up to this number cannot fill a tagged value, because invalidations that concern them were dropped.
-        self._tags_floor = 0
+        self._tags = InvalidatedTags()  # the time of an invalidation is the number of the last lease granted before it
 
     def __len__(self) -> int:
         return len(self._leases)
@@ -104,16 +102,10 @@ class FillLeases:
 
     def invalidate_tags(self, tags: Iterable[bytes]) -> None:
         """Prevent the current leases from filling a value with one of these tags."""
-        if not self._leases:
-            return
-        invalidated, oldest = self._tags, next(iter(self._leases.values())).number
-        for tag in tags:
-            invalidated[tag] = self._granted
-            invalidated.move_to_end(tag)
-        while invalidated and (len(invalidated) > FILL_LEASE_TAGS_MAX_COUNT or next(iter(invalidated.values())) < oldest):
-            self._tags_floor = invalidated.popitem(last=False)[1]
+        if self._leases:
+            oldest = next(iter(self._leases.values()))
+            self._tags.add(tags, self._granted, FILL_LEASE_TAGS_MAX_COUNT, keep_from=oldest.number)
 
     def predates(self, key: bytes, tags: Iterable[bytes]) -> bool:
         """Return whether the lease on a key may be older than the last invalidation of one of these tags."""
-        number = self._leases[key].number
-        return any(number <= self._tags.get(tag, self._tags_floor) for tag in tags)
+        return self._leases[key].number <= self._tags.latest(tags)

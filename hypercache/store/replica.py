@@ -14,6 +14,7 @@ from hypercache.limits import PATCHED_STRING_MIN_BYTES
 from hypercache.slots import slot_of
 from hypercache.store import field_expiry
 from hypercache.store.table import ORIGIN_BITS, ORIGIN_MASK, STAMP_STEP
+from hypercache.store.tagging import last_invalidation
 from hypercache.values import Encoded, encoded, measured
 from hypercache.values.overlays import StringOverlay
 from hypercache.values.tags import split_tags, with_tags
@@ -127,7 +128,7 @@ def apply_reload(store: Store, key: bytes, value: Any, deadline: int, stamp: int
             stamp = mark + 1
     if is_same_write(stamp, store.table.stamp_of(key)) or not store.is_later(key, stamp):
         return False
-    if store._invalidated_tags is not None and (invalidated := store._invalidated_tags.latest(value)) > stamp:
+    if (invalidated := last_invalidation(store, value)) > stamp:
         store.apply_delete(key, invalidated, relay=True)
         return False
     put_received(store, key, value, deadline, stamp)

@@ -43,6 +43,7 @@ if TYPE_CHECKING:
     import random
     from collections.abc import Iterator, Sequence
 
+    from hypercache.store.invalidated_tags import InvalidatedTags
     from hypercache.store.replica import Backing
     from hypercache.store.table import Frozen, Table
 
@@ -242,7 +243,7 @@ class Store:
         self._histories: Histories | None = None  # version vectors; None in a last-writer-wins store
         self.leases = FillLeases(self.table)
         self._missing: MissingKeys | None = None  # None until a missing key is watched
-        self._invalidated_tags: tagging.InvalidatedTags | None = None
+        self._invalidated_tags: InvalidatedTags | None = None
         self._due: Table | None = None  # field expiry index: each key with its earliest field deadline; created on first use
         self._renewed: dict[bytes, Any] = {}  # values copied since the last snapshot, which are safe to modify in place
         self._digests: dict[int, slot_ops.CachedDigest] = {}  # by slot

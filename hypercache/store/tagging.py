@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from collections import OrderedDict
 from typing import TYPE_CHECKING
 
 from hypercache.limits import INVALIDATED_TAGS_MAX_COUNT
 from hypercache.slots import slot_of
+from hypercache.store.invalidated_tags import InvalidatedTags
 from hypercache.store.table import ORIGIN_MASK
 from hypercache.values.tags import TagCursor, Tagged, split_tags, unpack_tags
 
@@ -16,32 +16,18 @@ if TYPE_CHECKING:
     from hypercache.store.store import Store
 
 
-class InvalidatedTags:
-    """The stamp of the last invalidation of each tag, for records that only the storage tier had at that time."""
-
-    def __init__(self) -> None:
-        self._stamps: OrderedDict[bytes, int] = OrderedDict()
-        self._floor = 0
-
-    def add(self, tags: Iterable[bytes], stamp: int) -> None:
-        """Record an invalidation."""
-        for tag in tags:
-            self._stamps[tag] = stamp
-            self._stamps.move_to_end(tag)
-        while len(self._stamps) > INVALIDATED_TAGS_MAX_COUNT:
-            self._floor = self._stamps.popitem(last=False)[1]
-
-    def latest(self, value: bytes) -> int:
-        """Return the stamp of the last invalidation of any tag of a serialized value, or 0."""
-        return max([self._stamps.get(tag, self._floor) for tag in unpack_tags(split_tags(value)[1])], default=0)
-
-
 def invalidate_unloaded(store: Store, tags: Iterable[bytes]) -> None:
     """Delete the records with these tags that the storage tier has now, as soon as this node loads them."""
     if store.backing is not None:
         if store._invalidated_tags is None:
             store._invalidated_tags = InvalidatedTags()
-        store._invalidated_tags.add(tags, store.next_stamp())
+        store._invalidated_tags.add(tags, store.next_stamp(), INVALIDATED_TAGS_MAX_COUNT)
+
+
+def last_invalidation(store: Store, value: bytes) -> int:
+    """Return the stamp of the last `invalidate_unloaded` of any tag of a serialized value, or 0."""
+    invalidated = store._invalidated_tags
+    return 0 if invalidated is None else invalidated.latest(unpack_tags(split_tags(value)[1]))
 
 
 def tags(store: Store, key: bytes) -> bytes:
