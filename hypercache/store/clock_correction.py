@@ -42,7 +42,7 @@ def correct(store: Store, limit: int, *, anew: bool) -> int:
             table.observe(latest)
             continue
         for key in store.slot_keys(slot):
-            stamp = table.stamp_of(key) or tombstones.get(slot, key)
+            stamp = store._stamp_of(slot, key)
             if stamp > limit:
                 future.append((slot, key))
             else:

@@ -135,8 +135,7 @@ def _revise(store: Store, key: bytes, value: Any, by: Sequence[bytes]) -> None:
             store.operation_log.note(key, follows, stamp, by)
     else:
         table.delete(key)
-        if store._due is not None:
-            store._due.delete(key)
+        unwatch_fields(store, key)
         if dirty is not None and not store.alone:
             store._tombstones.bury(slot_of(key), key, stamp)
     if dirty is not None:

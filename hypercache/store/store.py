@@ -863,8 +863,7 @@ class Store:
         histories = self._histories
         assert histories is not None, "only stores that keep vectors ask for it"
         slot = slot_of(key)
-        current = self.table.stamp_of(key) or self._tombstones.get(slot, key)
-        histories.succeed(slot, key, current, self.table.stamp + STAMP_STEP, self.now_ms)
+        histories.succeed(slot, key, self._stamp_of(slot, key), self.table.stamp + STAMP_STEP, self.now_ms)
 
     def _expires_now(self, key: bytes) -> bool:
         """Return True if the key has expired and this node may expire it, removing it as a side effect."""

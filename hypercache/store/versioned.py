@@ -35,9 +35,9 @@ def version(store: Store, key: bytes) -> Version | None:
     slot = slot_of(key)
     record = store.record(key)
     if record is not None:
-        return Version(record.value, record.deadline, record.stamp, _full_vector(store, slot, key, record.stamp))
+        return Version(record.value, record.deadline, record.stamp, _full_vector(store, key, record.stamp))
     stamp = store._tombstones.get(slot, key)
-    return Version(None, 0, stamp, _full_vector(store, slot, key, stamp)) if stamp > store.floor else None
+    return Version(None, 0, stamp, _full_vector(store, key, stamp)) if stamp > store.floor else None
 
 
 def vector_of(store: Store, key: bytes, stamp: int) -> dict[int, int] | None:
@@ -78,7 +78,7 @@ def restore_vector(store: Store, key: bytes, stamp: int, vector: Mapping[int, in
     store._histories.note(slot_of(key), key, stamp, vector, store.now_ms)
 
 
-def _full_vector(store: Store, slot: int, key: bytes, stamp: int) -> dict[int, int]:
+def _full_vector(store: Store, key: bytes, stamp: int) -> dict[int, int]:
     """Return the full version vector of a record or deletion, including its own write."""
-    seen = store._histories.get(slot, key, stamp, store.now_ms) if store._histories is not None else None
+    seen = vector_of(store, key, stamp)
     return {stamp & ORIGIN_MASK: stamp >> ORIGIN_BITS} if seen is None else seen

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 from functools import partial
 from heapq import nlargest
-from itertools import groupby
 from typing import TYPE_CHECKING, Final
 
 import msgspec
@@ -19,6 +18,7 @@ from hypercache.resp.commands.server.role import is_standalone
 from hypercache.resp.placement import key_positions
 from hypercache.resp.replies import OK, array, bulk, described, integer, nil
 from hypercache.resp.table import command, container
+from hypercache.resp.topology import slot_ranges
 from hypercache.slots import SLOTS, slot_of
 
 if TYPE_CHECKING:
@@ -133,7 +133,7 @@ class HotKeys:
         fields: dict[str, int | str | bytes] = {
             "tracking-active": int(is_active),
             "sample-ratio": options.sample_ratio,
-            "selected-slots": _slot_ranges(options.slots),
+            "selected-slots": _encode_slots(options.slots),
             **{f"{name}-us": each.took_ns // 1000 for name, each in totals.items()},
             **{f"net-bytes-{name}": each.net_bytes for name, each in totals.items()},
             "collection-start-time-unix-ms": self._started_ms,
@@ -158,10 +158,10 @@ def _cpu_milliseconds(server: ServerContext) -> tuple[int, int]:
     return round(1000 * float(fields.get("used_cpu_user", 0))), round(1000 * float(fields.get("used_cpu_sys", 0)))
 
 
-def _slot_ranges(slots: frozenset[int]) -> bytes:
-    """Encode slots as ranges; a range of one slot has one element."""
-    runs = [[slot for _, slot in run] for _, run in groupby(enumerate(sorted(slots)), lambda pair: pair[1] - pair[0])]
-    return array([array([integer(slot) for slot in sorted({run[0], run[-1]})]) for run in runs or [[0, SLOTS - 1]]])
+def _encode_slots(slots: frozenset[int]) -> bytes:
+    """Encode slots as ranges. An empty set stands for all slots, and a range of one slot has one element."""
+    ranges = slot_ranges([not slots or slot in slots for slot in range(SLOTS)])
+    return array([array([integer(slot) for slot in sorted({first, last})]) for first, last, _ in ranges])
 
 
 def _parse_between(argument: bytes, lowest: int, highest: int, refusal: str) -> int:
