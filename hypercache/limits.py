@@ -480,7 +480,7 @@ BREAKER_GRACE_SECONDS: Final = 3.0
 BREAKER_BACKOFF_SECONDS: Final = 0.25
 BREAKER_BACKOFF_MAX_SECONDS: Final = 5.0
 
-# Loaders
+# Fill leases
 FILL_LEASE_MAX_SECONDS: Final = 60.0
 FILL_LEASES_MAX_COUNT: Final = 100_000
 FILL_LEASE_KEYS_MAX_BYTES: Final = 64 * MIB
@@ -488,8 +488,9 @@ FILL_LEASE_KEYS_MAX_BYTES: Final = 64 * MIB
 FILL_LEASE_TAGS_MAX_COUNT: Final = 100_000
 """Tag invalidations that a store remembers for its fill leases. Beyond it, the oldest leases cannot fill any tagged value."""
 
+# The decorator `cached` and the Django backend
 CACHED_LEASE_SECONDS: Final = 30.0
-"""The default lease of the decorator `cached` and the Django backend."""
+"""The default lease time."""
 CACHED_WAIT_LEASES_COUNT: Final = 2
 """A caller waits for this many lease times, enough for one holder to crash, and then computes the value without storing it."""
 CACHED_BLOCK_SECONDS: Final = 1.0
@@ -504,6 +505,7 @@ CACHED_WARNING_SECONDS: Final = 60.0
 CACHED_SOCKET_TIMEOUT_SECONDS: Final = 5.0
 """The timeouts of the default client."""
 
+# Loaders
 LOADING_TTL_SECONDS: Final = 300.0
 LOADING_NEGATIVE_TTL_SECONDS: Final = 5.0
 LOADING_TIMEOUT_SECONDS: Final = 2.0

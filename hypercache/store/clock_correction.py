@@ -21,7 +21,7 @@ _BACKDATE_STEP: Final = 40 * 366 * 24 * 3_600_000 << MS_SHIFT
 def correct(store: Store, limit: int, *, anew: bool) -> int:
     """Remove all stamps above ``limit``, so that new stamps follow the clock again. Returns the number of affected keys.
 
-    No other node has accepted a stamp above ``limit``. With ``anew``, the records and deletions in this node's primary slots
+    No other node has accepted a stamp above ``limit``. If ``anew`` is true, the records and deletions in this node's primary slots
     get new stamps and are replicated, because a primary has the latest state. All others are backdated and lose against the
     primary's copy.
     """

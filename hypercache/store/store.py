@@ -2,8 +2,8 @@
 
 `Store` holds all state and implements reads and writes; its records are in `hypercache.store.table`. The remaining operations are
 functions that take a store, one module per subject: `replica` (changes from other nodes), `versioned` (version vectors),
-`maintenance` (expiry and eviction), `slot_ops`, `clock_correction` and `field_expiry`. Only this package uses a store's private
-attributes.
+`maintenance` (expiry and eviction), `slot_ops`, `clock_correction`, `field_expiry` and `tagging`. Only this package uses a
+store's private attributes.
 """
 
 from __future__ import annotations

@@ -228,6 +228,6 @@ def test_outage_is_logged_once_but_a_wrong_password_is_raised(node: NodeProcess,
         for call in (function.invalidate, cached(down, ttl=60, name="f", fail_open=False)(lambda: 1)):
             with pytest.raises(redis.ConnectionError):
                 call()
-    stranger = redis.Redis(port=node.resp_port, username="nobody", password="wrong", retry=Retry(NoBackoff(), 0))
-    with stranger, pytest.raises(redis.AuthenticationError):
-        cached(stranger, ttl=60, name="f")(lambda: 1)()
+    unauthorized = redis.Redis(port=node.resp_port, username="nobody", password="wrong", retry=Retry(NoBackoff(), 0))
+    with unauthorized, pytest.raises(redis.AuthenticationError):
+        cached(unauthorized, ttl=60, name="f")(lambda: 1)()

@@ -123,7 +123,7 @@ class WholeLoad(DataLoad):
         self.fleeting = [[Fleeting(b"t%d:%d" % (each.number, at)) for at in range(FLEETING_COUNT)] for each in self.clients]
         self._nodes = nodes
         self._proxies = frozenset(proxies)
-        self._told: dict[bytes, deque[tuple[float, int, int]]] = {}
+        self._recent_writes: dict[bytes, deque[tuple[float, int, int]]] = {}
         self._reading: dict[tuple[int, bytes], list[float]] = {}
 
     @property
@@ -158,19 +158,19 @@ class WholeLoad(DataLoad):
 
     def done(self, key: Key, number: int, port: int) -> None:
         key.done(number)
-        self._told.setdefault(key.name, deque(maxlen=MESSAGES_COUNT)).append((time.monotonic(), number, port))
+        self._recent_writes.setdefault(key.name, deque(maxlen=MESSAGES_COUNT)).append((time.monotonic(), number, port))
 
     def known(self, key: Key, port: int) -> int:
         if port not in self._proxies:
             return key.acknowledged
         # A value may come from the near cache or a coalesced older read, but writes through this proxy are visible at once.
         since = min(self._reading.get((port, key.name), ()), default=time.monotonic()) - NEAR_SECONDS
-        told = self._told.get(key.name, ())
-        return max((number for moment, number, door in told if moment < since or door == port), default=key.floor)
+        writes = self._recent_writes.get(key.name, ())
+        return max((number for moment, number, via in writes if moment < since or via == port), default=key.floor)
 
     def quiet(self, values: dict[bytes, bytes | None]) -> None:
         super().quiet(values)
-        self._told.clear()
+        self._recent_writes.clear()
 
     def judge(self, values: dict[bytes, bytes | None]) -> list[str]:
         wrong = super().judge(values)

@@ -42,7 +42,7 @@ class Link:
         self.clock = clock
         self.outcomes = list(outcomes)
         self.written: list[float] = []
-        self.asked: list[float] = []
+        self.request_times: list[float] = []
         self.timeouts: list[float] = []
         self.extensions: list[Any] = []
         self.exchanges = PendingRequests()
@@ -50,7 +50,7 @@ class Link:
         self.numbers = RequestNumbers()
 
     def ask(self, message: Message, sink: Any, *, timeout: float, extension: Any = None) -> int:
-        self.asked.append(self.clock.seconds())
+        self.request_times.append(self.clock.seconds())
         outcome = self.outcomes.pop(0) if len(self.outcomes) > 1 else self.outcomes[0]
         if isinstance(outcome, Refuse):
             raise outcome.error
@@ -90,15 +90,15 @@ class Attempt:
 
     @property
     def waits(self) -> list[float]:
-        return [later - earlier for earlier, later in zip(self.link.asked, self.link.asked[1:], strict=False)]
+        return [later - earlier for earlier, later in zip(self.link.request_times, self.link.request_times[1:], strict=False)]
 
 
 def test_successful_request_is_not_retried() -> None:
-    asked = Attempt(IDEMPOTENT, ANSWER)
-    assert asked.result == ANSWER
-    assert len(asked.link.written) == 1
-    assert asked.retrying.repeated == 0
-    assert not asked.clock.getDelayedCalls()
+    attempt = Attempt(IDEMPOTENT, ANSWER)
+    assert attempt.result == ANSWER
+    assert len(attempt.link.written) == 1
+    assert attempt.retrying.repeated == 0
+    assert not attempt.clock.getDelayedCalls()
 
 
 @pytest.mark.parametrize(
@@ -107,32 +107,32 @@ def test_successful_request_is_not_retried() -> None:
     ids=lambda failure: f"{type(failure).__name__} {getattr(failure, 'error_code', 0):#06x}",
 )
 def test_only_idempotent_requests_are_retried_after_a_retryable_error(failure: Any) -> None:
-    asked = Attempt(IDEMPOTENT, failure, failure, ANSWER)
-    assert asked.result == ANSWER
-    assert len(asked.link.written) == 3
-    assert asked.retrying.repeated == 2
-    asked = Attempt(ONCE, failure, DONE)
-    assert isinstance(asked.result, RequestError)
-    assert len(asked.link.written) == 1
-    assert asked.retrying.repeated == 0
+    attempt = Attempt(IDEMPOTENT, failure, failure, ANSWER)
+    assert attempt.result == ANSWER
+    assert len(attempt.link.written) == 3
+    assert attempt.retrying.repeated == 2
+    attempt = Attempt(ONCE, failure, DONE)
+    assert isinstance(attempt.result, RequestError)
+    assert len(attempt.link.written) == 1
+    assert attempt.retrying.repeated == 0
 
 
 @pytest.mark.parametrize("code", FINAL)
 @pytest.mark.parametrize("message", [IDEMPOTENT, ONCE])
 def test_permanent_error_is_reported_immediately(message: Message, code: int) -> None:
-    asked = Attempt(message, GenericError(code, 0, "no"), ANSWER)
-    assert isinstance(asked.result, RefusedError)
-    assert asked.result.code == code
-    assert len(asked.link.written) == 1
-    assert asked.ended == pytest.approx(0.001)
+    attempt = Attempt(message, GenericError(code, 0, "no"), ANSWER)
+    assert isinstance(attempt.result, RefusedError)
+    assert attempt.result.code == code
+    assert len(attempt.link.written) == 1
+    assert attempt.ended == pytest.approx(0.001)
 
 
 @pytest.mark.parametrize("error", [BusyError("full"), LinkLostError("closed")])
 def test_unwritten_request_is_always_retried(error: RequestError) -> None:
-    asked = Attempt(ONCE, Refuse(error), Refuse(error), DONE)
-    assert asked.result == DONE
-    assert len(asked.link.asked) == 3
-    assert len(asked.link.written) == 1
+    attempt = Attempt(ONCE, Refuse(error), Refuse(error), DONE)
+    assert attempt.result == DONE
+    assert len(attempt.link.request_times) == 3
+    assert len(attempt.link.written) == 1
 
 
 def test_request_waits_for_a_link_and_uses_the_current_one() -> None:
@@ -157,59 +157,59 @@ def test_request_waits_for_a_link_and_uses_the_current_one() -> None:
 
 
 def test_non_idempotent_request_is_written_at_most_once() -> None:
-    asked = Attempt(ONCE, Refuse(BusyError("full")), LinkLostError("gone"), DONE)
-    assert isinstance(asked.result, LinkLostError)
-    assert len(asked.link.written) == 1
+    attempt = Attempt(ONCE, Refuse(BusyError("full")), LinkLostError("gone"), DONE)
+    assert isinstance(attempt.result, LinkLostError)
+    assert len(attempt.link.written) == 1
 
 
 @pytest.mark.parametrize("attempts", [1, 2, REQUEST_ATTEMPTS_COUNT, 10])
 def test_attempts_are_limited_and_the_last_error_is_reported(attempts: int) -> None:
     errors = [LinkLostError(str(number)) for number in range(attempts)]
-    asked = Attempt(IDEMPOTENT, *errors, attempts=attempts)
-    assert asked.result is errors[-1]
-    assert len(asked.link.written) == attempts
+    attempt = Attempt(IDEMPOTENT, *errors, attempts=attempts)
+    assert attempt.result is errors[-1]
+    assert len(attempt.link.written) == attempts
 
 
 def test_backoff_doubles_up_to_the_maximum_with_jitter() -> None:
-    asked = Attempt(IDEMPOTENT, LinkLostError("gone"), attempts=12)
-    assert len(asked.waits) == 11
-    for number, wait in enumerate(asked.waits):
+    attempt = Attempt(IDEMPOTENT, LinkLostError("gone"), attempts=12)
+    assert len(attempt.waits) == 11
+    for number, wait in enumerate(attempt.waits):
         longest = min(REQUEST_RETRY_MAX_SECONDS, REQUEST_RETRY_FIRST_SECONDS * 2**number)
         assert longest / 2 <= wait <= longest + 0.003
-    assert len({round(wait / REQUEST_RETRY_MAX_SECONDS, 2) for wait in asked.waits[-5:]}) > 1
+    assert len({round(wait / REQUEST_RETRY_MAX_SECONDS, 2) for wait in attempt.waits[-5:]}) > 1
 
 
 def test_retry_after_is_honoured() -> None:
-    asked = Attempt(IDEMPOTENT, (GenericError(0x0101, 0, "later"), 3000), ANSWER)
-    assert asked.result == ANSWER
-    assert asked.waits[0] == pytest.approx(3.0, abs=0.01)
-    asked = Attempt(IDEMPOTENT, (GenericError(0x0101, 0, "later"), 1), ANSWER)
-    assert asked.waits[0] >= REQUEST_RETRY_FIRST_SECONDS / 2
+    attempt = Attempt(IDEMPOTENT, (GenericError(0x0101, 0, "later"), 3000), ANSWER)
+    assert attempt.result == ANSWER
+    assert attempt.waits[0] == pytest.approx(3.0, abs=0.01)
+    attempt = Attempt(IDEMPOTENT, (GenericError(0x0101, 0, "later"), 1), ANSWER)
+    assert attempt.waits[0] >= REQUEST_RETRY_FIRST_SECONDS / 2
 
 
 def test_retry_after_beyond_the_deadline_fails_immediately() -> None:
-    asked = Attempt(IDEMPOTENT, (GenericError(0x0101, 0, "later"), 3000), ANSWER, within=2.9)
-    assert isinstance(asked.result, RefusedError)
-    assert asked.result.retry_after == 3.0
-    assert asked.ended == pytest.approx(0.001)
+    attempt = Attempt(IDEMPOTENT, (GenericError(0x0101, 0, "later"), 3000), ANSWER, within=2.9)
+    assert isinstance(attempt.result, RefusedError)
+    assert attempt.result.retry_after == 3.0
+    assert attempt.ended == pytest.approx(0.001)
 
 
 def test_all_attempts_share_the_overall_deadline() -> None:
-    asked = Attempt(IDEMPOTENT, None, attempts=100, timeout=1.0, within=3.5)
-    assert isinstance(asked.result, DeadlineError)
-    assert asked.ended is not None
-    assert asked.ended <= 3.5 + 0.002
-    assert len(asked.link.written) >= 3
-    assert asked.link.timeouts[0] == 1.0
-    assert asked.link.timeouts[-1] < 1.0
+    attempt = Attempt(IDEMPOTENT, None, attempts=100, timeout=1.0, within=3.5)
+    assert isinstance(attempt.result, DeadlineError)
+    assert attempt.ended is not None
+    assert attempt.ended <= 3.5 + 0.002
+    assert len(attempt.link.written) >= 3
+    assert attempt.link.timeouts[0] == 1.0
+    assert attempt.link.timeouts[-1] < 1.0
 
 
 def test_default_deadline_is_attempts_times_timeout() -> None:
-    asked = Attempt(IDEMPOTENT, None, attempts=3, timeout=1.0)
-    assert isinstance(asked.result, DeadlineError)
-    assert asked.ended is not None
-    assert asked.ended <= 3.0 + 0.002
-    assert len(asked.link.written) == 3
+    attempt = Attempt(IDEMPOTENT, None, attempts=3, timeout=1.0)
+    assert isinstance(attempt.result, DeadlineError)
+    assert attempt.ended is not None
+    assert attempt.ended <= 3.0 + 0.002
+    assert len(attempt.link.written) == 3
 
 
 def test_cancelled_request_is_not_retried() -> None:

@@ -129,9 +129,9 @@ async def test_killed_connection_closes_before_the_killer_gets_its_reply(sockets
         assert killed.recv(1) == b""
 
 
-@pytest.mark.parametrize("asked", [request(b"PING"), request(b"GET", b"k"), request(b"SUBSCRIBE", b"a")])
+@pytest.mark.parametrize("command", [request(b"PING"), request(b"GET", b"k"), request(b"SUBSCRIBE", b"a")])
 @pytest_twisted.ensureDeferred
-async def test_closed_client_leaves_no_reference_cycles(sockets: Sockets, epoll_loop: EpollReactor, asked: bytes) -> None:
+async def test_closed_client_leaves_no_reference_cycles(sockets: Sockets, epoll_loop: EpollReactor, command: bytes) -> None:
     factory = client_factory()
     factory.server.keyspace.by_index(0).put(b"k", bytes(8 << 20))
     port = await sockets.listen(ENDPOINT, factory, epoll_loop)
@@ -139,7 +139,7 @@ async def test_closed_client_leaves_no_reference_cycles(sockets: Sockets, epoll_
     gc.disable()
     try:
         with socket.create_connection(("127.0.0.1", port.getHost().port)) as remote:
-            remote.sendall(asked)
+            remote.sendall(command)
             await until(lambda: factory.bytes_out)
             gone = [weakref.ref(each) for client in factory for each in (client, client.transport)]
         await until(lambda: not len(factory))

@@ -491,10 +491,10 @@ class Greeted:
 
     def __init__(self, node_type: int) -> None:
         self.greeting = Hello(1, 2, 1, 3, 1, 0, node_type, 0, bytes(32), 1 << 20, 0, "", "n", "", "")
-        self.told: list[FilterUpdate] = []
+        self.updates: list[FilterUpdate] = []
 
     def send(self, update: FilterUpdate) -> None:
-        self.told.append(update)
+        self.updates.append(update)
 
 
 def test_proxy_without_filter_support_enables_no_change_tracking() -> None:
@@ -518,13 +518,13 @@ def test_only_proxies_get_filters_and_only_of_async_stores_without_a_source() ->
         filtering.link_up(link)  # type: ignore[arg-type]
     for _ in range(400):
         clock.advance(0.01)
-    assert {update.store for update in proxy.told} == {"default", "plain"}
-    assert node.told == []
+    assert {update.store for update in proxy.updates} == {"default", "plain"}
+    assert node.updates == []
     assert filtering.stats()["filters_rebuilt"] == 2
-    count = len(proxy.told)
+    count = len(proxy.updates)
     filtering.stop()
     clock.advance(5)
-    assert len(proxy.told) == count
+    assert len(proxy.updates) == count
     assert clock.getDelayedCalls() == []
 
 

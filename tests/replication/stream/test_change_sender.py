@@ -236,7 +236,7 @@ def test_sender_uses_the_current_ring_and_replica_count(net: Network) -> None:
     assert cluster.send()
     before = cluster.sent()
     cluster.store.replicas = 1
-    assert cluster.send(b"for nobody")
+    assert cluster.send(b"undelivered")
     assert cluster.sent() == before
     cluster.store.replicas = 0
     assert cluster.send()

@@ -111,7 +111,7 @@ def _coordinate(session: Session, invalidation: Invalidation, done: Callable[[by
     call = partial(_call_unless_halted, session)
 
     def finish(reply: bytes) -> None:
-        # A proxy cannot tell which keys to drop from its near cache, so it waits for the primaries' invalidation messages.
+        # A proxy does not know which keys to drop from its near cache, so it waits for the primaries' invalidation messages.
         if router.relays and barrier is not None and barrier.has_peers:
             barrier.wait(partial(done, reply), near_caches=True)
         else:

@@ -259,14 +259,14 @@ async def test_base_peer_is_refused_if_authentication_is_required(nodes: Nodes, 
 async def test_refusal_does_not_reveal_the_reason(nodes: Nodes) -> None:
     keys = hmac(nodes.directory / "keys", credential(), OLD, NEW, BOUND)
     one = await nodes.start(1, *keys)
-    heard = []
+    results = []
     for bad in (credential("main", seed=2), credential("unknown"), OLD, NEW, BOUND):
         manual_peer = await approach(one)
         manual_peer.transport.write(await manual_peer.greet(bad))
         await until(lambda manual_peer=manual_peer: manual_peer.lost)  # type: ignore[misc]
         assert [type(each) for each in manual_peer.events] == [HelloReply, AuthResult]
-        heard.append(manual_peer.events[1])
-    assert heard == [AuthResult(1, 5, bytes(32))] * 5
+        results.append(manual_peer.events[1])
+    assert results == [AuthResult(1, 5, bytes(32))] * 5
     assert one.metrics.auth_failures == 5
     manual_peer = await (await approach(one)).link(credential())
     assert not manual_peer.lost
