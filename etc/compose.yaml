@@ -15,7 +15,7 @@ x-environment: &environment
   HYPERCACHE_PERSISTENCE_MODE: log
 
 x-node: &node
-  image: hypercache
+  image: hypercache:0.4.0
   build: {context: .., dockerfile: etc/Dockerfile}
   environment: *environment
   secrets: [keys, password]

@@ -66,7 +66,7 @@ spec:
             matchLabels: {app.kubernetes.io/name: hypercache}
       containers:
         - name: node
-          image: hypercache:0.1.0
+          image: hypercache:0.4.0
           args:
             - node
             - --name=$(POD)
