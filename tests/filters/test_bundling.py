@@ -1,9 +1,8 @@
-"""The filters are ordinary plug-ins: they use public interfaces, and give way to installed plug-ins."""
+"""The filters are ordinary plug-ins: they give way to installed plug-ins. tests/public_api checks what they import."""
 
 from __future__ import annotations
 
 import json
-import re
 import sys
 from typing import TYPE_CHECKING
 
@@ -14,7 +13,7 @@ from hypercache.cli import main
 from hypercache.config import PluginSettings
 from hypercache.plugin_loader import load_plugins
 from tests.filters.clients import COMMANDS
-from tests.test_layers import ROOT, imports
+from tests.test_layers import ROOT
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -26,16 +25,6 @@ from hypercache.resp.table import command
 
 add = command("bf.add", 3, "write", keys=(1, 1, 1), group="own")(lambda session, args: b"+OWN\\r\\n")
 """
-
-
-def test_filters_import_only_the_modules_that_the_plugin_guide_lists() -> None:
-    section = (ROOT / "docs/guide/plugins.md").read_text().partition("### Public modules")[2].partition("\n#")[0]
-    public = set(re.findall(r"^\| `(hypercache[\w.]+)`", section, re.MULTILINE))
-    files = [*(ROOT / "hypercache/filters").glob("*.py"), *(ROOT / "hypercache/plugins").glob("bundled_*.py")]
-    used = {module for file in files for module in imports(file, types=True) if module.startswith("hypercache")}
-    assert "hypercache.resp.blobs" in used
-    assert {module for module in used if not module.startswith("hypercache.filters")} <= public
-    assert not [file for file in files if re.search(r"session\.(?!resp\b)\w", file.read_text().replace("resp.session", ""))]
 
 
 def test_only_the_bundled_modules_import_the_filters() -> None:

@@ -1,0 +1,91 @@
+"""The declared API is compatible with its snapshot, and the examples use nothing else."""
+
+from __future__ import annotations
+
+import ast
+import os
+import re
+import subprocess
+import sys
+
+import msgspec
+import pytest
+
+from hypercache.core import COMPILED
+from tests.documentation.pages import blocks_of, pages
+from tools.public_api import PAGE, ROOT, Entry, breaks, declarations, describe, load, missing
+
+DECLARED = declarations(PAGE.read_text())
+IMPORT = re.compile(r"^[ >]*(from hypercache\b\S* import (?:\([^)]*\)|.*)|import hypercache\b.*)", re.MULTILINE)
+DESCRIBE = """
+import sys, msgspec
+from tools.public_api import PAGE, declarations, describe
+sys.stdout.buffer.write(msgspec.json.encode(describe(declarations(PAGE.read_text()))))
+"""
+
+
+def examples() -> dict[str, str]:
+    """Return the code that users learn from, by place. The pages on internals are for contributors."""
+    files = [*(ROOT / "examples").glob("*.py"), *(ROOT / "examples").glob("*/src/**/*.py")]
+    files += [*(ROOT / "hypercache/filters").glob("*.py"), *(ROOT / "hypercache/plugins").glob("bundled_*.py")]
+    blocks = [block for page in pages() if page.parent.name != "internals" for block in blocks_of(page)]
+    return {str(file.relative_to(ROOT)): file.read_text() for file in files} | {block.place: block.text for block in blocks}
+
+
+def undeclared_imports(code: str) -> set[str]:
+    imported = set()
+    for statement in IMPORT.findall(code):
+        (node,) = ast.parse(statement).body
+        prefix = f"{node.module}." if isinstance(node, ast.ImportFrom) else ""
+        imported |= {prefix + alias.name for alias in node.names}
+    # The filters import their own modules.
+    return {path for path in imported if not path.startswith("hypercache.filters.")} - {each.path for each in DECLARED}
+
+
+def undeclared_members(code: str) -> set[str]:
+    """Return the undeclared members that functions use of parameters that are annotated with a declared class."""
+    members = {each.name: each.members for each in DECLARED if each.members}
+    used = set()
+    for function in ast.walk(ast.parse(code)):
+        if isinstance(function, ast.FunctionDef | ast.AsyncFunctionDef):
+            classes = {each.arg: each.annotation.id for each in function.args.args if isinstance(each.annotation, ast.Name)}
+            attributes = [
+                node for node in ast.walk(function) if isinstance(node, ast.Attribute) and isinstance(node.value, ast.Name)
+            ]
+            used |= {(classes.get(node.value.id), node.attr) for node in attributes}
+    return {f"{cls}.{member}" for cls, member in used if cls in members and member not in members[cls]}
+
+
+def test_no_recorded_name_has_changed_incompatibly() -> None:
+    assert breaks(load(), describe(DECLARED)) == []
+
+
+def test_every_declared_name_is_recorded() -> None:
+    recorded = load()
+    assert missing(DECLARED, recorded) == [], "run tools/public_api.py"
+    assert [each.path for each in DECLARED if each.constructed and recorded[each.path].parameters is None] == []
+
+
+@pytest.mark.skipif(not COMPILED, reason="needs the compiled core")
+def test_the_api_is_the_same_without_the_compiled_core() -> None:
+    environment = os.environ | {"HYPERCACHE_PURE": "1"}
+    output = subprocess.run([sys.executable, "-c", DESCRIBE], cwd=ROOT, env=environment, stdout=subprocess.PIPE, check=True).stdout
+    assert msgspec.json.decode(output, type=dict[str, Entry]) == describe(DECLARED)
+
+
+def test_examples_import_only_declared_names() -> None:
+    code = examples()
+    assert sum(bool(IMPORT.search(text)) for text in code.values()) > 30
+    assert {place: names for place, text in code.items() if (names := undeclared_imports(text))} == {}
+
+
+def test_example_plugins_use_only_declared_members() -> None:
+    files = {place: text for place, text in examples().items() if place.endswith(".py")}
+    assert {place: names for place, text in files.items() if (names := undeclared_members(text))} == {}
+
+
+def test_undeclared_uses_are_found() -> None:
+    code = "import hypercache.limits\nfrom hypercache.store import (\n    Store,\n    Inner,\n)\n"
+    code += "def run(session: Session):\n    return session.store, session.server\n"
+    assert undeclared_imports(code) == {"hypercache.limits", "hypercache.store.Inner"}
+    assert undeclared_members(code) == {"Session.server"}
