@@ -19,6 +19,7 @@ import psutil
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
+REDIS_PROGRAM = os.environ.get("REDIS8_SERVER") or "redis-server"
 SERVER_CORE = 0
 CLIENT_CORE = min(1, (os.cpu_count() or 1) - 1)
 # Work counts as finished when the servers use less than this share of a core for this long.
@@ -74,7 +75,7 @@ def pinned(core: int, command: list[str]) -> list[str]:
 
 
 @contextlib.contextmanager
-def redis_server(*options: str, program: str = "redis-server", tls: bool = False, pin: bool = True) -> Iterator[Server]:
+def redis_server(*options: str, program: str = REDIS_PROGRAM, tls: bool = False, pin: bool = True) -> Iterator[Server]:
     """Run a Redis or Valkey server, without persistence unless the options say otherwise. With ``tls``, they name its files."""
     port = free_port()
     with tempfile.TemporaryDirectory() as directory:

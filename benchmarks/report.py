@@ -14,6 +14,8 @@ from rich import box
 from rich.console import Console
 from rich.table import Table
 
+from benchmarks.processes import REDIS_PROGRAM
+
 
 class Row(msgspec.Struct):
     """One result: our value, the peer's, their ratio, and the target ratio (None if there is no target)."""
@@ -71,9 +73,9 @@ def machine(figures: list[Measurement]) -> str:
     parts.append(f"Python {platform.python_version()}")
     # These measurements have the versions in the names of their servers.
     parts += dict.fromkeys(name for figure in figures if figure.against_best for name in list(figure.values)[1:])
-    for name in filter(shutil.which, () if all(figure.against_best for figure in figures) else ("redis-server", "memcached")):
+    for name in filter(shutil.which, () if all(figure.against_best for figure in figures) else (REDIS_PROGRAM, "memcached")):
         output = subprocess.run([name, "--version"], capture_output=True, text=True, check=True).stdout
-        parts.append(f"{name} {re.findall(r'[0-9]+[.][0-9.]+', output)[0]}")
+        parts.append(f"{Path(name).name} {re.findall(r'[0-9]+[.][0-9.]+', output)[0]}")
     return ", ".join(parts)
 
 

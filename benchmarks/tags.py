@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import socket
 import time
 from typing import Final
@@ -30,7 +29,7 @@ def run(rounds: int, quick: bool) -> list[Row]:
     count = _KEYS_COUNT // (50 if quick else 1)
     with node() as server:
         ours = _measure(server.port, count, _FILL_TAGS, ("HYPERCACHE.TAG", "INVALIDATE", "all"))
-    with redis_server(program=os.environ.get("REDIS8_SERVER", "redis-server")) as server:
+    with redis_server() as server:
         theirs = _measure(server.port, count, _FILL_SET, ("EVAL", _INVALIDATE_SET, 0))
     return [Row(what, value, theirs[what], value / theirs[what], None, at_most=True) for what, value in ours.items()]
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import subprocess
 import sys
 import time
@@ -27,10 +26,9 @@ _FILL: Final = (
 
 def run(rounds: int, quick: bool) -> list[Row]:
     """Return a row for the import and one for the backup. Both include the start of the command."""
-    program = os.environ.get("REDIS8_SERVER", "redis-server")
     with (
         TemporaryDirectory() as directory,
-        redis_server("--dir", directory, "--enable-debug-command", "yes", program=program) as peer,
+        redis_server("--dir", directory, "--enable-debug-command", "yes") as peer,
         node() as ours,
     ):
         source, target = (redis.Redis(port=each.port, socket_timeout=None) for each in (peer, ours))
