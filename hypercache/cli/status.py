@@ -28,7 +28,7 @@ _EXIT_DEGRADED: Final = 4
 @click.option("--json", "as_json", is_flag=True, help="JSON instead of tables.")
 @click.option("--strict", is_flag=True, help="Exit with 4 if any member is down or unreachable.")
 def status(as_json: bool, strict: bool, **port: Any) -> None:
-    """Show the health, the members with their keys, memory, lag and version, and the ring.
+    """Show the health, the feature level, the members with their keys, memory, lag and version, and the ring.
 
     This is the view of one node: a member that it cannot reach is shown as unknown. Exits with 1 if the node does not answer, and
     with 3 if it has no leader or cannot reach a majority of the voters.
@@ -68,6 +68,8 @@ def show(report: dict[str, Any], console: Console) -> None:
     for line in health_lines(report):
         console.print(line, soft_wrap=True)
     console.print(f"cluster {report['cluster_id']}, ring version {report['ring_version']}", highlight=False)
+    for text in feature_level_lines(report):
+        console.print(text, highlight=False, markup=False, soft_wrap=True)
     console.print(f"leader {leader}, term {node['term']}", highlight=False, markup=False)
     source = f"reported by {node['name'] or node['id']}: commit {node['commit']}, applied {node['applied']}"
     console.print(source, highlight=False, markup=False)
@@ -87,6 +89,15 @@ def show(report: dict[str, Any], console: Console) -> None:
         print_table(_ring(report, names), console)
     if report["plan"] is not None:
         console.print(f"plan {report['plan']['index']} is in progress: {report['plan']['reason']}", highlight=False, markup=False)
+
+
+def feature_level_lines(report: dict[str, Any]) -> list[str]:
+    """Return the feature level and the members that hold it back; nothing for a node of an earlier release."""
+    if "feature_level" not in report:
+        return []
+    names = names_of(report)
+    reasons = [f"  {names[each['id']]} {each['reason']}" for each in report["feature_level_held_by"]]
+    return [f"feature level {report['feature_level']}{', held back because' if reasons else ''}", *reasons]
 
 
 def _unsharded(store: dict[str, Any], nodes: int) -> str:

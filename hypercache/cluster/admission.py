@@ -8,8 +8,9 @@ from typing import TYPE_CHECKING, Final, Protocol
 from twisted.internet.defer import Deferred, succeed
 from twisted.logger import Logger
 
-from hypercache.cluster.members import is_intact_member
+from hypercache.cluster.members import announcement_of, is_intact_member
 from hypercache.cluster_state.commands import AddMember, Code, Outcome, SetMemberState, decode_outcome, proposal
+from hypercache.cluster_state.feature_level import cluster_level, recorded_capabilities
 from hypercache.cluster_state.state import ControlState, MemberState, format_node
 from hypercache.errors import HyperCacheError, MalformedMessageError
 from hypercache.resp.acl.rules import limits_databases
@@ -68,6 +69,11 @@ class Admission:
     def state(self) -> ControlState:
         """The committed state, as far as this node has applied it."""
         return self._plane.state
+
+    @property
+    def feature_level(self) -> int:
+        """The cluster's feature level. The data directory knows it before the log is replayed."""
+        return max(self._plane.identity.feature_level, cluster_level(self._plane.state))
 
     def knows(self, link: PeerLink, node_id: int) -> bool:
         """Return True if the joining node is already a member and has not lost its data."""
@@ -160,12 +166,13 @@ class Admission:
         return self._describe(greeting, address)
 
     def _describe(self, greeting: Hello | HelloReply, address: str) -> AddMember:
+        announced = announcement_of(greeting)
         return AddMember(
             greeting.node_id,
             # The address in an authenticated Hello takes precedence.
             greeting.cluster_address or address,
             int(greeting.node_type),
-            int(greeting.capabilities),
+            recorded_capabilities(announced, self.feature_level),
             greeting.name,
             greeting.client_address,
             greeting.boot,
@@ -173,6 +180,7 @@ class Admission:
             max_nodes=self._max_nodes,
             # Hello carries no weight; the node proposes its own later.
             vnodes=0,
+            feature_level=announced.level,
         )
 
     def _joined(self, response: bytes, node: str) -> NodeJoinResponse:
@@ -183,7 +191,8 @@ class Admission:
             return NodeJoinResponse(Status.RETRY_LATER, 0, 0)
         if outcome.code is Code.OK:
             return NodeJoinResponse(Status.SUCCESS, 0, self._plane.identity.cluster_id)
-        if outcome.code is Code.REJOIN:
+        # UNSUPPORTED: the feature level has just risen. The node's next request gets the reason.
+        if outcome.code in (Code.REJOIN, Code.UNSUPPORTED):
             return NodeJoinResponse(Status.RETRY_LATER, 0, 0)
         _log.warn("join of node {node} refused: {reason}", node=node, reason=outcome.text)
         code = ErrorCode.CLUSTER_FULL if outcome.code is Code.FULL else ErrorCode.NOT_AUTHORIZED

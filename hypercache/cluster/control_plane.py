@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
+from msgspec.structs import replace
 from twisted.internet import defer
 from twisted.internet.defer import Deferred, fail
 from twisted.logger import Logger
@@ -24,11 +25,12 @@ from hypercache.cluster.reconciler import Reconciler
 from hypercache.cluster.recovered_users import last_state
 from hypercache.cluster.state_push import StatePusher
 from hypercache.cluster_state.commands import AddMember, FoundCluster
+from hypercache.cluster_state.feature_level import level_refusal, recorded_capabilities
 from hypercache.cluster_state.leader_actions import Policy
 from hypercache.cluster_state.report import GroupStatus, status_report
 from hypercache.cluster_state.sharding import affects_sharding
 from hypercache.cluster_state.state import MemberState, Sharding, format_node
-from hypercache.errors import ConfigurationError, HyperCacheError, NotLeaderError
+from hypercache.errors import ConfigurationError, HyperCacheError, NotLeaderError, StorageError
 from hypercache.limits import RAFT_ANSWER_SECONDS, RAFT_RESIGN_SECONDS, STEP_DOWN_SECONDS
 from hypercache.net.peers.handlers import OneWayHandler
 from hypercache.persistence.raft.log import RaftStorage, Recovered, open_raft_storage
@@ -36,6 +38,7 @@ from hypercache.raft import Configuration, HardState, Raft, SnapshotMeta
 from hypercache.raft_driver.driver import Consensus, ConsensusLimits
 from hypercache.raft_driver.links import SENDERS, Links, RaftHandler
 from hypercache.raft_driver.settings import raft_options
+from hypercache.releases import FIRST_COMMITTED_LEVEL
 from hypercache.replication.quorum.lease_service import last_control_index
 from hypercache.slots import Placement
 from hypercache.wire import Message, NodeType
@@ -48,6 +51,7 @@ if TYPE_CHECKING:
     from twisted.python.failure import Failure
 
     from hypercache.cluster.membership import Membership
+    from hypercache.cluster_state.feature_level import Announcement
     from hypercache.cluster_state.state import ControlState
     from hypercache.config import Settings
     from hypercache.net.peers.protocol import PeerLink
@@ -240,6 +244,7 @@ class ControlPlane:
             lambda: self.state,
             self._describe_self,
             linked_members=self._linked_members,
+            announced=membership.announcements,
             clock=self._clock,
             last_received=self.last_received,
             send=self._send,
@@ -417,6 +422,10 @@ class ControlPlane:
         """Return the proposals in this node's log after an index (`Consensus.proposals_after`)."""
         return None if self.consensus is None else self.consensus.proposals_after(index, max_count)
 
+    def announcements(self) -> dict[int, Announcement]:
+        """Return what this node and each linked member announce about their releases, by node id."""
+        return {} if self._membership is None else self._membership.announcements()
+
     def _linked_members(self) -> list[AddMember]:
         return self.admission.describe_members(self._member_links())
 
@@ -428,6 +437,10 @@ class ControlPlane:
         membership = self._membership
         if membership is None:
             return
+        if refusal := level_refusal(membership.facts.feature_level, state.feature_level):
+            # This node was downgraded between its announcement and the commit. It could not apply the entries that follow.
+            self._failed(StorageError(refusal))
+            return
         self._state_pusher.changed()
         if self.consensus is not None:
             # Announce the commit at once: commands on moving slots wait while nodes use different rings, and the client that made
@@ -438,7 +451,7 @@ class ControlPlane:
             self._clock.callLater(0, self.report_progress)
         if affects_sharding(before, state) and self._reconciler is not None:
             self._reconciler.schedule_check()
-        if (before.members, before.removed, before.ring_version) == (state.members, state.removed, state.ring_version):
+        if _membership_of(before) == _membership_of(state):
             return
         if self._stepping_back is not None:
             if self.stepped_back_in is None and not self.is_marked_in_sync:
@@ -512,7 +525,7 @@ class ControlPlane:
 
     def status(self) -> dict[str, Any]:
         """Return the report for `hypercache status`."""
-        return status_report(self.state, self._group_status(self.data.slot_counts()))
+        return status_report(self.state, replace(self._group_status(self.data.slot_counts()), announced=self.announcements()))
 
     # Internals
 
@@ -547,20 +560,28 @@ class ControlPlane:
         membership = self._membership
         assert membership is not None
         identity, facts = self._identity, membership.facts
+        announced = membership.own_announcement()
         founder = AddMember(
             identity.node_id,
             facts.cluster_address,
             NodeType.CACHE,
-            int(facts.capabilities),
+            recorded_capabilities(announced, self.admission.feature_level),
             facts.name,
             facts.client_address,
             identity.boot,
             max_nodes=self._settings.cluster.max_nodes,
             vnodes=self._settings.cluster.vnodes,
             cluster_client_address=facts.cluster_client_address,
+            feature_level=announced.level,
         )
+        level = announced.allowed if announced.allowed >= FIRST_COMMITTED_LEVEL else 0
         return FoundCluster(
-            identity.cluster_id, founder, self._settings.replication.replicas, Placement.IN_ORDER, eager_sharding=True
+            identity.cluster_id,
+            founder,
+            self._settings.replication.replicas,
+            Placement.IN_ORDER,
+            eager_sharding=True,
+            feature_level=level,
         )
 
     def _changed(self) -> None:
@@ -616,6 +637,10 @@ class ControlPlane:
         link = self._link_to(node_id)
         if link is not None and link.extended:
             link.send(message)
+
+
+def _membership_of(state: ControlState) -> tuple[object, ...]:
+    return state.members, state.removed, state.ring_version, state.feature_level
 
 
 def _must_rejoin(reason: str) -> ConfigurationError:

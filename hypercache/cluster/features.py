@@ -1,29 +1,30 @@
 """Feature gates: a cluster uses a feature only while every member that it concerns supports it.
 
-Each member announces its capabilities in Hello, and the cluster state records them. During a rolling upgrade, an older member
-would reject or misread data that a newer one has acknowledged, so commands that produce such data are refused.
+During a rolling upgrade, an older member would reject or misread data that a newer one has acknowledged, so commands that produce
+such data are refused.
 
 To gate a new feature:
 
-1. Announce a bit of `hypercache.wire.Capability` in `hypercache.cluster.members.CAPABILITIES`. Bits are scarce: features of one
-   release share a bit.
-2. Add the feature to `FEATURES`.
-3. Name it in ``wants`` of the commands that use it. Code that falls back to an older format tests ``name in server.unsupported``.
+1. Add a row to `FEATURES`: ``Feature("widgets", level=5)``, with the level of the next release (`hypercache.releases`). The feature
+   is enabled once the cluster has committed that level. Only the features up to level 3 have a capability bit.
+2. Name it in ``wants`` of the commands that use it. Code that falls back to an older format tests ``name in server.unsupported``.
 """
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 import msgspec
 from twisted.logger import Logger
 
+from hypercache.cluster_state.feature_level import cluster_level
+from hypercache.cluster_state.state import ControlState
+from hypercache.releases import describe_level
 from hypercache.wire import Capability, NodeType
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
-
-    from hypercache.cluster_state.state import ControlState
 
 _log = Logger()
 
@@ -32,45 +33,54 @@ class Feature(msgspec.Struct, frozen=True):
     """A feature that older members do not support."""
 
     description: str  # a plural noun, for error replies and the log
-    capability: Capability
-    roles: tuple[NodeType, ...]  # the members that must support it
+    capability: Capability | None = None  # the bit that members must have; None if the cluster's level alone decides
+    roles: tuple[NodeType, ...] = tuple(NodeType)  # the members that must have the bit
+    level: int = 0  # the feature level of the first release that has it
 
 
 _DATA_ROLES: Final = (NodeType.CACHE, NodeType.STORAGE)
 
 FEATURES: Final[Mapping[str, Feature]] = {
-    "TYPES": Feature("data types other than strings", Capability.TYPES, _DATA_ROLES),
-    "FIELDS": Feature("hash fields with a TTL", Capability.FIELDS, _DATA_ROLES),
-    "FIELD_OPTIONS": Feature("repeated options and options after FIELDS", Capability.FIELD_OPTIONS, _DATA_ROLES),
-    "RECENT_DUMPS": Feature("dumps of Redis 8.6 or Valkey 9 and later", Capability.FIELD_OPTIONS, _DATA_ROLES),
-    "NEWER_COMMANDS": Feature("newer commands and options of Redis and Valkey", Capability.NEWER_COMMANDS, (NodeType.CACHE,)),
-    "STREAM_REFERENCES": Feature("XDELEX, XACKDEL and their trimming options", Capability.STREAM_REFERENCES, _DATA_ROLES),
-    "TAGS": Feature("tags", Capability.TAGS, _DATA_ROLES),
-    "FUNCTIONS": Feature("function libraries", Capability.TYPES, (NodeType.CACHE,)),
-    "RAFT_COMMANDS": Feature("newer commands in raft stores", Capability.TYPES, (NodeType.CACHE,)),
-    "UNSHARDED": Feature("unsharded stores", Capability.UNSHARDED, (NodeType.CACHE, NodeType.PROXY)),
-    "S3FIFO": Feature("stores with the eviction policy s3fifo", Capability.S3FIFO, (NodeType.CACHE,)),
-    "DATABASE_MAP": Feature("database mappings", Capability.DATABASE_MAP, (NodeType.CACHE, NodeType.PROXY)),
-    "READ_SETS": Feature("fast conflict checks in raft stores", Capability.READ_SETS, (NodeType.CACHE,)),
-    "DATABASE_RULES": Feature("ACL database rules", Capability.DATABASE_RULES, (NodeType.CACHE, NodeType.PROXY)),
-    "FILL_LEASES": Feature("fill leases", Capability.FILL_LEASES, (NodeType.CACHE,)),
-    "BLOBS": Feature("Bloom filters, cuckoo filters and other blobs", Capability.PLUGIN_WRITES, _DATA_ROLES),
-    "PLUGIN_WRITES": Feature("plug-in writes in raft stores", Capability.PLUGIN_WRITES, (NodeType.CACHE,)),
-    "USERS": Feature("ACL users", Capability.USERS, tuple(NodeType)),
+    "TYPES": Feature("data types other than strings", Capability.TYPES, _DATA_ROLES, level=2),
+    "FIELDS": Feature("hash fields with a TTL", Capability.FIELDS, _DATA_ROLES, level=2),
+    "FIELD_OPTIONS": Feature("repeated options and options after FIELDS", Capability.FIELD_OPTIONS, _DATA_ROLES, level=3),
+    "RECENT_DUMPS": Feature("dumps of Redis 8.6 or Valkey 9 and later", Capability.FIELD_OPTIONS, _DATA_ROLES, level=3),
+    "NEWER_COMMANDS": Feature(
+        "newer commands and options of Redis and Valkey", Capability.NEWER_COMMANDS, (NodeType.CACHE,), level=3
+    ),
+    "STREAM_REFERENCES": Feature("XDELEX, XACKDEL and their trimming options", Capability.STREAM_REFERENCES, _DATA_ROLES, level=3),
+    "TAGS": Feature("tags", Capability.TAGS, _DATA_ROLES, level=3),
+    "FUNCTIONS": Feature("function libraries", Capability.TYPES, (NodeType.CACHE,), level=2),
+    "RAFT_COMMANDS": Feature("newer commands in raft stores", Capability.TYPES, (NodeType.CACHE,), level=2),
+    "UNSHARDED": Feature("unsharded stores", Capability.UNSHARDED, (NodeType.CACHE, NodeType.PROXY), level=3),
+    "S3FIFO": Feature("stores with the eviction policy s3fifo", Capability.S3FIFO, (NodeType.CACHE,), level=3),
+    "DATABASE_MAP": Feature("database mappings", Capability.DATABASE_MAP, (NodeType.CACHE, NodeType.PROXY), level=3),
+    "READ_SETS": Feature("fast conflict checks in raft stores", Capability.READ_SETS, (NodeType.CACHE,), level=3),
+    "DATABASE_RULES": Feature("ACL database rules", Capability.DATABASE_RULES, (NodeType.CACHE, NodeType.PROXY), level=3),
+    "FILL_LEASES": Feature("fill leases", Capability.FILL_LEASES, (NodeType.CACHE,), level=3),
+    "BLOBS": Feature("Bloom filters, cuckoo filters and other blobs", Capability.PLUGIN_WRITES, _DATA_ROLES, level=3),
+    "PLUGIN_WRITES": Feature("plug-in writes in raft stores", Capability.PLUGIN_WRITES, (NodeType.CACHE,), level=3),
+    "USERS": Feature("ACL users", Capability.USERS, tuple(NodeType), level=2),
 }
 
 
-def unsupported_features(state: ControlState, own_id: int) -> dict[str, str]:
-    """Return the error reply for each feature that some member lacks, by feature name.
+def unsupported_features(state: ControlState, own_id: int, *, level: int = 0, hold: int = 0) -> dict[str, str]:
+    """Return the error reply for each feature that the cluster cannot use, by feature name.
 
     Members that are down count, because they may return unchanged. Base peers do not: they own no slots. Neither does this node,
-    whose entry describes its previous run until its restart is committed.
+    whose entry describes its previous run until its restart is committed. ``level`` is the committed level that this node's
+    data directory records, and ``hold`` its `cluster.max_feature_level`.
     """
     members = [each for each in state.members.values() if each.extended and each.node_id != own_id]
+    level = max(level, cluster_level(state))
     errors = {}
     for name, feature in FEATURES.items():
-        lacking = [each for each in members if each.node_type in feature.roles and not each.capabilities & feature.capability]
-        if lacking:
+        bit = feature.capability
+        lacking = [each for each in members if bit and each.node_type in feature.roles and not each.capabilities & bit]
+        if feature.level > level and (not bit or 0 < hold < feature.level):
+            required = describe_level(feature.level)
+            errors[name] = f"ERR {feature.description} require {required}; hypercache status shows what holds the cluster back"
+        elif lacking:
             nodes = state.format_nodes(*sorted(each.node_id for each in lacking))
             backend = feature.roles == _DATA_ROLES and any(each.node_type == NodeType.STORAGE for each in lacking)
             advice = "upgrade the node or its storage backend plug-in" if backend else "finish the upgrade first"
@@ -79,16 +89,16 @@ def unsupported_features(state: ControlState, own_id: int) -> dict[str, str]:
 
 
 class FeatureGate:
-    """Tracks the features that the cluster cannot use, and logs each change."""
+    """Tracks the features that the cluster cannot use, and logs each change. The arguments are those of `unsupported_features`."""
 
-    def __init__(self, own_id: int) -> None:
-        self.unsupported: Mapping[str, str] = {}  # as `unsupported_features` returns it
+    def __init__(self, own_id: int, *, level: int = 0, hold: int = 0) -> None:
+        self._unsupported_in = partial(unsupported_features, own_id=own_id, level=level, hold=hold)
+        self.unsupported: Mapping[str, str] = self._unsupported_in(ControlState())
         self.changed: Callable[[Mapping[str, str]], None] = lambda _: None
-        self._own_id = own_id
 
     def update(self, state: ControlState) -> None:
         """Apply a new cluster state."""
-        before, after = self.unsupported, unsupported_features(state, self._own_id)
+        before, after = self.unsupported, self._unsupported_in(state)
         if after == before:
             return
         self.unsupported = after

@@ -1,4 +1,4 @@
-"""Client commands that list, remove and weight members (`hypercache.resp.contracts.ClusterMembers`)."""
+"""Client commands that manage the members and their feature level (`hypercache.resp.contracts.ClusterMembers`)."""
 
 from __future__ import annotations
 
@@ -6,12 +6,13 @@ from typing import TYPE_CHECKING, Any
 
 from twisted.logger import Logger
 
-from hypercache.cluster_state.commands import SetWeight, decode_outcome, proposal
+from hypercache.cluster_state.commands import Command, SetWeight, decode_outcome, proposal
+from hypercache.cluster_state.feature_level import next_raise, obstacles
 from hypercache.cluster_state.state import ControlState, Member, NodeKind
 from hypercache.errors import HyperCacheError
 from hypercache.raft_stores.gateway import NO_LEADER, UNKNOWN, Log, refusal_line
 from hypercache.resp.definitions import MemberFacts
-from hypercache.resp.replies import OK, error
+from hypercache.resp.replies import OK, error, integer
 from hypercache.wire import Status
 
 if TYPE_CHECKING:
@@ -76,15 +77,32 @@ class MemberCommands:
         self._clock.callLater(0, self._weigh, SetWeight(node_id, vnodes), done)
 
     def _weigh(self, command: SetWeight, done: Callable[[bytes], None]) -> None:
+        if not command.vnodes:
+            self._warn_of_fewer_replicas(command.node_id)
+        self._propose(command, OK, done)
+
+    def raise_feature_level(self, done: Callable[[bytes], None]) -> None:
+        """Raise the feature level to the lowest that a member supports, despite holds. ``done`` is called later with the reply."""
+        self._clock.callLater(0, self._raise_feature_level, done)
+
+    def _raise_feature_level(self, done: Callable[[bytes], None]) -> None:
+        state, announced = self._plane.state, self._plane.announcements()
+        if command := next_raise(state, announced, forced=True):
+            self._propose(command, integer(command.level), done)
+        elif reasons := obstacles(state, announced, forced=True):
+            listed = "; ".join(f"member {state.format_nodes(node_id)} {reason}" for node_id, reason in reasons.items())
+            done(error(f"ERR the feature level cannot be raised: {listed}"))
+        else:
+            done(integer(state.feature_level) if state.feature_level else error(NO_LEADER))
+
+    def _propose(self, command: Command, success: bytes, done: Callable[[bytes], None]) -> None:
         def on_response(response: bytes) -> None:
             outcome = decode_outcome(response)
-            done(OK if outcome.ok else error(f"ERR {outcome.text}"))
+            done(success if outcome.ok else error(f"ERR {outcome.text}"))
 
         def failed(failure: Failure) -> None:
             done(error(refusal_line(failure, UNKNOWN)))
 
-        if not command.vnodes:
-            self._warn_of_fewer_replicas(command.node_id)
         self._log.propose(proposal(command)).addCallbacks(on_response, failed)
 
     def _warn_of_fewer_replicas(self, node_id: int) -> None:

@@ -7,15 +7,17 @@ from typing import TYPE_CHECKING, Final, Protocol
 import msgspec
 import xxhash
 
+from hypercache.cluster_state.feature_level import Announcement, level_of_bits
 from hypercache.cluster_state.state import MemberState
 from hypercache.net.peers.factory import PeerLink
+from hypercache.releases import FEATURE_LEVEL
 from hypercache.wire import Capability, NodeType
 
 if TYPE_CHECKING:
     from twisted.internet.defer import Deferred
 
     from hypercache.cluster_state.state import ControlState
-    from hypercache.wire.messages import NodeJoinRequest, NodeJoinResponse
+    from hypercache.wire.messages import Hello, HelloReply, NodeJoinRequest, NodeJoinResponse
 
 CAPABILITIES: Final = (
     Capability.STAMPS
@@ -61,6 +63,20 @@ class NodeFacts(msgspec.Struct, frozen=True):
     node_type: int = NodeType.CACHE
     cluster_client_address: str = ""
     zone: str = ""
+    feature_level: int = FEATURE_LEVEL
+    max_feature_level: int = 0  # its `cluster.max_feature_level`
+
+
+def hello_clock(now_ms: int, facts: NodeFacts) -> int:
+    """Return the ``clock`` field of Hello. Its layout is frozen, so the low 16 bits, 0 in earlier releases, carry the levels."""
+    return now_ms << 16 | facts.feature_level << 8 | facts.max_feature_level
+
+
+def announcement_of(greeting: Hello | HelloReply) -> Announcement:
+    """Return what a Hello says about the node's release. A node that sends no level has the level of its bits."""
+    level, hold = divmod(greeting.clock & 0xFFFF, 1 << 8)
+    capabilities = int(greeting.capabilities)
+    return Announcement(greeting.boot, capabilities, level or level_of_bits(capabilities), hold)
 
 
 def node_hash(node_id: int) -> int:

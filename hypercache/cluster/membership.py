@@ -7,6 +7,7 @@ link replaces a relayed one (`hypercache.cluster.relay`).
 
 from __future__ import annotations
 
+from collections import deque
 from typing import TYPE_CHECKING, Any, Final
 
 import xxhash
@@ -16,15 +17,18 @@ from twisted.logger import Logger
 from hypercache.cluster.connector import Connector, build_join_request
 from hypercache.cluster.duplicate_nodes import are_duplicates, probe_incumbent, reject_own_id
 from hypercache.cluster.history import History
-from hypercache.cluster.members import Member, MembershipAuthority, NodeFacts, node_hash
+from hypercache.cluster.members import Member, MembershipAuthority, NodeFacts, announcement_of, hello_clock, node_hash
+from hypercache.cluster_state.feature_level import Announcement, level_refusal
 from hypercache.cluster_state.state import ControlState, format_node
 from hypercache.errors import ConfigurationError
 from hypercache.limits import AUTH_FAILURE_DELAY_SECONDS, INCUMBENT_SILENCE_SECONDS, MAX_NODES_COUNT, VNODES_COUNT
 from hypercache.net.addresses import ANYWHERE, format_address, parse_address
 from hypercache.net.peers.handshake import supports_our_version
+from hypercache.releases import describe_level
 from hypercache.wire import Capability, ErrorCode, NodeType, Status
 from hypercache.wire.header import BASE_VERSION, HIGHEST_VERSION
 from hypercache.wire.messages import (
+    GenericError,
     HashRingUpdate,
     Heartbeat,
     Hello,
@@ -93,6 +97,7 @@ class Membership:
         self._clock = clock
         self._rng = rng
         self._max_nodes = max_nodes  # member limit, including this node
+        self._too_old: deque[int] = deque(maxlen=max_nodes)  # the refused nodes that were logged; they retry indefinitely
         if not identity.cluster_id and not self._connector.seeds and facts.node_type != NodeType.CACHE:
             raise ConfigurationError("only a cache node can found a cluster; pass --join HOST:PORT of a member")
         if founds and not identity.cluster_id and not self._connector.seeds:
@@ -135,6 +140,16 @@ class Membership:
         """Return the links to members."""
         return [member.link for member in self._members.values() if member.link is not None]
 
+    def own_announcement(self) -> Announcement:
+        """Return what this node announces about its release."""
+        facts = self.facts
+        return Announcement(self.identity.boot, int(facts.capabilities), facts.feature_level, facts.max_feature_level)
+
+    def announcements(self) -> dict[int, Announcement]:
+        """Return what this node and each linked member announce about their releases, by node id."""
+        linked = {link.node_id: announcement_of(link.greeting) for link in self.links() if link.greeting is not None}
+        return linked | {self.identity.node_id: self.own_announcement()}
+
     def use_seeds(self, addresses: Iterable[str], *, keep: bool = False) -> None:
         """Replace the seed addresses, or add to them with ``keep``. Invalid addresses are ignored."""
         seeds = self._connector.seeds
@@ -158,7 +173,7 @@ class Membership:
             boot=self.identity.boot,
             cluster_id=self.identity.cluster_id,
             node_type=NodeType(self.facts.node_type),
-            clock=int(self.wall() * 1000) << 16,
+            clock=hello_clock(int(self.wall() * 1000), self.facts),
             nonce=history.nonce(self._rng),
             max_frame=self.facts.max_frame,
             schema_hash=self.facts.schema_hash,
@@ -220,7 +235,7 @@ class Membership:
         self.has_met_peer = True
         if expected is not None and expected.node_id not in (0, link.node_id):
             return f"expected node {expected.node_id}, found node {link.node_id}"
-        refusal = self._compare_history(link) or (None if self.authority is None else self.authority.incompatibility(link))
+        refusal = self._compare_history(link) or self._incompatibility(link)
         if refusal is not None:
             return refusal
         if link.dialled and self.authority is not None and self.authority.state.has_left(link.node_id):
@@ -232,7 +247,9 @@ class Membership:
         # Keep a duplicate process's inbound link, so that the response to its join request can notify it.
         return None if are_duplicates(link, incumbent.link) and not link.dialled else _DUPLICATE
 
-    def join_requested(self, link: PeerLink, request: NodeJoinRequest) -> NodeJoinResponse | Deferred[NodeJoinResponse]:
+    def join_requested(
+        self, link: PeerLink, request: NodeJoinRequest
+    ) -> NodeJoinResponse | GenericError | Deferred[NodeJoinResponse]:
         """Handle a join request. If it is granted, the other members are notified."""
         node_id = request.node_id
         known = self._members.get(node_id)
@@ -240,6 +257,9 @@ class Membership:
             return NodeJoinResponse(Status.ERROR, ErrorCode.NOT_AUTHORIZED, 0)
         if self._stopped or not self.identity.cluster_id:
             return NodeJoinResponse(Status.RETRY_LATER, 0, 0)
+        if refusal := self._refuse_old_release(link):
+            # Every release logs the text of an error. It would take a NodeJoinResponse that refuses for its removal.
+            return GenericError(ErrorCode.RELEASE_TOO_OLD, self.identity.feature_level, refusal)
         incumbent = known.link if known is not None else None
         if (
             incumbent is not None
@@ -281,6 +301,8 @@ class Membership:
 
     def state_changed(self, state: ControlState, removed: Iterable[int]) -> None:
         """Apply a committed cluster state. ``removed`` lists the members that it no longer has."""
+        if state.feature_level > self.identity.feature_level:
+            self._adopt_level(state.feature_level)
         members, version = state.members, state.ring_version
         self._weights = {each.node_id: each.vnodes for each in state.ring}
         for node_id in removed:
@@ -305,6 +327,17 @@ class Membership:
             update = self.ring()
             for link in self.links():
                 link.send(update)
+
+    def _adopt_level(self, level: int) -> None:
+        """Keep older releases away from the data directory and from the links."""
+        _log.info("the cluster has {what}", what=describe_level(level))
+        try:
+            self.identity.record_feature_level(level)
+        except ConfigurationError as error:
+            _log.error("{reason}", reason=str(error))
+        for link in self.links():
+            if refusal := self._refuse_old_release(link):
+                link.lose(refusal)
 
     def _remove(self, node_id: int) -> None:
         member = self._members.pop(node_id, None)
@@ -337,6 +370,10 @@ class Membership:
             return
         if self.authority is not None and self.authority.state.has_left(link.node_id):
             link.lose("it was removed from the cluster")
+            return
+        if refusal := self._refuse_old_release(link):
+            # The level rose while the join request was pending.
+            link.lose(refusal)
             return
         if link.greeting is not None:
             node_type = link.greeting.node_type
@@ -379,6 +416,25 @@ class Membership:
             self._connector.renew(link)
 
     # Internals
+
+    def _incompatibility(self, link: PeerLink) -> str | None:
+        if self._level_refusal(link):
+            # An inbound link is refused at its join request, which the clients of plug-ins never send.
+            return self._refuse_old_release(link) if link.dialled else None
+        return None if self.authority is None else self.authority.incompatibility(link)
+
+    def _level_refusal(self, link: PeerLink) -> str:
+        """Return why a peer is below the cluster's feature level; empty if it is not, or if it is a base peer."""
+        greeting = None if link.negotiation is None else link.negotiation.greeting
+        return "" if greeting is None else level_refusal(announcement_of(greeting).level, self.identity.feature_level)
+
+    def _refuse_old_release(self, link: PeerLink) -> str:
+        """Return `_level_refusal`, and log it once per node."""
+        refusal = self._level_refusal(link)
+        if refusal and link.node_id not in self._too_old:
+            self._too_old.append(link.node_id)
+            _log.error("node {node} at {address} is refused: {reason}", node=_peer_name(link), address=link.address, reason=refusal)
+        return refusal
 
     def _history(self) -> History:
         return History(self.identity.clustered, self.authority.state.history if self.authority is not None else 0)
@@ -468,7 +524,8 @@ def _dialable(host: str) -> str:
 
 
 def _peer_name(link: PeerLink) -> str:
-    return format_node(link.node_id, link.greeting.name if link.greeting is not None else "")
+    greeting = link.greeting or (None if link.negotiation is None else link.negotiation.greeting)
+    return format_node(link.node_id, greeting.name if greeting is not None else "")
 
 
 def _host_of(link: PeerLink) -> str:

@@ -22,6 +22,7 @@ from hypercache.cluster_state.commands import (
     EndPlan,
     FoundCluster,
     MemberLevel,
+    RaiseFeatureLevel,
     RemoveMember,
     SetDefaultSharding,
     SetMemberState,
@@ -42,11 +43,12 @@ from hypercache.wire import Capability
 from hypercache.wire.messages import SuspectedNode, Suspicion
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
+    from collections.abc import Callable, Iterable, Mapping
 
     from twisted.internet.defer import Deferred
     from twisted.python.failure import Failure
 
+    from hypercache.cluster_state.feature_level import Announcement
     from hypercache.wire.schema import Message
 
 
@@ -80,6 +82,7 @@ class Reconciler:
         own: Callable[[], FoundCluster],
         *,
         linked_members: Callable[[], Iterable[AddMember]] = tuple,
+        announced: Callable[[], Mapping[int, Announcement]] = dict,
         clock: Any,
         last_received: Callable[[int], float | None],
         send: Callable[[int, Message], None],
@@ -110,6 +113,7 @@ class Reconciler:
         self._state = state
         self._own = own  # describes this node and its cluster: id, address, boot
         self._linked_members = linked_members  # describes the linked members, from their Hello
+        self._announced = announced  # the releases of this node and of the linked members
         self._clock = clock
         self._last_received = last_received  # returns the clock time of a member's last traffic; None if it is not linked
         self._send = send  # sends a message to a member, best effort
@@ -215,6 +219,7 @@ class Reconciler:
             down_seconds={node: now - since for node, since in self._down_since.items()},
             progress=self.plans.progress(),
             draining={node for node, since in self._draining_since.items() if now - since < LEAVE_DRAIN_SECONDS},
+            announced=self._announced(),
         )
 
     # Tasks of every node
@@ -329,9 +334,10 @@ class Reconciler:
         own = self._own()
         if not state.cluster_id:
             return own
-        return next(
-            (each for each in (own.founder, *self._linked_members()) if _is_outdated(state.members.get(each.node_id), each)), None
-        )
+        members = state.members
+        outdated = [each for each in (own.founder, *self._linked_members()) if _is_outdated(members.get(each.node_id), each)]
+        # Except for a member that loses bits: it holds the feature level, and an older leader has recorded all its bits.
+        return max(outdated, key=lambda each: bool(members[each.node_id].capabilities & ~each.capabilities), default=None)
 
     def _is_linked(self, node_id: int) -> bool:
         return node_id == self._group.raft.node_id or self._last_received(node_id) is not None
@@ -417,6 +423,8 @@ def _describe(command: Command, state: ControlState) -> str:
         return f"node {state.format_nodes(command.node_id)} has {command.vnodes} virtual nodes"
     if isinstance(command, SetDefaultSharding):
         return f"the default sharding of stores is {command.mode}, as node {state.format_nodes(command.node_id)} is configured"
+    if isinstance(command, RaiseFeatureLevel):
+        return f"the feature level is {command.level}"
     if isinstance(command, BeginPlan):
         return f"rebalancing started: {command.reason}"
     if isinstance(command, EndPlan):

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from hypercache.cluster_state import definitions, libraries, members, rings, sharding, users
+from hypercache.cluster_state import definitions, feature_level, libraries, members, rings, sharding, users
 from hypercache.cluster_state.commands import (
     AcceptLoss,
     AddMember,
@@ -26,6 +26,7 @@ from hypercache.cluster_state.commands import (
     MapDatabase,
     MemberLevel,
     Outcome,
+    RaiseFeatureLevel,
     RecordUse,
     RemoveMember,
     SetAnchor,
@@ -98,6 +99,7 @@ def _ring(state: ControlState) -> tuple[object, ...]:
 _RULES: Final[Mapping[type, Callable[[ControlState, Any, int, int], Effect]]] = {
     AddMember: members.add,
     FoundCluster: members.found,
+    RaiseFeatureLevel: lambda state, command, index, when_ms: feature_level.raise_level(state, command),
     UpdateMember: lambda state, command, index, when_ms: members.update(state, command),
     SetMemberState: lambda state, command, index, when_ms: members.set_state(state, command, when_ms),
     RemoveMember: lambda state, command, index, when_ms: members.remove(state, command),

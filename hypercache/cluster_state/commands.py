@@ -34,6 +34,7 @@ class AddMember(_Command, frozen=True):
     # Its configured weight; 0 if the proposer does not know it. The node then owns no slots until it proposes `SetWeight` itself.
     vnodes: int = VNODES_COUNT
     cluster_client_address: str | None = None  # address for Redis Cluster clients; None if the proposer does not know it
+    feature_level: int = 0  # the level of its release, which is checked but not recorded; 0 if the proposer does not know it
 
 
 class FoundCluster(_Command, frozen=True):
@@ -44,6 +45,15 @@ class FoundCluster(_Command, frozen=True):
     replicas: int = REPLICAS_COUNT  # the default replica count of stores
     placement: int = Placement.SCATTERED  # how slots map to the ring (`hypercache.slots.Placement`)
     eager_sharding: bool = False  # see `hypercache.cluster_state.state.ControlState`
+    feature_level: int = 0  # the initial level; 0 commits none
+
+
+class RaiseFeatureLevel(_Command, frozen=True):
+    """Commit a higher feature level."""
+
+    level: int
+    # Node id, boot and capabilities of each member that supports it. The command is refused if a member's boot is not among them.
+    members: tuple[tuple[int, int, int], ...]
 
 
 class UpdateMember(_Command, frozen=True):
@@ -218,6 +228,7 @@ Command = (
     AddMember
     | AcceptLoss
     | FoundCluster
+    | RaiseFeatureLevel
     | UpdateMember
     | SetMemberState
     | RemoveMember

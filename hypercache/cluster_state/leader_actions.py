@@ -11,7 +11,8 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from hypercache.cluster_state.commands import BeginPlan, EndPlan, MemberLevel, RemoveMember, SetMemberState
+from hypercache.cluster_state.commands import BeginPlan, EndPlan, MemberLevel, RaiseFeatureLevel, RemoveMember, SetMemberState
+from hypercache.cluster_state.feature_level import Announcement, next_raise
 from hypercache.cluster_state.ring_actions import PlanProgress, RingView, next_ring_action
 from hypercache.cluster_state.state import UNITS, MemberState
 from hypercache.cluster_state.zones import choose_voters
@@ -51,6 +52,7 @@ class GroupView(msgspec.Struct, frozen=True):
     down_seconds: Mapping[int, float] = {}  # how long this leader has seen each member down or rejoining
     progress: Mapping[int, PlanProgress] = {}  # recent progress reports on the current plan
     draining: Collection[int] = frozenset()  # leaving members that own no slots but still serve clients
+    announced: Mapping[int, Announcement] = {}  # from the leader itself and from its linked members
 
 
 class ChangeGroup(msgspec.Struct, frozen=True):
@@ -60,7 +62,7 @@ class ChangeGroup(msgspec.Struct, frozen=True):
     learners: tuple[int, ...]
 
 
-LeaderAction = SetMemberState | MemberLevel | RemoveMember | ChangeGroup | BeginPlan | EndPlan
+LeaderAction = SetMemberState | MemberLevel | RemoveMember | ChangeGroup | BeginPlan | EndPlan | RaiseFeatureLevel
 
 
 def next_action(state: ControlState, view: GroupView, policy: Policy) -> LeaderAction | None:
@@ -75,6 +77,7 @@ def next_action(state: ControlState, view: GroupView, policy: Policy) -> LeaderA
         or _change_group(state, view, policy)
         or next_ring_action(state, ring_view)
         or _remove_drained(state, view)
+        or next_raise(state, view.announced)
     )
 
 

@@ -9,6 +9,7 @@ import xxhash
 
 from hypercache.cluster_state.commands import Code
 from hypercache.cluster_state.effects import Effect, refused
+from hypercache.cluster_state.feature_level import level_refusal
 from hypercache.cluster_state.rings import is_last_holder
 from hypercache.cluster_state.state import ORDERED_SLOTS, ZONES, Member, MemberState, NodeKind, RingMember
 from hypercache.cluster_state.zones import uses_zones
@@ -57,6 +58,7 @@ def found(state: ControlState, command: FoundCluster, index: int, when_ms: int) 
         replicas=command.replicas,
         placement=command.placement,
         eager_sharding=command.eager_sharding,
+        feature_level=command.feature_level,
         history=xxhash.xxh64_intdigest(f"{when_ms} {founder.node_id} {founder.address}".encode()) or 1,
     )
     return Effect(founded, forget=effect.forget)
@@ -67,6 +69,8 @@ def add(state: ControlState, command: AddMember, index: int, when_ms: int) -> Ef
     error = _description_error(command)
     if error:
         return refused(state, Code.INVALID, error)
+    if command.feature_level and (error := level_refusal(command.feature_level, state.feature_level)):
+        return refused(state, Code.UNSUPPORTED, error)
     if command.extended and not _knows_ring(state, command):
         return refused(
             state, Code.INVALID, f"node {command.node_id} runs an older release, which does not know this cluster's ring"

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
+from hypercache.cluster_state.feature_level import Announcement, cluster_level, obstacles
 from hypercache.cluster_state.plans import target_of
 from hypercache.cluster_state.ring_actions import PlanProgress
 from hypercache.cluster_state.sharding import is_async, mode_of, sharding_of
@@ -43,6 +44,7 @@ class GroupStatus(msgspec.Struct, frozen=True):
     progress: Mapping[int, PlanProgress] = {}  # the known progress of each node on the current plan
     slots: Mapping[int, int] = {}  # slot count per node in the active ring; empty if unknown
     unreachable: Collection[int] = ()  # the members to which the node has no link, or that it suspects
+    announced: Mapping[int, Announcement] = {}  # from the node itself and from its linked members
 
     @property
     def has_majority(self) -> bool:
@@ -68,6 +70,13 @@ def status_report(state: ControlState, status: GroupStatus) -> dict[str, Any]:
         "majority": status.has_majority,
         "version": state.version,
         "ring_version": state.ring_version,
+        "feature_level": cluster_level(state),
+        "feature_level_held_by": [
+            {"id": node_id, "reason": reason}
+            for node_id, reason in obstacles(state, status.announced).items()
+            # Proxies and storage nodes have no links to each other, which says nothing about their state.
+            if node_id in status.announced or node_id in status.unreachable
+        ],
         "voters": list(status.voters),
         "outgoing": list(status.outgoing),
         "learners": list(status.learners),
@@ -135,6 +144,7 @@ def _member(member: Member, status: GroupStatus) -> dict[str, Any]:
         "boot": member.boot,
         "vnodes": member.vnodes,
         "level": None if is_unknown else member.is_in_sync,
+        "feature_level": status.announced[node_id].level if node_id in status.announced else None,
         "slots": status.slots.get(node_id),
         "match": status.commit if own and status.leader == node_id else status.match.get(node_id),
         "suspected_by": sorted(status.suspects.get(node_id, ())),

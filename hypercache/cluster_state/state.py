@@ -206,6 +206,7 @@ class ControlState(msgspec.Struct, frozen=True):
     default_sharding: Sharding = Sharding.AUTO
     eager_sharding: bool = False  # `StoreSharding.eager` of the numbered stores; fixed when the cluster is founded
     databases: Mapping[int, str] = {}  # the named stores that database numbers select
+    feature_level: int = 0  # the committed level, which never falls; 0 for none (`hypercache.cluster_state.feature_level`)
 
     def name_of(self, node_id: int) -> str:
         """Return a node's name, or "node <id>" if it has none."""
@@ -275,6 +276,7 @@ class _Stored(msgspec.Struct, frozen=True):
     default_sharding: Sharding = Sharding.AUTO
     eager_sharding: bool = False
     databases: tuple[tuple[int, str], ...] = ()
+    feature_level: int = 0
 
 
 def encode_state(state: ControlState) -> bytes:
@@ -301,6 +303,7 @@ def encode_state(state: ControlState) -> bytes:
             state.default_sharding,
             state.eager_sharding,
             databases=tuple(sorted(state.databases.items())),
+            feature_level=state.feature_level,
         )
     )
 
@@ -332,4 +335,5 @@ def decode_state(data: bytes) -> ControlState:
         stored.default_sharding,
         stored.eager_sharding,
         databases=dict(stored.databases),
+        feature_level=stored.feature_level,
     )

@@ -10,6 +10,7 @@ import msgspec
 
 from hypercache import limits
 from hypercache.config.bounds import Spec
+from hypercache.releases import FEATURE_LEVEL_MAX
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -102,6 +103,7 @@ class ClusterSettings(_Section, frozen=True):
     sharding: Annotated[str, Spec(choices=("auto", "on", "off"))] = "auto"
     relay: bool = True
     forward_timeout: Annotated[float, Spec(unit="seconds", min=0.1)] = limits.FORWARD_TIMEOUT_SECONDS
+    max_feature_level: Annotated[int, Spec(max=FEATURE_LEVEL_MAX)] = 0
 
 
 class AdminSettings(_Section, frozen=True):

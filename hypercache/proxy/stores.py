@@ -209,5 +209,9 @@ class ProxyMembers:
         """Set a member's weight (0 drains it), and call ``done`` with the reply."""
         self._request("weight", node_id, vnodes, done=done)
 
+    def raise_feature_level(self, done: Done) -> None:
+        """Raise the cluster's feature level, and call ``done`` with the reply."""
+        self._request("raise-feature-level", done=done)
+
     def _request(self, subcommand: str, *arguments: int, done: Done) -> None:
         self._client.request([b"hypercache.node", subcommand.encode(), *(b"%d" % number for number in arguments)], done)

@@ -308,6 +308,9 @@ class ClusterMembers(Protocol):
     def weigh(self, node_id: int, vnodes: int, done: Callable[[bytes], None]) -> None:
         """Set a member's weight; 0 drains it. ``done`` is called later with the reply."""
 
+    def raise_feature_level(self, done: Callable[[bytes], None]) -> None:
+        """Raise the feature level to the lowest that a member supports. ``done`` is called later with the reply."""
+
 
 class FillLeasesLike(Protocol):
     """The fill leases of a store. Implemented by `hypercache.store.fill_leases.FillLeases`."""

@@ -86,5 +86,8 @@ class RoleContext:
         unreachable = {
             each.node_id for each in state.members.values() if each.may_vote and cluster_port.link_to(each.node_id) is None
         }
-        own = GroupStatus(self.identity.node_id, self.name, self.role, voters=state.voters, unreachable=unreachable)
+        announced = {} if cluster_port.membership is None else cluster_port.membership.announcements()
+        own = GroupStatus(
+            self.identity.node_id, self.name, self.role, voters=state.voters, unreachable=unreachable, announced=announced
+        )
         return status_report(state, own) if state.version else None

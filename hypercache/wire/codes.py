@@ -23,6 +23,8 @@ class ErrorCode(IntEnum):
     """In a ReplicateResponse: the receiver has a later stamp (consistency.md, rule 7)."""
     REPLACED = 0x0108
     """In a NodeJoinResponse: another process runs as the same node and takes precedence (consistency.md, rule 14)."""
+    RELEASE_TOO_OLD = 0x0109
+    """In response to a NodeJoinRequest: the node is below the cluster's feature level."""
 
 
 class Status(IntEnum):
@@ -85,7 +87,8 @@ class Capability(IntFlag):
     RELAY = 1 << 15
     """Relays the links of other nodes, and accepts relayed links."""
 
-    # The features of one release share a bit. Bits 16 to 31 belong to plug-ins.
+    # The features of level 3 share a bit, and later ones have none (`hypercache.cluster.features`).
+    # Bits 16 to 31 belong to plug-ins.
     BARRIERS = DRAINING
     """Understands Barrier and ParameterOverrides, and accepts ClusterState and Interests above 64 KiB."""
     INSPECTION = DRAINING

@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 from typing import TYPE_CHECKING, Any
 
+from msgspec.structs import replace
 from twisted.internet.address import IPv4Address
 from twisted.internet.defer import Deferred, fail, succeed
 from twisted.internet.error import ConnectionDone, ConnectionLost, ConnectionRefusedError
@@ -331,6 +332,7 @@ class Node:
         repair: float = 3600.0,
         replication: dict[str, Any] | None = None,
         ring: GivenRing | None = None,
+        announces: dict[str, int] | None = None,
     ) -> None:
         self.net = net
         self.number = number
@@ -363,6 +365,7 @@ class Node:
             self.peers, self.clock, rng, endpoint_for=lambda host, port: Endpoint(net, self.address, f"{host}:{port}")
         )
         facts = NodeFacts(f"n{number}", "", self.address, max_frame, SCHEMA.hash(), node_type=follows or NodeType.CACHE)
+        facts = replace(facts, **(announces or {}))
         seeds = [each if isinstance(each, str) else each.address for each in join]
         self.control: Any = None
         self.failures: list[BaseException] = []

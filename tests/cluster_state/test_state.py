@@ -106,6 +106,7 @@ def test_a_snapshot_holds_all_of_the_state() -> None:
         default_sharding=Sharding.OFF,
         eager_sharding=True,
         databases={0: "bank"},
+        feature_level=4,
     )
     # Every field is set, so that a lost one is detected.
     assert all(getattr(state, field) for field in state.__struct_fields__)

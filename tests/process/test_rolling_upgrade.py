@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from tests.released.nodes import Node, ReplyError, stop, until
+from tests.released.nodes import BIN, PATIENCE_SECONDS, Node, ReplyError, stop, until
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -21,6 +21,9 @@ pytestmark = [pytest.mark.process, pytest.mark.trial]
 ROOT = Path(__file__).parents[2]
 FIRST_RELEASE = "7382932"
 SECOND_RELEASE = "c86b21b"
+THIRD_RELEASE = "4654dcb1"
+HELD = "cluster.max_feature_level=3"
+"""Lets older releases join a cluster that this one has founded."""
 
 # The first release served its admin port with Klein, which is no longer a dependency.
 KLEIN_STUB = """
@@ -144,7 +147,7 @@ def test_an_unsharded_store_is_sharded_while_an_older_node_is_a_member(
     extract(SECOND_RELEASE, tmp_path / "release")
     monkeypatch.chdir(tmp_path)
     keys = [f"key:{number}" for number in range(20)]
-    new = start("new")
+    new = start("new", settings=[HELD])
     until(lambda: in_sync(new, 1))
     with new.client() as client:
         assert client("MSETNX", *(word for key in keys for word in (key, key))) == 1
@@ -170,7 +173,7 @@ def test_an_older_node_cannot_join_while_tags_exist_and_then_disables_them(
 ) -> None:
     extract(SECOND_RELEASE, tmp_path / "release")
     monkeypatch.chdir(tmp_path)
-    new = start("new")
+    new = start("new", settings=[HELD])
     with new.client() as client:
         client("SET", "k", "v", "TAGS", 1, "t")
         old = start("old", join=[new], environment={"PYTHONPATH": str(tmp_path / "release")})
@@ -188,7 +191,7 @@ def test_streams_stay_identical_and_newer_commands_wait_for_the_upgrade(
 ) -> None:
     extract(SECOND_RELEASE, tmp_path / "release")
     monkeypatch.chdir(tmp_path)
-    new = start("new")
+    new = start("new", settings=[HELD])
     old = start("old", join=[new], environment={"PYTHONPATH": str(tmp_path / "release")})
     until(lambda: in_sync(new, 2) and in_sync(old, 2))
     # In a raft store, each member applies this script's write only if its own stream has the same digest.
@@ -247,7 +250,7 @@ def test_s3fifo_is_not_handed_to_an_older_node_and_survives_a_failover(
     extract(SECOND_RELEASE, tmp_path / "release")
     monkeypatch.chdir(tmp_path)
     settings = ["memory.maxmemory=3mb", "persistence.mode=log"]
-    first = start("first", settings=settings)
+    first = start("first", settings=[*settings, HELD])
     second = start("second", join=[first], settings=settings)
     old = start("old", join=[first], settings=settings, environment={"PYTHONPATH": str(tmp_path / "release")})
     until(lambda: in_sync(first, 3))
@@ -281,7 +284,7 @@ def test_an_older_proxy_cannot_join_while_a_user_has_database_rules(
 ) -> None:
     extract(SECOND_RELEASE, tmp_path / "release")
     monkeypatch.chdir(tmp_path)
-    new = start("new")
+    new = start("new", settings=[HELD])
     with new.client() as client:
         client("ACL", "SETUSER", "app", "on", "nopass", "~*", "+@all", "db=1")
         old = start("old", role="proxy", join=[new], environment={"PYTHONPATH": str(tmp_path / "release")})
@@ -290,3 +293,101 @@ def test_an_older_proxy_cannot_join_while_a_user_has_database_rules(
         client("ACL", "SETUSER", "app", "alldbs")
     with old.client() as client:
         assert until(lambda: client("AUTH", "app", "x")) == b"OK"
+
+
+# The feature level
+
+STORES = ("default", "safe", "logged")
+
+
+def restart(node: Node, environment: dict[str, str], nodes: list[Node]) -> None:
+    """Do one step of a rolling upgrade or rollback."""
+    boot = next(each["boot"] for each in node.json("/status")["members"] if each["name"] == node.directory.name)
+    stop(node)
+    node.environment = environment
+    node.start()
+    node.wait_ready()
+    for each in nodes:
+        until(lambda each=each: any(m["name"] == node.directory.name and m["boot"] > boot for m in each.json("/status")["members"]))
+        until(lambda each=each: in_sync(each, len(nodes)))
+
+
+def old_cluster(start: Callable[..., Node], old: dict[str, str]) -> list[Node]:
+    first = start("a", settings=["persistence.mode=log"], environment=old)
+    nodes = [first, *(start(name, join=[first], settings=first.settings, environment=old) for name in "bc")]
+    until(lambda: all(in_sync(each, 3) for each in nodes))
+    with first.client() as client:
+        client("HYPERCACHE.STORE", "CREATE", "safe", "LEVEL", "quorum")
+        client("HYPERCACHE.STORE", "CREATE", "logged", "LEVEL", "raft")
+    return nodes
+
+
+def write(node: Node, phase: str) -> None:
+    with node.client() as client:
+        for store in STORES:
+            until(lambda store=store: client("SELECT", store))
+            for number in range(10):
+                until(lambda key=f"{phase}:{number}": client("HSET", key, "phase", phase) in (0, 1))
+
+
+def check(node: Node, *phases: str) -> None:
+    with node.client() as client:
+        for store in STORES:
+            until(lambda store=store: client("SELECT", store))
+            for phase in phases:
+                for number in range(10):
+                    assert until(lambda key=f"{phase}:{number}": [client("HGET", key, "phase")]) == [phase.encode()]
+
+
+@pytest.mark.parametrize(("release", "level"), [(THIRD_RELEASE, 3), (SECOND_RELEASE, 2)])
+def test_a_held_upgrade_is_rolled_back_and_a_finished_one_refuses_the_old_release(
+    start: Callable[..., Node], tmp_path: Path, monkeypatch: pytest.MonkeyPatch, release: str, level: int
+) -> None:
+    extract(release, tmp_path / "release")
+    monkeypatch.chdir(tmp_path)
+    held = {"HYPERCACHE_CLUSTER_MAX_FEATURE_LEVEL": str(level)}
+    old = {"PYTHONPATH": str(tmp_path / "release")}
+    nodes = a, b, c = old_cluster(start, old)
+    write(a, "old")
+
+    for node in nodes:
+        restart(node, held, nodes)
+    status = subprocess.run(
+        [BIN / "hypercache", "status", "--admin", f"127.0.0.1:{b.admin}"], capture_output=True, text=True
+    ).stdout
+    assert f"feature level {level}, held back because\n" in status
+    assert f"  a has cluster.max_feature_level = {level}\n" in status
+    write(b, "held")
+    with b.client() as client:
+        assert isinstance(client.ask("SET", "tagged", "v", "TAGS", 1, "t"), ReplyError) is (level < 3)
+
+    # The old release ignores the variable.
+    for node in nodes:
+        restart(node, old | held, nodes)
+    check(c, "old", "held")
+    until(lambda: len({each.json("/status")["version"] for each in nodes}) == 1)
+
+    # One release ends the hold by the command, the other has none.
+    for node in nodes:
+        restart(node, held if level < 3 else {}, nodes)
+    with b.client() as client:
+        if level < 3:
+            assert client("HYPERCACHE.NODE", "RAISE-FEATURE-LEVEL") == 4
+            assert client("SET", "tagged", "v", "TAGS", 1, "t") == b"OK"
+    until(lambda: all(each.json("/status")["feature_level"] == 4 for each in nodes))
+    check(a, "old", "held")
+
+    late = start("late", join=[a], environment=old)
+    refusal = (
+        f"requires feature level 4 (release 0.4.0), but the node has feature level {level} (release 0.1.0 at commit {release})"
+    )
+    until(lambda: refusal in a.log.read_text() and refusal in late.log.read_text())
+    assert len(a.json("/status")["members"]) == 3
+
+    stop(c)
+    files = {path: path.read_bytes() for path in c.directory.rglob("*") if path.is_file()}
+    c.environment = old
+    c.start()
+    assert c.process.wait(PATIENCE_SECONDS) != 0
+    assert "needs release 0.4.0 or later" in c.log.read_text()
+    assert files == {path: path.read_bytes() for path in c.directory.rglob("*") if path.is_file()}

@@ -203,6 +203,7 @@ class ClusterPort:
             node_type=self._node_type,
             cluster_client_address=cluster_client_address,
             zone=self._zone,
+            max_feature_level=self._settings.cluster.max_feature_level,
         )
 
     def _make_membership(self, facts: NodeFacts, seeds: Iterable[str], dialer: Dialer) -> Membership:

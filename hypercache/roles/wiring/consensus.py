@@ -108,7 +108,9 @@ class ConsensusWiring:
         self.users = ClusterUsers(log, machine, reactor, None if recovered is None else recovered.users)
         # The mapping of database numbers. That of the recovered log applies until the log is replayed up to this boot.
         self._databases: Mapping[int, str] = {} if recovered is None else recovered.databases
-        self.features = features = FeatureGate(identity.node_id)
+        self.features = features = FeatureGate(
+            identity.node_id, level=identity.feature_level, hold=settings.cluster.max_feature_level
+        )
         Gateway(
             control, raft_stores, reactor, unsupported=lambda: features.unsupported, write_refusal=lambda: identity.write_refusal
         )
@@ -119,6 +121,7 @@ class ConsensusWiring:
         self._database_map = server.database_map
         self._database_map.update(self._databases)
         self.features.changed = server.set_unsupported
+        server.set_unsupported(self.features.unsupported)
         if self._settings.resp.users_file:
             server.users.file = UsersFile(self._settings.resp.users_file)
         self.users.serve(server.users)
@@ -139,7 +142,7 @@ class ConsensusWiring:
         self.control.stop()
 
     def _state_changed(self, before: ControlState, after: ControlState) -> None:
-        if before.members is not after.members:
+        if before.members is not after.members or before.feature_level != after.feature_level:
             self.features.update(after)
         # Stores first: the slot comparison that a ring change triggers skips stores that do not exist yet.
         self.stores.changed(before, after)

@@ -29,6 +29,7 @@ class MemoryIdentity(msgspec.Struct):
     clustered: bool = False
     duplicate: str = ""
     forked: bool = False
+    feature_level: int = 0
 
     def adopt_cluster(self, cluster_id: int, *, joined: bool = False) -> None:
         """Record membership of a cluster."""
@@ -42,6 +43,10 @@ class MemoryIdentity(msgspec.Struct):
     def record_clustered(self) -> None:
         """Record that there are other members."""
         self.clustered = True
+
+    def record_feature_level(self, level: int) -> None:
+        """Record the cluster's feature level."""
+        self.feature_level = level
 
 
 class Host:

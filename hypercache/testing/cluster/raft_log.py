@@ -18,6 +18,7 @@ from hypercache.cluster_state.plans import PlanData, encode_plan
 from hypercache.cluster_state.state import ControlState, MemberState, RingMember
 from hypercache.errors import NotLeaderError, OutcomeUnknownError
 from hypercache.raft import Configuration, ProgressState, State
+from hypercache.releases import FEATURE_LEVEL
 
 if TYPE_CHECKING:
     import random
@@ -178,7 +179,7 @@ class SimulatedLog:
     def found(self, members: Sequence[AddMember], replicas: int) -> None:
         """Bootstrap the cluster with members that are up, in sync and have their share of slots."""
         ids = tuple(member.node_id for member in members)
-        self.append(FoundCluster(CLUSTER_ID, members[0], replicas, eager_sharding=True))
+        self.append(FoundCluster(CLUSTER_ID, members[0], replicas, eager_sharding=True, feature_level=FEATURE_LEVEL))
         for member in members[1:]:
             self.append(member)
         for member in members:

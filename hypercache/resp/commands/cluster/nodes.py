@@ -1,4 +1,4 @@
-"""HYPERCACHE.NODE: list, weight and remove cluster members."""
+"""HYPERCACHE.NODE: list, weight and remove cluster members, and raise their feature level."""
 
 from __future__ import annotations
 
@@ -110,10 +110,16 @@ def drain(session: Session, args: list[bytes]) -> None:
     session.later = partial(_members(session).weigh, _node_id(args[2]), 0)
 
 
+@_command("hypercache.node|raise-feature-level", 2, _ADMIN, "Raises the cluster's feature level.", complexity="One Raft commit")
+def raise_feature_level(session: Session, args: list[bytes]) -> None:
+    """Raise the feature level to the lowest that a member supports, despite `cluster.max_feature_level`. Replies with the level."""
+    session.later = _members(session).raise_feature_level
+
+
 node = container(
     "hypercache.node",
     "A container for commands about the members.",
-    (list_, remove, leave, transfer, weight, drain),
+    (list_, remove, leave, transfer, weight, drain, raise_feature_level),
     flags=_ADMIN,
     group=_GROUP,
     since="7.0.0",
@@ -131,5 +137,7 @@ node = container(
         "    Set the weight that determines a member's share of the data.",
         "DRAIN <id>",
         "    Move a member's data to others; it stays a member. WEIGHT gives it data again.",
+        "RAISE-FEATURE-LEVEL",
+        "    Finish an upgrade that cluster.max_feature_level holds back. Older releases cannot be used afterwards.",
     ),
 )

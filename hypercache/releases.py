@@ -1,0 +1,22 @@
+"""Feature levels: one number for the messages, log entries and files that a release understands."""
+
+from typing import Final
+
+from hypercache.version import __version__
+
+RELEASES: Final = {1: "0.1.0 at commit 7382932", 2: "0.1.0 at commit c86b21b", 3: "0.1.0 at commit 4654dcb1", 4: "0.4.0"}
+"""The first release of each feature level. A release that adds features adds one level."""
+
+FEATURE_LEVEL: Final = max(RELEASES)
+"""The feature level of this release."""
+
+FIRST_COMMITTED_LEVEL: Final = 4
+"""Releases below this level cannot read the entry that commits a level, so a lower level is only derived from capability bits."""
+
+FEATURE_LEVEL_MAX: Final = 255
+"""Hello carries a level in one byte."""
+
+
+def describe_level(level: int) -> str:
+    """Name a feature level and its release, for messages."""
+    return f"feature level {level} (release {RELEASES.get(level) or f'newer than {__version__}'})"
