@@ -20,7 +20,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import msgspec
-from zope.interface.interface import InterfaceClass, Method
+from zope.interface.interface import InterfaceClass
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Mapping
@@ -146,7 +146,7 @@ def _describe_function(kind: str, function: Callable[..., Any], *, skip: int = 0
 def _describe_interface(interface: Any) -> tuple[Entry, dict[str, Entry]]:
     members = {
         name: Entry("method", re.sub(r"=[^,]*", "=", member.getSignatureString()[1:-1]), implemented=True)
-        if isinstance(member, Method)
+        if callable(member)
         else Entry("attribute")
         for name, member in interface.namesAndDescriptions(all=True)
     }
