@@ -1,5 +1,6 @@
 # On a fresh Debian-like machine, `make run` and `make test` install everything that they need.
-.PHONY: run test build lint types pytest trial watched sanitize fmt pages bench servers fuzzer prometheus frameworks browser suites clean
+.PHONY: run test build lint types pytest trial deterministic processes ecosystem watched sanitize fmt pages bench lock clean
+.PHONY: servers newer-servers fuzzer prometheus frameworks browser suites ecosystem-tools downloads
 # Concurrent installations would corrupt the virtual environment. `test` enables parallelism where it is safe.
 ifndef TOGETHER
 .NOTPARALLEL:
@@ -25,7 +26,7 @@ run: $(VENV)/.installed build
 # In a fresh clone, installing packages and compiling dominate the time before the first test, so they run in parallel.
 test: $(VENV)/bin/python
 	@$(MAKE) --no-print-directory --jobs=2 TOGETHER=1 $(VENV)/.installed-dev servers
-	@$(MAKE) --no-print-directory --jobs=2 TOGETHER=1 lint pytest types
+	@$(MAKE) --no-print-directory --jobs=2 --keep-going TOGETHER=1 lint pytest types
 
 # Builds the compiled core if the content of its sources has changed. QUICK=1 skips optimization, for the edit loop.
 build: $(VENV)/.installed
@@ -38,23 +39,30 @@ lint: $(VENV)/.installed-dev
 types: $(VENV)/.installed-dev
 	$(BIN)/mypy
 
-PYTEST := $(BIN)/pytest -n $(WORKERS) --dist loadfile --no-loadscope-reorder
+GATE := $(BIN)/python tools/gate.py
 
-# In-process clusters take a third of the time with a reduced slot count (tests/__init__.py).
 pytest: $(VENV)/.installed-dev build servers
 ifeq ($(ARGS),)
-	FEW_SLOTS=1 $(PYTEST) -m "not trial and few_slots"
-	$(PYTEST) -m "not trial and not few_slots"
+	@$(GATE) test
 else
-	$(PYTEST) -m "not trial" $(ARGS)
+	$(BIN)/pytest -n $(WORKERS) --dist loadfile --no-loadscope-reorder -m "not trial" $(ARGS)
 endif
 
-# Fault injection with real processes, and searches for planted bugs. `make trial SEED=7` repeats the same faults.
-# Also tests the stores and commands without the compiled core, and in-process clusters with the full slot count.
-trial: $(VENV)/.installed-dev build servers fuzzer prometheus frameworks browser
-	$(BIN)/pytest -n $$(nproc) --dist worksteal -m trial --durations 20 --seed $(SEED) $(ARGS)
-	HYPERCACHE_PURE=1 $(BIN)/pytest -n $$(nproc) --dist loadfile -m "not trial and not process" tests/store tests/resp
-	$(BIN)/pytest -n $$(nproc) --dist loadfile -m "not trial and few_slots"
+# The three parts of the release gate (docs/internals/testing.md). `make processes SEED=7` repeats the same faults.
+deterministic processes: $(VENV)/.installed-dev build servers
+	@$(GATE) --seed $(SEED) $@ -- $(ARGS)
+
+ecosystem: ecosystem-tools
+	@$(GATE) --seed $(SEED) $@ -- $(ARGS)
+
+trial: ecosystem-tools
+	@$(GATE) --seed $(SEED) deterministic processes ecosystem -- $(ARGS)
+
+# The downloads run while the core compiles.
+ecosystem-tools: $(VENV)/.installed-dev
+	@$(MAKE) --no-print-directory --jobs=2 TOGETHER=1 build downloads
+downloads:
+	@$(MAKE) --no-print-directory --jobs=1 servers newer-servers fuzzer prometheus frameworks browser
 
 # Runs tests with the core built under ASan and UBSan. Leak detection is off, because Python leaks by design.
 SANITIZED := $(CURDIR)/build/sanitized
@@ -80,13 +88,15 @@ fmt: $(VENV)/.installed-dev
 	$(BIN)/ruff format .
 	$(BIN)/ruff check --fix .
 
-# Regenerates the opcodes of the core, and the reference tables of commands, settings, messages and metrics.
+# Regenerates the opcodes of the core, the reference tables, the copies of the version and the snapshot of the public API.
 pages: $(VENV)/.installed-dev
 	$(BIN)/python tools/opcodes.py
 	@$(MAKE) --no-print-directory build
 	$(BIN)/python tools/commands_page.py
 	$(BIN)/python tools/settings_page.py
 	$(BIN)/python tools/marked_tables.py
+	$(BIN)/python tools/copy_version.py
+	$(BIN)/python tools/public_api.py
 
 bench: $(VENV)/.installed-dev build servers frameworks
 	@command -v memcached >/dev/null 2>&1 || ./tools/apt-install memcached || true
@@ -105,26 +115,33 @@ endif
 		test -z "$$missing" || ./tools/apt-install $$missing || true
 	$(PYTHON) -m venv $(VENV)
 
+# Updates the locked versions of everything that the targets install with pip and npm.
+lock: $(VENV)/bin/python
+	./tools/lock
+
+PIP := -m pip install --quiet --disable-pip-version-check
+NPM := npm ci --engine-strict --ignore-scripts --no-audit --no-fund --loglevel error
+
 # The build requirements stay in the environment for fast rebuilds. `build` compiles the core, so the install hook is disabled.
 define install
 	@$(BIN)/python -c "import tomllib; print(*tomllib.load(open('pyproject.toml', 'rb'))['build-system']['requires'], sep='\n')" \
 		>$(VENV)/build-requires.txt
 	@$(BIN)/python -m pip uninstall --quiet --yes hypercache 2>/dev/null  # former name of hypercache-server; both own the same files
-	HATCH_BUILD_NO_HOOKS=true $(BIN)/python -m pip install --quiet --disable-pip-version-check -r $(VENV)/build-requires.txt -e
+	HATCH_BUILD_NO_HOOKS=true $(BIN)/python $(PIP) -c locks/dev.txt -r $(VENV)/build-requires.txt -e
 endef
 
-$(VENV)/.installed: $(VENV)/bin/python pyproject.toml
+$(VENV)/.installed: $(VENV)/bin/python pyproject.toml hypercache/version.py locks/dev.txt
 	$(install) .
 	@touch $@
 
 # With its entry point, pytest-twisted installs the default reactor in every pytest run of the environment, and tests of applications
 # cannot install the asyncio reactor. pyproject.toml loads it for this project's tests only.
-$(VENV)/.installed-dev: $(VENV)/bin/python pyproject.toml
+$(VENV)/.installed-dev: $(VENV)/bin/python pyproject.toml hypercache/version.py locks/dev.txt
 	$(install) '.[dev]'
 	@rm -f $(VENV)/lib/python3*/site-packages/pytest_twisted-*.dist-info/entry_points.txt
 	@touch $@ $(VENV)/.installed
 
-# System packages for the tests. If one cannot be installed, the tests that need it are skipped with that reason.
+# System packages for the tests. If one cannot be installed, the tests that need it are reported as not run.
 servers:
 	@missing=$$(command -v redis-server >/dev/null 2>&1 || echo redis-server; \
 		command -v redis-benchmark >/dev/null 2>&1 || echo redis-tools; \
@@ -132,42 +149,46 @@ servers:
 		command -v pgbouncer >/dev/null 2>&1 || echo pgbouncer); \
 		test -z "$$missing" || ./tools/apt-install $$missing || true
 
-# The fuzzer for the core. Its tests are skipped if it cannot be installed.
+# Current releases of Redis and Valkey to compare with. Debian's are older, so they come from conda-forge if micromamba is installed.
+NEWER_SERVERS := redis-server=8.8.0 valkey-server=9.1.0
+newer-servers: $(VENV)/bin/python
+	@command -v micromamba >/dev/null 2>&1 || exit 0; for server in $(NEWER_SERVERS); do \
+		prefix=$(CURDIR)/$(VENV)/servers/$${server%=*}; \
+		ls $$prefix/conda-meta/$${server%=*}-$${server#*=}-*.json >/dev/null 2>&1 \
+			|| micromamba create --yes --quiet --prefix $$prefix --channel conda-forge $$server >/dev/null || true; \
+	done
+
 fuzzer: $(VENV)/.installed-dev
 	@command -v clang >/dev/null 2>&1 || ./tools/apt-install clang || true
-	@$(BIN)/python -c 'import atheris' 2>/dev/null || $(BIN)/python -m pip install --quiet --disable-pip-version-check atheris || true
+	@$(BIN)/python $(PIP) -c locks/dev.txt -r tests/fuzz/requirements.txt || true
 
-# For the tests of the alert rules and the Grafana dashboard, which are skipped without it.
+# For the tests of the alert rules and the Grafana dashboard.
 prometheus:
 	@command -v promtool >/dev/null 2>&1 || ./tools/apt-install prometheus || true
 
 # Frameworks that use Redis (tests/frameworks). They get their own environment, to keep their dependencies separate.
-# npm picks the newest version of each package that the installed Node.js supports.
 FRAMEWORKS := $(VENV)/frameworks
 DEBIAN_FRAMEWORKS := haproxy php-cli php-illuminate-cache php-illuminate-config php-illuminate-events php-illuminate-queue
 DEBIAN_FRAMEWORKS += php-illuminate-redis php-predis php-redis ruby-sidekiq
 frameworks: $(VENV)/.installed-dev
 	@dpkg -s $(DEBIAN_FRAMEWORKS) >/dev/null 2>&1 || ./tools/apt-install $(DEBIAN_FRAMEWORKS) || true
-	@test $(FRAMEWORKS)/.installed -nt tests/frameworks/requirements.txt || { \
-		$(PYTHON) -m venv $(FRAMEWORKS) \
-		&& $(FRAMEWORKS)/bin/python -m pip install --quiet --disable-pip-version-check -r tests/frameworks/requirements.txt \
-		&& touch $(FRAMEWORKS)/.installed; } || true
-	@test $(FRAMEWORKS)/node/.installed -nt tests/frameworks/package.json || { \
-		install -D -m 644 -t $(FRAMEWORKS)/node tests/frameworks/package.json \
-		&& npm install --prefix $(FRAMEWORKS)/node --engine-strict --ignore-scripts --no-package-lock --no-audit --no-fund --loglevel error >/dev/null \
-		&& touch $(FRAMEWORKS)/node/.installed; } || true
+	@test $(FRAMEWORKS)/.installed -nt locks/frameworks.txt || { \
+		rm -f $(FRAMEWORKS)/.installed && $(PYTHON) -m venv $(FRAMEWORKS) \
+		&& $(FRAMEWORKS)/bin/python $(PIP) -r locks/frameworks.txt && touch $(FRAMEWORKS)/.installed; } || true
+	@$(call npm_install,tests/frameworks,$(FRAMEWORKS)/node)
 
-# Chromium and the tools that drive it, for the dashboard's trial. The trial is skipped if they cannot be installed.
-BROWSER_TOOLS := $(VENV)/browser
+# Chromium and the tools that drive it, for the dashboard's test.
 browser: $(VENV)/.installed-dev
 	@command -v chromium >/dev/null 2>&1 || ./tools/apt-install chromium || true
-	@test $(BROWSER_TOOLS)/.installed -nt tests/admin/browser/package.json || { \
-		install -D -m 644 -t $(BROWSER_TOOLS) tests/admin/browser/package.json \
-		&& npm install --prefix $(BROWSER_TOOLS) --ignore-scripts --no-package-lock --no-audit --no-fund --loglevel error >/dev/null \
-		&& touch $(BROWSER_TOOLS)/.installed; } || true
+	@$(call npm_install,tests/admin/browser,$(VENV)/browser)
+
+# Installs the locked packages of the first folder into the second.
+npm_install = test $2/.installed -nt $1/package-lock.json || { \
+	rm -f $2/.installed && install -D -m 644 -t $2 $1/package.json $1/package-lock.json \
+	&& $(NPM) --prefix $2 >/dev/null && touch $2/.installed; } || true
 
 # Runs the test suites of Redis, Valkey and redis-py against nodes: `make suites ARGS="redis unit/type/list"` (docs/internals/testing.md).
-suites: $(VENV)/.installed-dev build servers
+suites: $(VENV)/.installed-dev build servers newer-servers
 	$(BIN)/python tools/suites.py $(ARGS)
 
 clean:

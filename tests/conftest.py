@@ -73,10 +73,11 @@ def pytest_ignore_collect(collection_path: Path) -> bool | None:
 
 @pytest.hookimpl(tryfirst=True)  # -m must see the marks added here
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Mark long tests as trials, and deselect them unless --long is given."""
+    """Add the marks that follow from others, and deselect long tests unless --long is given."""
+    for item in items:
+        if any(mark.name in ("long", "deterministic", "ecosystem") for mark in item.iter_markers()):
+            item.add_marker(pytest.mark.trial)
     late = [item for item in items if "long" in item.keywords]
-    for item in late:
-        item.add_marker(pytest.mark.trial)
     if late and not config.getoption("--long"):
         config.hook.pytest_deselected(items=late)
         items[:] = [item for item in items if "long" not in item.keywords]
@@ -88,8 +89,8 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 
 
 def seeds(count: int, tried: int) -> list[Any]:
-    """Return `tried` seeds: the first `count` always run, the rest are trials."""
-    return [*range(count), *(pytest.param(seed, marks=pytest.mark.trial) for seed in range(count, tried))]
+    """Return `tried` seeds: the first `count` always run, the rest in `make deterministic`."""
+    return [*range(count), *(pytest.param(seed, marks=pytest.mark.deterministic) for seed in range(count, tried))]
 
 
 def program(name: str, package: str) -> str:
@@ -249,11 +250,12 @@ NEWER_SERVERS = {"Redis": ("REDIS8_SERVER", "redis-server", (8, 8)), "Valkey": (
 def newer_server(name: str) -> str:
     """Return the path of a current Redis or Valkey server, or skip the test."""
     variable, program, oldest = NEWER_SERVERS[name]
-    path = os.environ.get(variable) or shutil.which(program)
+    installed = TESTS.parent / ".venv" / "servers" / program / "bin"
+    path = os.environ.get(variable) or shutil.which(program, path=installed) or shutil.which(program)
     version = subprocess.run([path, "--version"], capture_output=True, text=True, check=True).stdout if path else ""
     found = re.match(rf"{name} server v=(\d+)\.(\d+)", version)
     if path is None or found is None or (int(found[1]), int(found[2])) < oldest:
-        pytest.skip(f"{name} {oldest[0]}.{oldest[1]} or later is not installed: put it on the PATH, or set {variable}")
+        pytest.skip(f"{name} {oldest[0]}.{oldest[1]} or later is not installed: make newer-servers, or set {variable}")
     return path
 
 

@@ -20,7 +20,7 @@ MARKUP = "<img/src=x/onerror=alert(1)>"
 # With 2 replicas a change of weight moves slots, and at this rate that lasts longer than the test.
 SETTINGS = ("resp.password=secret", "replication.replicas=2", "memory.maxmemory=64mb", "replication.rebalance_rate=64kb")
 
-pytestmark = pytest.mark.trial
+pytestmark = pytest.mark.ecosystem
 
 
 def send_traffic(client, stopping):

@@ -71,7 +71,7 @@ def grow(cluster: Cluster, size: int) -> None:
 
 
 @pytest.mark.parametrize("case", CROSS_SLOT)
-@pytest.mark.parametrize("at_primary", [pytest.param(True, marks=pytest.mark.trial), False])
+@pytest.mark.parametrize("at_primary", [pytest.param(True, marks=pytest.mark.deterministic), False])
 def test_the_first_cross_slot_command_waits_for_the_switch_and_succeeds(case: str, at_primary: bool) -> None:
     commands, expected = CROSS_SLOT[case]
     cluster = Cluster(3)
@@ -192,7 +192,7 @@ def test_redis_cluster_clients_never_cause_a_switch_and_keep_their_refusals() ->
 # Several databases
 
 
-@pytest.mark.parametrize("at_primary", [pytest.param(True, marks=pytest.mark.trial), False])
+@pytest.mark.parametrize("at_primary", [pytest.param(True, marks=pytest.mark.deterministic), False])
 @pytest.mark.parametrize(("source", "target"), [(0, 1), (1, 0)])
 @pytest.mark.parametrize("command", [("MOVE", "{}", "{target}"), ("COPY", "{}", "{}", "DB", "{target}")])
 def test_a_key_moves_between_an_unsharded_and_a_sharded_database(

@@ -54,7 +54,7 @@ def test_cluster_forms_when_the_last_dns_record_appears(net: Network) -> None:
     form(net, nodes)
 
 
-@pytest.mark.trial
+@pytest.mark.deterministic
 def test_partitioned_halves_of_more_nodes_than_expected_wait(net: Network) -> None:
     publish(net, *range(1, 7))
     nodes = [start(net, number) for number in range(1, 7)]
@@ -67,7 +67,7 @@ def test_partitioned_halves_of_more_nodes_than_expected_wait(net: Network) -> No
     form(net, nodes)
 
 
-@pytest.mark.trial
+@pytest.mark.deterministic
 def test_wiped_founder_does_not_form_a_second_cluster_with_new_nodes(net: Network) -> None:
     publish(net, 1, 2, 3)
     old = [start(net, number) for number in (1, 2, 3)]
@@ -106,7 +106,7 @@ def test_founder_that_is_wiped_before_others_join_is_replaced(net: Network) -> N
     form(net, [start(net, 1, node_id=11), *nodes[1:]])
 
 
-@pytest.mark.trial
+@pytest.mark.deterministic
 def test_members_find_each_other_after_all_addresses_change(net: Network) -> None:
     publish(net, 1, 2, 3)
     nodes = [start(net, number) for number in (1, 2, 3)]
@@ -119,13 +119,13 @@ def test_members_find_each_other_after_all_addresses_change(net: Network) -> Non
     assert clusters(moved) == clusters(nodes)
 
 
-@pytest.mark.trial
+@pytest.mark.deterministic
 def test_addresses_of_an_unused_ip_family_are_not_awaited(net: Network) -> None:
     net.resolve = lambda node, seed: [*addresses((1, 2, 3)), "[fd00::1]:7379"]
     form(net, [start(net, number) for number in (1, 2, 3)])
 
 
-@pytest.mark.trial
+@pytest.mark.deterministic
 @pytest.mark.parametrize("seed", range(4))
 def test_inconsistent_dns_answers_never_give_two_clusters(net: Network, seed: int) -> None:
     rng = random.Random(seed)

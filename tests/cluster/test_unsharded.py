@@ -170,7 +170,7 @@ def test_a_switch_that_moves_no_data_does_not_wait_for_a_dead_node() -> None:
 @pytest.mark.parametrize("phase", ["plan", "handover"])
 @pytest.mark.parametrize(
     ("size", "victim"),
-    [(3, 1), *(pytest.param(*each, marks=pytest.mark.trial) for each in ((3, 2), (3, 3), (4, 1), (4, 2), (4, 3), (4, 4)))],
+    [(3, 1), *(pytest.param(*each, marks=pytest.mark.deterministic) for each in ((3, 2), (3, 3), (4, 1), (4, 2), (4, 3), (4, 4)))],
 )
 def test_a_switch_survives_the_death_of_each_node_in_each_phase(mode: str, phase: str, size: int, victim: int) -> None:
     cluster = Cluster(size)

@@ -83,7 +83,7 @@ def check_cluster():
     assert len(json.loads(get(f"{HOSTS[1]}:8379", "/status"))["members"]) == 3
 
 
-@pytest.mark.trial
+@pytest.mark.ecosystem
 def test_statefulset_forms_a_cluster_and_its_probes_pass(tmp_path):
     (manifest,) = [each for each in yaml.safe_load_all((ETC / "kubernetes.yaml").read_text()) if each["kind"] == "StatefulSet"]
     (container,) = manifest["spec"]["template"]["spec"]["containers"]
@@ -100,7 +100,7 @@ def test_statefulset_forms_a_cluster_and_its_probes_pass(tmp_path):
         check_cluster()
 
 
-@pytest.mark.trial
+@pytest.mark.ecosystem
 def test_compose_file_forms_a_cluster(tmp_path):
     def local(text):
         return re.sub(r"(?<!--name=)node-(\d)", r"127.0.77.\1", text)
@@ -113,7 +113,7 @@ def test_compose_file_forms_a_cluster(tmp_path):
         check_cluster()
 
 
-@pytest.mark.trial
+@pytest.mark.ecosystem
 @pytest.mark.long
 def test_build_stage_of_the_dockerfile_installs_a_working_node(tmp_path):
     source, installed = copy_sources(tmp_path / "src"), tmp_path / "hypercache"

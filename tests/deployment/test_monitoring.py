@@ -12,7 +12,7 @@ from tests.cli.test_dev import dev
 from tests.conftest import free_port, program, wait_until
 from tests.plugins.conftest import ROOT
 
-pytestmark = pytest.mark.trial
+pytestmark = pytest.mark.ecosystem
 
 RULES = ROOT / "etc" / "prometheus-alerts.yml"
 PANELS = json.loads((ROOT / "etc" / "grafana-dashboard.json").read_text())["panels"]

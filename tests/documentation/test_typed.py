@@ -68,6 +68,6 @@ def test_the_readme_does_what_it_says(checkout: Path) -> None:
     read(checkout, checkout / "README.md", CC="no-such-compiler")
 
 
-@pytest.mark.trial
+@pytest.mark.ecosystem
 def test_every_page_does_what_it_says(checkout: Path) -> None:
     read(checkout, *pages(checkout), CFLAGS="-O0")

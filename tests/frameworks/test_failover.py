@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator
     from pathlib import Path
 
-pytestmark = [pytest.mark.trial, needs_python, needs_node_js]
+pytestmark = [pytest.mark.ecosystem, needs_python, needs_node_js]
 
 FRAMEWORKS = ("celery", "rq", "bullmq", "django")
 RESUME_SECONDS = 3.0

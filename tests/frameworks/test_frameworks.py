@@ -29,7 +29,7 @@ NOT_APPLICABLE = {
     ("proxy", "ioredisCluster"): "it is a cluster client",
 }
 
-pytestmark = pytest.mark.trial
+pytestmark = pytest.mark.ecosystem
 
 
 class ProxyProcess(NodeProcess):
@@ -85,7 +85,7 @@ def cluster(start):
 def server(request):
     """Return an empty server. In the cluster, the default store is sharded, as it is before an application first uses it."""
     if reason := NOT_APPLICABLE.get((request.param, request.node.callspec.params.get("name"))):
-        pytest.skip(reason)
+        pytest.skip(f"not applicable: {reason}")
     if request.param == "password_and_tls":
         node, authority = request.getfixturevalue("secured")
         url = f"rediss://:secret@localhost:{node.resp_port}/0"

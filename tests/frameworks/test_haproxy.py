@@ -18,7 +18,7 @@ from tests.conftest import free_port, program
 from tests.frameworks.faults import is_down, kill, partition, recovered, sigstop
 from tests.frameworks.installed import HERE
 
-pytestmark = pytest.mark.trial
+pytestmark = pytest.mark.ecosystem
 
 
 def test_clients_of_haproxy_survive_the_loss_of_each_node(tmp_path):

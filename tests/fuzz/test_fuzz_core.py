@@ -33,7 +33,7 @@ TIMEOUT_SECONDS = 300
 """The timeout per input, with headroom for a loaded machine."""
 FLAGS = "-O1 -g -fsanitize=fuzzer-no-link,address"
 
-pytestmark = [pytest.mark.trial, pytest.mark.skipif(not COMPILED, reason=REASON or "it is there")]
+pytestmark = [pytest.mark.ecosystem, pytest.mark.skipif(not COMPILED, reason=REASON or "it is there")]
 
 
 @pytest.fixture(scope="module")
@@ -72,7 +72,7 @@ def test_fuzzing_finds_no_errors_in_the_core(
 ) -> None:
     spec = find_spec("atheris")
     if spec is None or spec.origin is None:
-        pytest.skip("atheris is not installed (make trial does it)")
+        pytest.skip("atheris is not installed (make fuzzer)")
     preloaded = Path(spec.origin).parents[1] / "asan_with_fuzzer.so"
     corpus = tmp_path / "corpus"
     corpus.mkdir()

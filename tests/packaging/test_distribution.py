@@ -68,7 +68,7 @@ def test_missing_extra_is_reported_with_its_pip_command(
     assert f"`{command}`" in PAGE
 
 
-@pytest.mark.trial
+@pytest.mark.ecosystem
 def test_an_environment_with_the_old_distribution_is_upgraded_as_the_page_says(tmp_path: Path) -> None:
     old, new = copy_sources(tmp_path / "old"), copy_sources(tmp_path / "new")
     project = old / "pyproject.toml"

@@ -38,7 +38,7 @@ def test_a_release_that_is_broken_is_not_allowed(name: str, version: str) -> Non
     assert requirement.specifier.contains("99")
 
 
-@pytest.mark.trial
+@pytest.mark.ecosystem
 def test_the_lowest_allowed_versions_work_together(tmp_path: Path) -> None:
     lowest = []
     for each in RUNS:

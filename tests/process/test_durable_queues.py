@@ -12,7 +12,7 @@ import pytest
 import redis
 
 from tests.conftest import PATIENCE_SECONDS, wait_until
-from tests.frameworks.installed import HERE, INSTALLED, PACKAGES, PYTHON
+from tests.frameworks.installed import HERE, PACKAGES, PYTHON, needs_node_js
 from tests.process.test_planned_events import Cluster, Node, cluster
 
 if TYPE_CHECKING:
@@ -82,7 +82,8 @@ def test_no_write_goes_to_the_former_database_while_all_nodes_restart(cluster: C
         assert client.llen("queue") == counts[-1]
 
 
-@pytest.mark.skipif(not (INSTALLED / "node" / ".installed").exists(), reason="`make frameworks` could not install them")
+@pytest.mark.ecosystem
+@needs_node_js
 @pytest.mark.parametrize(("name", "member"), [("celery", 1), ("rq", 3), ("bullmq", 2)])
 def test_a_job_queue_runs_unchanged(cluster: Cluster, name: str, member: int, tmp_path: Path) -> None:
     url = f"redis://127.0.0.1:{mapped(cluster)[member].ports[0]}/0"

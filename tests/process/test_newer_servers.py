@@ -1,6 +1,6 @@
 """Commands and options that Redis 7.0 lacks, in random sequences against Redis 8 and Valkey 9.
 
-A server is found through its environment variable, or on the PATH. Without it the test is skipped, also in CI.
+A server is found through its environment variable, where `make newer-servers` installs it, or on the PATH.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
     from tests.conftest import NodeProcess
 
-pytestmark = pytest.mark.trial
+pytestmark = pytest.mark.ecosystem
 
 SEQUENCES_COUNT: Final = 60
 COMMANDS_COUNT: Final = 20

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 IDLE_MS = 5000
 """Passes between the preparation and the command. The clock of a raft store stands still meanwhile."""
 
-COUNTS = [1, pytest.param(12, marks=pytest.mark.trial)]
+COUNTS = [1, pytest.param(12, marks=pytest.mark.deterministic)]
 
 
 def test_every_command_on_data_has_cases() -> None:

@@ -150,7 +150,7 @@ def test_only_the_reply_over_the_link_limit_is_an_error() -> None:
     assert replies.endswith(b"\r\n" + bulk(b"v"))
 
 
-@pytest.mark.parametrize("longest", [MIB, 4 * MIB, pytest.param(64 * MIB, marks=pytest.mark.trial)])
+@pytest.mark.parametrize("longest", [MIB, 4 * MIB, pytest.param(64 * MIB, marks=pytest.mark.deterministic)])
 def test_any_number_of_replies_arrive_if_each_fits_a_frame(longest: int) -> None:
     net = Net(2)
     net.nodes[1].wires[2].context = OverLink(longest)

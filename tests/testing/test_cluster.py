@@ -39,7 +39,7 @@ def test_invariants_hold_for_many_seeds() -> None:
     assert output.startswith(f"{SEEDS} runs, ")
 
 
-@pytest.mark.trial
+@pytest.mark.deterministic
 @pytest.mark.parametrize("seed", [5, 6, 20], ids=["switches", "transfers", "transfers with a one-way partition"])
 def test_invariants_hold_for_unsharded_stores(seed: int) -> None:
     run_module("hypercache.testing", "--cluster", "--seed", str(seed), "--seconds", "15")
@@ -60,7 +60,7 @@ def find(*names: str) -> None:
     assert [name for name in names if not found[name]] == []
 
 
-@pytest.mark.trial
+@pytest.mark.deterministic
 def test_quick_mutants_are_found() -> None:
     find(*QUICK)
 

@@ -9,7 +9,7 @@ from hypercache.testing.raft.simulation import simulate
 
 from .mutants import MUTANTS
 
-pytestmark = pytest.mark.trial
+pytestmark = pytest.mark.deterministic
 
 RUNS = 60
 FOUND_SHARE = 0.95

@@ -31,12 +31,12 @@ def test_a_flush_does_not_end_the_wait_for_a_lease_and_a_stale_read_is_reported(
     assert "not linearizable" in found["does_not_wait_for_leases"]
 
 
-@pytest.mark.trial
+@pytest.mark.deterministic
 def test_invariants_hold_under_every_script() -> None:
     assert violations(*SCRIPTS) == {}
 
 
-@pytest.mark.trial
+@pytest.mark.deterministic
 def test_every_mutant_is_found() -> None:
     assert list(violations(*MUTANTS)) == list(MUTANTS)
 
@@ -47,7 +47,7 @@ def check_seeds(first: int, count: int, *options: str) -> None:
     assert int(summary[2]) > 40 * count, "hardly any operation succeeded"
 
 
-@pytest.mark.trial
+@pytest.mark.deterministic
 def test_invariants_hold_for_many_seeds(seed: int) -> None:
     check_seeds(seed, SEEDS, "--jobs", "1")
 

@@ -107,7 +107,7 @@ def test_paused_node_catches_up_when_it_wakes() -> None:
     assert leader.raft.term == term
 
 
-@pytest.mark.parametrize("seed", [3, *(pytest.param(seed, marks=pytest.mark.trial) for seed in (5, 6, 7, 8))])
+@pytest.mark.parametrize("seed", [3, *(pytest.param(seed, marks=pytest.mark.deterministic) for seed in (5, 6, 7, 8))])
 def test_equal_seeds_are_equal_event_for_event_in_any_process(seed: int) -> None:
     command = [sys.executable, "-m", "hypercache.testing", "--seed", str(seed), "--seconds", "30", "--trace"]
     outputs = {
@@ -160,7 +160,7 @@ def test_client_histories_pass_the_linearizability_checker() -> None:
         assert find_violation(load.operations()) is None
 
 
-@pytest.mark.trial
+@pytest.mark.deterministic
 def test_the_checker_finds_the_stale_reads_too() -> None:
     found = 0
     with MUTANTS["reads_without_a_majority"]():
@@ -215,7 +215,7 @@ def _struck_at(point: str, seed: int) -> int:
     return strikes
 
 
-@pytest.mark.trial
+@pytest.mark.deterministic
 @pytest.mark.parametrize("point", POINTS)
 def test_a_crash_at_every_named_point_breaks_nothing(point: str) -> None:
     strikes = 0
@@ -241,7 +241,7 @@ def test_invariants_hold_for_some_seeds() -> None:
     hold(range(SEEDS_FEW), jobs=1)
 
 
-@pytest.mark.trial
+@pytest.mark.deterministic
 def test_invariants_hold_for_many_seeds(seed: int) -> None:
     hold(range(seed, seed + SEEDS), jobs=1)
 

@@ -93,7 +93,7 @@ def close(expected: bytes, got: bytes, tolerance: int) -> bool:
     return min(values) >= 0 and abs(values[0] - values[1]) <= tolerance
 
 
-@pytest.fixture(params=[2, pytest.param(3, marks=pytest.mark.trial)], ids=["RESP2", "RESP3"])
+@pytest.fixture(params=[2, pytest.param(3, marks=pytest.mark.deterministic)], ids=["RESP2", "RESP3"])
 def pair(redis_port: int, request: pytest.FixtureRequest) -> Iterator[Pair]:
     pair = Pair(redis_port, request.param)
     pair.clear()
