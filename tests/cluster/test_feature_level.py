@@ -204,6 +204,30 @@ def test_a_downgraded_member_gets_no_link_and_is_not_told_that_it_was_removed(ne
     assert any(REFUSAL in line for line in log_lines)
 
 
+def test_a_link_to_an_older_node_is_closed_when_the_level_rises(net: Network) -> None:
+    (node,) = cluster(net, 1, announces=HELD)
+    proxy = net.node(8, follows=NodeKind.PROXY, join=(node,), announces=OLD)
+    net.until(lambda: proxy.cluster_state.version)
+    members = tuple((each.node_id, each.boot, each.capabilities) for each in node.cluster_state.members.values())
+    assert node.propose(RaiseFeatureLevel(FEATURE_LEVEL, members)).ok
+    net.run(2)
+    assert node.linked() == set()
+
+
+def test_a_new_leader_records_a_hold_before_the_upgrade_that_would_end_it(net: Network, monkeypatch: pytest.MonkeyPatch) -> None:
+    (node,) = cluster(net, 1, announces={**OLD, "capabilities": SECOND_BITS})
+    with monkeypatch.context() as older_leader:
+        older_leader.setattr("hypercache.cluster.admission.recorded_capabilities", lambda announced, _: announced.capabilities)
+        proxy = net.node(8, follows=NodeKind.PROXY, join=(node,), announces={"max_feature_level": 2})
+        net.until(lambda: proxy.cluster_state.version)
+        proxy = restarted(net, proxy, node, {"max_feature_level": 2}, follows=NodeKind.PROXY)
+    assert node.cluster_state.members[proxy.identity.node_id].capabilities == CAPABILITIES
+    node.membership.facts = replace(node.membership.facts, capabilities=int(CAPABILITIES), feature_level=FEATURE_LEVEL)
+    net.run(2)
+    assert node.cluster_state.members[node.identity.node_id].capabilities == CAPABILITIES
+    assert cluster_level(node.cluster_state) == 2
+
+
 def test_a_client_that_only_sends_hello_keeps_its_link(net: Network) -> None:
     (node,) = cluster(net, 1)
     client = net.node(

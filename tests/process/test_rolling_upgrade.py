@@ -313,7 +313,7 @@ def restart(node: Node, environment: dict[str, str], nodes: list[Node]) -> None:
 
 
 def old_cluster(start: Callable[..., Node], old: dict[str, str]) -> list[Node]:
-    first = start("a", settings=["persistence.mode=log"], environment=old)
+    first = start("a", settings=["persistence.mode=log", "raft.snapshot_after=4096"], environment=old)
     nodes = [first, *(start(name, join=[first], settings=first.settings, environment=old) for name in "bc")]
     until(lambda: all(in_sync(each, 3) for each in nodes))
     with first.client() as client:
@@ -327,7 +327,7 @@ def write(node: Node, phase: str) -> None:
         for store in STORES:
             until(lambda store=store: client("SELECT", store))
             for number in range(10):
-                until(lambda key=f"{phase}:{number}": client("HSET", key, "phase", phase) in (0, 1))
+                until(lambda key=f"{phase}:{number}": client("HSET", key, "phase", phase, "padding", bytes(500)) in (0, 2))
 
 
 def check(node: Node, *phases: str) -> None:
@@ -346,29 +346,33 @@ def test_a_held_upgrade_is_rolled_back_and_a_finished_one_refuses_the_old_releas
     extract(release, tmp_path / "release")
     monkeypatch.chdir(tmp_path)
     held = {"HYPERCACHE_CLUSTER_MAX_FEATURE_LEVEL": str(level)}
-    old = {"PYTHONPATH": str(tmp_path / "release")}
+    # Without cached bytecode, each start compiles the release again.
+    old = {"PYTHONPATH": str(tmp_path / "release"), "PYTHONDONTWRITEBYTECODE": ""}
     nodes = a, b, c = old_cluster(start, old)
     write(a, "old")
 
+    # From level 3 on, the hold of any member is enough.
     for node in nodes:
-        restart(node, held, nodes)
+        restart(node, {} if node is c and level == 3 else held, nodes)
     status = subprocess.run(
         [BIN / "hypercache", "status", "--admin", f"127.0.0.1:{b.admin}"], capture_output=True, text=True
     ).stdout
     assert f"feature level {level}, held back because\n" in status
     assert f"  a has cluster.max_feature_level = {level}\n" in status
+    snapshots = set(a.directory.glob("raft/snapshot-*"))
     write(b, "held")
+    until(lambda: set(a.directory.glob("raft/snapshot-*.hc")) - snapshots)
     with b.client() as client:
         assert isinstance(client.ask("SET", "tagged", "v", "TAGS", 1, "t"), ReplyError) is (level < 3)
 
-    # The old release ignores the variable.
-    for node in nodes:
+    # A majority returns to the old release, which ignores the variable, and reads the new release's snapshot and logs.
+    for node in (a, b):
         restart(node, old | held, nodes)
-    check(c, "old", "held")
+    check(a, "old", "held")
     until(lambda: len({each.json("/status")["version"] for each in nodes}) == 1)
 
-    # One release ends the hold by the command, the other has none.
-    for node in nodes:
+    # From level 2 the command ends the hold. From level 3 no member has one any more, so the leader raises the level.
+    for node in (a, b):
         restart(node, held if level < 3 else {}, nodes)
     with b.client() as client:
         if level < 3:
@@ -391,3 +395,15 @@ def test_a_held_upgrade_is_rolled_back_and_a_finished_one_refuses_the_old_releas
     assert c.process.wait(PATIENCE_SECONDS) != 0
     assert "needs release 0.4.0 or later" in c.log.read_text()
     assert files == {path: path.read_bytes() for path in c.directory.rglob("*") if path.is_file()}
+
+
+def test_a_proxy_shows_the_hold_and_passes_on_the_command_that_ends_it(start: Callable[..., Node]) -> None:
+    node = start("node", settings=[HELD])
+    proxy = start("proxy", role="proxy", join=[node])
+    status = until(lambda: proxy.json("/status"))
+    assert (status["feature_level"], [each["feature_level"] for each in status["members"]]) == (3, [4, 4])
+    (holder,) = status["feature_level_held_by"]
+    assert (holder["id"], holder["reason"]) == (node.json("/status")["node"]["id"], "has cluster.max_feature_level = 3")
+    with proxy.client() as client:
+        assert until(lambda: client("HYPERCACHE.NODE", "RAISE-FEATURE-LEVEL")) == 4
+    until(lambda: proxy.json("/status")["feature_level"] == 4)
