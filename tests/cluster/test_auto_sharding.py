@@ -40,6 +40,7 @@ ONE_SLOT: Commands = [
     ("MGET", "a", "b"),
     ("DEL", "a", "b"),
     ("KEYS", "*"),
+    ("HYPERCACHE.DUMPSLOTS", 0, 1),
     ("MSETNX", "{t}a", 1, "{t}b", 2),
     ("MOVE", "{t}a", 1),
     ("SORT", "list"),
