@@ -389,6 +389,8 @@ TOMBSTONES_MAX_COUNT: Final = 1_000_000
 TOMBSTONE_TTL_SECONDS: Final = 24 * 3600.0
 # A version vector keeps this many nodes: those that wrote last.
 VECTOR_NODES_MAX_COUNT: Final = 16
+# Per store: the versions that a node without the store's conflict resolver keeps for the nodes that have it.
+DISPLACED_MAX_BYTES: Final = 64 << 20
 EVICTION_SAMPLES_COUNT: Final = 5
 EVICTION_STEPS_PER_MS_COUNT: Final = 250
 EXPIRY_TICK_SECONDS: Final = 0.1

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Protocol
+from collections import OrderedDict
+from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from msgspec.structs import replace
 
 from hypercache.changes.stamps import hlc_of, origin_of
 from hypercache.changes.version_vectors import Version, decide
-from hypercache.limits import KEY_TAGS_MAX_COUNT, VALUE_MAX_BYTES, VECTOR_NODES_MAX_COUNT
+from hypercache.limits import DISPLACED_MAX_BYTES, KEY_TAGS_MAX_COUNT, VALUE_MAX_BYTES, VECTOR_NODES_MAX_COUNT
 from hypercache.slots import slot_of
 from hypercache.values import Encoded, encoded
 from hypercache.values.tags import Tagged, pack_tags, split_tags, unpack_tags
@@ -17,6 +18,8 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
     from hypercache.changes.version_vectors import Resolver
+
+_DISPLACED_OVERHEAD_BYTES: Final = 512
 
 
 class LocalVersion(Protocol):
@@ -66,6 +69,46 @@ class VersionedStore(Protocol):
         ...
 
 
+class DisplacedVersions:
+    """The local versions that a later, concurrent one has replaced because this node lacks the resolver.
+
+    Such a version may be the only copy of a write. It is replicated in place of the version that replaced it, so that a node with
+    the resolver merges the two. Beyond `DISPLACED_MAX_BYTES`, the oldest are dropped.
+    """
+
+    def __init__(self) -> None:
+        self._versions: OrderedDict[bytes, tuple[int, Version]] = OrderedDict()  # each with the stamp that replaced it
+        self._bytes = 0
+
+    def __bool__(self) -> bool:
+        return bool(self._versions)
+
+    def get(self, key: bytes, stamp: int) -> Version | None:
+        """Return the version that the key's record or deletion with this stamp has replaced."""
+        replaced_by, version = self._versions.get(key, (0, None))
+        return version if replaced_by == stamp else None
+
+    def replace(self, key: bytes, local: Version, winner: Version) -> bool:
+        """Record that ``winner`` replaces ``local``. Returns True if the key has a displaced version now."""
+        # If `local` has displaced a version itself, it came from a node that still has it.
+        unmerged = [each for each in (self.get(key, local.stamp), local) if each is not None and not winner.has_seen(each)]
+        self._drop(key)
+        if unmerged:
+            self._versions[key] = winner.stamp, unmerged[0]
+            self._bytes += _size_of(key, unmerged[0])
+        while self._bytes > DISPLACED_MAX_BYTES:
+            self._drop(next(iter(self._versions)))
+        return key in self._versions
+
+    def _drop(self, key: bytes) -> None:
+        if key in self._versions:
+            self._bytes -= _size_of(key, self._versions.pop(key)[1])
+
+
+def _size_of(key: bytes, version: Version) -> int:
+    return len(key) + len(version.value or b"") + _DISPLACED_OVERHEAD_BYTES
+
+
 class ConflictResolver:
     """Resolves concurrent writes in one store by calling a resolver plug-in. Never raises.
 
@@ -78,6 +121,7 @@ class ConflictResolver:
 
     Attributes:
         lacks_resolver: True if the plug-in is not installed on this node.
+        displaced: the versions that have lost a conflict for that reason.
         conflicts: number of conflicts.
         failures: number of times the resolver raised or returned an invalid version.
     """
@@ -87,6 +131,7 @@ class ConflictResolver:
     ) -> None:
         self.name = name
         self.lacks_resolver = resolver is None
+        self.displaced = DisplacedVersions()
         self.conflicts = 0
         self.failures = 0
         self._resolver = resolver
@@ -142,10 +187,12 @@ def receive(store: VersionedStore, key: bytes, told: Version, *, relay: bool) ->
             store.apply_version(key, told.value, told.deadline, told.stamp, told.vector, relay=relay)
         return
     local = Version(known.value, known.deadline, known.stamp, known.vector)
-    winner = decide(local, told, lambda earlier, later: store.conflict_resolver.resolve(store.name, key, earlier, later))
+    resolver = store.conflict_resolver
+    winner = decide(local, told, lambda earlier, later: resolver.resolve(store.name, key, earlier, later))
     if winner is not local:
-        is_new = winner is not told
-        store.apply_version(key, winner.value, winner.deadline, winner.stamp, winner.vector, relay=relay or is_new)
+        # A version that no other member replicates must not give way to a displaced one.
+        must_send = relay or winner is not told or (resolver.lacks_resolver and resolver.displaced.replace(key, local, winner))
+        store.apply_version(key, winner.value, winner.deadline, winner.stamp, winner.vector, relay=must_send)
 
 
 def received_vector(stamp: int, vector: Mapping[int, int] | None) -> Mapping[int, int] | None:

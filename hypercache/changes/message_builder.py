@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
 
-from hypercache.changes.outbox import Change
+from hypercache.changes.outbox import COPIED, Change
 from hypercache.changes.record_codec import SETS, set_message
 from hypercache.changes.stamps import ttl_of
 from hypercache.limits import DELTA_VALUE_MIN_BYTES, TRANSFER_PART_BYTES
@@ -16,6 +16,7 @@ from hypercache.wire.parts import Payload, Pieces
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
+    from hypercache.changes.version_vectors import Version
     from hypercache.wire.extension import Trace
 
 FLUSH_COMMAND: Final = b"*1\r\n$7\r\nFLUSHDB\r\n"
@@ -196,6 +197,12 @@ class RequestBuilder:
         """
         route = _Route(number, stream, trace, flags)
         record = store.record(key)
+        resolver = store.conflict_resolver
+        # A copy repairs the peer, so it needs the current version.
+        if resolver is not None and resolver.displaced and self.extended and change is not COPIED:
+            version = resolver.displaced.get(key, store.tombstone(key) if record is None else record.stamp)
+            if version is not None and self._fits(store, key, version.value or b""):
+                return self._displaced(store, key, version, route)
         if record is None:
             return self._deletion(store, key, change, route)
         stamp = record.stamp
@@ -214,7 +221,7 @@ class RequestBuilder:
             message = ReplicateData(_EXPIRE, ttl, store.name, key, b"")
         else:
             value = record.value
-            if len(key) + len(value) + len(store.name) * 4 + _FIXED_BYTES > self.max_frame:
+            if not self._fits(store, key, value):
                 # A missing key at the peer is better than a stale value.
                 self.oversized += 1
                 return self._deletion(store, key, Change(0, stamp, store.floor), route)
@@ -224,6 +231,17 @@ class RequestBuilder:
             else:
                 message = ReplicateData(SET_KEPT, ttl, store.name, key, reference)
         return self._encode_request(store, message, stamp, follows, route)
+
+    def _fits(self, store: SourceStore, key: bytes, value: bytes) -> bool:
+        return len(key) + len(value) + len(store.name) * 4 + _FIXED_BYTES <= self.max_frame
+
+    def _displaced(self, store: SourceStore, key: bytes, version: Version, route: _Route) -> EncodedRequest:
+        """Return the request for a version that the store no longer holds (`hypercache.changes.merge.DisplacedVersions`)."""
+        if version.value is None:
+            message = ReplicateData(_DELETE, 0, store.name, key, b"")
+        else:
+            message = set_message(store.name, key, version.value, ttl_of(version.deadline, version.stamp))
+        return self._encode_request(store, message, version.stamp, 0, route, dict(version.vector))
 
     def _deletion(self, store: SourceStore, key: bytes, change: Change, route: _Route) -> EncodedRequest | None:
         """Return the deletion request for a missing key."""
@@ -235,7 +253,13 @@ class RequestBuilder:
         return self._encode_request(store, ReplicateData(_DELETE, 0, store.name, key, b""), stamp, follows, route)
 
     def _encode_request(
-        self, store: SourceStore, message: ReplicateData, stamp: int, follows: int, route: _Route
+        self,
+        store: SourceStore,
+        message: ReplicateData,
+        stamp: int,
+        follows: int,
+        route: _Route,
+        vector: dict[int, int] | None = None,
     ) -> EncodedRequest:
         if not self.extended:
             return EncodedRequest(message.operation, 0, message.encode_frame())
@@ -243,7 +267,8 @@ class RequestBuilder:
         operation = message.operation
         if flags:
             message = ReplicateData(operation | flags, message.ttl, message.store, message.key, message.value)
-        vector = store.vector_of(message.key, stamp) if store.conflict_resolver is not None else None
+        if vector is None and store.conflict_resolver is not None:
+            vector = store.vector_of(message.key, stamp)
         if not follows and trace is None and vector is None:
             head = stamped_head(number, stamp, stream)
         else:

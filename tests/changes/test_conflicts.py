@@ -5,10 +5,11 @@ from __future__ import annotations
 import random
 from typing import Any
 
+import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from hypercache.changes.merge import ConflictResolver
+from hypercache.changes.merge import ConflictResolver, DisplacedVersions
 from hypercache.changes.version_vectors import LaterStamp, Resolver, Version
 from tests.changes.pipes import Pipe, PureNode, settle
 from tests.changes.schedules import converge, steps
@@ -165,6 +166,36 @@ def test_node_without_the_resolver_uses_the_later_stamp_until_it_gets_the_merge(
     assert nodes[1].store().conflict_resolver.lacks_resolver
     settle(pipes)
     assert [node.store().get(b"k") for node in nodes] == [b"1,2"] * 2
+
+
+@pytest.mark.parametrize("queued", [True, False], ids=["queued", "outbox overflowed"])
+def test_node_without_the_resolver_passes_on_its_write_that_a_later_one_has_replaced(queued: bool) -> None:
+    nodes, pipes = linked(resolver_of(None), resolver_of(Union()))
+    contend(nodes)
+    nodes[0].drain()
+    if not queued:
+        nodes[0].feeds[2].outbox.clear()
+    to_first = next(pipe for pipe in pipes if pipe.target is nodes[0])
+    to_first.produce()
+    to_first.apply()
+    assert nodes[0].store().get(b"k") == b"2"
+    settle(pipes)
+    assert [node.store().get(b"k") for node in nodes] == [b"1,2"] * 2
+    assert not nodes[0].store().conflict_resolver.displaced
+
+
+@settings(max_examples=50, deadline=None, suppress_health_check=[HealthCheck.too_slow])
+@given(steps(3), st.sampled_from([2, 1000]))
+def test_nodes_converge_if_none_has_the_resolver(script: list[tuple[Any, ...]], outbox: int) -> None:
+    converge(script, 3, outbox=outbox, arbiter=lambda number: resolver_of(None))
+
+
+def test_the_oldest_displaced_versions_are_dropped_at_the_limit(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("hypercache.changes.merge.DISPLACED_MAX_BYTES", 25_000)
+    displaced = DisplacedVersions()
+    local, winner = Version(bytes(10_000), 0, 1 << 64 | 1, {1: 1}), Version(b"", 0, 2 << 64 | 2, {2: 2})
+    assert all(displaced.replace(key, local, winner) for key in (b"a", b"b", b"c"))
+    assert [displaced.get(key, winner.stamp) for key in (b"a", b"b", b"c")] == [None, local, local]
 
 
 def test_resolver_exception_is_reported_and_the_later_stamp_wins() -> None:
