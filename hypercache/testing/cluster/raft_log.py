@@ -52,6 +52,7 @@ class GroupMember:
         self.applied = 0  # the last entry applied in this run
         self.apply: Callable[[ControlState], None] = lambda _: None  # called with the state after each entry
         self.changed: Callable[[], None] = lambda: None  # called after entries were applied
+        self.results: dict[int, tuple[Deferred[bytes], bytes]] = {}  # of its committed proposals that it has yet to apply, by index
         self._log = log
         self.raft = self.log = self.applying = self
 
@@ -109,7 +110,7 @@ class GroupMember:
         """Do nothing: `SimulatedLog` elects the leader."""
 
     def propose(self, data: bytes) -> Deferred[bytes]:
-        """Propose an entry. Fires with its result."""
+        """Propose an entry. Fires with its result when this node has applied it."""
         return self._log.propose(self, data)
 
     def change_members(self, voters: Iterable[int], learners: Iterable[int]) -> None:
@@ -221,7 +222,7 @@ class SimulatedLog:
     # Requests from members
 
     def propose(self, member: GroupMember, data: bytes) -> Deferred[bytes]:
-        """Deliver a proposal to the leader, and its result back, with delays."""
+        """Deliver a proposal to the leader after a delay."""
         result: Deferred[bytes] = Deferred()
         self._clock.schedule(self._latency(), self._decide, member, data, result)
         return result
@@ -245,7 +246,8 @@ class SimulatedLog:
             self._clock.schedule(_TIMEOUT_SECONDS, _reject, member, self, result, OutcomeUnknownError("no answer"))
             return
         reply = self._append_encoded(split_entry(data)[3])
-        self._clock.schedule(self._latency(), _resolve, member, self, result, reply)
+        member.results[self.last] = result, reply
+        self._clock.schedule(_TIMEOUT_SECONDS, _reject, member, self, result, OutcomeUnknownError("no answer"))
 
     def _change(self, configuration: Configuration) -> None:
         if self.leader and self._has_majority(self.leader):
@@ -309,6 +311,8 @@ class SimulatedLog:
             member.applied += 1
             member.apply(self._states[member.applied])
         member.changed()
+        for index in [each for each in member.results if each <= member.applied]:
+            _resolve(member, self, *member.results.pop(index))
 
     # Elections
 
@@ -346,10 +350,10 @@ class SimulatedLog:
 
 
 def _resolve(member: GroupMember, log: SimulatedLog, result: Deferred[bytes], reply: bytes) -> None:
-    if log.members.get(member.node_id) is member:
+    if log.members.get(member.node_id) is member and not result.called:
         result.callback(reply)
 
 
 def _reject(member: GroupMember, log: SimulatedLog, result: Deferred[bytes], reason: Exception) -> None:
-    if log.members.get(member.node_id) is member:
+    if log.members.get(member.node_id) is member and not result.called:
         result.errback(reason)
