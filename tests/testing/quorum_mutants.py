@@ -70,6 +70,21 @@ def two_nodes_are_a_write_majority() -> list[Any]:
     return [patch.object(SlotQuorum, "reached", reached)]
 
 
+@mutant("duplicated_writes")
+def replicas_apply_writes_as_they_arrive() -> list[Any]:
+    real = QuorumReplica.write
+
+    def write(self: QuorumReplica, node_id: int, message: Any) -> Any:
+        for record in message.records:
+            self._store.table.delete(record.key)
+        return real(self, node_id, message)
+
+    return [
+        patch.object(QuorumReplica, "write", write),
+        patch.object(QuorumReplica, "write_packed", lambda self, node_id, message: write(self, node_id, message.unpacked())),
+    ]
+
+
 @mutant("unsynced_replica")
 def counts_unsynced_replicas() -> list[Any]:
     def reached_by(_self: SlotQuorum, nodes: tuple[int, ...], held: dict[int, int]) -> int:

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from hypercache.testing.cluster.host import Host
     from hypercache.testing.cluster.world import World
 
-QUORUM_FAULT_KINDS: Final = ("stall", "depose_primary", "blackout")
+QUORUM_FAULT_KINDS: Final = ("stall", "depose_primary", "blackout", "storm")
 CLUSTER_FAULT_KINDS: Final = (
     *("crash", "doom", "nap", "sleep", "isolate", "split", "reset"),
     *("join", "leave", "drain", "weigh", "lag", "depose", "jump", "slow", "switch"),
@@ -54,6 +54,7 @@ class ClusterFaults(msgspec.Struct, frozen=True, kw_only=True):
     stall: float = 0.0  # one kind of quorum request from a node is delayed
     depose_primary: float = 0.0  # a live node is marked as down and does not learn of it; it may believe that it leads
     blackout: float = 0.0  # several or all nodes lose power at once; their disks survive
+    storm: float = 0.0  # for a while, many quorum requests are dropped or duplicated
     singly: bool = False  # whether a node fails only while all others are in sync
     # Range of a doomed node's downtime, in multiples of ``raft.out_after``.
     away: tuple[float, float] = (1.0, 3.0)
@@ -86,6 +87,7 @@ class ClusterNemesis:
         world.log.lagging.clear()
         world.log.deposed_leader = 0
         world.stalled.clear()
+        self._end_storm()
         for host in world.hosts.values():
             if not host.alive and not host.left:
                 host.start()
@@ -193,6 +195,15 @@ class ClusterNemesis:
             routes = [(victim.number, other, kind) for other in self._world.hosts if self._random.random() < 0.7]
             stalled.update(routes)
             self._scheduler.after(self._duration(), stalled.difference_update, routes)
+
+    def _storm(self) -> None:
+        world = self._world
+        world.loss, world.duplication = self._random.choice((0.0, 0.1, 0.3)), self._random.choice((0.1, 0.5))
+        world.trace(f"{world.loss:.0%} of the quorum requests are dropped, and {world.duplication:.0%} are duplicated")
+        self._scheduler.after(self._duration(), self._end_storm)
+
+    def _end_storm(self) -> None:
+        self._world.loss = self._world.duplication = 0.0
 
     def _slow(self) -> None:
         self._world.wires.jitter = self._random.choice((0.02, 0.1))

@@ -40,6 +40,7 @@ REQUEST_KINDS: Final = ("compare", "write", "packed", "pull", "level")
 """The requests of `hypercache.replication.quorum.manager.QuorumStores.handle`."""
 
 _STALL_POLL_SECONDS: Final = 0.05
+_DUPLICATE_DELAY_SECONDS: Final = 0.5
 _MAINTENANCE_SECONDS: Final = 0.25
 _POLL_SECONDS: Final = 0.01
 _PLUGINS: Final = Plugins()
@@ -150,7 +151,7 @@ class SimulatedNode:
         self._maintenance = PeriodicTask(self._maintain, clock)
         self._world = world
         quorum: Any = self.sharding.quorum
-        self._handle, quorum.handle = quorum.handle, self._handle_unless_stalled
+        self._handle, quorum.handle = quorum.handle, self._handle_with_faults
 
     def now_ms(self) -> int:
         """Return its time in Unix milliseconds."""
@@ -170,6 +171,15 @@ class SimulatedNode:
     def client(self, done: Callable[[Any], None], *, clustered: bool = False, store: Store | None = None) -> Connection:
         """Return a new client connection. ``done`` gets each reply, or an exception for an error reply."""
         return Connection(self, self._clock, done, clustered=clustered, store=store)
+
+    def _handle_with_faults(self, kind: str, sender: int, message: Any) -> Any:
+        """Handle a request for a quorum store, which may be dropped or duplicated. A duplicate arrives after later requests."""
+        world = self._world
+        if world.loss and world.random.random() < world.loss:
+            return Deferred()
+        if world.duplication and world.random.random() < world.duplication:
+            self._clock.callLater(world.random.random() * _DUPLICATE_DELAY_SECONDS, self._handle, kind, sender, message)
+        return self._handle_unless_stalled(kind, sender, message)
 
     def _handle_unless_stalled(self, kind: str, sender: int, message: Any) -> Any:
         """Handle a request for a quorum store, or defer it while it is in `World.stalled`."""

@@ -65,7 +65,8 @@ def failovers(seed: int) -> ClusterScenario:
     """Successive primaries are isolated with unreplicated writes. In some runs most keys expire."""
     rng = random.Random(seed)
     replicas = rng.choice((3, 3, 5))
-    scenario = _scenario(rng, replicas, replicas, isolate=2.0, split=1.0, reset=1.0, stall=2.0, depose_primary=2.0, jump=1.0)
+    faults = {"isolate": 2.0, "split": 1.0, "reset": 1.0, "stall": 2.0, "depose_primary": 2.0, "jump": 1.0, "storm": 2.0}
+    scenario = _scenario(rng, replicas, replicas, **faults)
     return replace(scenario, ttl=0.9, reads=0.9) if rng.random() < 0.3 else scenario
 
 
@@ -78,13 +79,15 @@ def leases(seed: int) -> ClusterScenario:
 def plans(seed: int) -> ClusterScenario:
     """Replica lists change constantly while nodes crash and are partitioned."""
     rng = random.Random(seed)
-    return _scenario(rng, 4, rng.choice((1, 2, 3)), stall=2.0, lag=1.0, isolate=0.5, crash=0.5, durable=1.0, **MOVES)
+    return _scenario(rng, 4, rng.choice((1, 2, 3)), stall=2.0, storm=1.0, lag=1.0, isolate=0.5, crash=0.5, durable=1.0, **MOVES)
 
 
 def forgetting(seed: int) -> ClusterScenario:
     """Nodes crash and lose some or all of their data."""
     rng = random.Random(seed)
-    return _scenario(rng, 3, 3, crash=4.0, isolate=1.0, stall=1.0, durable=rng.choice((0.0, 0.4)), singly=rng.random() < 0.7)
+    return _scenario(
+        rng, 3, 3, crash=4.0, isolate=1.0, stall=1.0, storm=1.0, durable=rng.choice((0.0, 0.4)), singly=rng.random() < 0.7
+    )
 
 
 def outages(seed: int) -> ClusterScenario:
@@ -97,7 +100,7 @@ def outages(seed: int) -> ClusterScenario:
 def emptying(seed: int) -> ClusterScenario:
     """The store is flushed repeatedly while nodes are down or lagging."""
     rng = random.Random(seed)
-    scenario = _scenario(rng, 3, 3, crash=1.5, isolate=1.0, depose_primary=1.0, lag=0.5, durable=1.0)
+    scenario = _scenario(rng, 3, 3, crash=1.5, isolate=1.0, depose_primary=1.0, lag=0.5, storm=1.0, durable=1.0)
     return replace(scenario, flushes=0.05, sync_seconds=rng.choice((0.0, 0.05)))
 
 

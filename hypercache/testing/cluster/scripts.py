@@ -296,6 +296,20 @@ def unreplicated_expiry(director: Director) -> None:
     director.read_at_primary(b)
 
 
+@_script()
+def duplicated_writes(director: Director) -> None:
+    """The replicas get each write again after later ones, and then a replica takes over."""
+    a, b, _, _ = director.nodes
+    director.world.duplication = 1.0
+    for _ in range(3):
+        director.send(a, "incr")
+    director.world.duplication = 0.0
+    director.send(a, "incr")
+    director.wait(1.0)
+    director.crash(a)
+    director.read_at_primary(b)
+
+
 # Plans
 
 

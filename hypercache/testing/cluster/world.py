@@ -40,6 +40,7 @@ class World:
         self.log = SimulatedLog(self.clock, self.random, self._delivers)
         self.leaving: set[int] = set()
         self.stalled: set[tuple[int, int, str]] = set()  # the sender, receiver and kind of quorum requests that are held back
+        self.loss = self.duplication = 0.0  # the probabilities that a quorum request is dropped, and that it arrives twice
         self.tracer: Callable[[str], None] | None = None  # called with a description of each event, if set
         # The machines, by the ids of their nodes.
         self.hosts = {number: Host(self, number, each, member=True) for number, each in enumerate(ahead, 1)}
