@@ -234,7 +234,8 @@ def test_all_clients_see_the_actual_role_if_so_configured(cluster):
 
 @pytest.mark.parametrize("phase", [0.0, 0.125, 0.25, 0.375])
 def test_a_frozen_primary_is_replaced_as_soon_as_its_silence_is_too_long(phase):
-    cluster = Cluster(3, "cluster.sharding=off")
+    # Only heartbeats: the detector adapts to the intervals that it sees, and occasional other traffic makes some of them longer.
+    cluster = Cluster(3, "cluster.sharding=off", "replication.repair_interval=86400")
     cluster.run(3 + phase)
     primary, other, _ = cluster.roles()
     cluster.world.hosts[primary].sleep()
