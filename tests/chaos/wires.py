@@ -5,8 +5,9 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
+import socket
+import struct
 from collections import deque
-from pathlib import Path
 from stat import S_ISSOCK
 from typing import TYPE_CHECKING, Final
 
@@ -24,13 +25,10 @@ HELD_MAX_BYTES: Final = 4 << 20
 NON_MEMBER: Final = -1
 """The node number of an unidentified dialer."""
 
-_INODE: Final = 8
-"""The field index of the inode in a line of /proc/net/tcp, counted from the local address."""
-
-_LINE_END: Final = "\n"
-
-_LOOKS: Final = 3
-"""Read attempts. The table is read in chunks, so a connection that closes in between can hide a live one."""
+# From sock_diag(7): the protocol, the message type, and the offset of the inode in a reply.
+_NETLINK_SOCK_DIAG: Final = 4
+_SOCK_DIAG_BY_FAMILY: Final = 20
+_INODE_OFFSET: Final = 84
 
 
 class Weather(msgspec.Struct, frozen=True):
@@ -277,20 +275,28 @@ def owner_of(connection: tuple[int, int], processes: dict[int, int]) -> int:
         connection: its source and destination port. The source port alone is not unique.
         processes: the process ids, by node.
     """
-    near, far = connection
-    # Every connection waits for this, so read the kernel's table once. psutil would read it once per process.
-    for _ in range(_LOOKS):
-        text = Path("/proc/net/tcp").read_text()
-        if (at := text.find(f": 0100007F:{near:04X} 0100007F:{far:04X} ")) >= 0:
-            break
-    else:
-        return NON_MEMBER
-    inode = int(text[at + 2 : text.find(_LINE_END, at)].split()[_INODE])
+    inode = _inode_of(*connection)
     for node, process_id in processes.items():
         with contextlib.suppress(OSError), os.scandir(f"/proc/{process_id}/fd") as descriptors:
             if any(_is_socket(each, inode) for each in descriptors):
                 return node
     return NON_MEMBER
+
+
+def _inode_of(near: int, far: int) -> int:
+    """Return the inode of the local TCP socket with these ports, or 0.
+
+    Every relayed connection waits for this. Reading /proc/net/tcp instead takes longer than a node waits for Hello if other tests
+    have left thousands of sockets, and the nodes' retries then keep the relay busy for good.
+    """
+    loopback, everything = socket.inet_aton("127.0.0.1"), 0xFFFFFFFF
+    request = struct.pack("=BBxxI", socket.AF_INET, socket.IPPROTO_TCP, everything)
+    request += struct.pack("!HH16s16sIII", near, far, loopback, loopback, 0, everything, everything)
+    with socket.socket(socket.AF_NETLINK, socket.SOCK_DGRAM, _NETLINK_SOCK_DIAG) as kernel:
+        kernel.send(struct.pack("=IHHII", 16 + len(request), _SOCK_DIAG_BY_FAMILY, 1, 0, 0) + request)
+        reply = kernel.recv(4096)
+    found = struct.unpack_from("=H", reply, 4)[0] == _SOCK_DIAG_BY_FAMILY
+    return struct.unpack_from("=I", reply, _INODE_OFFSET)[0] if found else 0
 
 
 def _is_socket(descriptor: os.DirEntry[str], inode: int) -> bool:
