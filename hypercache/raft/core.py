@@ -349,6 +349,8 @@ class Raft:
         chunks, snapshot = self._chunks, self._snapshot
         if voted or chunks or log.handed < log.last_index:
             number = self._number = self._number + 1
+            # A hint that changed on its own was not written.
+            hard_state = self._handed_state
             first, entries = log.hand_out(number)
             self._awaited.append((number, (self.term, self.vote)))
             self._chunks, self._snapshot = (), None

@@ -49,7 +49,7 @@ class Ready(msgspec.Struct, frozen=True):
     """One batch of work for the driver (see the module docstring)."""
 
     number: int = 0  # sequence number of readies that must be synced; 0 if no fsync is needed and `advance` does nothing
-    hard_state: HardState | None = None  # set if it changed
+    hard_state: HardState | None = None  # set if it changed, and in every Ready that must be synced
     chunks: tuple[Chunk, ...] = ()  # chunks of an incoming snapshot
     snapshot: SnapshotMeta | None = None  # set if `chunks` complete a snapshot, which replaces log and state machine
     first_index: int = 0  # the index of the first of `entries`; the log is replaced from there on

@@ -492,3 +492,15 @@ def test_leases_disable_the_fast_election_after_a_hang_up() -> None:
         group.raft(node).hung_up(1)
     group.tick(29, 2, 3)
     assert State.LEADER not in (group[2].state, group[3].state)
+
+
+def test_the_next_write_carries_a_commit_hint_that_changed_on_its_own() -> None:
+    """A restart replays the log up to the hint. One that stays behind shows the node a cluster of long ago."""
+    raft = Node(2, THREE, terms=[1, 1, 1]).raft
+    raft.step(1, AppendEntries(1, 1, 3, 1, 3, ()))
+    assert not raft.ready().must_sync
+    raft.step(1, AppendEntries(1, 1, 3, 1, 3, entries(1)))
+    ready = raft.ready()
+    assert ready.must_sync
+    assert ready.hard_state is not None
+    assert ready.hard_state.commit == 3
