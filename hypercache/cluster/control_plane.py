@@ -263,8 +263,7 @@ class ControlPlane:
         consensus.changed = self._changed
         membership.authority = self.admission
         consensus.start()
-        if consensus.raft.configuration.members() == (self._identity.node_id,):
-            # This node is the only possible leader.
+        if self.is_only_member:
             consensus.campaign()
         reconciler.start()
 
@@ -298,6 +297,11 @@ class ControlPlane:
         )
 
     # Public interface
+
+    @property
+    def is_only_member(self) -> bool:
+        """Whether this node is alone in the latest Raft configuration of its log, applied or not."""
+        return self.consensus is not None and self.consensus.raft.configuration.members() == (self._identity.node_id,)
 
     @property
     def state(self) -> ControlState:

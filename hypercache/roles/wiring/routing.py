@@ -103,6 +103,7 @@ class RoutingWiring:
         self.fence = StallFence(
             control, ring, sharding.handover, majority, clock=reactor, serves_alone=cluster.on_partition == "serve"
         )
+        self._is_replay_fenced = False
         self._near = Invalidator(replication.changes, clock=reactor, view_of=ring.latest_view_of)
         self._filtering = Filtering(ring, clock=reactor, keyspace=keyspace, changes=replication.changes)
         # The INFO sections and the collaborators for the server context.
@@ -180,12 +181,20 @@ class RoutingWiring:
 
     def _ring_changed(self, old: View, new: View) -> None:
         self._keyspace.alone = self._sharding.is_alone(new) and self._settings.persistence.mode != "storage"
+        self._confirm_replayed_view(new)
         self._own_slots()
         if new.version != old.version + 1:
             # This node has missed a ring, or lost or regained contact. Its slots may have had another primary meanwhile.
             self._keyspace.end_fill_leases()
         self.router.on_ring_changed()
         self._recheck_blocked()
+
+    def _confirm_replayed_view(self, view: View) -> None:
+        """Hold the slots that a restarted node has in a replayed state. The ring may have had more nodes since."""
+        is_doubtful = self._may_be_outdated() and not (self._is_replay_fenced or self._control.is_only_member)
+        if is_doubtful and any(any(each.owned) for each in (view, *view.stores.values())):
+            self._is_replay_fenced = True
+            self.fence.confirm()
 
     def _own_slots(self) -> None:
         self._keyspace.own_slots(self.router.owned)
