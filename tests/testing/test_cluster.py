@@ -45,6 +45,7 @@ def test_invariants_hold_for_unsharded_stores(seed: int) -> None:
     run_module("hypercache.testing", "--cluster", "--seed", str(seed), "--seconds", "15")
 
 
+@pytest.mark.deterministic
 @pytest.mark.long
 def test_invariants_hold_for_very_many_seeds() -> None:
     run_module("hypercache.testing", "--cluster", "--seeds", f"{SEEDS}-{SEEDS_LONG}")
@@ -65,6 +66,7 @@ def test_quick_mutants_are_found() -> None:
     find(*QUICK)
 
 
+@pytest.mark.deterministic
 @pytest.mark.long
 def test_remaining_mutants_are_found() -> None:
     find(*(name for name in MUTANTS if name not in QUICK))

@@ -11,7 +11,8 @@ from hypercache.testing.cluster.scripts import SCRIPTS
 from .quorum_mutants import MUTANTS
 from .subprocesses import run_module
 
-SEEDS = 16
+SEEDS = 200
+SEEDS_PER_TEST = 25
 SEEDS_LONG = 2_000
 
 
@@ -48,10 +49,12 @@ def check_seeds(first: int, count: int, *options: str) -> None:
 
 
 @pytest.mark.deterministic
-def test_invariants_hold_for_many_seeds(seed: int) -> None:
-    check_seeds(seed, SEEDS, "--jobs", "1")
+@pytest.mark.parametrize("first", range(0, SEEDS, SEEDS_PER_TEST))
+def test_invariants_hold_for_many_seeds(first: int) -> None:
+    check_seeds(first, SEEDS_PER_TEST, "--jobs", "1")
 
 
+@pytest.mark.deterministic
 @pytest.mark.long
 def test_invariants_hold_for_very_many_seeds(seed: int) -> None:
     check_seeds(seed + SEEDS, SEEDS_LONG)

@@ -246,6 +246,7 @@ def test_invariants_hold_for_many_seeds(seed: int) -> None:
     hold(range(seed, seed + SEEDS), jobs=1)
 
 
+@pytest.mark.deterministic
 @pytest.mark.long
 def test_invariants_hold_for_100000_seeds(seed: int) -> None:
     hold(range(seed + SEEDS, seed + SEEDS_LONG), jobs=os.cpu_count() or 1)
