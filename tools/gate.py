@@ -3,7 +3,7 @@
 
     tools/gate.py [--seed N] PART... [-- PYTEST_OPTIONS]
 
-The make targets of the parts install what they need first (docs/internals/testing.md). The exit status is 1 if a test failed, and 3 if
+The make targets install what each part needs first (docs/internals/testing.md). The exit status is 1 if a test failed, and 3 if
 a test of a trial could not run.
 """
 
@@ -59,6 +59,10 @@ class Part:
     is_trial: bool = True  # whether it must run all of its tests
 
 
+def _with_timed_tests(name: str, marks: str) -> tuple[Stage, Stage]:
+    return Stage(name, f"{marks} and not alone", _CORES + 1), Stage("timed tests, one at a time", f"{marks} and alone", 0)
+
+
 # Tests of real nodes spend half their time waiting, so their stages have more workers than cores.
 PARTS: Final = {
     "test": Part(
@@ -81,8 +85,8 @@ PARTS: Final = {
             ),
         )
     ),
-    "processes": Part((Stage("real processes", "trial and not deterministic and not ecosystem", _CORES + 1),), seeded=True),
-    "ecosystem": Part((Stage("other people's software", "ecosystem", _CORES + 1),), seeded=True),
+    "processes": Part(_with_timed_tests("real processes", "trial and not deterministic and not ecosystem"), seeded=True),
+    "ecosystem": Part(_with_timed_tests("other people's software", "ecosystem"), seeded=True),
 }
 
 

@@ -127,6 +127,7 @@ async def check_jobs(cluster: ChaosCluster, applications: Applications, kind: st
     assert applications.events("wrong") == []
 
 
+@pytest.mark.alone
 @pytest.mark.parametrize("fault", [kill, sigstop, partition], ids=lambda fault: fault.__name__)
 def test_applications_survive_the_loss_of_each_node(tmp_path, fault):
     async def run() -> None:
@@ -143,9 +144,7 @@ def test_applications_survive_the_loss_of_each_node(tmp_path, fault):
             print(f"seconds until service resumed, by node: {outages}")
             await check_jobs(cluster, applications, "confirmed")
             assert applications.events("reply") == []
-        # On an overloaded machine, the clients' own timeouts expire more often and everything else takes longer.
-        overload = max(1.0, os.getloadavg()[0] / len(os.sched_getaffinity(0)))
-        assert max(max(each.values()) for each in outages.values()) <= RESUME_SECONDS * overload
+        assert max(max(each.values()) for each in outages.values()) <= RESUME_SECONDS
 
     asyncio.run(run())
 
