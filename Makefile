@@ -1,6 +1,6 @@
 # On a fresh Debian-like machine, `make run` and `make test` install everything that they need.
 .PHONY: run test build lint types pytest trial deterministic processes ecosystem watched sanitize fmt pages bench lock clean
-.PHONY: servers newer-servers fuzzer prometheus frameworks browser suites ecosystem-tools downloads
+.PHONY: servers newer-servers fuzzer prometheus frameworks browser suites suite-sources ecosystem-tools downloads
 # Concurrent installations would corrupt the virtual environment. `test` enables parallelism where it is safe.
 ifndef TOGETHER
 .NOTPARALLEL:
@@ -62,7 +62,7 @@ trial: ecosystem-tools
 ecosystem-tools: $(VENV)/.installed-dev
 	@$(MAKE) --no-print-directory --jobs=2 TOGETHER=1 build downloads
 downloads:
-	@$(MAKE) --no-print-directory --jobs=1 servers newer-servers fuzzer prometheus frameworks browser
+	@$(MAKE) --no-print-directory --jobs=1 servers newer-servers fuzzer prometheus frameworks browser suite-sources
 
 # Runs tests with the core built under ASan and UBSan. Leak detection is off, because Python leaks by design.
 SANITIZED := $(CURDIR)/build/sanitized
@@ -188,8 +188,12 @@ npm_install = test $2/.installed -nt $1/package-lock.json || { \
 	&& $(NPM) --prefix $2 >/dev/null && touch $2/.installed; } || true
 
 # Runs the test suites of Redis, Valkey and redis-py against nodes: `make suites ARGS="redis unit/type/list"` (docs/internals/testing.md).
-suites: $(VENV)/.installed-dev build servers newer-servers
+suites: $(VENV)/.installed-dev build servers newer-servers suite-sources
 	$(BIN)/python tools/suites.py $(ARGS)
+
+suite-sources: $(VENV)/.installed-dev
+	@command -v tclsh >/dev/null 2>&1 || ./tools/apt-install tcl || true
+	@$(BIN)/python tools/suites.py --download || true
 
 clean:
 	rm -rf $(VENV) build dist hypercache/core/*.so hypercache/core/not_built.txt .mypy_cache .ruff_cache .pytest_cache .hypothesis

@@ -7,6 +7,9 @@ tools/suites.py valkey unit/type/list ...    some units of Valkey's tests
 tools/suites.py redis --known ...            also the tests that are expected to fail
 tools/suites.py redis-three unit/multi ...   Redis' tests on three nodes, at one that is not the primary
 tools/suites.py redis-py tests/test_lock.py  some files of redis-py's
+tools/suites.py --download                   only fetch the suites
+
+Several runs can share a checkout once the suites are downloaded. Each has a folder in build/suites/runs, which stays if it fails.
 """
 
 from __future__ import annotations
@@ -29,11 +32,12 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterator, Sequence
     from contextlib import AbstractContextManager
 
-    Start = Callable[[str], AbstractContextManager[int]]
+    Start = Callable[[Path, str], AbstractContextManager[int]]
 
 ROOT: Final = Path(__file__).parents[1]
 WORK: Final = ROOT / "build" / "suites"
 BIN: Final = ROOT / ".venv" / "bin"
+LOCK: Final = ROOT / "locks" / "suites.txt"
 KNOWN: Final = Path(__file__).with_name("differences.toml")
 
 
@@ -45,14 +49,20 @@ class Suite(NamedTuple):
     release: str  # the Debian release that has this version
     server_variable: str  # the environment variable that may name a server; the client programs next to it are preferred
 
+    @property
+    def source(self) -> Path:
+        """The folder of the unpacked package."""
+        return WORK / f"{self.package}-{self.version}"
+
 
 REDIS: Final = Suite("redis", "8.0", "trixie", "REDIS8_SERVER")
 VALKEY: Final = Suite("valkey", "9", "forky", "VALKEY9_SERVER")
 DEBIAN: Final = "http://deb.debian.org/debian"
 DEBIAN_KEYS: Final = "/usr/share/keyrings/debian-archive-keyring.gpg"
 
-REDIS_PY: Final = "redis==8.2.1"
-REDIS_PY_NEEDS: Final = ("pytest", "pytest-asyncio", "pytest-timeout", "numpy", "PyJWT", "xxhash", "opentelemetry-sdk")
+REDIS_PY: Final = next(line for line in LOCK.read_text().splitlines() if line.startswith("redis=="))
+REDIS_PY_SOURCE: Final = WORK / REDIS_PY.replace("==", "-")
+REDIS_PY_PYTHON: Final = WORK / "redis-py" / "bin" / "python"
 REDIS_PY_FILES: Final = (
     *("cache", "client", "command_parser", "commands", "connect", "connection", "connection_pool", "encoding", "function", "lock"),
     *("monitor", "multiprocessing", "pipeline", "pubsub", "scripting"),
@@ -127,9 +137,9 @@ def free_port() -> int:
 
 
 @contextmanager
-def server(command: Sequence[str], port: int, name: str, fsync: str = "everysec") -> Iterator[None]:
-    """Have a server run in a directory of its own; its log stays."""
-    directory, written = tempfile.mkdtemp(dir=WORK), WORK / f"{name}.log"
+def server(command: Sequence[str], port: int, written: Path, fsync: str = "everysec") -> Iterator[None]:
+    """Run a server in a temporary directory, with its log in ``written``."""
+    directory, name = tempfile.mkdtemp(dir=written.parent), written.stem
     given = {"RESP_DEBUG_COMMAND": "local", "PERSISTENCE_MODE": "log", "PERSISTENCE_FSYNC": fsync}
     settings = {f"HYPERCACHE_{name}": value for name, value in given.items()}
     with written.open("w") as log:
@@ -162,25 +172,25 @@ def node(port: int, cluster_port: int = 0) -> list[str]:
 
 
 @contextmanager
-def one_node(fsync: str) -> Iterator[int]:
+def one_node(folder: Path, fsync: str) -> Iterator[int]:
     """Run a node, and yield its client port."""
     port = free_port()
-    with server(node(port), port, "node", fsync):
+    with server(node(port), port, folder / "node.log", fsync):
         yield port
 
 
 @contextmanager
-def three_nodes(fsync: str) -> Iterator[int]:
+def three_nodes(folder: Path, fsync: str) -> Iterator[int]:
     """Run three nodes with unsharded stores, and yield the client port of one that is not their primary."""
     ports, first = [free_port() for _ in range(3)], free_port()
     with ExitStack() as stack:
         for number, port in enumerate(ports):
             command = [*node(port), "--join", f"127.0.0.1:{first}"] if number else node(port, first)
-            stack.enter_context(server([*command, "--set", "cluster.sharding=off"], port, f"node-{number + 1}", fsync))
+            stack.enter_context(server([*command, "--set", "cluster.sharding=off"], port, folder / f"node-{number + 1}.log", fsync))
         deadline = time.monotonic() + JOIN_SECONDS
-        while not all(" ready" in (WORK / f"node-{number}.log").read_text() for number in (1, 2, 3)):
+        while not all(" ready: " in (folder / f"node-{number}.log").read_text() for number in (1, 2, 3)):
             if time.monotonic() > deadline:
-                sys.exit(f"the nodes have not formed a cluster: see {WORK}")
+                sys.exit(f"the nodes have not formed a cluster: see {folder}")
             time.sleep(0.1)
         query = ["redis-cli", "-p", str(ports[-1]), "SENTINEL", "get-master-addr-by-name", "default"]
         primary = int(subprocess.run(query, capture_output=True, check=True).stdout.split()[1])
@@ -205,8 +215,10 @@ def redis_server(port: int) -> list[str]:
 # The tests of Redis and Valkey
 
 
-def download(suite: Suite, target: Path) -> None:
+def download(suite: Suite) -> None:
     """Unpack a suite's source package from Debian's archive. The system's package lists are not changed."""
+    if suite.source.exists():
+        return
     program = shutil.which("apt-get") or sys.exit(f"the tests of {suite.package} come from Debian's archive, which needs apt-get")
     with tempfile.TemporaryDirectory(dir=WORK) as directory:
         apt = Path(directory)
@@ -222,16 +234,20 @@ def download(suite: Suite, target: Path) -> None:
             sys.exit(f"Debian {suite.release} no longer has {suite.package} {suite.version}")
         shutil.unpack_archive(archive, apt / "unpacked", filter="data")
         (source,) = (apt / "unpacked").iterdir()
-        source.rename(target)
+        source.rename(suite.source)
 
 
-def prepared_source(suite: Suite) -> Path:
-    """Return the directory of a suite, with the programs that its tests call."""
-    source = WORK / f"{suite.package}-{suite.version}"
-    if not source.exists():
-        download(suite, source)
+def prepared_source(suite: Suite, folder: Path) -> Path:
+    """Return a copy of a suite in ``folder``, with the programs that its tests call."""
+    download(suite)
+    source = folder / suite.source.name
+    for each in ("tests", "utils"):
+        shutil.copytree(suite.source / each, source / each, dirs_exist_ok=True)
+    shutil.copy(suite.source / "runtest", source)
+    (source / "src").mkdir(exist_ok=True)
     newer = os.environ.get(suite.server_variable)
-    path = os.pathsep.join([str(Path(newer).parent), os.environ["PATH"]]) if newer else None
+    installed = Path(newer).parent if newer else BIN.with_name("servers") / f"{suite.package}-server" / "bin"
+    path = os.pathsep.join([str(installed), os.environ["PATH"]])
     # Valkey's suite checks that the server program exists, but does not start it.
     for name in ("cli", "benchmark", "server"):
         link = source / "src" / f"{suite.package}-{name}"
@@ -240,33 +256,32 @@ def prepared_source(suite: Suite) -> Path:
             link.symlink_to(tool)
     for name in OPENED:
         unit = source / "tests" / "unit" / f"{name}.tcl"
-        text = unit.read_text()
-        if "external:run" not in text:
-            unit.write_text(text.replace("external:skip", "external:run", 1))
+        unit.write_text(unit.read_text().replace("external:skip", "external:run", 1))
     # A node refuses this setting, which would end the unit. The only test that needs it is a known difference.
     expiry = source / "tests" / "unit" / "expire.tcl"
     expiry.write_text(expiry.read_text().replace(" overrides {hz 100}}", "}"))
     return source
 
 
-def units_of(suite: Suite, source: Path) -> list[str]:
+def units_of(suite: Suite) -> list[str]:
     """Return the units that can run against an external server. The others test replication, persistence and Redis Cluster."""
+    source = suite.source
     found = sorted(path for folder in ("unit", "unit/type") for path in (source / "tests" / folder).glob("*.tcl"))
     return [*(str(path.relative_to(source / "tests").with_suffix("")) for path in found), f"integration/{suite.package}-cli"]
 
 
-def run_tcl(suite: Suite, wanted: Sequence[str], known: Collection[str], start: Start = one_node) -> dict[str, str]:
+def run_tcl(suite: Suite, folder: Path, wanted: Sequence[str], known: Collection[str], start: Start = one_node) -> dict[str, str]:
     """Run a suite's units, each on fresh nodes, and return the failures. Skips known failures, which can spoil later tests."""
     left_out = [*known, *(ON_THREE_NODES if start is three_nodes else ())]
     skipped = [part for name in left_out for part in ("--skiptest", name)]
-    source = prepared_source(suite)
+    source = prepared_source(suite, folder)
     failures: dict[str, str] = {}
     total_passed = total_skipped = 0
-    for unit in wanted or units_of(suite, source):
-        with start("always" if unit in ALWAYS_SYNCED else "everysec") as port:
+    for unit in wanted or units_of(suite):
+        with start(folder, "always" if unit in ALWAYS_SYNCED else "everysec") as port:
             command = ["./runtest", "--host", "127.0.0.1", "--port", str(port), "--baseport", str(free_port()), "--durable"]
             command += ["--tags", TAGS, "--timeout", str(TEST_SECONDS)]
-            written = WORK / f"{suite.package}-{unit.replace('/', '-')}.txt"
+            written = folder / f"{suite.package}-{unit.replace('/', '-')}.txt"
             with written.open("w") as output:
                 limited = ["timeout", "--foreground", str(UNIT_SECONDS), *command, *skipped, "--single", unit]
                 ended = subprocess.run(limited, cwd=source, stdout=output, stderr=output, check=False)
@@ -296,45 +311,60 @@ def _failures_in(unit: str, lines: Sequence[str]) -> dict[str, str]:
 # redis-py's tests
 
 
-def run_redis_py(wanted: Sequence[str], known: Collection[str]) -> dict[str, str]:
-    """Run redis-py's tests against a node and against redis-server; return those that fail only on the node."""
-    python = WORK / "redis-py" / "bin" / "python"
-    if not python.exists():
-        subprocess.run([sys.executable, "-m", "venv", python.parents[1]], check=True)
-        fetch = ("download", "-q", "--no-deps", "--no-binary", "redis", "-d", str(WORK), REDIS_PY)
-        for command in (fetch, ("install", "-q", REDIS_PY, *REDIS_PY_NEEDS)):
-            subprocess.run([python, "-m", "pip", "--disable-pip-version-check", *command], check=True)
-    source = WORK / REDIS_PY.replace("==", "-")
-    if not source.exists():
-        shutil.unpack_archive(f"{source}.tar.gz", WORK, filter="data")
-    (WORK / "one_server.py").write_text(ONE_SERVER)
-    files = list(wanted)
-    for name in () if wanted else REDIS_PY_FILES:
-        files += [path for path in (f"tests/test_{name}.py", f"tests/test_asyncio/test_{name}.py") if (source / path).exists()]
+def download_redis_py() -> None:
+    """Install the locked redis-py with what its tests need, and unpack its source."""
+    installed = REDIS_PY_PYTHON.parents[1] / LOCK.name
+    if installed.exists() and installed.read_text() == LOCK.read_text():
+        return
+    subprocess.run([sys.executable, "-m", "venv", installed.parent], check=True)
+    fetch = ("download", "-q", "--no-deps", "--no-binary", "redis", "-d", str(WORK), REDIS_PY)
+    for command in (fetch, ("install", "-q", "-r", str(LOCK))):
+        subprocess.run([REDIS_PY_PYTHON, "-m", "pip", "--disable-pip-version-check", *command], check=True)
+    shutil.unpack_archive(f"{REDIS_PY_SOURCE}.tar.gz", WORK, filter="data")
+    shutil.copy(LOCK, installed)
+
+
+def redis_py_files() -> list[str]:
+    """Return the files of redis-py's tests that need only one plain server."""
+    paths = (f"{folder}/test_{name}.py" for name in REDIS_PY_FILES for folder in ("tests", "tests/test_asyncio"))
+    return [path for path in paths if (REDIS_PY_SOURCE / path).exists()]
+
+
+def run_redis_py(folder: Path, wanted: Sequence[str], known: Collection[str]) -> dict[str, str]:
+    """Run redis-py's tests against a node, and return those that fail there but not against redis-server."""
+    download_redis_py()
+    (folder / "one_server.py").write_text(ONE_SERVER)
     failures: dict[str, str] = {}
+    for protocol in ("2", "3"):
+        ours = _redis_py_failures(folder, node, protocol, wanted or redis_py_files())
+        unknown = {name: text for name, text in ours.items() if name not in known}
+        # Whole files, because some tests depend on what earlier ones leave behind.
+        files = sorted({name.partition("::")[0] for name in unknown})
+        theirs = _redis_py_failures(folder, redis_server, protocol, files) if files else {}
+        failures |= {f"{name} (RESP{protocol})": text for name, text in unknown.items() if name not in theirs}
+    return failures
+
+
+def _redis_py_failures(folder: Path, start: Callable[[int], list[str]], protocol: str, files: Sequence[str]) -> dict[str, str]:
+    port = free_port()
+    urls = ("--redis-url", f"redis://127.0.0.1:{port}/0", "--redis-mod-url", "redis://127.0.0.1:1")
+    marks = " and ".join(f"not {mark}" for mark in NOT_OURS)
+    options = ("-q", "--tb=line", "-rfE", "-p", "one_server", "--timeout=60", "--protocol", protocol, "-m", marks)
     # These would ask a cluster at a port of their own choice.
     left_out = ("-k", "not after_ssubscribe")
-    for protocol in ("2", "3"):
-        both = []
-        for start, name in ((redis_server, "redis-server"), (node, "node")):
-            port = free_port()
-            with server(start(port), port, name):
-                urls = ("--redis-url", f"redis://127.0.0.1:{port}/0", "--redis-mod-url", "redis://127.0.0.1:1")
-                marks = " and ".join(f"not {mark}" for mark in NOT_OURS)
-                options = ("-q", "--tb=line", "-rfE", "-p", "one_server", "--timeout=60", "--protocol", protocol, "-m", marks)
-                run = subprocess.run(
-                    [python, "-m", "pytest", *options, *left_out, *urls, *files],
-                    cwd=source,
-                    env=os.environ | {"PYTHONPATH": str(WORK), "ONE_SERVER": str(port)},
-                    capture_output=True,
-                    text=True,
-                    check=False,
-                )
-            both.append(dict(re.findall(r"(?m)^(?:FAILED|ERROR) (\S+)(.*)$", run.stdout)))
-            say(f"redis-py, RESP{protocol}, {name}: {run.stdout.strip().rpartition(chr(10))[2].strip('= ')}")
-        theirs, ours = both
-        failures |= {f"{name} (RESP{protocol})": text for name, text in ours.items() if name not in {*theirs, *known}}
-    return failures
+    with server(start(port), port, folder / f"{start.__name__}.log"):
+        run = subprocess.run(
+            [REDIS_PY_PYTHON, "-m", "pytest", *options, *left_out, *urls, *files],
+            cwd=REDIS_PY_SOURCE,
+            env=os.environ | {"PYTHONPATH": str(folder), "ONE_SERVER": str(port)},
+            capture_output=True,
+            text=True,
+            check=False,
+        )
+    if run.returncode not in (0, 1):
+        sys.exit(f"redis-py's tests did not run:\n{run.stdout}{run.stderr}")
+    say(f"redis-py, RESP{protocol}, {start.__name__}: {run.stdout.strip().rpartition(chr(10))[2].strip('= ')}")
+    return dict(re.findall(r"(?m)^(?:FAILED|ERROR) (\S+)(.*)$", run.stdout))
 
 
 def known_failures(suite: str) -> set[str]:
@@ -345,24 +375,32 @@ def known_failures(suite: str) -> set[str]:
 
 def main() -> None:
     """Run what the command line names."""
-    suites: dict[str, Callable[[Sequence[str], Collection[str]], dict[str, str]]] = {
+    suites: dict[str, Callable[[Path, Sequence[str], Collection[str]], dict[str, str]]] = {
         "redis": partial(run_tcl, REDIS),
         "valkey": partial(run_tcl, VALKEY),
         "redis-three": partial(run_tcl, REDIS, start=three_nodes),
         "redis-py": run_redis_py,
     }
+    (WORK / "runs").mkdir(parents=True, exist_ok=True)
+    if sys.argv[1:] == ["--download"]:
+        download_redis_py()
+        download(REDIS)
+        download(VALKEY)
+        return
     arguments = [each for each in sys.argv[1:] if each != "--known"]
     named, wanted = (arguments[:1], arguments[1:]) if arguments else (list(suites), [])
     if not set(named) <= suites.keys():
         sys.exit(__doc__)
-    WORK.mkdir(parents=True, exist_ok=True)
+    folder = Path(tempfile.mkdtemp(dir=WORK / "runs"))
     failures: dict[str, str] = {}
     for suite in named:
-        failures |= suites[suite](wanted, () if "--known" in sys.argv else known_failures(suite))
+        failures |= suites[suite](folder, wanted, () if "--known" in sys.argv else known_failures(suite))
     for name, text in failures.items():
         say(f"\n{name}\n    {text}")
     say(f"\n{len(failures)} differences that are not known")
-    sys.exit(bool(failures))
+    if failures:
+        sys.exit(f"the logs are in {folder}")
+    shutil.rmtree(folder)
 
 
 if __name__ == "__main__":

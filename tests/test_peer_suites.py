@@ -1,0 +1,54 @@
+"""The test suites of Redis, Valkey and redis-py, one unit or file at a time (tools/suites.py)."""
+
+import subprocess
+import sys
+
+import pytest
+
+from tests.conftest import program
+from tools import suites
+
+pytestmark = [pytest.mark.ecosystem, pytest.mark.process]
+
+ON_THREE_NODES = ("unit/keyspace", "unit/multi", "unit/pubsub", "unit/type/list")
+"""The units whose commands differ most at a node that is not the primary."""
+
+
+def run(*arguments):
+    done = subprocess.run(
+        [sys.executable, suites.__file__, *arguments], stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True
+    )
+    print(done.stdout)
+    assert done.returncode == 0
+
+
+def run_unit(suite, name, unit):
+    program("tclsh", "tcl")
+    if not suite.source.exists():
+        pytest.skip(f"the suite of {suite.package} is not downloaded (make suite-sources)")
+    run(name, unit)
+
+
+@pytest.mark.parametrize("unit", suites.units_of(suites.REDIS))
+def test_redis_suite(unit):
+    run_unit(suites.REDIS, "redis", unit)
+
+
+@pytest.mark.parametrize("unit", ON_THREE_NODES)
+def test_redis_suite_on_three_nodes(unit):
+    run_unit(suites.REDIS, "redis-three", unit)
+
+
+@pytest.mark.parametrize("unit", suites.units_of(suites.VALKEY))
+def test_valkey_suite(unit):
+    run_unit(suites.VALKEY, "valkey", unit)
+
+
+@pytest.mark.parametrize("name", suites.REDIS_PY_FILES)
+def test_redis_py_suite(name):
+    program("redis-server", "redis-server")
+    if not suites.REDIS_PY_SOURCE.exists():
+        pytest.skip("the suite of redis-py is not downloaded (make suite-sources)")
+    files = [path for path in suites.redis_py_files() if path.endswith(f"/test_{name}.py")]
+    assert files
+    run("redis-py", *files)
