@@ -110,7 +110,9 @@ def filled(kind: str) -> Table:
     return table
 
 
-@pytest.mark.parametrize("taken", [0, 700, pytest.param(SPLIT_COUNT - 100, marks=pytest.mark.deterministic)], ids="{} taken before".format)
+@pytest.mark.parametrize(
+    "taken", [0, 700, pytest.param(SPLIT_COUNT - 100, marks=pytest.mark.deterministic)], ids="{} taken before".format
+)
 @pytest.mark.parametrize("change", CHANGES)
 def test_snapshot_is_unaffected_by_changes(kind: str, change: Callable[[Table], None], taken: int) -> None:
     table = filled(kind)
