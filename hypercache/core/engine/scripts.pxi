@@ -536,7 +536,7 @@ cdef int enter(lua_State* state) noexcept nogil:
     for i in range(SHAPES_COUNT):
         lua.pushlstring(state, hc_shapes[i], strlen(hc_shapes[i]))
         lua_state.shapes[i] = lua.ref(state, REGISTRY)
-    lua.pushcclosure(state, <hc_lua_function>script_body, 0)
+    lua.pushcclosure(state, <hc_lua_function><void*>script_body, 0)
     lua_state.body = lua.ref(state, REGISTRY)
     push_caller(lua_state, lua_state.sandbox_refs[CALL], lua_state.sandbox_refs[SETTLE])
     push_caller(lua_state, lua_state.sandbox_refs[PROTECTED_CALL], lua_state.sandbox_refs[PROTECTED_SETTLE])
@@ -567,7 +567,7 @@ cdef int redis_call(lua_State* state) noexcept nogil:
     """Run a command for a script: ``redis.call(name, argument, …)``."""
     cdef LuaState* lua_state = <LuaState*>lua.touserdata(state, GLOBALS_AT - 1)
     cdef int count = lua.gettop(state)
-    if running_state != lua_state or not (<CommandRunner>run_command_callback)(lua_state, state, count):
+    if running_state != lua_state or not (<CommandRunner><void*>run_command_callback)(lua_state, state, count):
         lua.pushvalue(state, GLOBALS_AT - 2)
         lua.insert(state, 1)
         lua.call(state, count, MULTRET)
@@ -624,7 +624,7 @@ cdef const char* push_reply(lua_State* state, const char* ptr, int depth) noexce
     return ptr
 
 
-# These are called only while the core runs a script.
+# These are called only while the core runs a script, and so with the GIL. Cython cannot know that, hence the casts through void*.
 
 ctypedef bint (*CommandRunner)(LuaState* scene, lua_State* state, int count) noexcept nogil
 
