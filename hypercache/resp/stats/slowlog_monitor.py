@@ -59,7 +59,7 @@ def redact_secrets(request: list[bytes]) -> list[bytes]:
         ]
     for i, each in enumerate(request):
         # HELLO and MIGRATE.
-        if each.lower() in (b"auth", b"auth2") and name in (b"hello", b"migrate"):
+        if name in (b"hello", b"migrate") and each.lower() in (b"auth", b"auth2"):
             return [*request[: i + 1], *[_REDACTED] * len(request[i + 1 :])]
     return request
 
