@@ -136,10 +136,8 @@ def test_invalidation_that_overtakes_the_reply_is_delivered_after_it() -> None:
     cluster.elsewhere[1].on_invalidate(link, Invalidate(0, 1, 0, "default", (InvalidKey(key),)))
     cluster.net.clock.advance(0)
     assert client.replies() == b""
-    pushed: list[bytes] = []
-    client.session.push = lambda message: pushed.append(client.replies() + message)
-    pushes()
-    assert pushed == [NIL3 + invalid(key)]
+    assert pushes() == b""
+    assert client.replies() == NIL3 + invalid(key)
 
 
 def test_link_loss_or_primary_change_invalidates_everything() -> None:

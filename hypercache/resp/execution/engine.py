@@ -171,6 +171,9 @@ class Engine(Executor):
         return self._joined(replies)
 
     def _joined(self, replies: list[bytes]) -> bytes | list[bytes]:
+        session = self._session
+        if session.tracking is not None and replies and not (session.forwarded or session.scripted):
+            replies += session.server.trackers.take(session.tracking)
         if len(replies) == 1:
             return replies[0]
         if self._has_large_reply:
@@ -462,7 +465,7 @@ class Engine(Executor):
         """Create the record for a batch that is being submitted."""
         session = self._session
         if session.tracking is not None:
-            session.tracking.waits = True
+            session.tracking.waits = not all("write" in each.flags and not each.runs_script for each in entries)
         return PendingBatch(
             entries, log, writes, trace=session.trace, since_ms=session.last_ms, since_ns=session.server.monitor.timer()
         )

@@ -62,7 +62,7 @@ class Tracking:
         self.redirect = 0  # the target's client ID, or 0
         # `broken`: the target had disconnected when a message was due.
         # `caching`: CLIENT CACHING was sent for the next command.
-        # `waits`: commands are in flight on other nodes. Their results may be older than an invalidation sent now.
+        # `waits`: commands that may read tracked keys are in flight. Their results may be older than an invalidation sent now.
         # `flush_all`: a flush-all invalidation is pending.
         self.broken = self.caching = self.waits = self.flush_all = False
         self.changed: dict[bytes, None] = {}  # pending invalidations, in order of change
@@ -377,15 +377,7 @@ class Trackers:
         messages: dict[Session, list[bytes]] = {}
         due, self._due = self._due, {}
         for tracking in due:
-            if tracking.is_held:
-                # Delivered together with the replies.
-                continue
-            if tracking.flush_all:
-                tracking.flush_all = False
-                self._add(messages, tracking, None)
-            changed, tracking.changed = tracking.changed, {}
-            for key in changed:
-                self._add(messages, tracking, (key,))
+            self._add_queued(messages, tracking)
         broadcast, self._broadcast = self._broadcast, {}
         for prefix, keys in broadcast.items():
             if keys:
@@ -400,6 +392,28 @@ class Trackers:
                 # Messages published earlier go first.
                 session.server.channels.flush(session)
             session.push(b"".join(parts))
+
+    def take(self, tracking: Tracking) -> list[bytes]:
+        """Return the invalidations that follow a client's replies, for the same write.
+
+        In a later write, they could arrive after the client has read its own outdated copy of a key that it has just changed.
+        """
+        messages: dict[Session, list[bytes]] = {}
+        if tracking.target is None and not tracking.session.channels:
+            self.catch_up()
+            self._add_queued(messages, tracking)
+        return messages.get(tracking.session, [])
+
+    def _add_queued(self, messages: dict[Session, list[bytes]], tracking: Tracking) -> None:
+        if tracking.is_held:
+            # Delivered together with the replies.
+            return
+        if tracking.flush_all:
+            tracking.flush_all = False
+            self._add(messages, tracking, None)
+        changed, tracking.changed = tracking.changed, {}
+        for key in changed:
+            self._add(messages, tracking, (key,))
 
     def _add(self, messages: dict[Session, list[bytes]], tracking: Tracking, keys: Sequence[bytes] | None) -> None:
         """Encode an invalidation for the client or its redirect target. ``keys`` is None for flush-all."""

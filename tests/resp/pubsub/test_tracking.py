@@ -10,6 +10,7 @@ from twisted.internet.task import Clock
 from hypercache.changes.dispatcher import Changes
 from hypercache.replication.tracking import TrackingSink
 from hypercache.resp import RequestParser, Session, engine_for
+from hypercache.resp.execution.blocking import WaitQueues
 from hypercache.resp.replies import NIL3, OK, bulk, integer
 from tests.resp.exchange import EngineClient, request
 
@@ -31,7 +32,9 @@ class Client:
     def run(self, *args: bytes | str | int) -> bytes:
         replies: bytes = self.engine.feed(request(*args), self.node.door.now_ms)
         self.node.changes.schedule_dispatch()
-        return replies
+        reply, mark, rest = replies.partition(b">2\r\n$10\r\ninvalidate")
+        self._pushed.append(mark + rest)
+        return reply
 
     def told(self) -> bytes:
         """Finish the iteration, then return and clear the push messages."""
@@ -286,6 +289,30 @@ def test_invalidation_precedes_the_reply_to_a_later_command() -> None:
     node.trackers.max_keys = 1
     replies.append(reader.run("PING"))
     assert replies == [invalid("k"), bulk(b"2"), invalid("l"), b"+PONG\r\n"]
+
+
+@pytest.mark.parametrize(
+    ("command", "message"), [(("SET", "k", 1), invalid("k")), (("FLUSHALL",), b">2\r\n" + bulk(b"invalidate") + NIL3)]
+)
+def test_invalidation_of_a_clients_own_change_is_in_the_same_write_as_the_reply(command: tuple[Any, ...], message: bytes) -> None:
+    node = Node()
+    client = node.client("ON")
+    client.run("GET", "k")
+    assert client.engine.feed(request(*command), node.door.now_ms) == OK + message
+    assert client.told() == b""
+
+
+def test_invalidation_precedes_the_reply_to_a_pop_that_a_later_write_has_woken() -> None:
+    node = Node()
+    node.door.server.waiting = WaitQueues(node.door.server, node.clock)
+    reader, writer = node.client("ON"), node.client()
+    reader.run("GET", "k")
+    assert reader.run("BLPOP", "jobs", 0) == b""
+    output: list[bytes] = []
+    reader.session.push = output.append
+    writer.engine.feed(request("SET", "k", 1) + request("RPUSH", "jobs", "job"), node.door.now_ms)
+    output.append(reader.engine.feed(b"", node.door.now_ms))
+    assert output == [invalid("k"), b"*2\r\n" + bulk(b"jobs") + bulk(b"job")]
 
 
 def test_script_tracks_the_keys_that_it_reads_whether_declared_or_not() -> None:
