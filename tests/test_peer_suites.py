@@ -5,7 +5,7 @@ import sys
 
 import pytest
 
-from tests.conftest import program
+from tests.conftest import newer_server, program
 from tools import suites
 
 pytestmark = [pytest.mark.ecosystem, pytest.mark.process]
@@ -46,7 +46,7 @@ def test_valkey_suite(unit):
 
 @pytest.mark.parametrize("name", suites.REDIS_PY_FILES)
 def test_redis_py_suite(name):
-    program("redis-server", "redis-server")
+    newer_server("Redis")
     if not suites.REDIS_PY_SOURCE.exists():
         pytest.skip("the suite of redis-py is not downloaded (make suite-sources)")
     files = [path for path in suites.redis_py_files() if path.endswith(f"/test_{name}.py")]

@@ -54,6 +54,13 @@ class Suite(NamedTuple):
         """The folder of the unpacked package."""
         return WORK / f"{self.package}-{self.version}"
 
+    def program(self, name: str) -> str | None:
+        """Return the path of a program such as ``cli``, from the newest release that is installed."""
+        newer = os.environ.get(self.server_variable)
+        installed = Path(newer).parent if newer else BIN.with_name("servers") / f"{self.package}-server" / "bin"
+        path = os.pathsep.join([str(installed), os.environ["PATH"]])
+        return shutil.which(f"{self.package}-{name}", path=path) or shutil.which(f"redis-{name}", path=path)
+
 
 REDIS: Final = Suite("redis", "8.0", "trixie", "REDIS8_SERVER")
 VALKEY: Final = Suite("valkey", "9", "forky", "VALKEY9_SERVER")
@@ -198,9 +205,9 @@ def three_nodes(folder: Path, fsync: str) -> Iterator[int]:
 
 
 def redis_server(port: int) -> list[str]:
-    """Return the command line of a redis-server to compare with."""
+    """Return the command line of a redis-server to compare with. An old one would skip the tests of newer commands."""
     return [
-        "redis-server",
+        REDIS.program("server") or sys.exit("redis-server is not installed"),
         "--port",
         str(port),
         "--save",
@@ -245,14 +252,11 @@ def prepared_source(suite: Suite, folder: Path) -> Path:
         shutil.copytree(suite.source / each, source / each, dirs_exist_ok=True)
     shutil.copy(suite.source / "runtest", source)
     (source / "src").mkdir(exist_ok=True)
-    newer = os.environ.get(suite.server_variable)
-    installed = Path(newer).parent if newer else BIN.with_name("servers") / f"{suite.package}-server" / "bin"
-    path = os.pathsep.join([str(installed), os.environ["PATH"]])
     # Valkey's suite checks that the server program exists, but does not start it.
     for name in ("cli", "benchmark", "server"):
         link = source / "src" / f"{suite.package}-{name}"
         link.unlink(missing_ok=True)
-        if tool := shutil.which(link.name, path=path) or shutil.which(f"redis-{name}", path=path):
+        if tool := suite.program(name):
             link.symlink_to(tool)
     for name in OPENED:
         unit = source / "tests" / "unit" / f"{name}.tcl"
@@ -274,6 +278,8 @@ def run_tcl(suite: Suite, folder: Path, wanted: Sequence[str], known: Collection
     """Run a suite's units, each on fresh nodes, and return the failures. Skips known failures, which can spoil later tests."""
     left_out = [*known, *(ON_THREE_NODES if start is three_nodes else ())]
     skipped = [part for name in left_out for part in ("--skiptest", name)]
+    # DEBUG DIGEST-VALUE reads the node's own copy, which may lag behind the primary's.
+    skipped += ["--ignore-digest"] if start is three_nodes else []
     source = prepared_source(suite, folder)
     failures: dict[str, str] = {}
     total_passed = total_skipped = 0
@@ -349,7 +355,7 @@ def _redis_py_failures(folder: Path, start: Callable[[int], list[str]], protocol
     port = free_port()
     urls = ("--redis-url", f"redis://127.0.0.1:{port}/0", "--redis-mod-url", "redis://127.0.0.1:1")
     marks = " and ".join(f"not {mark}" for mark in NOT_OURS)
-    options = ("-q", "--tb=line", "-rfE", "-p", "one_server", "--timeout=60", "--protocol", protocol, "-m", marks)
+    options = ("-q", "--tb=short", "-rfE", "-p", "one_server", "--timeout=60", "--protocol", protocol, "-m", marks)
     # These would ask a cluster at a port of their own choice.
     left_out = ("-k", "not after_ssubscribe")
     with server(start(port), port, folder / f"{start.__name__}.log"):
@@ -361,6 +367,7 @@ def _redis_py_failures(folder: Path, start: Callable[[int], list[str]], protocol
             text=True,
             check=False,
         )
+    (folder / f"{start.__name__}-resp{protocol}.txt").write_text(run.stdout)
     if run.returncode not in (0, 1):
         sys.exit(f"redis-py's tests did not run:\n{run.stdout}{run.stderr}")
     say(f"redis-py, RESP{protocol}, {start.__name__}: {run.stdout.strip().rpartition(chr(10))[2].strip('= ')}")
