@@ -1,6 +1,6 @@
 # On a fresh Debian-like machine, `make run` and `make test` install everything that they need.
 .PHONY: run test build lint types pytest trial deterministic processes ecosystem watched sanitize fmt pages bench lock clean
-.PHONY: servers newer-servers fuzzer prometheus frameworks browser suites suite-sources ecosystem-tools downloads
+.PHONY: servers allocators newer-servers fuzzer prometheus frameworks browser suites suite-sources ecosystem-tools downloads
 # Concurrent installations would corrupt the virtual environment. `test` enables parallelism where it is safe.
 ifndef TOGETHER
 .NOTPARALLEL:
@@ -51,6 +51,8 @@ endif
 # The three parts of the release gate (docs/internals/testing.md). `make processes SEED=7` repeats the same faults.
 deterministic processes: $(VENV)/.installed-dev build servers
 	@$(GATE) --seed $(SEED) $@ -- $(ARGS)
+
+processes trial: allocators
 
 ecosystem: ecosystem-tools
 	@$(GATE) --seed $(SEED) $@ -- $(ARGS)
@@ -148,6 +150,11 @@ servers:
 		ls /usr/lib/postgresql/*/bin/initdb >/dev/null 2>&1 || command -v initdb >/dev/null 2>&1 || echo postgresql; \
 		command -v pgbouncer >/dev/null 2>&1 || echo pgbouncer); \
 		test -z "$$missing" || ./tools/apt-install $$missing || true
+
+# Allocators that operators preload. The versions in the names of their libraries differ between Debian releases.
+ALLOCATORS := libjemalloc-dev libgoogle-perftools-dev libmimalloc-dev
+allocators:
+	@dpkg -s $(ALLOCATORS) >/dev/null 2>&1 || ./tools/apt-install $(ALLOCATORS) || true
 
 # Current releases of Redis and Valkey to compare with. Debian's are older, so they come from conda-forge if micromamba is installed.
 NEWER_SERVERS := redis-server=8.8.0 valkey-server=9.1.0

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import base64
+import fcntl
 import os
 import random
 import re
@@ -42,7 +43,11 @@ def fuzzed() -> Path:
     program("clang", "clang")
     folder = ROOT / "build" / "fuzzed"
     command = [sys.executable, str(ROOT / "tools" / "build_core.py"), str(folder)]
-    subprocess.run(command, env={**os.environ, "CC": "clang", "CFLAGS": FLAGS}, check=True, capture_output=True)
+    folder.mkdir(parents=True, exist_ok=True)
+    # Other workers wait for this build instead of repeating it.
+    with (folder / "lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        subprocess.run(command, env={**os.environ, "CC": "clang", "CFLAGS": FLAGS}, check=True, capture_output=True)
     return next(folder.glob("_compiled*.so"))
 
 
