@@ -21,11 +21,12 @@ from hypothesis import settings
 from twisted.logger import formatEvent, globalLogPublisher
 
 from hypercache.core import COMPILED, REASON
+from hypercache.roles.process.tuning import gc_paused
 from tests import FEW_SLOTS
 from tests.cluster.network import Network
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Callable, Generator, Iterator
 
 READY = re.compile(r"ready: resp (\S+), cluster (\S+), admin (\S+?)(?:;|$)", re.MULTILINE)
 # Use the same examples in every run. No deadline: a busy machine can preempt a test at any point.
@@ -64,6 +65,13 @@ def pytest_report_header(config: pytest.Config) -> list[str]:
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--long", action="store_true", help="also run what takes long")
     parser.addoption("--seed", type=int, help="of what goes wrong in trials")
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_collection() -> Generator[None, object, object]:
+    """Keep the garbage collector away from the collected tests. Each full pass over them would pause a test for about a second."""
+    with gc_paused():
+        return (yield)
 
 
 def pytest_ignore_collect(collection_path: Path) -> bool | None:
