@@ -116,8 +116,8 @@ A node says that it is one of a cluster, and is to be tried as any other client 
 TAGS: Final = "-slow -ipv6 -replybufsize -needs:repl"
 """The blocks tagged ipv6 and replybufsize set parameters that a node refuses, which would end their whole unit."""
 
-TEST_SECONDS: Final = 600
-UNIT_SECONDS: Final = 1200
+TEST_SECONDS: Final = 300
+UNIT_SECONDS: Final = 840
 JOIN_SECONDS: Final = 120
 OPENED: Final = ("acl", "acl-v2", "auth", "info", "limits", "pubsubshard")
 """Units whose first block is tagged ``external:skip``, although it works with an external server."""
@@ -125,8 +125,15 @@ OPENED: Final = ("acl", "acl-v2", "auth", "info", "limits", "pubsubshard")
 ALWAYS_SYNCED: Final = ("unit/type/stream-cgroups",)
 """Units that set ``appendfsync always``, which a node accepts only if it was started with it."""
 
-ON_THREE_NODES: Final = ("Circular BRPOPLPUSH",)
-"""Tests that fail only at a node that is not the primary. There, each hop of a chain of blocked moves takes a round trip."""
+ON_THREE_NODES: Final = ("Circular BRPOPLPUSH", "Keyspace notifications: evicted events")
+"""Tests that fail only at a node that is not the primary. There, each hop of a chain of blocked moves takes a round trip, and
+CONFIG SET maxmemory does not apply to the primary."""
+
+EMPTY: Final = frozenset(
+    """aofrw client-eviction fuzzer hash-field-expire info-keysizes io-threads lazyfree list-2 maxmemory memefficiency mptcp
+    networking obuf-limits oom-score-adj printver replybufsize shutdown tls valkey/querybuf wait""".split()  # noqa: SIM905
+)
+"""Units in which every test is slow or needs a server of its own. A prefix names the only suite in which that is so."""
 
 COLOURS: Final = re.compile(r"\x1b\[[0-9;]*m")
 
@@ -271,6 +278,7 @@ def units_of(suite: Suite) -> list[str]:
     """Return the units that can run against an external server. The others test replication, persistence and Redis Cluster."""
     source = suite.source
     found = sorted(path for folder in ("unit", "unit/type") for path in (source / "tests" / folder).glob("*.tcl"))
+    found = [path for path in found if EMPTY.isdisjoint((path.stem, f"{suite.package}/{path.stem}"))]
     return [*(str(path.relative_to(source / "tests").with_suffix("")) for path in found), f"integration/{suite.package}-cli"]
 
 
@@ -296,8 +304,8 @@ def run_tcl(suite: Suite, folder: Path, wanted: Sequence[str], known: Collection
         total_passed += passed
         total_skipped += sum(line.startswith("[skip]") for line in lines)
         failed = _failures_in(unit, lines)
-        if ended.returncode and not failed:
-            failed = {f"{unit} as a whole": f"ended with {ended.returncode}: see {written}"}
+        if not failed and (ended.returncode or not passed):
+            failed = {f"{unit} as a whole": f"ended with {ended.returncode} after {passed} tests: see {written}"}
         failures |= {f"{name} ({suite.package})": text for name, text in failed.items()}
         why = set() if passed else {line.rpartition(": ")[2] for line in lines if line.startswith("[ignore]")}
         say(f"{unit}: {passed} passed{''.join(f'; {name}' for name in (*failed, *sorted(why)))}")
