@@ -83,6 +83,10 @@ def pytest_ignore_collect(collection_path: Path) -> bool | None:
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     """Add the marks that follow from others, and deselect long tests unless --long is given."""
     for item in items:
+        marks = {mark.name for mark in item.iter_markers()}
+        # The files in tests/released are frozen, so they cannot be given a mark.
+        if "slow" in marks or (item.path.name == "test_released_data.py" and "process" in marks):
+            item.add_marker(pytest.mark.deterministic)
         if any(mark.name in ("long", "deterministic", "ecosystem") for mark in item.iter_markers()):
             item.add_marker(pytest.mark.trial)
     late = [item for item in items if "long" in item.keywords]

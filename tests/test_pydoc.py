@@ -5,6 +5,8 @@ from __future__ import annotations
 import subprocess
 import sys
 
+import pytest
+
 EXPLAIN = """
 import pydoc
 from importlib import import_module
@@ -21,6 +23,7 @@ for module in walk_packages(hypercache.__path__, "hypercache."):
 """
 
 
+@pytest.mark.slow
 def test_every_module_can_be_explained() -> None:
     done = subprocess.run([sys.executable, "-c", EXPLAIN], capture_output=True, text=True, check=True)
     assert done.stdout == ""

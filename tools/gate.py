@@ -74,10 +74,10 @@ PARTS: Final = {
     ),
     "deterministic": Part(
         (
-            Stage("simulators, and clusters with 16,384 slots", "deterministic or few_slots and not trial"),
+            Stage("simulators, slow tests, and clusters with 16,384 slots", "deterministic or few_slots and not trial"),
             Stage(
                 "without the compiled core",
-                "not trial and not process",
+                "(slow or not trial) and not process",
                 distribution="loadfile",
                 paths=("tests/store", "tests/resp"),
                 environment={"HYPERCACHE_PURE": "1"},

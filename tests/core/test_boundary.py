@@ -120,6 +120,7 @@ def class_members(module: ast.Module) -> set[str]:
     return {name for node in module.body if isinstance(node, ast.ClassDef) for name in members(node)}
 
 
+@pytest.mark.slow
 def test_declared_attributes_match_those_that_the_core_looks_up(lookups):
     declared = class_members(CONTRACTS) | class_members(STUB) | {name for cls in KNOWN_CLASSES for name in dir(cls)}
     assert {name: position for name, position in lookups.items() if name not in declared} == {}

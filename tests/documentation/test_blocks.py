@@ -48,6 +48,7 @@ def is_program(block: Block) -> bool:
     return "\nreact(" in block.text
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("block", list(filter(is_program, blocks_in("python"))), ids=lambda block: block.place)
 def test_programs_run(block: Block, tmp_path: Path) -> None:
     # A busy machine may take longer to start a node and answer than its users would wait.

@@ -60,6 +60,7 @@ def read(checkout: Path, *names: Path, **variables: str) -> None:
     assert done.returncode == 0, done.stdout
 
 
+@pytest.mark.slow
 def test_the_readme_does_what_it_says(checkout: Path) -> None:
     # As after the first `make run`: installing and compiling would take too long.
     (site_packages,) = (checkout / ".venv").glob("lib/*/site-packages")

@@ -14,6 +14,8 @@ import pytest
 from tests.conftest import BUILD_SECONDS
 from tests.packaging.checkouts import copy_sources
 
+pytestmark = pytest.mark.ecosystem
+
 SECRET = b"the key that all nodes share"
 MADE_BY_HAND = (
     *("keys", "two/identity.json", "hypercache-data/keys", "hypercache/keys", "hypercache/core/keys.json", "twisted/plugins/keys"),

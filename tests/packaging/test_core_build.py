@@ -18,6 +18,8 @@ from tests.plugins.conftest import ROOT
 if TYPE_CHECKING:
     from pathlib import Path
 
+pytestmark = pytest.mark.ecosystem
+
 
 class Checkout:
     """A checkout with the build tool and a core that defines one number."""

@@ -17,6 +17,8 @@ from tests.conftest import BUILD_SECONDS, PATIENCE_SECONDS, program
 from tests.packaging.checkouts import copy_sources
 from tests.plugins.conftest import ROOT
 
+pytestmark = pytest.mark.ecosystem
+
 CORE = "hypercache/core/"
 
 

@@ -3,7 +3,7 @@
 import pytest
 
 pytest_plugins = ["pytester"]
-pytestmark = pytest.mark.process
+pytestmark = [pytest.mark.process, pytest.mark.ecosystem]
 
 TESTS = """
 import redis
@@ -59,7 +59,6 @@ def test_the_port_stays_and_a_node_is_replaced_only_if_necessary():
 """
 
 
-@pytest.mark.ecosystem
 def test_stores_users_settings_and_scripts_do_not_leak_between_tests(pytester):
     pytester.makepyfile(CHANGES)
     pytester.runpytest_subprocess("-p", "no:cacheprovider").assert_outcomes(passed=8)

@@ -34,7 +34,7 @@ from tests.plugins.conftest import EXAMPLE, ROOT
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
-pytestmark = pytest.mark.process
+pytestmark = [pytest.mark.process, pytest.mark.ecosystem]
 
 PASSPHRASE = "correct horse battery staple"
 UNDERSTOOD = SCHEMA.extended((Echo, EchoReply))

@@ -17,11 +17,11 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
     from pathlib import Path
 
-pytestmark = pytest.mark.process
+pytestmark = [pytest.mark.process, pytest.mark.trial]
 OPTIONS = ("--resp", "0", "--listen", "0", "--admin", "off")
 
 
-@pytest.fixture(scope="module", params=[pytest.param(1, marks=pytest.mark.trial), 3])
+@pytest.fixture(scope="module", params=[1, 3])
 def nodes(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[NodeProcess]]:
     """Start nodes that share the keys."""
     started: list[NodeProcess] = []
@@ -59,7 +59,6 @@ def test_value_is_cached_until_it_changes_at_any_node(nodes: list[NodeProcess]) 
         wait_until(lambda: all(cached.get(key) is None for key in keys), what="that all are gone")
 
 
-@pytest.mark.trial
 def test_a_thousand_clients_with_a_thousand_keys_each_take_bounded_memory(tmp_path: Path) -> None:
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))

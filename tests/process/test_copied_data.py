@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from pathlib import Path
 
-pytestmark = pytest.mark.process
+pytestmark = [pytest.mark.process, pytest.mark.trial]
 
 
 def client_of(node: NodeProcess) -> redis.Redis:
@@ -33,7 +33,7 @@ def copy_at_one_moment(node: NodeProcess, to: Path) -> None:
         node.process.send_signal(signal.SIGCONT)
 
 
-@pytest.mark.parametrize("count", [pytest.param(1, marks=pytest.mark.trial), 2])
+@pytest.mark.parametrize("count", [1, 2])
 def test_duplicate_node_refuses_writes_and_says_why(start_node: Callable[..., NodeProcess], count: int) -> None:
     first = start_node(name="1")
     join = ("--join", first.cluster)

@@ -15,7 +15,7 @@ from tests.conftest import NodeProcess, wait_until
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
-pytestmark = pytest.mark.process
+pytestmark = [pytest.mark.process, pytest.mark.trial]
 OPTIONS = ("--resp", "0", "--listen", "0", "--admin", "off")
 DATABASE = 5
 

@@ -26,7 +26,7 @@ from tests.net.auth.handshakes import key
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
-pytestmark = pytest.mark.process
+pytestmark = [pytest.mark.process, pytest.mark.trial]
 PORTS = ("--resp", "0", "--listen", "0", "--admin", "0")
 
 
@@ -255,7 +255,6 @@ def test_node_that_answers_clusterdown_is_live_but_not_ready(start: Callable[...
     assert probe(port, "/health")[0] == 200
 
 
-@pytest.mark.trial
 def test_a_node_that_is_cut_off_and_refuses_is_not_ready_until_others_are_back(start: Callable[..., NodeProcess]) -> None:
     refusing = ("--set", "cluster.on_partition=refuse")
     one = start(*PORTS, *refusing).wait_ready()
@@ -275,7 +274,7 @@ def test_a_node_that_is_cut_off_and_refuses_is_not_ready_until_others_are_back(s
 
 
 # The other cases cover these too.
-LESS = [pytest.param(what, marks=pytest.mark.trial) for what in ("plain", "TLS")]
+LESS = ["plain", "TLS"]
 
 
 @pytest.mark.parametrize("what", ["another address", "a password", "TLS with certificates of clients", "a socket", *LESS])

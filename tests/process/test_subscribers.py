@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
     from tests.conftest import NodeProcess
 
-pytestmark = pytest.mark.process
+pytestmark = [pytest.mark.process, pytest.mark.trial]
 
 SOME = 300
 

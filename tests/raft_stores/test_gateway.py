@@ -334,6 +334,7 @@ def comparable(args: list[bytes]) -> bool:
     return args[0] != b"move" and not (args[0] == b"copy" and b"db" in [arg.lower() for arg in args]) and b"536870911" not in args
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("state", "resp"), [("expiring", 2), ("with a neighbour", 3)])
 def test_every_command_answers_as_in_redis(redis_port: int, state: str, resp: int) -> None:
     pair = RaftPair(redis_port, resp)

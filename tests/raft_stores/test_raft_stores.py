@@ -264,6 +264,7 @@ def test_reads_memory_stats_and_access_times_change_nothing() -> None:
     assert len(replicas.digests()) == 1
 
 
+@pytest.mark.slow
 def test_the_hash_seed_of_a_process_changes_nothing() -> None:
     found = set()
     for seed in ("0", "1", "4711"):
@@ -330,6 +331,7 @@ _command = st.one_of(
 )
 
 
+@pytest.mark.slow
 @settings(max_examples=100, deadline=None)
 @given(st.lists(st.tuples(st.lists(_command, min_size=1, max_size=4), st.integers(0, 150), st.booleans()), max_size=25))
 def test_the_replies_are_those_of_a_plain_store(steps: list[tuple[list[tuple[bytes | int, ...]], int, bool]]) -> None:

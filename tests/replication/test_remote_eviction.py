@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+import pytest
+
 from tests.replication.test_ring import Cluster
 from tests.store.stores import POLICIES, bytes_of_slots
 
@@ -72,6 +74,7 @@ def test_replica_data_does_not_displace_all_primary_data(net: Network) -> None:
     assert len(left) > len(cluster.held(small)) / 8
 
 
+@pytest.mark.slow
 def test_only_keys_replicated_to_the_full_node_are_evicted(net: Network) -> None:
     cluster, small = unequal(net, count=4, replicas=2)
     write(cluster, keys(0, 1500))
@@ -82,6 +85,7 @@ def test_only_keys_replicated_to_the_full_node_are_evicted(net: Network) -> None
         assert all(key in node.contents() for node in cluster.holders(key)[:1])
 
 
+@pytest.mark.slow
 def test_small_node_catches_up_within_its_memory_limit(net: Network) -> None:
     cluster, small = unequal(net, outbox=50)
     cluster.away(small)

@@ -175,6 +175,7 @@ def test_moved_slots_are_those_with_a_new_primary(before: View, after: View, cou
     assert differing(list(slots_in(moved_slots(before, after, count))), expected) == []
 
 
+@pytest.mark.slow
 @given(views, st.integers(1, 5), st.sampled_from(NODES))
 @settings(max_examples=40, deadline=None)
 def test_slot_sets_match_per_slot_lookups(view: View, count: int, other: int) -> None:

@@ -154,6 +154,7 @@ def test_waiters_for_different_types_on_one_key_are_each_served() -> None:
         assert client.replies().startswith(b"*")
 
 
+@pytest.mark.slow
 def test_thousands_of_remote_waits_leave_no_pending_requests() -> None:
     net = waiting_net()
     for key in keys_of(net, 1, 1200):

@@ -398,6 +398,7 @@ def key_in_slot(slot: int) -> bytes:
     return next(key for key in map(b"%d".__mod__, itertools.count()) if slot_of(key) == slot)
 
 
+@pytest.mark.slow
 def test_random_eviction_is_uniform_across_slots() -> None:
     # Space the keys evenly: a key after a long run of empty slots is sampled more often, which would skew the test.
     keys = [key_in_slot(slot) for slot in range(0, SLOTS, SLOTS // 128)]

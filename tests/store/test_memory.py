@@ -62,6 +62,7 @@ def test_memory_is_accounted_within_ten_per_cent(count: int, key: int, value: in
     assert 0.9 < ratio < 1.1
 
 
+@pytest.mark.slow
 @accounted
 def test_a_million_small_keys_use_less_memory_than_redis() -> None:
     ratio, each = measured(FILL.format(count=1_000_000, key=16, value=100, deadline="0"), 1_000_000)
@@ -70,6 +71,7 @@ def test_a_million_small_keys_use_less_memory_than_redis() -> None:
     assert each < 175
 
 
+@pytest.mark.slow
 def test_tombstones_are_accounted_within_ten_per_cent() -> None:
     ratio, _ = measured(DELETE, 300_000)
     assert 0.9 < ratio < 1.1

@@ -36,6 +36,7 @@ def by_definition(store: Store, slot: int) -> int:
 # Slot contents
 
 
+@pytest.mark.slow
 def test_the_keys_of_a_slot_are_counted_and_listed() -> None:
     store = make()
     keys = [b"%d" % number for number in range(1000)]

@@ -34,6 +34,7 @@ QUICK = (
 """Mutants that are found within two runs."""
 
 
+@pytest.mark.slow
 def test_invariants_hold_for_many_seeds() -> None:
     output = run_module("hypercache.testing", "--cluster", "--seeds", f"0-{SEEDS - 1}", "--seconds", "15", "--jobs", "1")
     assert output.startswith(f"{SEEDS} runs, ")
@@ -51,6 +52,7 @@ def test_invariants_hold_for_very_many_seeds() -> None:
     run_module("hypercache.testing", "--cluster", "--seeds", f"{SEEDS}-{SEEDS_LONG}")
 
 
+@pytest.mark.slow
 def test_runs_are_equal_in_every_process() -> None:
     arguments = ("hypercache.testing", "--cluster", "--seed", "3", "--seconds", "8", "--trace")
     assert run_module(*arguments, hash_seed="1") == run_module(*arguments, hash_seed="2")

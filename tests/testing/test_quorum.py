@@ -21,6 +21,7 @@ def violations(*names: str) -> dict[str, str]:
     return {name: text for name, text in found.items() if text}
 
 
+@pytest.mark.slow
 def test_runs_are_equal_in_every_process() -> None:
     arguments = ("hypercache.testing", "--dataplane", "--seed", "6", "--seconds", "6", "--trace")
     assert run_module(*arguments, hash_seed="1") == run_module(*arguments, hash_seed="2")

@@ -107,6 +107,7 @@ def test_paused_node_catches_up_when_it_wakes() -> None:
     assert leader.raft.term == term
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [3, *(pytest.param(seed, marks=pytest.mark.deterministic) for seed in (5, 6, 7, 8))])
 def test_equal_seeds_are_equal_event_for_event_in_any_process(seed: int) -> None:
     command = [sys.executable, "-m", "hypercache.testing", "--seed", str(seed), "--seconds", "30", "--trace"]

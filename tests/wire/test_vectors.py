@@ -152,6 +152,7 @@ def test_a_text_that_is_not_utf8_is_malformed() -> None:
         GenericError.decode_payload(b"\0\1\0\2\0\0\0\0\xff\xff")
 
 
+@pytest.mark.slow
 def test_inspection_buffers_at_most_one_frame_and_one_chunk() -> None:
     frame = GenericError(1, 0, "x" * 5000).encode_frame()
     inspection = Inspection(frame * 20 for _ in range(20))

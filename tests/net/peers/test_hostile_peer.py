@@ -181,6 +181,7 @@ class Life:
             self.wire.drain()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("block", seeds(2, 16))
 def test_random_input_causes_no_invalid_transition_or_leak(block: int) -> None:
     failures: list[Any] = []

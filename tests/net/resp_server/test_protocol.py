@@ -95,6 +95,7 @@ def test_command_sent_byte_by_byte_runs_when_complete() -> None:
     assert wire.value() == b"+OK\r\n"
 
 
+@pytest.mark.slow
 @plain_and_tls
 @pytest_twisted.ensureDeferred
 async def test_64_mib_go_both_ways_and_others_are_served_meanwhile(sockets: Sockets, epoll_loop: EpollReactor) -> None:

@@ -149,6 +149,7 @@ def crash_at(operation: int, seed: int) -> Node:
     return node
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", seeds(3, 24))
 def test_a_crash_at_any_operation_loses_nothing_acknowledged(seed: int) -> None:
     for operation in range(1, operations() + 1):

@@ -135,6 +135,7 @@ def lived(settings: tuple[str, ...]) -> tuple[int, list[State]]:
     return sum(passed.values()), life.states
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fsync", ["always", "everysec", "no"])
 def test_crash_at_any_operation_recovers_a_real_state_with_all_durable_writes(fsync: str) -> None:
     settings = ("mode=log", f"fsync={fsync}", "segment=4096", "rewrite_after=0")

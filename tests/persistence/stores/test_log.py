@@ -485,6 +485,7 @@ def test_sync_fails_without_a_log() -> None:
     assert results == [False]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fsync", ["always", "everysec", "no"])
 def test_sync_waits_for_a_script_that_is_suspended_in_the_same_iteration(fsync: str) -> None:
     disk = SimulatedDisk()

@@ -91,6 +91,7 @@ def test_lost_synced_epochs_do_not_reappear_at_a_later_boot() -> None:
     assert found(third) == {2: 6}
 
 
+@pytest.mark.slow
 def test_synced_epoch_is_never_durable_before_its_records() -> None:
     node = StoreNode(SimulatedDisk(), "mode=log", "fsync=always")
     store, views = synced(node)

@@ -228,6 +228,7 @@ def test_stale_filter_is_rebuilt_without_losing_concurrent_keys() -> None:
     assert len(denied) > 2990
 
 
+@pytest.mark.slow
 def test_filter_grows_with_the_store_and_keeps_few_levels() -> None:
     pair = with_keys(10)
     for number in range(20_000):

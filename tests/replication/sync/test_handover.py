@@ -118,6 +118,7 @@ def test_replica_cannot_sync_from_a_primary_that_is_still_taking_over(pair: Pair
     assert third.store().get(b"k") == b"late"
 
 
+@pytest.mark.slow
 @pytest.mark.all_slots
 def test_unsynced_slots_are_compared_and_served_incrementally(net: Network) -> None:
     pair = Pair(net, level=False)

@@ -250,6 +250,7 @@ def test_concurrent_loads_are_limited_and_the_rest_are_queued() -> None:
     assert cache.loading.stats()["loading_running"] == 0
 
 
+@pytest.mark.slow
 def test_long_queue_drains_through_a_synchronous_loader(monkeypatch: pytest.MonkeyPatch) -> None:
     cache = Cache(concurrency=1)
     first = cache.ask("get a")

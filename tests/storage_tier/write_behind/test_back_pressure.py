@@ -72,6 +72,7 @@ def test_one_pipeline_may_write_more_than_fits_in_memory(start: Callable[..., Ti
     assert not node.store._pinned
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("max_frame", [1 << 20, 50_000], ids=["in one frame", "in many"])
 def test_one_pipeline_may_read_more_than_fits_in_memory(
     start: Callable[..., TierNode], storage: StorageNode, max_frame: int
@@ -113,6 +114,7 @@ def test_background_fetch_proceeds_while_clients_fill_memory(start: Callable[...
     assert node.store.get(names[3]) == VALUE * 250
 
 
+@pytest.mark.slow
 def test_writes_are_not_rejected_while_a_slow_tier_makes_progress(
     start: Callable[..., TierNode], storage: StorageNode, reactor: ThreadlessReactor
 ) -> None:

@@ -302,6 +302,7 @@ def test_rejected_record_survives_a_crash(start: Callable[..., Node], reactor: T
     assert values(storage)[b"bad"] == b"v"
 
 
+@pytest.mark.slow
 def test_backend_that_rejects_everything_is_treated_as_unavailable(start: Callable[..., Node], reactor: ThreadlessReactor) -> None:
     storage = StorageNode(reactor)
     node = start(storage)

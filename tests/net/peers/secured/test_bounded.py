@@ -111,6 +111,7 @@ def test_compressed_frame_without_negotiation_closes_the_link() -> None:
     assert wire.disconnecting
 
 
+@pytest.mark.slow
 def test_open_streams_are_limited() -> None:
     factory = peer_factory(Handler(0x20, lambda context, message: None), clock=Clock(), streams_max=64)
     link, wire = extended(factory)

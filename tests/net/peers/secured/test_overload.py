@@ -247,6 +247,7 @@ async def test_nested_headers_from_a_base_peer_cost_bounded_cpu_time(nodes: Node
     assert not one.handled
 
 
+@pytest.mark.slow
 @pytest_twisted.ensureDeferred
 async def test_incomplete_frames_time_out_and_share_a_budget(siege: Siege) -> None:
     many = [await siege.manual_peer(node_id=60 + number) for number in range(20)]
@@ -296,6 +297,7 @@ async def half_open(node: LinkedNode, count: int, data: bytes = b"") -> list[Rem
     return made
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("hello_timeout", [5.0])
 @pytest.mark.parametrize("said", ["nothing", "half a Hello", "Hello"])
 @pytest_twisted.ensureDeferred
@@ -344,6 +346,7 @@ async def test_half_open_tls_handshakes_are_bounded_too(nodes: Nodes) -> None:
     assert not load.failed
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("said", ["nothing yet", "Hello", "the proof"])
 @pytest_twisted.ensureDeferred
 async def test_peer_that_trickles_bytes_times_out(siege: Siege, said: str) -> None:

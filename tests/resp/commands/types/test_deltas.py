@@ -25,6 +25,7 @@ def copies(client: EngineClient) -> dict[bytes, tuple[bytes, int]]:
     return {key: (record.value, record.stamp) for key, record in records.items() if record is not None}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("name", "state"), STATES)
 def test_replayed_delta_reproduces_the_value(name: str, state: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(store, "DELTA_VALUE_MIN_BYTES", 0)
@@ -47,6 +48,7 @@ def test_replayed_delta_reproduces_the_value(name: str, state: str, monkeypatch:
     assert not differences, "\n".join(differences)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("name", "state"), STATES)
 def test_log_applier_gives_the_same_replies_as_a_client(name: str, state: str) -> None:
     family = ALL[name]
