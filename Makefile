@@ -1,5 +1,5 @@
 # On a fresh Debian-like machine, `make run` and `make test` install everything that they need.
-.PHONY: run test build lint types pytest trial deterministic processes ecosystem watched sanitize fmt pages bench lock clean
+.PHONY: run test build lint types pytest trial deterministic processes ecosystem watched sanitize sanitized-core fmt pages bench lock clean
 .PHONY: servers allocators newer-servers fuzzer prometheus frameworks browser suites suite-sources ecosystem-tools downloads
 # Concurrent installations would corrupt the virtual environment. `test` enables parallelism where it is safe.
 ifndef TOGETHER
@@ -24,9 +24,10 @@ run: $(VENV)/.installed build
 	$(BIN)/twistd -n --pidfile= hypercache node $(ARGS)
 
 # In a fresh clone, installing packages and compiling dominate the time before the first test, so they run in parallel.
+# ALSO names more targets for the processor that is idle meanwhile.
 test: $(VENV)/bin/python
 	@$(MAKE) --no-print-directory --jobs=2 TOGETHER=1 $(VENV)/.installed-dev servers
-	@$(MAKE) --no-print-directory --jobs=2 --keep-going TOGETHER=1 lint pytest types
+	@$(MAKE) --no-print-directory --jobs=2 --keep-going TOGETHER=1 lint pytest types $(ALSO)
 
 # Builds the compiled core if the content of its sources has changed. QUICK=1 skips optimization, for the edit loop.
 build: $(VENV)/.installed
@@ -74,6 +75,9 @@ sanitize: $(VENV)/.installed-dev
 	@env -u HYPERCACHE_PURE LD_PRELOAD="$$(gcc -print-file-name=libasan.so)" PYTHONMALLOC=malloc PYTHONPATH=$(CURDIR)/tools/sanitized \
 		ASAN_OPTIONS=detect_leaks=0:log_path=$(SANITIZED)/report UBSAN_OPTIONS=print_stacktrace=1:log_path=$(SANITIZED)/report \
 		$(BIN)/pytest $(ARGS); status=$$?; cat $(SANITIZED)/report.* 2>/dev/null && exit 1; exit $$status
+
+sanitized-core: $(VENV)/.installed-dev
+	@CC=gcc $(BIN)/python tools/build_core.py --sanitize $(SANITIZED) || test $$? = 69
 
 # The core's own tests under sanitizers; CI runs this after `make test`. Skipped with a message if the compiler has no sanitizers.
 WATCHED := tests/core tests/resp/execution/test_engine_parity.py tests/resp/execution/test_engine_eviction.py
