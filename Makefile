@@ -44,7 +44,7 @@ GATE := $(BIN)/python tools/gate.py
 
 pytest: $(VENV)/.installed-dev build servers
 ifeq ($(ARGS),)
-	@$(GATE) test
+	@$(GATE) test -- $(if $(filter file,$(origin WORKERS)),,-n $(WORKERS))
 else
 	$(BIN)/pytest -n $(WORKERS) --dist loadfile --no-loadscope-reorder -m "not trial" $(ARGS)
 endif

@@ -273,11 +273,7 @@ def test_a_node_that_is_cut_off_and_refuses_is_not_ready_until_others_are_back(s
 # The ready line
 
 
-# The other cases cover these too.
-LESS = ["plain", "TLS"]
-
-
-@pytest.mark.parametrize("what", ["another address", "a password", "TLS with certificates of clients", "a socket", *LESS])
+@pytest.mark.parametrize("what", ["another address", "a password", "TLS with certificates of clients", "a socket", "plain", "TLS"])
 def test_redis_cli_hint_in_the_ready_line_works_verbatim(start: Callable[..., NodeProcess], tmp_path: Path, what: str) -> None:
     program("redis-cli", "redis-tools")
     files = TestAuthority(tmp_path / "an authority").node(1)
