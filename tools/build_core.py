@@ -30,8 +30,8 @@ ALWAYS = ["-shared", "-fPIC", "-fvisibility=hidden", "-fsigned-char", "-ffp-cont
 # Signed overflow wraps, as in CPython's own build, so that overflow checks are not optimized away.
 FAST = ["-O3", "-DNDEBUG", "-fwrapv"]
 QUICK = ["-O0", "-fwrapv"]
-# UBSan honors log_path only if it is linked statically.
-SANITIZE = ["-O1", "-g", "-fno-omit-frame-pointer", "-fsanitize=address,undefined"]
+# UBSan honors log_path only if it is linked statically. Reports need only line numbers; full debug information takes minutes more.
+SANITIZE = ["-O1", "-g1", "-fno-omit-frame-pointer", "-fsanitize=address,undefined"]
 SANITIZE += ["-static-libubsan", "-Wl,--exclude-libs,libubsan.a"]
 UNAVAILABLE = os.EX_UNAVAILABLE
 

@@ -32,7 +32,7 @@ INPUT_MAX_BYTES = {"requests": 4096, "pipelines": 500, "tables": 1000, "messages
 REPORT_MAX_BYTES = 4000
 TIMEOUT_SECONDS = 300
 """The timeout per input, with headroom for a loaded machine."""
-FLAGS = "-O1 -g -fsanitize=fuzzer-no-link,address"
+FLAGS = "-O1 -g1 -fsanitize=fuzzer-no-link,address"
 
 pytestmark = [pytest.mark.ecosystem, pytest.mark.skipif(not COMPILED, reason=REASON or "it is there")]
 
