@@ -26,8 +26,12 @@ run: $(VENV)/.installed build
 # In a fresh clone, installing packages and compiling dominate the time before the first test, so they run in parallel.
 # ALSO names more targets for the processor that is idle meanwhile.
 test: $(VENV)/bin/python
-	@$(MAKE) --no-print-directory --jobs=2 TOGETHER=1 $(VENV)/.installed-dev servers
-	@$(MAKE) --no-print-directory --jobs=2 --keep-going TOGETHER=1 lint pytest types $(ALSO)
+	@$(MAKE) --no-print-directory --jobs=2 TOGETHER=1 $(VENV)/.installed-dev servers newer-servers
+	@$(MAKE) --no-print-directory --jobs=2 --keep-going TOGETHER=1 lint pytest types $(VENV)/.collected $(ALSO)
+
+# Writes the bytecode of the tests while the core compiles. Otherwise each worker would.
+$(VENV)/.collected: $(VENV)/.installed-dev
+	@HYPERCACHE_PURE=1 $(BIN)/pytest --collect-only >/dev/null 2>&1; touch $@
 
 # Builds the compiled core if the content of its sources has changed. QUICK=1 skips optimization, for the edit loop.
 build: $(VENV)/.installed
@@ -80,6 +84,7 @@ sanitized-core: $(VENV)/.installed-dev
 	@CC=gcc $(BIN)/python tools/build_core.py --sanitize $(SANITIZED) || test $$? = 69
 
 # The core's own tests under sanitizers; CI runs this after `make test`. Skipped with a message if the compiler has no sanitizers.
+# MARKS selects tests as pytest's option -m does.
 WATCHED := tests/core tests/resp/execution/test_engine_parity.py tests/resp/execution/test_engine_eviction.py
 WATCHED += tests/resp/commands/types/test_large_collections.py
 WATCHED += tests/net/peers/test_fast_path.py tests/net/peers/test_fast_path_sockets.py tests/raft_driver/test_links_fast_path.py
@@ -88,7 +93,7 @@ WATCHED += tests/net/tls/test_compiled.py tests/net/tls/test_transport.py tests/
 WATCHED += tests/net/resp_server/test_protocol.py tests/net/resp_server/test_disconnected_clients.py
 watched: $(VENV)/.installed-dev
 	@CC=gcc $(BIN)/python tools/build_core.py --sanitize $(SANITIZED); test $$? = 69 || \
-		$(MAKE) --no-print-directory sanitize ARGS="-q -n $$(nproc) --dist worksteal -k 'not python and not idle_connections' $(WATCHED)"
+		$(MAKE) --no-print-directory sanitize ARGS="-q -n $$(nproc) --dist worksteal -m '$(MARKS)' -k 'not python and not idle_connections' $(WATCHED)"
 
 fmt: $(VENV)/.installed-dev
 	$(BIN)/ruff format .

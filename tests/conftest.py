@@ -85,7 +85,8 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     for item in items:
         marks = {mark.name for mark in item.iter_markers()}
         # The files in tests/released are frozen, so they cannot be given a mark.
-        if "slow" in marks or (item.path.name == "test_released_data.py" and "process" in marks):
+        is_slow = "slow" in marks or (item.path.parent.name == "released" and "process" in marks)
+        if is_slow and "trial" not in marks:
             item.add_marker(pytest.mark.deterministic)
         if any(mark.name in ("long", "deterministic", "ecosystem") for mark in item.iter_markers()):
             item.add_marker(pytest.mark.trial)
@@ -100,9 +101,9 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     items.sort(key=lambda item: "process" not in item.keywords and item.path.parent.name not in ("chaos", "testing"))
 
 
-def seeds(count: int, tried: int) -> list[Any]:
-    """Return `tried` seeds: the first `count` always run, the rest in `make deterministic`."""
-    return [*range(count), *(pytest.param(seed, marks=pytest.mark.deterministic) for seed in range(count, tried))]
+def seeds(count: int, tried: int, *marks: pytest.MarkDecorator) -> list[Any]:
+    """Return `tried` seeds: the first `count` have `marks`, and the rest run in `make deterministic`."""
+    return [pytest.param(seed, marks=marks if seed < count else pytest.mark.deterministic) for seed in range(tried)]
 
 
 def program(name: str, package: str) -> str:

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Iterator
     from pathlib import Path
 
-pytestmark = pytest.mark.process
+pytestmark = [pytest.mark.process, pytest.mark.slow]
 OPTIONS = ("--resp", "0", "--listen", "0", "--admin", "off")
 KEYS = [f"key:{number}" for number in range(100)]
 

@@ -13,7 +13,7 @@ from tests.conftest import PATIENCE_SECONDS, NodeProcess, program, wait_until
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-pytestmark = pytest.mark.process
+pytestmark = [pytest.mark.process, pytest.mark.slow]
 KEYS = {b"key:%d" % number for number in range(100)}
 
 

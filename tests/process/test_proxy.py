@@ -19,7 +19,7 @@ from tests.conftest import PATIENCE_SECONDS, NodeProcess, free_port, program, wa
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-pytestmark = pytest.mark.process
+pytestmark = [pytest.mark.process, pytest.mark.slow]
 NODES_COUNT = 3
 KEYS_COUNT = 1000
 

@@ -15,7 +15,7 @@ from hypercache.transfer.report import Report
 from tests.conftest import NodeProcess, free_port, program, redis_server, wait_until
 from tests.transfer.data import FAR, connect, contents, fill, hypercache
 
-pytestmark = pytest.mark.process
+pytestmark = [pytest.mark.process, pytest.mark.slow]
 
 
 @pytest.fixture(scope="module")

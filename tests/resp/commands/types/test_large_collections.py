@@ -140,9 +140,8 @@ def test_random_commands_match_redis(redis_port: int, family: str, seed: int) ->
     redis.close()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("family", FORMS)
-@pytest.mark.parametrize("seed", seeds(12, 48))
+@pytest.mark.parametrize("seed", seeds(12, 48, pytest.mark.slow))
 def test_both_engines_give_the_same_replies_and_state(family: str, seed: int) -> None:
     rng = random.Random(seed)
     clients = [PythonClient(), EngineClient()]
