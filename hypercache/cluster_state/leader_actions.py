@@ -17,6 +17,7 @@ from hypercache.cluster_state.ring_actions import PlanProgress, RingView, next_r
 from hypercache.cluster_state.state import UNITS, MemberState
 from hypercache.cluster_state.zones import choose_voters
 from hypercache.limits import DATABASES_COUNT, RAFT_LEVEL_ENTRIES_COUNT, RAFT_OUT_AFTER_SECONDS, RAFT_VOTERS_MAX_COUNT
+from hypercache.releases import FIRST_COMMITTED_LEVEL
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -95,13 +96,20 @@ def _update_member_state(state: ControlState, view: GroupView, policy: Policy) -
             reporters = state.format_nodes(*sorted(view.suspects[node_id]))
             becomes = MemberState.LEAVING if leaves else MemberState.DOWN
             return SetMemberState(node_id, becomes, f"suspected by {reporters}", member.state, gone=leaves)
-        if leaves:
-            continue
-        if not suspected and member.state is not MemberState.UP and _serves(view, policy, member):
+        may_return = _may_resume_leaving(state, member) if leaves else member.state is not MemberState.UP
+        if not suspected and may_return and _serves(view, policy, member):
             if _must_catch_up(state, member):
                 return MemberLevel(node_id, member.boot, level=False)
-            return SetMemberState(node_id, MemberState.UP, "heard", member.state)
+            return SetMemberState(node_id, MemberState.LEAVING if leaves else MemberState.UP, "heard", member.state)
     return None
+
+
+def _may_resume_leaving(state: ControlState, member: Member) -> bool:
+    """Return True for a leaving member that was taken for dead and still has slots. It may have their only copy.
+
+    Releases below level 4 would apply the command without effect.
+    """
+    return member.gone and state.in_ring(member.node_id) and state.feature_level >= FIRST_COMMITTED_LEVEL
 
 
 def _must_catch_up(state: ControlState, member: Member) -> bool:
@@ -110,7 +118,7 @@ def _must_catch_up(state: ControlState, member: Member) -> bool:
     It has missed writes, and may have some that must be discarded (consistency.md, rules 6 and 21). An older release reports that
     it is in sync even while it is down, which would set the mark again.
     """
-    was_replaced = member.state is MemberState.DOWN and any(each.may_be_primary for each in state.members.values())
+    was_replaced = not member.is_alive and any(each.may_be_primary for each in state.members.values())
     return was_replaced and member.is_in_sync and state.in_ring(member.node_id) and bool(member.capabilities & UNITS)
 
 

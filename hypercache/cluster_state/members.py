@@ -119,7 +119,8 @@ def set_state(state: ControlState, command: SetMemberState, when_ms: int) -> Eff
     if command.state is MemberState.LEAVING and is_last_holder(state, known):
         return refused(state, Code.LAST, f"node {known.node_id} is the last one that can hold data, and cannot leave")
     member = _in_state(known, command.state, command.reason[:MEMBER_TEXT_MAX_BYTES], when_ms)
-    gone = command.state is MemberState.LEAVING and (command.gone or not known.is_alive)
+    # Only the leader names the former state of a leaving member, and it says whether that member is alive.
+    gone = command.state is MemberState.LEAVING and (command.gone or not (known.is_alive or command.was is MemberState.LEAVING))
     return Effect(_with(state, member if member.gone is gone else msgspec.structs.replace(member, gone=gone)))
 
 

@@ -11,6 +11,7 @@ from hypothesis import strategies as st
 
 from hypercache.cluster_state.commands import EndPlan, RemoveMember, SetMemberState
 from hypercache.cluster_state.leader_actions import ChangeGroup, GroupView, LeaderAction, Policy, next_action
+from hypercache.cluster_state.members import set_state
 from hypercache.cluster_state.plans import PlanData, encode_plan
 from hypercache.cluster_state.state import ControlState, Member, MemberState, NodeKind, Plan, RingMember
 
@@ -276,6 +277,20 @@ def test_unreachable_leaving_member_is_marked_gone_once() -> None:
     assert isinstance(found, SetMemberState)
     assert (found.node_id, found.state, found.was, found.gone) == (3, MemberState.LEAVING, MemberState.LEAVING, True)
     assert action_for("uul", "123", suspects={3: {1}}, reachable={1, 2}, changing=True) is None
+
+
+@pytest.mark.parametrize(("level", "in_ring", "returns"), [(4, True, True), (4, False, False), (0, True, False)])
+def test_leaving_member_that_was_marked_gone_returns_to_hand_over_its_slots(level: int, in_ring: bool, returns: bool) -> None:
+    state, view = cluster("uul", "123", changing=True)
+    members = {**state.members, 3: msgspec.structs.replace(state.members[3], gone=True)}
+    ring = tuple(RingMember(node_id, 128) for node_id in ((1, 2, 3) if in_ring else (1, 2)))
+    state = msgspec.structs.replace(state, members=members, ring=ring, feature_level=level)
+    found = next_action(state, view, Policy())
+    assert isinstance(found, SetMemberState) is returns
+    if isinstance(found, SetMemberState):
+        member = set_state(state, found, 0).state.members[3]
+        assert (member.state, member.is_alive) == (MemberState.LEAVING, True)
+        assert set_state(state, SetMemberState(3, MemberState.LEAVING, "requested again"), 0).state.members[3].gone
 
 
 def test_majority_is_counted_among_the_other_voters() -> None:
