@@ -22,6 +22,8 @@ from twisted.logger import formatEvent, globalLogPublisher
 
 from hypercache.core import COMPILED, REASON
 from hypercache.roles.process.tuning import gc_paused
+from hypercache.wire import SCHEMA
+from hypercache.wire.schema import declare
 from tests import FEW_SLOTS
 from tests.cluster.network import Network
 
@@ -54,6 +56,12 @@ def pytest_configure() -> None:
         tool = runpy.run_path(str(Path(__file__).parents[1] / "tools" / "build_core.py"))
         if tool["sources_mark"]().encode() not in Path(module.__file__).read_bytes():
             raise pytest.UsageError("hypercache/core has changed since it was compiled: make build")
+
+
+def pytest_sessionstart() -> None:
+    """Generate all codecs. The first message of a type takes another path, so results would depend on the order of the tests."""
+    for message in SCHEMA:
+        declare(message)
 
 
 def pytest_report_header(config: pytest.Config) -> list[str]:

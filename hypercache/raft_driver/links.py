@@ -70,7 +70,8 @@ class Links:
             pending = self._pending_requests.pop(outbound.exchange, None)
             if pending is not None:
                 response, source = pending
-                if response.__class__ is Deferred:
+                # Python sends the first message of a type, and generates its layout.
+                if response.__class__ is Deferred or message.LAYOUT is None:
                     self._gather(source)
                 else:
                     self._lines.append(source.line)

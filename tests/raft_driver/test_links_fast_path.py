@@ -88,6 +88,12 @@ def test_requests_reach_the_driver_in_order_and_are_answered_in_any_order(member
     assert (meter(APPEND.TYPE).received, meter(APPEND.TYPE).handling.count, meter(DONE.TYPE).sent) == (2, 1, 1)
 
 
+def test_first_response_of_a_type_is_written_by_the_same_flush(member: Member, monkeypatch: pytest.MonkeyPatch) -> None:
+    member.hear((11, APPEND))
+    monkeypatch.setattr(AppendResponse, "LAYOUT", None)
+    assert member.say(Outbound(PEER, DONE, member.steps[0][2], True)) == [(11, DONE)]
+
+
 def test_requests_keep_their_order_and_responses_carry_the_core_exchange_number(member: Member) -> None:
     asked: list[Message] = [APPEND, LONG, APPEND, TimeoutNow(3, 1)]
     said = member.say(*(Outbound(PEER, message, exchange, False) for exchange, message in enumerate(asked, 21)))
