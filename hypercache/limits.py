@@ -267,6 +267,9 @@ FORWARD_WAITS_MAX_COUNT: Final = 64
 FORWARD_ABANDON_SECONDS: Final = 0.25
 FORWARD_RETRY_FIRST_SECONDS: Final = 0.01
 FORWARD_RETRY_MAX_SECONDS: Final = 0.25
+# The commands of this many clients are retried at a time, with this pause in between.
+FORWARD_RETRY_SLICE_COUNT: Final = 128
+FORWARD_RETRY_PAUSE_SECONDS: Final = 0.001
 # Clients are not redirected for this long after a ring change: a node with the old ring would redirect them back.
 REDIRECT_DELAY_SECONDS: Final = 1.0
 # The time in which a Redis Cluster client sends a keyless command to every node, although one node runs it for all.

@@ -6,7 +6,6 @@ from binascii import crc32
 from functools import partial
 from math import inf
 from typing import TYPE_CHECKING, Any, Final
-from weakref import WeakKeyDictionary
 
 from hypercache.errors import LinkLostError
 from hypercache.levels import ASYNC, QUORUM
@@ -37,6 +36,7 @@ from hypercache.routing.bundles import Bundles
 from hypercache.routing.forwarded_batches import ForwardedBatch, spread
 from hypercache.routing.forwarding import CommandTask, Forwarding, must_reroute, next_attempt, refuse
 from hypercache.routing.pending_batch import PendingBatch, collect_replies
+from hypercache.routing.retry_queue import RetryQueue
 from hypercache.routing.scatter_gather import FlushOptions, ScatterGather
 from hypercache.slots import SLOTS, slot_of
 from hypercache.wire.messages import CommandReply
@@ -140,8 +140,7 @@ class Router:
         self.run_on_others = self.scatter_gather.run_on_others
         self._seen: View | None = None
         self._owned: dict[tuple[str, int], bytearray | None] = {}
-        # Retry timers, in order, to fire early when the ring changes or this node starts to serve more slots.
-        self._retry_timers: WeakKeyDictionary[Any, None] = WeakKeyDictionary()
+        self._retries = RetryQueue(clock)
 
     @property
     def view(self) -> View:
@@ -606,10 +605,7 @@ class Router:
 
     def wake(self) -> None:
         """Retry the waiting commands immediately, because their slots may have a primary now."""
-        timers, self._retry_timers = self._retry_timers, WeakKeyDictionary()
-        for call in list(timers):
-            if call.active():
-                call.reset(0)
+        self._retries.wake()
 
     def _retry_later(self, session: Session, tasks: list[CommandTask]) -> None:
         """Schedule a retry, or fail the tasks if their deadline would pass first.
@@ -621,7 +617,7 @@ class Router:
         if wait is None:
             refuse(tasks, NO_PRIMARY if self._uses_one_primary(session) else _UNREACHABLE)
         else:
-            self._retry_timers[self._clock.callLater(wait, self._retry, session, tasks)] = None
+            self._retries.add(wait, partial(self._retry, session, tasks))
 
     def _retry(self, session: Session, tasks: list[CommandTask]) -> None:
         # A command that waited ahead of these may have stalled this node (`hypercache.cluster.stall_fence`).

@@ -1,0 +1,49 @@
+"""The commands that wait for another attempt at routing."""
+
+from __future__ import annotations
+
+from collections import deque
+from typing import TYPE_CHECKING, Any
+
+from hypercache.limits import FORWARD_RETRY_PAUSE_SECONDS, FORWARD_RETRY_SLICE_COUNT
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from twisted.internet.interfaces import IDelayedCall
+
+
+class RetryQueue:
+    """Runs retries in slices. Thousands at once would delay the heartbeats, and the messages that the commands wait for."""
+
+    def __init__(self, clock: Any) -> None:
+        self._clock = clock
+        self._timers: dict[Callable[[], None], IDelayedCall] = {}  # the retries that are not due yet, oldest first
+        self._due: deque[Callable[[], None]] = deque()
+        self._is_scheduled = False
+
+    def add(self, delay: float, retry: Callable[[], None]) -> None:
+        """Call ``retry`` after ``delay`` seconds, or after `wake`."""
+        self._timers[retry] = self._clock.callLater(delay, self._make_due, retry)
+
+    def wake(self) -> None:
+        """Make all retries due now."""
+        for retry, timer in list(self._timers.items()):
+            timer.cancel()
+            self._make_due(retry)
+
+    def _make_due(self, retry: Callable[[], None]) -> None:
+        del self._timers[retry]
+        self._due.append(retry)
+        if not self._is_scheduled:
+            self._is_scheduled = True
+            self._clock.callLater(0, self._run_slice)
+
+    def _run_slice(self) -> None:
+        try:
+            for _ in range(min(len(self._due), FORWARD_RETRY_SLICE_COUNT)):
+                self._due.popleft()()
+        finally:
+            self._is_scheduled = bool(self._due)
+            if self._due:
+                self._clock.callLater(FORWARD_RETRY_PAUSE_SECONDS, self._run_slice)

@@ -1,0 +1,40 @@
+"""Commands that wait for a primary are retried in order, and leave time for other work."""
+
+from __future__ import annotations
+
+from functools import partial
+
+import pytest
+from twisted.internet.task import Clock
+
+from hypercache.limits import FORWARD_RETRY_PAUSE_SECONDS, FORWARD_RETRY_SLICE_COUNT
+from hypercache.ring import View
+from hypercache.routing.retry_queue import RetryQueue
+from tests.resp.exchange import request
+from tests.routing.routes import Net
+
+
+def test_the_end_of_an_election_releases_the_waiting_clients_in_slices() -> None:
+    net = Net(3, replicas=3)
+    node, key = net.nodes[1], net.key_of(1)
+    clients = [node.client() for _ in range(2 * FORWARD_RETRY_SLICE_COUNT)]
+    node.ring.committed_view, node.ring.view = node.ring.view, View(node.ring.view.table, 1, (), version=1)
+    for client in clients:
+        client.send(request("APPEND", key, "x"))
+    node.ring.view = node.ring.committed_view
+    node.router.on_ring_changed()
+    net.clock.advance(0)
+    assert len(node.store.peek(key)) == FORWARD_RETRY_SLICE_COUNT
+    net.clock.advance(FORWARD_RETRY_PAUSE_SECONDS)
+    assert [client.replies() for client in clients] == [b":%d\r\n" % (number + 1) for number in range(len(clients))]
+
+
+def test_a_retry_that_fails_does_not_strand_the_others() -> None:
+    clock, ran = Clock(), []
+    queue = RetryQueue(clock)
+    queue.add(1.0, lambda: 1 / 0)
+    queue.add(1.0, partial(ran.append, "second"))
+    with pytest.raises(ZeroDivisionError):
+        clock.advance(1.0)
+    clock.advance(FORWARD_RETRY_PAUSE_SECONDS)
+    assert (ran, clock.getDelayedCalls()) == (["second"], [])
