@@ -59,10 +59,6 @@ class Part:
     is_trial: bool = True  # whether it must run all of its tests
 
 
-def _with_timed_tests(name: str, marks: str) -> tuple[Stage, Stage]:
-    return Stage(name, f"{marks} and not alone", _CORES + 1), Stage("timed tests, one at a time", f"{marks} and alone", 0)
-
-
 # Tests of real nodes spend half their time waiting, so their stages have more workers than cores.
 PARTS: Final = {
     "test": Part(
@@ -85,8 +81,14 @@ PARTS: Final = {
             ),
         )
     ),
-    "processes": Part(_with_timed_tests("real processes", "trial and not deterministic and not ecosystem"), seeded=True),
-    "ecosystem": Part(_with_timed_tests("other people's software", "ecosystem"), seeded=True),
+    "processes": Part((Stage("real processes", "trial and not deterministic and not ecosystem", _CORES + 1),), seeded=True),
+    "ecosystem": Part(
+        (
+            Stage("other people's software", "ecosystem and not alone", _CORES + 1),
+            Stage("timed tests, one at a time", "ecosystem and alone", 0),
+        ),
+        seeded=True,
+    ),
 }
 
 
