@@ -194,6 +194,8 @@ REST_AFTER_SECONDS: Final = 2.0
 REST_TICK_SECONDS: Final = 0.5
 REST_HEARTBEATS_COUNT: Final = 4
 LINK_SILENCE_SECONDS: Final = 5.0
+# While the node is overloaded, a link that has been silent for this long is read ahead of the clients.
+LINK_OVERDUE_SECONDS: Final = 0.1
 LINK_LINGER_SECONDS: Final = 5.0
 INCUMBENT_SILENCE_SECONDS: Final = 2.0
 # A member that is silent for this long, and for at least this many heartbeats, is probed through this many others at a time.

@@ -85,6 +85,13 @@ def event_loop_of(transport: Any) -> Any:
     return getattr(transport.reactor, "event_loop", None) if isinstance(transport, DirectSend) else None
 
 
+def socket_under(transport: Any) -> DirectSend | None:
+    """Return the socket below a transport's wrappers, such as TLS; None if it has none."""
+    if transport is None or isinstance(transport, DirectSend):
+        return transport
+    return socket_under(getattr(transport, "transport", None))
+
+
 class DirectClient(DirectSend, tcp.Client):
     """The client side of a `DirectSend` connection."""
 

@@ -35,7 +35,7 @@ from hypercache.net.reactor.idle import IdleDetector
 from hypercache.net.reactor.twisted_internals import internal_readers, warn_of_missing_internals
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterable
 
     from twisted.internet.interfaces import IConnector, IDelayedCall, IListeningPort
     from twisted.internet.protocol import ClientFactory, ServerFactory
@@ -56,6 +56,8 @@ LONG_ITERATION_SECONDS: Final = 0.1
 
 A timeout shorter than the kernel's next tick makes the kernel reprogram its timer for each wait, which costs 20% of a request.
 """
+SLOW_ITERATION_SECONDS: Final = 0.01
+"""After an iteration of this length, the sockets of `EpollReactor.read_urgently` are read."""
 _ACCEPTED_MAX_COUNT: Final = 32
 """The maximum number of connections that a port accepts per iteration."""
 
@@ -131,6 +133,7 @@ class EpollReactor:
         self._fds: dict[Any, int] = {}
         # Descriptors that were unregistered during this iteration.
         self._closed: set[int] = set()
+        self._urgent: dict[DirectSend, Callable[[], bool]] = {}
         self._serving = False
         # Zero-delay calls to run at the end of this iteration.
         self._soon_calls: list[DelayedCall] = []
@@ -343,7 +346,10 @@ class EpollReactor:
     def _run_iteration(self, seconds: float = 0.0) -> None:
         """Run one iteration: serve ready sockets, waiting up to ``seconds``, then run the zero-delay calls."""
         self._serving = True
+        began = self.seconds()
         self._serve(seconds)
+        if self._urgent and self.seconds() - began > SLOW_ITERATION_SECONDS:
+            self._read_urgent()
         for _ in range(NESTED_CALLS_MAX_COUNT):
             calls = self._soon_calls
             if not calls:
@@ -362,16 +368,28 @@ class EpollReactor:
         for call in calls:
             self._rearm(call)
 
+    def read_urgently(self, socket: DirectSend, is_overdue: Callable[[], bool]) -> None:
+        """Read a socket after each slow iteration in which it is overdue. epoll reports it after all that were ready earlier."""
+        self._urgent = {each: check for each, check in self._urgent.items() if each.connected} | {socket: is_overdue}
+
+    def _read_urgent(self) -> None:
+        fds = [self._fds[each] for each, is_overdue in self._urgent.items() if each in self._fds and is_overdue()]
+        self._handle([(fd, select.EPOLLIN) for fd in fds if self._masks[fd] & select.EPOLLIN])
+
     def _serve(self, seconds: float) -> None:
-        sockets: dict[int, Any] = self._sockets
-        closed = self._closed
-        closed.clear()
+        self._closed.clear()
         if self.event_loop is None:
             events = self._epoll.poll(0, EVENTS_PER_ITERATION)
         elif seconds:
             events = self.event_loop.serve(seconds, waits=True)
         else:
             events = self.event_loop.serve(SHARED_ITERATION_SECONDS) if self._is_shared else self.event_loop.serve()
+        if events:
+            self._handle(events)
+
+    def _handle(self, events: Iterable[tuple[int, int]]) -> None:
+        sockets: dict[int, Any] = self._sockets
+        closed = self._closed
         for fd, event in events:
             # The socket may have been closed since the poll, and its descriptor may even have been reused.
             selectable = sockets.get(fd)

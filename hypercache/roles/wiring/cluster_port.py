@@ -19,7 +19,7 @@ from hypercache.cluster.heartbeats import Heartbeats
 from hypercache.cluster.members import CAPABILITIES, NodeFacts
 from hypercache.cluster.membership import Membership
 from hypercache.cluster.relay import Relays
-from hypercache.limits import CREDENTIALS_CHECK_SECONDS
+from hypercache.limits import CREDENTIALS_CHECK_SECONDS, LINK_OVERDUE_SECONDS
 from hypercache.net.addresses import ANYWHERE, advertised_address, format_address
 from hypercache.net.auth.hmac import SharedKeyProvider
 from hypercache.net.auth.providers import provider_named
@@ -32,6 +32,8 @@ from hypercache.net.peers.handler_registry import Router
 from hypercache.net.peers.handlers import OneWayHandler
 from hypercache.net.peers.retry import Retrying
 from hypercache.net.peers.write_queue import BatchLimits
+from hypercache.net.reactor.direct_send import socket_under
+from hypercache.net.reactor.epoll import EpollReactor
 from hypercache.net.resolver import resolve_all
 from hypercache.net.schema_handler import SchemaHandler
 from hypercache.net.services import Services
@@ -285,6 +287,7 @@ class ClusterPort:
 
     def link_up(self, link: PeerLink) -> None:
         """Notify the observers of a new link (`LinkWatcher`)."""
+        self._read_urgently(link)
         for watcher in (*self._watchers, self._control):
             if watcher is not None:
                 watcher.link_up(link)
@@ -297,8 +300,15 @@ class ClusterPort:
 
     def link_moved(self, old: PeerLink, new: PeerLink) -> None:
         """Notify the observers of a replaced link."""
+        self._read_urgently(new)
         for watcher in self._watchers:
             watcher.link_moved(old, new)
+
+    def _read_urgently(self, link: PeerLink) -> None:
+        """Keep a burst of client requests from delaying a member's heartbeats for so long that this node suspects it."""
+        socket = socket_under(link.transport)
+        if socket is not None and isinstance(socket.reactor, EpollReactor):
+            socket.reactor.read_urgently(socket, lambda: link.silence(self._reactor.seconds()) > LINK_OVERDUE_SECONDS)
 
     def _services(self, membership: Membership) -> Services:
         cluster = self._settings.cluster

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import select
+import socket
+from contextlib import ExitStack
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -456,3 +458,30 @@ async def test_reactor_shutdown_notifies_every_connection(sockets: Sockets, epol
 def test_without_epoll_the_reactor_itself_is_used(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delattr(select, "epoll")
     assert epoll_reactor(reactor) is reactor
+
+
+@pytest.mark.parametrize("is_overdue", [True, False])
+@pytest_twisted.ensureDeferred
+async def test_an_overdue_socket_is_read_before_a_crowd_of_slow_ones(
+    sockets: Sockets, epoll_loop: EpollReactor, monkeypatch: pytest.MonkeyPatch, is_overdue: bool
+) -> None:
+    made: list[Near] = []
+    seen: list[bytes] = []
+
+    def work(near: Near, data: bytes) -> None:
+        seen.append(data)
+        now[0] += 2 * epoll_module.SLOW_ITERATION_SECONDS
+
+    port = await sockets.listen("tcp:0:interface=127.0.0.1", factory(work, made), epoll_loop)
+    now = [0.0]
+    with ExitStack() as stack:
+        remotes = [stack.enter_context(socket.create_connection(("127.0.0.1", port.getHost().port))) for _ in range(4)]
+        await until(lambda: len(made) == len(remotes))
+        monkeypatch.setattr(epoll_loop, "seconds", lambda: now[0])
+        monkeypatch.setattr(epoll_loop, "event_loop", None)
+        monkeypatch.setattr(epoll_module, "EVENTS_PER_ITERATION", 1)
+        epoll_loop.read_urgently(made[-1].transport, lambda: is_overdue)
+        for remote, data in zip(remotes, (b"1", b"2", b"3", b"member"), strict=True):
+            remote.sendall(data)
+        await until(lambda: len(seen) == len(remotes))
+    assert seen.index(b"member") == (1 if is_overdue else 3)
