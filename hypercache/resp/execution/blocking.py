@@ -494,6 +494,9 @@ class WaitQueues:
                     continue
                 else:
                     waiter.trying = True
+                    if waiter.session.tracking is not None:
+                        # The invalidations of earlier writes precede the reply.
+                        self._server.trackers.settle()
                     submit(waiter.session, waiter.request, partial(self._tried, store_key, waiter))
                 if not (waiter.shared or (runs_now and waiter.trying and kind_of(*store_key) == kind)):
                     return

@@ -473,6 +473,9 @@ class Engine(Executor):
     def _on_replies(self, run: PendingBatch, outcome: Sequence[bytes] | bytes | str | None) -> None:
         run.outcome = outcome
         run.answered = True
+        if self._session.tracking is not None:
+            # The invalidations of these commands follow their replies, as in Redis.
+            self._session.tracking.waits = True
         if self._awaited is run:
             self._on_ready()
 

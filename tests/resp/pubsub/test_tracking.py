@@ -315,6 +315,19 @@ def test_invalidation_precedes_the_reply_to_a_pop_that_a_later_write_has_woken()
     assert output == [invalid("k"), b"*2\r\n" + bulk(b"jobs") + bulk(b"job")]
 
 
+def test_invalidation_by_a_woken_move_follows_its_reply() -> None:
+    node = Node()
+    node.door.server.waiting = WaitQueues(node.door.server, node.clock)
+    reader, writer = node.client("ON"), node.client()
+    reader.run("LRANGE", "target", 0, -1)
+    assert reader.run("BLMOVE", "source", "target", "LEFT", "LEFT", 0) == b""
+    output: list[bytes] = []
+    reader.session.push = output.append
+    writer.engine.feed(request("RPUSH", "source", "job"), node.door.now_ms)
+    output.append(reader.engine.feed(b"", node.door.now_ms))
+    assert output == [bulk(b"job") + invalid("target")]
+
+
 def test_script_tracks_the_keys_that_it_reads_whether_declared_or_not() -> None:
     node = Node()
     reader, writer = node.client("ON"), node.client()
