@@ -13,6 +13,13 @@ pytestmark = [pytest.mark.ecosystem, pytest.mark.process]
 ON_THREE_NODES = ("unit/keyspace", "unit/multi", "unit/pubsub", "unit/type/list")
 """The units whose commands differ most at a node that is not the primary."""
 
+TIMED = ("unit/pubsub",)
+"""The units that fail if a few round trips take longer than a TTL of 10 ms."""
+
+
+def marked(units):
+    return [pytest.param(unit, marks=pytest.mark.alone if unit in TIMED else ()) for unit in units]
+
 
 def run(*arguments):
     done = subprocess.run(
@@ -29,17 +36,17 @@ def run_unit(suite, name, unit):
     run(name, unit)
 
 
-@pytest.mark.parametrize("unit", suites.units_of(suites.REDIS))
+@pytest.mark.parametrize("unit", marked(suites.units_of(suites.REDIS)))
 def test_redis_suite(unit):
     run_unit(suites.REDIS, "redis", unit)
 
 
-@pytest.mark.parametrize("unit", ON_THREE_NODES)
+@pytest.mark.parametrize("unit", marked(ON_THREE_NODES))
 def test_redis_suite_on_three_nodes(unit):
     run_unit(suites.REDIS, "redis-three", unit)
 
 
-@pytest.mark.parametrize("unit", suites.units_of(suites.VALKEY))
+@pytest.mark.parametrize("unit", marked(suites.units_of(suites.VALKEY)))
 def test_valkey_suite(unit):
     run_unit(suites.VALKEY, "valkey", unit)
 
