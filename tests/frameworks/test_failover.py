@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, NamedTuple
 import pytest
 from redis.asyncio import Redis
 
+from hypercache.limits import HEARTBEAT_INTERVAL_SECONDS, SUSPICION_SAMPLES_MIN_COUNT
 from tests.chaos.cluster import SOON_SECONDS, ChaosCluster, eventually
 from tests.frameworks.faults import is_down, kill, partition, recovered, sigstop
 from tests.frameworks.installed import HERE, PACKAGES, PYTHON, needs_node_js, needs_python
@@ -26,6 +27,9 @@ pytestmark = [pytest.mark.ecosystem, needs_python, needs_node_js]
 
 FRAMEWORKS = ("celery", "rq", "bullmq", "django")
 RESUME_SECONDS = 3.0
+CALIBRATION_SECONDS = (SUSPICION_SAMPLES_MIN_COUNT + 2) * HEARTBEAT_INTERVAL_SECONDS
+"""A node that has just started suspects others later, until it has measured their heartbeats."""
+
 CELERY_OPTIONS = ("--without-heartbeat", "--without-gossip", "--without-mingle")
 """These features open further connections and add 1 s to each reconnect."""
 
@@ -134,6 +138,7 @@ def test_applications_survive_the_loss_of_each_node(tmp_path, fault):
         outages = {}
         async with running(tmp_path) as (cluster, applications):
             for node in cluster.nodes:
+                await applications.resumed(time.time() + CALIBRATION_SECONDS)
                 await applications.between_celery_jobs()
                 async with fault(cluster, node):
                     outages[node.number] = await applications.resumed(time.time() + 0.02)
