@@ -57,6 +57,7 @@ class RingView:
         self._tables: _Tables = {}
         self._members: Mapping[int, Member] = {}
         self._layout = Layout()
+        self._is_outdated = False  # whether the views come from a state that lacks this boot of the node
         self._replicas: Mapping[str, int] = {}  # the replica count of each store that has a view of its own
         self._stores_moved = 0  # the last ring version in which such a store's primaries changed
         self.needs_majority = False  # whether an unsharded store is served only on the side of the majority
@@ -87,9 +88,13 @@ class RingView:
         # A store that was dropped stays in the layout until the next plan.
         names = sorted({*state.layout.unsharded, *target_layout.unsharded})
         replicas = {name: state.replicas_of(name) for name in names if is_async(state, name)}
-        if state.ring_version == before.version and replicas == self._replicas:
+        own = state.members.get(self.own_id)
+        is_outdated = own is not None and own.boot != self._boot
+        # The restart of a node that was not in sync is recorded without a new ring version.
+        is_confirmed = self._is_outdated and not is_outdated
+        if (state.ring_version, replicas, is_outdated) == (before.version, self._replicas, self._is_outdated):
             return
-        self._layout, self._replicas = state.layout, replicas
+        self._layout, self._replicas, self._is_outdated = state.layout, replicas, is_outdated
         self.needs_majority = sum(member.may_vote for member in state.members.values()) > _PAIR
         length, placement = state.longest_list(), state.placement
         tables: _Tables = {}
@@ -106,8 +111,7 @@ class RingView:
         self._tables = tables
         up = {member.node_id for member in state.members.values() if member.is_alive and member.extended}
         live = {member.node_id for member in state.members.values() if member.may_be_primary}
-        own = state.members.get(self.own_id)
-        if own is not None and own.boot != self._boot:
+        if is_outdated:
             # The state describes an earlier boot of this node, whose records are gone. It may also be outdated: nodes that were
             # down or not in sync then may have served since, so this node must not appear to be the only one left.
             live = {member.node_id for member in state.members.values() if member.extended and not member.gone}
@@ -119,7 +123,7 @@ class RingView:
         )
         if (stores or before.stores) and (after.version != before.version + 1 or not after.has_same_primaries(before)):
             self._stores_moved = after.version
-        if after.version != before.version:
+        if after.version != before.version or is_confirmed:
             self._unnumbered.append((before, after))
         if len(self._unnumbered) > _UNNUMBERED_MAX_COUNT:
             self._unnumbered = []
