@@ -37,6 +37,17 @@ def is_numbered(name: str) -> bool:
     return found is not None and int(found[1] or 0) < STORES_MAX_COUNT
 
 
+def needs_majority(state: ControlState) -> bool:
+    """Return True if some store is served only with contact to a majority of the voters."""
+    has_fence = bool(state.layout.unsharded) and sum(member.may_vote for member in state.members.values()) > 2
+    return has_fence or needs_leader(state)
+
+
+def needs_leader(state: ControlState) -> bool:
+    """Return True if some store is served only while there is a leader."""
+    return any(store.level is not Level.ASYNC for store in state.stores.values())
+
+
 def is_async(state: ControlState, name: str) -> bool:
     """Return True if a store exists and has level ``async``."""
     definition = state.stores.get(name)

@@ -110,6 +110,7 @@ class Sentinel:
         self.shows_actual_role = False  # whether all clients are shown the actual role, with or without a referral
         # Returns the host and port that a proxy advertises; None to use those that the client connected to.
         self.advertised: Callable[[], tuple[str, int] | None] = lambda: None
+        self.no_quorum_reason: Callable[[], str] = str  # returns why CKQUORUM fails even with a majority; empty if it does not
         self._channels = channels
         self._keyspace = keyspace
         self._aliases: dict[str, None] = {}  # the other names that clients have used for the default store, oldest first

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from hypercache.cluster.auto_sharding import AutoSharding
 from hypercache.cluster.barrier import ClusterBarrier
-from hypercache.cluster_state.sharding import affects_sharding
+from hypercache.cluster_state.sharding import affects_sharding, needs_majority
 from hypercache.cluster_state.state import ControlState, NodeKind
 from hypercache.limits import READY_LINKS_SECONDS, REPLICA_RECENT_MAX_COUNT, REPLICA_RECENT_SECONDS
 from hypercache.net.peers.handlers import OneWayHandler
@@ -24,6 +24,7 @@ from hypercache.proxy.users import ProxyUsers
 from hypercache.replication.ring_view import RingView
 from hypercache.resp.context import Services
 from hypercache.roles.wiring.notifications import connect_notifications
+from hypercache.roles.wiring.sharding import NO_MAJORITY
 from hypercache.wire.messages import Barrier, Invalidate
 
 if TYPE_CHECKING:
@@ -120,6 +121,7 @@ class ProxyWiring:
     def serve(self, server: ServerContext) -> None:
         """Add the components that need the server context, which was constructed with `services`."""
         self._server = server
+        server.sentinel.no_quorum_reason = self.not_ready_reason
         self._users = ProxyUsers(self._client, server.users)
         tracking = connect_notifications(server, self._cluster_port, self._barrier, self._reactor)
         self._cluster_port.add_handler(OneWayHandler(Invalidate, self.near.on_invalidate, tracking.on_invalidate))
@@ -157,6 +159,9 @@ class ProxyWiring:
             return "it has not joined the cluster yet"
         if not any(self._link_to(node_id) is not None for node_id in self._cache_nodes()):
             return "it answers CLUSTERDOWN: no cache node can be reached"
+        voters = self._observer.state.voters
+        if needs_majority(self._observer.state) and 2 * sum(self._link_to(each) is not None for each in voters) <= len(voters):
+            return NO_MAJORITY
         if self._reactor.seconds() < self._links_due:
             members = self._observer.state.members.values()
             if any(each.is_alive and each.node_id != self._own_id and self._link_to(each.node_id) is None for each in members):

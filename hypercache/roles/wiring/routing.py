@@ -138,6 +138,7 @@ class RoutingWiring:
             silence=self._silence,
             changed=server.sentinel.announce,
         )
+        server.sentinel.no_quorum_reason = lambda: self._sharding.no_quorum_reason(has_leader=bool(self._control.leader))
         server.copies = WaitService(server, self._make_replica_acks(), self._reactor)
         self._follow_ownership()
         self._connect_peers()
@@ -215,6 +216,7 @@ class RoutingWiring:
         sharding, has_leader, is_in_sync = self._sharding, bool(self._control.leader), self._control.is_marked_in_sync
         self.fence.tick()
         self._monitored.check()
+        sharding.note_leader(has_leader=has_leader)
         if self._settings.cluster.on_partition == "refuse":
             if has_leader and sharding.ring.refusing:
                 # The node sees the leader before it has applied the entries that reassigned its slots.

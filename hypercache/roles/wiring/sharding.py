@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING, Any, Final
 from hypercache.changes.apply import Applier
 from hypercache.cluster.data_plane import DataPlane
 from hypercache.cluster_state.plans import target_of
-from hypercache.cluster_state.sharding import affects_sharding
+from hypercache.cluster_state.sharding import affects_sharding, needs_leader, needs_majority
 from hypercache.cluster_state.state import ControlState
-from hypercache.limits import CLOCK_SKEW_MAX_SECONDS, TOMBSTONE_SETTLE_SECONDS
+from hypercache.limits import CLOCK_SKEW_MAX_SECONDS, READY_NO_LEADER_SECONDS, TOMBSTONE_SETTLE_SECONDS
 from hypercache.persistence.identity import FORKED, REPLACED, Identity
 from hypercache.raft_stores.command_replay import Replayer
 from hypercache.replication.clock_skew import ClockSkewMonitor
@@ -38,6 +38,7 @@ if TYPE_CHECKING:
     from hypercache.store import Keyspace
 
 _NOT_JOINED: Final = "it has not joined the cluster yet"
+NO_MAJORITY: Final = "it does not reach a majority of the voters, which unsharded, quorum and raft stores need"
 
 
 class ShardingWiring(DataPlane):
@@ -102,6 +103,7 @@ class ShardingWiring(DataPlane):
         )
         self._link_to: Callable[[int], PeerLink | None] = lambda _: None
         self._state: Callable[[], ControlState] = ControlState
+        self._leaderless_since: float | None = None
 
     def attach(self, control: ControlPlane, cluster_port: ClusterPort) -> None:
         """Connect to the control plane and the cluster port, which are both constructed from this object."""
@@ -180,8 +182,29 @@ class ShardingWiring(DataPlane):
         # A slot whose primary is not ready for the plan keeps it from becoming active (consistency.md, rule 12).
         return done, total + self.quorum.unready(plan), records, size
 
+    def note_leader(self, *, has_leader: bool) -> None:
+        """Record whether this node knows a leader. Call it several times per second."""
+        if has_leader:
+            self._leaderless_since = None
+        elif self._leaderless_since is None:
+            self._leaderless_since = self._reactor.seconds()
+
+    def _election_failure(self) -> str:
+        """Describe an election that takes far too long; empty if there is none."""
+        since = self._leaderless_since
+        is_overdue = since is not None and self._reactor.seconds() - since > READY_NO_LEADER_SECONDS
+        return f"it has had no leader for more than {READY_NO_LEADER_SECONDS:g} s" if is_overdue else ""
+
     def not_ready_reason(self, *, has_leader: bool) -> str:
-        """Return why this node is not ready; empty if it is.
+        """Return why this node is not ready; empty if it is."""
+        return self._not_serving_reason(has_leader=has_leader) or ("" if self.alone else self._missing_replicas())
+
+    def no_quorum_reason(self, *, has_leader: bool) -> str:
+        """Return why SENTINEL CKQUORUM fails even if a majority is reachable. A node that is catching up forwards, and passes."""
+        return self._not_serving_reason(has_leader=has_leader) or self._election_failure()
+
+    def _not_serving_reason(self, *, has_leader: bool) -> str:
+        """Return why this node fails commands that another node may serve; empty if it does not.
 
         If this node knows a leader, slots without a live replica do not count, because they are unavailable at every node.
         """
@@ -194,14 +217,16 @@ class ShardingWiring(DataPlane):
             return _NOT_JOINED
         if missing == SLOTS or (missing and not has_leader):
             return f"it answers CLUSTERDOWN: {missing} of the {SLOTS} slots have no primary"
-        return "" if self.alone else self._missing_replicas()
+        if not self.alone and self.ring.boot_of(self._identity.node_id) != self._identity.boot:
+            return _NOT_JOINED
+        if self.ring.suspects and needs_majority(self._state()):
+            return NO_MAJORITY
+        return self._election_failure() if needs_leader(self._state()) else ""
 
     def _missing_replicas(self) -> str:
-        """Return why this node does not hold its replicas yet; empty if it does."""
+        """Return why this node, which has joined, does not hold its replicas yet; empty if it does."""
         state = self._state()
-        own = state.members.get(self._identity.node_id)
-        if own is None or own.boot != self._identity.boot:
-            return _NOT_JOINED
+        own = state.members[self._identity.node_id]
         if state.in_ring(own.node_id):
             if own.may_be_primary:
                 return ""

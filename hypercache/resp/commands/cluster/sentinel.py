@@ -172,6 +172,8 @@ def ckquorum(session: Session, args: list[bytes]) -> bytes:
     quorum = _quorum(session)
     if quorum.reachable < quorum.majority:
         raise CommandError(f"NOQUORUM {quorum.reachable} usable Sentinels. A failover needs {quorum.majority} of {quorum.voters}")
+    if reason := session.server.sentinel.no_quorum_reason():
+        raise CommandError(f"NOQUORUM this node is not usable: {reason}")
     return simple(b"OK %d usable Sentinels. Quorum and failover authorization can be reached" % quorum.reachable)
 
 
@@ -200,7 +202,7 @@ sentinel = container(
     usage=(
         "A <name> is a store; any other name means the default store.",
         "CKQUORUM <name>",
-        "    Check whether this node reaches a majority of the voters.",
+        "    Check whether this node reaches a majority of the voters and can serve.",
         "FAILOVER <name>",
         "    Make another node the primary, without losing writes.",
         "GET-MASTER-ADDR-BY-NAME <name>",

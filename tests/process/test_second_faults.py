@@ -1,0 +1,85 @@
+"""Real nodes through a second fault: two of three serve, and the probes tell the truth."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+import pytest
+import redis
+
+from tests.conftest import PATIENCE_SECONDS, wait_until
+from tests.process.test_planned_events import Cluster, Node
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+    from pathlib import Path
+
+pytestmark = [pytest.mark.process, pytest.mark.trial]
+KEYS = [f"key:{number}" for number in range(30)]
+
+
+@pytest.fixture
+def cluster(tmp_path: Path) -> Iterator[Cluster]:
+    cluster = Cluster(tmp_path)
+    yield cluster
+    for node in cluster.nodes:
+        node.kill()
+
+
+def start_three(cluster: Cluster, *options: str) -> list[Node]:
+    nodes = cluster.three(*options, keys=len(KEYS))
+    wait_until(lambda: all(node.is_ready() and len(node.page("/status")["ring"]) == 3 for node in nodes), what="three ready nodes")
+    with nodes[0].client() as client:
+        client.mset(dict.fromkeys(KEYS, "v"))
+        assert client.wait(2, int(PATIENCE_SECONDS * 1000)) == 2
+    return nodes
+
+
+def kill_until_down(node: Node, observer: Node) -> None:
+    node.kill()
+    wait_until(lambda: any(each["state"] == "down" for each in observer.page("/status")["members"]), what="a node that is down")
+
+
+def restart(node: Node, *, graceful: bool = False) -> None:
+    if graceful:
+        node.process.terminate()
+        node.process.wait(PATIENCE_SECONDS)
+    node.kill()
+    node.start()
+    wait_until(node.is_ready, what="a restarted node that is ready")
+
+
+def has_quorum(node: Node) -> bool:
+    with node.client() as client:
+        try:
+            return bool(client.execute_command("SENTINEL", "CKQUORUM", "mymaster"))
+        except redis.ResponseError as error:
+            if not str(error).startswith("NOQUORUM"):
+                raise
+            return False
+
+
+def test_two_nodes_serve_through_restarts_while_the_only_seed_is_down(cluster: Cluster) -> None:
+    # The second node's --join names only the first.
+    first, second, third = start_three(cluster)
+    kill_until_down(first, third)
+    for graceful in (False, True, False):
+        restart(second, graceful=graceful)
+        for node in (second, third):
+            wait_until(lambda node=node: has_quorum(node), what="a quorum")  # type: ignore[misc]
+            with node.client() as client:
+                assert client.exists(*KEYS) == len(KEYS)
+
+
+def test_the_last_node_of_an_unsharded_store_and_its_proxy_pass_no_probe(cluster: Cluster) -> None:
+    last, *others = start_three(cluster)
+    proxy = cluster.add(role="proxy")
+    with last.client() as client:
+        client.execute_command("HYPERCACHE.STORE", "SET", "default", "SHARDING", "off")
+    wait_until(lambda: proxy.is_ready() and has_quorum(proxy), what="a proxy that is ready")
+    for node in others:
+        node.kill()
+    wait_until(lambda: not any(each.is_ready() or has_quorum(each) for each in (last, proxy)), what="probes that fail")
+    assert "majority" in last.page("/health/ready")["reason"]
+    others[0].start()
+    wait_until(lambda: all(each.is_ready() and has_quorum(each) for each in (last, proxy)), what="probes that pass")
