@@ -26,6 +26,7 @@ if TYPE_CHECKING:
     from hypercache.resp.contracts import NamedStores, Router, StoreLike
     from hypercache.resp.session import Session
     from hypercache.resp.table import Command
+    from hypercache.ring import View
 
     Resume = Callable[[str | None], None]
 
@@ -68,6 +69,7 @@ class AutoSharding:
         # The uses that this node is getting recorded, and those that it has given up on, with the time of the next attempt.
         self._requested: set[tuple[str, Use]] = set()
         self._failed_until: dict[tuple[str, Use], float] = {}
+        ring.changed.append(self._ring_changed)
 
     def records(self, session: Session, store: StoreLike) -> bool:
         """Return True if this node serves all of a store and must report the first access to several slots."""
@@ -168,7 +170,7 @@ class AutoSharding:
 
         def pending(state: ControlState) -> list[str]:
             due = (name for name in names if (name, use) in self._requested or should_be_unsharded(state, name, state.ring))
-            return [name for name in due if name not in state.layout.unsharded]
+            return [] if self._is_cut_off() else [name for name in due if name not in state.layout.unsharded]
 
         def end() -> None:
             left = pending(self._waiters.state())
@@ -176,6 +178,11 @@ class AutoSharding:
             self._clock.callLater(0, resume, SWITCH_PENDING.format(name=left[0]) if left else None)
 
         self._waiters.when(lambda state: not pending(state), end, SHARDING_SWITCH_SECONDS)
+
+    def _ring_changed(self, old: View, new: View) -> None:
+        """End the waits once this node is cut off, because no switch can follow."""
+        if self._is_cut_off():
+            self._waiters.applied(self._waiters.state())
 
     def _request(self, session: Session, command: str, name: str, use: Use) -> None:
         if (name, use) in self._requested:

@@ -1,4 +1,4 @@
-"""Keeps the primary of an unsharded store from serving it without contact to a majority of the voters.
+"""Keeps the primary of an exclusive store (`RingView`) from serving it without contact to a majority of the voters.
 
 The majority replaces a primary about half a second after the silence that the failure detector tolerates. The primary stops at the
 end of that silence, so a queue does not run on both sides of a partition. It resumes after a linearizable read of the Raft log,
@@ -40,7 +40,7 @@ class Group(Protocol):
 
 
 class MajorityFence:
-    """Holds this node's unsharded stores after ``silence`` seconds without traffic from a majority."""
+    """Holds this node's exclusive stores after ``silence`` seconds without traffic from a majority."""
 
     def __init__(self, group: Group, ring: RingView, groups: SyncGroups, *, clock: Any, silence: float) -> None:
         self.valid_until = inf  # the clock time after which `check` must be called before commands run
@@ -75,7 +75,7 @@ class MajorityFence:
             self._groups.hold_unsharded(holding=True)
 
     def _is_needed(self) -> bool:
-        return self._ring.needs_majority and bool(self._ring.committed.stores)
+        return self._ring.needs_majority and any(view.exclusive for view in self._ring.committed.stores.values())
 
     def _contact_until(self) -> float:
         """Return the time at which the majority will have been silent for too long; infinity if that does not matter."""

@@ -25,6 +25,7 @@ if TYPE_CHECKING:
     from hypercache.cluster_state.state import ControlState
 
 _DEFAULT_STORE: Final = "default"
+_PARTITIONS_LEVEL: Final = 4
 _NUMBERED: Final = re.compile(r"default|db([1-9][0-9]{0,2})")
 
 
@@ -90,6 +91,15 @@ def should_be_unsharded(state: ControlState, name: str, ring: Sized) -> bool:
         return mode is Sharding.OFF
     use = sharding_of(state, name).use
     return use is Use.CROSS_SLOT or (use is Use.SCRIPT and is_held_by_all(state, name, ring))
+
+
+def tolerates_partitions(state: ControlState, name: str) -> bool:
+    """Return True if both sides of a partition may serve a store although it is unsharded: it has only ever needed single slots.
+
+    Such a store is unsharded as a precaution, for its scripts. A member of an earlier release would discard the minority's writes.
+    """
+    is_precaution = mode_of(state, name) is Sharding.AUTO and sharding_of(state, name).use is not Use.CROSS_SLOT
+    return is_precaution and state.feature_level >= _PARTITIONS_LEVEL
 
 
 def is_switched(state: ControlState, name: str) -> bool:

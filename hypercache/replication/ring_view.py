@@ -6,7 +6,7 @@ from array import array
 from typing import TYPE_CHECKING, Final
 
 from hypercache.cluster_state.plans import target_layout_of, target_of
-from hypercache.cluster_state.sharding import anchor_slot, is_async
+from hypercache.cluster_state.sharding import anchor_slot, is_async, tolerates_partitions
 from hypercache.cluster_state.state import Layout
 from hypercache.limits import VNODES_COUNT
 from hypercache.ring import RingMember, SlotTable, View, changed_slots
@@ -20,8 +20,8 @@ if TYPE_CHECKING:
 
     Subscriber = Callable[[View, View], None]
     _Tables = dict[tuple[tuple[StatedMember, ...], int, int], SlotTable]
-    _Placement = tuple[SlotTable, SlotTable | None]
-    """A current and a pending table."""
+    _Placement = tuple[SlotTable, SlotTable | None, bool]
+    """A current and a pending table, and whether the store is exclusive (`View.exclusive`)."""
 
 _EMPTY_TABLE: Final = SlotTable.of((), 1)
 _PAIR: Final = 2
@@ -36,14 +36,16 @@ class RingView:
     node suspects, and stores of level ``async`` use it if ``on_partition`` is ``serve`` (consistency.md, rule 6). Without suspects
     both are the same object.
 
-    An unsharded store must never have two primaries, so it ignores suspicions: while this node has suspects, and so is cut off from
-    the majority, the store has no primary in `view`. A cluster of two nodes has no majority after a failure, and is exempt.
+    An unsharded store is *exclusive*, unless ``serves_alone`` (``on_partition = "serve"``) and it has only needed single slots.
+    It must never have two primaries, so it ignores suspicions: while this node has suspects, and so is cut off from the majority,
+    the store has no primary in `view`. A cluster of two nodes has no majority after a failure, and is exempt.
 
     Until the first state is committed, no slot has a primary.
     """
 
-    def __init__(self, own_id: int, boot: int) -> None:
+    def __init__(self, own_id: int, boot: int, *, serves_alone: bool = False) -> None:
         self.own_id = own_id
+        self._serves_alone = serves_alone
         self._boot = boot
         self.view = self.committed = View(_EMPTY_TABLE, own_id, ())
         self.suspects: frozenset[int] = frozenset()
@@ -59,8 +61,9 @@ class RingView:
         self._layout = Layout()
         self._is_outdated = False  # whether the views come from a state that lacks this boot of the node
         self._replicas: Mapping[str, int] = {}  # the replica count of each store that has a view of its own
+        self._exclusive: set[str] = set()
         self._stores_moved = 0  # the last ring version in which such a store's primaries changed
-        self.needs_majority = False  # whether an unsharded store is served only on the side of the majority
+        self.needs_majority = False  # whether an exclusive store is served only on the side of the majority
 
     def boot_of(self, node_id: int) -> int | None:
         """Return a member's committed boot number, or None if it is no member."""
@@ -92,9 +95,11 @@ class RingView:
         is_outdated = own is not None and own.boot != self._boot
         # The restart of a node that was not in sync is recorded without a new ring version.
         is_confirmed = self._is_outdated and not is_outdated
-        if (state.ring_version, replicas, is_outdated) == (before.version, self._replicas, self._is_outdated):
+        exclusive = {name for name in state.layout.unsharded if not (self._serves_alone and tolerates_partitions(state, name))}
+        known = before.version, self._replicas, self._is_outdated, self._exclusive
+        if (state.ring_version, replicas, is_outdated, exclusive) == known:
             return
-        self._layout, self._replicas, self._is_outdated = state.layout, replicas, is_outdated
+        self._layout, self._replicas, self._is_outdated, self._exclusive = state.layout, replicas, is_outdated, exclusive
         self.needs_majority = sum(member.may_vote for member in state.members.values()) > _PAIR
         length, placement = state.longest_list(), state.placement
         tables: _Tables = {}
@@ -105,6 +110,7 @@ class RingView:
             name: (
                 self._store_table(tables, state, state.ring, state.layout, name),
                 None if target is None else self._store_table(tables, state, target, target_layout, name),
+                name in exclusive,
             )
             for name in replicas
         }
@@ -185,23 +191,31 @@ class RingView:
     def _store_views(
         self,
         placements: Mapping[str, _Placement],
-        nodes_for: Callable[[SlotTable], tuple[Collection[int], Collection[int]]],
+        nodes_for: Callable[[bool], tuple[Collection[int], Collection[int]]],
         version: int,
         before: View,
     ) -> dict[str, View]:
         """Return the views of stores. ``nodes_for`` returns the live and the syncing nodes. Equal placements share a view."""
         views: dict[_Placement, View] = {}
-        for name, (table, pending) in placements.items():
-            if (table, pending) not in views:
-                live, syncing = nodes_for(table)
-                views[table, pending] = View(
-                    table, self.own_id, live, syncing=syncing, pending=pending, version=version, before=before.of(name)
+        for name, placement in placements.items():
+            if placement not in views:
+                table, pending, is_exclusive = placement
+                live, syncing = nodes_for(is_exclusive)
+                views[placement] = View(
+                    table,
+                    self.own_id,
+                    live,
+                    syncing=syncing,
+                    pending=pending,
+                    version=version,
+                    before=before.of(name),
+                    tolerates_partitions=not is_exclusive,
                 )
         return {name: views[placement] for name, placement in placements.items()}
 
-    def _unsuspected(self, table: SlotTable) -> tuple[Collection[int], Collection[int]]:
-        """Return the live and the syncing nodes of `view` for the stores with this table."""
-        if self.refusing or (table.anchored and self.needs_majority):
+    def _unsuspected(self, is_exclusive: bool) -> tuple[Collection[int], Collection[int]]:
+        """Return the live and the syncing nodes of `view` for exclusive stores, or for the others."""
+        if self.refusing or (is_exclusive and self.needs_majority):
             return (), ()
         return self.committed.live - self.suspects, self.committed.syncing - self.suspects
 
@@ -220,8 +234,8 @@ class RingView:
         old_view, old_committed = self.view, self.committed
         self.committed = self.view = committed
         if self.suspects or self.refusing:
-            live, syncing = self._unsuspected(committed.table)
-            placements = {name: (view.table, view.pending) for name, view in committed.stores.items()}
+            live, syncing = self._unsuspected(is_exclusive=False)
+            placements = {name: (view.table, view.pending, view.exclusive) for name, view in committed.stores.items()}
             self.view = View(
                 committed.table,
                 self.own_id,

@@ -41,6 +41,7 @@ class View:
         "_owned",
         "_primaries",
         "_targets",
+        "exclusive",
         "live",
         "own_id",
         "owned",
@@ -65,9 +66,11 @@ class View:
         version: int = 0,
         before: View | None = None,
         stores: Mapping[str, View] | None = None,
+        tolerates_partitions: bool = False,
     ) -> None:
         self.stores = stores or {}  # the views of the stores that have their own, by name
         self.unsharded = table.anchored  # whether all slots have the same replica list, and so the same primary, by design
+        self.exclusive = table.anchored and not tolerates_partitions  # whether there must never be a second primary
         self.table = table
         self.own_id = own_id
         self.live = frozenset(live)  # in-sync nodes, which may be primary

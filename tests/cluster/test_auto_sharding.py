@@ -190,6 +190,63 @@ def test_redis_cluster_clients_never_cause_a_switch_and_keep_their_refusals() ->
         cluster.run(1.0)
 
 
+# Availability
+
+
+def lose_majority(cluster: Cluster, survivor: int) -> None:
+    for number in {1, 2, 3} - {survivor}:
+        cluster.world.hosts[number].die()
+    cluster.run(4.0)
+
+
+@pytest.mark.parametrize("is_primary", [True, False])
+def test_a_store_that_has_only_needed_single_slots_is_served_by_the_last_node(is_primary: bool) -> None:
+    cluster = Cluster(3)
+    cluster.fill()
+    assert cluster.ask(1, *ONE_KEY) == 1
+    assert run(cluster.client(1, 1), CROSS_SLOT["undeclared keys"][0]) == 1
+    cluster.run(0.3)
+    assert cluster.state.layout.unsharded == ("db1", "default")
+    survivor = cluster.primary() if is_primary else cluster.primary() % 3 + 1
+    lose_majority(cluster, survivor)
+    assert cluster.is_filled(survivor)
+    assert [cluster.ask(survivor, *command) for command in (("SET", "k", "v"), ("GET", "k"), ONE_KEY)] == [b"OK", b"v", 2]
+    assert cluster.serving("db1") == []
+
+
+@pytest.mark.parametrize("is_primary", [True, False])
+def test_a_store_that_has_only_needed_single_slots_keeps_the_writes_of_both_sides_of_a_partition(is_primary: bool) -> None:
+    cluster = Cluster(3)
+    assert cluster.ask(1, *ONE_KEY) == 1
+    cluster.run(0.3)
+    alone = cluster.primary() if is_primary else cluster.primary() % 3 + 1
+    others = sorted({1, 2, 3} - {alone})
+    cluster.world.wires.separate([alone], others, one_way=False)
+    cluster.until(lambda: not cluster.state.members[alone].is_alive and alone in cluster.serving(), step=0.1)
+    assert [cluster.ask(alone, "SET", "minority", 1), cluster.ask(others[0], "SET", "majority", 2)] == [b"OK", b"OK"]
+    cluster.world.wires.heal()
+    cluster.until(lambda: cluster.state.members[alone].may_be_primary, step=0.1)
+    assert cluster.ask(others[0], "MGET", "minority", "majority") == [b"1", b"2"]
+
+
+@pytest.mark.parametrize("need", [UNDECLARED, ("HYPERCACHE.STORE", "SET", 0, "SHARDING", "off")])
+def test_a_store_needs_the_majority_from_the_moment_that_it_needs_one_primary(need: tuple[object, ...]) -> None:
+    cluster = Cluster(3)
+    assert run(cluster.client(1), [ONE_KEY, need]) in (1, b"OK")
+    cluster.run(0.3)
+    lose_majority(cluster, cluster.primary())
+    assert cluster.serving() == []
+
+
+def test_the_first_script_stops_waiting_for_the_switch_when_the_majority_is_lost() -> None:
+    cluster = Cluster(3)
+    client = cluster.client(1)
+    client.send(*ONE_KEY)
+    cluster.until(lambda: cluster.state.plan and cluster.node(1).control.state.plan, step=0.001)
+    lose_majority(cluster, 1)
+    assert client.replies == [1]
+
+
 # Several databases
 
 

@@ -29,7 +29,7 @@ _log = Logger()
 class StoreRing:
     """The ring as one store sees it (`hypercache.replication.stream.replicator.Ring`).
 
-    While this node is cut off, an unsharded store has no primary here. This ring shows the committed one instead, so that a primary
+    While this node is cut off, an exclusive store has no primary here. This ring shows the committed one instead, so that a primary
     that changes meanwhile still hands the store over.
     """
 
@@ -116,7 +116,9 @@ class SyncGroups:
         if group.handover.waiting is None and group.ring.view.unsharded and is_numbered(name):
             # MOVE, or SELECT in a transaction, may reach the other numbered stores of this primary.
             others = (each for other, each in self._separate.items() if each.ring.view.unsharded and is_numbered(other))
-            return next((each.handover.waiting for each in others if each.handover.waiting is not None), None)
+            # The wait for a majority has no end, and concerns only the exclusive ones.
+            waits = (each.handover.waiting for each in others if not self._must_hold(each))
+            return next((each for each in waits if each is not None), None)
         return group.handover.waiting
 
     @property
@@ -146,13 +148,13 @@ class SyncGroups:
                 group.handover.release(reclaim=reclaim)
 
     def hold_unsharded(self, *, holding: bool) -> None:
-        """Make commands on the unsharded stores of which this node is the primary wait, or let them run again."""
+        """Make commands on the exclusive stores of which this node is the primary wait, or let them run again."""
         self._holding_unsharded = holding
         self._update_holds()
 
     def _must_hold(self, group: Group) -> bool:
         view = group.ring.view
-        return self._holding_unsharded and view.unsharded and view.primaries[0] == view.own_id
+        return self._holding_unsharded and view.exclusive and view.primaries[0] == view.own_id
 
     def _update_holds(self) -> None:
         for group in self._separate.values():

@@ -5,7 +5,7 @@ key of an old transaction next to the keys of newer ones. Instead the slot's pri
 stamp, which replaces the stale write in every memory and on every disk. The other replicas refuse it until then.
 
 Writes are still merged if they cannot tear a transaction or the store asks for it: with a conflict resolver, with a storage tier,
-and, under ``on_partition = "serve"``, keys without a hash tag that a sharded store has accepted during a partition.
+and, under ``on_partition = "serve"``, keys without a hash tag that a store has accepted during a partition, unless it is exclusive.
 """
 
 from __future__ import annotations
@@ -138,7 +138,7 @@ class StaleWrites:
         if view.own_id not in view.holders(slot, count) or committed.primaries_by(count)[slot] not in committed.live:
             # The failed node may have the only copy.
             return False
-        if not self.merges_partitions or view.unsharded or committed.unsharded or has_hash_tag(key):
+        if not self.merges_partitions or view.exclusive or committed.exclusive or has_hash_tag(key):
             return True
         # One of two nodes cannot tell whether it has missed a few writes or was cut off for hours before the other restarted.
         return link.node_id != failed.node_id or (link.boot != failed.boot and len(view.other_nodes()) >= _PAIR)

@@ -67,7 +67,8 @@ class ShardingWiring(DataPlane):
         self.alone = alone  # about to bootstrap a cluster, so it owns all slots until a ring is committed
         self._reactor = reactor
         self._wall = wall
-        self.ring = RingView(identity.node_id, identity.boot)  # the primary of each slot
+        # The primary of each slot.
+        self.ring = RingView(identity.node_id, identity.boot, serves_alone=settings.cluster.on_partition == "serve")
         if alone:
             self.ring.begin_alone()
         self.replication = Replication(
