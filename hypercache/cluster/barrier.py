@@ -72,8 +72,8 @@ class ClusterBarrier:
     def wait(self, done: Callable[[], None], *, index: int = 0, version: int = 0, near_caches: bool = False) -> None:
         """Call ``done`` later, once the live members have handled all messages sent so far.
 
-        Cache nodes also apply the log up to ``index``, and proxies wait for the cluster state ``version``. With ``near_caches``,
-        proxies first receive the invalidations that any node has sent them.
+        Cache nodes also apply the log up to ``index``, and all members wait for the cluster state ``version``. With
+        ``near_caches``, proxies first receive the invalidations that any node has sent them.
         """
         if not self._queued:
             self._clock.callLater(0, self._start_rounds)

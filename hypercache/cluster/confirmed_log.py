@@ -43,7 +43,7 @@ class ConfirmedLog:
         return confirmed
 
     def _catch_up(self, request: Barrier, done: Callable[[], None]) -> None:
-        if self._plane.applied >= request.index:
+        if self._plane.applied >= request.index and self._plane.state.version >= request.version:
             done()
         else:
             # The entry is committed, so a linearizable read includes it. If the read fails, the sender has stopped waiting.

@@ -24,6 +24,7 @@ if TYPE_CHECKING:
     from hypercache.cluster.observer import ClusterObserver
     from hypercache.cluster_state.state import ControlState
     from hypercache.proxy.any_node import AnyNode
+    from hypercache.resp.contracts import Barrier
     from hypercache.resp.table import Command, CommandTable
     from hypercache.store import Keyspace
 
@@ -86,8 +87,9 @@ class ClusterClient:
 class ProxyStores:
     """Named stores on a proxy (`hypercache.resp.contracts.NamedStores`). The local stores hold no data."""
 
-    def __init__(self, client: ClusterClient, keyspace: Keyspace) -> None:
+    def __init__(self, client: ClusterClient, keyspace: Keyspace, barrier: Barrier | None = None) -> None:
         self._client = client
+        self._barrier = barrier
         self._keyspace = keyspace
 
     def create(self, request: StoreRequest, done: Done) -> None:
@@ -130,7 +132,7 @@ class ProxyStores:
 
     def await_switch(self, name: str, done: Done) -> None:
         """Call ``done`` with the reply once no switch of a store is due."""
-        await_switch(self._client.waiters, name, done)
+        await_switch(self._client.waiters, name, done, self._barrier)
 
     def map(self, number: int, name: str, done: Done) -> None:
         """Map a database number to a store, or remove its mapping, and call ``done`` once this proxy has seen the change."""

@@ -45,6 +45,7 @@ if TYPE_CHECKING:
     from twisted.python.failure import Failure
 
     from hypercache.raft_stores.machine import ClusterMachine
+    from hypercache.resp.contracts import Barrier
 
 _log = Logger()
 _UNKNOWN: Final = "UNKNOWN the change found no majority in time; it may or may not have happened"
@@ -65,7 +66,10 @@ class ClusterStores:
         clock: Any,
         resolver_registry: ConflictResolvers | None = None,
         boots_committed: Callable[[], Deferred[None]] | None = None,
+        *,
+        barrier: Barrier | None = None,
     ) -> None:
+        self._barrier = barrier
         self._resolvers = ConflictResolvers({}, clock) if resolver_registry is None else resolver_registry
         self._log = log
         self._clock = clock
@@ -134,7 +138,7 @@ class ClusterStores:
 
     def await_switch(self, name: str, done: Callable[[bytes], None]) -> None:
         """Call ``done`` with the reply once no switch of a store is due."""
-        await_switch(self.waiters, name, done)
+        await_switch(self.waiters, name, done, self._barrier)
 
     def map(self, number: int, name: str, done: Callable[[bytes], None]) -> None:
         """Map a database number to a store, or remove its mapping if ``name`` is empty. ``done`` is called later with the reply."""
@@ -226,11 +230,17 @@ class ClusterStores:
             _log.error("there are too many stores for {name}; a restart frees those that were dropped", name=name)
 
 
-def await_switch(waiters: StateWaiters, name: str, done: Callable[[bytes], None]) -> None:
-    """Call ``done`` with OK once no switch of a store's sharding is due, or with an error after a timeout."""
+def await_switch(waiters: StateWaiters, name: str, done: Callable[[bytes], None], barrier: Barrier | None = None) -> None:
+    """Call ``done`` with OK once no switch of a store's sharding is due on any live member, or with an error after a timeout."""
 
     def reply() -> None:
-        done(OK if is_switched(waiters.state(), name) else error(SWITCH_PENDING.format(name=name)))
+        state = waiters.state()
+        if not is_switched(state, name):
+            done(error(SWITCH_PENDING.format(name=name)))
+        elif barrier is not None and barrier.has_peers:
+            barrier.wait(lambda: done(OK), version=state.version)
+        else:
+            done(OK)
 
     waiters.when(lambda state: is_switched(state, name), reply, SHARDING_SWITCH_SECONDS)
 

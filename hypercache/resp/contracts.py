@@ -176,10 +176,11 @@ class Barrier(Protocol):
     def has_peers(self) -> bool:
         """Whether there is any member to wait for."""
 
-    def wait(self, done: Callable[[], None], *, near_caches: bool = False) -> None:
+    def wait(self, done: Callable[[], None], *, version: int = 0, near_caches: bool = False) -> None:
         """Call ``done`` later, once the live members have handled all messages sent so far. It never fails.
 
-        With ``near_caches``, proxies also have the invalidations that any node has sent.
+        They also have this ``version`` of the cluster state. With ``near_caches``, proxies also have the invalidations that any
+        node has sent.
         """
 
 

@@ -93,6 +93,24 @@ def test_a_switch_moves_the_data_if_there_are_more_nodes_than_replicas() -> None
     assert cluster.serving() == [1, 2, 3, 4]
 
 
+@pytest.mark.parametrize("mode", ["off", "on"])
+def test_the_reply_to_a_switch_waits_for_a_slow_node(mode: str) -> None:
+    cluster = Cluster(4, f"cluster.sharding={'on' if mode == 'off' else 'off'}")
+    before = cluster.state.layout
+    client = cluster.client(1)
+    client.send("HYPERCACHE.STORE", "SET", "default", "SHARDING", mode)
+    cluster.until(lambda: cluster.node(4).control.state.plan, step=0.001)
+    cluster.world.log.lagging.add(4)
+    cluster.until(lambda: cluster.state.layout != before, step=0.0001)
+    cluster.world.hosts[4].sleep()
+    cluster.world.log.lagging.clear()
+    cluster.run(0.3)
+    assert (cluster.node(1).control.state.layout, client.replies) == (cluster.state.layout, [])
+    cluster.world.hosts[4].wake()
+    cluster.until(lambda: client.replies, step=0.001)
+    assert client.replies == [b"OK"]
+
+
 def test_a_store_that_is_created_again_does_not_inherit_its_sharding() -> None:
     cluster = Cluster(3)
     assert cluster.ask(1, "HYPERCACHE.STORE", "CREATE", "jobs", "SHARDING", "off") == b"OK"

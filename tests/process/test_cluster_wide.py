@@ -217,3 +217,12 @@ def test_config_set_survives_a_restart_until_the_file_is_edited_or_it_is_reset(t
         assert events() == "lK"
     finally:
         node.kill()
+
+
+def test_switched_sharding_applies_at_every_member(cluster: Cluster) -> None:
+    for number, one, _ in cluster.rounds():
+        unsharded = 1 - number % 2
+        assert one.execute_command("HYPERCACHE.STORE", "SET", 9, "SHARDING", "off" if unsharded else "on") == b"OK"
+        for other in cluster.clients:
+            facts = other.execute_command("HYPERCACHE.STORE", "INFO", 9)
+            assert facts[facts.index(b"unsharded") + 1] == unsharded

@@ -101,7 +101,9 @@ class ConsensusWiring:
         log = ConfirmedLog(control, reactor, settings.cluster.heartbeat)
         self.barrier = log.barrier
         resolver_registry = ConflictResolvers(resolvers, reactor, tiered=settings.persistence.mode == "storage")
-        self.stores = ClusterStores(log, machine, keyspace, policies, reactor, resolver_registry, control.boot_barrier.known)
+        self.stores = ClusterStores(
+            log, machine, keyspace, policies, reactor, resolver_registry, control.boot_barrier.known, barrier=self.barrier
+        )
         self.members = MemberCommands(control, reactor, log)
         self.libraries = ClusterLibraries(log, machine, reactor)
         recovered = control.last_state()

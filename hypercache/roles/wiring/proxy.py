@@ -88,8 +88,8 @@ class ProxyWiring:
             tracer=tracer,
         )
         self._client = client = ClusterClient(self._any_node, table, keyspace, observer, clock=reactor, timeout=timeout)
-        self._stores = ProxyStores(client, keyspace)
         self._barrier = ClusterBarrier(reactor, settings.cluster.heartbeat, self._catch_up)
+        self._stores = ProxyStores(client, keyspace, self._barrier)
         # The collaborators for the server context.
         self.services = Services(
             stores=self._stores,

@@ -99,7 +99,8 @@ class SimulatedNode:
             data=self.sharding,
             left=lambda: host.call_soon(world.shut_down_removed, host),
         )
-        self._stores = ClusterStores(control, control.machine, self.keyspace, built_in_policies(), clock)
+        barrier = ClusterBarrier(clock, settings.cluster.heartbeat)
+        self._stores = ClusterStores(control, control.machine, self.keyspace, built_in_policies(), clock, barrier=barrier)
         self.cluster_port = ClusterPort(
             settings,
             node_identity,
@@ -119,7 +120,6 @@ class SimulatedNode:
             endpoint_for=lambda address, _port: Endpoint(world.wires, host, lambda: world.host_at(address)),
         )
         self.sharding.attach(control, self.cluster_port)
-        barrier = ClusterBarrier(clock, settings.cluster.heartbeat)
         self.routing = RoutingWiring(
             settings,
             self.keyspace,
