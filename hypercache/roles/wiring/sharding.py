@@ -220,7 +220,7 @@ class ShardingWiring(DataPlane):
             return f"it answers CLUSTERDOWN: {missing} of the {SLOTS} slots have no primary"
         if not self.alone and self.ring.boot_of(self._identity.node_id) != self._identity.boot:
             return _NOT_JOINED
-        if self.ring.suspects and needs_majority(self._state()):
+        if self.ring.suspects and needs_majority(self._state(), serves_alone=True):
             return NO_MAJORITY
         return self._election_failure() if needs_leader(self._state()) else ""
 
