@@ -10,6 +10,7 @@ if TYPE_CHECKING:
     from twisted.internet.defer import Deferred
 
     from hypercache.cluster.plan_reports import PlanStats
+    from hypercache.cluster_state.commands import ConfirmFailover
 
 
 class DataPlane:
@@ -26,6 +27,14 @@ class DataPlane:
     def is_fit(self) -> bool:
         """Return whether the node is eligible to be a primary."""
         return True
+
+    def log_since(self) -> int:
+        """Return the first boot whose changes the log of the stores includes; 0 without a log."""
+        return 0
+
+    def failover_report(self) -> ConfirmFailover | None:
+        """Return a confirmation that the cluster state lacks from this node, which is in sync."""
+        return None
 
     def has_tags(self) -> bool:
         """Return whether the node holds tagged keys, which earlier releases cannot store."""

@@ -19,6 +19,7 @@ from hypercache.cluster_state.commands import (
     AddMember,
     BeginPlan,
     Command,
+    ConfirmFailover,
     EndPlan,
     FoundCluster,
     MemberLevel,
@@ -268,7 +269,7 @@ class Reconciler:
         """Return the next update about this node that the cluster state lacks and that Hello does not carry.
 
         In order: its address for Redis Cluster clients and its zone, which must precede its slots; its configured weight and
-        sharding; that it has closed its clients, if it is leaving; and whether it is in sync.
+        sharding; that it has closed its clients, if it is leaving; whether it is in sync; and the failovers that it confirms.
         """
         own = self._own().founder
         known = state.members.get(own.node_id)
@@ -289,7 +290,9 @@ class Reconciler:
         if not self.is_fit():
             others = any(each.may_be_primary for each in state.members.values() if each is not known)
             return MemberLevel(own.node_id, own.boot, level=False) if known.is_in_sync and others else None
-        return MemberLevel(own.node_id, own.boot) if known.is_alive and not known.is_in_sync and self.is_in_sync() else None
+        if known.is_alive and not known.is_in_sync and self.is_in_sync():
+            return MemberLevel(own.node_id, own.boot, log_since=self._data.log_since())
+        return self._data.failover_report() if known.may_be_primary else None
 
     # Tasks of the leader
 
@@ -415,6 +418,8 @@ def _describe(command: Command, state: ControlState) -> str:
         return f"node {state.format_nodes(command.node_id)} was removed"
     if isinstance(command, MemberLevel):
         return f"node {state.format_nodes(command.node_id)} {'is in sync' if command.level else 'steps down'} (boot {command.boot})"
+    if isinstance(command, ConfirmFailover):
+        return f"node {state.format_nodes(command.replica)} confirms the failover of node {state.format_nodes(command.node_id)}"
     if isinstance(command, UpdateMember):
         where = command.cluster_client_address or "its plain client port"
         zone = f"; its zone is {command.zone}" if command.zone else ""

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from hypercache.cluster_state import definitions, feature_level, libraries, members, rings, sharding, users
+from hypercache.cluster_state import definitions, failovers, feature_level, libraries, members, rings, sharding, users
 from hypercache.cluster_state.commands import (
     AcceptLoss,
     AddMember,
@@ -17,6 +17,7 @@ from hypercache.cluster_state.commands import (
     ChangeLibraries,
     ChangeUsers,
     Code,
+    ConfirmFailover,
     CreateStore,
     DropStore,
     DropUser,
@@ -59,7 +60,8 @@ class Applied(msgspec.Struct, frozen=True):
 
 def apply(state: ControlState, command: Command, index: int, when_ms: int) -> Applied:
     """Apply a command. ``index`` is the entry's log index, and ``when_ms`` the leader's timestamp in Unix milliseconds."""
-    return _versioned(state, _RULES[type(command)](state, command, index, when_ms), index)
+    applied = _versioned(state, _RULES[type(command)](state, command, index, when_ms), index)
+    return msgspec.structs.replace(applied, state=failovers.track(state, applied.state, command))
 
 
 def apply_encoded(state: ControlState, data: bytes, index: int, when_ms: int) -> Applied:
@@ -104,6 +106,7 @@ _RULES: Final[Mapping[type, Callable[[ControlState, Any, int, int], Effect]]] = 
     SetMemberState: lambda state, command, index, when_ms: members.set_state(state, command, when_ms),
     RemoveMember: lambda state, command, index, when_ms: members.remove(state, command),
     MemberLevel: lambda state, command, index, when_ms: rings.mark_in_sync(state, command),
+    ConfirmFailover: lambda state, command, index, when_ms: failovers.confirm(state, command),
     SetWeight: lambda state, command, index, when_ms: rings.set_weight(state, command),
     CreateStore: lambda state, command, index, when_ms: definitions.create_store(state, command, index),
     AcceptLoss: lambda state, command, index, when_ms: definitions.accept_loss(state, command, index),

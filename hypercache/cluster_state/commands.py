@@ -90,6 +90,17 @@ class MemberLevel(_Command, frozen=True):
     boot: int
     # False hands its primary roles to other nodes: it is about to stop, or is cut off from too many of them (rule 4).
     level: bool = True
+    log_since: int = 0  # the first boot whose changes the log of its stores includes; 0 without a log
+
+
+class ConfirmFailover(_Command, frozen=True):
+    """Report that a replica has the history of a failed member on which the replicas agreed (consistency.md, rule 21)."""
+
+    node_id: int  # the failed member
+    version: int  # `hypercache.cluster_state.state.FailoverRecord.version`
+    replica: int
+    boot: int  # the replica's
+    logged: bool = False  # whether that history is durable in the replica's log
 
 
 class SetWeight(_Command, frozen=True):
@@ -233,6 +244,7 @@ Command = (
     | SetMemberState
     | RemoveMember
     | MemberLevel
+    | ConfirmFailover
     | SetWeight
     | CreateStore
     | SetSharding

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from hypercache.cluster_state.commands import BeginPlan, EndPlan, MemberLevel, RaiseFeatureLevel, RemoveMember, SetMemberState
+from hypercache.cluster_state.failovers import in_sync
 from hypercache.cluster_state.feature_level import Announcement, next_raise
 from hypercache.cluster_state.ring_actions import PlanProgress, RingView, next_ring_action
 from hypercache.cluster_state.state import UNITS, MemberState
@@ -97,7 +98,7 @@ def _update_member_state(state: ControlState, view: GroupView, policy: Policy) -
             becomes = MemberState.LEAVING if leaves else MemberState.DOWN
             return SetMemberState(node_id, becomes, f"suspected by {reporters}", member.state, gone=leaves)
         may_return = _may_resume_leaving(state, member) if leaves else member.state is not MemberState.UP
-        if not suspected and may_return and _serves(view, policy, member):
+        if not suspected and may_return and _serves(view, policy, member) and not _must_wait(state, view, policy, member):
             if _must_catch_up(state, member):
                 return MemberLevel(node_id, member.boot, level=False)
             return SetMemberState(node_id, MemberState.LEAVING if leaves else MemberState.UP, "heard", member.state)
@@ -112,6 +113,20 @@ def _may_resume_leaving(state: ControlState, member: Member) -> bool:
     return member.gone and state.in_ring(member.node_id) and state.feature_level >= FIRST_COMMITTED_LEVEL
 
 
+def _must_wait(state: ControlState, view: GroupView, policy: Policy, member: Member) -> bool:
+    """Return True if a failed member must stay down while its successors get in sync from their logs.
+
+    Some slots have no replica in sync, so its stale writes would be merged (consistency.md, rule 21).
+    """
+    record = state.failovers.get(member.node_id)
+    if record is None or not record.is_agreed or view.down_seconds.get(member.node_id, 0.0) >= policy.out_after_seconds:
+        return False
+    ring = {each.node_id for each in state.ring}
+    absent = ring - in_sync(state).intersection(view.reachable)
+    is_recovering = any(node in absent and node in view.reachable for node, _ in record.logged)
+    return is_recovering and len(absent) >= min(state.replicas, len(ring))
+
+
 def _must_catch_up(state: ControlState, member: Member) -> bool:
     """Return True if a member returns without a restart, and must not be a primary before it has caught up.
 
@@ -119,7 +134,8 @@ def _must_catch_up(state: ControlState, member: Member) -> bool:
     it is in sync even while it is down, which would set the mark again.
     """
     was_replaced = not member.is_alive and any(each.may_be_primary for each in state.members.values())
-    return was_replaced and member.is_in_sync and state.in_ring(member.node_id) and bool(member.capabilities & UNITS)
+    has_data = state.in_ring(member.node_id) or member.node_id in state.failovers
+    return was_replaced and member.is_in_sync and has_data and bool(member.capabilities & UNITS)
 
 
 def _majority_suspects(state: ControlState, view: GroupView, node_id: int) -> bool:

@@ -37,6 +37,7 @@ def recovered_state(state: ControlState, survivor: int, *, index: int, history: 
         removed=(*state.removed, *sorted(state.members.keys() - members.keys()))[-REMOVED_NODES_MAX_COUNT:],
         stores=stores,
         plan=None,
+        failovers={},
         voters=(survivor,),
         learners=(),
         ring=(RingMember(survivor, vnodes),),

@@ -179,6 +179,27 @@ class Plan(msgspec.Struct, frozen=True):
     data: bytes  # the encoded plan (`hypercache.cluster_state.plans`)
 
 
+class FailoverRecord(msgspec.Struct, frozen=True):
+    """A member that was in sync, and has not caught up since (`hypercache.cluster_state.failovers`)."""
+
+    node_id: int
+    boot: int  # the boot that failed
+    version: int  # the ring version in which it did; identifies the failover
+    awaited: tuple[int, ...]  # the ring members that have been in sync since then, and have not confirmed the failover
+    confirmed: bool = False  # whether one of them has
+    logged: tuple[tuple[int, int], ...] = ()  # id and boot of the members that have the agreed history in their logs
+    absent: int = 0  # the most ring members that were out of sync while a copy needed a source
+
+    @property
+    def is_agreed(self) -> bool:
+        """Whether the replicas have agreed on the member's last write."""
+        return self.confirmed and not self.awaited
+
+    def covers(self, replicas: int) -> bool:
+        """Return True if every copy that is in sync has the agreed history, in stores with this many replicas."""
+        return self.is_agreed and replicas > self.absent
+
+
 class ControlState(msgspec.Struct, frozen=True):
     """The cluster state after one entry. It is immutable: each change creates a new object."""
 
@@ -207,6 +228,7 @@ class ControlState(msgspec.Struct, frozen=True):
     eager_sharding: bool = False  # `StoreSharding.eager` of the numbered stores; fixed when the cluster is founded
     databases: Mapping[int, str] = {}  # the named stores that database numbers select
     feature_level: int = 0  # the committed level, which never falls; 0 for none (`hypercache.cluster_state.feature_level`)
+    failovers: Mapping[int, FailoverRecord] = {}  # by the id of the failed member
 
     def name_of(self, node_id: int) -> str:
         """Return a node's name, or "node <id>" if it has none."""
@@ -277,6 +299,7 @@ class _Stored(msgspec.Struct, frozen=True):
     eager_sharding: bool = False
     databases: tuple[tuple[int, str], ...] = ()
     feature_level: int = 0
+    failovers: tuple[FailoverRecord, ...] = ()
 
 
 def encode_state(state: ControlState) -> bytes:
@@ -304,6 +327,7 @@ def encode_state(state: ControlState) -> bytes:
             state.eager_sharding,
             databases=tuple(sorted(state.databases.items())),
             feature_level=state.feature_level,
+            failovers=tuple(state.failovers[node_id] for node_id in sorted(state.failovers)),
         )
     )
 
@@ -336,4 +360,5 @@ def decode_state(data: bytes) -> ControlState:
         stored.eager_sharding,
         databases=dict(stored.databases),
         feature_level=stored.feature_level,
+        failovers={each.node_id: each for each in stored.failovers},
     )

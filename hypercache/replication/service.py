@@ -19,6 +19,7 @@ from hypercache.replication.sync.failover import Failover
 from hypercache.replication.sync.groups import SyncGroups
 from hypercache.replication.sync.handlers import sync_handlers
 from hypercache.replication.sync.handover_source import HandoverSource
+from hypercache.replication.sync.recorded_failovers import RecordedFailovers
 from hypercache.replication.sync.repair import Repair
 from hypercache.replication.sync.stale_writes import StaleWrites
 from hypercache.wire.messages import RecordsTaken
@@ -47,6 +48,7 @@ class Replication:
         anti_entropy: syncs this node with members.
         inbound: the units received from them.
         failover: agrees with the other replicas on the last changes of a member that has failed.
+        recorded_failovers: keeps the result in the cluster state.
         stale_writes: discards that member's other changes.
         groups: the slots that this node still has to sync, or to take over from their old primaries.
         catching_up, handover: the parts of ``groups`` for the sharded stores.
@@ -95,11 +97,15 @@ class Replication:
         self.inbound = InboundStreams()
         # It must see each ring change before the handovers do.
         self.failover = Failover(keyspace, self.replicator, self.inbound, clock=clock, boot_of=boot_of)
+        self.recorded_failovers = RecordedFailovers(own_id, self.failover, clock=clock)
+        self.anti_entropy.holds_back = self.recorded_failovers.holds_back
         self.groups = SyncGroups(self.replicator.ring, self.anti_entropy, self.failover, clock=clock)
         self.stale_writes = StaleWrites(
             keyspace,
             self.replicator,
             self.failover,
+            self.recorded_failovers,
+            self.inbound,
             awaited=self.anti_entropy.awaited,
             is_skewed=lambda stamp: is_too_far_ahead(stamp, int(wall() * 1000), skew_max_ms),
             merges_partitions=merges_partitions,

@@ -129,7 +129,7 @@ class NodeService(Role):
             on_peer_clock=sharding.clock_skew.on_peer_clock,
             capabilities=Capability.CUCKOO_FILTERS,
         )
-        sharding.attach(control, cluster_port)
+        sharding.attach(control, cluster_port, self.persistence)
         self.routing = routing = RoutingWiring(
             settings,
             keyspace,

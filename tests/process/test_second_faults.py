@@ -1,7 +1,8 @@
-"""Real nodes through a second fault: two of three serve, and the probes tell the truth."""
+"""Real nodes through a second fault: two of three serve, the probes tell the truth, and discarded writes stay discarded."""
 
 from __future__ import annotations
 
+import signal
 from typing import TYPE_CHECKING
 
 import pytest
@@ -83,3 +84,48 @@ def test_the_last_node_of_an_unsharded_store_and_its_proxy_pass_no_probe(cluster
     assert "majority" in last.page("/health/ready")["reason"]
     others[0].start()
     wait_until(lambda: all(each.is_ready() and has_quorum(each) for each in (last, proxy)), what="probes that pass")
+
+
+@pytest.mark.parametrize("restarted", ["the new primary", "both successors"])
+def test_a_discarded_write_stays_discarded_after_a_restart(cluster: Cluster, restarted: str) -> None:
+    nodes = start_three(cluster, "--set=persistence.mode=log", "--set=persistence.fsync=always", "--set=replication.window=1")
+
+    def primary_at(node: Node) -> Node:
+        with node.client() as client:
+            port = int(client.execute_command("SENTINEL", "get-master-addr-by-name", "mymaster")[1])
+        return next(each for each in nodes if each.ports[0] == port)
+
+    with nodes[0].client() as client:
+        client.execute_command("HYPERCACHE.STORE", "SET", "default", "SHARDING", "off")
+    old = primary_at(nodes[0])
+    others = [node for node in nodes if node is not old]
+    with old.client() as client:
+        client.set("counter", 300)
+        assert client.wait(2, int(PATIENCE_SECONDS * 1000)) == 2
+        for node in others:
+            node.process.send_signal(signal.SIGSTOP)
+        # These fill the send window, so that the next write stays on this node.
+        for key in KEYS[:3]:
+            client.set(key, "w")
+            assert client.wait(1, 30) == 0
+        assert client.decrby("counter", 30) == 270
+    logged = {node: len(node.log.read_text()) for node in others}
+    old.kill()
+    for node in others:
+        node.process.send_signal(signal.SIGCONT)
+    wait_until(lambda: all("confirms the failover" in each.log.read_text()[logged[each] :] for each in others), what="the failover")
+    new = primary_at(others[0])
+    with new.client() as client:
+        assert client.get("counter") == b"300"
+    if restarted == "the new primary":
+        restart(new)
+    else:
+        for node in others:
+            node.kill()
+        for node in others:
+            node.start()
+    old.start()
+    wait_until(lambda: all(node.is_ready() for node in nodes), what="three ready nodes")
+    for node in nodes:
+        with node.client() as client:
+            assert client.get("counter") == b"300"

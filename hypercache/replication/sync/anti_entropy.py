@@ -54,6 +54,7 @@ class AntiEntropy:
         slices: runs the work in slices, so that clients are not blocked.
         awaited: returns the slots of a store that this node is to serve but has not yet received from their old primary, as a bit
             set (`hypercache.slots.slots_in`).
+        holds_back: returns whether this node must catch up without a member that is linked.
         records: number of records sent or received by syncs.
         jobs: the running jobs by member.
     """
@@ -66,6 +67,7 @@ class AntiEntropy:
         self.pace = RateLimit(rate, clock.seconds())
         self.slices = SliceScheduler(clock, self.pace)
         self.awaited: Callable[[str], int] = _none
+        self.holds_back: Callable[[int], bool] = lambda _: False
         self.records = 0
         self.jobs: dict[int, list[SyncJob]] = {}
         self._served: dict[int, int] = {}

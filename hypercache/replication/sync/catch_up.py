@@ -141,7 +141,8 @@ class CatchUp:
         agreed, link_to = self._ring.committed, self._anti_entropy.replicator.link_to
         syncing = view.own_id not in agreed.live
         # A node that is linked again counts before the cluster has marked it as up.
-        unsynced = frozenset(node for node in set(agreed.other_nodes()) - agreed.live if node in agreed.syncing or link_to(node))
+        others = (node for node in set(agreed.other_nodes()) - agreed.live if not self._anti_entropy.holds_back(node))
+        unsynced = frozenset(node for node in others if node in agreed.syncing or link_to(node))
         inputs = _Inputs(view, agreed, syncing, unsynced)
         before, self._inputs = self._inputs, inputs
         if before is not None and inputs.is_as(before):

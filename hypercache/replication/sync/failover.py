@@ -128,7 +128,6 @@ class Failover:
             failed.lagging -= after.live - before.live
             failed.awaited &= after.live
             if node_id in after.live or own not in after.live:
-                self._inbound.by_node[node_id].screened = False
                 self._finish(self.failed.pop(node_id), Outcome.UNKNOWN)
             else:
                 self._decide(failed)
@@ -142,7 +141,7 @@ class Failover:
             # It runs an older release, or it is alive and hands its slots over.
             return
         failed = FailedNode(node_id, stream.boot, before, stream.position, stream.torn, stream.pop_backlog())
-        self.failed[node_id], stream.screened = failed, True
+        self.failed[node_id] = failed
         failed.awaited = {peer for peer in before.live & after.live - {after.own_id} if _share_slots(before, node_id, peer)}
         failed.timeout = self._clock.callLater(FAILOVER_MAX_SECONDS, self._time_out, failed)
         for peer in sorted(failed.awaited):

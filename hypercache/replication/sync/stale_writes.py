@@ -4,6 +4,8 @@ Such a write is recognized by its stamp: the failed node issued it, and it is la
 key of an old transaction next to the keys of newer ones. Instead the slot's primary writes its own version again with a later
 stamp, which replaces the stale write in every memory and on every disk. The other replicas refuse it until then.
 
+A node knows of a failover because it took part in it, or from the cluster state (`hypercache.cluster_state.failovers`).
+
 Writes are still merged if they cannot tear a transaction or the store asks for it: with a conflict resolver, with a storage tier,
 and, under ``on_partition = "serve"``, keys without a hash tag that a store has accepted during a partition, unless it is exclusive.
 """
@@ -25,8 +27,11 @@ if TYPE_CHECKING:
 
     from hypercache.changes.units import Part
     from hypercache.net.peers.protocol import PeerLink
+    from hypercache.replication.stream.inbound import InboundStreams
     from hypercache.replication.stream.replicator import RingReplicator
-    from hypercache.replication.sync.failover import FailedNode, Failover
+    from hypercache.replication.sync.failover import Failover
+    from hypercache.replication.sync.recorded_failovers import RecordedFailovers
+    from hypercache.ring import View
     from hypercache.store import Keyspace, Store
     from hypercache.wire.messages import ReplicateData
 
@@ -51,6 +56,8 @@ class StaleWrites:
         keyspace: Keyspace,
         replicator: RingReplicator,
         failover: Failover,
+        recorded: RecordedFailovers,
+        inbound: InboundStreams,
         *,
         awaited: Callable[[str], int],
         is_skewed: Callable[[int], bool],
@@ -61,21 +68,39 @@ class StaleWrites:
         self._keyspace = keyspace
         self._replicator = replicator
         self._failover = failover
+        self._recorded = recorded
+        self._inbound = inbound
         self._awaited = awaited
         self._is_skewed = is_skewed
         # By member, the link on which it has pulled slots with a ring no newer than this node's. Without that proof, this node's
         # ring may be outdated and the member's writes valid.
         self._pulling: dict[int, PeerLink] = {}
+        replicator.ring.changed.append(self._ring_changed)
+
+    def _ring_changed(self, old: View, new: View) -> None:
+        for node_id in self._inbound.by_node:
+            self._screen(node_id)
+
+    def _screen(self, node_id: int) -> bool:
+        """Keep the compiled core from applying a member's units while it counts as failed. Returns whether it does."""
+        has_failed = node_id in self._failover.failed or node_id in self._recorded.records
+        self._inbound.by_node[node_id].screened = has_failed
+        return has_failed
 
     def on_pull(self, link: PeerLink, version: int | None) -> None:
         """Note a member's SlotPull, which carries its ring version."""
-        if self._failover.failed and version is not None and version <= self._replicator.ring.view.version:
+        if version is not None and version <= self._replicator.ring.view.version:
             self._pulling[link.node_id] = link
         else:
             self._pulling.pop(link.node_id, None)
 
     def is_unannounced(self, link: PeerLink) -> bool:
-        """Return True if a member has restarted, but is still a primary in this node's ring. Its failover is yet to come."""
+        """Return True if this node cannot judge a member's writes yet.
+
+        The member has restarted, but is still a primary in this node's ring; or this node has restarted since the failover.
+        """
+        if self._recorded.holds_back(link.node_id):
+            return True
         committed = self._replicator.ring.committed
         is_live = link.node_id in committed.live and committed.own_id in committed.live
         boot = self._failover.boot_of(link.node_id) if is_live else None
@@ -83,10 +108,10 @@ class StaleWrites:
 
     def accepts_unit(self, link: PeerLink, parts: Iterable[Part]) -> bool:
         """Like `accepts`, for a unit. During its failover, a member's position here must not change at all."""
-        failed = self._failover.failed.get(link.node_id)
-        if failed is None:
+        if not self._screen(link.node_id):
             return not self.is_unannounced(link)
-        if failed.outcome in (Outcome.PENDING, Outcome.BEHIND):
+        failed = self._failover.failed.get(link.node_id)
+        if failed is not None and failed.outcome in (Outcome.PENDING, Outcome.BEHIND):
             return False
         accepted = [self.accepts_single(link, message, extension.stamp) for message, extension in parts]
         return all(accepted)
@@ -107,19 +132,24 @@ class StaleWrites:
         if self.is_unannounced(link):
             return False
         failures, ring, store = self._failover.failed, self._replicator.ring, self._keyspace.by_name(name, create=True)
-        if not failures or link.node_id in ring.committed.live or store is None:
+        records = self._recorded.records
+        if not (failures or records) or link.node_id in ring.committed.live or store is None:
             return True
         accepted = True
         may_supersede = self._pulling.get(link.node_id) is link and not self._awaited(name)
         count = self._replicator.replicas_of(store)
         primaries = [view.of(name).primaries_by(count) for view in (ring.view, ring.committed)]
         for key, stamp in versions:
-            failed = failures.get(origin_of(stamp))
-            if failed is None or failed.outcome is Outcome.UNKNOWN or not store.is_later(key, stamp):
+            origin = origin_of(stamp)
+            if origin in failures:
+                outcome = failures[origin].outcome
+            else:
+                outcome = Outcome.IN_SYNC if origin in records and records[origin].covers(count) else Outcome.UNKNOWN
+            if outcome is Outcome.UNKNOWN or not store.is_later(key, stamp):
                 continue
-            if failed.outcome is not Outcome.IN_SYNC or self._is_skewed(stamp):
+            if outcome is not Outcome.IN_SYNC or self._is_skewed(stamp):
                 accepted = False
-            elif not self._is_stale(failed, link, store, key):
+            elif not self._is_stale(origin, link, store, key):
                 continue
             elif may_supersede and all(each[slot_of(key)] == ring.view.own_id for each in primaries):
                 store.supersede(key, stamp)
@@ -129,19 +159,27 @@ class StaleWrites:
                 accepted = False
         return accepted
 
-    def _is_stale(self, failed: FailedNode, link: PeerLink, store: Store, key: bytes) -> bool:
+    def _is_stale(self, origin: int, link: PeerLink, store: Store, key: bytes) -> bool:
         """Return True if a later version of a key from a failed node must be discarded rather than merged."""
-        view, count, slot = failed.view.of(store.name), self._replicator.replicas_of(store), slot_of(key)
+        count, slot = self._replicator.replicas_of(store), slot_of(key)
         committed = self._replicator.ring.committed.of(store.name)
         if store.conflict_resolver is not None or store.backing is not None:
             return False
-        if view.own_id not in view.holders(slot, count) or committed.primaries_by(count)[slot] not in committed.live:
+        failed, record = self._failover.failed.get(origin), self._recorded.records.get(origin)
+        if failed is not None and committed.own_id in failed.view.of(store.name).holders(slot, count):
+            view, boot = failed.view.of(store.name), failed.boot
+            is_pair = len(view.other_nodes()) < _PAIR
+        elif record is not None and record.covers(count):
+            view, boot, is_pair = committed, record.boot, self._recorded.cache_nodes <= _PAIR
+        else:
             # The failed node may have the only copy.
+            return False
+        if committed.primaries_by(count)[slot] not in committed.live:
             return False
         if not self.merges_partitions or view.exclusive or committed.exclusive or has_hash_tag(key):
             return True
         # One of two nodes cannot tell whether it has missed a few writes or was cut off for hours before the other restarted.
-        return link.node_id != failed.node_id or (link.boot != failed.boot and len(view.other_nodes()) >= _PAIR)
+        return link.node_id != origin or (link.boot != boot and not is_pair)
 
 
 def versions_of(message: SlotRecords) -> Iterable[tuple[bytes, int]]:

@@ -326,6 +326,11 @@ class LocalPersistence:
         assert self._saver is not None, "the stores are read first"
         self._saver.save(done, hurried=hurried)
 
+    @property
+    def log_since(self) -> int:
+        """The first boot whose changes the log is known to include; 0 without a log."""
+        return 0 if self._log is None or self._recovery is None else self._recovery.first_boot
+
     def sync(self, done: Callable[[bool], None]) -> None:
         """Make all changes so far durable. ``done`` gets False if there is no log, or the disk is full."""
         log = self._log

@@ -29,10 +29,12 @@ if TYPE_CHECKING:
     from twisted.internet.defer import Deferred
 
     from hypercache.cluster.control_plane import ControlPlane
+    from hypercache.cluster_state.commands import ConfirmFailover
     from hypercache.config import Settings
     from hypercache.net.peers.protocol import PeerLink
     from hypercache.net.tracing import Tracer
     from hypercache.replication.quorum.contracts import QuorumPersistence
+    from hypercache.replication.sync.recorded_failovers import LocalLog
     from hypercache.roles.wiring.cluster_port import ClusterPort
     from hypercache.roles.wiring.storage_tier import StorageTier
     from hypercache.store import Keyspace
@@ -106,12 +108,13 @@ class ShardingWiring(DataPlane):
         self._state: Callable[[], ControlState] = ControlState
         self._leaderless_since: float | None = None
 
-    def attach(self, control: ControlPlane, cluster_port: ClusterPort) -> None:
-        """Connect to the control plane and the cluster port, which are both constructed from this object."""
+    def attach(self, control: ControlPlane, cluster_port: ClusterPort, log: LocalLog | None = None) -> None:
+        """Connect to the control plane, the cluster port and the log of the stores, which are constructed from this object."""
         self._state = lambda: control.state
         self._link_to = link_to = cluster_port.link_to
         self.handover.caught_up = control.report_progress
         self.replication.failover.on_behind = control.report_fitness
+        self.replication.recorded_failovers.attach(self._identity.boot, self._state, log, control.report_fitness)
         self.replication.repair.deletions_seen_until = self._deletions_seen_until
         # This node renews its lease, and grants leases while it is the Raft leader.
         seconds = self._settings.replication.lease
@@ -241,6 +244,14 @@ class ShardingWiring(DataPlane):
     def is_fit(self) -> bool:
         """Return whether this node may remain a primary."""
         return self.quorum.can_reach_majority() and not self.replication.failover.is_behind
+
+    def log_since(self) -> int:
+        """Return the first boot whose changes the log of the stores includes."""
+        return self.replication.recorded_failovers.log_since
+
+    def failover_report(self) -> ConfirmFailover | None:
+        """Return a confirmation that the cluster state lacks from this node."""
+        return self.replication.recorded_failovers.next_report()
 
     def has_tags(self) -> bool:
         """Return whether any store has a tagged key."""

@@ -91,6 +91,7 @@ class Host:
         assert self.node is None
         self.starts += 1
         self.identity.boot += 1
+        self.disk.log_since = self.disk.log_since or self.identity.boot
         self._clock = NodeClock(self._world.clock, rate=self.rate, run=self._run_timer)
         self.node = SimulatedNode(self._world, self, self._clock)
         self.disk.load(self.node.keyspace, self.node.sharding.quorum, self._clock)

@@ -119,7 +119,7 @@ class SimulatedNode:
             default_zone=str,
             endpoint_for=lambda address, _port: Endpoint(world.wires, host, lambda: world.host_at(address)),
         )
-        self.sharding.attach(control, self.cluster_port)
+        self.sharding.attach(control, self.cluster_port, host.disk)
         self.routing = RoutingWiring(
             settings,
             self.keyspace,

@@ -237,3 +237,140 @@ def test_a_readonly_client_is_served_by_the_primary_while_its_replica_is_torn() 
     assert client.ask("GET", bank.accounts[0]) == b"100"
     bank.node(bank.second).sharding.replication.inbound.by_node[bank.first].torn = True
     assert client.ask("GET", bank.accounts[0]) == b"90"
+
+
+# Second faults
+
+
+def fail_with_a_stale_write(bank: Bank) -> None:
+    """Kill the primary with a transfer that only its log has."""
+    bank.stall(*bank.replicas[1:])
+    bank.transfer(bank.first, 0, 1, 30)
+    bank.world.hosts[bank.first].die(durable=True)
+
+
+def restart(bank: Bank, *numbers: int, durable: bool) -> None:
+    for number in numbers:
+        bank.world.hosts[number].die(durable=durable)
+    for number in numbers:
+        bank.world.hosts[number].start()
+
+
+def await_in_sync(bank: Bank, *numbers: int) -> None:
+    def is_in_sync(number: int) -> bool:
+        member = bank.state.members[number]
+        return member.may_be_primary and member.boot == bank.world.hosts[number].starts
+
+    bank.until(lambda: all(map(is_in_sync, numbers)), seconds=40, step=0.05)
+    bank.run(1.0)
+
+
+def await_balances(bank: Bank, expected: list[int]) -> None:
+    await_in_sync(bank, *bank.running())
+    bank.run(3.0)
+    assert bank.ask(bank.first, "MGET", *bank.accounts) == [b"%d" % each for each in expected]
+    assert {tuple(bank.balances(number)) for number in bank.running()} <= {tuple(expected), (0, 0, 0)}
+    assert bank.first not in bank.state.failovers
+
+
+@both
+@pytest.mark.parametrize("durable", [False, True], ids=["empty", "from the log"])
+def test_a_stale_write_stays_discarded_after_each_successor_has_restarted(sharding: str, durable: bool) -> None:
+    bank = Bank(sharding)
+    fail_with_a_stale_write(bank)
+    bank.transfer(bank.successor(), 1, 2, 5)
+    for number in (bank.second, bank.third):
+        restart(bank, number, durable=durable)
+        await_in_sync(bank, number)
+    bank.world.hosts[bank.first].start()
+    await_balances(bank, [100, 95, 105])
+
+
+@both
+def test_a_successor_that_was_down_during_the_failover_discards_a_stale_write(sharding: str) -> None:
+    bank = Bank(sharding)
+    bank.world.hosts[bank.second].die(durable=True)
+    bank.until(lambda: not bank.state.members[bank.second].is_alive, step=0.1)
+    fail_with_a_stale_write(bank)
+    bank.world.hosts[bank.second].start()
+    bank.until(lambda: not bank.state.members[bank.first].is_alive, step=0.1)
+    await_in_sync(bank, bank.second)
+    bank.transfer(bank.second, 1, 2, 5)
+    bank.world.hosts[bank.first].start()
+    await_balances(bank, [100, 95, 105])
+
+
+@both
+@pytest.mark.parametrize("order", ["successors first", "all at once", "one successor never"])
+def test_a_stale_write_stays_discarded_after_all_nodes_were_down(sharding: str, order: str) -> None:
+    bank = Bank(sharding)
+    fail_with_a_stale_write(bank)
+    bank.transfer(bank.successor(), 1, 2, 5)
+    bank.run(0.1)
+    restart(bank, bank.second, bank.third, durable=True)
+    if order == "successors first":
+        await_in_sync(bank, bank.second, bank.third)
+    elif order == "one successor never":
+        bank.world.hosts[bank.third].die()
+    bank.world.hosts[bank.first].start()
+    await_balances(bank, [100, 95, 105])
+
+
+@pytest.mark.parametrize("fault", ["kill", "pause"])
+def test_a_stale_write_stays_discarded_after_its_node_has_left_the_ring(fault: str) -> None:
+    bank = Bank("off", "raft.out_after=2")
+    host = bank.world.hosts[bank.first]
+    bank.world.wires.separate([bank.first], [bank.second, bank.third])
+    bank.transfer(bank.first, 0, 1, 30)
+    host.sleep() if fault == "pause" else host.die(durable=True)
+    bank.until(lambda: not bank.state.in_ring(bank.first), step=0.1)
+    bank.transfer(bank.second, 1, 2, 5)
+    restart(bank, bank.second, durable=True)
+    await_in_sync(bank, bank.second)
+    bank.world.wires.heal()
+    host.wake() if fault == "pause" else host.start()
+    bank.until(lambda: bank.state.in_ring(bank.first), step=0.1)
+    await_balances(bank, [100, 95, 105])
+
+
+@pytest.mark.parametrize("replicas", [2, 3])
+@pytest.mark.parametrize("order", ["successors first", "all at once"])
+def test_a_failed_node_keeps_its_data_if_its_successors_have_lost_theirs(replicas: int, order: str) -> None:
+    bank = Bank("off", f"replication.replicas={replicas}")
+    fail_with_a_stale_write(bank)
+    bank.successor()
+    bank.run(0.1)
+    restart(bank, *bank.replicas[1:], durable=False)
+    if order == "successors first":
+        await_in_sync(bank, *bank.replicas[1:])
+    bank.world.hosts[bank.first].start()
+    await_balances(bank, [70, 130, 100])
+
+
+def test_a_log_from_before_the_failover_does_not_discard_the_failed_nodes_writes() -> None:
+    bank = Bank("off", size=5)
+    hosts = bank.world.hosts
+    hosts[bank.second].die(durable=True)
+    bank.transfer(bank.first, 0, 1, 30)
+    bank.until(lambda: bank.balances(bank.third) == [70, 130, 100])
+    hosts[bank.first].die(durable=True)
+    bank.until(lambda: (record := bank.state.failovers.get(bank.first)) and record.is_agreed, step=0.1)
+    hosts[bank.third].die()
+    hosts[bank.second].start()
+    await_in_sync(bank, bank.second)
+    hosts[bank.first].start()
+    await_balances(bank, [70, 130, 100])
+
+
+def test_the_only_copy_of_a_store_with_one_replica_outlasts_a_restart_of_the_other_nodes() -> None:
+    cluster = Cluster(3, "replication.replicas=1", "raft.out_after=2", "replication.repair_interval=2")
+    cluster.fill()
+    cluster.world.hosts[3].die(durable=True)
+    cluster.until(lambda: not cluster.state.in_ring(3), step=0.1)
+    cluster.world.hosts[2].die(durable=True)
+    cluster.world.hosts[2].start()
+    cluster.run(5.0)
+    cluster.world.hosts[3].start()
+    cluster.until(lambda: cluster.state.in_ring(3), step=0.1)
+    cluster.run(1.0)
+    assert cluster.is_filled(1)

@@ -1,0 +1,77 @@
+"""State transitions for the record of each failover, which lets any node recognize stale writes (consistency.md, rule 21).
+
+A node may discard a write of the failed member only if its own copy includes the history that the replicas agreed on. A copy does
+if it took part in the failover, was filled from one that does, or was recovered from the log of one that did. The record does not
+follow each slot. It counts the ring members that were out of sync whenever a copy was filled: with fewer of them than a store has
+replicas, every slot of that store had a source.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from msgspec.structs import replace
+
+from hypercache.cluster_state.commands import Code, MemberLevel
+from hypercache.cluster_state.effects import Effect, refused
+from hypercache.cluster_state.state import FailoverRecord
+from hypercache.releases import FIRST_COMMITTED_LEVEL
+
+if TYPE_CHECKING:
+    from hypercache.cluster_state.commands import Command, ConfirmFailover
+    from hypercache.cluster_state.state import ControlState
+
+
+def confirm(state: ControlState, command: ConfirmFailover) -> Effect:
+    """Record that a replica has the agreed history of a failed member."""
+    record, replica = state.failovers.get(command.node_id), state.members.get(command.replica)
+    if record is None or record.version != command.version:
+        return refused(state, Code.STALE, f"that failover of node {command.node_id} is no longer on record")
+    if replica is None or replica.boot != command.boot or not replica.may_be_primary:
+        return refused(state, Code.STALE, f"node {command.replica} is no longer in sync")
+    if replica.node_id in record.awaited:
+        record = replace(record, awaited=tuple(each for each in record.awaited if each != replica.node_id), confirmed=True)
+    if command.logged:
+        record = replace(record, logged=tuple(sorted({**dict(record.logged), replica.node_id: replica.boot}.items())))
+    return Effect(replace(state, failovers={**state.failovers, record.node_id: record}))
+
+
+def track(before: ControlState, after: ControlState, command: Command) -> ControlState:
+    """Return the state after a command with its records added, updated and dropped."""
+    if after.feature_level < FIRST_COMMITTED_LEVEL or after.ring_version == before.ring_version:
+        return after
+    ring = {each.node_id for each in before.ring}
+    were, are = ring & in_sync(before), ring & in_sync(after)
+    records = dict(before.failovers)
+    for node_id in (were - are) & after.members.keys():
+        records[node_id] = FailoverRecord(node_id, before.members[node_id].boot, after.ring_version, tuple(sorted(were & are)))
+    has_moved = (before.ring, before.layout) != (after.ring, after.layout)
+    kept = {}
+    for node_id, record in records.items():
+        member = after.members.get(node_id)
+        if member is None or member.may_be_primary:
+            continue
+        # The log of a node that was out of sync in a plan may lack slots.
+        logged = {node: boot for node, boot in record.logged if not has_moved or node in were & are}
+        filled = are - were
+        if isinstance(command, MemberLevel) and command.node_id in filled:
+            logged_in = logged.pop(command.node_id, 0)
+            if 0 < command.log_since <= logged_in:
+                logged[command.node_id], filled = command.boot, set()
+        # A failed member that is back serves the slots of which no replica is in sync, and those writes are not stale.
+        needs_source = filled or has_moved or record.awaited or may_serve(after, node_id)
+        absent = max(record.absent, len(ring - (were & are))) if needs_source else record.absent
+        awaited = tuple(each for each in record.awaited if each in are)
+        if (awaited or record.confirmed) and (absent < len(ring) or not needs_source):
+            kept[node_id] = replace(record, awaited=awaited, logged=tuple(sorted(logged.items())), absent=absent)
+    return replace(after, failovers=kept)
+
+
+def in_sync(state: ControlState) -> set[int]:
+    """Return the members that may be primaries."""
+    return {node_id for node_id, member in state.members.items() if member.may_be_primary}
+
+
+def may_serve(state: ControlState, node_id: int) -> bool:
+    """Return True if a member would be the primary of a slot that has no replica in sync."""
+    return state.members[node_id].is_alive and state.in_ring(node_id)

@@ -1,0 +1,113 @@
+"""This node's part in the failover records of the cluster state (`hypercache.cluster_state.failovers`).
+
+`hypercache.replication.sync.failover.Failover` knows only the failovers that this boot took part in. The records cover the others.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING, Any, Protocol
+
+from hypercache.cluster_state.commands import ConfirmFailover
+from hypercache.cluster_state.failovers import may_serve
+from hypercache.cluster_state.state import ControlState
+from hypercache.replication.sync.failover import Outcome
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping
+
+    from hypercache.cluster_state.state import FailoverRecord
+    from hypercache.replication.sync.failover import Failover
+
+
+class LocalLog(Protocol):
+    """The log of this node's stores."""
+
+    @property
+    def log_since(self) -> int:
+        """The first boot whose changes the log is known to include; 0 without a log."""
+
+    def sync(self, done: Callable[[bool], None]) -> None:
+        """Make all changes so far durable. ``done`` gets whether that succeeded."""
+
+
+class RecordedFailovers:
+    """Reads the records, and reports to them. There are none before `attach`."""
+
+    def __init__(self, own_id: int, failover: Failover, *, clock: Any) -> None:
+        self._own_id = own_id
+        self._failover = failover
+        self._clock = clock
+        self._boot = 0
+        self._state: Callable[[], ControlState] = ControlState
+        self._log: LocalLog | None = None
+        self._report: Callable[[], None] = lambda: None
+        # By failed member, the result of a sync of the log that began in the ring version `_synced_in`; None while it runs.
+        self._synced: dict[int, bool | None] = {}
+        self._synced_in = 0
+
+    def attach(self, boot: int, state: Callable[[], ControlState], log: LocalLog | None, report: Callable[[], None]) -> None:
+        """Connect to the control plane. ``report`` makes it propose `next_report` now."""
+        self._boot, self._state, self._log, self._report = boot, state, log, report
+        self._failover.finished.append(lambda node_id, in_sync: self._report_soon())
+
+    @property
+    def records(self) -> Mapping[int, FailoverRecord]:
+        """The records by failed member."""
+        return self._state().failovers
+
+    @property
+    def log_since(self) -> int:
+        """`LocalLog.log_since`."""
+        return 0 if self._log is None else self._log.log_since
+
+    @property
+    def cache_nodes(self) -> int:
+        """The number of cache nodes in the cluster."""
+        return sum(member.may_vote for member in self._state().members.values())
+
+    def holds_back(self, node_id: int) -> bool:
+        """Return True if this node must get in sync from its log before it exchanges data with a failed member.
+
+        Only a primary that is in sync discards stale writes. The leader keeps the member down meanwhile.
+        """
+        state = self._state()
+        record, own = state.failovers.get(node_id), state.members.get(self._own_id)
+        if record is None or own is None or may_serve(state, node_id):
+            return False
+        if own.boot != self._boot:
+            # The replayed log may end before the confirmations.
+            return 0 < self.log_since < self._boot
+        return not own.may_be_primary and record.is_agreed and 0 < self.log_since <= dict(record.logged).get(own.node_id, 0)
+
+    def next_report(self) -> ConfirmFailover | None:
+        """Return a confirmation that the records lack from this node, which must be in sync."""
+        own = self._own_id
+        for node_id, record in sorted(self.records.items()):
+            failed, is_awaited = self._failover.failed.get(node_id), own in record.awaited
+            if is_awaited and (failed is None or failed.outcome is not Outcome.IN_SYNC):
+                continue
+            if is_awaited or (record.is_agreed and own not in dict(record.logged)):
+                logged = self._sync_log(node_id)
+                if logged or (is_awaited and logged is not None):
+                    return ConfirmFailover(node_id, record.version, own, self._boot, logged)
+        return None
+
+    def _sync_log(self, node_id: int) -> bool | None:
+        """Return whether a failed member's history is durable here; None until that is known."""
+        if self._log is None or not self._log.log_since:
+            return False
+        version = self._state().ring_version
+        if version != self._synced_in:
+            self._synced, self._synced_in = {}, version
+        if node_id not in self._synced:
+            self._synced[node_id] = None
+            self._log.sync(partial(self._on_synced, self._synced, node_id))
+        return self._synced[node_id]
+
+    def _on_synced(self, results: dict[int, bool | None], node_id: int, is_durable: bool) -> None:
+        results[node_id] = is_durable
+        self._report_soon()
+
+    def _report_soon(self) -> None:
+        self._clock.callLater(0, self._report)
