@@ -141,13 +141,13 @@ cdef class TLSRecords:
             PyBuffer_Release(&view)
 
     cdef ssize_t decrypt(self, const char* data, size_t size, char* plaintext, size_t capacity) except -1:
-        """Decrypt received data and return the size of the plaintext, which may overwrite the data.
+        """Decrypt received data and return the size of the plaintext, which may overwrite the data but not start inside it.
 
         `capacity` is at least `size` plus `TLS_RECORD_BYTES`, because the data may complete an earlier record. After a close, an
         error, or a message that needs a response, the transport gets the plaintext instead, and the result is 0.
         """
         cdef OpenSSL openssl = self.openssl
-        cdef size_t done = 0
+        cdef size_t done = 0, fed = 0
         cdef int result = 1
         cdef bint is_complete = False
         if not size:
@@ -155,22 +155,37 @@ cdef class TLSRecords:
         if openssl.peek_error():
             # SSL_get_error would attribute an earlier error of this thread to this connection.
             openssl.clear_error()
-        if capacity > INT_MAX or openssl.bio_write(self.incoming, <void*>data, <int>size) != <int>size:
+        if capacity > INT_MAX:
             raise MemoryError
         while done < capacity:
-            result = openssl.ssl_read(self.ssl, plaintext + done, <int>(capacity - done))
-            if result <= 0:
-                is_complete = openssl.ssl_get_error(self.ssl, result) == TLS_WANT_READ
+            # A memory BIO never shrinks, so it gets the data in pieces, each before the next record's plaintext can overwrite it.
+            while fed < size and (fed < done + TLS_RECORD_BYTES or result <= 0):
+                fed += self.feed(data + fed, min(size - fed, <size_t>TLS_RECORD_BYTES))
+                result = 1
+            result = openssl.ssl_read(self.ssl, plaintext + done, <int>min(capacity - done, <size_t>TLS_RECORD_BYTES))
+            if result > 0:
+                done += result
+                # OpenSSL does not read ahead, so no further SSL_read is needed to find the end of the input.
+                if fed == size and done < capacity and not openssl.has_data(self.incoming):
+                    is_complete = True
+                    break
+            elif openssl.ssl_get_error(self.ssl, result) != TLS_WANT_READ:
                 break
-            done += result
-            # OpenSSL does not read ahead, so no further SSL_read is needed to find the end of the input.
-            if done < capacity and not openssl.has_data(self.incoming):
+            elif fed == size:
                 is_complete = True
                 break
         if is_complete and not openssl.has_data(self.outgoing):
             return done
+        if fed < size:
+            self.feed(data + fed, size - fed)
         self.transport.finish_read(PyBytes_FromStringAndSize(plaintext, done), result)
         return 0
+
+    cdef inline ssize_t feed(self, const char* data, size_t size) except -1:
+        """Pass received data to OpenSSL. Return its size."""
+        if self.openssl.bio_write(self.incoming, <void*>data, <int>size) != <int>size:
+            raise MemoryError
+        return size
 
     cdef ssize_t send(self, int fd, const char* data, size_t size) except -1:
         """Encrypt data and send it to a socket, or to the lower transport if `fd` is -1. Return how many bytes were taken.

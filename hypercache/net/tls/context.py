@@ -5,6 +5,7 @@ from __future__ import annotations
 from datetime import UTC, datetime
 from functools import partial
 from math import inf
+from operator import attrgetter
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
@@ -109,6 +110,29 @@ def read_certificates(settings: TLSSettings, section: str) -> Certificates:
     return Certificates(chain, key, authorities)
 
 
+def date_error(certificates: Certificates, section: str, now: float) -> str | None:
+    """Return why the dates of the certificates make connections fail at ``now``, in Unix seconds; None if they do not.
+
+    One valid issuer and one valid authority are enough, because chains and bundles often keep expired alternatives.
+    """
+    own, *intermediates = certificates.chain
+    issuers = [each for each in (*intermediates, *certificates.authorities) if each.subject == own.issuer]
+    for setting, alternatives in (("certificate", [own]), ("ca", certificates.authorities), ("certificate", issuers)):
+        if alternatives and not any(
+            each.not_valid_before_utc.timestamp() <= now <= each.not_valid_after_utc.timestamp() for each in alternatives
+        ):
+            last = max(alternatives, key=attrgetter("not_valid_after_utc"))
+            start, end = last.not_valid_before_utc, last.not_valid_after_utc
+            fault = f"expired at {format_time(end)}" if now > end.timestamp() else f"is not valid before {format_time(start)}"
+            return f"{section}.{setting}: {last.subject.rfc4514_string()} {fault}"
+    return None
+
+
+def format_time(moment: datetime) -> str:
+    """Format a time for a log line."""
+    return f"{moment:%Y-%m-%d %H:%M:%S} UTC"
+
+
 class ServerContext:
     """The context for incoming connections, which is replaced whenever its sessions must no longer be resumed.
 
@@ -121,6 +145,7 @@ class ServerContext:
     """
 
     def __init__(self, certificates: Certificates, settings: TLSSettings, section: str) -> None:
+        self.certificates = certificates
         self._build = partial(_context, certificates, settings, section, _VERIFY_MODES[settings.clients], self._on_verified)
         self._context = self._build()
         # In Unix seconds; infinite until the first connection.

@@ -25,14 +25,13 @@ from hypercache.net.auth.certificates import identity_in
 from hypercache.net.log_limiter import LogLimiter
 from hypercache.net.reactor.file_watch import FileWatch
 from hypercache.net.reactor.periodic import PeriodicTask
-from hypercache.net.tls.context import check_settings, make_contexts, read_certificates, read_chain
+from hypercache.net.tls.context import Certificates, check_settings, date_error, format_time, make_contexts, read_certificates
 from hypercache.net.tls.errors import explain, looks_like_http, looks_like_tls
 from hypercache.net.tls.plaintext_port import shown
 from hypercache.net.tls.transport import Handshakes, TLSFactory
 
 if TYPE_CHECKING:
     from collections.abc import Callable
-    from datetime import datetime
 
     from cryptography.x509 import Certificate
 
@@ -99,6 +98,7 @@ class PortTLS:
         self._reported = ""
         self._expiry = PeriodicTask(self._warn_if_expiring, clock)
         self.identity: CertificateIdentity | None = None
+        self._certificates: Certificates | None = None
         # Start from the state before the files are read, so that a concurrent change is not missed.
         paths = [settings.certificate, settings.key, *([settings.ca] if settings.ca else [])]
         self._watch = FileWatch(paths, clock=clock, interval=TLS_CHECK_SECONDS, changed=self._reload)
@@ -167,10 +167,14 @@ class PortTLS:
         """Load the current files.
 
         Raises:
-            ConfigurationError: they are invalid. The previous certificates stay in use.
+            ConfigurationError: they are invalid, or out of date while the previous ones are not. The previous ones stay in use.
         """
         settings, section = self._settings, self._section
         own, accepting, opening = make_contexts(settings, section, dials=self._dials)
+        certificates, now = accepting.certificates, self._wall()
+        fault = date_error(certificates, section, now)
+        if fault is not None and self._certificates is not None and date_error(self._certificates, section, now) is None:
+            raise ConfigurationError(fault)
         identity = identity_in(own)
         if self.identity is not None and identity != self.identity:
             named = f"node {identity.node_id} of cluster {identity.cluster_id}" if identity is not None else "no node"
@@ -178,11 +182,10 @@ class PortTLS:
                 f"{section}.certificate: {settings.certificate} names {named}, and this is node {self.identity.node_id} of cluster "
                 f"{self.identity.cluster_id}; give the node a certificate of its own"
             )
-        self.accepting, self.opening, self.identity = accepting, opening, identity
+        self.accepting, self.opening, self.identity, self._certificates = accepting, opening, identity, certificates
         self._subject = own.subject.rfc4514_string()
         self._not_after = own.not_valid_after_utc
-        authorities = read_chain(f"{section}.ca", settings.ca) if settings.ca else ()
-        self._authorities_not_after = max((each.not_valid_after_utc for each in authorities), default=None)
+        self._authorities_not_after = max((each.not_valid_after_utc for each in certificates.authorities), default=None)
         if Path(settings.key).stat().st_mode & stat.S_IROTH:
             _log.warn("{section}.key: every user of this machine can read {file}", section=section, file=settings.key)
 
@@ -194,7 +197,7 @@ class PortTLS:
                 section=self._section,
                 subject=self._subject,
                 ends="ends" if remaining > 0 else "has ended",
-                end=_format_time(self._not_after),
+                end=format_time(self._not_after),
             )
 
     def _reload(self) -> bool:
@@ -212,7 +215,7 @@ class PortTLS:
             "{section}: loaded new certificates: {subject}, until {end}; open connections are not affected",
             section=self._section,
             subject=self._subject,
-            end=_format_time(self._not_after),
+            end=format_time(self._not_after),
         )
         return True
 
@@ -304,8 +307,3 @@ def _server_name(host: str) -> bytes | None:
         return host.encode("idna") or None
     except UnicodeError:
         return None
-
-
-def _format_time(moment: datetime) -> str:
-    """Format a time for a log line."""
-    return f"{moment:%Y-%m-%d %H:%M:%S} UTC"

@@ -29,8 +29,7 @@ if TYPE_CHECKING:
     from hypercache.core._compiled import TLSRecords
 
 _RECORD_BYTES: Final = 1 << 14
-# Upper limit for the TLS overhead per record (RFC 8446, 5.2; RFC 5246, 6.2.3).
-_RECORD_OVERHEAD_BYTES: Final = 512
+_BIO_PIECE_BYTES: Final = 2 * _RECORD_BYTES
 
 
 @cache
@@ -127,6 +126,14 @@ class TLSTransport(BasicTLSTransport):
     one call per 16 KiB record, or waits for the next reactor iteration.
     """
 
+    _unread: bytes | memoryview = b""  # the part of the current read that OpenSSL does not have yet
+
+    def dataReceived(self, data: bytes) -> None:
+        """Decrypt received bytes and deliver them. OpenSSL gets them in pieces, because its memory BIO never shrinks."""
+        if self._is_established and len(data) > _BIO_PIECE_BYTES:
+            data, self._unread = data[:_BIO_PIECE_BYTES], memoryview(data)[_BIO_PIECE_BYTES:]
+        super().dataReceived(data)
+
     def _has_finished_handshake(self) -> bool:
         return self._handshakeDone
 
@@ -158,10 +165,17 @@ class TLSTransport(BasicTLSTransport):
         """Continue a read that has produced ``chunks`` so far, and whose last SSL_read returned ``result``."""
         connection = self.getHandle()
         is_closed = False
+        unread, self._unread = self._unread, b""
         try:
             raise_read_error(connection, result)
             while not self._lostTLSConnection:
-                chunks.append(connection.recv(_RECORD_BYTES))
+                try:
+                    chunks.append(connection.recv(_RECORD_BYTES))
+                except WantReadError:
+                    if not unread:
+                        break
+                    connection.bio_write(unread[:_BIO_PIECE_BYTES])
+                    unread = unread[_BIO_PIECE_BYTES:]
         except WantReadError:
             pass
         except ZeroReturnError:
@@ -193,25 +207,24 @@ class TLSTransport(BasicTLSTransport):
         done = 0
         try:
             while done < size:
-                start, end = done, min(size, done + TLS_WRITE_BYTES)
-                while done < end:
-                    # OpenSSL accepts one record per call.
-                    done += connection.send(view[done:end])
-                self._send_records(connection, end - start)
+                end = min(size, done + TLS_WRITE_BYTES)
+                records: list[bytes] = []
+                try:
+                    while done < end:
+                        # OpenSSL accepts one record per call. Each is taken out at once, because the memory BIO never shrinks.
+                        done += connection.send(view[done:end])
+                        records.append(connection.bio_read(_BIO_PIECE_BYTES))
+                finally:
+                    if records:
+                        self.transport.write(b"".join(records))
+                if len(records[-1]) == _BIO_PIECE_BYTES:
+                    # Handshake data preceded these records, so more may be pending.
+                    self._flushSendBIO()
         except WantReadError:
             # The handshake is not complete.
             self._bufferedWrite(bytes(view[done:]))
         except Error:
             self._tlsShutdownFinished(Failure())
-
-    def _send_records(self, connection: Any, size: int) -> None:
-        """Send the records that encrypt ``size`` bytes."""
-        limit = size + (size // _RECORD_BYTES + 4) * _RECORD_OVERHEAD_BYTES
-        records = connection.bio_read(limit)
-        self.transport.write(records)
-        if len(records) == limit:
-            # Handshake data preceded these records, so more may be pending.
-            self._flushSendBIO()
 
 
 class CompiledTLSTransport(TLSTransport):

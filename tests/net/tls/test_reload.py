@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import time
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -13,7 +14,7 @@ from hypercache.limits import TLS_CHECK_SECONDS
 from hypercache.net.auth.handshake import CertificateIdentity
 from hypercache.net.reactor.file_watch import FileWatch
 from hypercache.net.tls.port import PortTLS, peer_identity
-from tests.certificates import CLUSTER, Files, TestAuthority
+from tests.certificates import CLUSTER, DAY_SECONDS, Files, TestAuthority, make_authority
 from tests.net.sockets import Sockets, until
 from tests.net.tls.remotes import ENDPOINT, Nears, context, dial_with, logged
 
@@ -30,9 +31,12 @@ class Reloading:
 
     def __init__(self, directory: Path) -> None:
         self.clock = Clock()
+        self.ahead = 0.0  # seconds by which its wall clock is ahead
         self.authority = TestAuthority(directory)
         self.files = self.authority.node(1, name="own")
-        self.tls = PortTLS(self.files.settings(), "cluster_tls", clock=self.clock, dials=True)
+        self.tls = PortTLS(
+            self.files.settings(), "cluster_tls", clock=self.clock, wall=lambda: time.time() + self.ahead, dials=True
+        )
         self.tls.start()
         self.nears = Nears()
         self.port: Any = None
@@ -127,6 +131,46 @@ async def test_broken_files_are_logged_once_and_the_old_certificates_stay_until_
     (line,) = reloading.poll(4)
     assert line.startswith(TOOK)
     assert await reloading.serial(sockets, trusted) != before
+
+
+@pytest.mark.parametrize(("start_days", "text"), [(-3, "expired at"), (3, "is not valid before")])
+@pytest_twisted.ensureDeferred
+async def test_certificate_that_is_out_of_date_does_not_replace_a_valid_one(
+    sockets: Sockets, epoll_loop: EpollReactor, reloading: Reloading, start_days: int, text: str
+) -> None:
+    await reloading.listen(sockets, epoll_loop)
+    before = await reloading.serial(sockets)
+    reloading.authority.node(1, name="own", start_days=start_days, days=1)
+    (line,) = reloading.poll(6)
+    assert line.startswith(f"cannot load the new certificates, keeping the old ones: cluster_tls.certificate: CN=node 1 {text} ")
+    assert await reloading.serial(sockets) == before
+
+
+def test_early_certificate_is_loaded_when_it_becomes_valid(reloading: Reloading) -> None:
+    reloading.authority.node(1, name="own", start_days=3)
+    reloading.poll(3)
+    assert reloading.tls.reloads == 0
+    reloading.ahead = 4 * DAY_SECONDS
+    assert reloading.poll(1)[0].startswith(TOOK)
+
+
+def test_expired_certificate_does_not_prevent_a_change_of_the_ca(reloading: Reloading, tmp_path: Path) -> None:
+    reloading.ahead = 40 * DAY_SECONDS
+    reloading.files.ca.write_bytes(TestAuthority(tmp_path / "other").ca.read_bytes())
+    assert reloading.poll()[0].startswith(TOOK)
+
+
+@pytest.mark.parametrize(
+    ("name", "valid", "text"),
+    [("old", "", "cluster_tls.ca: "), ("ca", "other", "cluster_tls.certificate: "), ("ca", "ca", TOOK), ("old", "ca", TOOK)],
+    ids=["all authorities", "the issuer", "an earlier issuer", "another authority"],
+)
+def test_expired_authority_is_loaded_only_beside_a_valid_one(reloading: Reloading, name: str, valid: str, text: str) -> None:
+    expired = make_authority(name, time.time() - 4000 * DAY_SECONDS).certificate
+    reloading.files.ca.write_bytes(expired + (make_authority(valid, time.time()).certificate if valid else b""))
+    (line,) = reloading.poll(4)
+    assert text in line
+    assert ("expired at" in line) == (text != TOOK)
 
 
 def test_different_error_is_logged_again(reloading: Reloading) -> None:

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import ctypes
+import gc
 import hashlib
+import random
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -81,6 +84,38 @@ class Pair:
             if back := self.near_wire.take():
                 self.far_end.dataReceived(back)
         return self
+
+
+class HeapInfo(ctypes.Structure):
+    """glibc's ``struct mallinfo2``."""
+
+    _fields_ = (
+        ("before", ctypes.c_size_t * 4),
+        ("hblkhd", ctypes.c_size_t),
+        ("between", ctypes.c_size_t * 2),
+        ("uordblks", ctypes.c_size_t),
+        ("after", ctypes.c_size_t * 2),
+    )
+
+
+def allocated_bytes() -> int:
+    mallinfo = ctypes.CDLL(None).mallinfo2
+    mallinfo.restype = HeapInfo
+    gc.collect(0)
+    info = mallinfo()
+    return int(info.uordblks + info.hblkhd)
+
+
+@pytest.mark.skipif(not hasattr(ctypes.CDLL(None), "mallinfo2"), reason="it takes glibc 2.33")
+def test_idle_connection_keeps_little_memory_after_a_large_transfer(files: Files) -> None:
+    pairs = [Pair(files, Quiet()).shake_hands() for _ in range(4)]
+    data = random.Random(1).randbytes(2 << 20)
+    before = allocated_bytes()
+    for pair in pairs:
+        pair.far.transport.write(data)
+        pair.near_end.dataReceived(pair.far_wire.take())
+        assert pair.near.reads.pop() == data
+    assert (allocated_bytes() - before) / len(pairs) < 128 << 10
 
 
 def test_records_of_one_read_are_delivered_together_and_answered_in_one_write(files: Files) -> None:
