@@ -31,6 +31,7 @@ class Memory:
     used: int
     overhead: int
     bound: int
+    evicting: Table | None
 
 class Table:
     dirty: dict[bytes, int] | None
@@ -55,6 +56,7 @@ class Table:
     misses: int
     expired: int
     evicted: int
+    evictions_left: int
     policy: int
     samples: int
     limit: int

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from functools import partial
+from math import ceil
 from typing import TYPE_CHECKING
 
 from twisted.logger import Logger
@@ -22,6 +24,8 @@ _log = Logger()
 class RemoteEviction:
     """Evicts as many records as a member refused for lack of memory, from this node's primary slots that the member holds.
 
+    If another store's keys are worth less, it evicts about as many bytes of those instead.
+
     The evictions are replicated as ordinary deletions, ahead of the retry of the refused records.
 
     Args:
@@ -37,7 +41,7 @@ class RemoteEviction:
         self._ring = ring
         self._replicas_of = replicas_of
         # Number of keys to evict, by member and store.
-        self._due: dict[tuple[int, str], int] = {}
+        self._due: dict[tuple[int, str], float] = {}
         # Cache for the current view, by member and replication factor: this node's primary slots, and those of them that the member
         # holds. Reusing the same objects keeps the store's cached counts for them valid.
         self._view: View | None = None
@@ -61,16 +65,15 @@ class RemoteEviction:
             if budget <= 0:
                 break
             store = self._keyspace.stores.get(name)
-            wanted = min(due, budget)
-            evicted = store.evict_among(self._shared_with(node_id, store), wanted) if store is not None else 0
-            budget -= wanted
+            evicted, left = self._evict(node_id, store, due, budget) if store is not None else (0, 0.0)
+            budget -= max(1, evicted)
             self.evicted += evicted
-            if evicted < wanted or due == wanted:
+            if left <= 0:
                 del self._due[node_id, name]
                 if evicted:
                     relieved.add(node_id)
             else:
-                self._due[node_id, name] = due - wanted
+                self._due[node_id, name] = left
             if node_id not in self._reported:
                 self._reported.add(node_id)
                 done = "evicting keys on all replicas" if evicted else "it is missing records, because no key can be evicted"
@@ -81,6 +84,18 @@ class RemoteEviction:
     def is_due(self) -> bool:
         """Whether there is more to evict."""
         return bool(self._due)
+
+    def _evict(self, node_id: int, store: Store, due: float, budget: int) -> tuple[int, float]:
+        """Make room for ``due`` records of a store by up to ``budget`` evictions. Returns their number and what is still due."""
+        shared = partial(self._shared_with, node_id)
+        # The member may have reached the store's own limit, against which evictions in other stores do not help.
+        for victim in [store] if store.maxmemory else self._keyspace.least_valuable(shared):
+            records_per_key = _record_bytes(victim) / _record_bytes(store) if victim.count and store.count else 1.0
+            wanted = min(ceil(due / records_per_key), budget)
+            if evicted := victim.evict_among(shared(victim), wanted):
+                is_exhausted = victim is store and evicted < wanted
+                return evicted, 0.0 if is_exhausted else due - evicted * records_per_key
+        return 0, 0.0
 
     def _shared_with(self, node_id: int, store: Store) -> bytes:
         """Return 1 for each of this node's primary slots that the member holds or is about to hold."""
@@ -95,3 +110,8 @@ class RemoteEviction:
         shared = (view.shared_with(node_id, count) & int.from_bytes(owned)).to_bytes(SLOTS)
         self._shared[node_id, view, count] = owned, shared
         return shared
+
+
+def _record_bytes(store: Store) -> float:
+    """Return the average size of a store's records."""
+    return store.table.used_bytes / store.count

@@ -13,13 +13,14 @@ from hypercache.limits import (
     TOMBSTONES_MAX_COUNT,
 )
 from hypercache.store.eviction import NO_EVICTION, EvictionPolicy
+from hypercache.store.eviction_order import RUN_MAX_COUNT, eviction_order, run_length
 from hypercache.store.guards import guarded_by
 from hypercache.store.store import Events, Store
 from hypercache.store.table import new_memory
 
 if TYPE_CHECKING:
     import random
-    from collections.abc import Callable, Iterable, Mapping
+    from collections.abc import Callable, Mapping
 
 DEFAULT_STORE: Final = "default"
 
@@ -29,6 +30,9 @@ _RELEASE_STEPS: Final = 16
 """Freeing one flushed shard of a large store takes about as long as this many evictions."""
 
 _OWN_SHARE: Final = 16
+
+_OVERHEAD_SHARE: Final = 16
+"""A store whose tombstones may use more than 1/N of the node's limit sheds them before any store loses keys."""
 
 
 def store_name(index: int) -> str:
@@ -90,6 +94,7 @@ class Keyspace:
         self._undefined_floor = 0
         self._first = 0
         self._steps_left = EVICTION_STEPS_PER_MS_COUNT
+        self._evicting: Store | None = None  # the store that was last chosen to evict for the node's limit
         # While a limit is exceeded: the lowest usage since then, which writes may not exceed. Keyed by store name, or `_NODE`.
         self._ceilings: dict[str, int] = {}
         # The `Store.log` that replies to clients while the stores are loading from disk; None otherwise.
@@ -423,12 +428,15 @@ class Keyspace:
         """Free memory for a replica record. Returns False if its primary has to evict instead (consistency.md, rule 10).
 
         This node evicts its primary records for replica records only while they have their minimum share (`Store.has_own_share`).
-        Otherwise replica records must leave some memory free for them.
+        Otherwise replica records must leave some memory free for them, unless keys of another store are worth less.
         """
         for owner in (store, self):
             limit = owner.maxmemory
             if limit and owner.used_bytes() > limit - limit // _OWN_SHARE and not store.has_own_share():
-                return store.shed_tombstones()
+                if store.shed_tombstones():
+                    return True
+                if owner is store or not self._evict_before(store):
+                    return False
         return self.make_room(store)
 
     def reserve_for_replica(self, store: Store, size: int, total: int) -> bool:
@@ -510,8 +518,40 @@ class Keyspace:
         return False
 
     def _evict_from_any(self) -> bool:
-        # Evict from the largest store, or from the next if it has no evictable key (no key with a deadline, for example).
-        stores: Iterable[Store] = self.stores.values()
-        if len(self.stores) > 1:
-            stores = sorted(stores, key=Store.used_bytes, reverse=True)
-        return any(self._evict(store) for store in stores)
+        """Evict from the store whose keys are worth least. The compiled core continues such a run of evictions itself."""
+        store = self._evicting
+        if store is not None:
+            if store.table.evictions_left > 0 and self._evict(store):
+                store.table.evictions_left -= 1
+                return True
+            store.table.evictions_left, self._evicting = 0, None
+        stores = self.stores.values()
+        for store in stores:
+            if store.release_one():
+                self._steps_left -= _RELEASE_STEPS
+                return True
+            if store.overhead_bytes() * _OVERHEAD_SHARE > self.maxmemory and store.shed_tombstones():
+                self._steps_left -= 1
+                return True
+        order = eviction_order({store: store.owned for store in stores}, self._rng)
+        for store in order:
+            if self._evict(store):
+                store.table.evictions_left = (run_length(store) if len(order) > 1 else RUN_MAX_COUNT) - 1
+                self._evicting = store
+                if self.memory is not None:
+                    self.memory.evicting = store.table
+                return True
+        # The others may still have tombstones to drop.
+        return any(self._evict(store) for store in stores if store not in order)
+
+    def _evict_before(self, store: Store) -> bool:
+        """Evict some primary records of another store, if they are worth less than this one's records. Returns False if not."""
+        others = {each: each.owned for each in self.stores.values() if each is not store and each.count}
+        order = eviction_order({**others, store: None}, self._rng) if others else []
+        if not order or order[0] is store:
+            return False
+        return sum(self._evict(order[0]) for _ in range(run_length(order[0]))) > 0
+
+    def least_valuable(self, slots_of: Callable[[Store], bytes]) -> list[Store]:
+        """Return the stores in the order in which to evict from them, judging by the slots that ``slots_of`` marks with 1."""
+        return eviction_order({store: slots_of(store) for store in self.stores.values() if store.count}, self._rng)

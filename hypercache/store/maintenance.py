@@ -35,6 +35,9 @@ _SAMPLE_TRIES_COUNT: Final = 16
 _RUNNERS_UP: Final = 2
 """Candidates carried over to the next sample. This makes 5 samples evict as well as 10, at lower cost."""
 
+_TYPICAL_SAMPLE_COUNT: Final = 16
+"""Keys sampled to compare a store with others."""
+
 _EXPIRY_SCAN_COUNT: Final = 4096
 _EXPIRY_YIELD: Final = 10
 """An expiry cycle continues past `_EXPIRY_SCAN_COUNT` records while at least 1/N of them were expired."""
@@ -130,6 +133,15 @@ def victims(store: Store, count: int) -> list[bytes]:
         if sample:
             chosen[max(sample, key=lambda key: policy.score(_candidate(store, key)))] = None
     return list(chosen)
+
+
+def typical_victim(store: Store, slots: Sequence[int] | None) -> tuple[float, Candidate] | None:
+    """Return the score and description of a key like those that eviction takes from the slots marked 1; None if they have none."""
+    policy = store._policy
+    candidates = [_candidate(store, key) for key in store.table.sample(_TYPICAL_SAMPLE_COUNT, policy.volatile_only, slots)]
+    ranked = sorted([(policy.score(each), each) for each in candidates], key=itemgetter(0), reverse=True)
+    # On average, 1 in N + 1 keys has a higher score than the best of N samples.
+    return ranked[len(ranked) // (store.samples + 1)] if ranked else None
 
 
 def expire_due(store: Store) -> None:

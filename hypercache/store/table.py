@@ -151,6 +151,7 @@ class Table:
         self.origin: Any = None
         self.pinned: dict[bytes, int] | None = None
         self.hits = self.misses = self.expired = self.evicted = 0
+        self.evictions_left = 0  # until `Keyspace` compares the stores again; positive only for the store that it chose
         self.policy, self.samples, self.limit = 0, 5, 0
         self._missing: MissingKeys | None = None
         self._leases: FillLeases | None = None

@@ -49,19 +49,6 @@ def test_store_has_its_own_memory_limit() -> None:
     assert len(free) == 10_000
 
 
-def test_largest_store_is_evicted_from_first() -> None:
-    keyspace = make_keyspace("lru")
-    small, large = store_of(keyspace, 0), store_of(keyspace, 1)
-    for number in range(5000):
-        large.put(b"%d" % number, bytes(100))
-        if number < 500:
-            small.put(b"%d" % number, bytes(100))
-    keyspace.maxmemory = keyspace.used_bytes() - 50_000
-    assert keyspace.make_room(small)
-    assert len(small) == 500
-    assert large.evicted > 50
-
-
 def test_noeviction_policy_keeps_keys_and_rejects_writes() -> None:
     keyspace = make_keyspace()
     store = store_of(keyspace, 0)

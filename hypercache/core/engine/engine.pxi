@@ -945,16 +945,24 @@ cdef class Engine:
         cdef Table table = self.table
         cdef int64_t before
         cdef int tries, gone
-        if not table.limit and table.policy and not table.backed and 2 * table.bytes_used > memory.used:
+        if table.limit or table.backed:
+            table = None
+        elif table.bytes_used != memory.used:
+            # With several stores, `Keyspace` chooses the one to evict from.
+            table = memory.evicting
+            if table is not None and (table.evictions_left <= 0 or (table is not self.table and not may_evict_for_others(table))):
+                table = None
+        if table is not None and table.policy:
             if memory.used <= memory.ahead:
                 return True
             for tries in range(1, EVICTIONS_MAX_COUNT + 1):
                 before, gone = memory.used, 0
                 # Free removed data before evicting live records.
-                if not (table.has_cleanup() and table.release(RELEASED_COUNT)) and not self.shed_tombstones():
+                if not (table.has_cleanup() and table.release(RELEASED_COUNT)) and not (table is self.table and self.shed_tombstones()):
                     gone = evict(table)
                     if not gone:
                         break
+                    table.evictions_left -= gone
                 if memory.used + memory.overhead <= memory.bound:
                     memory.minimum, memory.ahead = MAX_INT64, 0
                     return True
@@ -972,11 +980,19 @@ cdef class Engine:
         cdef Table table = self.table
         cdef Py_ssize_t before
         cdef bint shed
-        if table.dirty is None or table.alone:
+        if not has_excess_tombstones(table):
             return False
         before = table.deleted.used_bytes
-        if before * (TOMBSTONES_SHARE - 1) <= table.bytes_used:
-            return False
         shed = self.store.shed_tombstones()
         self.core.memory.overhead += <Py_ssize_t>table.deleted.used_bytes - before
         return shed
+
+
+cdef inline bint has_excess_tombstones(Table table) except -1:
+    """Return whether a full store drops tombstones before it evicts."""
+    return table.dirty is not None and not table.alone and <Py_ssize_t>table.deleted.used_bytes * (TOMBSTONES_SHARE - 1) > table.bytes_used
+
+
+cdef inline bint may_evict_for_others(Table table) except -1:
+    """Return whether a write to another store may evict from a table without Python."""
+    return table.direct and table.invalidated is None and not has_excess_tombstones(table)

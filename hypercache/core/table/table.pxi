@@ -37,9 +37,11 @@ cdef class Memory:
         used: bytes used by records.
         overhead: other bytes that count towards the limit.
         bound: the limit in bytes; 0 for none.
+        evicting: the table that was last chosen to evict for the limit, or None.
     """
 
     cdef public Py_ssize_t used, overhead, bound
+    cdef public Table evicting
     # Usage after the last write that left it over the limit, and the usage up to which writes need no eviction.
     cdef int64_t minimum, ahead
 
@@ -103,6 +105,8 @@ cdef class Table:
     cdef public int copies
     cdef public int64_t hits, misses, expired, evicted
     cdef public int policy, samples
+    # Evictions until `Keyspace` compares the stores again; positive only for the store that it chose.
+    cdef public int64_t evictions_left
     cdef public Py_ssize_t limit
     cdef S3Fifo s3fifo
 
