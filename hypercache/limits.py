@@ -31,7 +31,9 @@ SIGNATURE_BYTES: Final = 16
 VALUE_MAX_BYTES: Final = 512 * MIB
 INLINE_MAX_BYTES: Final = 64 * KIB
 GLOB_PATTERN_MAX_BYTES: Final = 64 * KIB
-ARGUMENTS_MAX_COUNT: Final = 1024 * 1024
+ARGUMENTS_MAX_COUNT: Final = (1 << 31) - 1
+# An empty argument on the wire. Size limits count at least this much per argument, so they also limit the number of arguments.
+ARGUMENT_MIN_BYTES: Final = 6
 UNAUTHENTICATED_ARGUMENTS_MAX_COUNT: Final = 1024
 UNAUTHENTICATED_BULK_MAX_BYTES: Final = 16 * KIB
 QUERY_BUFFER_MAX_BYTES: Final = 1024 * MIB

@@ -23,6 +23,7 @@ from hypercache.raft_stores.batches import CURRENT_RULES, batch_entry, decode_an
 from hypercache.raft_stores.contention import Contention
 from hypercache.raft_stores.evictions import eviction
 from hypercache.raft_stores.read_sets import log_mark
+from hypercache.resp.parser import request_size
 from hypercache.values import BLOB
 from hypercache.values.rdb import module_code
 
@@ -218,7 +219,7 @@ class _StoreLog:
         writes = "write" in entry.flags
         if writes and (refusal := self._gateway.write_refusal()):
             return refusal
-        if sum(map(len, request)) > RAFT_COMMAND_MAX_BYTES and not _restores_blob(entry, request):
+        if request_size(request) > RAFT_COMMAND_MAX_BYTES and not _restores_blob(entry, request):
             return f"ERR a command on a store of level raft has at most {RAFT_COMMAND_MAX_BYTES} bytes"
         unsupported = self._gateway.unsupported()
         if writes and not entry.logged:
@@ -240,7 +241,7 @@ class _StoreLog:
 def _restores_blob(entry: Command, request: list[bytes]) -> bool:
     """Return True for the RESTORE of a blob that is within its own limit. A backup may contain one."""
     is_blob = entry.name == "restore" and module_code(request[3]) == BLOB.code
-    return is_blob and sum(map(len, request)) <= RAFT_BLOB_MAX_BYTES + RAFT_APPEND_MAX_BYTES
+    return is_blob and request_size(request) <= RAFT_BLOB_MAX_BYTES + RAFT_APPEND_MAX_BYTES
 
 
 def _deliver_replies(result: bytes, writers: list[_Writer]) -> None:

@@ -5,11 +5,12 @@ The compiled core parses ordinary requests itself and passes unusual ones to `Re
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import Final
 
 from hypercache.errors import HyperCacheError
 from hypercache.limits import (
+    ARGUMENT_MIN_BYTES,
     ARGUMENTS_MAX_COUNT,
     INLINE_MAX_BYTES,
     QUERY_BUFFER_MAX_BYTES,
@@ -56,7 +57,7 @@ class RequestParser:
         self.error: str | None = None
         self._buffer = b""
         self._position = 0
-        # The incomplete request: number of missing arguments, complete arguments, and their total size.
+        # The incomplete request: number of missing arguments, complete arguments, and their total size without framing.
         self._missing = 0
         self._arguments: list[bytes] = []
         self._arguments_bytes = 0
@@ -67,7 +68,8 @@ class RequestParser:
     @property
     def buffered_bytes(self) -> int:
         """Size of the buffered incomplete request."""
-        return len(self._buffer) - self._position + self._arguments_bytes + len(self._bulk or b"")
+        complete = self._arguments_bytes + ARGUMENT_MIN_BYTES * len(self._arguments)
+        return len(self._buffer) - self._position + complete + len(self._bulk or b"")
 
     def clear(self) -> None:
         """Discard the incomplete request."""
@@ -233,6 +235,11 @@ class RequestParser:
         if arguments is None:
             raise RequestError("Protocol error: unbalanced quotes in request")
         return arguments
+
+
+def request_size(request: Sequence[bytes]) -> int:
+    """Return the bytes that a request counts for in a size limit."""
+    return max(sum(map(len, request)), ARGUMENT_MIN_BYTES * len(request))
 
 
 def split_quoted(line: bytes) -> list[bytes] | None:

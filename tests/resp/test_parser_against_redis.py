@@ -3,12 +3,10 @@
 from __future__ import annotations
 
 import random
-import re
 import socket
 
 import pytest
 
-from hypercache.limits import ARGUMENTS_MAX_COUNT
 from tests.conftest import seeds
 from tests.resp.exchange import EngineClient, request
 
@@ -96,9 +94,6 @@ def test_random_request_sequences_match_redis(redis_port: int, seed: int) -> Non
         if rng.random() < 0.3:
             at = rng.randrange(len(data))
             data = data[:at] + rng.choice((b"", b"*", b"$", b"1", b"\r", b"\n")) + data[at + 1 :]
-        if any(ARGUMENTS_MAX_COUNT < int(count) < 1 << 31 for count in re.findall(rb"\*(\d+)\r", data)):
-            # Redis would wait for that many arguments.
-            continue
         expected = of_redis(redis_port, data)
         size = rng.choice((1, 2, 5, 1000))
         assert ours([data[at : at + size] for at in range(0, len(data), size)]) == expected, data

@@ -9,7 +9,13 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from hypercache.limits import INLINE_MAX_BYTES, UNAUTHENTICATED_ARGUMENTS_MAX_COUNT, UNAUTHENTICATED_BULK_MAX_BYTES, VALUE_MAX_BYTES
+from hypercache.limits import (
+    ARGUMENT_MIN_BYTES,
+    INLINE_MAX_BYTES,
+    UNAUTHENTICATED_ARGUMENTS_MAX_COUNT,
+    UNAUTHENTICATED_BULK_MAX_BYTES,
+    VALUE_MAX_BYTES,
+)
 from hypercache.resp import RequestParser
 from hypercache.resp.parser import split_quoted
 from tests.resp.exchange import request
@@ -164,7 +170,7 @@ def test_before_authentication_arguments_are_few_and_short() -> None:
 def test_incomplete_request_over_the_query_buffer_limit_is_an_error(size: int) -> None:
     parser = RequestParser(buffer_max_bytes=100_000)
     parser.take(b"*1000\r\n")
-    for _ in range(100_000 // size):
+    for _ in range(100_000 // (size + ARGUMENT_MIN_BYTES)):
         parser.take(b"$%d\r\n%b\r\n" % (size, b"x" * size))
         assert parser.error is None
     parser.take(b"$%d\r\n%b\r\n" % (size, b"x" * size))

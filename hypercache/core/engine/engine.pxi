@@ -255,6 +255,8 @@ cdef class Engine:
             self.arriving = PyBytes_FromStringAndSize(NULL, self.reader.length)
             self.receive_large_arg(self.buffered + self.reader.cursor, self.buffered_size - self.reader.cursor)
             self.buffered_size = self.reader.cursor
+        elif self.reader.capacity > ARGUMENTS_KEPT_COUNT and not self.buffered_size:
+            self.reader.release()
         return 0
 
     cdef size_t receive_large_arg(self, const char* data, size_t size) except? 0xFFFFFFFF:
@@ -513,7 +515,7 @@ cdef class Engine:
         self.listens = bool(session.channels)
         self.forwarded = session.forwarded
         self.tracks = session.tracking is not None and not self.forwarded
-        self.reader.arguments_max = 1048576 if self.authenticated else 1024
+        self.reader.arguments_max = INT_MAX if self.authenticated else 1024
         self.reader.length_max = self.parser.value_max_bytes if self.authenticated else min(16384, self.parser.value_max_bytes)
         transaction = session.transaction
         self.queue = <Transaction>transaction if type(transaction) is Transaction else None

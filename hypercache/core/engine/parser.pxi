@@ -1,5 +1,7 @@
 # Incremental RESP request parser. Unusual requests go to `hypercache.resp.parser`, which has Redis' limits and error texts.
 
+from libc.limits cimport INT_MAX
+
 cdef struct Argument:
     const char* ptr
     size_t size
@@ -18,6 +20,7 @@ cdef enum:
     PARSE_INCOMPLETE = 0
     PARSE_UNUSUAL = -1
     LENGTH_MAX_DIGITS = 10
+    ARGUMENTS_KEPT_COUNT = 8192  # an idle connection keeps room for at most this many arguments
     NO_LENGTH = -1
     IS_LARGE_ARG = -2  # as a length: the argument is the last of `RequestParser.large_args`
 
@@ -148,12 +151,19 @@ cdef class RequestParser:
         return 0
 
     cdef int grow(self) except -1:
-        cdef Argument* arguments = <Argument*>realloc(self.arguments, (2 * self.capacity + 64) * sizeof(Argument))
+        cdef size_t capacity = 2 * <size_t>self.capacity + 64
+        cdef Argument* arguments = NULL if capacity > INT_MAX else <Argument*>realloc(self.arguments, capacity * sizeof(Argument))
         if arguments == NULL:
             raise MemoryError
         self.arguments = arguments
-        self.capacity = 2 * self.capacity + 64
+        self.capacity = <int>capacity
         return 0
+
+    cdef void release(self) noexcept:
+        """Free the room for arguments. No request may be in progress."""
+        free(self.arguments)
+        self.arguments, self.capacity = NULL, 0
+        self.leave(0)
 
     cdef int use_large_arg(self, Argument* argument) except -1:
         text = self.large_args[len(self.large_args) - 1]

@@ -6,6 +6,8 @@ cdef enum:
     QUEUE_FIRST_BYTES = 1024
     QUEUE_SPARE_BYTES = 1 << 16
     QUEUE_MAX_BYTES = 1 << 28
+    # As in `hypercache.limits`.
+    ARGUMENT_MIN_BYTES = 6
 
 
 @cython.final
@@ -103,7 +105,7 @@ cdef Transaction acquire_queue(Engine engine):
 
 cdef inline void release_queue(SharedState core, Transaction queue) noexcept:
     """Keep a finished transaction for reuse, unless it is large."""
-    if queue.capacity <= QUEUE_SPARE_BYTES:
+    if queue.capacity <= QUEUE_SPARE_BYTES and queue.reader.capacity <= ARGUMENTS_KEPT_COUNT:
         queue.clear()
         core.spare_queue = queue
 
@@ -160,7 +162,10 @@ cdef inline bint queue_command(Engine engine, Transaction queue, Request* reques
     cdef int op = request.op
     if not core.on_data[op] or core.functions[op] is None or not core.minimum[op] <= request.count <= core.maximum[op]:
         return False
-    if op == core.batch_op or queue.size + request.end - request.begin > QUEUE_MAX_BYTES:
+    if op == core.batch_op:
+        return False
+    # Near the limit, Python counts exactly.
+    if queue.size + ARGUMENT_MIN_BYTES * <size_t>queue.reader.first + request.end - request.begin + engine.reader.large_args_bytes() > QUEUE_MAX_BYTES:
         return False
     if core.lacks_features and core.wants_feature[op]:
         return False

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Final
 
 from hypercache.net.streams.fragments import transfer_seconds
 from hypercache.resp.execution.failover import NO_LEASE
+from hypercache.resp.parser import request_size
 from hypercache.resp.placement import key_positions
 from hypercache.resp.replies import error
 
@@ -82,7 +83,7 @@ def bounded(server: ServerContext, call: Call, max_bytes: int) -> Call:
     """
 
     def within(entry: Command, request: list[bytes]) -> bytes:
-        if sum(map(len, request)) > max_bytes:
+        if request_size(request) > max_bytes:
             return error(_TOO_LARGE.format(max_bytes=max_bytes))
         previous_max, server.value_max_bytes = server.value_max_bytes, min(server.value_max_bytes, max_bytes)
         try:

@@ -196,7 +196,7 @@ ODD: Final = [
 MANY: Final = [str(number) for number in range(200)]
 FAULTS: Final = [
     *(b"*1\r\n$-1\r\n", b"*x\r\n", b"*01\r\n$4\r\nping\r\n", b"*1\r\n$04\r\nping\r\n", b"*1\r\n+PING\r\n", b"get 'a\r\n"),
-    b"*1048577\r\n",
+    b"*2147483648\r\n",
 ]
 
 LIMITS: Final = [

@@ -19,6 +19,7 @@ from hypercache.resp.execution.batch import has_one_primary, is_batchable, is_pr
 from hypercache.resp.execution.call import OUT_OF_MEMORY, perform
 from hypercache.resp.execution.internal_request import finish_call, runs_locally, submit
 from hypercache.resp.execution.local_run import run_here
+from hypercache.resp.parser import request_size
 from hypercache.resp.placement import spread_error
 from hypercache.resp.replies import OK, QUEUED, array, error, null_array
 from hypercache.resp.reply_limit import transaction_replies
@@ -50,7 +51,7 @@ class Transaction(msgspec.Struct, eq=False):
         """Queue a command and return the reply."""
         if self.broken:
             return QUEUED
-        self.size += sum(map(len, request))
+        self.size += request_size(request)
         if self.size > TRANSACTION_MAX_BYTES:
             self.broken = True
             self.queued = []
