@@ -14,6 +14,7 @@ from hypercache.limits import SMALL_MESSAGE_BYTES
 from hypercache.net.peers.handlers import OneWayHandler
 from hypercache.resp.glob import Glob
 from hypercache.resp.pubsub.channels import AWAITED, CHANNEL, PATTERN, PREFIX, Channels, Name
+from hypercache.resp.sentinel_events import EVENT_CHANNELS
 from hypercache.wire.codes import Capability
 from hypercache.wire.messages import Interest, Interests, Publish
 
@@ -83,7 +84,8 @@ class ClusterPubSub:
             kind, _, rest = message.message.decode(errors="replace").partition(" ")
             found, _, store = rest.partition(" ")
             self._channels.came(store, message.channel, kind, found)
-        else:
+        elif message.kind != CHANNEL or message.channel not in EVENT_CHANNELS:
+            # Each node publishes its own Sentinel events, but earlier releases pass on those that a client has forged.
             self._channels.publish_local(message.kind, message.channel, message.message)
 
     def _on_interests(self, link: PeerLink, message: Interests) -> None:

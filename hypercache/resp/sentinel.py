@@ -1,4 +1,4 @@
-"""The node as a Redis Sentinel: master names, ``+switch-master`` events, and the role that a client is shown.
+"""The node as a Redis Sentinel: master names, events, and the role that a client is shown.
 
 Every node accepts writes, so ROLE and INFO normally say ``master``. But a client that asks a Sentinel for replicas (Predis always
 does; ioredis, redis-rb and rueidis for replica reads) drops a connection unless it says ``slave``. SENTINEL REPLICAS therefore
@@ -19,6 +19,8 @@ from hypercache.limits import (
     STORE_NAME_MAX_BYTES,
 )
 from hypercache.resp.pubsub.channels import CHANNEL
+from hypercache.resp.sentinel_events import EVENT_CHANNELS, MasterState, events
+from hypercache.resp.sentinel_events import SWITCH_MASTER as SWITCH_MASTER
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Sequence
@@ -34,13 +36,12 @@ DEFAULT: Final = "default"
 MASTER_NAME: Final = re.compile(rf"[!-~]{{1,{STORE_NAME_MAX_BYTES}}}")
 """The names that fit into an event, whose fields are separated by spaces."""
 
-SWITCH_MASTER: Final = b"+switch-master"
-_EVENTS: Final = frozenset((SWITCH_MASTER, *b"+sentinel +slave +sdown -sdown +odown -odown +reboot +replica-reconf-done".split()))
-"""The channels that Sentinel clients subscribe to. Only `SWITCH_MASTER` has messages."""
+_EVENT_PATTERNS: Final = EVENT_CHANNELS | {b"[-+]sdown", b"[-+]odown", b"switch-master"}
+"""The patterns that node-redis subscribes to. The last one lacks its sign there."""
 
 _DISCOVERY: Final = frozenset(
     (
-        *("ping", "unsubscribe", "client|setinfo", "client|setname"),
+        *("ping", "unsubscribe", "punsubscribe", "client|setinfo", "client|setname"),
         *(f"sentinel|{name}" for name in ("get-master-addr-by-name", "master", "masters", "replicas", "slaves", "sentinels")),
     )
 )
@@ -114,7 +115,7 @@ class Sentinel:
         self._channels = channels
         self._keyspace = keyspace
         self._aliases: dict[str, None] = {}  # the other names that clients have used for the default store, oldest first
-        self._announced: dict[str, Instance] = {}  # the last known primary of each store
+        self._announced: dict[str, MasterState] = {}  # by store
         # By client host and store: when the current series of referrals began and when it expires, in Unix milliseconds.
         self._referrals: dict[tuple[str, str], tuple[int, int]] = {}
 
@@ -140,21 +141,23 @@ class Sentinel:
     # Events
 
     def announce(self) -> None:
-        """Publish ``+switch-master`` to local subscribers for each primary that has changed since the last call."""
-        assert self.cluster is not None
+        """Publish the events since the last call to local subscribers."""
+        cluster = self.cluster
+        assert cluster is not None
         before, self._announced = self._announced, {}
+        nodes, quorum = {each.node_id: each for each in cluster.nodes()}, cluster.quorum()
         for store in self.stores():
             old = before.get(store)
-            new = self.cluster.primary(store) or old
-            if new is None:
+            primary = cluster.primary(store) or (None if old is None else old.primary)
+            if primary is None:
                 continue
-            self._announced[store] = new
-            if old is None or (old.host, old.port) == (new.host, new.port):
+            new = self._announced[store] = MasterState(primary, {each.node_id: each for each in cluster.holders(store)}, nodes)
+            if old is None or old == new:
                 continue
             for name in dict.fromkeys((store, DEFAULT, *self.names, *self._aliases)):
                 if self.store_of(name) == store:
-                    event = f"{name} {old.host} {old.port} {new.host} {new.port}"
-                    self._channels.publish_local(CHANNEL, SWITCH_MASTER, event.encode())
+                    for channel, message in events(name, old, new, cluster.own_id, quorum):
+                        self._channels.publish_local(CHANNEL, channel, message.encode())
 
     # Roles
 
@@ -178,11 +181,15 @@ class Sentinel:
         return None if primary.node_id == self.cluster.own_id else primary
 
     def replicas_of(self, session: Session) -> list[Instance]:
-        """Return the replicas that this node lists when it shows itself as the master."""
-        if self.cluster is None or session.clustered or not self.shows_actual_role:
+        """Return the replicas that this node lists when it shows itself as the master.
+
+        Redisson makes WAIT confirm each lock on that many replicas. So a node that does not hold the store omits the primary.
+        """
+        if self.cluster is None:
             return []
-        holders = self.cluster.holders(self.store_of(session.store.name))
-        return [each for each in holders if each.is_up and each.node_id != self.cluster.own_id]
+        holders = [each for each in self.cluster.holders(self.store_of(session.store.name)) if each.is_up]
+        others = [each for each in holders if each.node_id != self.cluster.own_id]
+        return others if len(others) < len(holders) else others[1:]
 
     def _is_referred(self, session: Session, store: str) -> bool:
         since_ms, until_ms = self._referrals.get((host_of(session), store), (0, 0))
@@ -195,7 +202,9 @@ class Sentinel:
         """Return True if a request may run without authentication, because Sentinel clients send it."""
         if self.requires_auth:
             return False
-        return entry.name in _DISCOVERY or (entry.name == "subscribe" and _EVENTS.issuperset(request[1:]))
+        if entry.name in ("subscribe", "psubscribe"):
+            return (EVENT_CHANNELS if entry.name == "subscribe" else _EVENT_PATTERNS).issuperset(request[1:])
+        return entry.name in _DISCOVERY
 
 
 def host_of(session: Session) -> str:

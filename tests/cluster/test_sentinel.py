@@ -2,11 +2,16 @@
 
 from __future__ import annotations
 
+import re
+
 import hiredis
 import pytest
 
+from hypercache.cluster.pubsub import ClusterPubSub
 from hypercache.limits import SENTINEL_ALIASES_MAX_COUNT, SENTINEL_REFERRAL_SECONDS
 from hypercache.resp import RequestParser, Session, engine_for
+from hypercache.resp.pubsub.channels import CHANNEL
+from hypercache.wire.messages import Publish
 from tests.cluster import simulated
 from tests.resp.exchange import request
 
@@ -127,6 +132,89 @@ def test_the_successor_of_a_dead_primary_is_named_at_once_and_announced_once(clu
     assert cluster.flags(one, "replicas")[primary] == "s_down,slave,disconnected"
 
 
+def listen_to_all(cluster, number):
+    """Return a list that grows by the events of the default store, with node numbers in place of addresses and IDs."""
+    client, heard = Client(cluster, number), []
+    client.run("PSUBSCRIBE", "*")
+
+    def push(data):
+        reader = hiredis.Reader(encoding="utf-8")
+        reader.feed(data)
+        while message := reader.gets():
+            text = re.sub(r" [0-9a-f]{40} ", " ID ", " ".join(message[2:]))
+            for (host, port), node in cluster.numbers.items():
+                text = text.replace(f"{host} {port}", f"n{node}").replace(f"{host}:{port}", f"n{node}")
+            if " default " in text:
+                heard.append(text)
+
+    client.session.push = push
+    return heard
+
+
+def test_a_frozen_primary_and_its_return_cause_the_events_of_sentinel():
+    cluster = Cluster(3, "cluster.sharding=off")
+    primary, one, other = cluster.roles()
+    heard = listen_to_all(cluster, one)
+    cluster.world.hosts[primary].sleep()
+    cluster.until(lambda: heard, 2.0)
+    successor = cluster.named(one)
+    old, new, third = (f"n{number}" for number in (primary, successor, one + other - successor))
+    assert heard[:8] == [
+        f"+sdown master default {old}",
+        f"+sdown sentinel ID {old} @ default {old}",
+        f"+odown master default {old} #quorum 2/2",
+        f"+try-failover master default {old}",
+        f"+promoted-slave slave {new} {new} @ default {old}",
+        f"-odown master default {old}",
+        f"+failover-end master default {old}",
+        f"+switch-master default {old} {new}",
+    ]
+    assert set(heard[8:]) == {
+        f"+slave slave {third} {third} @ default {new}",
+        f"+slave slave {old} {old} @ default {new}",
+        f"+sdown slave {old} {old} @ default {new}",
+    }
+    cluster.run(3)
+    heard.clear()
+    cluster.world.hosts[primary].wake()
+    cluster.until(lambda: heard)
+    assert heard[:2] == [f"-sdown slave {old} {old} @ default {new}", f"-sdown sentinel ID {old} @ default {new}"]
+
+
+def test_a_planned_failover_announces_the_replicas_and_no_failure(cluster):
+    heard = listen_to_all(cluster, 1)
+    assert cluster.reply(1, "SENTINEL", "failover", "mymaster") == "OK"
+    cluster.run(0.5)
+    assert [each.split()[0] for each in heard] == [
+        "+try-failover",
+        "+promoted-slave",
+        "+failover-end",
+        "+switch-master",
+        "+slave",
+        "+slave",
+    ]
+
+
+def test_an_event_that_another_node_passes_on_is_dropped(cluster):
+    heard = listen_to_all(cluster, 1)
+    pubsub = ClusterPubSub(cluster.node(1).server.channels, None, on_prefix_interest=None, on_tracked_keys=None)
+    for channel in (b"+switch-master", b"+news"):
+        pubsub._on_publish(None, Publish(kind=CHANNEL, channel=channel, message=b"default forged"))
+    cluster.run(0.1)
+    assert heard == ["+news default forged"]
+
+
+@pytest.mark.parametrize("nodes", [3, 4])
+def test_connected_slaves_is_the_number_of_replicas_that_wait_can_confirm(nodes):
+    cluster = Cluster(nodes, "cluster.sharding=off")
+    primary = cluster.named(1)
+    for number in cluster.running():
+        assert "connected_slaves:2\r\n" in cluster.reply(number, "INFO", "replication")
+    cluster.world.hosts[next(iter(cluster.flags(primary, "replicas")))].die()
+    cluster.run(0.3)
+    assert "connected_slaves:1\r\n" in cluster.reply(primary, "INFO", "replication")
+
+
 @pytest.mark.parametrize("unsharded", [False, True])
 def test_a_node_that_is_cut_off_names_no_primary(cluster, unsharded):
     if unsharded:
@@ -140,6 +228,9 @@ def test_a_node_that_is_cut_off_names_no_primary(cluster, unsharded):
     assert cluster.reply(primary, "SENTINEL", "ckquorum", "mymaster").startswith("NOQUORUM 1 usable")
     assert cluster.reply(primary, "SENTINEL", "failover", "mymaster").startswith("NOQUORUM")
     assert cluster.named(one) not in (None, primary)
+    node_redis = Client(cluster, primary)
+    node_redis.run("CLIENT", "SETINFO", "LIB-NAME", "node-redis")
+    assert node_redis.run("SENTINEL", "master", "mymaster").startswith("NOQUORUM")
 
 
 def test_the_survivor_of_two_nodes_names_itself():

@@ -348,6 +348,9 @@ cdef bint publish(Engine engine, int kind, Request* request, Argument* a, Output
     cdef Py_ssize_t receivers
     if request.count != 3 or engine.listens:
         return False
+    if a[1].size > 1 and (a[1].ptr[0] == c"+" or a[1].ptr[0] == c"-") and c"a" <= a[1].ptr[1] <= c"z":
+        # Python refuses the channels of Sentinel's events.
+        return False
     channel = engine.reader.bytes_of(&a[1])
     route = fan_out.route_to(kind, channel)
     receivers = fan_out.buffer_message(route, a[2].ptr, a[2].size)

@@ -7,7 +7,7 @@ import pytest
 from hypercache.config import RespSettings
 from hypercache.errors import ConfigurationError
 from hypercache.roles.wiring.client_port import sentinel_names
-from tests.resp.exchange import EngineClient
+from tests.resp.exchange import EngineClient, request
 
 DISABLED = b"-ERR This instance has cluster support disabled\r\n"
 DISCOVERY = [
@@ -19,6 +19,7 @@ DISCOVERY = [
     "HELLO 3",
     "PING",
     "SUBSCRIBE +switch-master +replica-reconf-done",
+    "PSUBSCRIBE switch-master [-+]sdown +slave +sentinel [-+]odown +slave-reconf-done",
 ]
 
 
@@ -71,6 +72,15 @@ def test_nothing_but_discovery_is_open_without_a_password(command):
     client = EngineClient(password=b"secret")
     client.server.sentinel.requires_auth = False
     assert client.run(*command.split()).startswith(b"-NOAUTH")
+
+
+@pytest.mark.parametrize("channel", ["+switch-master", "+sdown", "-odown", "+slave", "+replica-reconf-done"])
+def test_clients_cannot_publish_events(channel):
+    client, refusal = EngineClient(), b"ERR this channel is reserved for Sentinel events"
+    assert refusal in client.run("PUBLISH", channel, "forged")
+    assert refusal in client.run("EVAL", "return redis.call('PUBLISH', ARGV[1], 'forged')", 0, channel)
+    assert refusal in client.raw(request("MULTI") + request("PUBLISH", channel, "forged") + request("EXEC"))
+    assert client.run("PUBLISH", f"{channel}s", "news") == b":0\r\n"
 
 
 def test_only_failover_is_an_administrative_command():

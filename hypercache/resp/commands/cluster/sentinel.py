@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Final
 from hypercache.errors import CommandError
 from hypercache.resp.replies import array, bulk, described, null_array, simple, text
 from hypercache.resp.sentinel import Instance, Quorum, host_of, is_stack_exchange
+from hypercache.resp.sentinel_events import label
 from hypercache.resp.table import command, container
 from hypercache.resp.topology import StandaloneTopology, format_node_id
 
@@ -100,7 +101,11 @@ def get_master_addr_by_name(session: Session, args: list[bytes]) -> bytes:
 
 @_by_name("sentinel|master", summary="Returns the state of a store's primary.", complexity="O(N) for N members")
 def master(session: Session, args: list[bytes]) -> bytes:
-    return _describe_master(session, _name(session, args[2]))
+    name = _name(session, args[2])
+    if session.library_name.startswith(b"node-redis") and _primary(session, name) is None:
+        # It asks the next node only after an error, not if the master is down.
+        raise CommandError("NOQUORUM this node does not know the primary")
+    return _describe_master(session, name)
 
 
 @_command("sentinel|masters", 2, _FLAGS, "Returns the primaries of all stores.", complexity="O(N) for N stores")
@@ -124,7 +129,7 @@ def _list_replicas(session: Session, args: list[bytes]) -> bytes | None:
     more |= {"slave-priority": 100, "slave-repl-offset": 0}
     reply = array(
         [
-            _describe(session, _label(each), each, ("slave",), more | {"master-link-status": "ok" if each.is_up else "err"})
+            _describe(session, label(each), each, ("slave",), more | {"master-link-status": "ok" if each.is_up else "err"})
             for each in _replicas(session, name, primary)
         ]
     )
@@ -136,10 +141,6 @@ def _list_replicas(session: Session, args: list[bytes]) -> bytes | None:
 
     session.later = notify
     return None
-
-
-def _label(node: Instance) -> str:
-    return f"[{node.host}]:{node.port}" if ":" in node.host else f"{node.host}:{node.port}"
 
 
 replicas = _by_name(
@@ -158,7 +159,7 @@ slaves = _by_name(
 def sentinels(session: Session, args: list[bytes]) -> bytes:
     """List the other nodes. Their names are their addresses, which older versions of go-redis connect to."""
     _name(session, args[2])
-    return array([_describe(session, _label(each), each, ("sentinel",), {}) for each in _other_nodes(session)])
+    return array([_describe(session, label(each), each, ("sentinel",), {}) for each in _other_nodes(session)])
 
 
 @_command("sentinel|myid", 2, _FLAGS, "Returns the id of this node.", since="6.2.0", complexity="O(1)")

@@ -40,7 +40,8 @@ def role(session: Session, args: list[bytes]) -> bytes:
     if master is not None:
         state = b"connected" if master.is_up else b"connect"
         return array([bulk(b"slave"), text(master.host), integer(master.port), bulk(state), integer(0)])
-    replicas = [bulks([each.host.encode(), b"%d" % each.port, b"0"]) for each in sentinel.replicas_of(session)]
+    listed = sentinel.replicas_of(session) if sentinel.shows_actual_role and not session.clustered else ()
+    replicas = [bulks([each.host.encode(), b"%d" % each.port, b"0"]) for each in listed]
     return array([bulk(b"master"), integer(0), array(replicas)])
 
 

@@ -1,0 +1,85 @@
+"""The events that Redis Sentinel publishes, derived from two successive states of a master.
+
+Clients need different ones. ioredis, Jedis and go-redis follow ``+switch-master``. node-redis asks again after ``+sdown`` or
+``+slave``, and does not hear ``+switch-master``. Lettuce and rueidis also follow the events of replicas and of other Sentinels.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+
+from hypercache.resp.topology import format_node_id
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Mapping
+
+    from hypercache.resp.sentinel import Instance, Quorum
+
+SWITCH_MASTER: Final = b"+switch-master"
+
+EVENT_CHANNELS: Final = frozenset(
+    b"""
+    +switch-master +sdown -sdown +odown -odown +slave +sentinel +try-failover +promoted-slave +failover-end
+    +reboot +reset-master +elected-leader +new-epoch +role-change +convert-to-slave +slave-reconf-done +replica-reconf-done
+    """.split()
+)
+"""The channels that a node publishes on, then the others that Sentinel clients act on. Clients cannot publish on any of them."""
+
+RESERVED_CHANNEL: Final = "ERR this channel is reserved for Sentinel events"
+
+
+class MasterState(msgspec.Struct, frozen=True):
+    """What a node knows about one store."""
+
+    primary: Instance  # the last known one
+    holders: Mapping[int, Instance]  # by node ID
+    nodes: Mapping[int, Instance]  # all cache nodes, by ID
+
+
+def events(name: str, before: MasterState, after: MasterState, own_id: int, quorum: Quorum) -> Iterator[tuple[bytes, str]]:
+    """Yield the channel and the message of each event, in Sentinel's order and format."""
+    old, new = before.primary, after.primary
+    master = f"master {_address(name, old)}"
+    for node_id, node in after.nodes.items():
+        known = before.nodes.get(node_id)
+        if node_id == own_id or (known is not None and known.is_up == node.is_up):
+            continue
+        channel = b"+sentinel" if known is None else b"-sdown" if node.is_up else b"+sdown"
+        if known is not None and node_id == old.node_id:
+            yield channel, master
+        elif known is not None and node_id in before.holders:
+            yield channel, _replica(node, name, old)
+        yield channel, f"sentinel {_address(format_node_id(node_id).decode(), node)} @ {_address(name, old)}"
+
+    is_switch = (old.host, old.port) != (new.host, new.port)
+    if is_switch:
+        has_failed = not after.nodes.get(old.node_id, old).is_up
+        if has_failed:
+            yield b"+odown", f"{master} #quorum {quorum.reachable}/{quorum.majority}"
+        yield b"+try-failover", master
+        yield b"+promoted-slave", _replica(new, name, old)
+        if has_failed:
+            yield b"-odown", master
+        yield b"+failover-end", master
+        yield SWITCH_MASTER, f"{_address(name, old)} {new.host} {new.port}"
+
+    for node_id, node in after.holders.items():
+        if node_id != new.node_id and (is_switch or node_id not in before.holders):
+            yield b"+slave", _replica(node, name, new)
+            if not node.is_up:
+                yield b"+sdown", _replica(node, name, new)
+
+
+def label(node: Instance) -> str:
+    """Return the name of a replica, which is its address."""
+    return f"[{node.host}]:{node.port}" if ":" in node.host else f"{node.host}:{node.port}"
+
+
+def _address(name: str, node: Instance) -> str:
+    return f"{name} {node.host} {node.port}"
+
+
+def _replica(node: Instance, name: str, primary: Instance) -> str:
+    return f"slave {_address(label(node), node)} @ {_address(name, primary)}"
