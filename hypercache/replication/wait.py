@@ -95,6 +95,8 @@ class ReplicaAcks:
         if self._changes.script_suspended():
             self._clock.callLater(_POLL_SECONDS, self.count, store, wanted, seconds, done, confirm)
             return
+        for peer in self._replicator.peers.values():
+            peer.feed.resend_rejected(store.name)
         self._replicator.queue_changes()
         watches = [AckWatch(peer) for peer in self._replicator.peers.values()]
         for each in watches:
@@ -117,6 +119,7 @@ class ReplicaAcks:
         connected = [
             each for each in watches if each.peer.link is not None and not self._anti_entropy.has_missed(each.peer.node_id)
         ]
+        connected = [each for each in connected if store.name not in each.peer.feed.rejected]
         in_sync = {each.peer.node_id for each in connected if each.is_in_sync()}
         if self._min_replicas(store, in_sync) >= wanted or len(in_sync) == len(connected) or self._clock.seconds() >= until:
             done(in_sync)

@@ -57,6 +57,8 @@ __all__ = ["FLUSH_COMMAND", "Feed", "RecordLike", "SourceStore"]
 
 _BACKGROUND_PERIOD: Final = 8
 _RETRYABLE: Final = frozenset((ErrorCode.RATE_LIMITED, ErrorCode.NOT_LEADER, ErrorCode.STALE_RING, ErrorCode.SHUTTING_DOWN))
+_REJECTED_MAX_COUNT: Final = 10_000
+"""Refused keys that are remembered per store. With more, the peer needs a sync."""
 _SET: Final = int(Operation.SET)
 _DELETE: Final = int(Operation.DELETE)
 _EXPIRE: Final = int(Operation.EXPIRE)
@@ -97,6 +99,7 @@ class Feed:
         outbox: the queued keys.
         framer: builds the requests.
         window: the requests in flight.
+        rejected: by store, the keys that the peer lacks because it has refused them for good.
         overflowed: the outbox overflowed, so an extended peer needs a sync. Anti-entropy resets it.
         wants_acks: whether a caller is waiting for acks.
         refused: number of messages that the peer answered with an error.
@@ -120,6 +123,7 @@ class Feed:
         self.framer = RequestBuilder(extended=extended, max_frame=max_frame)
         self.overflowed = False
         self.refused = self.failures = 0
+        self.rejected: dict[str, set[bytes]] = {}
         self.incomplete_flushes = 0
         self.holds: Callable[[str, bytes], bool] | None = None
         self.full: Callable[[str, int], None] = _noop
@@ -400,6 +404,19 @@ class Feed:
             self._schedule_retry(sent, now_ms)
         else:
             self.refused += len(sent.batch) or 1
+            self._note_rejected(sent)
+
+    def _note_rejected(self, sent: Sent) -> None:
+        keys = self.rejected.setdefault(sent.store, set())
+        keys.update([key for key, _ in sent.batch] or [sent.key])
+        if len(keys) > _REJECTED_MAX_COUNT:
+            del self.rejected[sent.store]
+            self._overflow()
+
+    def resend_rejected(self, store: str) -> None:
+        """Queue the keys of a store that the peer has refused for good. It may accept them now."""
+        if keys := self.rejected.pop(store, None):
+            self.changed(store, dict.fromkeys(keys, COPIED))
 
     def retry_now(self, now_ms: int) -> None:
         """Retry refused messages with the next send, without waiting for the back-off."""
