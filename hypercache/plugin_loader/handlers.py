@@ -4,12 +4,14 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
+import msgspec
 from twisted.logger import Logger
 from zope.interface.exceptions import Invalid
 from zope.interface.verify import verifyObject
 
 from hypercache.errors import PluginError
 from hypercache.interfaces import IMessageHandler
+from hypercache.plugin_loader.stores import RestrictedKeyspace
 from hypercache.plugin_loader.validation import violation
 
 if TYPE_CHECKING:
@@ -35,7 +37,8 @@ def plugin_handlers(plugins: Plugins, services: Services) -> list[Any]:
 
 
 def _checked_handlers(factory: Any, services: Services) -> list[Any]:
-    handlers = list(factory.handlers(services))
+    keyspace: Any = RestrictedKeyspace(services.keyspace, factory.name)
+    handlers = list(factory.handlers(msgspec.structs.replace(services, keyspace=keyspace)))
     free = {cls.TYPE for cls in factory.messages}
     for handler in handlers:
         try:

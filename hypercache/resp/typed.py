@@ -59,7 +59,7 @@ def _current(session: Session, key: bytes, value: Any, kind: type[_Value]) -> _V
 
 
 def _decoded(value: Opaque, kind: type) -> Any:
-    """Decode a value that another version of its plug-in wrote to a Raft store."""
+    """Decode a value that the store could not, in order to report the reason."""
     if value.kind is None or not issubclass(value.kind.values, kind):
         raise CommandError(WRONG_TYPE)
     try:

@@ -16,6 +16,7 @@ from hypercache.net.reactor.epoll import epoll_reactor
 from hypercache.net.tracing import Tracer, make_exporter
 from hypercache.persistence.identity import Identity
 from hypercache.plugin_loader import load_plugins
+from hypercache.plugin_loader.containment import contained
 from hypercache.plugin_loader.stopwatch import Stopwatch
 from hypercache.roles.process.fd_limits import fit_to_fd_limit
 from hypercache.roles.settings.exposure import enforce_exposure
@@ -52,7 +53,7 @@ class RoleContext:
         self.reactor = reactor = epoll_reactor(reactor)
         self.ports = Ports(settings, sections, reactor)
         self.stopwatch = Stopwatch(reactor)
-        self.plugins = self.stopwatch.over(load_plugins(settings.plugins))
+        self.plugins = self.stopwatch.over(contained(load_plugins(settings.plugins), reactor))
         self.policies = {**built_in_policies(), **self.plugins.policies}  # eviction policies by name
         self.rng = random.Random(secrets.randbits(128))  # not for cryptographic keys
         node = settings.node

@@ -8,10 +8,11 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
 
+from hypercache.errors import CommandError
 from hypercache.limits import DELTA_VALUE_MIN_BYTES, HASH_LINGER_SECONDS
 from hypercache.slots import slot_of
 from hypercache.store.table import new_table
-from hypercache.values import measured, type_of
+from hypercache.values import Opaque, measured, type_of
 from hypercache.values.expiring_hashes import LingeringHash
 from hypercache.values.hashes import Hash
 from hypercache.values.registry import COMPACT_MAX_COUNT
@@ -20,6 +21,7 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from hypercache.store.store import Store
+    from hypercache.store.table import Table
     from hypercache.values.registry import Parts
 
 STEP_COUNT: Final = 16
@@ -47,18 +49,27 @@ def expire_fields(store: Store, limit: int = STEP_COUNT) -> int:
     due.now_ms = store.now_ms
     keys = due.due(limit, store.owned)
     for key in keys:
-        value = store.peek(key)
-        parts = None if value is None else type_of(value).parts
-        if parts is None:
+        try:
+            _check_fields(store, due, key)
+        except CommandError:
+            # A plug-in has failed. The next command that reads the value tries again, and gets the error.
+            store.revert(key)
             due.delete(key)
-            if type(value) is LingeringHash:
-                value.__class__ = Hash  # type: ignore[assignment]
-                store.table.put(key, value, store.table.deadline(key) or 0, store.table.stamp_of(key), True)
-        elif parts.soonest(value) > store.now_ms:
-            due.put(key, b"", parts.soonest(value), 0)
-        else:
-            _expire_parts(store, key, copy_on_write(store, key, value), parts)
     return len(keys)
+
+
+def _check_fields(store: Store, due: Table, key: bytes) -> None:
+    value = store.peek(key)
+    parts = None if value is None else type_of(value).parts
+    if parts is None:
+        due.delete(key)
+        if type(value) is LingeringHash:
+            value.__class__ = Hash  # type: ignore[assignment]
+            store.table.put(key, value, store.table.deadline(key) or 0, store.table.stamp_of(key), True)
+    elif parts.soonest(value) > store.now_ms:
+        due.put(key, b"", parts.soonest(value), 0)
+    else:
+        _expire_parts(store, key, copy_on_write(store, key, value), parts)
 
 
 def unwatch_fields(store: Store, key: bytes) -> None:
@@ -82,6 +93,9 @@ def copy_on_write(store: Store, key: bytes, value: Any) -> Any:
 def watch_fields(store: Store, key: bytes, value: Any) -> None:
     """Update the expiry index for a newly stored non-string value."""
     parts = type_of(value).parts
+    if type(value) is Opaque and value.kind is not None and value.kind.parts is not None and not store.table.logged:
+        value = value.opened()
+        parts = type_of(value).parts
     due = store._due
     if parts is None and type(value) is not LingeringHash:
         store.unwatch_fields(key)
@@ -129,9 +143,11 @@ def _revise(store: Store, key: bytes, value: Any, by: Sequence[bytes]) -> None:
     stamp = follows + 1 if store._expires_alone and store._histories is None and dirty is not None else table.next_stamp()
     if value:
         linger(store, key, value)
+        value = store._stored_form(key, value)
         table.put(key, value, table.deadline(key) or 0, stamp, True)
         watch_fields(store, key, value)
-        if dirty is not None and store._histories is None and measured(value) >= DELTA_VALUE_MIN_BYTES:
+        is_delta = dirty is not None and store._histories is None and type(value) is not Opaque
+        if is_delta and measured(value) >= DELTA_VALUE_MIN_BYTES:
             store.operation_log.note(key, follows, stamp, by)
     else:
         table.delete(key)

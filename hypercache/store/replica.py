@@ -15,8 +15,9 @@ from hypercache.slots import slot_of
 from hypercache.store import field_expiry
 from hypercache.store.table import ORIGIN_BITS, ORIGIN_MASK, STAMP_STEP
 from hypercache.store.tagging import last_invalidation
-from hypercache.values import Encoded, encoded, measured
+from hypercache.values import Encoded, decoded_or_opaque, encoded, measured
 from hypercache.values.overlays import StringOverlay
+from hypercache.values.registry import is_plugin_code
 from hypercache.values.tags import split_tags, with_tags
 
 if TYPE_CHECKING:
@@ -239,7 +240,7 @@ def put_received(store: Store, key: bytes, value: Any, deadline: int, stamp: int
     if type(value) is Encoded:
         value, tag_list = split_tags(value)
         if type(value) is Encoded:
-            value = store.table.decode(value)
+            value = decoded_or_opaque(value) if value and is_plugin_code(value[0]) else store.table.decode(value)
             field_expiry.watch_fields(store, key, value)
         value = with_tags(value, tag_list)
     store.table.observe(stamp)

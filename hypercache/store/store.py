@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 from xxhash import xxh3_128_intdigest
 
 from hypercache.core import COMPILED
+from hypercache.errors import CommandError
 from hypercache.levels import ASYNC, RAFT
 from hypercache.limits import (
     DELTA_VALUE_MIN_BYTES,
@@ -36,8 +37,8 @@ from hypercache.store.table import NEVER, STAMP_STEP, TICK_MS, new_table
 from hypercache.store.tombstones import Tombstones
 from hypercache.values import measured
 from hypercache.values.overlays import StringOverlay
-from hypercache.values.registry import encoded_for_digest
-from hypercache.values.tags import without_tags
+from hypercache.values.registry import Opaque, encoded_for_digest, is_built_in, stored_form
+from hypercache.values.tags import Tagged, without_tags
 
 if TYPE_CHECKING:
     import random
@@ -422,10 +423,15 @@ class Store:
         else:
             table.hits += 1
             table.use(key)
-        return value
+        return value.opened() if type(value) is Opaque else value
 
     def peek(self, key: bytes) -> Any:
         """Return the value of a live key, or None, without counting an access."""
+        value = None if self._expires_now(key) else self.table.get(key)
+        return value.opened() if type(value) is Opaque else value
+
+    def stored(self, key: bytes) -> Any:
+        """Like `peek`, but a plug-in's value is returned as an `Opaque`, which can be copied and serialized without the plug-in."""
         return None if self._expires_now(key) else self.table.get(key)
 
     def record(self, key: bytes) -> Record | None:
@@ -463,7 +469,7 @@ class Store:
 
     def contains(self, key: bytes) -> bool:
         """Return True if the key is live."""
-        return self.peek(key) is not None
+        return not self._expires_now(key) and self.table.get(key) is not None
 
     def touch(self, key: bytes) -> bool:
         """Count an access to the key. Returns False if it is not live."""
@@ -601,8 +607,11 @@ class Store:
         """Set a record with a new stamp. ``deadline`` is in Unix milliseconds; 0 applies the store's default `ttl_ms`.
 
         A `hypercache.values.tags.Tagged` value sets the key's tags. Any other removes them, unless it ``modifies`` the old value.
+        Raises CommandError, and leaves the key as it was, if a plug-in's value cannot be serialized.
         """
         table = self.table
+        if type(value) is not bytes:
+            value = self._stored_form(key, value)
         if self._ttl_ms and not deadline:
             deadline = table.now_ms + self._ttl_ms
         if self._conflict_resolver is not None:
@@ -645,8 +654,13 @@ class Store:
             return
         follows = self.table.stamp_of(key)
         self.put(key, value, deadline, modifies=True)
-        if follows:
+        if follows and type(self.table.get(key)) is not Opaque:
             self.operation_log.note(key, follows, self.stamp, by)
+
+    def revert(self, key: bytes) -> None:
+        """Discard the changes that were made in place to a plug-in's value since it was written."""
+        if type(value := self.table.get(key)) is Opaque:
+            value.revert()
 
     def patch(self, key: bytes, at: int, piece: bytes, by: Sequence[bytes]) -> int:
         """Overwrite part of a string, padding it with zeros as needed.
@@ -791,7 +805,7 @@ class Store:
     def load(self, key: bytes, value: Any, deadline: int) -> None:
         """Insert a record from a snapshot, without a stamp, into a store that is being loaded. An existing key keeps its tags."""
         self.table.put(key, value, deadline, 0, True)
-        if type(value := without_tags(value)) is not bytes:
+        if type(value := without_tags(value)) not in (bytes, Opaque):
             field_expiry.watch_fields(self, key, value)
 
     # Operations that other modules implement
@@ -857,6 +871,19 @@ class Store:
     unwatch_fields = field_expiry.unwatch_fields
 
     # Internals
+
+    def _stored_form(self, key: bytes, value: Any) -> Any:
+        """Return a new value of a key as the table holds it (`hypercache.values.registry.stored_form`)."""
+        if type(value) is Tagged:
+            return Tagged(self._stored_form(key, value.value), value.tags)
+        if is_built_in(value):
+            return value
+        is_local = self.dirty is None and self.level == ASYNC and self._log is None
+        try:
+            return stored_form(value, self.table.get(key) if is_local else None)
+        except CommandError:
+            self.revert(key)
+            raise
 
     def _advance_vector(self, key: bytes) -> None:
         """Record the version vector of the local write that is about to replace the key with the next stamp."""

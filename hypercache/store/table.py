@@ -262,6 +262,7 @@ class Table:
 
         A `Tagged` value sets the tags. Any other value removes them, unless the write ``modifies`` the previous value.
         """
+        deadline = int(deadline)  # as in the compiled table: a plug-in may pass a float, which the log cannot encode
         if type(value) is Tagged:
             self._set_tags(key, value.tags, modifies=modifies)
             value = value.value
@@ -293,7 +294,7 @@ class Table:
     def retime(self, key: bytes, deadline: int, stamp: int) -> None:
         """Set the deadline and stamp of an existing record."""
         slot = slot_of(key)
-        self._set(slot, key, (self._slots[slot][key][0], deadline, stamp))
+        self._set(slot, key, (self._slots[slot][key][0], int(deadline), stamp))
 
     def _set(self, slot: int, key: bytes, record: tuple[Any, int, int]) -> None:
         if self._leases is not None and self._leases.slots[slot]:

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections import deque
 from typing import TYPE_CHECKING, Any, Final
 
+from hypercache.values.registry import Opaque
+
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
@@ -16,6 +18,9 @@ _OWN: Final = ("hypercache.", "sortedcontainers.")
 
 def free_step(value: Any) -> bool:
     """Free part of a value, which becomes unusable. Return False once nothing is left to free."""
+    if type(value) is Opaque:
+        # The key's next value may have the same object of the plug-in.
+        return False
     for container in _containers_in(value):
         count = min(len(container), _STEP_COUNT)
         if isinstance(container, list):

@@ -1,6 +1,9 @@
 """Registry of value types. One `ValueType` declares everything about a type.
 
 A string is plain ``bytes``. Other values are objects whose class identifies their type.
+
+A store holds the value of a plug-in's type as an `Opaque`, which is serialized when it is written. So replication, the log and
+snapshots run no plug-in code that can fail, and a faulty plug-in fails only the command that uses the value.
 """
 
 from __future__ import annotations
@@ -9,8 +12,9 @@ from collections.abc import Callable
 from typing import Any, Final
 
 import msgspec
+from twisted.logger import Logger
 
-from hypercache.errors import MalformedMessageError
+from hypercache.errors import CommandError, MalformedMessageError
 from hypercache.values.encoding_limits import Packing
 
 COMPACT_MAX_BYTES: Final = 4096
@@ -19,6 +23,13 @@ COMPACT_MAX_COUNT: Final = 128
 _MEASURED_MAX_BYTES: Final = 64 * 1024
 BUILT_IN_CODE_MAX: Final = 8
 """The highest code of a built-in type."""
+_PLUGIN_CODE_MIN: Final = 128
+_DEFERRED_MIN_BYTES: Final = 64 * 1024
+"""From this size on, a plug-in's value that is neither replicated nor persisted is serialized only on demand."""
+_SIZE_MAX_BYTES: Final = 1 << 48
+_REASON_MAX_LENGTH: Final = 200
+
+_log = Logger()
 
 
 class Parts(msgspec.Struct, frozen=True):
@@ -80,8 +91,52 @@ def register(new: ValueType) -> ValueType:
     """Register a type for all stores in this process, and return it."""
     assert new.values not in _by_class, f"{new.values.__name__} belongs to {_by_class[new.values].name}"
     assert new.code not in _by_code, f"the code {new.code} belongs to {_by_code[new.code].name}"
+    assert 0 <= new.code <= 255, f"the code {new.code} of {new.name} does not fit into a byte"
+    if new.code > BUILT_IN_CODE_MAX:
+        new = guarded(new)
     _by_class[new.values] = _by_code[new.code] = new
     return new
+
+
+def guarded(kind: ValueType) -> ValueType:
+    """Return a plug-in's type whose functions report an exception or an invalid result with the type's name.
+
+    ``decode`` raises MalformedMessageError, and the others raise CommandError.
+    """
+
+    def guard(owner: ValueType | Parts, name: str, is_valid: Callable[[Any], bool]) -> Callable[..., Any]:
+        function = getattr(owner, name)
+
+        def call(*arguments: Any) -> Any:
+            try:
+                result = function(*arguments)
+                if not is_valid(result):
+                    raise TypeError(f"it returned an invalid {type(result).__name__}")  # noqa: TRY301
+            except (Exception, SystemExit) as error:
+                reason = " ".join(f"{type(error).__name__}: {error}".split())[:_REASON_MAX_LENGTH]
+                problem = f"{name} of the plug-in type '{kind.name}' failed: {reason}"
+                raise MalformedMessageError(problem) if name == "decode" else CommandError(f"ERR {problem}") from error
+            return result
+
+        return call
+
+    def is_value(result: object) -> bool:
+        return type(result) in _by_class and isinstance(result, kind.values)
+
+    parts = kind.parts and msgspec.structs.replace(
+        kind.parts,
+        soonest=guard(kind.parts, "soonest", lambda result: isinstance(result, int)),
+        expire=guard(kind.parts, "expire", lambda result: isinstance(result, list)),
+    )
+    return msgspec.structs.replace(
+        kind,
+        encode=guard(kind, "encode", lambda result: isinstance(result, bytes | bytearray | memoryview)),
+        decode=guard(kind, "decode", is_value),
+        copy=guard(kind, "copy", is_value),
+        measure=guard(kind, "measure", lambda result: isinstance(result, int | float) and 0 <= result < _SIZE_MAX_BYTES),
+        encoding=guard(kind, "encoding", lambda result: isinstance(result, str)),
+        parts=parts,
+    )
 
 
 def stand_in(other: type, kind: ValueType) -> None:
@@ -116,22 +171,58 @@ class Encoded(bytes):
 
 
 class Opaque:
-    """A value of a plug-in's type that a Raft store keeps in its serialized form (`decoded_or_opaque`)."""
+    """The stored form of a plug-in's value: its serialized form, and the plug-in's object once it is decoded.
 
-    __slots__ = ("data",)
+    Args:
+        data: the serialized form.
+        size: the approximate memory use of both forms, in bytes.
+        value: the decoded form, if it is known.
+        is_deferred: ``data`` is that of an earlier write, and ``value`` is serialized on demand.
+    """
 
-    def __init__(self, data: Encoded) -> None:
-        self.data: Final = data
+    __slots__ = ("_data", "_is_deferred", "_value", "size")
+
+    def __init__(self, data: Encoded, size: int = 0, value: Any = None, *, is_deferred: bool = False) -> None:
+        self._data = data
+        self._value = value
+        self._is_deferred = is_deferred
+        self.size: Final = size or len(data)
+
+    @property
+    def data(self) -> Encoded:
+        """The serialized form. If a deferred value cannot be serialized, it reverts to the last one that could."""
+        if self._is_deferred:
+            self._is_deferred = False
+            try:
+                self._data = _checked_encoding(self._value)
+            except CommandError as error:
+                self._value = None
+                _log.error("a value has lost its latest changes: {reason}", reason=error.line.removeprefix("ERR "))
+        return self._data
+
+    def opened(self) -> Any:
+        """Return the plug-in's object, or this object if the node lacks the plug-in or cannot decode the value."""
+        if self._value is None:
+            try:
+                self._value = decoded(self._data)
+            except MalformedMessageError:
+                return self
+        return self._value
+
+    def revert(self) -> None:
+        """Discard the changes that were made to the plug-in's object since it was serialized."""
+        if not self._is_deferred:
+            self._value = None
 
     @property
     def kind(self) -> ValueType | None:
         """Its type, or None if this node lacks the plug-in."""
-        return _by_code.get(self.data[0])
+        return _by_code.get(self._data[0])
 
     @property
     def type_name(self) -> str:
         """The name of its type, or a substitute with the code."""
-        return f"plugin-{self.data[0]}" if self.kind is None else self.kind.name
+        return f"plugin-{self._data[0]}" if self.kind is None else self.kind.name
 
 
 _by_class[Opaque] = ValueType(
@@ -140,8 +231,8 @@ _by_class[Opaque] = ValueType(
     values=Opaque,
     encode=lambda value: value.data[1:],
     decode=lambda data: Opaque(Encoded(data)),
-    copy=lambda value: value,
-    measure=lambda value: len(value.data),
+    copy=lambda value: Opaque(value.data, value.size),
+    measure=lambda value: value.size,
     encoding=lambda value, packing: "raw",
 )
 
@@ -182,23 +273,64 @@ def decoded(value: bytes) -> Any:
     return type_coded(value[0]).decode(value[1:])
 
 
-def decoded_or_opaque(data: Encoded) -> Any:
-    """Like `decoded`, but the result serializes to the same bytes on every node, whichever plug-ins it has.
+def is_plugin_code(code: int) -> bool:
+    """Return True for the code of a plug-in's type, whether or not this node has the plug-in."""
+    return code >= _PLUGIN_CODE_MIN or (code > BUILT_IN_CODE_MAX and code in _by_code)
 
-    A plug-in's value stays `Opaque` if this node lacks its type, cannot decode it, or would encode it differently.
-    """
+
+def decoded_or_opaque(data: Encoded) -> Any:
+    """Like `decoded`, but a plug-in's value becomes an `Opaque` with the same bytes, whichever plug-ins this node has."""
     if not data or data[0] <= BUILT_IN_CODE_MAX:
         return decoded(data)
     try:
         value = decoded(data)
-        kind = type_of(value)
-        if encoded(value) == data and kind.parts is None and kind.encode_for_digest is None and measured(value) >= 0:
-            return value
-    except MemoryError:
-        raise
-    except Exception:  # noqa: BLE001, S110 - a plug-in may raise anything; a command that reads the value reports it
-        pass
-    return Opaque(data)
+        return Opaque(data, len(data) + _checked_size(value), value)
+    except (MalformedMessageError, CommandError):
+        # A command that reads the value reports the error.
+        return Opaque(data)
+
+
+def is_built_in(value: object) -> bool:
+    """Return True if a table can hold a value as it is. Any other needs `stored_form`."""
+    kind = _by_class.get(type(value))
+    return kind is not None and kind.code <= BUILT_IN_CODE_MAX
+
+
+def stored_form(value: Any, replaces: object = None) -> Opaque:
+    """Serialize a plug-in's value for a table.
+
+    Args:
+        value: a value without tags.
+        replaces: the previous value of the key if the new one need not be serialized yet, otherwise None.
+
+    Raises:
+        CommandError: the value has no registered type, or its plug-in cannot serialize it.
+    """
+    if type(value) not in _by_class:
+        raise CommandError(f"ERR a plug-in wrote a value of the class {type(value).__name__}, which is no registered type")
+    if type(replaces) is Opaque and replaces._value is value and len(replaces._data) >= _DEFERRED_MIN_BYTES:
+        return Opaque(replaces._data, len(replaces._data) + _checked_size(value), value, is_deferred=True)
+    data = _checked_encoding(value)
+    return Opaque(data, len(data) + _checked_size(value), value)
+
+
+def _checked_encoding(value: Any) -> Encoded:
+    """Serialize a plug-in's value. Raises CommandError unless a replica or a restarted node could decode the result."""
+    data = encoded(value)
+    assert type(data) is Encoded
+    try:
+        decoded(data)
+    except MalformedMessageError as error:
+        raise CommandError(f"ERR {error}") from error
+    return data
+
+
+def _checked_size(value: Any) -> int:
+    """Measure a plug-in's value. Raises CommandError if a function fails that the store calls for each write."""
+    kind = type_of(value)
+    if kind.parts is not None:
+        kind.parts.soonest(value)
+    return int(kind.measure(value))
 
 
 def measured(value: Any) -> int:

@@ -58,6 +58,7 @@ class Factory:
 
 class FewServices(msgspec.Struct):
     settings: Settings
+    keyspace: Any = None
 
 
 @pytest.fixture

@@ -76,7 +76,7 @@ def incr(session: Session, args: list[bytes]) -> bytes:
 def install(monkeypatch: pytest.MonkeyPatch, kind: ValueType | None) -> None:
     """Replace the registered version of the type; None removes it."""
     for table, key in ((registry._by_code, TALLY.code), (registry._by_class, Tally)):
-        monkeypatch.setitem(table, key, kind)  # type: ignore[misc]
+        monkeypatch.setitem(table, key, kind and registry.guarded(kind))  # type: ignore[misc]
         if kind is None:
             del table[key]  # type: ignore[arg-type]
 
@@ -170,7 +170,7 @@ def test_value_that_cannot_be_encoded_or_is_too_large_changes_nothing(monkeypatc
     node = started(lambda session: session.store.put(b"k", bytes(9 << 20)))
     assert node.run("TEST.DO", "k").startswith(b"-ERR a command on a store of level raft has at most")
     install(monkeypatch, msgspec.structs.replace(TALLY, encode=lambda value: b"%d" % (1 // 0)))
-    assert node.run("TALLY.ADD", "k").startswith(b"-ERR internal error")
+    assert node.run("TALLY.ADD", "k").startswith(b"-ERR encode of the plug-in type 'tally' failed: ZeroDivisionError")
     assert len(node.log.entries) == 1
 
 
@@ -202,7 +202,7 @@ def test_member_without_the_same_plugin_has_the_same_bytes(
     from_snapshot.adopt(from_snapshot.load(other.freeze()))
     assert other.stores.digest() == from_snapshot.stores.digest() == expected
     client = EngineClient(table=node.client.server.table)
-    value = from_snapshot.stores.stores["accounts"].peek(b"restored")
+    value = from_snapshot.stores.stores["accounts"].stored(b"restored")
     assert type(value) is Opaque
     assert from_snapshot.stores.stores["accounts"].tags(b"restored")
     client.session.store.put(b"k", value)  # type: ignore[arg-type]

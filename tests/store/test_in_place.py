@@ -8,6 +8,8 @@ import pytest
 
 from hypercache.slots import slot_of
 from hypercache.store import Store
+from hypercache.store.table import Frozen
+from hypercache.values import decoded, encoded
 from tests.store.counters import Counter
 
 
@@ -16,6 +18,11 @@ def store() -> Store:
     store = Store("", origin=1, rng=random.Random(1))
     store.put(b"k", Counter(9))
     return store
+
+
+def rows(frozen: Frozen) -> list[tuple[bytes, Counter, int]]:
+    """Return the records as a node would load them from the snapshot."""
+    return [(key, decoded(encoded(value)), deadline) for key, value, deadline in frozen.records()]
 
 
 def step(store: Store, key: bytes = b"k") -> Counter:
@@ -36,7 +43,7 @@ def test_snapshot_is_unchanged_and_each_value_is_copied_once(store: Store) -> No
     first = step(store)
     assert step(store) is first
     step(store, b"other")
-    assert sorted(frozen.records()) == [(b"k", Counter(9, 0), 0), (b"other", Counter(7, 0), 0)]
+    assert sorted(rows(frozen)) == [(b"k", Counter(9, 0), 0), (b"other", Counter(7, 0), 0)]
     del frozen
     assert store.get(b"k") == Counter(9, 2)
 
@@ -46,8 +53,8 @@ def test_two_snapshots_keep_their_own_point_in_time(store: Store) -> None:
     step(store)
     second = store.freeze()
     step(store)
-    assert [value for _, value, _ in first.records()] == [Counter(9, 0)]
-    assert [value for _, value, _ in second.records()] == [Counter(9, 1)]
+    assert [value for _, value, _ in rows(first)] == [Counter(9, 0)]
+    assert [value for _, value, _ in rows(second)] == [Counter(9, 1)]
 
 
 def test_memory_accounting_uses_the_size_at_the_last_put(store: Store) -> None:
@@ -70,7 +77,7 @@ def test_snapshot_survives_a_store_swap(store: Store) -> None:
     step(store)
     first = step(other)
     assert step(other) is first
-    assert list(frozen.records()) == [(b"k", Counter(9, 0), 0)]
+    assert rows(frozen) == [(b"k", Counter(9, 0), 0)]
     del frozen
     # Values are no longer copied.
     for each in (store, other):

@@ -24,7 +24,9 @@ if TYPE_CHECKING:
     from hypercache.resp.session import Session
 
 _EFFECT: Final = b"hypercache.effect"
-_KEY_READS: Final = frozenset(("contains", "current", "deadline", "get", "memory_of", "own", "peek", "set_use", "tags", "touch"))
+_KEY_READS: Final = frozenset(
+    ("contains", "current", "deadline", "get", "memory_of", "own", "peek", "revert", "set_use", "stored", "tags", "touch")
+)
 """The methods of a store that take a key and change nothing that the log replicates."""
 
 _STORE_FACTS: Final = frozenset(("level", "log", "maxmemory", "name", "policy", "ttl_ms", "used_bytes"))
@@ -118,13 +120,13 @@ class EffectRecorder:
         self._events.append([_EFFECT, key, b"event", family.encode(), event.encode()])
 
     def effects(self) -> list[list[bytes]]:
-        """Return the commands that repeat the recorded writes. Raises whatever a plug-in's ``encode`` raises."""
+        """Return the commands that repeat the recorded writes."""
         scratch = self._scratch
         commands: list[list[bytes]] = []
         for key, patches in self._written.items():
             if patches is not None:
                 commands += map(list, patches)
-            elif (value := scratch.peek(key)) is None:
+            elif (value := scratch.stored(key)) is None:
                 commands.append([_EFFECT, key, b"delete"])
             elif key in self._overwritten:
                 deadline = b"%d" % (scratch.deadline(key) or 0)

@@ -8,7 +8,7 @@ from typing import Final
 
 from hypercache.resp.commands.server.transactions import NEVER_QUEUED, name_after_select, selected_store
 from hypercache.resp.execution.batch import batch
-from hypercache.resp.execution.call import INTERNAL_ERROR, INTERNAL_ERROR_LINE, OUT_OF_MEMORY, perform
+from hypercache.resp.execution.call import INTERNAL_ERROR, OUT_OF_MEMORY, perform
 from hypercache.resp.execution.internal_request import call_here
 from hypercache.resp.execution.pause import is_paused
 from hypercache.resp.placement import only_slot
@@ -19,6 +19,7 @@ from hypercache.resp.stats.tracing import UNTRACED
 from hypercache.resp.table import Command, CommandTable
 
 _ECHOED_ARGUMENTS_BYTES: Final = 128
+_INTERNAL_ERROR_START: Final = INTERNAL_ERROR[:-2]
 _HTTP: Final = (b"POST", b"HOST:")
 """Lines of an HTTP request, in which a web page could smuggle commands. As in Redis, they close the connection."""
 
@@ -222,8 +223,8 @@ class Executor:
         reply = tracer.execute(trace, entry, session, request, execute, self._since_ms if self._cleared else 0)
         if reply is None:
             session.trace = trace
-        elif reply is INTERNAL_ERROR:
-            return error(f"{INTERNAL_ERROR_LINE} {tracer.label(trace)}")
+        elif reply[: len(_INTERNAL_ERROR_START)] == _INTERNAL_ERROR_START:
+            return error(f"{reply[1:-2].decode()} {tracer.label(trace)}")
         return reply
 
     def _execute_after_caching(self, request: list[bytes]) -> bytes | None:

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, Final
 from hypercache.limits import RAFT_SCRIPT_MESSAGES_MAX_BYTES, SCRIPT_ATTEMPTS_MAX_COUNT
 from hypercache.resp.commands.streams.entries import xadd_options
 from hypercache.resp.execution.batch import have_changed, marks, propose_if_unchanged, small_digest
-from hypercache.resp.execution.call import call, explain
+from hypercache.resp.execution.call import call
 from hypercache.resp.execution.effects import EffectRecorder
 from hypercache.resp.execution.plugin_writes import needs_draft
 from hypercache.resp.execution.run_at import with_fixed_time
@@ -163,12 +163,7 @@ class Draft:
         if reply is None:
             session.later = None
             reply = error(_NO_DEFERRAL.format(entry.name))
-        try:
-            self.writes += recorder.effects()
-        except Exception as failure:  # noqa: BLE001 - a plug-in's `encode` may raise anything
-            # The scratch store now has a value that the log cannot get.
-            reply = explain(session, entry, failure)
-            self.abort_error = reply[1:-2]
+        self.writes += recorder.effects()
         return reply
 
     def close(self) -> None:
@@ -193,12 +188,12 @@ class Draft:
         used_before = changed.used_bytes()
         if key not in self._copied:
             self._copied.add(key)
-            value = self._base.peek(key)
+            value = self._base.stored(key)
             if value is not None:
                 overlay = _OVERLAYS.get(type_of(value).values) if key in self._large else None
                 copied = with_tags((overlay or type_of(value).copy)(value), self._base.tags(key))
                 changed.load(key, copied, self._base.deadline(key) or 0)
-        value = changed.peek(key)
+        value = changed.stored(key)
         if type(value) is bytes:
             if entry.name in _ON_STRING_RANGES and changed.is_large(key):
                 changed.load(key, StringOverlay(value), changed.deadline(key) or 0)

@@ -43,7 +43,7 @@ _command = partial(command, group="generic", keys=(1, 1, 1), since="2.6.0")
     complexity="O(N) for N bytes in the values",
 )
 def dump_(session: Session, args: list[bytes]) -> bytes:
-    value = look_up(session, args[1])
+    value = None if look_up(session, args[1]) is None else session.store.stored(args[1])
     return nil(session.resp) if value is None else bulk(dump(value, crc64))
 
 

@@ -155,7 +155,7 @@ def touch(session: Session, args: list[bytes]) -> bytes:
 
 def _move(store: StoreLike, source: bytes, target_store: StoreLike, target: bytes, name: str) -> None:
     """Move a value, its deadline and its tags to another key. ``name`` is the prefix of the keyspace events."""
-    value = store.peek(source)
+    value = store.stored(source)
     assert value is not None
     target_store.put(target, with_tags(value, store.tags(source)), store.deadline(source) or 0)
     if target_store is store:
@@ -256,6 +256,7 @@ def copy(session: Session, args: list[bytes]) -> bytes:
     value = session.store.get(args[1])
     if value is None or (target_store.contains(args[2]) and not replace):
         return ZERO
+    value = session.store.stored(args[1])
     copied = with_tags(type_of(value).copy(value), session.store.tags(args[1]))
     target_store.put(args[2], copied, session.store.deadline(args[1]) or 0)
     if session.store.events is not None:

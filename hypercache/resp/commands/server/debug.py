@@ -13,7 +13,7 @@ from hypercache.resp.parameters import parse_memory
 from hypercache.resp.replies import OK, array, boolean, bulk, double, error, help_lines, integer, mapping, nil, push, set_of, simple
 from hypercache.resp.replies import verbatim as verbatim_text
 from hypercache.resp.table import Command, command
-from hypercache.values import decoded, encoded, type_of
+from hypercache.values import decoded_or_opaque, encoded, type_of
 from hypercache.values.digest import digest_of, followed, joined
 from hypercache.values.rdb import dump
 from hypercache.values.registry import Encoded
@@ -126,9 +126,9 @@ def _reload(session: Session, args: list[bytes]) -> bytes:
     for store in session.keyspace.all_stores():
         if store.log is None:
             for key in list(store.keys()):
-                value = store.peek(key)
+                value = store.stored(key)
                 if value is not None and type(value) is not bytes:
-                    store.replace(key, decoded(Encoded(encoded(value))))
+                    store.replace(key, decoded_or_opaque(Encoded(encoded(value))))
     return OK
 
 

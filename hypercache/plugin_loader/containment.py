@@ -1,0 +1,176 @@
+"""Limits the harm of an exception in a plug-in's policy, frame layer, auth provider, loader or storage backend.
+
+`hypercache.plugin_loader.commands` does the same for commands, and `hypercache.values.registry` for data types.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final
+
+import msgspec
+from twisted.internet.defer import CancelledError, maybeDeferred
+from twisted.logger import Logger
+from twisted.python.failure import Failure
+
+from hypercache.errors import AuthenticationError, BackendError, WireError
+from hypercache.interfaces import IStorageBackend
+from hypercache.net.log_limiter import LogLimiter
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from hypercache.net.layers.stack import LinkView
+    from hypercache.plugin_loader.loading import Plugins
+    from hypercache.store import Candidate
+
+_log = Logger()
+_FAILURES: Final = (Exception, SystemExit)
+
+
+def contained(plugins: Plugins, clock: Any) -> Plugins:
+    """Return the plug-ins with their exceptions logged, at a limited rate, and turned into a safe result."""
+
+    def wrap(change: Callable[[Any, _Guard], Any], plugin: Any) -> Any:
+        return change(plugin, _Guard(plugin.name, LogLimiter(_log, clock, f"failures of the plug-in {plugin.name}")))
+
+    return msgspec.structs.replace(
+        plugins,
+        policies={name: wrap(_policy, each) for name, each in plugins.policies.items()},
+        layers=tuple(wrap(_layer_factory, each) for each in plugins.layers),
+        auth_providers={name: wrap(_provider_factory, each) for name, each in plugins.auth_providers.items()},
+        loaders={name: wrap(_loader_factory, each) for name, each in plugins.loaders.items()},
+        backends={name: wrap(_backend_factory, each) for name, each in plugins.backends.items()},
+    )
+
+
+class _Guard:
+    """Reports the failures of one plug-in."""
+
+    def __init__(self, name: str, log: LogLimiter) -> None:
+        self._name = name
+        self._log = log
+
+    def report(self, method: str, failure: Failure | None = None) -> str:
+        """Log a failure, by default the exception that is being handled, and return a line that names the plug-in."""
+        problem = f"{method} of the plug-in {self._name} failed"
+        self._log.error("{problem}", problem=problem, log_failure=failure or Failure())  # type: ignore[no-untyped-call]
+        return problem
+
+    def falling_back(self, plugin: Any, method: str, fallback: object) -> Callable[..., Any]:
+        """Return a method that returns ``fallback`` instead of raising."""
+
+        def call(*arguments: Any) -> Any:
+            try:
+                return getattr(plugin, method)(*arguments)
+            except _FAILURES:
+                self.report(method)
+                return fallback
+
+        return call
+
+
+class _Overridden:
+    """An object of a plug-in with some of its methods replaced."""
+
+    def __init__(self, plugin: Any, **methods: Callable[..., Any]) -> None:
+        vars(self).update(methods, _plugin=plugin)
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._plugin, name)
+
+    def __setattr__(self, name: str, value: object) -> None:
+        setattr(self._plugin, name, value)
+
+
+def _policy(policy: Any, guard: _Guard) -> _Overridden:
+    def score(candidate: Candidate) -> float:
+        try:
+            result: float = policy.score(candidate)
+            if not isinstance(result, int):
+                result = float(result)
+        except _FAILURES:
+            guard.report("score")
+            return candidate.idle_ticks
+        return result
+
+    return _Overridden(policy, score=score)
+
+
+def _layer_factory(factory: Any, guard: _Guard) -> _Overridden:
+    def layer(link: LinkView) -> _Overridden | None:
+        try:
+            created = factory.layer(link)
+        except AuthenticationError:
+            raise
+        except _FAILURES:
+            raise AuthenticationError(guard.report("layer")) from None
+        return None if created is None else _layer(created, link, guard)
+
+    return _Overridden(factory, layer=layer)
+
+
+def _layer(layer: Any, link: LinkView, guard: _Guard) -> _Overridden:
+    """Return a layer that closes its link after an exception. Frames are lost then, so no later frame may pass."""
+    has_failed = False
+
+    def process(method: str, frames: list[Any]) -> None:
+        nonlocal has_failed
+        if has_failed:
+            return
+        try:
+            getattr(layer, method)(frames)
+        except _FAILURES as error:
+            if method == "receive" and isinstance(error, WireError):
+                raise
+            has_failed = True
+            link.clock.callLater(0, link.fail, WireError(guard.report(method)))
+
+    return _Overridden(
+        layer, send=partial(process, "send"), receive=partial(process, "receive"), close=guard.falling_back(layer, "close", None)
+    )
+
+
+def _provider_factory(factory: Any, guard: _Guard) -> _Overridden:
+    def authenticate(created: Any, handshake: Any) -> _Overridden:
+        try:
+            authentication = created.authenticate(handshake)
+        except AuthenticationError:
+            raise
+        except _FAILURES:
+            raise AuthenticationError(guard.report("authenticate")) from None
+        return _Overridden(authentication, verify=guard.falling_back(authentication, "verify", False))
+
+    def provider(*arguments: Any) -> _Overridden:
+        created = factory.provider(*arguments)
+        return _Overridden(created, authenticate=partial(authenticate, created), key_id=guard.falling_back(created, "key_id", ""))
+
+    return _Overridden(factory, provider=provider)
+
+
+def _loader_factory(factory: Any, guard: _Guard) -> _Overridden:
+    def loader(*arguments: Any) -> Any:
+        created = factory.loader(*arguments)
+        # `loader_named` reports a loader without the method.
+        return _Overridden(created, close=guard.falling_back(created, "close", None)) if hasattr(created, "close") else created
+
+    return _Overridden(factory, loader=loader)
+
+
+def _backend_factory(factory: Any, guard: _Guard) -> _Overridden:
+    def backend(*arguments: Any) -> _Overridden:
+        created = factory.backend(*arguments)
+
+        def call(method: str, *given: Any) -> Any:
+            # A storage node handles failed Deferreds, but expects no exception.
+            return maybeDeferred(lambda: getattr(created, method)(*given)).addErrback(report, method)
+
+        return _Overridden(created, **{name: partial(call, name) for name in IStorageBackend.names() if name != "name"})
+
+    def report(failure: Failure, method: str) -> Failure | None:
+        if failure.check(BackendError, CancelledError):  # type: ignore[no-untyped-call]
+            return failure
+        guard.report(method, failure)
+        return None if method == "close" else failure
+
+    return _Overridden(factory, backend=backend)

@@ -1,0 +1,106 @@
+"""A plug-in's write is refused if the reply would not wait until the store has replicated or logged it."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+import pytest
+
+from hypercache.errors import CommandError
+from hypercache.plugin_loader.commands import checked_command
+from hypercache.plugin_loader.stores import RestrictedKeyspace
+from hypercache.resp import built_in_commands
+from hypercache.resp.pubsub.keyspace_events import notify
+from hypercache.resp.replies import NIL2, OK, bulk
+from hypercache.resp.table import command
+from hypercache.resp.typed import changed, own
+from hypercache.values.hashes import Hash
+from tests.persistence.stores.durable_node import DurableClient, DurableNode
+from tests.raft_stores.raft_log import RaftNode
+from tests.replication.quorum import quorums
+from tests.resp.exchange import EngineClient, request
+
+if TYPE_CHECKING:
+    from hypercache.resp.session import Session
+    from tests.cluster.network import Network
+
+
+def _write(session: Session, args: list[bytes]) -> bytes:
+    """``declared-key action key``"""
+    store: Any = session.store
+    action, key = args[2:]
+    if action == b"put":
+        store.put(key, b"new")
+        notify(session, "$", "set", key)
+    elif action == b"expire":
+        store.set_deadline(key, 1)
+    elif action == b"flush":
+        store.flush()
+    elif action == b"modify":
+        value: Any = own(session, key, Hash)
+        value.clear()
+        changed(session, key, value, "h", "", None)
+    return OK
+
+
+TABLE = built_in_commands().extended(
+    checked_command(command(f"plug.{flags or 'unflagged'}", 4, flags, keys=(1, 1, 1), group="plug")(_write))
+    for flags in ("write", "readonly", "")
+)
+ACTIONS = ("put", "expire", "flush", "modify")
+
+
+def test_quorum_store_accepts_only_the_declared_keys_of_write_commands(net: Network, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(quorums, "built_in_commands", lambda: TABLE)
+    cluster = quorums.Cluster(net)
+    cluster.make()
+    client = cluster.nodes[0].client()
+    client.run("HSET", "{a}h", "f", "v")
+    for action in ACTIONS:
+        assert b"'plug.write' cannot write an undeclared key" in client.run("plug.write", "{a}k", action, "{a}h")
+        assert b"'plug.readonly' cannot write" in client.run("plug.readonly", "{a}h", action, "{a}h")
+    assert b"'plug.unflagged' cannot write" in client.run("plug.unflagged", "k", "put", "k")
+    assert b"undeclared key" in client.run("EVAL", "return redis.call('plug.write', KEYS[1], 'put', 'k')", 1, "{a}k")
+    assert (client.run("HGET", "{a}h", "f"), client.run("GET", "k")) == (bulk(b"v"), NIL2)
+    assert (client.run("plug.write", "k", "put", "k"), client.run("GET", "k")) == (OK, bulk(b"new"))
+
+
+@pytest.fixture
+def raft() -> RaftNode:
+    node = RaftNode(others=1)
+    node.client.server.table = TABLE
+    node.client.connect()
+    node.create()
+    node.run("SELECT", "accounts")
+    node.run("HSET", "h", "f", "v")
+    return node
+
+
+@pytest.mark.parametrize("action", ACTIONS)
+@pytest.mark.parametrize("name", ["plug.readonly", "plug.unflagged"])
+def test_raft_store_accepts_only_the_writes_of_write_commands(raft: RaftNode, name: str, action: str) -> None:
+    refusal = f"'{name}' cannot write".encode()
+    assert refusal in raft.run(name, "h", action, "h")
+    for before in ("", "redis.call('set', 'other', 1)"):
+        assert refusal in raft.run("EVAL", f"{before} return redis.call('{name}', 'h', '{action}', 'h')", 1, "h")
+    assert b"-" in raft.raw(request("MULTI") + request(name, "h", action, "h") + request("EXEC"))
+    assert raft.run("HGET", "h", "f") == bulk(b"v")
+    assert len({machine.stores.digest() for machine in raft.log.machines}) == 1
+    assert (raft.run("plug.write", "k", "put", "undeclared"), raft.run("GET", "undeclared")) == (OK, bulk(b"new"))
+
+
+def test_handler_cannot_write_to_a_raft_store(raft: RaftNode) -> None:
+    keyspace = RestrictedKeyspace(raft.client.keyspace, "echo")
+    assert keyspace.named("accounts").contains(b"h")
+    with pytest.raises(CommandError, match="plug-in 'echo' cannot write to a store of level raft"):
+        keyspace.named("accounts").delete(b"h")
+    assert keyspace.by_index(0) is raft.client.keyspace.by_index(0)
+
+
+def test_async_store_refuses_a_readonly_write_only_if_replies_wait_for_writes() -> None:
+    assert EngineClient(table=TABLE).run("plug.readonly", "k", "put", "other") == OK
+    node = DurableNode()
+    node.server.table = TABLE
+    client = DurableClient(node)
+    assert b"'plug.readonly' cannot write" in client.run("plug.readonly", "k", "put", "k")
+    assert client.run("plug.write", "k", "put", "other") == OK
