@@ -80,6 +80,10 @@ class QuorumNode(Protocol):
         """Return True if this node may serve reads right now."""
         ...
 
+    def when_leased(self, done: Callable[[bool], None], deadline: float) -> None:
+        """Call ``done`` with True as soon as this node holds a lease, or with False at a deadline in `seconds`."""
+        ...
+
     def is_linked(self, node_id: int) -> bool:
         """Return True if the node's latest known boot is reachable."""
         ...

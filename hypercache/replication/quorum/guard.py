@@ -1,6 +1,7 @@
 """Delays a quorum store's replies until a majority of replicas has the writes.
 
-The primary's lease must still be valid after the commands have run. Otherwise the client gets an error.
+The primary's lease must still be valid after the commands have run. Otherwise reads are routed again. Writes, which may have been
+slow, also wait for a new lease, and their outcome is unknown if the node's slots have changed by then.
 """
 
 from __future__ import annotations
@@ -56,8 +57,29 @@ class QuorumGuard:
             if all(map(_names_no_key, entries, requests)):
                 # These commands belong to no slot, so the router did not make them wait for a lease.
                 return False
-            node.call_later(done, _MAYBE if wrote else NO_LEASE)
+            if not wrote:
+                node.call_later(done, NO_LEASE)
+                return True
+            renewed = self._after_renewal(done)
+            if not self._hold_for_majority(entries, requests, renewed, wrote=True):
+                node.call_later(renewed, None)
             return True
+        return self._hold_for_majority(entries, requests, done, wrote=wrote)
+
+    def _after_renewal(self, done: Callable[[str | None], None]) -> Callable[[str | None], None]:
+        """Wrap ``done`` so that it waits for a lease. A node has one only once it has applied all view changes."""
+        node, primary = self._node, self._primary
+        owned, takeovers = primary.owned.copy(), primary.takeovers
+
+        def on_lease(is_leased: bool) -> None:
+            done(None if is_leased and (primary.owned, primary.takeovers) == (owned, takeovers) else _MAYBE)
+
+        return lambda failure: node.when_leased(on_lease, node.seconds() + self._timeout) if failure is None else done(failure)
+
+    def _hold_for_majority(
+        self, entries: Sequence[Command], requests: Sequence[list[bytes]], done: Callable[[str | None], None], *, wrote: bool
+    ) -> bool:
+        node, primary = self._node, self._primary
         if not all(map(_HAS_KEYS, entries)):
             # A data command without keys can reveal any key.
             return primary.hold(None, done, node.seconds() + self._timeout, wrote=wrote)

@@ -319,6 +319,14 @@ class QuorumStores(Sink):
         """Dispatch the stores' journaled changes now."""
         self._changes.drain()
 
+    def when_leased(self, done: Callable[[bool], None], deadline: float) -> None:
+        """Call ``done`` with True as soon as this node holds a lease, or with False at a deadline in `seconds`."""
+        is_leased = self.holds_lease()
+        if is_leased or self.seconds() >= deadline:
+            done(is_leased)
+        else:
+            self._clock.callLater(QUORUM_TICK_SECONDS, self.when_leased, done, deadline)
+
     def call_later(self, function: Callable[..., None], *arguments: Any) -> None:
         """Call a function after the current call has returned to the reactor."""
         self._clock.callLater(0, function, *arguments)
