@@ -648,6 +648,17 @@ STALL_SECONDS: Final = SUSPICION_PAUSE_SECONDS
 # How long it waits for a leader if it may serve without one, and how often it retries. Held commands time out later than that.
 STALL_CONFIRM_SECONDS: Final = 4.0
 STALL_CONFIRM_RETRY_SECONDS: Final = 0.1
+# Commands that began longer ago than this may have been in progress during a stall. With `STALL_SECONDS` and a heartbeat interval,
+# it must stay below the silence after which a node is suspected.
+REPLY_DELAY_MS: Final = 250
+# How long the replies to such commands wait for the replicas.
+REPLY_ACKS_SECONDS: Final = 2.0
+# A node whose reactor is late reports to be busy this often, and for this long.
+BUSY_INTERVAL_SECONDS: Final = 0.25
+BUSY_TIMEOUT_SECONDS: Final = 10.0
+# For this long after such a report, the requests on its link do not time out, and commands are retried beyond their deadline.
+BUSY_RECENT_SECONDS: Final = 3.0
+BUSY_KEEPALIVE_SECONDS: Final = 60
 PLAN_REPORT_SECONDS: Final = 3.0
 # How long a command waits for a store to become sharded or unsharded. The switch itself continues.
 SHARDING_SWITCH_SECONDS: Final = 60.0

@@ -624,6 +624,11 @@ class ControlPlane:
             if report.slots_done >= report.slots_total:
                 self._reconciler.schedule_check()
 
+    def member_busy(self, node_id: int) -> None:
+        """Note that a member has reported to be busy (`Raft.busy`)."""
+        if self.consensus is not None:
+            self.consensus.raft.busy(node_id)
+
     def last_contact(self, node_id: int) -> float | None:
         """Like `last_received`, but traffic does not count while the member leaves this node's heartbeats unanswered."""
         link = self._link_to(node_id)

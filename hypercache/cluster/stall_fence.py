@@ -9,6 +9,7 @@ Stores of level ``quorum`` and ``raft`` need no fence: they have leases and the 
 
 from __future__ import annotations
 
+from math import inf
 from typing import TYPE_CHECKING, Any, Protocol
 
 from twisted.logger import Logger
@@ -17,6 +18,8 @@ from hypercache.errors import HyperCacheError
 from hypercache.limits import STALL_CONFIRM_RETRY_SECONDS, STALL_CONFIRM_SECONDS, STALL_SECONDS
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from twisted.internet.defer import Deferred
     from twisted.internet.interfaces import IDelayedCall
     from twisted.python.failure import Failure
@@ -47,11 +50,20 @@ class StallFence:
     """Detects stalls of this node, and holds its slots until its view is confirmed.
 
     A node that finds no leader within `STALL_CONFIRM_SECONDS` counts as cut off. It then serves if ``serves_alone``
-    (``on_partition = "serve"``), and refuses otherwise. Unsharded stores are left to ``majority``.
+    (``on_partition = "serve"``), and refuses otherwise. Unsharded stores are left to ``majority``. ``patience`` returns by how
+    many seconds busy members extend that wait.
     """
 
     def __init__(
-        self, log: Log, ring: RingView, handover: SyncGroups, majority: MajorityFence, *, clock: Any, serves_alone: bool
+        self,
+        log: Log,
+        ring: RingView,
+        handover: SyncGroups,
+        majority: MajorityFence,
+        *,
+        clock: Any,
+        serves_alone: bool,
+        patience: Callable[[], float] = float,
     ) -> None:
         self.stalls = 0  # stalls after which the view had to be confirmed
         self._log = log
@@ -60,7 +72,9 @@ class StallFence:
         self._majority = majority
         self._clock = clock
         self._serves_alone = serves_alone
+        self._patience = patience
         self._ticked_at: float = clock.seconds()
+        self._stalled_at = -inf
         # The term at the last check, and at the last one before the stall.
         self._term = self._term_before = 0
         # Numbers the confirmations: a read that began before the latest stall proves nothing.
@@ -68,6 +82,12 @@ class StallFence:
         self._give_up_at = 0.0
         self._reading = False
         self._retry: IDelayedCall | None = None
+
+    @property
+    def stalled_at(self) -> float:
+        """The clock time at which the last stall ended; the current time if `check` has yet to detect it."""
+        now: float = self._clock.seconds()
+        return now if now - self._ticked_at > STALL_SECONDS else self._stalled_at
 
     def tick(self) -> None:
         """Note that timers run, and so heartbeats are sent. Call it from a timer, at least twice per `STALL_SECONDS`."""
@@ -81,7 +101,7 @@ class StallFence:
         now = self._clock.seconds()
         gap = now - self._ticked_at
         if gap > STALL_SECONDS and self._ring.committed.other_nodes():
-            self._ticked_at = now
+            self._ticked_at = self._stalled_at = now
             self.stalls += 1
             _log.warn("this node stalled for {seconds:.1f} s; it confirms its view before it serves its slots", seconds=gap)
             self.confirm()
@@ -115,7 +135,7 @@ class StallFence:
         self.tick()
         if number != self._round:
             return
-        if not self._log.leader and self._clock.seconds() >= self._give_up_at:
+        if not self._log.leader and self._clock.seconds() >= self._give_up_at + self._patience():
             _log.warn("no leader has confirmed the view of this node; it counts as cut off from the majority")
             if not self._serves_alone:
                 self._ring.refuse(refusing=True)

@@ -77,6 +77,7 @@ class ClusterSettings(_Section, frozen=True):
     id: Annotated[int, Spec(max=(1 << 64) - 1)] = 0
     heartbeat: Annotated[float, Spec(unit="seconds", min=0.01)] = limits.HEARTBEAT_INTERVAL_SECONDS
     silence: Annotated[float, Spec(unit="seconds", min=0.1)] = limits.LINK_SILENCE_SECONDS
+    busy_timeout: Annotated[float, Spec(unit="seconds", max=3600)] = limits.BUSY_TIMEOUT_SECONDS
     connect_timeout: Annotated[float, Spec(unit="seconds", min=0.1)] = limits.CONNECT_TIMEOUT_SECONDS
     hello_timeout: Annotated[float, Spec(unit="seconds", min=0.1)] = limits.HELLO_TIMEOUT_SECONDS
     auth_timeout: Annotated[float, Spec(unit="seconds", min=0.1)] = limits.AUTH_TIMEOUT_SECONDS

@@ -56,9 +56,17 @@ class ProxyRouter(Router):
         get: Command,
         timeout: float = FORWARD_TIMEOUT_SECONDS,
         tracer: Tracer | None = None,
+        patience: Callable[[], float] = float,
     ) -> None:
         super().__init__(
-            ring, replicas=replicas, link_to=link_to, clock=clock, client_address=lambda _: None, timeout=timeout, tracer=tracer
+            ring,
+            replicas=replicas,
+            link_to=link_to,
+            clock=clock,
+            client_address=lambda _: None,
+            timeout=timeout,
+            tracer=tracer,
+            patience=patience,
         )
         self.forwarding: ProxyForwarding = ProxyForwarding(
             link_to,

@@ -317,6 +317,11 @@ class Raft:
             self.has_ready = True
             self.role.replication.lost(node_id)
 
+    def busy(self, node_id: int) -> None:
+        """Report that a peer is alive but cannot respond now. It counts for the leader's quorum check, and for nothing else."""
+        if node_id in self.progress:
+            self.progress[node_id].active = True
+
     def hung_up(self, node_id: int) -> None:
         """Report that a peer closed its link, which most likely means that its process has exited.
 

@@ -97,10 +97,7 @@ class ReplicaAcks:
             return
         for peer in self._replicator.peers.values():
             peer.feed.resend_rejected(store.name)
-        self._replicator.queue_changes()
-        watches = [AckWatch(peer) for peer in self._replicator.peers.values()]
-        for each in watches:
-            each.peer.feed.prompt()
+        watches = self._send_changes()
 
         def on_acks(in_sync: set[int]) -> None:
             if confirm is None:
@@ -114,6 +111,26 @@ class ReplicaAcks:
             )
 
         self._poll(store, wanted, self._clock.seconds() + seconds, watches, on_acks)
+
+    def watch(self) -> Callable[[], bool]:
+        """Send all changes so far. Return a function that tells whether the connected members have acknowledged them."""
+        watches: list[AckWatch] = []
+
+        def are_acknowledged() -> bool:
+            if not watches:
+                if self._changes.script_suspended():
+                    return False
+                watches.extend(self._send_changes())
+            return all(each.peer.link is None or each.is_in_sync() for each in watches)
+
+        return are_acknowledged
+
+    def _send_changes(self) -> list[AckWatch]:
+        self._replicator.queue_changes()
+        watches = [AckWatch(peer) for peer in self._replicator.peers.values()]
+        for each in watches:
+            each.peer.feed.prompt()
+        return watches
 
     def _poll(self, store: Any, wanted: int, until: float, watches: Sequence[AckWatch], done: Callable[[set[int]], None]) -> None:
         connected = [

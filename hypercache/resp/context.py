@@ -37,6 +37,7 @@ if TYPE_CHECKING:
         Libraries,
         NamedStores,
         Overrides,
+        ReplyFence,
         Router,
     )
     from hypercache.resp.execution.blocking import WaitQueues
@@ -60,6 +61,7 @@ class Services(TypedDict, total=False):
     members: ClusterMembers
     libraries: Libraries
     barrier: Barrier
+    reply_fence: ReplyFence
     router: Router
     topology: Topology
     near: NearReads
@@ -128,6 +130,7 @@ class ServerContext:
         self.libraries = services.get("libraries")
         self.overrides: Overrides | None = None  # if None, all parameters are local
         self.barrier = services.get("barrier")  # None without a cluster
+        self.reply_fence = services.get("reply_fence")  # None without a cluster, and on a proxy
         self.users = Users(self, password)
         self.scripting = Scripting(self)
         self.plugin_writes = PluginWrites()

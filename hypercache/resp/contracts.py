@@ -184,6 +184,19 @@ class Barrier(Protocol):
         """
 
 
+class ReplyFence(Protocol):
+    """Confirms replies after a stall or a long script. Implemented by `hypercache.cluster.reply_fence.ReplyFence`."""
+
+    def script_ended(self, seconds: float) -> None:
+        """Note the end of a script that was suspended for ``seconds``."""
+
+    def is_in_doubt(self, session: Session, since_ms: int) -> bool:
+        """Return whether the replies to commands that began at a time, in Unix milliseconds, must be confirmed."""
+
+    def confirm(self, since_ms: int, done: Callable[[bool], None]) -> None:
+        """Call ``done`` later, with whether those replies may be sent. If not, the outcome of the commands is unknown."""
+
+
 class Overrides(Protocol):
     """The cluster-wide values from CONFIG SET. Implemented by `hypercache.cluster.overrides.ClusterOverrides`."""
 

@@ -66,6 +66,7 @@ class Session:
         "resp",
         "scripted",
         "seen",
+        "selected_ms",
         "server",
         "store",
         "synced_ms",
@@ -124,6 +125,7 @@ class Session:
     def use_database(self, number: int, store: StoreLike) -> None:
         """Select the store of a database number. ``number`` is -1 if the client named the store."""
         self.store: StoreLike = store
+        self.selected_ms = self.last_ms  # when the store was selected, in Unix milliseconds
         self.mapped_number = number if number in self.keyspace.mapped else -1  # the number, if it is mapped to a named store
 
     @property

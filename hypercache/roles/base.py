@@ -77,6 +77,7 @@ class RoleContext:
             rng=self.rng,
             wall=time.time,
             tracer=self.tracer,
+            has_busy_connections=True,
             **parts,
         )
 

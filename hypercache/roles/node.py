@@ -130,6 +130,7 @@ class NodeService(Role):
             capabilities=Capability.CUCKOO_FILTERS,
         )
         sharding.attach(control, cluster_port, self.persistence)
+        cluster_port.busy.on_busy = control.member_busy
         self.routing = routing = RoutingWiring(
             settings,
             keyspace,
@@ -283,6 +284,7 @@ class NodeService(Role):
         yield self.consensus.control.resign()
         self.sharding.quorum.stop()
         self.routing.fence.stop()
+        self.routing.reply_fence.stop()
         self.consensus.stop()
         yield self.cluster_port.leave()
         yield ensureDeferred(self.ports.close("cluster"))

@@ -9,11 +9,12 @@ from zope.interface import implementer
 
 from hypercache.core.handlers import CommandFastPath
 from hypercache.interfaces import IMessageHandler
-from hypercache.limits import FORWARD_REPLIES_BYTES, LARGE_REPLY_BYTES
+from hypercache.limits import FORWARD_REPLIES_BYTES, LARGE_REPLY_BYTES, REPLY_DELAY_MS
 from hypercache.resp import RequestParser, Session, engine_for
 from hypercache.resp.commands.cluster import near_get as nearness
 from hypercache.resp.commands.cluster import shard_queries as shares
 from hypercache.resp.commands.cluster.referral import referral
+from hypercache.resp.execution.failover import REPLACED_MEANWHILE
 from hypercache.resp.reply_scanner import fitting
 from hypercache.resp.table import CommandTable
 from hypercache.routing.reply_budget import ReplyBudget
@@ -155,15 +156,27 @@ class CommandHandler(CommandFastPath):
 class _CommandRunner:
     """Runs the commands of one message at a time."""
 
-    __slots__ = ("_max_response", "_parser", "_replies", "_serving", "_size", "_waiting", "engine", "handler", "session")
+    __slots__ = (
+        "_max_response",
+        "_parser",
+        "_replies",
+        "_serving",
+        "_since_ms",
+        "_size",
+        "_waiting",
+        "engine",
+        "handler",
+        "session",
+    )
 
     def __init__(self, handler: CommandHandler) -> None:
         self.handler = handler
         self.session, self._parser, self.engine = handler.create_runner_state(self._resume)
         self._replies: list[bytes] = []
         self._size = 0
+        self._since_ms = 0  # when the commands began, in Unix milliseconds
         self._max_response = 0
-        self._waiting: Deferred[CommandReply] | None = None
+        self._waiting: Deferred[Any] | None = None
         self._serving = False
 
     @property
@@ -186,11 +199,12 @@ class _CommandRunner:
         """Given the first replies, run the remaining commands. Return the response or a Deferred for it."""
         link: Any = self.session.origin_link
         self._max_response = link.carries(CommandReply.TYPE) - REPLY_HEAD_BYTES if link is not None else 0
+        self.engine.note()
+        self._since_ms = self.session.last_ms
         if len(replies) <= min(self._max_response, LARGE_REPLY_BYTES) and not self.engine.stalled:
             # The common case.
             self._serving = False
-            self.handler.release_runner(self)
-            return CommandReply(replies)
+            return self._respond(CommandReply(replies))
         self._replies = []
         self._size = 0
         self._run(replies)
@@ -218,7 +232,7 @@ class _CommandRunner:
         self._run(self.engine.feed(b"", self.handler.now_ms()))
         if self._is_done:
             waiting, self._waiting = self._waiting, None
-            waiting.callback(self._finish())
+            maybeDeferred(self._finish).chainDeferred(waiting)
 
     @property
     def _is_done(self) -> bool:
@@ -236,13 +250,24 @@ class _CommandRunner:
         self._size += len(replies)
         self._replies.append(replies)
 
-    def _finish(self) -> CommandReply:
+    def _finish(self) -> CommandReply | Deferred[Any]:
         reply = CommandReply(b"".join(self._replies))
         self._replies = []
         if self._size > LARGE_REPLY_BYTES:
             self.handler.reply_budget.spent(self._size)
+        return self._respond(reply)
+
+    def _respond(self, reply: CommandReply) -> CommandReply | Deferred[Any]:
+        """Release the runner, and return the response or a Deferred for it if the commands must be confirmed."""
+        fence, since_ms = self.session.server.reply_fence, self._since_ms
         self.handler.release_runner(self)
-        return reply
+        if fence is None or self.handler.now_ms() - since_ms <= REPLY_DELAY_MS or not fence.is_in_doubt(self.session, since_ms):
+            return reply
+        response: Deferred[Any] = Deferred()
+        # After this error, the sender repeats reads and reports the outcome of writes as unknown.
+        unknown = GenericError(ErrorCode.INTERNAL_ERROR, 0, REPLACED_MEANWHILE)
+        fence.confirm(since_ms, lambda is_confirmed: response.callback(reply if is_confirmed else unknown))
+        return response
 
 
 def _is_forwardable(entry: Any) -> bool:

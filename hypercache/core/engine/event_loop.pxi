@@ -9,6 +9,10 @@
 from cpython.exc cimport PyErr_SetFromErrno
 from cpython.memoryview cimport PyMemoryView_GET_BUFFER
 
+from hypercache.limits import REPLY_DELAY_MS
+
+cdef int64_t DELAY_MS = REPLY_DELAY_MS
+
 cdef extern from "sys/epoll.h" nogil:
     ctypedef union epoll_data_t:
         int fd
@@ -26,11 +30,11 @@ cdef extern from "time.h" nogil:
         long tv_sec
         long tv_nsec
     int clock_gettime(int clock, timespec* now)
-    int CLOCK_REALTIME, CLOCK_MONOTONIC
+    int CLOCK_REALTIME, CLOCK_REALTIME_COARSE, CLOCK_MONOTONIC
 
 cdef extern from "sys/timerfd.h" nogil:
     struct itimerspec:
-        timespec it_value
+        timespec it_interval, it_value
     int timerfd_create(int clock, int flags)
     int timerfd_settime(int fd, int flags, const itimerspec* new, itimerspec* old)
     int TFD_NONBLOCK, TFD_CLOEXEC, TFD_TIMER_ABSTIME
@@ -80,6 +84,13 @@ cdef inline int64_t wall_ms() noexcept nogil:
     return <int64_t>now.tv_sec * 1000 + now.tv_nsec // 1000000
 
 
+cdef inline bint is_delayed(int64_t since_ms) noexcept:
+    """Return whether replies to commands that began at a Unix time may need a confirmation. The coarse clock costs 5 ns."""
+    cdef timespec now
+    clock_gettime(CLOCK_REALTIME_COARSE, &now)
+    return <int64_t>now.tv_sec * 1000 + now.tv_nsec // 1000000 - since_ms > DELAY_MS
+
+
 def seconds_by(int clock, double offset):
     """Return the time of a system clock plus an offset, in seconds."""
     cdef timespec now
@@ -111,8 +122,8 @@ cdef class ClientConnection:
 
     Args:
         engine: runs its requests.
-        protocol: the Python fallback. `served(rest)` gets unsent replies, `dataReceived(data)` gets input that did not run, and
-            `failed(error)` gets unexpected exceptions.
+        protocol: the Python fallback. `served(rest)` gets unsent replies, `dataReceived(data)` gets input that did not run,
+            `replies_delayed(since_ms)` may hold the output, and `failed(error)` gets unexpected exceptions.
         tls: its TLS records; None without TLS.
     """
 
@@ -127,6 +138,8 @@ cdef class ClientConnection:
     # Its replies in the event loop's buffer.
     cdef const char* buffered
     cdef size_t buffered_size
+    # When the commands of its unsent replies began, in Unix milliseconds.
+    cdef int64_t since_ms
 
     def __cinit__(self, Engine engine, protocol, TLSRecords tls=None):
         self.engine = engine
@@ -146,7 +159,10 @@ cdef class ClientConnection:
         cdef size_t size = self.buffered_size
         if size:
             self.buffered_size = 0
-            self.engine.core.sent += self.write(self.buffered, size)
+            if is_delayed(self.since_ms) and self.protocol.replies_delayed(self.since_ms):
+                self.protocol.push(PyBytes_FromStringAndSize(self.buffered, size))
+            else:
+                self.engine.core.sent += self.write(self.buffered, size)
         return 0
 
     cdef ssize_t write(self, const char* data, size_t size) except -1:
@@ -655,10 +671,16 @@ cdef class EventLoop:
         cdef Engine engine = conn.engine
         cdef PendingBatch pending
         cdef ssize_t sent = 0
+        cdef int64_t now_ms
         cdef OutputBuffer out = engine.core.acquire_buffer()
         try:
             conn.release()
-            engine.run(data, size, wall_ms(), &out)
+            now_ms = wall_ms()
+            conn.since_ms = engine.last_ms if engine.waits else now_ms
+            engine.run(data, size, now_ms, &out)
+            if is_delayed(conn.since_ms):
+                # If it holds the output, Python serves the connection from now on.
+                conn.protocol.replies_delayed(conn.since_ms)
             self.check_python_calls(engine.core)
             pending = engine.pending
             if pending is not None:

@@ -406,6 +406,7 @@ cdef bint handle_command(PeerConnection conn, Frame* frame) except -1:
     cdef Engine engine
     cdef OutputBuffer out
     cdef size_t head, slice_size
+    cdef bint fits
     # The header is the store name's length, the RESP version and flags.
     if frame.flags != IS_NUMBERED or frame.size < 3 or ptr[2]:
         return False
@@ -423,7 +424,8 @@ cdef bint handle_command(PeerConnection conn, Frame* frame) except -1:
         engine.replies_max = slice_size
         if conn.loop is not None:
             conn.loop.check_python_calls(engine.core)
-        if engine.large_strings is None and not engine.stalled and out.size + NUMBERED_BYTES <= conn.max_payload[COMMAND_REPLY]:
+        fits = engine.large_strings is None and out.size + NUMBERED_BYTES <= conn.max_payload[COMMAND_REPLY]
+        if fits and not engine.stalled and not is_delayed(conn.now_ms):
             conn.begin(COMMAND_REPLY, IS_NUMBERED | IS_REPLY, frame.exchange)
             conn.end_with(out.ptr, out.size)
             if out.size > LARGE_REPLIES_BYTES and conn.fast_path_only:

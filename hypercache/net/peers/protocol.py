@@ -18,6 +18,7 @@ from zope.interface import implementer
 
 from hypercache.errors import LinkLostError
 from hypercache.limits import (
+    BUSY_RECENT_SECONDS,
     LINK_LINGER_SECONDS,
     PENDING_ANSWERS_MAX_COUNT,
     RENEWAL_SECONDS,
@@ -81,6 +82,7 @@ class PeerLink(SendingLink):
         expires: when the link's credentials expire, in Unix seconds.
         last_received: reactor time of the last read.
         unanswered_since: reactor time of the first heartbeat since the last response to one; None if there is none.
+        busy_until: reactor time until which requests and incomplete messages do not time out, because one side has been busy.
         layering: the pipeline of frame layers.
         shutdown: the graceful shutdown of the link.
         reassembler: reassembles fragmented messages.
@@ -104,6 +106,7 @@ class PeerLink(SendingLink):
         self.expires = inf
         self.last_received = factory.clock.seconds()
         self.unanswered_since: float | None = None
+        self.busy_until = -inf
         self.ended = False
         self.ending = ""
         self.negotiation: Negotiation | None = None
@@ -509,12 +512,17 @@ class PeerLink(SendingLink):
         self.machine.fail()
         self.stop_reading()
 
+    def postpone_timeouts(self, now: float) -> None:
+        """Give requests and incomplete messages more time, because the peer is busy or this node has stalled."""
+        self.busy_until = now + BUSY_RECENT_SECONDS
+
     def check_time(self, now: float, wall: float) -> None:
         """Enforce the link's timeouts, and renew credentials that expire soon.
 
         ``now`` is in reactor time, ``wall`` in Unix seconds.
         """
-        if self.reading and self._partial_frame.is_late(now):
+        is_busy = now < self.busy_until
+        if self.reading and not is_busy and self._partial_frame.is_late(now):
             self.lose("timed out waiting for the rest of a frame")
         elif now >= self._deadline:
             self._on_state_timeout()
@@ -525,6 +533,8 @@ class PeerLink(SendingLink):
                 self.factory.renew(self)
             elif not self.member and self.silence(now) > self.factory.settings.idle_timeout:
                 self.retire("it was silent for too long")
+        if is_busy:
+            return
         self.reassembler.check_time(now)
         late = self.exchanges.expire(now)
         if late:

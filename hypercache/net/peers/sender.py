@@ -19,7 +19,7 @@ from hypercache.net.streams.multiplexer import Stream, Streams
 from hypercache.wire import Capability, Extension
 from hypercache.wire.extension import PLAIN_HEAD, encode_extension, request_head
 from hypercache.wire.header import LONG_TYPES, length_limits
-from hypercache.wire.messages import Heartbeat, HeartbeatResponse
+from hypercache.wire.messages import Busy, Heartbeat, HeartbeatResponse
 from hypercache.wire.parts import Payload, Pieces, joined
 
 if TYPE_CHECKING:
@@ -28,8 +28,10 @@ if TYPE_CHECKING:
     from hypercache.net.peers.factory import PeerFactory
     from hypercache.wire import Message
 
-URGENT_TYPES: Final = frozenset((*range(0x10, 0x14), *range(0x15, 0x19), 0x1B, 0x1C, Heartbeat.TYPE, HeartbeatResponse.TYPE))
-"""Types that are sent before all others: heartbeats, and Raft messages except snapshots and proposals."""
+URGENT_TYPES: Final = frozenset(
+    (*range(0x10, 0x14), *range(0x15, 0x19), 0x1B, 0x1C, Heartbeat.TYPE, HeartbeatResponse.TYPE, Busy.TYPE)
+)
+"""Types that are sent before all others: heartbeats, Busy, and Raft messages except snapshots and proposals."""
 
 
 class SendingLink(Protocol):

@@ -11,7 +11,7 @@ from twisted.internet.posixbase import PosixReactorBase
 from zope.interface import directlyProvides, providedBy
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Callable, Iterable
 
     from twisted.internet.interfaces import IConnector
     from twisted.internet.protocol import ClientFactory
@@ -42,6 +42,11 @@ class DirectSend(tcp.Connection):
         """Close at once. Queued data is dropped, so no later write may reach the socket."""
         self._stop_direct_sends()
         super().abortConnection()
+
+    def divert(self, write: Callable[[bytes], None]) -> None:
+        """Pass all later output to ``write`` instead of the socket."""
+        self._stop_direct_sends()
+        self.write = write  # type: ignore[method-assign, assignment]
 
     def _stop_direct_sends(self) -> None:
         self._always_queues, self.is_drained = True, False

@@ -21,6 +21,7 @@ from hypercache.limits import (
     QUERY_BUFFER_MAX_BYTES,
     READ_CHUNK_BYTES,
     REFUSED_CLIENTS_MAX_COUNT,
+    REPLY_DELAY_MS,
     TCP_KEEPALIVE_SECONDS,
     VALUE_MAX_BYTES,
 )
@@ -33,6 +34,7 @@ from hypercache.net.resp_server.sockets import is_closed_by_peer, set_keepalive
 from hypercache.net.tls.port import peer_certificate
 from hypercache.net.tls.transport import direct_socket
 from hypercache.resp import CommandTable, RequestParser, ServerContext, Session, engine_for
+from hypercache.resp.execution.failover import REPLACED_MEANWHILE
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -95,6 +97,8 @@ class ClientProtocol(Protocol):
         self._conn: Any = None
         self._socket: Any = None
         self._has_read = False
+        # When the commands began whose replies the engine waits for, in Unix milliseconds; 0 if the session has that time.
+        self._waiting_since_ms = 0
         self._addresses = ("?:0", "?:0")
 
     def connectionMade(self) -> None:
@@ -187,9 +191,38 @@ class ClientProtocol(Protocol):
 
     def _feed(self, data: bytes) -> None:
         factory = self.factory
-        replies = self._engine.feed(data, int(factory.wall() * 1000))
+        now_ms = int(factory.wall() * 1000)
+        # A blocked or paused command has not run yet.
+        since_ms = self._unanswered_since() if self._engine.stalled and not self._reads_ahead else now_ms
+        replies = self._engine.feed(data, now_ms)
+        if factory.wall() * 1000 - since_ms > REPLY_DELAY_MS:
+            self.replies_delayed(since_ms)
         factory.python_sent_bytes += len(replies) if isinstance(replies, bytes) else sum(map(len, replies))
         self.served(replies)
+
+    def _unanswered_since(self) -> int:
+        """Return when the stalled commands began, in Unix milliseconds. Input that only queues behind them does not change it."""
+        self._engine.note()
+        since_ms = self._waiting_since_ms or self.session.last_ms
+        self._waiting_since_ms = since_ms if self._engine.waiting else 0
+        return since_ms
+
+    def replies_delayed(self, since_ms: int) -> bool:
+        """Hold the output if a failover may have discarded the commands that began at a time. Return whether it is held."""
+        fence = self.factory.server.reply_fence
+        if fence is None or not self._served or not fence.is_in_doubt(self.session, since_ms):
+            return False
+        fence.confirm(since_ms, partial(self._confirmed, self._hold_output()))
+        return True
+
+    def _confirmed(self, release: Callable[[], None], is_confirmed: bool) -> None:
+        if is_confirmed:
+            release()
+        elif self._served:
+            self.factory.failover_log.warn(
+                "closing client {address}: {error}", address=self._addresses[0], error=REPLACED_MEANWHILE
+            )
+            self.kill()
 
     def served(self, replies: bytes | list[bytes]) -> None:
         """Write the replies of executed commands, then close, wait, pause or continue as the new state requires."""

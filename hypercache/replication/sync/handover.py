@@ -231,8 +231,11 @@ class Handover:
         self._compare(source)
 
     def _time_out(self, source: int, pulled: int) -> None:
-        """Time out and serve without the old primary's data, unless its job has progressed beyond ``pulled`` slots."""
-        job = self._jobs.get(source)
+        """Time out and serve without the old primary's data, unless it is busy or its job is beyond ``pulled`` slots."""
+        job, link = self._jobs.get(source), self._anti_entropy.replicator.link_to(source)
+        if link is not None and self._clock.seconds() < link.busy_until:
+            self._timeouts[source] = self._clock.callLater(HANDOVER_MAX_SECONDS, self._time_out, source, pulled)
+            return
         if job is not None and job.pulled not in (0, pulled):
             self._timeouts[source] = self._clock.callLater(HANDOVER_MAX_SECONDS, self._time_out, source, job.pulled)
             return

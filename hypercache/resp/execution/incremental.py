@@ -60,6 +60,11 @@ class StepScheduler:
         # The running walks, each with the value to send when it resumes.
         self._running: deque[tuple[Session, Walk, Done, Any]] = deque()
 
+    @property
+    def is_running(self) -> bool:
+        """Whether a walk waits for its next step."""
+        return bool(self._running)
+
     def run(self, session: Session, entry: Command, request: list[bytes], done: Done) -> None:
         """Run a command that declares ``steps``. ``done`` is called with the reply, possibly before this returns."""
         assert entry.steps is not None, "only such commands come here"

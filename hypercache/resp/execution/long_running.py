@@ -47,6 +47,7 @@ class ScriptScheduler:
         # The frozen time that the work sees, and the end of its time slice (0 until it first checks the clock).
         self._began_ms = 0
         self._slice_end = 0.0
+        self._suspended_at = 0.0
         self._greenlet: Any = None
         self._suspended_session: Session | None = None
         self._resumption: Any = None
@@ -84,7 +85,7 @@ class ScriptScheduler:
 
     def leave(self, session: Session) -> None:
         """Record that the work is suspended, and defer its reply through `Session.later`."""
-        self._began_ms = session.keyspace.now_ms
+        self._began_ms, self._suspended_at = session.keyspace.now_ms, self._clock.seconds()
         self._set_suspended(suspended=True)
         self._resumption = self._clock.callLater(0, self._resume)
         self._suspended_session, session.later = session, self._wait
@@ -158,6 +159,8 @@ class ScriptScheduler:
             self._server.busy_primaries.script_continues()
             return
         self._server.busy_primaries.script_ended()
+        if self._server.reply_fence is not None:
+            self._server.reply_fence.script_ended(self._clock.seconds() - self._suspended_at)
         self._set_suspended(suspended=False)
         on_end, self.on_end, self.entry, self._suspended_session = self.on_end, None, None, None
         if on_end is not None:

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from twisted.internet.defer import Deferred, ensureDeferred, succeed
 
 from hypercache.cluster.bootstrap import Bootstrap
+from hypercache.cluster.busy_connections import BusyConnections
 from hypercache.cluster.control_plane import ControlPlane
 from hypercache.cluster.dialer import Dialer
 from hypercache.cluster.handlers import membership_handlers
@@ -93,6 +94,7 @@ class ClusterPort:
         capabilities: int = 0,  # role-specific, in addition to the common ones
         endpoint_for: Callable[[str, int], Any] | None = None,
         default_zone: Callable[[], str] = platform.node,
+        has_busy_connections: bool = False,  # they need real sockets and a thread
     ) -> None:
         self._zone = settings.node.zone or default_zone()
         self._settings = settings
@@ -115,6 +117,10 @@ class ClusterPort:
         self._router = Router(plugins.schema, [HeartbeatHandler(on_peer_clock), SchemaHandler(plugins.schema)])
         if replication is not None and applier is not None:
             self.add_handler(*replication.handlers(applier))
+        self.busy = BusyConnections(clock=reactor, timeout=settings.cluster.busy_timeout, links=self.links)
+        self._has_busy_connections = has_busy_connections
+        self.add_handler(self.busy)
+        self.watch_links(self.busy)
         self._provider = provider_named(settings, identity.node_id, wall, plugins.auth_providers.values())
         self._tls = port_tls(settings.cluster_tls, "cluster_tls", clock=reactor, dials=True)
         built_in = built_in_layers(settings, schema=plugins.schema, count_limited=self._count_limited)
@@ -175,6 +181,8 @@ class ClusterPort:
             control.attach(membership)
         if bootstraps and isinstance(control, ControlPlane):
             self._start_bootstrap(membership, dialer, control)
+        if self._has_busy_connections:
+            self.busy.start(dialer, reports=self._node_type == NodeType.CACHE)
         self.peers.accepting = True
         membership.start()
         self._heartbeats.start()
@@ -280,7 +288,7 @@ class ClusterPort:
 
     def leave(self) -> Deferred[Any]:
         """Close all links gracefully. The Deferred fires when the last one is closed."""
-        for component in (self._replication, self._bootstrap, self._heartbeats, self._relays, self._tls):
+        for component in (self._replication, self._bootstrap, self._heartbeats, self._relays, self._tls, self.busy):
             if component is not None:
                 component.stop()
         return succeed(None) if self.membership is None else self.membership.stop()

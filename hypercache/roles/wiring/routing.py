@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 from hypercache.cluster.auto_sharding import AutoSharding
 from hypercache.cluster.majority_fence import MajorityFence
 from hypercache.cluster.monitored import MonitoredCluster
+from hypercache.cluster.reply_fence import ReplyFence
 from hypercache.cluster.stall_fence import StallFence
 from hypercache.cluster.topology import ClusterTopology
 from hypercache.limits import SUSPICION_PAUSE_SECONDS
@@ -51,6 +52,7 @@ class RoutingWiring:
     # Set by `serve`.
     _server: ServerContext
     _monitored: MonitoredCluster
+    _acks: ReplicaAcks
 
     def __init__(
         self,
@@ -78,6 +80,7 @@ class RoutingWiring:
         self._wall = wall
         self._silence = settings.cluster.heartbeat + SUSPICION_PAUSE_SECONDS
         cluster, ring, replication = settings.cluster, sharding.ring, sharding.replication
+        busy = cluster_port.busy
         self._topology = ClusterTopology(ring, lambda: control.state, cluster_port.links, own_addresses)
         self.router = Router(
             ring,
@@ -98,10 +101,15 @@ class RoutingWiring:
             ),
             may_be_outdated=self._may_be_outdated,
             is_consistent_with=replication.is_consistent_with,
+            patience=lambda: busy.patience(self.fence.stalled_at),
         )
         majority = MajorityFence(control, ring, sharding.handover, clock=reactor, silence=self._silence)
-        self.fence = StallFence(
-            control, ring, sharding.handover, majority, clock=reactor, serves_alone=cluster.on_partition == "serve"
+        serves_alone = cluster.on_partition == "serve"
+        self.fence: StallFence = StallFence(
+            control, ring, sharding.handover, majority, clock=reactor, serves_alone=serves_alone, patience=busy.patience
+        )
+        self.reply_fence = ReplyFence(
+            control, ring, self.fence, busy, watch_acks=lambda: self._acks.watch(), clock=reactor, wall=wall
         )
         self._is_replay_fenced = False
         self._near = Invalidator(replication.changes, clock=reactor, view_of=ring.latest_view_of)
@@ -112,6 +120,7 @@ class RoutingWiring:
             stores=stores,
             auto_sharding=self._make_auto_sharding(stores),
             barrier=barrier,
+            reply_fence=self.reply_fence,
             router=self.router,
             topology=self._topology,
             near=self._near,
@@ -139,11 +148,17 @@ class RoutingWiring:
             changed=server.sentinel.announce,
         )
         server.sentinel.no_quorum_reason = lambda: self._sharding.no_quorum_reason(has_leader=bool(self._control.leader))
-        server.copies = WaitService(server, self._make_replica_acks(), self._reactor)
+        self._acks = self._make_replica_acks()
+        server.copies = WaitService(server, self._acks, self._reactor)
+        self._cluster_port.busy.is_working = self._has_long_work
         self._follow_ownership()
         self._connect_peers()
         if self._identity.duplicate:
             self._yield_to_duplicate()
+
+    def _has_long_work(self) -> bool:
+        steps = self._server.steps
+        return self._server.scheduler.suspended or self.reply_fence.is_confirming or (steps is not None and steps.is_running)
 
     def _make_replica_acks(self) -> ReplicaAcks:
         replication = self._sharding.replication

@@ -141,6 +141,12 @@ class Seal(Message, frozen=True, gc=False):
     signature: bytes
 
 
+class Busy(Message, frozen=True, gc=False):
+    """The sender is alive, but its responses are delayed by a slow command; never answered."""
+
+    TYPE = 0x0B
+
+
 class GenericError(Message, frozen=True, gc=False):
     """An error; the meaning of extra_data depends on the code."""
 

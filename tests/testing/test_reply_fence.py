@@ -1,0 +1,135 @@
+"""Simulated nodes that block during a command: they reply only if no failover has discarded it."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from hypercache.limits import REPLY_ACKS_SECONDS
+from hypercache.net.resp_server.protocol import ClientFactory, ClientLimits
+from hypercache.resp import CommandTable, Session, built_in_commands
+from hypercache.resp.replies import OK
+from hypercache.resp.table import command
+from tests.net.resp_server.test_protocol import Wire
+from tests.resp.exchange import request
+from tests.testing.test_cluster_partitions import Cluster
+
+FAILOVER_SECONDS = 6.0
+STALL_SECONDS = 1.2
+
+
+class Client:
+    """A connection to a node's client port. Its command SLOWSET blocks the node before it writes."""
+
+    def __init__(self, cluster: Cluster, number: int) -> None:
+        host, node = cluster.world.hosts[number], cluster.node(number)
+
+        @command("slowset", 3, "write", "Blocks, and then sets a key.", keys=(1, 1, 1), group="string")
+        def slow_set(session: Session, args: list[bytes]) -> bytes:
+            host.sleep()
+            cluster.run(float(args[2]))
+            host.wake()
+            return node.server.table.commands["set"].function(session, [b"SET", args[1], b"slow"]) or b""
+
+        table = CommandTable([*built_in_commands().commands.values(), slow_set])
+        after_feed = node.sharding.replication.changes.dispatch_if_changed
+        factory = ClientFactory(table, ClientLimits(), clock=cluster.world.clock, wall=host.wall, after_feed=after_feed)
+        factory.server = node.server
+        self.protocol = factory.buildProtocol(None)
+        self.wire = Wire()
+        self.protocol.makeConnection(self.wire)
+
+    def send(self, *commands: tuple[Any, ...]) -> None:
+        self.protocol.dataReceived(b"".join(request(*each) for each in commands))
+
+    @property
+    def outcome(self) -> tuple[bytes, bool]:
+        """What it has received, and whether it was disconnected."""
+        return self.wire.value(), self.protocol.session.closing
+
+
+def own_key(cluster: Cluster, number: int) -> bytes:
+    return b"{%b}" % cluster.key_of(number)
+
+
+@pytest.mark.parametrize("number", [1, 3], ids=["leader", "follower"])
+def test_a_node_that_was_replaced_during_a_command_closes_the_connection(number: int) -> None:
+    cluster = Cluster(3)
+    client, key = Client(cluster, number), own_key(cluster, number)
+    client.send(("SET", key + b"quick", "v"), ("SLOWSET", key, FAILOVER_SECONDS))
+    cluster.run(10.0)
+    assert client.outcome == (b"", True)
+
+
+def test_a_reply_that_also_waits_for_another_node_is_withheld_too() -> None:
+    cluster = Cluster(3)
+    client = Client(cluster, 3)
+    client.send(("GET", own_key(cluster, 1)), ("SLOWSET", own_key(cluster, 3), FAILOVER_SECONDS))
+    cluster.run(10.0)
+    assert client.outcome == (b"", True)
+
+
+def test_a_stall_without_a_failover_delays_the_reply_until_the_replicas_have_the_write() -> None:
+    cluster = Cluster(3)
+    client, key = Client(cluster, 3), own_key(cluster, 3)
+    client.send(("SLOWSET", key, STALL_SECONDS))
+    assert client.outcome == (b"", False)
+    while not client.wire.value():
+        assert not client.protocol.session.closing
+        cluster.run(0.001)
+    assert [cluster.node(each).keyspace.by_index(0).peek(key) for each in (1, 2, 3)] == [b"slow"] * 3
+    client.send(("PING",))
+    assert client.outcome == (OK + b"+PONG\r\n", False)
+
+
+def test_the_log_is_read_only_after_the_replicas_have_acknowledged() -> None:
+    cluster = Cluster(3)
+    client = Client(cluster, 3)
+    client.send(("SLOWSET", own_key(cluster, 3), STALL_SECONDS))
+    cluster.world.hosts[2].sleep()
+    cluster.run(0.5)
+    assert client.outcome == (b"", False)
+    cluster.world.hosts[2].wake()
+    cluster.run(REPLY_ACKS_SECONDS / 4)
+    assert client.outcome == (OK, False)
+
+
+def test_a_quick_command_needs_no_confirmation() -> None:
+    cluster = Cluster(3)
+    client = Client(cluster, 3)
+    client.send(("SLOWSET", own_key(cluster, 3), 0.5))
+    assert client.outcome == (OK, False)
+
+
+def test_a_node_that_is_cut_off_during_a_command_closes_the_connection() -> None:
+    cluster = Cluster(3)
+    client = Client(cluster, 3)
+    cluster.world.wires.separate([3], [1, 2])
+    client.send(("SLOWSET", own_key(cluster, 3), FAILOVER_SECONDS))
+    cluster.run(20.0)
+    assert client.outcome == (b"", True)
+
+
+@pytest.mark.parametrize(("size", "dead"), [(1, ()), (2, (1,)), (3, (1, 2))])
+def test_a_node_that_serves_alone_replies_at_once(size: int, dead: tuple[int, ...]) -> None:
+    cluster = Cluster(size)
+    client, key = Client(cluster, size), own_key(cluster, size)
+    for number in dead:
+        cluster.world.hosts[number].die()
+    cluster.run(10.0)
+    client.send(("SLOWSET", key, FAILOVER_SECONDS))
+    assert client.outcome == (OK, False)
+
+
+def test_idle_and_blocked_clients_and_later_commands_outlast_the_failover() -> None:
+    cluster = Cluster(3)
+    slow, blocked, late = (Client(cluster, 3) for _ in range(3))
+    key = own_key(cluster, 3)
+    blocked.send(("BLPOP", key + b"jobs", 0))
+    cluster.run(0.1)
+    slow.send(("SLOWSET", key, FAILOVER_SECONDS))
+    late.send(("RPUSH", key + b"jobs", "job"))
+    cluster.run(10.0)
+    assert late.outcome == (b":1\r\n", False)
+    assert blocked.outcome == (request(key + b"jobs", "job"), False)
