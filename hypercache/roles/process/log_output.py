@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any, Final
 
@@ -14,8 +15,10 @@ from twisted.logger import (
     LogLevel,
     LogLevelFilterPredicate,
     eventAsText,
+    textFileLogObserver,
 )
 from twisted.scripts._twistd_unix import UnixAppLogger
+from zope.interface import provider
 
 if TYPE_CHECKING:
     from collections.abc import MutableMapping
@@ -25,6 +28,25 @@ if TYPE_CHECKING:
     from hypercache.config.sections import LogSettings
 
 _LEVELS: Final = {"debug": LogLevel.debug, "info": LogLevel.info, "warning": LogLevel.warn, "error": LogLevel.error}
+_UNPRINTABLE: Final = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f\u2028\u2029\ud800-\udfff]")
+"""Control characters, line separators and undecodable bytes. Tab and newline are allowed: the log indents continuation lines."""
+
+
+def escaped(text: str) -> str:
+    """Escape the characters with which a script or a plug-in could control a terminal, or make the log look like a binary file."""
+    return _UNPRINTABLE.sub(lambda match: match[0].encode("unicode_escape").decode(), text)
+
+
+def _escaping(observer: FileLogObserver) -> FileLogObserver:
+    format_event = observer.formatEvent
+    observer.formatEvent = lambda event: escaped(format_event(event) or "")
+    return observer
+
+
+def _escaped_event(event: LogEvent) -> LogEvent:
+    text = escaped(eventAsText(event, includeTimestamp=False, includeSystem=False))
+    kept: LogEvent = {name: event[name] for name in ("log_time", "log_level", "log_namespace", "log_system") if name in event}
+    return {**kept, "log_format": "{text}", "text": text}
 
 
 def json_line(event: LogEvent) -> str:
@@ -47,9 +69,12 @@ class _AppLogger(UnixAppLogger):
         observer: Any = self._getLogObserver()
         if not isinstance(observer, FileLogObserver):
             # Syslog has a format of its own.
-            observer = LegacyLogObserverWrapper(observer)
+            syslog = LegacyLogObserverWrapper(observer)
+            observer = provider(ILogObserver)(lambda event: syslog(_escaped_event(event)))
         elif settings.format == "json":
             observer.formatEvent = json_line
+        else:
+            observer = _escaping(observer)
         return FilteringLogObserver(observer, [LogLevelFilterPredicate(_LEVELS[settings.level])])
 
 
@@ -60,5 +85,7 @@ def configure_log(settings: LogSettings, runner: MutableMapping[str, Any], appli
             runner["logLevel"] = _LEVELS[settings.level]
         if settings.format == "json":
             runner["fileLogObserverFactory"] = lambda file: FileLogObserver(file, json_line)
+        elif runner["fileLogObserverFactory"] is textFileLogObserver:
+            runner["fileLogObserverFactory"] = lambda file: _escaping(textFileLogObserver(file))
     elif "logfile" in runner and not runner.get("logger"):
         application.setComponent(ILogObserver, _AppLogger(runner).observer(settings))
