@@ -136,6 +136,8 @@ class ClusterPubSub:
         count = self._interests[link].get((kind, channel), 0)
         if kind == CHANNEL:
             count += sum([number for pattern, number in self._patterns.get(link, {}).items() if self._matches(pattern, channel)])
+            if not count and (alias := self._channels.alias_of(channel)):
+                return self._count(link, kind, alias)
         return count
 
     def _matches(self, pattern: bytes, channel: bytes) -> bool:

@@ -23,6 +23,8 @@ PREFIX: Final = 3
 AWAITED: Final = 4
 """Node-to-node kind: a key that clients are blocked on."""
 
+KEY_EVENT_PREFIXES: Final = (b"__keyspace@", b"__keyevent@")
+
 _PREFIXES: Final = (b"", b"p", b"s")
 Name = tuple[int, bytes]
 
@@ -47,6 +49,8 @@ class Channels:
         self.elsewhere: Callable[[int, bytes, bytes], int] = lambda kind, channel, message: 0
         # Returns True if a channel has remote subscribers. `forget` is called when the result changes.
         self.has_remote_subscribers: Callable[[int, bytes], bool] = lambda kind, channel: False
+        # Returns the other name of a keyspace event's channel, or None. `forget` is called when the result changes.
+        self.alias_of: Callable[[bytes], bytes | None] = lambda channel: None
         self.remote_count: Callable[[Name], int] = lambda name: 0  # returns a name's remote subscriber count
         self.remote_names: Callable[[], Iterable[Name]] = tuple
         # Notifies the node on a link that a key it is blocked on is ready. Arguments: the link, the store name, the key, the
@@ -121,6 +125,14 @@ class Channels:
 
     def subscribers_of(self, kind: int, channel: bytes) -> list[tuple[Name, dict[Session, None], bytes]]:
         """Return the local subscriptions that match a channel: name, sessions, and the RESP2 message header."""
+        found = self._subscribers_of(kind, channel)
+        if kind == CHANNEL and (alias := self.alias_of(channel)):
+            # A pattern that matches both names gets one message.
+            names = [name for name, _, _ in found]
+            found += [each for each in self._subscribers_of(kind, alias) if each[0] not in names]
+        return found
+
+    def _subscribers_of(self, kind: int, channel: bytes) -> list[tuple[Name, dict[Session, None], bytes]]:
         content = bulk(channel)
         found = []
         subscribers = self._subscribers.get((kind, channel))
@@ -142,6 +154,9 @@ class Channels:
         """Invalidate the cached subscribers of a name, or of all names."""
         if self.fan_out is not None:
             self.fan_out.forget(name)
+            if name is not None and name[1].startswith(KEY_EVENT_PREFIXES):
+                # The subscribers of an alias are cached under the other name.
+                self.fan_out.forget(None)
 
     # Introspection
 

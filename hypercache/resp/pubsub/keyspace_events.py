@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
 
-from hypercache.resp.pubsub.channels import CHANNEL, Channels
+from hypercache.resp.pubsub.channels import CHANNEL, KEY_EVENT_PREFIXES, Channels
 
 if TYPE_CHECKING:
     from hypercache.resp.contracts import KeyspaceLike
@@ -39,6 +39,7 @@ class KeyspaceEvents:
         self._channels = channels
         self._keyspace = keyspace
         self._chosen: frozenset[str] = frozenset()
+        channels.alias_of = self._alias_of
 
     @property
     def classes(self) -> str:
@@ -50,6 +51,19 @@ class KeyspaceEvents:
     def classes(self, classes: str) -> None:
         self._chosen = enabled = parse_event_classes(classes)
         self._keyspace.events = self if enabled & {"K", "E"} else None
+
+    def _alias_of(self, channel: bytes) -> bytes | None:
+        """For a channel of a mapped database number, return the channel that the store has without the mapping."""
+        mapped = self._keyspace.mapped
+        if not (mapped and channel.startswith(KEY_EVENT_PREFIXES)):
+            return None
+        prefix, _, rest = channel.partition(b"@")
+        db, separator, rest = rest.partition(b"__:")
+        name = next((name for number, name in mapped.items() if db == b"%d" % number), None)
+        if name is None or not separator:
+            return None
+        own = next((number for number in self._keyspace.numbers_of(name) if number not in mapped), name)
+        return b"%b@%b__:%b" % (prefix, str(own).encode(), rest)
 
     def happened(self, store: Any, family: str, event: str, key: bytes) -> None:
         """Publish an event if its class is enabled."""

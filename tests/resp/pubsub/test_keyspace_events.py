@@ -1,8 +1,15 @@
 """Keyspace notifications."""
 
-import pytest
+from unittest.mock import Mock
 
-from tests.resp.exchange import EngineClient
+import pytest
+from twisted.internet.task import Clock
+
+from hypercache.cluster.pubsub import ClusterPubSub
+from hypercache.resp.pubsub.channels import CHANNEL, PATTERN
+from hypercache.resp.session import Session
+from hypercache.wire.messages import Interest, Interests
+from tests.resp.exchange import NOW_MS, EngineClient
 
 
 class Listener(EngineClient):
@@ -91,3 +98,39 @@ def test_nothing_is_published_without_the_k_or_e_class():
     listener.run("set", "a", 1)
     assert not listener.seen
     assert listener.session.store.table.direct
+
+
+@pytest.mark.parametrize(("store", "label"), [("jobs", "jobs"), ("db5", "5")])
+@pytest.mark.parametrize("subscriber_node", [1, 2])
+def test_mapped_store_has_the_channels_of_its_number_and_its_name(store, label, subscriber_node):
+    publisher = EngineClient()
+    subscriber = publisher if subscriber_node == 1 else EngineClient()
+    heard = []
+    if subscriber is not publisher:
+        remote = ClusterPubSub(publisher.server.channels, Clock(), on_prefix_interest=print, on_tracked_keys=print)
+        link = Mock(send=lambda sent: subscriber.server.channels.publish_local(sent.kind, sent.channel, sent.message))
+        subscriber.server.channels.changed = lambda name, count: remote._on_interests(
+            link, Interests((Interest(name[0], count, name[1]),))
+        )
+    for each in (publisher, subscriber):
+        each.keyspace.map_databases({3: store}, lambda _: None)
+    publisher.server.events.classes = "KE$"
+    session = Session(2, subscriber.keyspace, subscriber.server, NOW_MS)
+    session.push = heard.append
+
+    def hear(*names):
+        subscriber.server.channels.leave_all(session)
+        for name in names:
+            subscriber.server.channels.listen(session, (PATTERN if "*" in name else CHANNEL, name.encode()))
+        heard.clear()
+        publisher.server.events.happened(publisher.keyspace.by_index(3), "$", "set", b"k")
+        subscriber.server.channels.flush(session)
+        return b"".join(heard).split(b"message\r\n")[1:]
+
+    assert hear() == []
+    for name in (f"__keyspace@{label}__:k", f"__keyspace@{label}__:k", f"__keyevent@{label}__:*", "__keyspace@3__:k"):
+        (message,) = hear(name)
+        assert name.removesuffix("*").encode() in message.split(b"\r\n")[-4]
+    (message,) = hear("__keyspace@*__:k")
+    assert b"__keyspace@3__:k" in message
+    assert len(hear(f"__keyspace@{label}__:k", "__keyspace@3__:k")) == 2
