@@ -52,6 +52,14 @@ PLUGIN_TYPES: Final = range(0x80, 0xF0)
 PLUGIN_CAPABILITIES: Final = frozenset(1 << bit for bit in range(16, 32))
 """The Hello capability bits reserved for plug-ins. HyperCache uses the lower 16."""
 
+REPLACEABLE_NAMES: Final[Mapping[str, frozenset[str]]] = {
+    IRESPCommand.__name__: frozenset(
+        ("commandlog", "delex", "delifeq", "digest", "hotkeys", "msetex", "sentinel", "waitaof", "xackdel", "xdelex")
+    ),
+    IEvictionPolicy.__name__: frozenset(("s3fifo",)),
+}
+"""By interface, the built-in names that were free in release c86b21b. An installed plug-in keeps such a name. Add each new one."""
+
 _BUILT_IN_NAMES: Final[Mapping[Any, frozenset[str]]] = {
     IMessageHandlerFactory: frozenset(),
     IAuthProviderFactory: frozenset(factory.name for factory in built_in_factories()),
@@ -94,7 +102,8 @@ class Admission:
 
     def _free_name(self, interface: Any, name: Any) -> str:
         _require(isinstance(name, str) and name, f"its name must be a string, not {name!r}")
-        _require(name not in _BUILT_IN_NAMES[interface], f"the name {name!r} is built in")
+        is_replaceable = name in REPLACEABLE_NAMES.get(interface.__name__, ())
+        _require(is_replaceable or name not in _BUILT_IN_NAMES[interface], f"the name {name!r} is built in")
         other = self._modules.get((interface, name))
         _require(other is None, f"the name {name!r} is taken by {other}")
         return str(name)

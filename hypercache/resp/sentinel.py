@@ -204,7 +204,7 @@ class Sentinel:
             return False
         if entry.name in ("subscribe", "psubscribe"):
             return (EVENT_CHANNELS if entry.name == "subscribe" else _EVENT_PATTERNS).issuperset(request[1:])
-        return entry.name in _DISCOVERY
+        return entry.built_in and entry.name in _DISCOVERY
 
 
 def host_of(session: Session) -> str:
