@@ -4,11 +4,14 @@ from __future__ import annotations
 
 import subprocess
 import sys
+from importlib import import_module
 from pathlib import Path
+from pkgutil import resolve_name
 
 import pytest
 
 import hypercache
+from hypercache.former_names.members import RENAMED
 from hypercache.former_names.modules import MOVED
 from hypercache.resp import placement
 
@@ -78,3 +81,24 @@ def test_no_current_module_has_a_former_name():
 @pytest.mark.parametrize("name", ["added", "all_ok", "in_their_places"])
 def test_joiners_that_a_release_documented_keep_their_names(name: str) -> None:
     assert callable(getattr(placement, name))
+
+
+def test_every_renamed_member_resolves_and_hides_no_current_one():
+    for module_name, names in RENAMED.items():
+        module = import_module(f"hypercache.{module_name}")
+        assert [name for name in names if name in vars(module) or not hasattr(module, name)] == [], module_name
+        assert not hasattr(module, "nothing")
+
+
+@pytest.mark.parametrize(
+    ("former", "present"),
+    [
+        ("net.admin.document:metric_tables", "admin.document:metric_tables"),
+        ("client.dialling:Dialler", "client.connector:Connector"),
+        ("limits:PARTING_SECONDS", "limits:STEP_DOWN_SECONDS"),
+        ("resp.commands:command_info", "resp.commands.server.command:command_info"),
+        ("resp.placement:key_places", "resp.placement:key_positions"),
+    ],
+)
+def test_former_member_gives_the_same_object(former, present):
+    assert resolve_name(f"hypercache.{former}") is resolve_name(f"hypercache.{present}")

@@ -4,68 +4,14 @@
 from __future__ import annotations
 
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
-from hypercache.admin import metrics
-from hypercache.admin.metrics import MetricSpec, Section
+from hypercache.admin import document as metrics
 from hypercache.wire import document as messages
 
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-
 DOCS: Final = Path(__file__).parents[1] / "docs" / "reference"
-_TITLES: Final = {
-    "Health": {"cluster": metrics.CLUSTER, "slots": metrics.SLOTS, "lag": metrics.LAG, "expiry": metrics.EXPIRY},
-    "Memory and persistence": {"memory": metrics.MEMORY, "persistence": metrics.PERSISTENCE},
-    "By message type": {"messages": metrics.MESSAGES},
-    "Links": {"links": Section((metrics.STATES, metrics.UNFINISHED, *metrics.LINKS.metrics))},
-    "Clients": {"clients": metrics.CLIENTS, "commands": metrics.COMMANDS},
-    "Stores": {"stores": metrics.STORES},
-    "Fill leases": {"fill_leases": metrics.FILL_LEASES},
-    "Replication": {"replication": metrics.REPLICATION},
-    "Raft, and stores of level quorum": {"raft": metrics.RAFT, "quorum": metrics.QUORUM},
-    "Storage nodes": {"storage": metrics.STORAGE},
-    "The node": {
-        "node": Section((metrics.INFO, metrics.BOOT, metrics.RESTING)),
-        "paths": Section((metrics.COMPILED,), "path,reason"),
-        "plugins": metrics.PLUGINS,
-    },
-}
-
-
-def metric_tables() -> str:
-    """Return the tables of all metrics in Markdown."""
-    lines = []
-    for title, sections in _TITLES.items():
-        lines += [f"### {title}", "", "| metric | type | `/stats` | description |", "|---|---|---|---|"]
-        lines += [row for name, section in sections.items() for row in _rows(name, section)]
-        lines.append("")
-    return "\n".join(lines).rstrip()
-
-
-def _rows(name: str, section: Section) -> Iterator[str]:
-    for metric in section.metrics:
-        labels, path = _labels(metric, section), _stats_path(metric, name, section.label)
-        yield f"| `{metric.exposed_name}{labels}` | {metric.kind.value} | `{path}` | {metric.help.replace('|', chr(92) + '|')} |"
-
-
-def _labels(metric: MetricSpec, section: Section) -> str:
-    if metric is metrics.INFO:
-        return "_info{name,id,version}"
-    label = "state" if metric is metrics.STATES else ",".join(section.labels)
-    return f"{{{label}}}" if label else ""
-
-
-def _stats_path(metric: MetricSpec, name: str, label: str) -> str:
-    if label == "type":
-        return f"{name}.TYPE_{metric.key}"
-    if label:
-        return f"{name}.NAME.{metric.key}"
-    return f"{name}.{metric.key}" if metric.key else name
-
-
 TABLES: Final = {
-    "metrics.md": ("<!-- metrics: begin (made from the declarations) -->", metric_tables, "<!-- metrics: end -->"),
+    "metrics.md": (metrics.BEGIN, metrics.metric_tables, metrics.END),
     "wire-protocol.md": (messages.BEGIN, messages.message_table, messages.END),
 }
 

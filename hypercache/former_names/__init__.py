@@ -1,18 +1,20 @@
-"""Import paths of earlier releases, so that existing programs and plug-ins keep working."""
+"""Import paths and names of earlier releases, so that existing programs and plug-ins keep working."""
 
 from __future__ import annotations
 
 import sys
 from importlib import import_module
 from importlib.abc import Loader, MetaPathFinder
+from importlib.machinery import PathFinder, SourceFileLoader
 from importlib.util import find_spec, spec_from_loader
 from types import ModuleType
 from typing import TYPE_CHECKING, Any, Final
 
+from hypercache.former_names.members import RENAMED
 from hypercache.former_names.modules import MOVED
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Sequence
     from importlib.machinery import ModuleSpec
 
 _PREFIX: Final = "hypercache."
@@ -26,8 +28,13 @@ class FormerNames(MetaPathFinder, Loader):
     package.
     """
 
-    def find_spec(self, fullname: str, path: object = None, target: object = None) -> ModuleSpec | None:
-        """Return a spec if the name is a former name of an existing module."""
+    def find_spec(self, fullname: str, path: Sequence[str] | None = None, target: object = None) -> ModuleSpec | None:
+        """Return a spec if the name is a former name of an existing module, or if the module has renamed members."""
+        if fullname.startswith(_PREFIX) and fullname.removeprefix(_PREFIX) in RENAMED:
+            spec = PathFinder.find_spec(fullname, path)
+            if spec is not None and type(spec.loader) is SourceFileLoader:
+                spec.loader = _MemberLoader(fullname, spec.loader.path)
+            return spec
         current = current_name(fullname)
         return spec_from_loader(fullname, self) if current != fullname and find_spec(current) else None
 
@@ -43,6 +50,24 @@ class FormerNames(MetaPathFinder, Loader):
     def exec_module(self, module: Any) -> None:
         """Restore the spec of the current module, which has already run."""
         module.__spec__ = module.__spec__.loader_state or module.__spec__
+
+
+class _MemberLoader(SourceFileLoader):
+    """Loads a module, and adds a ``__getattr__`` for the former names of its members."""
+
+    def exec_module(self, module: ModuleType) -> None:
+        super().exec_module(module)
+        renamed, own_lookup = RENAMED[self.name.removeprefix(_PREFIX)], vars(module).get("__getattr__")
+
+        def lookup(name: str) -> Any:
+            if name in renamed:
+                other, _, current = renamed[name].rpartition(":")
+                return getattr(import_module(_PREFIX + other) if other else module, current)
+            if own_lookup is None:
+                raise AttributeError(f"module {self.name!r} has no attribute {name!r}")
+            return own_lookup(name)
+
+        vars(module)["__getattr__"] = lookup
 
 
 def install() -> None:

@@ -3,7 +3,6 @@
 from typing import Final
 
 MOVED: Final = {
-    "admin.document": "admin.metrics",
     "admin.exposition": "admin.prometheus",
     "admin.figures": "admin.metrics",
     "auth": "net.auth",

@@ -2,4 +2,4 @@
 
 from hypercache.former_names import former_module
 
-__getattr__ = former_module(__name__, "command")
+__getattr__ = former_module(__name__, "server.command")
