@@ -119,7 +119,7 @@ class Router:
         patience: Callable[[], float] = float,
     ) -> None:
         self._ring = ring
-        self._patience = patience
+        self.patience = patience
         self._link_to = link_to
         self.halted = ""
         # Returns whether the ring is from before this node's restart, and a current one is likely to arrive.
@@ -616,7 +616,7 @@ class Router:
         After a ring change they get a second timeout: detecting a failure may have used up the first, and a handover follows.
         """
         extension = self._timeout if self._ring_age() < self._timeout else 0.0
-        wait = next_attempt(tasks, self._clock.seconds() - extension - self._patience())
+        wait = next_attempt(tasks, self._clock.seconds() - extension - self.patience())
         if wait is None:
             refuse(tasks, NO_PRIMARY if self._uses_one_primary(session) else _UNREACHABLE)
         else:

@@ -139,7 +139,7 @@ class ScatterGather:
         nodes = self._reachable()
         if not nodes:
             # This node has not received the ring yet, or is partitioned from it.
-            if self._clock.seconds() < task.sink.deadline:
+            if self._may_retry(task):
                 self._clock.callLater(FORWARD_RETRY_MAX_SECONDS, self._flush, session, task, which)
             else:
                 task.refuse(_UNREACHABLE)
@@ -195,6 +195,9 @@ class ScatterGather:
 
     # All nodes
 
+    def _may_retry(self, task: CommandTask) -> bool:
+        return bool(self._clock.seconds() < task.sink.deadline + self._router.patience())
+
     def _reachable(self) -> list[int]:
         """Return the reachable nodes that hold data. An unreachable node learns of a flush when it returns."""
         view = self._router.view
@@ -210,7 +213,7 @@ class ScatterGather:
         store: Any = session.store
         is_local = session.clustered and "write" not in entry.flags
         nodes = {self._router.view.own_id} if is_local else set(self._router.primaries(store))
-        if 0 in nodes and not self._router.version and self._clock.seconds() < task.sink.deadline:
+        if 0 in nodes and not self._router.version and self._may_retry(task):
             self._clock.callLater(FORWARD_RETRY_MAX_SECONDS, self._query_primaries, session, task, entry, arguments, callback)
             return
         if 0 in nodes:
@@ -219,7 +222,7 @@ class ScatterGather:
         request = shard_queries.share_request(entry, b"%d" % self._router.assignment_fingerprint(store), *arguments)
 
         def retry(error_reply: bytes) -> None:
-            if error_reply.startswith(_RETRIED) and self._clock.seconds() < task.sink.deadline:
+            if error_reply.startswith(_RETRIED) and self._may_retry(task):
                 self._clock.callLater(FORWARD_RETRY_FIRST_SECONDS, self._query_primaries, session, task, entry, arguments, callback)
             else:
                 task.reply(error_reply)
@@ -291,7 +294,7 @@ class ScatterGather:
             waiting = missing()
             if replies and not waiting:
                 callback(replies)
-            elif may_expire and self._clock.seconds() >= task.sink.deadline:
+            elif may_expire and not self._may_retry(task):
                 task.refuse(_UNREACHABLE)
             else:
                 timer = self._clock.callLater(FORWARD_RETRY_MAX_SECONDS, attempt, may_expire=True)

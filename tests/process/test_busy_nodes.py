@@ -97,16 +97,22 @@ def sorted_set_dump(members: int) -> bytes:
 def test_a_command_of_10_seconds_succeeds_and_other_clients_wait_for_it(cluster: Cluster) -> None:
     primary, other, _ = cluster.nodes
     key = key_of(primary, "sleep")
-    with ThreadPoolExecutor() as pool:
+    with ThreadPoolExecutor(5) as pool:
         slow = pool.submit(run, primary, ("DEBUG", "SLEEP", 10), ("SET", key, "v"), transaction=True)
 
         def count_until_done(member: NodeProcess) -> int:
             with client_of(member) as client:
                 return sum(1 for _ in iter(lambda: client.incr(f"{key}n") and slow.done(), True)) + 1
 
+        def count_keys_until_done() -> set[int]:
+            with client_of(other) as client:
+                return {client.dbsize() for _ in iter(slow.done, True)}
+
+        sizes = pool.submit(count_keys_until_done)
         counters = [pool.submit(count_until_done, member) for member in (primary, other, cluster.proxy)]
         assert slow.result() == [b"OK", True]
         total = sum(each.result() for each in counters)
+        assert sizes.result()
     for node in cluster.nodes:
         assert run(node, ("MGET", key, f"{key}n")) == [[b"v", b"%d" % total]]
 

@@ -467,6 +467,20 @@ def test_a_leader_that_hung_up_is_replaced_within_a_third_of_an_election_timeout
     assert State.LEADER in (group[2].state, group[3].state)
 
 
+@pytest.mark.parametrize("is_busy", [False, True])
+def test_a_leader_keeps_its_role_but_commits_nothing_while_its_followers_are_busy(is_busy: bool) -> None:
+    group = Group.of(3, Options(election_ticks=10))
+    leader = group.elect(1)
+    commit = leader.raft.commit
+    group.cut(1)
+    leader.raft.propose(b"data")
+    for _ in range(30):
+        if is_busy:
+            leader.raft.busy(2)
+        group.tick(1, 1)
+    assert (leader.state is State.LEADER, leader.raft.commit) == (is_busy, commit)
+
+
 def test_losing_one_link_to_a_live_leader_causes_no_election_and_shortens_one_timeout() -> None:
     group = Group.of(3, Options(election_ticks=30))
     leader = group.elect(1)

@@ -171,6 +171,11 @@ class Failover:
             self._finish(failed, Outcome.UNKNOWN)
 
     def _time_out(self, failed: FailedNode) -> None:
+        links = map(self._replicator.link_to, failed.awaited)
+        if any(link is not None and self._clock.seconds() < link.busy_until for link in links):
+            # The replica may be applying the failed member's last transaction.
+            failed.timeout = self._clock.callLater(FAILOVER_MAX_SECONDS, self._time_out, failed)
+            return
         _log.warn("the failover of node {id} did not finish in time; serving its slots from local data", id=failed.node_id)
         self._finish(failed, Outcome.UNKNOWN)
 

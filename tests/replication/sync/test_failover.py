@@ -6,6 +6,7 @@ from typing import Any
 from unittest.mock import patch
 
 import pytest
+from twisted.internet.defer import Deferred, maybeDeferred
 
 from hypercache.cluster.reconciler import Reconciler
 from hypercache.slots import slot_of
@@ -87,6 +88,31 @@ def test_a_write_that_only_the_other_replica_has_confirmed_survives(sharding: st
     assert bank.successor() == bank.second
     assert bank.world.clock.seconds() - began < 0.1
     assert bank.balances(bank.second) == [90, 110, 100]
+
+
+def test_a_failover_waits_for_a_busy_replica_that_is_ahead() -> None:
+    bank = Bank("off")
+    bank.stall(bank.second)
+    bank.transfer(bank.first, 0, 1, 30)
+    bank.run(0.1)
+    failover = bank.node(bank.third).sharding.replication.failover
+    link = bank.node(bank.second).cluster_port.link_to(bank.third)
+    assert link is not None
+    answer, withheld = failover.answer, []
+
+    def withhold(*arguments: Any) -> Deferred[Any]:
+        withheld.append((arguments, response := Deferred()))
+        return response
+
+    with patch.object(failover, "answer", withhold):
+        bank.world.hosts[bank.first].die()
+        for _ in range(12):
+            link.postpone_timeouts(link.factory.clock.seconds())
+            bank.run(1.0)
+    assert bank.first in bank.node(bank.second).sharding.replication.failover.pending
+    for arguments, response in withheld:
+        maybeDeferred(answer, *arguments).chainDeferred(response)
+    assert bank.balances(bank.successor()) == [70, 130, 100]
 
 
 def test_a_restarted_primary_does_not_catch_up_before_its_failover() -> None:

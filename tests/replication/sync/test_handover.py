@@ -188,6 +188,17 @@ def test_handover_times_out_on_an_unresponsive_primary(pair: Pair) -> None:
     assert pair.handover.given_up == SLOTS
 
 
+def test_handover_waits_for_as_long_as_the_primary_is_busy(pair: Pair) -> None:
+    pair.pass_on(pair.new)
+    link = pair.new.replicator.link_to(pair.old.identity.node_id)
+    assert link is not None
+    for _ in range(int(3 * HANDOVER_MAX_SECONDS)):
+        link.postpone_timeouts(pair.net.clock.seconds())
+        pair.net.run(1.0)
+    assert pair.handover.waiting is not None
+    pair.net.until(lambda: pair.handover.waiting is None, 3 * HANDOVER_MAX_SECONDS)
+
+
 def test_handover_request_is_resent_after_reconnect(pair: Pair) -> None:
     pair.write_unsent(b"k", b"late")
     pair.pass_on(pair.new)
