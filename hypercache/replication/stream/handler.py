@@ -183,7 +183,7 @@ class ReplicateHandler(ReplicationFastPath):
             return response
         response = apply_unit(applier, parts, context.now_ms)
         if response is DONE:
-            stream.applied_parts(head, link.boot, parts)
+            stream.applied_parts(head, link.boot, parts, extension.exchange)
         else:
             stream.torn = True
         return response

@@ -58,6 +58,7 @@ class InboundStream:
         "_entries_bytes",
         "_parts",
         "_parts_bytes",
+        "_records_request",
         "_settled",
         "_since",
         "_streams",
@@ -73,6 +74,7 @@ class InboundStream:
         self.position = self.expected = 0
         self.torn = True
         self.screened = False
+        self._records_request = (0, 0)  # boot and number of the last request of anti-entropy that was applied since the last unit
         self._streams = streams
         self._parts: dict[int, Part] = {}
         self._entries: deque[tuple[int, str, bytes, bool]] = deque()
@@ -105,8 +107,12 @@ class InboundStream:
             return head.previous == self.expected and boot == self.boot
         return head.position > self.position or boot != self.boot
 
-    def applied_parts(self, head: UnitHead, boot: int, parts: Sequence[Part]) -> None:
-        """Record that a unit was applied."""
+    def applied_records(self, boot: int, number: int) -> None:
+        """Record that the records of anti-entropy with a request number were applied."""
+        self.torn, self._records_request = True, max(self._records_request, (boot, number))
+
+    def applied_parts(self, head: UnitHead, boot: int, parts: Sequence[Part], number: int) -> None:
+        """Record that the unit with a request number was applied."""
         if boot != self.boot or self.torn:
             # The backlog lacks the changes that arrived outside a unit.
             self.pop_backlog()
@@ -118,7 +124,8 @@ class InboundStream:
             data = message.value if is_batch else message.key
             self._entries.append((head.position, message.store, data, is_batch))
             self._entries_bytes += len(data) + _ENTRY_BYTES
-        self.torn = False
+        # Records may overtake a unit of several parts. They are then newer than it, and only the next unit matches them.
+        self.torn, self._records_request = self._records_request > (boot, number), (0, 0)
         self._advance(head.position, head.settled)
 
     def applied_batch(self, position: int, settled: int, store: str, batch: bytes) -> None:

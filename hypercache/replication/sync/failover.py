@@ -113,6 +113,11 @@ class Failover:
         """Return True if a member has not failed, and all its changes have arrived here in units."""
         return node_id not in self.failed and not self._inbound.is_torn(node_id)
 
+    def has_restarted(self, node_id: int) -> bool:
+        """Return True if a member has restarted since its last unit. Its disk may have changes that it will not send."""
+        stream = self._inbound.by_node.get(node_id)
+        return stream is not None and self._has_restarted(node_id, stream.boot)
+
     def has_stepped_back(self, node_id: int) -> bool:
         """Return True if a member gives up its slots because it lacks data that this node has. It has none that this node lacks."""
         return any(node_id in failed.lagging and failed.outcome is not Outcome.UNKNOWN for failed in self.failed.values())

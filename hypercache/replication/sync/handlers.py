@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from hypercache.replication.sync.failover import Failover
     from hypercache.replication.sync.handover_source import HandoverSource
     from hypercache.replication.sync.stale_writes import StaleWrites
-    from hypercache.wire import Message
+    from hypercache.wire import Extension, Message
 
 _FAILOVER_FIRST: Final = GenericError(ErrorCode.STALE_RING, 0, "the cluster has not recorded the restart of that node yet")
 """A restarted primary must not catch up from this node before the failover, because another replica may be further ahead."""
@@ -76,11 +76,11 @@ def sync_handlers(
         stale_writes.on_pull(context.link, _view(context))
         return anti_entropy.serve_pull(context.node_id, message, _view(context))
 
-    def admit(link: PeerLink, message: SlotRecords) -> bool:
+    def admit(link: PeerLink, message: SlotRecords, extension: Extension | None) -> bool:
         if not stale_writes.accepts(link, message.store, versions_of(message)):
             return False
         if (stream := inbound.of(link)) is not None:
-            stream.torn = True
+            stream.applied_records(link.boot, (extension and extension.exchange) or 0)
         return True
 
     return [
@@ -90,7 +90,8 @@ def sync_handlers(
         ),
         SyncHandler(SlotPull, pull),
         SyncHandler(
-            SlotRecords, lambda context, message: anti_entropy.take(applier, message, partial(admit, context.link, message))
+            SlotRecords,
+            lambda context, message: anti_entropy.take(applier, message, partial(admit, context.link, message, context.extension)),
         ),
         SyncHandler(FailoverRequest, lambda context, message: failover.answer(context.node_id, message, _view(context) or 0)),
         SyncHandler(HandoverRequest, lambda context, message: source.respond(context.node_id, _view(context) or 0)),

@@ -9,6 +9,7 @@ import pytest
 from twisted.internet.defer import Deferred, maybeDeferred
 
 from hypercache.cluster.reconciler import Reconciler
+from hypercache.replication.sync.transfer import RecordTransfer
 from hypercache.slots import slot_of
 from tests.cluster.simulated import Cluster
 
@@ -400,3 +401,32 @@ def test_the_only_copy_of_a_store_with_one_replica_outlasts_a_restart_of_the_oth
     cluster.until(lambda: cluster.state.in_ring(3), step=0.1)
     cluster.run(1.0)
     assert cluster.is_filled(1)
+
+
+def test_a_primary_that_restarts_in_the_middle_of_a_handover_is_compared_with_first() -> None:
+    bank = Bank("off")
+    bank.stall(bank.second, bank.third)
+    bank.transfer(bank.first, 0, 1, 30)
+    stepped_back = bank.node(bank.first).control.step_back()
+    bank.until(lambda: stepped_back.called)
+    bank.run(0.02)
+    restart(bank, bank.first, durable=True)
+    # Its own catch-up would deliver the transfer, but too late.
+    bank.node(bank.first).sharding.replication.groups.stop()
+    bank.transfer(bank.successor(), 1, 2, 5)
+    bank.node(bank.first).sharding.replication.groups.start()
+    await_balances(bank, [70, 125, 105])
+
+
+def test_a_unit_that_anti_entropy_has_overtaken_leaves_the_replica_torn() -> None:
+    bank = Bank("off", "replication.window=1")
+    replication, stream = bank.node(bank.first).sharding.replication, bank.node(bank.second).sharding.replication.inbound.by_node
+    position = stream[bank.first].position
+    # Each large value is a part of its own, and takes a round trip.
+    assert bank.ask(bank.first, "MSET", *[word for number in range(200) for word in (number, "x" * 10_000)]) == b"OK"
+    bank.transfer(bank.first, 0, 1, 30)
+    RecordTransfer(replication.anti_entropy, bank.second, "default", [bank.accounts[0].encode()], lambda *_: None, urgent=True)
+    bank.until(lambda: bank.balances(bank.second) == [70, 100, 100], step=0.0002)
+    assert stream[bank.first].position == position
+    bank.until(lambda: not stream[bank.first].torn, step=0.0002)
+    assert bank.balances(bank.second) == [70, 130, 100]
