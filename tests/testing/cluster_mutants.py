@@ -7,6 +7,7 @@ from unittest.mock import patch
 
 from hypercache.changes import message_builder
 from hypercache.cluster_state import ring_actions
+from hypercache.replication.ring_view import RingView
 from hypercache.replication.stream.feed import Feed
 from hypercache.replication.stream.inbound import InboundStreams
 from hypercache.replication.stream.peer_feed import PeerFeed
@@ -111,3 +112,14 @@ def a_transaction_is_replicated_change_by_change() -> list[Any]:
 @mutant
 def stale_writes_are_merged_key_by_key() -> list[Any]:
     return [patch.object(StaleWrites, "_is_stale", lambda *given: False)]
+
+
+@mutant
+def a_restarted_node_keeps_its_provisional_view() -> list[Any]:
+    real = RingView.applied
+
+    def applied(self: RingView, state: Any) -> None:
+        if state.ring_version != self.committed.version:
+            real(self, state)
+
+    return [patch.object(RingView, "applied", applied)]

@@ -32,6 +32,7 @@ SCENARIOS: Final = {
     ),
     scenarios.deaths: ("a_returned_node_is_primary_before_it_is_in_sync",),
     scenarios.partitions: ("missed_changes_are_never_repaired",),
+    scenarios.double_faults: ("a_restarted_node_keeps_its_provisional_view",),
     scenarios.transfers: (
         "an_unsharded_store_is_served_slot_by_slot",
         "a_transaction_is_replicated_change_by_change",

@@ -47,6 +47,12 @@ def test_invariants_hold_for_unsharded_stores(seed: int) -> None:
 
 
 @pytest.mark.deterministic
+@pytest.mark.parametrize("seed", [13, 27, 41])
+def test_invariants_hold_through_two_faults_at_a_time(seed: int) -> None:
+    run_module("hypercache.testing", "--cluster", "--seed", str(seed), "--seconds", "40")
+
+
+@pytest.mark.deterministic
 @pytest.mark.long
 def test_invariants_hold_for_very_many_seeds() -> None:
     run_module("hypercache.testing", "--cluster", "--seeds", f"{SEEDS}-{SEEDS_LONG}")

@@ -11,6 +11,7 @@ from hypercache.cluster_state.state import MemberState, Sharding
 from hypercache.slots import SLOTS
 from hypercache.testing.cluster.node import REQUEST_KINDS
 from hypercache.testing.cluster.observed_data import STORE
+from hypercache.testing.raft.invariants import InvariantError
 from hypercache.testing.sim.fault_scheduler import FaultScheduler
 
 if TYPE_CHECKING:
@@ -20,7 +21,7 @@ if TYPE_CHECKING:
 QUORUM_FAULT_KINDS: Final = ("stall", "depose_primary", "blackout", "storm")
 CLUSTER_FAULT_KINDS: Final = (
     *("crash", "doom", "nap", "sleep", "isolate", "split", "reset"),
-    *("join", "leave", "drain", "weigh", "lag", "depose", "jump", "slow", "switch"),
+    *("join", "leave", "drain", "weigh", "lag", "depose", "jump", "slow", "switch", "double"),
     *QUORUM_FAULT_KINDS,
 )
 MOVES: Final = {"join": 1.0, "leave": 1.0, "drain": 1.0, "weigh": 2.0}
@@ -28,6 +29,9 @@ MOVES: Final = {"join": 1.0, "leave": 1.0, "drain": 1.0, "weigh": 2.0}
 
 _WEIGHTS: Final = (32, 64, 128, 256)
 _NODES_MIN: Final = 2
+_POLL_SECONDS: Final = 0.25
+_RECOVERY_SECONDS: Final = 20.0
+"""Time within which the other nodes must serve again after a second fault."""
 
 
 class ClusterFaults(msgspec.Struct, frozen=True, kw_only=True):
@@ -51,6 +55,7 @@ class ClusterFaults(msgspec.Struct, frozen=True, kw_only=True):
     jump: float = 0.0
     slow: float = 0.0  # network latency rises for a while
     switch: float = 0.0  # the store is unsharded, sharded, or gets another anchor slot
+    double: float = 0.0  # a node is killed, and stays down until the others have recovered from a second fault
     stall: float = 0.0  # one kind of quorum request from a node is delayed
     depose_primary: float = 0.0  # a live node is marked as down and does not learn of it; it may believe that it leads
     blackout: float = 0.0  # several or all nodes lose power at once; their disks survive
@@ -132,6 +137,49 @@ class ClusterNemesis:
             self._scheduler.after(
                 self._world.settings.raft.out_after * self._random.uniform(*self._faults.away), self._restart, victim
             )
+
+    def _double(self) -> None:
+        if not self._is_healthy():
+            return
+        first, second = self._random.sample(list(self._world.hosts.values()), 2)
+        self._kill(first)
+        # At once, during the failover, or after it.
+        self._scheduler.after(self._random.choice((0.0, self._random.uniform(1.0, 3.0), 5.0)), self._second_fault, first, second)
+
+    def _second_fault(self, first: Host, second: Host) -> None:
+        kind, seconds = self._random.choice(("kill", "stop", "sleep", "isolate")), self._random.choice((0.05, 3.0))
+        self._world.trace(f"second fault: {kind} node {second.number} for {seconds} s")
+
+        def restart() -> None:
+            self._kill(second)
+            self._scheduler.after(seconds, self._restart, second)
+            if not self._scheduler.active:
+                # Its stop has outlasted the faults.
+                self._restart(second)
+
+        if kind == "kill":
+            restart()
+        elif kind == "stop" and second.node is not None:
+            second.node.step_down().addCallback(lambda _: self._world.clock.schedule(0.0, restart))
+        elif kind == "sleep":
+            second.sleep()
+            self._scheduler.after(seconds, second.wake)
+        else:
+            wires = self._world.wires
+            self._scheduler.after(seconds, wires.heal_pairs, wires.separate([second.number], self._world.hosts))
+        self._scheduler.after(seconds + 1.0, self._await_recovery, first, self._world.clock.seconds() + _RECOVERY_SECONDS)
+
+    def _await_recovery(self, first: Host, until: float) -> None:
+        """Restart the first victim once all other nodes are ready."""
+        for host in self._world.hosts.values():
+            node = host.node
+            reason = "it is down" if node is None else node.sharding.not_ready_reason(has_leader=bool(node.control.leader))
+            if reason and host is not first:
+                if self._world.clock.seconds() > until:
+                    raise InvariantError(f"node {host.number} does not serve while only node {first.number} is down: {reason}")
+                self._scheduler.after(_POLL_SECONDS, self._await_recovery, first, until)
+                return
+        self._restart(first)
 
     def _blackout(self) -> None:
         hosts = list(self._world.hosts.values())

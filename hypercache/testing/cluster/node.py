@@ -6,7 +6,7 @@ import random
 from typing import TYPE_CHECKING, Any, Final
 
 import hiredis
-from twisted.internet.defer import Deferred, maybeDeferred
+from twisted.internet.defer import Deferred, ensureDeferred, maybeDeferred
 
 from hypercache.cluster.barrier import ClusterBarrier
 from hypercache.cluster.member_commands import MemberCommands
@@ -19,6 +19,7 @@ from hypercache.resp.context import Services
 from hypercache.resp.execution.blocking import WaitQueues
 from hypercache.resp.execution.fill_lease_issuer import FillLeaseIssuer
 from hypercache.resp.replies import bulks
+from hypercache.roles.process.step_down import hand_over
 from hypercache.roles.wiring.cluster_port import ClusterPort
 from hypercache.roles.wiring.keyspace import make_keyspace
 from hypercache.roles.wiring.routing import RoutingWiring
@@ -162,6 +163,11 @@ class SimulatedNode:
         address: Any = _Address(self._host.address)
         self.cluster_port.join(address, self._host.address)
         self._maintenance.start(_MAINTENANCE_SECONDS, now=False)
+
+    def step_down(self) -> Deferred[None]:
+        """Hand the slots over, as before a graceful stop."""
+        self.sharding.replication.groups.stop()
+        return ensureDeferred(hand_over(self.server, self.control, self.sharding.ring, self._clock))
 
     def end(self) -> None:
         """Leave the Raft group because the process has died."""

@@ -56,7 +56,7 @@ def scripts(seed: int) -> ClusterScenario:
 def mixed(seed: int) -> ClusterScenario:
     """All kinds of faults. Each run omits some kinds, so that the others occur more often (swarm testing)."""
     rng = random.Random(seed)
-    weights = {kind: 0.0 if rng.random() < 0.4 else 1.0 for kind in CLUSTER_FAULT_KINDS if kind != "switch"}
+    weights = {kind: 0.0 if rng.random() < 0.4 else 1.0 for kind in CLUSTER_FAULT_KINDS if kind not in ("switch", "double")}
     scenario = _scenario(rng, rng.choice((3, 4, 5)), rng.choice((2, 3, 3)), durable=rng.choice((0.5, 1.0)), **weights)
     return replace(scenario, keys=6, flushes=rng.choice((0.0, 0.02)), sync_seconds=rng.choice((0.0, 0.02, 0.2)))
 

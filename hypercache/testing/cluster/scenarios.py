@@ -45,7 +45,8 @@ ClusterScenarioMaker: TypeAlias = "Callable[[int], ClusterScenario]"
 
 def cluster_scenario_of(seed: int) -> ClusterScenario:
     """Return the scenario for a seed."""
-    return (moves, deaths, partitions, hurries, mixed, switches, transfers)[seed % 7](seed)
+    last = double_faults if seed // 7 % 2 else transfers
+    return (moves, deaths, partitions, hurries, mixed, switches, last)[seed % 7](seed)
 
 
 def moves(seed: int) -> ClusterScenario:
@@ -116,6 +117,12 @@ def transfers(seed: int) -> ClusterScenario:
     )
 
 
+def double_faults(seed: int) -> ClusterScenario:
+    """Like `transfers`, but a second node is killed, stopped, paused or cut off while the first is down."""
+    # A slow network leaves writes unreplicated.
+    return msgspec.structs.replace(transfers(seed), faults=only(every=0.5, double=1.0, slow=1.0, durable=1.0))
+
+
 def deaths(seed: int) -> ClusterScenario:
     """Nodes are killed, with or without their records, and some stay down for a long time."""
     rng = random.Random(seed)
@@ -182,7 +189,7 @@ def mixed(seed: int) -> ClusterScenario:
     rng = random.Random(seed)
     skew = rng.choice((0.0, 10.0))
     # An unsharded store discards the unreplicated writes of a replaced primary, which the final check would take for a loss.
-    kinds = [kind for kind in CLUSTER_FAULT_KINDS if kind not in ("switch", *QUORUM_FAULT_KINDS)]
+    kinds = [kind for kind in CLUSTER_FAULT_KINDS if kind not in ("switch", "double", *QUORUM_FAULT_KINDS)]
     weights: dict[str, Any] = {kind: 0.0 if rng.random() < 0.4 else 1.0 for kind in kinds}
     faults = ClusterFaults(every=rng.choice((1.0, 3.0)), skew=skew, durable=rng.choice((0.0, 0.5, 1.0)), **weights)
     return ClusterScenario(
