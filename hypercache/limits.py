@@ -621,6 +621,15 @@ RAFT_PLUGIN_GROUP_MAX_COUNT: Final = 256
 RAFT_PLUGIN_GROUP_MAX_BYTES: Final = 256 * KIB
 # How long new plug-in writes wait for another member to retry after a conflict on their keys.
 RAFT_RETRY_PRIORITY_SECONDS: Final = 0.1
+# A script on a raft store reserves its keys after this many conflicts, or after one if the attempt took this long.
+RAFT_RESERVE_AFTER_CONFLICTS_COUNT: Final = 3
+RAFT_RESERVE_AFTER_SECONDS: Final = 0.01
+# How often a reservation is renewed, how long it outlasts its last renewal, and how long it is renewed at most.
+RAFT_RESERVATION_RENEW_SECONDS: Final = 0.5
+RAFT_RESERVATION_TTL_SECONDS: Final = 2.0
+RAFT_RESERVATION_MAX_SECONDS: Final = 30.0
+# A reservation of more keys than this covers the whole store.
+RAFT_RESERVATION_KEYS_MAX_BYTES: Final = 16 * KIB
 RAFT_LEVEL_ENTRIES_COUNT: Final = 1024
 
 # Control plane

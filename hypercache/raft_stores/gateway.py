@@ -5,6 +5,7 @@ The writes of one reactor iteration share one proposal, and its reads share one 
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from twisted.logger import Logger
@@ -22,7 +23,8 @@ from hypercache.limits import (
 from hypercache.raft_stores.batches import CURRENT_RULES, batch_entry, decode_answer, encode_unit
 from hypercache.raft_stores.contention import Contention
 from hypercache.raft_stores.evictions import eviction
-from hypercache.raft_stores.read_sets import log_mark
+from hypercache.raft_stores.read_sets import log_mark, written_by
+from hypercache.raft_stores.reservations import Reservation, Reservations
 from hypercache.resp.parser import request_size
 from hypercache.values import BLOB
 from hypercache.values.rdb import module_code
@@ -114,12 +116,27 @@ class Gateway:
         self._evicting: set[int] = set()
         self.contention = Contention(clock)
         stores.batch_applied = self.contention.batch_applied
+        self._reservations = Reservations(clock)
+        stores.reservation_applied = self._reservations.applied
         stores.open(lambda number: _StoreLog(self, number))
 
     def write(
         self, store: int, resp: int, requests: list[list[bytes]], done: Callable[[Sequence[bytes] | str], None], runs: int = 1
     ) -> None:
         """Queue commands to be applied in order, without interleaving (`hypercache.resp.contracts.StoreLog.write`)."""
+        if self._reservations.active:
+            keys = {key for request in requests for key in written_by(request)}
+            self._reservations.wait(store, keys, partial(self._queue, store, resp, requests, done, runs))
+        else:
+            self._queue(store, resp, requests, done, runs)
+
+    def reserve(self, store: int) -> Reservation | None:
+        """Return a new reservation without keys; None if this node must not propose."""
+        return None if self.write_refusal() else Reservation(self._reservations, store, self._queue, self._clock)
+
+    def _queue(
+        self, store: int, resp: int, requests: list[list[bytes]], done: Callable[[Sequence[bytes] | str], None], runs: int = 1
+    ) -> None:
         unit = encode_unit(store, resp, requests)
         if self._size and self._size + len(unit) > RAFT_APPEND_MAX_BYTES:
             self._propose()
@@ -233,6 +250,9 @@ class _StoreLog:
 
     def write(self, resp: int, requests: list[list[bytes]], done: Callable[[Sequence[bytes] | str], None], runs: int = 1) -> None:
         self._gateway.write(self._number, resp, requests, done, runs)
+
+    def reserve(self) -> Reservation | None:
+        return self._gateway.reserve(self._number)
 
     def wait_for_retries(self, keys: Collection[bytes], start: Callable[[], None]) -> None:
         self._gateway.contention.wait_for_retries(self._number, keys, start)

@@ -77,7 +77,7 @@ class ReadSetCheck:
                         for key, (index, expires_ms) in marks.items()
                     )
                     requests[i] = _without_log_marks(request) if holds else batch_request(dict.fromkeys(marks, _NO_DIGEST), (), ())
-                own.update((number, key) for key in _written_by(requests[i]))
+                own.update((number, key) for key in written_by(requests[i]))
         return data[:PREFIX_BYTES] + batch_entry([encode_unit(*unit) for unit in units])[PREFIX_BYTES:]
 
     def _writes_in(self, entries: Sequence[tuple[int, bytes]]) -> list[tuple[int, _Writes]]:
@@ -86,7 +86,7 @@ class ReadSetCheck:
             known = before.get(index)
             if known is None or known[0] != data:
                 units = _units_of(data)
-                known = data, {(number, key) for number, _, requests in units for each in requests for key in _written_by(each)}
+                known = data, {(number, key) for number, _, requests in units for each in requests for key in written_by(each)}
             self._decoded[index] = known
         return [(index, writes) for index, (_, writes) in self._decoded.items()]
 
@@ -117,19 +117,19 @@ def _without_log_marks(request: list[bytes]) -> list[bytes]:
     return batch_request(digests, [request[i] for i in key_positions(batch, request)], commands)
 
 
-def _written_by(request: list[bytes], depth: int = 0) -> Iterator[bytes | None]:
+def written_by(request: list[bytes], depth: int = 0) -> Iterator[bytes | None]:
     """Yield the keys that a request may change, or None if it may change any key."""
     entry = logged_commands().resolve(request) if request else None
     if entry is None or not entry.accepts(len(request)) or depth > 2:
         yield None
     elif entry.name == at.name:
-        yield from _written_by(request[2:], depth + 1)
+        yield from written_by(request[2:], depth + 1)
     elif entry.name == batch.name:
         try:
             _, commands = parse_batch(request)
         except CommandError:
             return
         for each in commands:
-            yield from _written_by(each, depth + 1)
+            yield from written_by(each, depth + 1)
     elif "readonly" not in entry.flags:
         yield from [request[i] for i in key_positions(entry, request)] or (None,)

@@ -81,6 +81,7 @@ class RaftStores:
         self.touched = touched  # called when entries may have changed keys that clients have read here
         # Called for each batch of commands with the store's number, the batch's keys, its proposer, and whether its marks held.
         self.batch_applied: Callable[[int, list[bytes], int, bool], None] = lambda *_: None
+        self.reservation_applied: Callable[[list[bytes]], None] = lambda _: None  # called with each command for store 0
         self._by_number: dict[int, Store] = {}
         self._policies = built_in_policies() if policies is None else policies
         self._applier = Applier(report_failure)
@@ -162,6 +163,8 @@ class RaftStores:
         for number, resp, requests in units:
             store = self._by_number.get(number)
             if store is None:
+                for request in () if number else requests:
+                    self.reservation_applied(request)
                 replies.append([_NO_STORE] * len(requests))
                 continue
             if store.now_ms != now:

@@ -22,6 +22,19 @@ if TYPE_CHECKING:
     from hypercache.values.tags import TagCursor, Tagged
 
 
+class Reservation(Protocol):
+    """Keeps the clients of all members from writing some keys of a Raft store (`hypercache.raft_stores.reservations`)."""
+
+    def extend(self, keys: Iterable[bytes], then: Callable[[], None]) -> None:
+        """Add keys, and call ``then`` once other writes to them have stopped, or if that cannot be achieved."""
+
+    def write(self, resp: int, requests: list[list[bytes]], done: Callable[[Sequence[bytes] | str], None]) -> None:
+        """Like `StoreLog.write`, for the holder of the reservation."""
+
+    def release(self) -> None:
+        """End the reservation."""
+
+
 class StoreLog(Protocol):
     """The Raft log of a store. Each ``done`` is called exactly once, after the method that received it has returned."""
 
@@ -36,6 +49,9 @@ class StoreLog(Protocol):
 
     def read(self, done: Callable[[str | None], None]) -> None:
         """Call ``done`` with None once local reads are linearizable, or with an error text."""
+
+    def reserve(self) -> Reservation | None:
+        """Return a new reservation, which must be extended at once and released later; None if none can be made."""
 
     def wait_for_retries(self, keys: Collection[bytes], start: Callable[[], None]) -> None:
         """Call ``start``, possibly at once, when no member is retrying on these keys (`hypercache.raft_stores.contention`)."""

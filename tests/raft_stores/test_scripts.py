@@ -86,7 +86,7 @@ def test_script_gives_up_after_repeated_conflicts() -> None:
     node = started()
     interfere(node, lambda: write(node, "INCR", "n"), times=1000)
     assert node.run("EVAL", COUNT, 1, "n").startswith(b"-TRYAGAIN ")
-    assert node.run("GET", "n") == bulk(b"%d" % SCRIPT_ATTEMPTS_MAX_COUNT)
+    assert sum(b"hypercache.batch" in entry for entry in node.log.entries) == SCRIPT_ATTEMPTS_MAX_COUNT
 
 
 def test_script_without_effects_adds_no_entry() -> None:

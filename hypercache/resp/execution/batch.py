@@ -31,7 +31,7 @@ from hypercache.slots import slot_of
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping, Sequence
 
-    from hypercache.resp.contracts import StoreLike
+    from hypercache.resp.contracts import Reservation, StoreLike
 
 _BATCH: Final = "hypercache.batch"
 _BATCH_NAME: Final = _BATCH.encode()
@@ -199,6 +199,7 @@ def propose_if_unchanged(
     keys: Sequence[bytes],
     requests: Sequence[list[bytes]],
     done: Callable[[bytes], None],
+    reservation: Reservation | None = None,
 ) -> None:
     """Propose commands on a Raft store. ``done`` gets their replies, or nil if a key that they depend on has changed.
 
@@ -209,6 +210,7 @@ def propose_if_unchanged(
         keys: the keys of the commands.
         requests: the commands.
         done: the callback.
+        reservation: the caller's reservation of those keys, if it has one.
     """
     store, log = session.store, session.store.log
     assert log is not None, "only Raft stores have proposals"
@@ -223,7 +225,7 @@ def propose_if_unchanged(
 
         if is_current():
             marks = {key: digest or log_marks.get(key) or store.content_mark(key) for key, digest in digests.items()}
-            submit(session, batch_request(marks, keys, requests), on_reply)
+            submit(session, batch_request(marks, keys, requests), on_reply, reservation)
         else:
             done(null_array(session.resp))
 

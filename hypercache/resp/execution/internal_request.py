@@ -14,7 +14,7 @@ from hypercache.resp.replies import error
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
-    from hypercache.resp.contracts import StoreLike
+    from hypercache.resp.contracts import Reservation, StoreLike
     from hypercache.resp.session import Session
     from hypercache.resp.table import Command
 
@@ -70,7 +70,7 @@ def _call_and_reply(session: Session, entry: Command, request: list[bytes], done
         done(reply)
 
 
-def submit(session: Session, request: list[bytes], done: Callable[[bytes], None]) -> None:
+def submit(session: Session, request: list[bytes], done: Callable[[bytes], None], reservation: Reservation | None = None) -> None:
     """Run a command with the session's store, protocol and permissions. ``done`` gets the reply, possibly before this returns."""
     store = session.store
     entry = session.server.table.resolve(request)
@@ -89,7 +89,8 @@ def submit(session: Session, request: list[bytes], done: Callable[[bytes], None]
         elif "write" in entry.flags and needs_draft(session, entry, request):
             session.server.plugin_writes.submit(session, [entry], [request], lambda replies: done(replies[0]))
         elif "write" in entry.flags:
-            log.write(session.resp, [request], lambda outcome: done(error(outcome) if isinstance(outcome, str) else outcome[0]))
+            write = log.write if reservation is None else reservation.write
+            write(session.resp, [request], lambda outcome: done(error(outcome) if isinstance(outcome, str) else outcome[0]))
         else:
             log.read(lambda failure: _call_and_reply(session, entry, request, done) if failure is None else done(error(failure)))
         return

@@ -18,6 +18,9 @@ class RefusingLog:
     def log_mark(self, expires_ms: int) -> None:
         """Return None: there is no log."""
 
+    def reserve(self) -> None:
+        """Return None: there are no writes."""
+
     def wait_for_retries(self, keys: Any, start: Any) -> None:
         """Call ``start``: there are no writes."""
         start()

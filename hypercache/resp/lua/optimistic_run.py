@@ -1,7 +1,8 @@
 """Optimistic execution of scripts and plug-in commands on Raft stores, whose log has only deterministic, built-in commands.
 
 The script runs on the node that received it, without changing the store. Its writes enter the log as one batch that is
-conditional on every key it accessed. If one has changed by then, it runs again. Its messages are published after the commit.
+conditional on every key it accessed. If one has changed by then, it runs again, and if that is costly or keeps happening,
+with its keys reserved (`hypercache.raft_stores.reservations`). Its messages are published after the commit.
 """
 
 from __future__ import annotations
@@ -10,7 +11,12 @@ from collections import deque
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
-from hypercache.limits import RAFT_SCRIPT_MESSAGES_MAX_BYTES, SCRIPT_ATTEMPTS_MAX_COUNT
+from hypercache.limits import (
+    RAFT_RESERVE_AFTER_CONFLICTS_COUNT,
+    RAFT_RESERVE_AFTER_SECONDS,
+    RAFT_SCRIPT_MESSAGES_MAX_BYTES,
+    SCRIPT_ATTEMPTS_MAX_COUNT,
+)
 from hypercache.resp.commands.streams.entries import xadd_options
 from hypercache.resp.execution.batch import have_changed, marks, propose_if_unchanged, small_digest
 from hypercache.resp.execution.call import call
@@ -38,7 +44,7 @@ from hypercache.values.tags import with_tags
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping
 
-    from hypercache.resp.contracts import StoreLike
+    from hypercache.resp.contracts import Reservation, StoreLike
     from hypercache.resp.table import Command
 
     Done = Callable[[bytes], None]
@@ -293,6 +299,8 @@ class OptimisticRun:
         self._work = work
         self._done = done
         self._attempts_left = SCRIPT_ATTEMPTS_MAX_COUNT
+        self._reservation: Reservation | None = None
+        self._is_slow = False  # whether the work of the last attempt took long
 
     def start(self, keys: Iterable[bytes]) -> None:
         """Start once no other local script holds any of these keys."""
@@ -300,6 +308,8 @@ class OptimisticRun:
 
         def begin(end: Callable[[], None]) -> None:
             def ended(reply: bytes) -> None:
+                if self._reservation is not None:
+                    self._reservation.release()
                 end()
                 done(reply)
 
@@ -320,6 +330,16 @@ class OptimisticRun:
         else:
             self._done(error(refusal))  # the store was dropped meanwhile
 
+    def _retry(self, draft: Draft) -> None:
+        """Start another attempt after a conflict."""
+        log, conflicts = self._store.log, SCRIPT_ATTEMPTS_MAX_COUNT - self._attempts_left
+        if self._reservation is None and log is not None and (self._is_slow or conflicts >= RAFT_RESERVE_AFTER_CONFLICTS_COUNT):
+            self._reservation = log.reserve()
+        if self._reservation is None:
+            self._attempt()
+        else:
+            self._reservation.extend(draft.marks, self._attempt)
+
     def _read(self, failure: str | None) -> None:
         """Run the work now that the local copy of the store is up to date."""
         if failure is not None:
@@ -334,26 +354,27 @@ class OptimisticRun:
         internal.store, internal.resp, internal.draft, internal.last_ms = self._store, session.resp, draft, session.last_ms
         internal.account, internal.authenticated, internal.address = session.account, True, session.address
         internal.tracking = session.tracking
-        session.server.scheduler.answer(internal, lambda: self._work(internal), partial(self._on_result, draft))
+        on_result = partial(self._on_result, draft, session.server.scripting.seconds())
+        session.server.scheduler.answer(internal, lambda: self._work(internal), on_result)
 
-    def _on_result(self, draft: Draft, reply: bytes) -> None:
+    def _on_result(self, draft: Draft, began: float, reply: bytes) -> None:
+        self._is_slow = self._session.server.scripting.seconds() - began >= RAFT_RESERVE_AFTER_SECONDS
         draft.close()
         if draft.abort_error is not None:
             self._done(error(draft.abort_error.decode()))
         elif draft.is_stale:
-            self._attempt()
+            self._retry(draft)
         elif draft.writes:
-            propose_if_unchanged(
-                self._session, draft.marks, draft.is_current, (), draft.writes, partial(self._on_outcome, draft, reply)
-            )
+            on_outcome = partial(self._on_outcome, draft, reply)
+            propose_if_unchanged(self._session, draft.marks, draft.is_current, (), draft.writes, on_outcome, self._reservation)
         elif draft.is_current():
             self._finish(draft, reply)
         else:
-            self._attempt()
+            self._retry(draft)
 
     def _on_outcome(self, draft: Draft, reply: bytes, outcome: bytes) -> None:
         if outcome == null_array(self._session.resp):
-            self._attempt()
+            self._retry(draft)
         elif outcome.startswith(b"-"):
             self._done(outcome)
         else:
