@@ -393,6 +393,12 @@ WATCH_HANDOVER_SECONDS: Final = TOMBSTONE_SETTLE_SECONDS / 2
 DATABASES_COUNT: Final = 16
 STORES_MAX_COUNT: Final = 256
 TOMBSTONES_MAX_COUNT: Final = 1_000_000
+# How many `expired` events of a store a replica keeps for a primary that has not published them, and for how long.
+EXPIRY_EVENTS_MAX_COUNT: Final = 1_000_000
+EXPIRY_EVENTS_MAX_SECONDS: Final = 300.0
+# How many of them a node publishes in one step when it gains slots, and before it passes slots to a node that was no replica.
+EXPIRY_EVENTS_AT_ONCE_COUNT: Final = 10_000
+EXPIRY_EVENTS_LEAVING_COUNT: Final = 100_000
 TOMBSTONE_TTL_SECONDS: Final = 24 * 3600.0
 # A version vector keeps this many nodes: those that wrote last.
 VECTOR_NODES_MAX_COUNT: Final = 16

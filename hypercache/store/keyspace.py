@@ -77,6 +77,7 @@ class Keyspace:
         self.now_ms = 0  # the time of the current batch
         # Called by `advance`, so before either engine runs or stamps a command at a later time.
         self.before_advance: Callable[[], None] = lambda: None
+        self.shares_expiry_events: Callable[[], bool] = bool  # the `ExpiryEvents.is_enabled` of all stores
         self.peak_bytes = 0  # highest memory use that `used_bytes` has measured
         self._origin = origin
         self._rng = rng
@@ -126,6 +127,7 @@ class Keyspace:
             store.owned = self._owned_of(store)
         store.log = self._loading
         store.events = self._events
+        store.expiry_events.is_enabled = lambda: self.shares_expiry_events()
         if self._loading is None:
             store.advance(self.now_ms)
         self._start_journal(store)
@@ -325,6 +327,7 @@ class Keyspace:
         for store in self.kept():
             store.owned = owned_of(store)
             store.leases.retain(store.owned)
+            store.expiry_events.take_over(store)
 
     def end_fill_leases(self) -> None:
         """End the fill leases of all stores, because another node may have accepted writes to their keys."""

@@ -8,6 +8,7 @@ from __future__ import annotations
 from operator import itemgetter
 from typing import TYPE_CHECKING, Final
 
+from hypercache.limits import EXPIRY_EVENTS_LEAVING_COUNT
 from hypercache.slots import slot_of
 from hypercache.store import field_expiry
 from hypercache.store.eviction import S3FIFO_CODE, Candidate
@@ -150,6 +151,13 @@ def expire_due(store: Store) -> None:
         pass
 
 
+def expire_before_leaving(store: Store, slots: Sequence[int]) -> None:
+    """Publish the expired keys of primary slots that move to a node which was no replica. It was not sent those keys."""
+    if store.expiry_events.is_shared(store) and not store.table.settles:
+        for key in store.table.due(EXPIRY_EVENTS_LEAVING_COUNT, slots):
+            drop_expired(store, key)
+
+
 def due_keys(store: Store, limit: int) -> list[bytes]:
     """Return up to ``limit`` expired keys of this node's primary slots.
 
@@ -181,6 +189,7 @@ def maintain(store: Store, out_of_time: Callable[[], bool], *, expires: bool = T
     while store.release_one():
         if out_of_time():
             return
+    store.expiry_events.maintain(store, out_of_time)
     if store._tombstones.used_bytes and store.forgets:
         store._tombstones.collect(max(store.floor, (store.now_ms - store._tombstones.ttl_ms) << MS_SHIFT), out_of_time)
     if expires and store.soonest <= store.now_ms and store._expires_alone and not store.keeps_expired:
@@ -193,24 +202,28 @@ def drop_expired(store: Store, key: bytes) -> bool:
     """Remove an expired key. Returns False if only its primary may do that."""
     if store.keeps_expired:
         return True
+    stamp = store.table.stamp_of(key)
     if not store._expires_alone:
         if store.owned is not None and not store.owned[slot_of(key)]:
             return False
         store._delete(key)
     else:
-        stamp = store.table.stamp_of(key)
         store.table.delete(key)
         _remember_expired(store, key, stamp)
     store.expired += 1
-    _notify_expired(store, key)
+    _notify_expired(store, key, stamp)
     return True
 
 
-def _notify_expired(store: Store, key: bytes) -> None:
+def _notify_expired(store: Store, key: bytes, stamp: int) -> None:
     """Report an expired key. Of all its replicas, only the primary publishes the keyspace event."""
     if store.table.invalidated is not None:
         store.table.invalidated[key] = 0
-    if store._events is not None and (store.owned is None or store.owned[slot_of(key)]):
+    if store._events is None:
+        return
+    if store.expiry_events.is_shared(store):
+        store.expiry_events.expired(store, key, stamp)
+    elif store.owned is None or store.owned[slot_of(key)]:
         store._events.happened(store, "x", "expired", key)
 
 
@@ -245,7 +258,7 @@ def _expire_some(store: Store) -> tuple[int, int]:
     checked, dropped, expired = store.table.expire(_EXPIRY_STEP_COUNT, need_keys)
     for key, stamp in expired or ():
         _remember_expired(store, key, stamp)
-        _notify_expired(store, key)
+        _notify_expired(store, key, stamp)
     store.expired += dropped
     return checked, dropped
 

@@ -175,7 +175,7 @@ def apply_deadline(store: Store, key: bytes, deadline: int, stamp: int, follows:
         return None
     store.observe(stamp)
     if deadline and deadline <= store.now_ms and store._expires_alone:
-        bury(store, key, stamp)
+        _bury_expired(store, key, stamp)
     else:
         store.table.retime(key, deadline, stamp)
     if store.received is not None:
@@ -245,7 +245,7 @@ def put_received(store: Store, key: bytes, value: Any, deadline: int, stamp: int
         value = with_tags(value, tag_list)
     store.table.observe(stamp)
     if deadline and deadline <= store.now_ms and store._expires_alone:
-        bury(store, key, stamp)
+        _bury_expired(store, key, stamp)
         return
     store.table.put(key, value, deadline, stamp)
     if store._tombstones.count:
@@ -259,6 +259,12 @@ def bury(store: Store, key: bytes, stamp: int, *, evicted: bool = False) -> None
         # Replication sends only the deletion of a key that was created and deleted on another node.
         store._missing.discard(key)
     store._tombstones.bury(slot_of(key), key, stamp, evicted=evicted)
+
+
+def _bury_expired(store: Store, key: bytes, stamp: int) -> None:
+    bury(store, key, stamp)
+    if store.expiry_events.is_shared(store):
+        store.expiry_events.keep(store, key, stamp)
 
 
 def _patched(store: Store, key: bytes, patches: Sequence[tuple[int, bytes]]) -> bytes:

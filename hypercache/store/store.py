@@ -28,6 +28,7 @@ from hypercache.limits import (
 from hypercache.slots import SLOTS, slot_of
 from hypercache.store import clock_correction, field_expiry, maintenance, replica, slot_ops, tagging, versioned
 from hypercache.store.eviction import NO_EVICTION, EvictionPolicy, code_of
+from hypercache.store.expiry_events import ExpiryEvents
 from hypercache.store.fill_leases import FillLeases
 from hypercache.store.histories import Histories
 from hypercache.store.missing_keys import MissingKeys, parse_token
@@ -190,6 +191,7 @@ class Store:
         "created",
         "exchanges",
         "expired_fields",
+        "expiry_events",
         "floor",
         "forgets",
         "instance",
@@ -243,6 +245,7 @@ class Store:
         self._events: Any = None
         self._histories: Histories | None = None  # version vectors; None in a last-writer-wins store
         self.leases = FillLeases(self.table)
+        self.expiry_events = ExpiryEvents()
         self._missing: MissingKeys | None = None  # None until a missing key is watched
         self._invalidated_tags: InvalidatedTags | None = None
         self._due: Table | None = None  # field expiry index: each key with its earliest field deadline; created on first use
@@ -833,6 +836,7 @@ class Store:
     unpin = maintenance.unpin
     victims = maintenance.victims
     expire_due = maintenance.expire_due
+    expire_before_leaving = maintenance.expire_before_leaving
     due_keys = maintenance.due_keys
     delete_expired = maintenance.delete_expired
     release_one = maintenance.release_one

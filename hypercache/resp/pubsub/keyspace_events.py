@@ -65,6 +65,10 @@ class KeyspaceEvents:
         own = next((number for number in self._keyspace.numbers_of(name) if number not in mapped), name)
         return b"%b@%b__:%b" % (prefix, str(own).encode(), rest)
 
+    def is_enabled(self, family: str) -> bool:
+        """Return whether an event class is enabled."""
+        return family in self._chosen
+
     def happened(self, store: Any, family: str, event: str, key: bytes) -> None:
         """Publish an event if its class is enabled."""
         if family not in self._chosen:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.cluster.auto_sharding import AutoSharding
 from hypercache.cluster.majority_fence import MajorityFence
@@ -25,6 +25,7 @@ from hypercache.roles.wiring.notifications import connect_notifications
 from hypercache.routing.command_handler import CommandHandler
 from hypercache.routing.router import Router
 from hypercache.routing.scatter_gather import FlushOptions
+from hypercache.slots import SLOTS
 from hypercache.wire.messages import Invalidate
 
 if TYPE_CHECKING:
@@ -40,6 +41,9 @@ if TYPE_CHECKING:
     from hypercache.roles.wiring.cluster_port import ClusterPort
     from hypercache.roles.wiring.sharding import ShardingWiring
     from hypercache.store import Keyspace
+
+_EXPIRY_EVENTS_LEVEL: Final = 4
+"""An earlier primary does not replicate the expiries that it has published, so its successor would repeat them."""
 
 
 class RoutingWiring:
@@ -179,6 +183,8 @@ class RoutingWiring:
         handover.changed += (self._own_slots, self.router.wake, self._recheck_blocked)
         self._sharding.quorum.opened = self._own_slots
         self._keyspace.before_advance = self.fence.check
+        self._keyspace.shares_expiry_events = self._shares_expiry_events
+        ring.committed_changed.append(self._expire_before_leaving)
         self._ring_changed(ring.view, ring.view)
 
     def _connect_peers(self) -> None:
@@ -211,6 +217,20 @@ class RoutingWiring:
         if is_doubtful and any(any(each.owned) for each in (view, *view.stores.values())):
             self._is_replay_fenced = True
             self.fence.confirm()
+
+    def _shares_expiry_events(self) -> bool:
+        return self._server.events.is_enabled("x") and self._control.state.feature_level >= _EXPIRY_EVENTS_LEVEL
+
+    def _expire_before_leaving(self, old: View, new: View) -> None:
+        """At the end of a plan, publish the expired keys of the slots that this node still serves but is about to lose."""
+        if old.pending is None or new.pending is not None or self._server.scheduler.suspended:
+            return
+        for store in self._keyspace.stores.values():
+            count = self.router.count_of(store)
+            before, after = old.of(store.name), new.of(store.name)
+            if len(after.table.members) > count or before.table.members != after.table.members:
+                lost = int.from_bytes(store.owned or b"\1" * SLOTS) & ~int.from_bytes(after.owned_by(count))
+                store.expire_before_leaving(lost.to_bytes(SLOTS))
 
     def _own_slots(self) -> None:
         self._keyspace.own_slots(self.router.owned)

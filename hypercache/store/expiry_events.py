@@ -1,0 +1,98 @@
+"""Publishes the ``expired`` event of each key, even if its primary changes while it expires.
+
+Every replica expires keys by its own clock, but only the primary publishes events. So that another node can take over, the primary
+replicates each expiry that it has published as a deletion, and the other replicas remember the keys that they have expired until
+that deletion arrives. A new primary publishes those that remain.
+
+The deletion is a revision of the expired record (`hypercache.store.replica.REVISIONS_COUNT`), so that it does not win over a
+concurrent write. A version vector cannot express that, so stores with a conflict resolver do not take part.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from typing import TYPE_CHECKING, Final
+
+from hypercache.limits import EXPIRY_EVENTS_AT_ONCE_COUNT, EXPIRY_EVENTS_MAX_COUNT, EXPIRY_EVENTS_MAX_SECONDS
+from hypercache.slots import slot_of
+from hypercache.store.replica import MS_SHIFT, ORIGIN_MASK
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from hypercache.store.store import Store
+
+_SWEEP_COUNT: Final = 512
+"""Entries checked per maintenance step."""
+
+
+class ExpiryEvents:
+    """The events of one store that no primary is known to have published. Its methods take that store.
+
+    ``is_enabled`` returns whether these events are on, and all members replicate them.
+    """
+
+    __slots__ = ("_due", "_unconfirmed", "is_enabled")
+
+    def __init__(self) -> None:
+        self.is_enabled: Callable[[], bool] = bool
+        # The key and stamp of each record, and when to forget it (Unix milliseconds). At the limit, the first entry is dropped.
+        self._unconfirmed: deque[tuple[bytes, int, int]] = deque(maxlen=EXPIRY_EVENTS_MAX_COUNT)
+        self._due: deque[tuple[bytes, int]] = deque()  # those that this node has taken over
+
+    def is_shared(self, store: Store) -> bool:
+        """Return True if the events of a store are handed over between its replicas."""
+        has_replicas = store.dirty is not None and not store.alone and store._log is None and store._expires_alone
+        return has_replicas and store._events is not None and store._histories is None and self.is_enabled()
+
+    def expired(self, store: Store, key: bytes, stamp: int) -> None:
+        """Handle a record of a shared store that has just expired."""
+        if store.owned is None or store.owned[slot_of(key)]:
+            _publish(store, key, stamp)
+        else:
+            self.keep(store, key, stamp)
+
+    def keep(self, store: Store, key: bytes, stamp: int) -> None:
+        """Remember an expired record of another primary. A slot that is served here already has had all such records."""
+        if store.owned is not None and not store.owned[slot_of(key)]:
+            self._sweep(store, 2)
+            self._unconfirmed.append((key, stamp, store.now_ms + int(EXPIRY_EVENTS_MAX_SECONDS * 1000)))
+
+    def take_over(self, store: Store) -> None:
+        """Publish the remaining events of the slots that this node now serves. Call it before commands run on them."""
+        if not self._unconfirmed:
+            return
+        owned, entries = store.owned, list(self._unconfirmed)
+        self._unconfirmed.clear()
+        for key, stamp, until in entries:
+            if owned is not None and not owned[slot_of(key)]:
+                self._unconfirmed.append((key, stamp, until))
+            elif until > store.now_ms and store.is_later(key, stamp + 1):
+                self._due.append((key, stamp))
+        for _ in range(min(len(self._due), EXPIRY_EVENTS_AT_ONCE_COUNT)):
+            _publish(store, *self._due.popleft())
+
+    def maintain(self, store: Store, out_of_time: Callable[[], bool]) -> None:
+        """Publish the events that are due, and forget those that the primary has published, until ``out_of_time()``."""
+        while self._due:
+            _publish(store, *self._due.popleft())
+            if out_of_time():
+                return
+        self._sweep(store, _SWEEP_COUNT)
+
+    def _sweep(self, store: Store, count: int) -> None:
+        entries = self._unconfirmed
+        for _ in range(min(count, len(entries))):
+            key, stamp, until = entry = entries.popleft()
+            if until > store.now_ms and store.is_later(key, stamp + 1):
+                entries.append(entry)
+
+
+def _publish(store: Store, key: bytes, stamp: int) -> None:
+    if store._events is not None:
+        store._events.happened(store, "x", "expired", key)
+    if store.dirty is not None and store.is_later(key, stamp + 1):
+        # Tombstones are dropped by the age of their stamp, and this one must last until every replica has it.
+        oldest = (store.now_ms - store._tombstones.ttl_ms // 2) << MS_SHIFT | stamp & ORIGIN_MASK
+        store._tombstones.bury(slot_of(key), key, max(stamp + 1, oldest))
+        store.dirty[key] = 0
