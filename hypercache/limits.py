@@ -658,6 +658,8 @@ SUSPICION_REPORT_SECONDS: Final = 3.0
 # A reply waits at most this long for a live member that does not catch up. The check for silent members runs this often.
 BARRIER_MAX_SECONDS: Final = 3.0
 BARRIER_CHECK_SECONDS: Final = 0.05
+# How long a command or reply waits for another member to confirm pub/sub messages. After that, later ones may overtake them.
+PUBLISH_ORDER_MAX_SECONDS: Final = 1.0
 # A node that has not run for this long confirms its view before it serves. No shorter silence makes others suspect it.
 STALL_SECONDS: Final = SUSPICION_PAUSE_SECONDS
 # How long it waits for a leader if it may serve without one, and how often it retries. Held commands time out later than that.

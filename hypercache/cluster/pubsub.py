@@ -10,10 +10,11 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.cluster.barrier import serves_clients
+from hypercache.cluster.publish_order import PublishOrder
 from hypercache.limits import SMALL_MESSAGE_BYTES
 from hypercache.net.peers.handlers import OneWayHandler
 from hypercache.resp.glob import Glob
-from hypercache.resp.pubsub.channels import AWAITED, CHANNEL, PATTERN, PREFIX, Channels, Name
+from hypercache.resp.pubsub.channels import AWAITED, CHANNEL, KEY_EVENT_PREFIXES, PATTERN, PREFIX, Channels, Name
 from hypercache.resp.sentinel_events import EVENT_CHANNELS
 from hypercache.wire.codes import Capability
 from hypercache.wire.messages import Interest, Interests, Publish
@@ -37,6 +38,7 @@ class ClusterPubSub:
     ) -> None:
         self._channels = channels
         self._clock = clock
+        self._order = PublishOrder(channels)
         # Remote subscriber counts by link and name. Patterns are also kept separately, because each is matched against every
         # channel.
         self._interests: dict[PeerLink, dict[Name, int]] = {}
@@ -70,6 +72,7 @@ class ClusterPubSub:
         """Discard the node's subscriptions."""
         self._interests.pop(link, None)
         self._patterns.pop(link, None)
+        self._order.link_down(link)
         self._channels.forget()
 
     def link_moved(self, old: PeerLink, new: PeerLink) -> None:
@@ -125,11 +128,15 @@ class ClusterPubSub:
 
     def _publish(self, kind: int, channel: bytes, message: bytes) -> int:
         receivers = 0
+        # Ordering takes a round trip, which keyspace notifications would add to every write.
+        is_ordered = len(self._interests) > 1 and not channel.startswith(KEY_EVENT_PREFIXES)
         for link in list(self._interests):
             count = self._count(link, kind, channel)
             if count and link.usable:
                 link.send(Publish(kind, channel, message))
                 receivers += count
+                if is_ordered:
+                    self._order.sent(link)
         return receivers
 
     def _count(self, link: PeerLink, kind: int, channel: bytes) -> int:

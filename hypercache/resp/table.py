@@ -200,6 +200,7 @@ class Command(msgspec.Struct):
     before_auth: bool = False
     touches_session: bool = False
     only_runs: bool = False
+    may_publish: bool = False  # whether it may publish a message on the node to which it is forwarded
     calls: int = 0
     durations: Durations = msgspec.field(default_factory=Durations)
     failures: int = 0
@@ -239,6 +240,7 @@ class Command(msgspec.Struct):
         self.only_runs = self.has_keys and not (self.touches_session or self.subcommands or others)
         has_atomic_keys = self.has_keys and not (self.only_key or (self.joiner and not self.is_indivisible) or self.channels)
         reaches_further = self.runs_script or self.reaches is not None or (self.databases is not None and not self.touches_session)
+        self.may_publish = self.runs_script or self.name in ("spublish", "hypercache.batch")
         self.may_span = has_atomic_keys or reaches_further or self.name == "exec"
         if self.everywhere:
             EVERYWHERE.add(self.name)

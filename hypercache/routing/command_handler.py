@@ -31,6 +31,7 @@ if TYPE_CHECKING:
     from hypercache.net.peers.protocol import PeerLink
     from hypercache.resp import ServerContext
     from hypercache.resp.contracts import StoreLike
+    from hypercache.resp.pubsub.channels import Channels
 
 _IDLE_MAX_COUNT: Final = 64
 _POLL_SECONDS: Final = 0.02
@@ -187,7 +188,8 @@ class _CommandRunner:
     def serve(self, commands: bytes) -> CommandReply | Deferred[CommandReply]:
         """Run commands, and return their replies or a Deferred for them."""
         self._serving = True
-        return self.answer(self.engine.feed(commands, self.handler.now_ms()))
+        sent_count = self.session.server.channels.sent_count
+        return self.answer(self.engine.feed(commands, self.handler.now_ms()), sent_count)
 
     def served(self, size: int) -> None:
         """Release the runner after the compiled core has run all commands and sent ``size`` bytes of replies."""
@@ -195,8 +197,18 @@ class _CommandRunner:
             self.handler.reply_budget.spent(size)
         self.handler.release_runner(self)
 
-    def answer(self, replies: bytes) -> CommandReply | Deferred[CommandReply]:
-        """Given the first replies, run the remaining commands. Return the response or a Deferred for it."""
+    def answer(self, replies: bytes, sent_count: int) -> CommandReply | Deferred[CommandReply]:
+        """Given the first replies, run the remaining commands. Return the response or a Deferred for it.
+
+        ``sent_count`` is `Channels.sent_count` from before the first command. The response follows the messages published since.
+        """
+        channels, link = self.session.server.channels, self.session.origin_link
+        response = self._run_rest(replies)
+        if isinstance(response, Deferred):
+            return response.addCallback(_after_messages, channels, link, sent_count)
+        return _after_messages(response, channels, link, sent_count)
+
+    def _run_rest(self, replies: bytes) -> CommandReply | Deferred[CommandReply]:
         link: Any = self.session.origin_link
         self._max_response = link.carries(CommandReply.TYPE) - REPLY_HEAD_BYTES if link is not None else 0
         self.engine.note()
@@ -268,6 +280,16 @@ class _CommandRunner:
         unknown = GenericError(ErrorCode.INTERNAL_ERROR, 0, REPLACED_MEANWHILE)
         fence.confirm(since_ms, lambda is_confirmed: response.callback(reply if is_confirmed else unknown))
         return response
+
+
+def _after_messages(
+    reply: CommandReply, channels: Channels, link: object, sent_count: int
+) -> CommandReply | Deferred[CommandReply]:
+    if channels.sent_count == sent_count:
+        return reply
+    response: Deferred[CommandReply] = Deferred()
+    channels.after_delivery(link, lambda: response.callback(reply))
+    return response
 
 
 def _is_forwardable(entry: Any) -> bool:

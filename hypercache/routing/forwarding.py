@@ -5,6 +5,7 @@ The commands from one socket read that go to the same node are sent in one frame
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 import msgspec
@@ -169,7 +170,12 @@ class Forwarding:
             tasks: the tasks to run.
             flags: `hypercache.wire.codes.CommandFlag` bits.
         """
-        tasks = list(tasks)
+        if any(task.entry.may_publish for task in tasks) and session.server.channels.is_unconfirmed:
+            session.server.channels.after_delivery(self._link_to(node), partial(self._send, node, session, list(tasks), flags))
+        else:
+            self._send(node, session, list(tasks), flags)
+
+    def _send(self, node: int, session: Session, tasks: list[CommandTask], flags: int) -> None:
         commands = b"".join([part for task in tasks for part in request_parts(as_user(session, task.entry, task.request))])
         count, size = len(tasks), len(commands)
         if self.is_full(count, size):
@@ -219,7 +225,8 @@ class Forwarding:
         commands = forwarded_batch.commands()
         size = len(commands)
         link = self._link_to(node)
-        if link is None or self.is_full(count, size) or self.retains_values(session, count, size):
+        waits = session.server.channels.is_unconfirmed and any(task.entry.may_publish for task in forwarded_batch.tasks())
+        if link is None or waits or self.is_full(count, size) or self.retains_values(session, count, size):
             self.send(node, session, forwarded_batch.tasks())
             return
 

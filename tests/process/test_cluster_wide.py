@@ -85,6 +85,23 @@ def test_confirmed_subscription_gets_the_next_message(cluster: Cluster, command:
                 assert other.execute_command(publish, channel, "x") == 0
 
 
+@pytest.mark.parametrize("is_pipelined", [False, True])
+def test_messages_of_one_client_arrive_in_order(cluster: Cluster, is_pipelined: bool) -> None:
+    script = ("EVAL", "return redis.call('PUBLISH', 'order', ARGV[1])", 1)
+    for publisher, receiver in ((0, 1), (3, 2)):
+        client = cluster.clients[publisher]
+        with cluster.clients[receiver].pubsub() as subscriber:
+            confirm(subscriber, "subscribe", "order")
+            sender = client.pipeline(transaction=False) if is_pipelined else client
+            for number in range(0, 300, 2):
+                sender.execute_command(*script, KEYS[number % len(KEYS)], number)
+                sender.publish("order", str(number + 1))
+            if is_pipelined:
+                sender.execute_command("PING").execute()
+            assert [int(subscriber.get_message(timeout=MESSAGE_SECONDS)["data"]) for _ in range(300)] == list(range(300))
+            confirm(subscriber, "unsubscribe", "order")
+
+
 def test_subscriptions_that_exceed_a_small_frame_reach_all_members(cluster: Cluster) -> None:
     channels = [*(f"{number:0200}" for number in range(1000)), "x" * 100_000]
     with cluster.clients[0].pubsub() as subscriber:

@@ -101,6 +101,9 @@ cdef object node_for_exec(Engine engine, Request* request):
         return 0
     if queue.grows and not engine.ensure_memory():
         return 0
+    for i in range(queue.count):
+        if awaits_messages(engine.core, queue.requests[i].op):
+            return 0
     if engine.sends_whole:
         for i in range(queue.count):
             if not find_fixed_keys(engine.core, &queue.requests[i], &keys):

@@ -612,7 +612,14 @@ cdef inline bint is_on_one_key(Engine engine, Request* request) except -1:
     return (engine.allows == NULL or engine.is_permitted(request)) and not competes_with_waiters(engine, request)
 
 
+cdef inline bint awaits_messages(SharedState core, int op) except -1:
+    """Return whether Python must delay the forwarding of a command (`hypercache.cluster.publish_order`)."""
+    return op >= 0 and core.may_publish[op] and core.fan_out.channels.is_unconfirmed
+
+
 cdef inline bint is_batchable(Engine engine, Request* request) except -1:
+    if awaits_messages(engine.core, request.op):
+        return False
     if not is_on_one_key(engine, request):
         return is_forwarded_whole(engine, request)
     if is_own(engine, request):

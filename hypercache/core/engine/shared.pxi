@@ -85,6 +85,7 @@ cdef class SharedState:
     cdef int[COMMANDS_MAX_COUNT][3] key_range
     # Whether it may change the session's state, has one key at a fixed position, and may be queued in a compiled transaction.
     cdef bint[COMMANDS_MAX_COUNT] changes_session, has_slot, on_data
+    cdef bint[COMMANDS_MAX_COUNT] may_publish
     # For a script command, 1 + the index of its lookup function.
     cdef int[COMMANDS_MAX_COUNT] runs_scripts
     cdef int time_op, multi_op, exec_op, discard_op, publish_op, select_op, batch_op
@@ -215,6 +216,7 @@ cdef class SharedState:
         self.minimum[op], self.maximum[op] = entry.min_arguments, min(entry.max_arguments, 1 << 30)
         self.grows[op], self.writes[op], self.has_one_key[op] = entry.denies_oom, "write" in entry.flags, entry.only_key == 1
         self.only_reads[op] = entry.only_runs and "readonly" in entry.flags and entry.name != "pfcount"
+        self.may_publish[op] = entry.may_publish
         self.reaches_keys[op] = entry.reaches is not None
         self.needs[op] = entry.needs
         self.need_options[op] = tuple([(word, int(needs)) for word, needs in entry.options.items()])

@@ -415,6 +415,8 @@ cdef bint handle_command(PeerConnection conn, Frame* frame) except -1:
     if desk is None:
         return False
     engine = desk.engine
+    channels = engine.core.fan_out.channels
+    sent_count = channels.sent_count
     out = engine.core.acquire_buffer()
     # Run commands until the response is full. Python needs smaller slices, because it may have to cut the replies to size.
     slice_size = engine.replies_max
@@ -425,7 +427,8 @@ cdef bint handle_command(PeerConnection conn, Frame* frame) except -1:
         if conn.loop is not None:
             conn.loop.check_python_calls(engine.core)
         fits = engine.large_strings is None and out.size + NUMBERED_BYTES <= conn.max_payload[COMMAND_REPLY]
-        if fits and not engine.stalled and not is_delayed(conn.now_ms):
+        # Python delays the response until the messages that the commands have published have arrived.
+        if fits and not engine.stalled and channels.sent_count == sent_count and not is_delayed(conn.now_ms):
             conn.begin(COMMAND_REPLY, IS_NUMBERED | IS_REPLY, frame.exchange)
             conn.end_with(out.ptr, out.size)
             if out.size > LARGE_REPLIES_BYTES and conn.fast_path_only:
@@ -442,7 +445,7 @@ cdef bint handle_command(PeerConnection conn, Frame* frame) except -1:
             conn.fast_path_only = False
             conn.send(False)
             chunks = engine.reply_chunks(&out) if engine.large_strings is not None else [PyBytes_FromStringAndSize(out.ptr, out.size)]
-            conn.link.answer(desk.desk.answer(b"".join(chunks)), COMMAND, frame.exchange)
+            conn.link.answer(desk.desk.answer(b"".join(chunks), sent_count), COMMAND, frame.exchange)
             desk.desk.handler.changed()
     except Exception:
         # A command's bug must not break the link: the peer gets an internal error.
