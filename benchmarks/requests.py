@@ -31,6 +31,20 @@ redis.call('ZADD', KEYS[1], now, now)
 redis.call('EXPIRE', KEYS[1], window)
 return 1
 """
+# A job of 1 KB, which job queues decode and encode for each change of its state.
+_JOB = {
+    "class": "Reports::MonthlyInvoiceJob",
+    "queue": "default",
+    "jid": "b4a577edbccf1d805744efa9",
+    "retry": True,
+    "created_at": 1735689600.123,
+    "error": None,
+    "args": [
+        {"id": 1000 + n, "sku": f"item-{n:04}", "price": 9.95 + n, "note": 'a "b"/c', "tags": ["new", "eu"]} for n in range(11)
+    ],
+}
+_DECODES = "return #cjson.decode(ARGV[1]).args"
+_RECODES = "local job = cjson.decode(ARGV[1]) job.attempts = 1 return #cjson.encode(job)"
 _SHORT = "return redis.call('SET', KEYS[1], ARGV[1])"
 _READS = "return redis.call('GET', KEYS[1])"
 _LIBRARY = f"""#!lua name=library
@@ -50,6 +64,11 @@ _WORDS = {
     "FIXED_SHA": sha1(_FIXED.encode()).hexdigest(),
     "SLIDING": _SLIDING,
     "SLIDING_SHA": sha1(_SLIDING.encode()).hexdigest(),
+    "JOB": msgspec.json.encode(_JOB).decode(),
+    "DECODES": _DECODES,
+    "DECODES_SHA": sha1(_DECODES.encode()).hexdigest(),
+    "RECODES": _RECODES,
+    "RECODES_SHA": sha1(_RECODES.encode()).hexdigest(),
     "READS": _READS,
     "READS_SHA": sha1(_READS.encode()).hexdigest(),
     "LIBRARY": _LIBRARY,
@@ -286,6 +305,10 @@ _SCRIPTS = (
     Case("EVALSHA FIXED_SHA 1 KEY 1000 60", "EVAL FIXED 1 KEY 1000 60", where="fixed window"),
     Case("EVALSHA SLIDING_SHA 1 KEY 1000 60", "EVAL SLIDING 1 KEY 1000 60", where="sliding window"),
 )
+_CJSON = (
+    Case("EVALSHA DECODES_SHA 1 KEY JOB", "EVAL DECODES 1 KEY JOB", where="cjson.decode of 1 KB", keys=100),
+    Case("EVALSHA RECODES_SHA 1 KEY JOB", "EVAL RECODES 1 KEY JOB", where="cjson.decode and encode of 1 KB", keys=100),
+)
 
 
 def _set_and_get(where: str, before: str = WITH_VALUES, keys: int = KEYS_COUNT, connections: int = 50) -> tuple[Case, ...]:
@@ -296,6 +319,7 @@ CASES = {case.command: (case,) for case in (*_OTHERS, *_COMMANDS, *_COLLECTIONS)
     "collections": (*_COLLECTIONS, *_OTHERS),
     "others": _OTHERS,
     "scripts": _SCRIPTS,
+    "cjson": _CJSON,
     "expiry": _set_and_get("keys that expire", EXPIRING),
     "connections": _set_and_get("one connection", connections=1) + _set_and_get("1,000 connections", connections=1000),
     "keys": _set_and_get("5,000,000 keys", keys=5_000_000),

@@ -1,17 +1,32 @@
 -- JSON, compatible with lua-cjson including its limits and error messages.
+--
+-- The compiled core handles common, valid input (`lua_json.pxi`). This file handles the rest, and all input without the core.
 
-local tools = ...
+local tools, core = ...
 
 local next, rawget, select, tonumber, tostring, type = next, rawget, select, tonumber, tostring, type
-local byte, char, find, format, gsub, lower, sub = string.byte, string.char, string.find, string.format, string.gsub, string.lower, string.sub
+local byte, char, find, format, gsub, sub = string.byte, string.char, string.find, string.format, string.gsub, string.sub
 local concat, floor, huge = table.concat, math.floor, math.huge
-local fail, expected, ordered = tools.fail, tools.expected, tools.ordered
+local fail, expected, ordered, format_float, to_number = tools.fail, tools.expected, tools.ordered, tools.format_float, tools.to_number
+local encode_json, decode_json = core.encode_json, core.decode_json
 
 local INT_MAX = 2 ^ 31 - 1
 local null = newproxy()
 
 local function beyond(name, place, why)
   fail(format("bad argument #%d to '%s' (%s)", place, name, why))
+end
+
+-- The interrupt counts instructions, and a call of the core is only one. So it also runs after this many bytes.
+local INTERRUPT_BYTES = 2 ^ 18
+local handled_bytes = 0
+
+local function handled(size)
+  handled_bytes = handled_bytes + size
+  if handled_bytes > INTERRUPT_BYTES then
+    handled_bytes = 0
+    tools.tick()
+  end
 end
 
 -- Encoding
@@ -40,6 +55,9 @@ local function number_text(number, settings)
     elseif number ~= number then
       return 'nan'
     end
+  elseif settings.precision < 14 and number ~= 0 then
+    -- LuaJIT rounds some ties wrongly at a lower precision.
+    return format_float(settings.number_format, number)
   end
   return format(settings.number_format, number)
 end
@@ -191,33 +209,32 @@ local function read_string()
   return broken('unexpected end of string')
 end
 
--- Return the end of a number that strtod(3) accepts but JSON does not, or nil.
-local function odd_end()
-  local start = lower(sub(text, at, at + 8))
-  local _, size = find(start, '^[+-]?infinity')
-  if not size then
-    _, size = find(start, '^[+-]?[in][na][fn]')
-  end
-  if size then
-    return at + size - 1
-  end
-  return select(2, find(text, '^[+-]?0[xX]%x+', at)) or select(2, find(text, '^[+-]?%d+%.?%d*', at))
+-- Return whether the text at `at` begins as a number that strtod(3) accepts but JSON does not.
+local function is_odd_number()
+  return find(text, '^%+', at) or find(text, '^-?0[%dxX]', at) or find(text, '^-?[iI][nN][fF]', at) or find(text, '^-?[nN][aA][nN]', at)
 end
 
+-- The numbers of strtod(3) without their sign: the pattern of the beginning, and that of what may follow it.
+local NUMBERS = {
+  {'^0[xX]%x+%.?%x*', '^[pP][+-]?%d+'}, {'^0[xX]%.%x+', '^[pP][+-]?%d+'},
+  {'^%d+%.?%d*', '^[eE][+-]?%d+'}, {'^%.%d+', '^[eE][+-]?%d+'},
+  {'^[iI][nN][fF]', '^[iI][nN][iI][tT][yY]'}, {'^[nN][aA][nN]', '^%([%w_]*%)'},
+}
+
 local function read_number()
-  local finish
-  if find(text, '^-?[1-9]', at) or (find(text, '^-?0', at) and not find(text, '^-?0[%dxX]', at)) then
-    finish = select(2, find(text, '^-?%d+%.?%d*', at))
-  elseif options.decode_invalid_numbers then
-    finish = odd_end()
-  end
-  if not finish then
+  if not options.decode_invalid_numbers and is_odd_number() then
     return broken('invalid number')
   end
-  finish = select(2, find(text, '^[eE][+-]?%d+', finish + 1)) or finish
-  local value = tonumber(sub(text, at, finish))
-  at = finish + 1
-  return 'T_NUMBER', value
+  local start = find(text, '^[+-]', at) and at + 1 or at
+  for index = 1, #NUMBERS do
+    local _, finish = find(text, NUMBERS[index][1], start)
+    if finish then
+      local _, longer = find(text, NUMBERS[index][2], finish + 1)
+      at = (longer or finish) + 1
+      return 'T_NUMBER', to_number(sub(text, from, at - 1)) or tonumber(sub(text, from, finish))
+    end
+  end
+  return broken('invalid number')
 end
 
 local function token()
@@ -243,7 +260,7 @@ local function token()
   elseif sub(text, at, at + 3) == 'null' then
     at = at + 4
     return 'T_NULL', null
-  elseif options.decode_invalid_numbers and find(lower(sub(text, at, at + 2)), '^[+in][%dna]?[fn]?') and (code == 43 or odd_end()) then
+  elseif options.decode_invalid_numbers and is_odd_number() then
     return read_number()
   end
   return broken('invalid token')
@@ -389,6 +406,12 @@ local function module()
     if select('#', ...) ~= 1 then
       beyond('encode', 1, 'expected 1 argument')
     end
+    local encoded = encode_json
+      and encode_json(..., null, settings.encode_max_depth, settings.precision, settings.sparse_ratio, settings.sparse_safe)
+    if encoded then
+      handled(#encoded)
+      return encoded
+    end
     return write((...), settings, 0)
   end
 
@@ -399,7 +422,15 @@ local function module()
     elseif type(given) ~= 'string' and type(given) ~= 'number' then
       expected('decode', 1, 'string', given)
     end
-    text, at, options, depth = given .. '', 1, settings, 0
+    given = given .. ''
+    if decode_json then
+      local decoded = decode_json(given, null, settings.decode_max_depth)
+      handled(#given)
+      if decoded ~= nil then
+        return decoded
+      end
+    end
+    text, at, options, depth = given, 1, settings, 0
     local ending = find(text, '%z')
     if ending and ending < 3 and #text > 1 then
       fail('JSON parser does not support UTF-16 or UTF-32')

@@ -2,10 +2,10 @@
 
 local tools, host = ...
 
-local next, rawget, select, tonumber, type, unpack = next, rawget, select, tonumber, type, unpack
+local next, rawget, select, type, unpack = next, rawget, select, type, unpack
 local byte, char, format, sub = string.byte, string.char, string.format, string.sub
 local concat, floor = table.concat, math.floor
-local fail, expected = tools.fail, tools.expected
+local fail, expected, whole = tools.fail, tools.expected, tools.whole
 
 local NESTING_MAX = 16
 local INT_MAX = 2 ^ 31 - 1
@@ -225,14 +225,6 @@ local function text_argument(name, text)
   return text .. ''
 end
 
-local function number_argument(name, place, value, otherwise)
-  local number = tonumber(value == nil and otherwise or value)
-  if not number then
-    expected(name, place, 'number', value)
-  end
-  return floor(number)
-end
-
 local cmsgpack = {_NAME = 'cmsgpack', _VERSION = 'lua-cmsgpack 0.4.0'}
 
 function cmsgpack.pack(...)
@@ -254,13 +246,13 @@ end
 
 function cmsgpack.unpack_one(text, offset)
   text = text_argument('unpack_one', text)
-  local after, values = unpack_some(text, 1, number_argument('unpack_one', 2, offset, 0))
-  return after, values[1]
+  local after, values, count = unpack_some(text, 1, offset == nil and 0 or whole('unpack_one', 2, offset))
+  return after, unpack(values, 1, count)
 end
 
 function cmsgpack.unpack_limit(text, limit, offset)
   text = text_argument('unpack_limit', text)
-  limit, offset = number_argument('unpack_limit', 2, limit), number_argument('unpack_limit', 3, offset, 0)
+  limit, offset = whole('unpack_limit', 2, limit), offset == nil and 0 or whole('unpack_limit', 3, offset)
   if limit == 0 and offset == 0 then
     return cmsgpack.unpack(text)
   end

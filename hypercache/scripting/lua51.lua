@@ -4,9 +4,10 @@
 
 local tools = ...
 
-local error, next, select, tonumber, tostring, type, unpack = error, next, select, tonumber, tostring, type, unpack
-local byte, find, format, gsub, match = string.byte, string.find, string.format, string.gsub, string.match
-local rep, sub, log, sort = string.rep, string.sub, math.log, table.sort
+local error, next, select, tonumber, tostring, type = error, next, select, tonumber, tostring, type
+local byte, find, gsub, match = string.byte, string.find, string.gsub, string.match
+local rep, sub, remove, sort = string.rep, string.sub, table.remove, table.sort
+local ceil, floor, log = math.ceil, math.floor, math.log
 local create, resume, new_table = coroutine.create, coroutine.resume, require('table.new')
 local fail, expected = tools.fail, tools.expected
 
@@ -138,6 +139,10 @@ function strings.byte(text, first, last)
 end
 
 function strings.find(text, pattern, first, is_plain)
+  -- Lua 5.1 looks for special characters only up to a NUL.
+  if not is_plain and type(pattern) == 'string' and find(pattern, '\0', 1, true) then
+    is_plain = find(pattern, '^[^$*+?.([%%^-]*%z')
+  end
   return find(text, pattern, clamped(first), is_plain)
 end
 
@@ -154,41 +159,13 @@ function maths.log(number)
   return log(number)
 end
 
-local QUOTED = {['"'] = '\\"', ['\\'] = '\\\\', ['\n'] = '\\\n', ['\r'] = '\\r', ['\0'] = '\\000'}
-
--- Return the arguments for LuaJIT's `format`, with `%q` already applied. Refuse tables: `%s` would call their `__tostring`.
-local function format_arguments(layout, ...)
-  local arguments, index = {...}, 0
-  layout = gsub(layout, '%%[-+ #%d.]*(.)', function(conversion)
-    if conversion == '%' then
-      return nil
-    end
-    index = index + 1
-    if conversion == 's' or conversion == 'q' then
-      local value = arguments[index]
-      if type(value) ~= 'string' and type(value) ~= 'number' then
-        expected('format', index + 1, 'string', value)
-      elseif conversion == 'q' then
-        arguments[index] = '"' .. gsub(value, '["\\\n\r%z]', QUOTED) .. '"'
-        return '%s'
-      end
-    end
-  end)
-  return layout, unpack(arguments, 1, select('#', ...))
+-- Without an argument, LuaJIT rounds whatever is left on its stack.
+function maths.floor(number)
+  return floor(number)
 end
 
-function strings.format(layout, ...)
-  if type(layout) == 'string' then
-    local is_plain = not find(layout, '%q', 1, true)
-    for index = 1, select('#', ...) do
-      local kind = type((select(index, ...)))
-      is_plain = is_plain and (kind == 'string' or kind == 'number')
-    end
-    if not is_plain then
-      return format(format_arguments(layout, ...))
-    end
-  end
-  return format(layout, ...)
+function maths.ceil(number)
+  return ceil(number)
 end
 
 -- Return `{...}` with no spare array slots. Then `#` and `unpack` treat its holes as Lua 5.1 does.
@@ -204,24 +181,78 @@ local function list_of(...)
   return list
 end
 
--- LuaJIT also reads binary numbers.
+-- Convert a string as strtod(3) and strtoul(3) do. They stop at a NUL, accept any exponent, and have no binary numbers.
 local function to_number(...)
   local text, base = ...
-  if type(text) == 'string' and (base == nil or base == 10) and find(text, '^%s*[-+]?0[bB]') then
-    return nil
+  local number = tonumber(...)
+  if type(text) == 'string' and not number then
+    text = gsub(match(text, '^%Z*'), '([eEpP][-+]?)0*[1-9]%d%d%d%d%d+(%s*)$', '%199999%2')
+    number = tonumber(text, base)
   end
-  return tonumber(...)
+  if not number then
+    return nil
+  elseif base == nil or tonumber(base) == 10 then
+    return not (type(text) == 'string' and find(text, '^%s*[-+]?0[bB]')) and number or nil
+  end
+  return number >= 0 and number + 0 or number > -2 ^ 64 and number + 2 ^ 64 or 2 ^ 64
 end
 
-local bits, to_hex = copied(bit), bit.tohex
+-- Return an argument as an integer, without its fraction.
+local function whole(name, place, value)
+  local number = tonumber(value)
+  if not number then
+    expected(name, place, 'number', value)
+  end
+  return number < 0 and 0 - floor(-number) or floor(number)
+end
+
+-- LuaJIT overwrites the wrong item if the position has a fraction, as `#list / 2` may.
+function tables.remove(list, position)
+  return remove(list, position ~= nil and whole('remove', 2, position) or nil)
+end
+
+function tables.setn()
+  fail("'setn' is obsolete")
+end
+
+-- In LuaJIT the last of two equal or unordered numbers wins, so `math.max(0, 0/0)` is NaN.
+local function extreme(name)
+  local pick = math[name]
+  return function(...)
+    local best, other = ...
+    if select('#', ...) == 2 and type(other) == 'number' and type(best) == 'number' then
+      return pick(other, best)
+    end
+    local numbers = {...}
+    best = tonumber(best) or expected(name, 1, 'number', best)
+    for index = 2, select('#', ...) do
+      best = pick(tonumber(numbers[index]) or expected(name, index, 'number', numbers[index]), best)
+    end
+    return best
+  end
+end
+
+maths.max, maths.min = extreme('max'), extreme('min')
+
+-- LuaJIT multiplies by the inverse, which changes the last digit.
+local RADIANS_PER_DEGREE = math.pi / 180
+
+function maths.deg(angle)
+  return (tonumber(angle) or expected('deg', 1, 'number', angle)) / RADIANS_PER_DEGREE
+end
+
+local bits, to_bit, to_hex = copied(bit), bit.tobit, bit.tohex
 
 -- LuaJIT pads to more than 8 digits.
-function bits.tohex(number, digits)
-  digits = tonumber(digits) or digits or 8
-  return to_hex(number, type(digits) == 'number' and (digits > 8 and 8 or digits < -8 and -8) or digits)
+function bits.tohex(number, ...)
+  local digits = 8
+  if select('#', ...) > 0 then
+    digits = to_bit(tonumber((...)) or expected('tohex', 2, 'number', (...)))
+  end
+  return to_hex(number, digits > 8 and 8 or digits < -8 and -8 or digits)
 end
 
 return {
   string = strings, table = tables, math = maths, coroutine = coroutines, bit = bits,
-  tonumber = to_number, tostring = to_string, list_of = list_of,
+  tonumber = to_number, tostring = to_string, list_of = list_of, whole = whole,
 }, nesting

@@ -1,4 +1,4 @@
-"""Conversions between floats and bytes, which Lua 5.1 lacks."""
+"""Conversions between floats and bytes that Lua lacks, or that LuaJIT gets wrong."""
 
 from __future__ import annotations
 
@@ -27,7 +27,13 @@ def packed_float(number: float) -> bytes:
     return b"\xca" + short if float_of(b">f", short) == number else b"\xcb" + float_text(b">d", number)
 
 
+def format_float(conversion: bytes, number: float) -> bytes:
+    """Format a finite number as printf(3) does with a conversion such as ``%.2f``."""
+    return conversion % number
+
+
 FUNCTIONS: Final = {
+    "format_float": format_float,
     "float_text": float_text,
     "float_of": float_of,
     "packed_float": packed_float,

@@ -17,13 +17,14 @@ from lupa import luajit21
 from hypercache.core import COMPILED
 from hypercache.errors import HyperCacheError
 from hypercache.limits import MIB, SCRIPT_MEMORY_SLACK_BYTES
+from hypercache.scripting.memory import limited_state
 from hypercache.scripting.numbers import FUNCTIONS
 from hypercache.scripting.translation import translate
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-_LUA_MODULES: Final = ("order", "lua51", "replies", "registering", "cjson", "cmsgpack", "struct")
+_LUA_MODULES: Final = ("order", "lua51", "format", "recursion", "replies", "registering", "cjson", "cmsgpack", "struct")
 _ARGUMENTS_MAX_COUNT: Final = 200
 """More arguments than this are passed in tables, because Lua's stack is limited."""
 
@@ -86,15 +87,15 @@ class Runtime:
 
     def __init__(self, host: Host, *, version: str, seed: int, memory: int) -> None:
         self._memory = memory
-        self._lua = lua = luajit21.LuaRuntime(
+        lua, self._used = limited_state(
+            2 * memory + SCRIPT_MEMORY_SLACK_BYTES,
             encoding=None,
             unpack_returned_tuples=True,
             attribute_handlers=(_no_attributes, _no_attributes),
             register_eval=False,
             register_builtins=False,
-            max_memory=2 * memory + SCRIPT_MEMORY_SLACK_BYTES,
         )
-        self._used = lua.get_memory_used
+        self._lua = lua
         major, minor, patch = map(int, version.split("."))
         provided = {
             **FUNCTIONS,
@@ -208,13 +209,14 @@ def _attach_core(lua: Any, memory: int, provided: dict[str, Any]) -> tuple[Any, 
     from hypercache.core import _compiled
 
     # Only Lua's own loader passes the ``lua_State`` to a C function.
-    enter = lua.globals()[b"package"][b"loadlib"](_compiled.__file__.encode(), b"luaopen_hypercache")
+    load, path = lua.globals()[b"package"][b"loadlib"], _compiled.__file__.encode()
+    enter = load(path, b"luaopen_hypercache")
     if isinstance(enter, tuple):
         return None, f"lupa {lupa.__version__} cannot load the compiled core: {_decode(enter[1])}"
     stage = _compiled.stage_for(luajit21.__file__, memory)
     if stage is None:
         return None, f"this build of lupa {lupa.__version__} does not export Lua's C functions; install its wheel"
-    provided["enter"] = enter
+    provided["enter"], provided["compiled"] = enter, load(path, b"luaopen_hypercache_library")()
     return stage, ""
 
 

@@ -17,7 +17,7 @@ local error, getmetatable, loadstring, next, pcall = error, getmetatable, loadst
 local rawget, rawset, select, setfenv, setmetatable, tostring = rawget, rawset, select, setfenv, setmetatable, tostring
 local type, unpack, xpcall = type, unpack, xpcall
 local concat, floor = table.concat, math.floor
-local format, gsub, sub = string.format, string.gsub, string.sub
+local find, format, gsub, sub = string.find, string.format, string.gsub, string.sub
 local collect, insert, tonumber = collectgarbage, table.insert, tonumber
 local nowhere = _G
 
@@ -34,14 +34,22 @@ local function is_own(at)
   return at.currentline <= 0 or sub(at.source, 1, #OWN) == OWN
 end
 
--- Raise an error as C functions do, prefixed with the caller's position in the script.
-local function fail(message)
+-- Return the innermost stack frame of the script.
+local function script_frame()
   local level = 2
   local at = getinfo(level, 'Sl')
   while at and is_own(at) do
     level = level + 1
     at = getinfo(level, 'Sl')
   end
+  return at
+end
+
+local recursion = parts.recursion(script_frame)
+
+-- Raise an error as C functions do, prefixed with the caller's position in the script.
+local function fail(message)
+  local at = script_frame()
   if at then
     message = at.short_src .. ':' .. at.currentline .. ': ' .. message
   end
@@ -60,12 +68,7 @@ end
 
 -- Build an error that includes its position in the script.
 local function explained(fault)
-  local level = 2
-  local at = getinfo(level, 'Sl')
-  while at and is_own(at) do
-    level = level + 1
-    at = getinfo(level, 'Sl')
-  end
+  local at = recursion.origin(fault) or script_frame()
   if type(fault) ~= 'table' then
     local message = plain(fault)
     if message ~= fault and at then
@@ -141,6 +144,9 @@ local function safely(ask)
   end
 end
 
+-- The functions of the compiled core, if it is present.
+local core = host.compiled or {}
+
 for name, value in next, host do
   if type(value) ~= 'string' and type(value) ~= 'number' and name ~= 'interrupt' and name ~= 'enter' then
     host[name] = safely(value)
@@ -172,8 +178,11 @@ end
 -- Replaced Lua functions
 
 local ordered = parts.order()
-local tools = {fail = fail, expected = expected, ordered = ordered}
+local tools = {fail = fail, expected = expected, ordered = ordered, tick = tick, format_float = core.format_float or host.format_float}
 local standard, nesting = parts.lua51(tools)
+tools.to_number, tools.whole = standard.tonumber, standard.whole
+standard.string.format = parts.format(tools)
+standard.coroutine.running, standard.coroutine.status = recursion.running, recursion.status
 
 local globals = {
   assert = assert, error = error, gcinfo = gcinfo, ipairs = ipairs, rawequal = rawequal, select = select,
@@ -187,6 +196,7 @@ local function settled(depth, done, ...)
   if done then
     return true, ...
   end
+  recursion.caught()
   local fault = ...
   if type(fault) == 'table' then
     local message = fault.err
@@ -270,6 +280,8 @@ function globals.setmetatable(value, meta)
   return setmetatable(value, meta)
 end
 
+local LOCAL_IS_DEEP = 'local __redis__is_deep = __redis__is_deep;'
+
 -- Bytecode is refused, because it could escape the sandbox.
 local function compiled(text, name)
   -- A chunk that passed for the sandbox's own code could not be interrupted.
@@ -279,7 +291,11 @@ local function compiled(text, name)
   local checked, translated = host.translate(text)
   local chunk, fault = loadstring(checked, name, 't')
   if chunk and translated ~= checked then
-    chunk, fault = loadstring(translated, name, 't')
+    -- The local is faster than the global, but the chunk may have reached the limit of locals or upvalues.
+    chunk = find(translated, '__redis__is_deep', 1, true) and loadstring(LOCAL_IS_DEEP .. translated, name, 't')
+    if not chunk then
+      chunk, fault = loadstring(translated, name, 't')
+    end
   end
   if not chunk then
     return nil, (gsub(fault, "(malformed number near '.*[iIlLuU%d])z'$", "%1'"))
@@ -339,15 +355,7 @@ local function drawn()
   return (high * 2 ^ 7 + floor(low / 2 ^ 17)) % 0x7FFFFFFF / 0x7FFFFFFF
 end
 
-local function whole(name, place, value)
-  local number = tonumber(value)
-  if not number then
-    expected(name, place, 'number', value)
-  end
-  return number < 0 and -floor(-number) or floor(number)
-end
-
-local maths = standard.math
+local maths, whole = standard.math, standard.whole
 
 function maths.random(...)
   local count, first, last = select('#', ...), ...
@@ -515,7 +523,7 @@ end
 
 local libraries = {
   redis = redis, string = standard.string, table = tables, math = maths, coroutine = standard.coroutine, os = {clock = os.clock},
-  cjson = parts.cjson(tools, host), cmsgpack = parts.cmsgpack(tools, host), struct = parts.struct(tools, host), bit = standard.bit,
+  cjson = parts.cjson(tools, core), cmsgpack = parts.cmsgpack(tools, host), struct = parts.struct(tools, host), bit = standard.bit,
 }
 for name, library in next, libraries do
   globals[name] = guarded(library)
@@ -527,6 +535,8 @@ globals.__redis__err__handler = explained
 -- The source that `translation.py` inserts calls these; `pairs(_G)` does not list them.
 local inserted = setmetatable({
   __redis__list = standard.list_of,
+  __redis__is_deep = recursion.is_deep,
+  __redis__continue = recursion.continue,
   __redis__return = function(...) return ... end,
   __redis__arg = function(...) return {n = select('#', ...), ...} end,
 }, {__index = nonexistent})
@@ -554,6 +564,7 @@ end
 -- Restore the periodic interrupt hook after it has aborted a script.
 local function rest()
   nesting.reset()
+  recursion.reset()
   if was_ended then
     was_ended, was_full = false, false
     sethook(tick, '', PERIOD)

@@ -4,8 +4,8 @@ local tools, host = ...
 
 local tonumber, type, unpack = tonumber, type, unpack
 local byte, char, find, format, match, rep, reverse, sub = string.byte, string.char, string.find, string.format, string.match, string.rep, string.reverse, string.sub
-local concat, floor = table.concat, math.floor
-local fail, expected = tools.fail, tools.expected
+local band, concat, floor = bit.band, table.concat, math.floor
+local fail, expected, whole = tools.fail, tools.expected, tools.whole
 
 local SIZE_MAX = 32
 local ALIGNMENT = 8
@@ -44,7 +44,7 @@ local function each(name, layout, position, take)
     end
     if size or option == 's' then
       local unit = size and size < alignment and size or alignment
-      local padding = (not size or size == 0 or option == 'c') and 0 or -position() % unit
+      local padding = (not size or size == 0 or option == 'c') and 0 or band(unit - band(position(), unit - 1), unit - 1)
       take(option, size or 0, padding, big)
     elseif option == '>' or option == '<' then
       big = option == '>'
@@ -57,7 +57,7 @@ local function each(name, layout, position, take)
       if power ~= 1 then
         fail(format('alignment %d is not a power of 2', alignment))
       end
-    elseif option ~= ' ' then
+    elseif option ~= ' ' and not (name == 'size' and find(option, '%w')) then
       argument(name, 1, "invalid format option '" .. option .. "'")
     end
   end
@@ -122,7 +122,10 @@ function struct.pack(layout, ...)
     if option == 'x' then
       add('\0')
     elseif option == 'f' or option == 'd' then
-      add(host.float_text((big and '>' or '<') .. option, number()))
+      local value = number()
+      -- lupa would pass -0 to Python as 0.
+      local text = value == 0 and 1 / value < 0 and '\128' .. rep('\0', size - 1) or host.float_text('>' .. option, value)
+      add(big and text or reverse(text))
     elseif option == 'c' or option == 's' then
       next_one = next_one + 1
       local text = given[next_one]
@@ -147,12 +150,14 @@ function struct.unpack(layout, data, position)
     expected('unpack', 2, 'string', data)
   end
   data = data .. ''
-  local at, values, count = floor(tonumber(position == nil and 1 or position) or expected('unpack', 3, 'number', position)) - 1, {}, 0
-  if at < 0 then
+  local at, values, count = position == nil and 0 or whole('unpack', 3, position) - 1, {}, 0
+  if at == -1 then
     argument('unpack', 3, 'offset must be 1 or greater')
+  elseif layout ~= '' and (at < 0 or at > #data) then
+    argument('unpack', 2, 'data string too short')
   end
   local function take(size)
-    if size > #data or at > #data - size then
+    if not (size >= 0 and at <= #data - size) then
       argument('unpack', 2, 'data string too short')
     end
     at = at + size
@@ -174,7 +179,7 @@ function struct.unpack(layout, data, position)
           fail("format 'c0' needs a previous size")
         end
         count = count - 1
-        text = take(length)
+        text = take(whole('unpack', 2, length))
       end
       add(text)
     elseif option == 's' then

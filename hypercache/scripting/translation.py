@@ -6,6 +6,7 @@ r"""Rewrites Lua 5.1 source so that LuaJIT reads it as Redis's interpreter does.
 - A list that may have holes, such as ``{...}`` or ``{1, nil, 3}``, gets the length that it has in Lua 5.1.
 - ``return redis.call(…)`` is not a tail call. LuaJIT drops the caller's frame for a tail call to a C function too, and an error
   could not name its line. Calls of the script's own functions remain tail calls, so they can recurse without limit.
+- A function that may call one of the script's own first checks whether its stack is deep (``recursion.lua``).
 """
 
 from __future__ import annotations
@@ -39,12 +40,16 @@ _BLOCK_STARTS: Final = frozenset((b"do", b"if", b"repeat", b"{"))
 _BLOCK_ENDS: Final = frozenset((b"end", b"until", b"}"))
 _RETURN_ENDS: Final = frozenset((*_BLOCK_ENDS, b"else", b"elseif", b";", b""))
 _BEFORE_OPERAND: Final = frozenset(b"= ( { , # return and or unpack".split())
+_BEFORE_EXPRESSION: Final = re.compile(rb"[-+*/%^#<>=~,.({\[]+|and|or|not|return|if|elseif|while|until|function")
 _CONSTANT: Final = re.compile(rb"""[\d"']|\.\d|\[[=\[]|(?:true|false)$""")
 _CALL_STARTS: Final = (b"(", b"{", b"[", b'"', b"'")
 # ``sandbox.lua`` defines these globals.
 _LIST: Final = b" __redis__list("
 _RETURN: Final = b" __redis__return("
 _ARG: Final = b" local arg = __redis__arg(...);"
+_DEPTH_CHECK: Final = b" if __redis__is_deep() then return __redis__continue(%b) end"
+_CHECKED_PARAMETERS_MAX_COUNT: Final = 100
+"""A function with more parameters gets no depth check: it might have no room to pass them on."""
 _LIST_MAX_TOKENS: Final = 64
 """A longer constructor is left as it is: its items might not fit in the arguments of a call."""
 
@@ -81,6 +86,7 @@ def translate(source: bytes) -> tuple[bytes, bytes]:
     tokens.append(b"")
     checked = b"".join(map(bytes.__add__, gaps, tokens))
     insertions, replies = _insertions(tokens)
+    insertions = _depth_checks(tokens) + insertions
     for start, end in _lists_with_holes(tokens, replies):
         # ``unpack{…}`` needs the parentheses of its own call too.
         is_argument = tokens[start - 1] == b"unpack"
@@ -116,9 +122,7 @@ def _insertions(tokens: list[bytes]) -> tuple[list[tuple[int, bytes]], set[int]]
         elif token == b"local":
             _declare(tokens, index + 1, libraries)
         elif token == b"function":
-            parameters_end = index
-            while tokens[parameters_end] not in (b")", b"") and tokens[parameters_end + 1] != b"function":
-                parameters_end += 1
+            parameters_end = _parameters_end(tokens, index)
             libraries.difference_update(tokens[index:parameters_end])
             functions.append(_Block(parameters_end if tokens[parameters_end - 1] == b"..." else None))
             blocks.append(functions[-1])
@@ -137,6 +141,49 @@ def _insertions(tokens: list[bytes]) -> tuple[list[tuple[int, bytes]], set[int]]
         elif token == b"arg" and functions:
             functions[-1].uses_arg = True
     return insertions, replies
+
+
+def _depth_checks(tokens: list[bytes]) -> list[tuple[int, bytes]]:
+    """Return the depth check of each function that may recurse, with the index of the token that it follows."""
+    checks = {}
+    # A name that is not always followed by a call or a field may be one of the script's own.
+    libraries = _LIBRARIES.difference(
+        name
+        for before, name, after in zip([b"", *tokens], tokens, tokens[1:], strict=False)
+        if before == b"function" or (before not in (b".", b":") and after not in (b".", b"("))
+    )
+    # For each open block, where the parameters of the function around it start and end.
+    blocks = [(0, 0)]
+    for index, token in enumerate(tokens):
+        start, end = blocks[-1]
+        if end and index > end and end not in checks and _calls_own_function(tokens, index, libraries):
+            parameters = tokens[start + 1 : end : 2]
+            if tokens[start - 2] == b":":
+                parameters.insert(0, b"self")
+            checks[end] = _DEPTH_CHECK % b",".join(parameters) if len(parameters) <= _CHECKED_PARAMETERS_MAX_COUNT else b""
+        if token == b"function":
+            end = _parameters_end(tokens, index)
+            blocks.append((next((at for at in range(index, end) if tokens[at] == b"("), end), end))
+        elif token in _BLOCK_STARTS:
+            blocks.append(blocks[-1])
+        elif token in _BLOCK_ENDS and len(blocks) > 1:
+            blocks.pop()
+    return list(checks.items())
+
+
+def _calls_own_function(tokens: list[bytes], index: int, libraries: frozenset[bytes]) -> bool:
+    """Return whether the arguments of a call may start at ``index``, other than a call of a library function."""
+    if not tokens[index].startswith(_CALL_STARTS) or tokens[index] == b"[" or _BEFORE_EXPRESSION.fullmatch(tokens[index - 1]):
+        return False
+    start = index - 3 if tokens[index - 2] == b"." else index - 1
+    return tokens[start] not in libraries or tokens[start - 1] in (b".", b":")
+
+
+def _parameters_end(tokens: list[bytes], index: int) -> int:
+    """Return the index of the parenthesis that ends the parameters of the function at ``index``, if the source is valid."""
+    while tokens[index] not in (b")", b"") and tokens[index + 1] != b"function":
+        index += 1
+    return index
 
 
 def _lists_with_holes(tokens: list[bytes], replies: set[int]) -> list[tuple[int, int]]:

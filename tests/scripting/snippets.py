@@ -359,6 +359,11 @@ return {('abc'):sub(1, 1e10), ('abc'):sub(2, 2^31), ('abc'):sub(2^31), ('abc'):f
 return {('ab'):rep(2, ','), tostring(math.log(8, 2)), math.mod(-7, 3), ('a b'):gfind('%a')()}
 return ('%q %5q %s %%q'):format('a\r\n\0\1\t"\\\200', 1, 2, {})
 return string.format('%s', nil)
+return ('%.2f %.0e %5.1f %s'):format(1e-153, 25e9, -1e-300, 'a\0b')
+return string.format('%d %y', 1, 2)
+return string.format('%d %d', 1)
+local t = {1, 2, 3, 4, 5} return {table.remove(t, #t / 2), t}
+return {tostring(math.max(0, 0/0)), tostring(math.min(1, 0/0, 2)), (pcall(math.floor))}
 return ('%.0f %.0f %.2f %d %d %x'):format(0.5, 2.5, 0.125, 2^53, -2^63, -1)
 return {tonumber('0b11') or 'none', tonumber('0b11', 16), tostring(123456789012345)}
 return {xpcall(function(...) return select('#', ...) end, error, 1)}

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+from random import Random
+
 import pytest
 
 from hypercache.core import COMPILED
 from hypercache.resp.replies import OK, integer
 from tests.resp.exchange import EngineClient
+from tests.scripting import random_calls
 
 
 @pytest.mark.parametrize(
@@ -58,6 +61,72 @@ def test_a_script_at_a_limit_of_the_interpreter_finishes(script: str) -> None:
     assert not client.failures
 
 
+_LOCALS = ", ".join(f"v{n}" for n in range(190))
+
+
+@pytest.mark.parametrize(
+    "definition",
+    [
+        "local function f(n, a, b) local c, d, e, g = n, a, b, 1 if n == 0 then return 0 end return g + f(n - 1, d, e) end",
+        f"local function f(n) local {_LOCALS} if n == 0 then return 0 end return 1 + f(n - 1) end",
+        "local t = {k = 1} function t:f(n) return n > 0 and self.k + self:f(n - 1) or 0 end local function f(n) return t:f(n) end",
+        "local function f(n, ...) if n == 0 then return select('#', ...) - 3 end return 1 + f(n - 1, nil, n, nil) end",
+        "local function f(n, ...) if n == 0 then return arg.n - 2 end return 1 + f(n - 1, nil, n) end",
+        "local f local function g(t) return 1 + f(t[1] - 1) end function f(n) return n > 0 and 1 + g{n - 1} or 0 end",
+        "local function g(n) return (n .. ''):rep(1) - 1 end local function f(n) return n > 0 and 1 + f(g(n)) or 0 end",
+        "local function load(n) local a, b, c return n > 0 and 1 + load(n - 1) or 0 end local f = load",
+        "local t = {} function t.next(n) local a, b, c return n > 0 and 1 + t.next(n - 1) or 0 end local f = t.next",
+        "local f = loadstring('local function f(n) local a, b, c return n > 0 and 1 + f(n - 1) or 0 end return f')()",
+        f"local {_LOCALS}, a, b, c, d, e, g, h, i, j local function f(n) local a, b, c return n > 0 and 1 + f(n - 1) or 0 end",
+    ],
+    ids=[
+        "locals",
+        "largest frame",
+        "method",
+        "varargs",
+        "arg",
+        "mutual",
+        "helper",
+        "global name",
+        "field",
+        "loaded",
+        "200 locals in the chunk",
+    ],
+)
+def test_recursion_is_as_deep_as_in_redis(definition: str) -> None:
+    assert EngineClient().run("EVAL", f"{definition} return f(19990)", 0) == integer(19990)
+
+
+@pytest.mark.parametrize(
+    "script",
+    [
+        "return {deep(function() return 1, nil, 3 end)}",
+        "return select('#', deep(function() return nil, nil end))",
+        "return deep(function() return redis.call('echo', 'x') end)",
+        "deep(function()\n error('x') end)",
+        "deep(function()\n redis.call('nothing') end)",
+        "deep(function()\n\n return {} .. 1 end)",
+        "pcall(deep, function()\n error('x', 0) end)\n error('x', 0)",
+        "return {pcall(deep, function() error({err = 'X y'}) end)}",
+        "return {xpcall(function() deep(function() error(7, 0) end) end, function(fault) return fault + 1 end)}",
+        "local go = coroutine.wrap(deep) return {go(function() return coroutine.yield(1) + coroutine.yield(2) end), go(3), go(4)}",
+        "return type(deep(coroutine.running))",
+        "return coroutine.wrap(deep)(function() return coroutine.status(coroutine.running()) end)",
+        "local co = coroutine.create(deep) return select(2, coroutine.resume(co, coroutine.running)) == co",
+    ],
+)
+def test_a_deep_call_behaves_as_a_shallow_one(script: str) -> None:
+    definitions = """
+        local function all(...) return ... end
+        local function down(n, work) if n == 0 then return all(work()) end return all(down(n - 1, work)) end
+        local function deep(work) return all(down(tonumber(ARGV[1]), work)) end
+    """
+    client = EngineClient()
+    shallow, deep = (client.run("EVAL", definitions + script, 0, depth) for depth in (1, 15_000))
+    assert deep == shallow
+    assert b"compiling" not in deep
+
+
 def test_table_iteration_order_depends_only_on_the_keys() -> None:
     script = """
         local t, keys = {}, {}
@@ -69,6 +138,21 @@ def test_table_iteration_order_depends_only_on_the_keys() -> None:
     replies = {EngineClient().run("EVAL", script, 0, *names[n:], *names[:n]) for n in range(5)}
     assert len(replies) == 1
     assert replies.pop().startswith(b"*5\r\n*20\r\n")
+
+
+@pytest.mark.skipif(not COMPILED, reason="compares the compiled core with the code that runs without it")
+def test_the_compiled_cjson_gives_the_same_results(monkeypatch: pytest.MonkeyPatch) -> None:
+    rng, compiled, interpreted = Random(1), EngineClient(), EngineClient()
+    calls = [f"cjson.encode, {random_calls.literal(random_calls.document(rng, 40))}" for _ in range(60)]
+    calls += [random_calls.FAMILIES["cjson"](rng) for _ in range(60)]
+    calls += ["cjson.encode, cjson.decode(('['):rep(200) .. '\"' .. ('\\\\n.'):rep(9000) .. '\"' .. (']'):rep(200))"]
+    calls += ["cjson.encode, cjson.decode('[\"' .. ('\\\\n.'):rep(9000) .. '\", {\"a\": 1, \"a\": 2}]')"]
+    calls += [f"cjson.encode, {random_calls.literal({key: str(key) for n in range(300) for key in (n, f'k{n}')})}"]
+    script = random_calls.script(calls)
+    expected = compiled.run("EVAL", script, 0)
+    assert expected.startswith(b"*123\r\n")
+    monkeypatch.setattr("hypercache.core._compiled.stage_for", lambda *_: None)
+    assert interpreted.run("EVAL", script, 0) == expected
 
 
 @pytest.mark.trial

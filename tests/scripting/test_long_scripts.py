@@ -106,6 +106,7 @@ def test_error_handler_cannot_survive_a_kill() -> None:
         "::again:: goto again",
         f"loadstring('{ENDLESS}', '=hypercache/sandbox.lua')()",
         "local t = {} for i = 1, 60 do t = {t, t} end cjson.encode(t)",
+        "local function f(n) if n > 0 then f(n - 1) end while true do pcall(f, 0) end end f(1000)",
         "local t = {} for i = 1, 15 do t = {t, t, t, t, t, t} end cmsgpack.pack(t)",
     ],
 )

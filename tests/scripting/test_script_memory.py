@@ -2,10 +2,15 @@
 
 from __future__ import annotations
 
+import gc
+
+import psutil
 import pytest
 
+from hypercache.core import COMPILED
 from hypercache.limits import MIB
 from hypercache.resp.replies import OK, integer
+from hypercache.scripting.memory import limited_state
 from tests.resp.exchange import EngineClient
 
 MEMORY = 4 * MIB
@@ -27,6 +32,7 @@ def client(monkeypatch: pytest.MonkeyPatch) -> EngineClient:
         "local s = 'x' while true do s = s .. s end",
         "local s = 'x' while true do s = s .. s redis.sha1hex(s) end",
         "return string.rep('x', 1e10)",
+        "return #string.rep('x', 1e8)",
         "local t = cjson.decode('[' .. string.rep('[1],', 2e5) .. '1]')",
         "local t = {} for i = 1, 100 do t[i] = string.rep('x', 1e6) end return t",
         "local t = {} for i = 1, 1000 do t[i] = i .. string.rep('x', 1e5) redis.call('ping') end",
@@ -55,3 +61,31 @@ def test_oversized_input_is_not_passed_to_lua(client: EngineClient) -> None:
 def test_script_garbage_is_collected(client: EngineClient) -> None:
     for _ in range(20):
         assert client.run("EVAL", "return #string.rep('x', 2e6)", 0) == integer(2_000_000)
+
+
+@pytest.mark.parametrize("compiled", sorted({False, COMPILED}))
+def test_memory_is_limited_where_malloc_does_not_suit_luajit(monkeypatch: pytest.MonkeyPatch, compiled: bool) -> None:
+    monkeypatch.setattr("platform.machine", lambda: "aarch64")
+    monkeypatch.setattr("hypercache.scripting.memory.COMPILED", compiled)
+    lua, used = limited_state(MEMORY)
+    # lupa's own limit would take the memory from malloc.
+    assert lua.get_max_memory() is None
+    lua.execute("kept = ('x'):rep(1e6)")
+    assert 1e6 < used() < MEMORY
+    assert lua.eval("select(2, pcall(string.rep, 'x', 5e6))") == "not enough memory"
+    lua.execute("kept = nil for i = 1, 20 do collectgarbage() end")
+    assert used() < 1e5
+
+
+@pytest.mark.slow
+def test_flushing_scripts_releases_the_memory_of_their_state() -> None:
+    client, process = EngineClient(), psutil.Process()
+
+    def resident_after_flush() -> int:
+        assert client.run("EVAL", "local t = {} for i = 1, 5000 do t[i] = i .. ('x'):rep(4000) end return #t", 0) == integer(5000)
+        assert client.run("SCRIPT", "FLUSH") == OK
+        gc.collect()
+        return int(process.memory_info().rss)
+
+    sizes = [resident_after_flush() for _ in range(5)]
+    assert sizes[-1] - sizes[1] < 20 * MIB

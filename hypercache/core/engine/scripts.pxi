@@ -53,11 +53,18 @@ cdef struct Lua:
     int (*gc)(lua_State* lua, int what, int data) noexcept nogil
     int (*ref)(lua_State* lua, int table) noexcept nogil
     void (*unref)(lua_State* lua, int table, int place) noexcept nogil
+    int (*next)(lua_State* lua, int table) noexcept nogil
+    void (*pushnil)(lua_State* lua) noexcept nogil
+    void (*rawset)(lua_State* lua, int table) noexcept nogil
+    int (*rawequal)(lua_State* lua, int one, int other) noexcept nogil
+    void (*replace)(lua_State* lua, int ptr) noexcept nogil
+    void* (*newuserdata)(lua_State* lua, size_t size) noexcept nogil
 
 _LUA_NAMES = (
     b"lua_createtable lua_gettop lua_settop lua_pushvalue lua_insert lua_rawget lua_rawgeti lua_rawseti lua_setfield lua_pushlstring "
     b"lua_pushnumber lua_pushboolean lua_pushlightuserdata lua_pushcclosure lua_tolstring lua_tonumber lua_toboolean lua_touserdata "
-    b"lua_type lua_objlen lua_call lua_pcall lua_checkstack lua_gc luaL_ref luaL_unref"
+    b"lua_type lua_objlen lua_call lua_pcall lua_checkstack lua_gc luaL_ref luaL_unref "
+    b"lua_next lua_pushnil lua_rawset lua_rawequal lua_replace lua_newuserdata"
 ).split()
 
 cdef Lua lua
