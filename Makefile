@@ -1,6 +1,6 @@
 # On a fresh Debian-like machine, `make run` and `make test` install everything that they need.
 .PHONY: run test build lint types pytest trial deterministic processes ecosystem watched sanitize sanitized-core fmt pages bench lock clean
-.PHONY: servers allocators newer-servers fuzzer prometheus frameworks browser suites suite-sources ecosystem-tools downloads
+.PHONY: servers allocators newer-servers fuzzer prometheus frameworks browser suites suite-sources ecosystem-tools downloads arm64
 # Concurrent installations would corrupt the virtual environment. `test` enables parallelism where it is safe.
 ifndef TOGETHER
 .NOTPARALLEL:
@@ -69,7 +69,7 @@ trial: ecosystem-tools
 ecosystem-tools: $(VENV)/.installed-dev
 	@$(MAKE) --no-print-directory --jobs=2 TOGETHER=1 build downloads
 downloads:
-	@$(MAKE) --no-print-directory --jobs=1 servers newer-servers fuzzer prometheus frameworks browser suite-sources
+	@$(MAKE) --no-print-directory --jobs=1 servers newer-servers fuzzer prometheus frameworks browser suite-sources arm64
 
 # Runs tests with the core built under ASan and UBSan. Leak detection is off, because Python leaks by design.
 SANITIZED := $(CURDIR)/build/sanitized
@@ -197,6 +197,12 @@ frameworks: $(VENV)/.installed-dev
 browser: $(VENV)/.installed-dev
 	@command -v chromium >/dev/null 2>&1 || ./tools/apt-install chromium || true
 	@$(call npm_install,tests/admin/browser,$(VENV)/browser)
+
+# An emulator, a cross compiler and a Python for arm64, for tests/packaging/test_arm64.py.
+DEBIAN_ARM64 := qemu-user-static gcc-aarch64-linux-gnu libc6-dev-arm64-cross
+arm64: $(VENV)/.installed-dev
+	@dpkg -s $(DEBIAN_ARM64) >/dev/null 2>&1 || ./tools/apt-install $(DEBIAN_ARM64) || true
+	@test $(VENV)/arm64/.installed -nt locks/dev.txt || ./tools/arm64-root $(VENV)/arm64 || true
 
 # Installs the locked packages of the first folder into the second.
 npm_install = test $2/.installed -nt $1/package-lock.json || { \
