@@ -209,7 +209,7 @@ def _run_all(
         return null_array(session.resp)
 
     def run() -> bytes:
-        replies = transaction_replies(session, queued, _run)
+        replies = transaction_replies(session, queued, partial(_run, first=session.store))
         if session.tracking is not None:
             session.tracking.ran()
         return array(replies)
@@ -226,12 +226,12 @@ def _run_durably(
         done(replies[0])
 
 
-def _run(session: Session, entry: Command, request: list[bytes]) -> bytes:
-    """Run one command of a transaction locally."""
+def _run(session: Session, entry: Command, request: list[bytes], first: StoreLike | None = None) -> bytes:
+    """Run one command of a transaction locally. One that began on the store ``first`` runs to its end there, even after a stall."""
     refusal = _acl_error(session, entry, request, session.store.name)
     if refusal:
         return error(refusal)
-    if not entry.touches_session and not runs_locally(session):
+    if session.store is not first and not entry.touches_session and not runs_locally(session):
         # A queued SELECT switched to a store that is not local.
         return error(_NOT_ALLOWED.format(name=entry.name))
     reply = perform(session, entry, request)
