@@ -214,14 +214,20 @@ PEER_OUTPUT_MAX_BYTES: Final = 256 * MIB
 REPLICATION_WINDOW_COUNT: Final = 4096
 REPLICATION_WINDOW_BYTES: Final = 8 * MIB
 REPLICATION_OUTBOX_MAX_COUNT: Final = 100_000
+# For a replica that is in sync, this many keys of one iteration count as one, and the iteration as at most 1/16 of the limit.
+REPLICATION_OUTBOX_DISCOUNT_COUNT: Final = 16
+# How long a reply that is synced to disk also waits for a replica, while large changes are in transit.
+BULK_WAIT_SECONDS: Final = 60.0
+BULK_POLL_SECONDS: Final = 0.005
 REPLICATION_SLICE_COUNT: Final = 512
 REPLICATION_PUT_OFF_MAX_COUNT: Final = 4096
 # If at least this many keys are queued, their records are sent in batches of up to this many records and about this many bytes.
 REPLICATION_RUN_MIN_COUNT: Final = 2
 REPLICATION_RUN_COUNT: Final = 128
 REPLICATION_RUN_BYTES: Final = 64 * KIB
-# A replication unit: its size and its number of parts, beyond which the changes are sent singly; the size from which a new deadline
-# is sent without the value; and how often a replica may refuse a unit of several stores before they are sent singly.
+# A replication unit: its size and its number of parts, beyond which a replica that is catching up or runs an earlier release gets
+# the changes singly; the size from which a new deadline is sent without the value; and how often a replica may refuse a unit of
+# several stores before they are sent singly.
 UNIT_MAX_BYTES: Final = 16 * MIB
 UNIT_PARTS_MAX_COUNT: Final = 8192
 UNIT_DEADLINE_ONLY_MIN_BYTES: Final = KIB
@@ -423,6 +429,8 @@ STORAGE_PART_BYTES: Final = 512 * KIB
 STORAGE_FLUSH_SECONDS: Final = 0.005
 STORAGE_QUEUE_MAX_COUNT: Final = 1_000_000
 STORAGE_TIMEOUT_SECONDS: Final = 5.0
+# The time that a storage node gets for each record of a unit, in addition to the time for its bytes.
+STORAGE_UNIT_RECORD_SECONDS: Final = 0.002
 STORAGE_RETRY_SECONDS: Final = 1.0
 # Changes that a storage node rejects while it accepts others are retried with a backoff up to this delay, this many at a time.
 STORAGE_REFUSED_SECONDS: Final = 300.0
@@ -533,7 +541,7 @@ LOADING_ERROR_MAX_BYTES: Final = 200
 
 # Local persistence
 PERSIST_SEGMENT_BYTES: Final = 64 * MIB
-# Bytes encoded and written at a time; more changes take several batches.
+# Bytes encoded at a time, and the size of a snapshot's batches. A batch of the log has all changes that are waiting.
 PERSIST_BATCH_BYTES: Final = 1 * MIB
 PERSIST_PART_BYTES: Final = 8 * MIB
 # A record is one frame, however long its key is.

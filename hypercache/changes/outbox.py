@@ -8,6 +8,8 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 import msgspec
 
+from hypercache.limits import REPLICATION_OUTBOX_DISCOUNT_COUNT
+
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping
 
@@ -80,6 +82,8 @@ class Outbox(Generic[Group]):
         self._current: Iterator[tuple[bytes, Change]] = iter(())
         self._current_count = 0
         self.count = 0
+        # The number of keys that do not count towards the limit.
+        self._exempt = 0
 
     def __len__(self) -> int:
         return self.count
@@ -89,8 +93,17 @@ class Outbox(Generic[Group]):
         """Whether it is more than half full."""
         return 2 * self.count > self.limit
 
-    def add(self, group: Group, whole: Mapping[bytes, Change], deadlines: Mapping[bytes, Change] | None = None) -> bool:
+    def add(
+        self,
+        group: Group,
+        whole: Mapping[bytes, Change],
+        deadlines: Mapping[bytes, Change] | None = None,
+        *,
+        discount: bool = False,
+    ) -> bool:
         """Add changed keys: ``whole`` need the full record or its deletion, ``deadlines`` only the deadline.
+
+        With ``discount`` they count as fewer (`REPLICATION_OUTBOX_DISCOUNT_COUNT`), so that a transaction of any size fits.
 
         Returns:
             False on overflow. The outbox is then empty, and the peer needs a full copy.
@@ -102,8 +115,13 @@ class Outbox(Generic[Group]):
             for key, change in deadlines.items():
                 queued = keys.get(key)
                 keys[key] = change if queued is None else merged(queued, change)
-        self.count += len(keys) - before
-        if self.count > self.limit:
+        added = len(keys) - before
+        if not self.count:
+            self._exempt = 0
+        if discount and added > 1:
+            self._exempt += added - max(1, min(added, self.limit) // REPLICATION_OUTBOX_DISCOUNT_COUNT)
+        self.count += added
+        if self.count - self._exempt > self.limit:
             self.clear()
             self.overflows += 1
             return False
@@ -118,6 +136,10 @@ class Outbox(Generic[Group]):
             if queued is None or queued.follows:
                 waiting[key] = COPIED
         self.count += len(waiting) - before
+
+    def has_any(self, group: Group, keys: Mapping[bytes, object]) -> bool:
+        """Return whether one of these keys is queued in a group. Must not be mixed with `pop`."""
+        return not self._pending.get(group, {}).keys().isdisjoint(keys.keys())
 
     def pop(self) -> tuple[Group, bytes, Change] | None:
         """Remove and return the next (group, key, change), or None if the outbox is empty."""

@@ -23,6 +23,9 @@ if TYPE_CHECKING:
 UNIT: Final = int(Operation.UNIT)
 PART: Final = int(Operation.PART)
 
+UNIT_GAP_COUNT: Final = 2
+"""The request numbers that a sender reserves after a unit's parts. Parts arrive with gaps of at most one, for a fragmented part."""
+
 _HEAD: Final = struct.Struct(">QQQI")
 
 
@@ -41,6 +44,10 @@ class UnitHead(NamedTuple):
             raise MalformedMessageError(f"the head of a unit has {_HEAD.size} bytes, not {len(data)}")
         return cls(*_HEAD.unpack(data))
 
+    def encode(self) -> bytes:
+        """Return a commit's key."""
+        return _HEAD.pack(*self)
+
 
 class Part(NamedTuple):
     """A received change of a unit, without the flag."""
@@ -51,5 +58,5 @@ class Part(NamedTuple):
 
 def commit_request(head: UnitHead, latest_ms: int, store: str, batch: bytes, number: int) -> EncodedRequest:
     """Return the request that commits a unit. ``batch`` is an encoded SlotRecords of ``store``, or empty."""
-    message = ReplicateData(UNIT, latest_ms, store, _HEAD.pack(*head), batch)
+    message = ReplicateData(UNIT, latest_ms, store, head.encode(), batch)
     return EncodedRequest(UNIT, head.position, request_head(number) + message.encode_payload())

@@ -95,6 +95,7 @@ class Replication:
             self.replicator.met = full_mesh.met
         self.anti_entropy = AntiEntropy(keyspace, self.replicator, clock=clock, wall=wall, rate=settings.rebalance_rate)
         self.inbound = InboundStreams()
+        self.replicator.unlinked.append(self.inbound.link_lost)
         # It must see each ring change before the handovers do.
         self.failover = Failover(keyspace, self.replicator, self.inbound, clock=clock, boot_of=boot_of)
         self.recorded_failovers = RecordedFailovers(own_id, self.failover, clock=clock)

@@ -5,10 +5,11 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.levels import QUORUM
+from hypercache.limits import BULK_POLL_SECONDS, BULK_WAIT_SECONDS
 from hypercache.replication.stream.peer_feed import AckWatch
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+    from collections.abc import Callable, Mapping, Sequence
 
     from hypercache.changes.dispatcher import Changes
     from hypercache.replication.sync.anti_entropy import AntiEntropy
@@ -16,6 +17,9 @@ if TYPE_CHECKING:
     from hypercache.ring import View
 
 _POLL_SECONDS: Final = 0.001
+_NOT_REPLICATED: Final = (
+    "UNKNOWN no replica has the write, and another node may serve the key by now; it may or may not have happened"
+)
 
 
 class ReplicaAcks:
@@ -142,6 +146,33 @@ class ReplicaAcks:
             done(in_sync)
         else:
             self._clock.callLater(_POLL_SECONDS, self._poll, store, wanted, until, watches, done)
+
+    def after_bulk(self, store: Any, done: Callable[[str | None], None]) -> None:
+        """Call ``done`` at once or, if large changes are in transit, when a replica has all writes so far.
+
+        A failover discards what no replica has, even from this node's disk, and a large value takes seconds to arrive. ``done``
+        gets an error reply if no replica has the writes and this node may have been replaced.
+        """
+        if self._replicator.has_bulk():
+            for feed in self._replicator.feeds.values():
+                feed.prompt()
+            self._poll_bulk(store, self._replicator.queued_positions(), self._clock.seconds() + BULK_WAIT_SECONDS, done)
+        else:
+            done(None)
+
+    def _poll_bulk(self, store: Any, positions: Mapping[int, int], until: float, done: Callable[[str | None], None]) -> None:
+        replicator = self._replicator
+        awaited = replicator.delivering_to(positions)
+        feeds = replicator.feeds
+        confirmed = {node for node, feed in feeds.items() if node in positions and feed.window.last_confirmed >= positions[node]}
+        if self._min_replicas(store, confirmed):
+            done(None)
+        elif awaited and self._clock.seconds() < until:
+            self._clock.callLater(BULK_POLL_SECONDS, self._poll_bulk, store, positions, until, done)
+        else:
+            committed = replicator.ring.committed
+            is_replaced = self._is_fenced(store.name) or committed.own_id not in committed.live
+            done(_NOT_REPLICATED if is_replaced and not confirmed else None)
 
     def _min_replicas(self, store: Any, in_sync: set[int]) -> int:
         """Return the minimum, over this node's slots, of the number of other replicas that are in ``in_sync``."""

@@ -35,7 +35,7 @@ from hypercache.resp.context import Services
 from hypercache.roles.base import RoleContext
 from hypercache.roles.process.last_copy import LastCopy
 from hypercache.roles.process.script_stop import finish_script
-from hypercache.roles.process.step_down import hand_over
+from hypercache.roles.process.step_down import deliver_bulk, hand_over
 from hypercache.roles.process.tuning import log_shutdown_timeout
 from hypercache.roles.role import PORT_SECTIONS, Role
 from hypercache.roles.wiring.admin import AdminWiring
@@ -61,12 +61,13 @@ from hypercache.storage_tier.loading.read_through import OriginSource
 from hypercache.wire import Capability
 
 if TYPE_CHECKING:
-    from collections.abc import Generator
+    from collections.abc import Callable, Generator
 
     from twisted.internet.interfaces import IDelayedCall
 
     from hypercache.config import Settings
     from hypercache.resp import ServerContext
+    from hypercache.store import Store
 
 _log = Logger()
 
@@ -100,6 +101,7 @@ class NodeService(Role):
             failed=self._exit_on_failure,
             stop=self._request_stop,
             epochs=epochs,
+            replicated=self._after_bulk,
         )
 
         # The Raft group.
@@ -197,6 +199,9 @@ class NodeService(Role):
         self._idle_detector = idle_detector_of(reactor)
         self._next_step: IDelayedCall | None = None
 
+    def _after_bulk(self, store: Store, done: Callable[[str | None], None]) -> None:
+        self.routing.replica_acks.after_bulk(store, done)
+
     def _make_tier(self, server: ServerContext) -> StorageTier:
         tier = StorageTier(
             self.settings,
@@ -279,8 +284,9 @@ class NodeService(Role):
             # A handover would give the script's writes to other nodes.
             self.replication.groups.stop()
         else:
+            yield ensureDeferred(deliver_bulk(self.replicator, last_copy.deadline, self._reactor))
             yield ensureDeferred(last_copy.around(self._step_down))
-        yield ensureDeferred(self._drain_clients())
+        yield ensureDeferred(self._drain_clients(last_copy.deadline))
         yield self.consensus.control.resign()
         self.sharding.quorum.stop()
         self.routing.fence.stop()
@@ -306,14 +312,21 @@ class NodeService(Role):
         self.replication.groups.stop()
         await hand_over(self.clients.server, self.consensus.control, self.sharding.ring, self._reactor)
 
-    async def _drain_clients(self) -> None:
-        """Stop accepting clients, close each one after its last reply, and flush pending changes to the replicas."""
+    async def _drain_clients(self, deadline: float | None = None) -> None:
+        """Stop accepting clients, close each one after its last reply, and flush pending changes to the replicas.
+
+        Large changes have until ``deadline`` in reactor time, by default for ``replication.last_copy_wait``.
+        """
         self._begin_stop()
         await self.ports.close("resp", CLUSTER_CLIENTS)
         await close_clients_gracefully(self.clients, self._reactor)
         # Another node, or a client that has gone, may have started a script.
         self.clients.server.scheduler.close()
         await self._finish_script()
+        if deadline is None:
+            deadline = self._reactor.seconds() + self.settings.replication.last_copy_wait
+        if not self.clients.server.scheduler.abandoned:
+            await deliver_bulk(self.replicator, deadline, self._reactor)
         await self.replicator.flush().addTimeout(DRAIN_SECONDS, self._reactor).addErrback(log_shutdown_timeout)
 
     async def _finish_script(self) -> None:

@@ -18,7 +18,6 @@ from hypercache.limits import DRAIN_SECONDS, STORAGE_COLLECT_COUNT, STORAGE_COLL
 from hypercache.net.outage_log import Outage
 from hypercache.net.reactor.periodic import PeriodicTask
 from hypercache.plugin_loader import log_plugins
-from hypercache.replication.stream.handler import ReplicateHandler
 from hypercache.roles.base import RoleContext
 from hypercache.roles.process.tuning import log_shutdown_timeout
 from hypercache.roles.role import Role
@@ -28,6 +27,7 @@ from hypercache.roles.wiring.stats import identity_stats, peer_link_stats
 from hypercache.storage_tier.backends.registry import backend_named, built_in_backends
 from hypercache.storage_tier.server.reads import ReadHandler
 from hypercache.storage_tier.server.type_probe import holds_typed_values
+from hypercache.storage_tier.server.units import UnitHandler
 from hypercache.storage_tier.server.writes import WriteHandler
 from hypercache.store import Keyspace
 from hypercache.wire import Capability, NodeType
@@ -74,8 +74,8 @@ class StorageService(Role):
             after_read=self.writes.schedule_flush,
             node_type=NodeType.STORAGE,
         )
-        applier: Any = self.writes  # it writes replicated records to the backend instead of to stores
-        self.cluster_port.add_handler(ReplicateHandler(applier), self.reads)
+        self._units = UnitHandler(self.writes)
+        self.cluster_port.add_handler(self._units, self.reads)
 
         # The admin port.
         self.paths = CompiledPaths(self.ports, self.cluster_port.peers)
@@ -175,6 +175,7 @@ class StorageService(Role):
     @inlineCallbacks
     def _collect(self) -> Generator[Any, Any, None]:
         """Delete obsolete records in limited batches, then check the backend's health."""
+        self._units.drop_abandoned()
         before_ms = int((time.time() - self.settings.replication.tombstone_ttl) * 1000)
         try:
             while self._collect_task.running and (yield self.backend.collect(before_ms, STORAGE_COLLECT_COUNT)):

@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 from functools import partial
 from queue import SimpleQueue
+from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 
 from twisted.internet.defer import Deferred, fail, maybeDeferred
@@ -20,11 +21,12 @@ from hypercache.storage_tier.client import StorageClient
 from hypercache.storage_tier.read_through import ReadThrough
 from hypercache.storage_tier.records import latest
 from hypercache.storage_tier.server.reads import ReadHandler
+from hypercache.storage_tier.server.units import UnitHandler
 from hypercache.storage_tier.server.writes import WriteHandler
 from hypercache.storage_tier.write_behind.queue import QueueFile
 from hypercache.storage_tier.write_behind.service import WriteBehind
 from hypercache.store import Keyspace
-from hypercache.wire.extension import decode_extended
+from hypercache.wire.extension import decode_extended, request_head
 from hypercache.wire.messages import ReplicateData
 
 if TYPE_CHECKING:
@@ -138,6 +140,7 @@ class StorageNode:
         self.intake = WriteHandler(
             self.backend, node_id=100, batch=100, skew_max_ms=60_000, wall=lambda: NOW_MS / 1000 + clock.seconds(), clock=clock
         )
+        self.units = UnitHandler(self.intake)
         self.serving = ReadHandler(self.backend, max_frame, node_id=100, wall=lambda: NOW_MS / 1000, clock=clock)
         self.links: list[Link] = []
 
@@ -162,7 +165,10 @@ class Link:
     def __init__(self, to: StorageNode, node_id: int) -> None:
         self._to = to
         self.node_id = node_id
-        self.usable = True
+        self.usable = self.connected_now = self.member = True
+        self.greeting = SimpleNamespace(has_large_units=True)
+        self.longest = {ReplicateData.TYPE: 1 << 20}
+        self.outgoing = SimpleNamespace(patient=0)
         self.factory = self
         self.numbers = RequestNumbers()
         self._open: dict[int, Any] = {}
@@ -174,13 +180,18 @@ class Link:
             self._open[number] = sink
         self._to.clock.callLater(0.001, self._deliver, first, payloads)
 
+    def ask(self, message: ReplicateData, sink: Any, *, timeout: float) -> None:
+        number = self.numbers.take(1)
+        self.request_batch(message.TYPE, message.ANSWER, number, [request_head(number) + message.encode_payload()], sink)
+
     def _deliver(self, first: int, payloads: list[bytes]) -> None:
         if not self.usable:
             return
         for number, payload in enumerate(payloads, first):
             extension, body = decode_extended(payload, 1 << 26)
             message = ReplicateData.decode_payload(body)
-            answering: Deferred[Any] = maybeDeferred(self._to.intake.apply, message, extension, NOW_MS, member=True)
+            context: Any = SimpleNamespace(link=self, extension=extension, now_ms=NOW_MS, stream=None)
+            answering: Deferred[Any] = maybeDeferred(self._to.units.handle, context, message)
             answering.addCallback(partial(self._answer, number))
         self._to.intake.schedule_flush()
 
@@ -197,7 +208,7 @@ class Link:
         return asking if timeout is None else asking.addTimeout(timeout, self._to.clock, onTimeoutCancel=_too_late)
 
     def cut(self) -> None:
-        self.usable = False
+        self.usable = self.connected_now = False
         waiting, self._open = self._open, {}
         for number, sink in waiting.items():
             sink(number, LinkLostError("cut"))

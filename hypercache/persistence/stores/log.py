@@ -1,7 +1,8 @@
 """Writer of the store log: one batch for the changes of each reactor iteration (docs/internals/durability.md).
 
 The writer queues keys, not values, and reads each value when it builds the batch, so a slow disk costs memory only for keys. One
-operation runs at a time (a write, a sync or a segment rotation); changes made meanwhile wait.
+operation runs at a time (a write, a sync or a segment rotation); changes made meanwhile wait. A batch has all waiting changes, read
+between two commands, and recovery applies all of it or nothing. So the log never has half a transaction.
 """
 
 from __future__ import annotations
@@ -16,12 +17,13 @@ from hypercache.changes.acked_stamps import AcknowledgedStamps
 from hypercache.changes.dispatcher import Changes, Sink
 from hypercache.changes.outbox import Change, Outbox
 from hypercache.errors import DiskFullError, NoFileError
+from hypercache.levels import QUORUM
 from hypercache.limits import DELTA_VALUE_MIN_BYTES, PERSIST_BATCH_BYTES, PERSIST_RETRY_SECONDS, PERSIST_SYNC_SECONDS
 from hypercache.persistence.stores.records import Batch
 from hypercache.persistence.stores.segments import ALWAYS, EVERYSEC, StoreSegments
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+    from collections.abc import Callable, Collection, Iterable, Mapping
 
     from hypercache.persistence.io_worker import JournalThread, KernelJournal
     from hypercache.persistence.stores.synced_epochs import SyncedEpochs
@@ -80,8 +82,7 @@ class StoreLog(Sink):
         self._waiting: list[Callable[[str | None], None]] = []
         # The callbacks that also wait for changes in the stores' journals, which a suspended script holds back.
         self._journal_waiters: list[Callable[[str | None], None]] = []
-        # The write in progress: its remaining batches, the next batch, and the callbacks that wait for all of them.
-        self._batches: Iterator[bytes] = iter(())
+        # The write in progress, and the callbacks that wait for it.
         self._batch: bytes | None = None
         self._awaited: list[Callable[[str | None], None]] = []
         self._sync_waiters: list[Callable[[str | None], None]] = []
@@ -198,8 +199,8 @@ class StoreLog(Sink):
 
     # Writing
 
-    def _encode_changes(self, generation: dict[str, _Pending], levels: dict[str, dict[int, int]]) -> Iterator[bytes]:
-        """Return the batches for a set of changes."""
+    def _encode_changes(self, generation: dict[str, _Pending], levels: dict[str, dict[int, int]]) -> bytes | None:
+        """Return the batch for a set of changes, or None if there is nothing to write."""
         stores = {store.name: store for store in self._stores()}
         batch = Batch()
         for name in generation.keys() | levels.keys():
@@ -209,13 +210,34 @@ class StoreLog(Sink):
                 self._latest[name] = store.created
                 batch.begun(name.encode(), store.created, store.stamp)
         epochs_by_store = {stores[name]: changed for name, changed in levels.items() if name in stores}
-        return _batches(batch, list(generation.values()), epochs_by_store, self._acknowledged)
+        _add_changes(batch, list(generation.values()), epochs_by_store, self._acknowledged)
+        return batch.take() if batch.count else None
+
+    def _begin_batch(self) -> bool:
+        """Encode the changes that can be written now. Returns False if there are none, and no caller waits."""
+        self._changes.drain()
+        generation, held = self._pending, {}
+        if self._changes.script_suspended():
+            # Its flushes are queued, as are keys that it has changed again or that were drained before it was suspended. Only the
+            # replicas of quorum stores cannot wait for its end.
+            held = {name: pending for name, pending in generation.items() if pending.store.level != QUORUM}
+            generation = {name: pending for name, pending in generation.items() if name not in held}
+            if any(pending.keys.has_any(None, pending.store.dirty or {}) for pending in generation.values()):
+                return False
+        elif self._journal_waiters:
+            self._waiting += self._journal_waiters
+            self._journal_waiters = []
+        levels = self._levels.changed()
+        if not (generation or self._waiting or levels):
+            return False
+        self._pending = held
+        self._awaited, self._waiting = self._waiting, []
+        self._batch = self._encode_changes(generation, levels)
+        return True
 
     def _advance(self) -> None:
         """Run the next operations until one has to wait for the disk."""
         while not self._busy:
-            if self._batch is None:
-                self._batch = next(self._batches, None)
             if self._batch is not None:
                 if self.full and not self._retry_due:
                     self._fail_rotations()
@@ -228,17 +250,9 @@ class StoreLog(Sink):
             awaited, self._awaited = self._awaited, []
             for done in awaited:
                 done(None)
-            # Leave out the writes of a paused script: they go into a later batch.
-            self._changes.drain()
-            if self._journal_waiters and not self._changes.script_suspended():
-                self._waiting += self._journal_waiters
-                self._journal_waiters = []
-            levels = self._levels.changed()
-            if self._pending or self._waiting or levels:
-                generation, self._pending = self._pending, {}
-                self._awaited, self._waiting = self._waiting, []
-                self._batches = self._encode_changes(generation, levels)
-            elif self._rotation_waiters:
+            if self._begin_batch():
+                continue
+            if self._rotation_waiters:
                 self._begin_segment()
             elif self._stopped is not None:
                 self._end()
@@ -392,7 +406,7 @@ class StoreLog(Sink):
             if stopped is not None:
                 stopped()
 
-        self._journal.run(partial(self._segments.close, self._now_hlc(), whole=self._batch is None), ended)
+        self._journal.run(partial(self._segments.close, self._now_hlc(), whole=self._batch is None and not self._pending), ended)
 
     def _fail(self, error: BaseException) -> None:
         # Stay busy, so that nothing more is written.
@@ -400,13 +414,10 @@ class StoreLog(Sink):
         self._failed(error)
 
 
-def _batches(
+def _add_changes(
     batch: Batch, generation: list[_Pending], levels: dict[Store, dict[int, int]], acknowledged: AcknowledgedStamps
-) -> Iterator[bytes]:
-    """Yield the batches for a set of changes, reading each record when its batch is built.
-
-    "In sync" markers come after the records and "out of sync" markers before them, so that no prefix of the log claims too much.
-    """
+) -> None:
+    """Add the current records of changed keys, with "out of sync" markers before them and "in sync" markers after them."""
     for store, changed in levels.items():
         lost = {slot: 0 for slot, level in changed.items() if not level}
         if lost:
@@ -420,19 +431,16 @@ def _batches(
             batch.flush(name, store.floor)
         changes = iter(pending.keys.pop_group()[1].items() if pending.keys else ())
         while True:
+            before = batch.size
             special = batch.put_changed(store, name, changes)
             if special is not None:
                 _add(batch, store, name, *special, acknowledged)
-            if batch.size >= PERSIST_BATCH_BYTES:
-                yield batch.take()
-            elif special is None:
+            elif batch.size - before < PERSIST_BATCH_BYTES:
                 break
     for store, changed in levels.items():
         reached = {slot: level for slot, level in changed.items() if level}
         if reached:
             batch.levels(store.name.encode(), reached, store.stamp)
-    if batch.count:
-        yield batch.take()
 
 
 def _add(batch: Batch, store: Store, name: bytes, key: bytes, change: Change, acknowledged: AcknowledgedStamps) -> None:

@@ -110,14 +110,14 @@ class Batch:
         return rows if rows or count else None
 
     def put_changed(self, store: Store, name: bytes, changes: Iterator[tuple[bytes, Change]]) -> tuple[bytes, Change] | None:
-        """Add the current records of changed keys until the batch is full.
+        """Add the current records of changed keys, until `PERSIST_BATCH_BYTES` are added.
 
         Returns the first key that the caller must handle itself, with its change, or None.
         """
         if not COMPILED or store.has_vectors:
             return next(changes, None)
         table: Any = store.table  # the compiled table, which stores declare as its Python equivalent
-        frames, count, left = frames_of_keys(table, name, self.count, PERSIST_BATCH_BYTES - self.size, changes)
+        frames, count, left = frames_of_keys(table, name, self.count, PERSIST_BATCH_BYTES, changes)
         self._add_frames(frames, count)
         return left
 

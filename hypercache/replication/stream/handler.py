@@ -133,7 +133,8 @@ class ReplicateHandler(ReplicationFastPath):
         elif stream is None or extension is None or extension.exchange is None:
             response = REFUSED
         elif is_part:
-            response = DONE if stream.stage(extension.exchange, Part(message, extension)) else RETRY_LATER
+            stream.stage(extension.exchange, Part(message, extension))
+            response = DONE
         else:
             response = self._commit(context, message, extension, stream)
         if response is not DONE or extension is None or context.stream is not None:

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections import deque
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from hypercache.changes.units import Part
-from hypercache.limits import UNIT_BACKLOG_MAX_BYTES, UNIT_MAX_BYTES, UNIT_PARTS_MAX_COUNT
+from hypercache.changes.units import UNIT_GAP_COUNT, Part
+from hypercache.limits import UNIT_BACKLOG_MAX_BYTES
 from hypercache.wire import Capability, Operation
 from hypercache.wire.messages import SlotRecords
 
@@ -56,8 +56,8 @@ class InboundStream:
     __slots__ = (
         "_entries",
         "_entries_bytes",
+        "_last_part",
         "_parts",
-        "_parts_bytes",
         "_records_request",
         "_settled",
         "_since",
@@ -78,24 +78,28 @@ class InboundStream:
         self._streams = streams
         self._parts: dict[int, Part] = {}
         self._entries: deque[tuple[int, str, bytes, bool]] = deque()
-        self._parts_bytes = self._entries_bytes = self._since = self._settled = 0
+        self._last_part = self._entries_bytes = self._since = self._settled = 0
 
     @property
     def fast_position(self) -> int:
         """The position on which a unit must build for the compiled core to apply it; 0 for none."""
         return 0 if self.torn or self.screened else self.expected
 
-    def stage(self, number: int, part: Part) -> bool:
-        """Store a part until its commit. Returns False at the limit, which leaves room for the parts of one abandoned unit."""
+    def stage(self, number: int, part: Part) -> None:
+        """Store a part until its commit. The first part of a unit drops those of one that the sender has abandoned."""
+        if number > self._last_part + UNIT_GAP_COUNT:
+            self._parts = {}
         self._parts[number] = part
-        self._parts_bytes += len(part.message.key) + len(part.message.value)
-        if self._parts_bytes > 2 * UNIT_MAX_BYTES or len(self._parts) > 2 * UNIT_PARTS_MAX_COUNT:
-            self._parts, self._parts_bytes = {}, 0
-        return bool(self._parts)
+        self._last_part = max(self._last_part, number)
+
+    def drop_parts(self) -> None:
+        """Drop the stored parts, because their commit cannot arrive."""
+        self._parts, self._last_part = {}, 0
 
     def pop_parts(self, head: UnitHead, number: int) -> list[Part] | None:
         """Return the parts of the commit with a request number, or None if one is missing. All stored parts are dropped."""
-        staged, self._parts, self._parts_bytes = self._parts, {}, 0
+        staged = self._parts
+        self.drop_parts()
         if head.parts > len(staged):
             return None
         parts = [staged[each] for each in range(number - head.parts, number) if each in staged]
@@ -172,6 +176,11 @@ class InboundStreams:
             stream = self.by_node[link.node_id] = InboundStream(self, link.boot)
             self.backlog_bytes = UNIT_BACKLOG_MAX_BYTES // len(self.by_node)
         return stream
+
+    def link_lost(self, node_id: int) -> None:
+        """Drop a member's incomplete unit."""
+        if (stream := self.by_node.get(node_id)) is not None:
+            stream.drop_parts()
 
     def is_torn(self, node_id: int) -> bool:
         """Return True if this node may have a part of one of a member's transactions."""

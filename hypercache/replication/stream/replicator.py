@@ -89,6 +89,7 @@ class RingReplicator(Sink):
         on_sync_needed: called with ``(node_id, known)`` if a member needs a sync. ``known`` is True if the member has not
             restarted, so that only this node knows of the need.
         on_link_lost: called with a member's id when its link is lost.
+        unlinked: further such callbacks.
         is_resyncing: returns whether the sync that `on_sync_needed` has started with a member is still running.
         remote_eviction: evicts on behalf of members that are out of memory.
         lost_ms: when a ring member last went down or returned from a restart, in Unix milliseconds; 0 for never.
@@ -112,6 +113,7 @@ class RingReplicator(Sink):
         self.met: Callable[[int], None] = _noop
         self.on_sync_needed: Callable[[int, bool], None] = _no_sync
         self.on_link_lost: Callable[[int], None] = _noop
+        self.unlinked: list[Callable[[int], None]] = []
         self.is_resyncing: Callable[[int], bool] = lambda _: False
         self._keyspace = keyspace
         self._changes = changes
@@ -222,7 +224,8 @@ class RingReplicator(Sink):
         self.remote_eviction.forget(peer.node_id)
         if not peer.feed.extended or peer.node_id not in self.ring.view.other_nodes():
             del self._peers[peer.node_id]
-        self.on_link_lost(peer.node_id)
+        for callback in (self.on_link_lost, *self.unlinked):
+            callback(peer.node_id)
         self._check_in_sync()
 
     def link_moved(self, old: PeerLink, new: PeerLink) -> None:
@@ -258,6 +261,28 @@ class RingReplicator(Sink):
     def is_half_written(self, store: Store, keys: Iterable[bytes]) -> bool:
         """Return whether a script that has not ended may have written one of these keys: no member may get such a record yet."""
         return self._changes.script_suspended() and bool(dirty := store.dirty) and any(key in dirty for key in keys)
+
+    def has_bulk(self) -> bool:
+        """Return True if large changes are in transit to a member that may be promoted, or changes wait for its link."""
+        feeds = self._promotable_feeds().items()
+        return any(feed.has_bulk or (feed.outbox.count and not self._peers[node_id].usable) for node_id, feed in feeds)
+
+    def queued_positions(self) -> dict[int, int]:
+        """Return, by member that may be promoted, the position that covers all changes so far (`UnitFeed.queued_position`)."""
+        self.queue_changes()
+        return {node_id: feed.queued_position for node_id, feed in self._promotable_feeds().items()}
+
+    def delivering_to(self, positions: Mapping[int, int]) -> set[int]:
+        """Return the members that are still receiving the changes up to their `queued_positions`."""
+        return {node_id for node_id, feed in self._promotable_feeds().items() if feed.is_delivering(positions.get(node_id, 0))}
+
+    def _promotable_feeds(self) -> dict[int, UnitFeed]:
+        live = self.ring.committed.live
+        return {
+            node_id: peer.feed
+            for node_id, peer in self._peers.items()
+            if peer.link is not None and node_id in live and isinstance(peer.feed, UnitFeed)
+        }
 
     def flush(self) -> Deferred[None]:
         """Return a Deferred that fires when every connected member has acknowledged all changes."""
@@ -512,7 +537,13 @@ class RingReplicator(Sink):
             feed.full = partial(self.evict_for, node_id)
         if isinstance(feed, UnitFeed):
             feed.is_resyncing = lambda: self.is_resyncing(node_id)
+            feed.needs_whole_units = partial(self._needs_whole_units, node_id)
         return PeerFeed(node_id, feed, self, schedule_flush=self.poke, settled=self._settled, now_ms=self._now_ms)
+
+    def _needs_whole_units(self, node_id: int) -> bool:
+        link = self.link_to(node_id)
+        greeting = None if link is None else link.greeting
+        return greeting is not None and greeting.has_large_units and node_id in self.ring.committed.live
 
     def _settled(self, feed: Feed) -> None:
         """Schedule a send after a success response, but only if it unblocks something: a dispatch costs more than a response."""

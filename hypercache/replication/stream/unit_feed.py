@@ -3,12 +3,13 @@
 A unit has every key that is queued, read between two commands, so it never has half a transaction. Each unit builds on the
 previous one. If one fails, the keys of all unacknowledged units are queued again, and the next unit includes them.
 
-If a unit is impossible, the feed sends single changes, as it does to an older release. The member then counts as not in sync until
-the next unit.
+A member that may be promoted gets units of any size. If a unit is impossible, the feed sends single changes, as it does to an older
+release. The member then counts as not in sync until the next unit.
 """
 
 from __future__ import annotations
 
+import sys
 from collections import deque
 from enum import Enum, auto
 from typing import TYPE_CHECKING, Any, Final
@@ -19,7 +20,7 @@ from hypercache.changes.message_builder import EncodedRequest, records_request
 from hypercache.changes.outbox import COPIED, Change
 from hypercache.changes.record_batches import encode_records_batch
 from hypercache.changes.stamps import milliseconds_of
-from hypercache.changes.units import PART, UNIT, UnitHead, commit_request
+from hypercache.changes.units import PART, UNIT, UNIT_GAP_COUNT, UnitHead, commit_request
 from hypercache.limits import UNIT_DEADLINE_ONLY_MIN_BYTES, UNIT_MAX_BYTES, UNIT_PARTS_MAX_COUNT, UNIT_REFUSALS_MAX_COUNT
 from hypercache.replication.stream.feed import Batch, Feed, Sent, is_full, is_retryable, is_success
 
@@ -50,6 +51,8 @@ class _Unit(msgspec.Struct):
     keys: dict[str, Keys]
     floors: dict[str, int]
     requests: deque[EncodedRequest]  # those not sent yet
+    max_bytes: int
+    max_parts: int
     size: int = 0
     singles: list[tuple[str, bytes, EncodedRequest]] = []  # the keys that have a part of their own
     fragmented: set[int] = set()  # the numbers of the parts in flight that the link sends in fragments
@@ -73,6 +76,7 @@ class UnitFeed(Feed):
         supported: whether the member's release accepts units.
         frame_bytes: the largest payload that the link does not fragment.
         is_resyncing: returns True while anti-entropy sends the member the changes that an overflow dropped.
+        needs_whole_units: returns True if the member is connected, may be promoted and accepts units of any size.
         fallbacks: how often a unit was impossible.
     """
 
@@ -82,6 +86,7 @@ class UnitFeed(Feed):
         self.frame_bytes = self.framer.max_frame
         self.fallbacks = 0
         self.is_resyncing: Callable[[], bool] = bool
+        self.needs_whole_units: Callable[[], bool] = bool
         self._stores = stores
         self._mode = _Mode.UNITS
         # Whether a unit is due even without changes.
@@ -116,6 +121,24 @@ class UnitFeed(Feed):
         return is_acknowledged and self._mode is _Mode.UNITS and not (self.outbox.count or self._floors)
 
     @property
+    def has_bulk(self) -> bool:
+        """Whether so much is in transit that the member will lag for much longer than a round trip."""
+        window = self.window
+        is_busy = self._sending is not None or not window.is_open or window.size >= window.max_bytes // 2
+        return is_busy and self._mode is _Mode.UNITS
+
+    @property
+    def queued_position(self) -> int:
+        """The lowest position of a unit that has, or builds on, all changes queued so far."""
+        window = self.window
+        return max(window.last_sent, window.last_confirmed, self._failed_up_to) + bool(self.outbox.count or self._floors)
+
+    def is_delivering(self, position: int) -> bool:
+        """Return True if the member has not acknowledged a `queued_position` yet, and can be expected to. One refusal is normal."""
+        is_accepting = self.supported and self._mode is _Mode.UNITS and self._retries <= 1
+        return is_accepting and self.window.last_confirmed < position and not self.is_in_sync
+
+    @property
     def retry_at_ms(self) -> int:
         """When refused changes are retried, in Unix milliseconds; 0 if there are none."""
         return self._resume_ms or super().retry_at_ms
@@ -123,6 +146,18 @@ class UnitFeed(Feed):
     @property
     def _has_changes(self) -> bool:
         return super()._has_changes or self._sending is not None or (self._wants_unit and self.sends_units)
+
+    def changed(self, store: str, whole: Mapping[bytes, Change], deadlines: Mapping[bytes, Change] | None = None) -> None:
+        """Queue changed keys."""
+        self._queue(store, whole, deadlines, discount=self.needs_whole_units())
+
+    def _queue(
+        self, store: str, whole: Mapping[bytes, Change], deadlines: Mapping[bytes, Change] | None, *, discount: bool
+    ) -> None:
+        # The outbox of a member that keeps refusing units must not grow without limit.
+        discount = discount and self.sends_units and self._retries < UNIT_REFUSALS_MAX_COUNT
+        if not self.outbox.add(store, whole, deadlines, discount=discount):
+            self._overflow()
 
     def want_unit(self) -> None:
         """Send a unit even if nothing changes, so that the member knows its position and that it is in sync."""
@@ -206,8 +241,10 @@ class UnitFeed(Feed):
     def _begin(self, now_ms: int, position: int, settled: int, reserve: Callable[[int], int]) -> None:
         """Turn everything that is queued into a unit, or fall back to single changes if that is too large."""
         stores = self._stores
-        first = reserve(min(len(self.outbox), UNIT_PARTS_MAX_COUNT) + len(self._floors) + 2)
-        unit = _Unit(position, first, {}, {name: stores[name].floor for name in self._floors if name in stores}, deque())
+        max_bytes, max_parts = (sys.maxsize, sys.maxsize) if self.needs_whole_units() else (UNIT_MAX_BYTES, UNIT_PARTS_MAX_COUNT)
+        first = reserve(min(len(self.outbox), max_parts) + len(self._floors) + UNIT_GAP_COUNT)
+        floors = {name: stores[name].floor for name in self._floors if name in stores}
+        unit = _Unit(position, first, {}, floors, deque(), max_bytes, max_parts)
         self._floors.clear()
         while (popped := self.outbox.pop_batch(len(self.outbox))) is not None:
             name, keys = popped
@@ -241,24 +278,24 @@ class UnitFeed(Feed):
             unbatched: Any = {**versions.stamps, **traces} if traces else versions.stamps
             keys = [(key, COPIED if change.follows and _is_small(store, key) else change) for key, change in keys]
             singles, start = [], 0
-            while start < len(keys) and unit.size <= UNIT_MAX_BYTES:
+            while start < len(keys) and unit.size <= unit.max_bytes:
                 batch, batched, individual, start = encode_records_batch(store, keys, start, unbatched)
                 singles += individual
                 if batched:
                     batches.append((name, batch))
                     unit.size += len(batch)
-        if len(unit.requests) + len(batches) + len(singles) > UNIT_PARTS_MAX_COUNT:
+        if len(unit.requests) + len(batches) + len(singles) > unit.max_parts:
             return False
         for key, change in singles:
             base, record = versions.of(name, key), store.record(key)
-            if record is not None and not (base or change.follows) and unit.size + record.size > UNIT_MAX_BYTES:
+            if record is not None and not (base or change.follows) and unit.size + record.size > unit.max_bytes:
                 return False
             trace = traces.get((name, key))
             request = self.framer.change(store, key, change, now_ms, unit.next_number, trace=trace, base_stamp=base, flags=PART)
             if request is not None:
                 unit.add(request)
                 unit.singles.append((name, key, request))
-        return unit.size <= UNIT_MAX_BYTES
+        return unit.size <= unit.max_bytes
 
     def _fall_back(self) -> None:
         if self.supported and self._mode is not _Mode.SINGLE:
@@ -347,7 +384,8 @@ class UnitFeed(Feed):
             self._put_back_keys(name, keys)
 
     def _put_back_keys(self, name: str, keys: Batch) -> None:
-        self.changed(name, {key: Change(0, change.stamp, change.floor) if change.follows else change for key, change in keys})
+        whole = {key: Change(0, change.stamp, change.floor) if change.follows else change for key, change in keys}
+        self._queue(name, whole, None, discount=True)
 
 
 def _is_single_change(sent: Sent) -> bool:

@@ -30,6 +30,7 @@ from twisted.logger import Logger
 
 from hypercache.errors import HyperCacheError
 from hypercache.limits import HANDOVER_MAX_SECONDS, HANDOVER_RETRY_SECONDS
+from hypercache.replication.sync.handover_source import STILL_SENDING
 from hypercache.ring import NO_NODE
 from hypercache.slots import SLOTS, flags_of, slots_in
 from hypercache.wire import Extension, More
@@ -199,6 +200,8 @@ class Handover:
         if self._requests.get(source) != number:
             return
         if not isinstance(response, HandoverResponse):
+            if response == STILL_SENDING and source in self._timeouts:
+                self._timeouts[source].reset(HANDOVER_MAX_SECONDS)
             self._schedule_retry(source)
             return
         is_followed = source == self._followed and self._failover.has_complete_units(source)

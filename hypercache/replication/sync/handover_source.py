@@ -23,6 +23,9 @@ _DRAIN_SECONDS: Final = 0.25
 
 _POLL_SECONDS: Final = 0.001
 
+STILL_SENDING: Final = GenericError(ErrorCode.RATE_LIMITED, 0, "large changes are still in transit")
+"""The new primary must ask again, and must not serve the slots meanwhile. A comparison would only send the changes twice."""
+
 
 class HandoverSource:
     """Handles HandoverRequest."""
@@ -34,6 +37,8 @@ class HandoverSource:
         self._clock = clock
         # Responses that wait for a ring version, each with the member and that version. A member sends one per group of stores.
         self._early: dict[Deferred[Message], tuple[int, int]] = {}
+        # By member, the position that covers the writes before the last ring change; None until a request needs it.
+        self._positions: dict[int, int] | None = {}
         ring.changed.append(self._ring_changed)
 
     def respond(self, node_id: int, version: int) -> Deferred[Message]:
@@ -60,6 +65,7 @@ class HandoverSource:
             response.callback(GenericError(ErrorCode.STALE_RING, 0, "this node has not applied that ring version yet"))
 
     def _ring_changed(self, old: View, new: View) -> None:
+        self._positions = None
         for response, (node_id, version) in list(self._early.items()):
             if version <= new.version:
                 del self._early[response]
@@ -71,7 +77,9 @@ class HandoverSource:
             self._clock.callLater(_POLL_SECONDS, self._begin, node_id, response)
             return
         # Move the writes accepted so far into the feed.
-        self._anti_entropy.replicator.queue_changes()
+        positions = self._anti_entropy.replicator.queued_positions()
+        if self._positions is None:
+            self._positions = positions
         peer = self._anti_entropy.replicator.peers.get(node_id)
         # The new primary of an unsharded store compares nothing, so it must have applied the changes, not just been sent them.
         acks = AckWatch(peer) if peer is not None and self._ring.view.stores else None
@@ -87,6 +95,8 @@ class HandoverSource:
         elif not peer.feed.has_unsent if acks is None else acks.is_in_sync():
             response.callback(HandoverResponse(True))
         elif self._clock.seconds() >= until:
-            response.callback(HandoverResponse(False))
+            replicator = self._anti_entropy.replicator
+            is_sending = replicator.has_bulk() and (self._positions is None or node_id in replicator.delivering_to(self._positions))
+            response.callback(STILL_SENDING if is_sending else HandoverResponse(False))
         else:
             self._clock.callLater(_POLL_SECONDS, self._poll, node_id, response, until, acks)

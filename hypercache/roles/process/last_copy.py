@@ -45,7 +45,7 @@ class LastCopy:
         self._keyspace = keyspace
         self._link_to = link_to
         self._clock = clock
-        self._deadline: float = clock.seconds() + settings.replication.last_copy_wait
+        self.deadline: float = clock.seconds() + settings.replication.last_copy_wait  # in reactor time
         # A replica that is restarting has no link yet. Waiting for it is pointless if the keys survive on disk.
         self._absent_seconds = LAST_COPY_ABSENT_SECONDS if settings.persistence.mode == "none" else 0.0
         state = control.state
@@ -69,7 +69,7 @@ class LastCopy:
         _log.warn(
             "this node holds the last complete copy of {slots} slots: waiting up to {seconds:.0f} s for {nodes} to catch up",
             slots=slots,
-            seconds=max(0.0, self._deadline - clock.seconds()),
+            seconds=max(0.0, self.deadline - clock.seconds()),
             nodes=control.state.format_nodes(*sorted(awaited)),
         )
         linked: set[int] = set()
@@ -80,8 +80,8 @@ class LastCopy:
             # Without a leader no node can be marked as in sync.
             if linked - before or (linked and control.leader):
                 active_at = now
-            if now >= self._deadline or now - active_at > (LAST_COPY_ABSENT_SECONDS if linked else self._absent_seconds):
-                why = "replication.last_copy_wait is over" if now >= self._deadline else "no other node is catching up"
+            if now >= self.deadline or now - active_at > (LAST_COPY_ABSENT_SECONDS if linked else self._absent_seconds):
+                why = "replication.last_copy_wait is over" if now >= self.deadline else "no other node is catching up"
                 _log.warn("stopping with the last complete copy of {slots} slots: {why}", slots=slots, why=why)
                 self._waits = False
                 return

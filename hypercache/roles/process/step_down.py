@@ -5,19 +5,39 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from twisted.internet.defer import Deferred, DeferredList
+from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
 from hypercache.levels import ASYNC, QUORUM
-from hypercache.limits import STEP_DOWN_SECONDS
+from hypercache.limits import BULK_POLL_SECONDS, STEP_DOWN_SECONDS
 from hypercache.resp import RequestParser, ServerContext, engine_for
 from hypercache.resp.session import internal_session
 
 if TYPE_CHECKING:
     from hypercache.cluster.control_plane import ControlPlane
     from hypercache.replication.ring_view import RingView
+    from hypercache.replication.stream.replicator import RingReplicator
 
 _log = Logger()
 _COUNT = b"*1\r\n$6\r\nDBSIZE\r\n"
+
+
+async def deliver_bulk(replicator: RingReplicator, deadline: float, clock: Any) -> None:
+    """If large changes are in transit, wait until the replicas have them, or until ``deadline`` in reactor time.
+
+    They take longer than the other waits of a stop, and what no replica has is discarded when this node returns.
+    """
+    positions = replicator.queued_positions()
+    if replicator.delivering_to(positions):
+        # The replicator sends at the end of the iteration.
+        await deferLater(clock, 0)
+    if not replicator.has_bulk():
+        return
+    _log.info(
+        "waiting up to {seconds:.0f} s for the replicas to receive large changes", seconds=max(0.0, deadline - clock.seconds())
+    )
+    while replicator.delivering_to(positions) and clock.seconds() < deadline:
+        await deferLater(clock, BULK_POLL_SECONDS)
 
 
 async def hand_over(server: ServerContext, control: ControlPlane, ring: RingView, clock: Any) -> None:

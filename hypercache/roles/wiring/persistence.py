@@ -54,7 +54,8 @@ class LocalPersistence:
 
     ``failed`` is called when the disk has failed and the process must exit. ``wall`` returns Unix seconds, ``timer`` monotonic
     seconds. ``make_disk`` opens the data directory and the stores directory. ``make_journals`` returns the journals that write the
-    log and the snapshots. Raises ConfigurationError for a malformed setting, and StorageError if saved data cannot be read.
+    log and the snapshots. ``replicated`` is as in `LogGuard`. Raises ConfigurationError for a malformed setting, and StorageError
+    if saved data cannot be read.
     """
 
     def __init__(
@@ -69,6 +70,7 @@ class LocalPersistence:
         failed: Callable[[BaseException], None],
         stop: Callable[[], None],
         epochs: SyncedEpochs | None = None,
+        replicated: Callable[[Store, Callable[[str | None], None]], None] | None = None,
         wall: Callable[[], float] = time.time,
         timer: Callable[[], float] = time.perf_counter,
         make_disk: Callable[[Path], Disk] = DirectoryDisk,
@@ -82,6 +84,7 @@ class LocalPersistence:
         self._reactor = reactor
         self._failed = failed
         self._stop = stop
+        self._replicated = replicated
         self._wall = wall
         self._timer = timer
         self._make_disk = make_disk
@@ -249,7 +252,7 @@ class LocalPersistence:
     def _guard(self, log: StoreLog, full: DiskFullPressure, store: Store) -> LogGuard:
         """Make a store's writes wait for fsync, and refuse them while the disk is full."""
         store.pressure = full
-        return LogGuard(log, self._keyspace.kept, store)
+        return LogGuard(log, self._keyspace.kept, store, self._replicated)
 
     def _log_loaded(self, recovery: StoreRecovery) -> None:
         _log.info(

@@ -113,7 +113,7 @@ class RoutingWiring:
             control, ring, sharding.handover, majority, clock=reactor, serves_alone=serves_alone, patience=busy.patience
         )
         self.reply_fence = ReplyFence(
-            control, ring, self.fence, busy, watch_acks=lambda: self._acks.watch(), clock=reactor, wall=wall
+            control, ring, self.fence, busy, watch_acks=lambda: self.replica_acks.watch(), clock=reactor, wall=wall
         )
         self._is_replay_fenced = False
         self._near = Invalidator(replication.changes, clock=reactor, view_of=ring.latest_view_of)
@@ -152,8 +152,8 @@ class RoutingWiring:
             changed=server.sentinel.announce,
         )
         server.sentinel.no_quorum_reason = lambda: self._sharding.no_quorum_reason(has_leader=bool(self._control.leader))
-        self._acks = self._make_replica_acks()
-        server.copies = WaitService(server, self._acks, self._reactor)
+        self.replica_acks = self._make_replica_acks()
+        server.copies = WaitService(server, self.replica_acks, self._reactor)
         self._cluster_port.busy.is_working = self._has_long_work
         self._follow_ownership()
         self._connect_peers()

@@ -26,6 +26,10 @@ class BatchBisector:
         """Store records, and return the errors of rejected ones by index. Raises if the backend accepts no writes at all."""
         return await self._write(records, 0)
 
+    async def write_whole(self, records: Sequence[StoredRecord]) -> Exception | None:
+        """Store records in one backend write. Return the error if that is rejected, otherwise None. Raises like `write`."""
+        return await self._confirm_rejection(partial(self._backend.write, records))
+
     async def set_floor(self, store: str, stamp: int) -> Exception | None:
         """Raise a store's floor. Return the error if that is rejected, otherwise None. Raises like `write`."""
         return await self._confirm_rejection(partial(self._backend.set_floor, store, stamp))

@@ -1,4 +1,4 @@
-"""Write path of a storage node. The changes from one socket read become one backend write."""
+"""Write path of a storage node. A unit, or the single changes from one socket read, become one backend write."""
 
 from __future__ import annotations
 
@@ -20,11 +20,13 @@ from hypercache.wire import ErrorCode, Extension, Operation, Status
 from hypercache.wire.messages import ReplicateData, ReplicateResponse
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Coroutine
+    from collections.abc import Callable, Coroutine, Sequence
 
+    from hypercache.changes.units import Part
 
 _log = Logger()
 _DEFAULT_STORE: Final = "default"
+_SET: Final = int(Operation.SET)
 _DELETE: Final = int(Operation.DELETE)
 _EXPIRE: Final = int(Operation.EXPIRE)
 _APPLY: Final = int(Operation.APPLY)
@@ -77,19 +79,37 @@ class WriteHandler:
         if operation in SETS:
             if self.strings_only and operation != Operation.SET:
                 return self._on_rejection(f"{message.key[:64]!r} in {store}", BackendRefusedError("the backend holds only strings"))
-            deadline = deadline_of(message.ttl, stamp)
-            return self._enqueue(StoredRecord(store, message.key, value_set(message), deadline, stamp))
+            return self._enqueue(_record_of(message, stamp))
         if operation == _DELETE:
             if extension.more is not None and extension.more.follows:
                 # Evictions only apply to in-memory replicas.
                 return DONE
-            return self._enqueue(StoredRecord(store, message.key, None, 0, stamp))
+            return self._enqueue(_record_of(message, stamp))
         if operation == _EXPIRE:
             # The value is in the backend, so make the sender resend the full record (consistency.md, rule 8).
             return RETRY_LATER
         if operation == _APPLY and message.value == FLUSH_COMMAND:
             return self._raise_floor(store, stamp)
         return REJECTED_SINGLE
+
+    def apply_unit(self, parts: Sequence[Part], now_ms: int) -> ReplicateResponse | Answer:
+        """Accept changes that must be written together. After `REJECTED_SINGLE`, the sender sends them singly to find the cause."""
+        if is_too_far_ahead(max([part.extension.stamp for part in parts], default=0), now_ms, self._skew_max_ms):
+            self.skewed += 1
+            return RETRY_LATER
+        accepted = (_DELETE, _SET) if self.strings_only else (_DELETE, *SETS)
+        floors: list[tuple[str, int]] = []
+        records: list[StoredRecord] = []
+        for message, extension in parts:
+            if extension.stamp and message.operation in accepted:
+                records.append(_record_of(message, extension.stamp))
+            elif extension.stamp and message.operation == _APPLY and message.value == FLUSH_COMMAND:
+                floors.append((message.store or _DEFAULT_STORE, extension.stamp))
+            else:
+                return REJECTED_SINGLE
+        ack: Answer = Deferred()
+        self._track(self._write_unit(floors, records, ack))
+        return ack
 
     def schedule_flush(self) -> None:
         """Write the changes collected from the last socket read."""
@@ -136,6 +156,19 @@ class WriteHandler:
             else:
                 ack.callback(DONE)
 
+    async def _write_unit(self, floors: list[tuple[str, int]], records: list[StoredRecord], ack: Answer) -> None:
+        try:
+            rejection = await self._backend.write_whole(records) if records else None
+            for store, stamp in floors:
+                rejection = rejection or await self._backend.set_floor(store, stamp)
+        except Exception as error:  # noqa: BLE001 - as above
+            self.put_off += len(records)
+            ack.callback(self._on_outage(error))
+            return
+        self._outage.worked()
+        self.records += len(records) if rejection is None else 0
+        ack.callback(DONE if rejection is None else REJECTED_SINGLE)
+
     async def _write_floor(self, store: str, stamp: int, ack: Answer) -> None:
         try:
             rejection = await self._backend.set_floor(store, stamp)
@@ -160,6 +193,14 @@ class WriteHandler:
         self.refused += 1
         self._rejections.failed(f"{what}: {error}", LogLevel.error)
         return REJECTED_SINGLE
+
+
+def _record_of(message: ReplicateData, stamp: int) -> StoredRecord:
+    """Return the record that a SET, SET_TYPED or DELETE carries."""
+    store = message.store or _DEFAULT_STORE
+    if message.operation == _DELETE:
+        return StoredRecord(store, message.key, None, 0, stamp)
+    return StoredRecord(store, message.key, value_set(message), deadline_of(message.ttl, stamp), stamp)
 
 
 def _observe(work: Deferred[Any]) -> Deferred[Any]:

@@ -22,7 +22,7 @@ from hypercache.storage_tier.records import StoredRecord
 from hypercache.storage_tier.write_behind.queue import Kind, QueuedChange
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterable
 
     from hypercache.store import Store
     from hypercache.store.replica import Record
@@ -86,6 +86,11 @@ class LargeValues:
         """Schedule an immediate full write of a value that the storage nodes have in an older version."""
         self.lagging[name] = stamp
         self._schedule(name, stamp, 0.0)
+
+    def last_due(self, names: Iterable[Name]) -> float:
+        """Return the seconds until the last of some held-back values is due."""
+        now = self._clock.seconds()
+        return max([0.0, *(self._tracked[name].due - now for name in names)])
 
     def postpone(self, name: Name) -> None:
         """Postpone a full write that is not possible now."""

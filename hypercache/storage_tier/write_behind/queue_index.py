@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from bisect import bisect_left, bisect_right
 from collections import OrderedDict, deque
 from typing import TYPE_CHECKING, Final
 
@@ -30,6 +31,8 @@ class QueueIndex:
         self._bases: dict[Name, list[int]] = {}
         # Last number and earliest stamp of each unacknowledged commit, oldest first. At the size limit, entries are merged.
         self._commits: deque[tuple[int, int]] = deque()
+        # The numbers up to which the queue has only whole transactions, ascending.
+        self._unit_ends: list[int] = []
 
     def add(self, changes: Iterable[QueuedChange]) -> list[QueuedChange]:
         """Number the changes of one commit and return them."""
@@ -53,7 +56,10 @@ class QueueIndex:
             if queued.kind is Kind.DELTA:
                 self._bases.setdefault(name, []).append(earlier)
             else:
-                self.dropped += (*self._bases.pop(name, ()), earlier)
+                replaced = (*self._bases.pop(name, ()), earlier)
+                self.dropped += replaced
+                # The transactions that wrote the replaced entries are now complete only with this one.
+                del self._unit_ends[bisect_left(self._unit_ends, replaced[0]) :]
         self.pending[name] = queued.number
         if queued.kind <= Kind.FLOOR:
             self.names[queued.number] = name
@@ -63,6 +69,17 @@ class QueueIndex:
         for each in changes:
             self.register(each)
             self._record_commit(each.record.stamp)
+
+    def end_unit(self) -> None:
+        """Record that the changes so far have only whole transactions."""
+        if self.number and self._unit_ends[-1:] != [self.number]:
+            self._unit_ends.append(self.number)
+
+    def unit_ends(self, after: int, count: int, written: int) -> list[int]:
+        """Return the numbers up to ``written`` at which the next unit may end: within ``count`` changes, or else the nearest."""
+        ends = self._unit_ends
+        first = bisect_right(ends, after)
+        return ends[first : min(max(first + 1, bisect_right(ends, after + count)), bisect_right(ends, written))]
 
     def keep(self, name: Name) -> None:
         """Keep a key's entry even after it is acknowledged, because deltas are about to build on it."""
@@ -85,6 +102,7 @@ class QueueIndex:
                 break
             numbers.append(number)
         self.dropped += numbers
+        del self._unit_ends[: bisect_right(self._unit_ends, acked)]
         names = [self.names.pop(number) for number in numbers]
         for name in names:
             del self.pending[name]

@@ -1,18 +1,29 @@
-"""Sends the write-behind queue to one storage node: in order, in batches, with retries."""
+"""Sends the write-behind queue to one storage node: in order, in units of whole transactions, with retries."""
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
 
+from twisted.internet.defer import Deferred, ensureDeferred
 from twisted.logger import Logger
 
 from hypercache.backoff import Backoff
 from hypercache.changes.message_builder import FLUSH_COMMAND
 from hypercache.changes.record_codec import set_message
 from hypercache.changes.stamps import ttl_of
+from hypercache.changes.units import PART, UNIT, UnitHead
 from hypercache.errors import RequestError
-from hypercache.limits import REPLICATION_RETRY_FIRST_MS, REPLICATION_RETRY_MAX_MS, TRANSFER_PART_BYTES
+from hypercache.limits import (
+    ANSWER_SILENCE_SECONDS,
+    REPLICATION_RETRY_FIRST_MS,
+    REPLICATION_RETRY_MAX_MS,
+    REPLICATION_WINDOW_COUNT,
+    STORAGE_BATCH_MAX_BYTES,
+    STORAGE_UNIT_RECORD_SECONDS,
+    TRANSFER_PART_BYTES,
+)
 from hypercache.net.outage_log import Outage
+from hypercache.net.streams.fragments import transfer_seconds
 from hypercache.storage_tier.server.writes import REJECTED_SINGLE
 from hypercache.wire import Message, Operation, Status
 from hypercache.wire.extension import stamped_head
@@ -20,9 +31,7 @@ from hypercache.wire.messages import ReplicateData, ReplicateResponse
 from hypercache.wire.parts import Payload, Pieces
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
-
-    from twisted.internet.defer import Deferred
+    from collections.abc import Callable, Iterator, Sequence
 
     from hypercache.net.peers.protocol import PeerLink
     from hypercache.storage_tier.write_behind.queue import QueuedChange
@@ -30,6 +39,8 @@ if TYPE_CHECKING:
 _log = Logger()
 _DELETE: Final = int(Operation.DELETE)
 _APPLY: Final = int(Operation.APPLY)
+_HEAD_BYTES: Final = 512
+"""Maximum size of a request, excluding its key and value."""
 
 _BACKOFF: Final = Backoff(REPLICATION_RETRY_FIRST_MS / 1000, REPLICATION_RETRY_MAX_MS / 1000)
 
@@ -42,9 +53,10 @@ class Sender:
         node_id: int,
         *,
         link: Callable[[], PeerLink | None],
-        read: Callable[[int], Deferred[list[QueuedChange]]],
-        written: Callable[[], int],
+        read: Callable[[int], Deferred[tuple[list[QueuedChange], int]] | None],
+        batch: int,
         taken: Callable[[], None],
+        progressed: Callable[[], None],
         refused: Callable[[QueuedChange], None],
         clock: Any,
     ) -> None:
@@ -52,9 +64,10 @@ class Sender:
         self.position = 0  # all changes up to this number are acknowledged
         self.failures = 0  # consecutive failed batches
         self._link = link
-        self._read = read
-        self._written = written
+        self._read = read  # returns the changes of the unit after a number, and its last number; None if there is none yet
+        self._batch = batch  # the most single changes in flight
         self._taken = taken  # called when `position` advances
+        self._progressed = progressed  # called when more of a unit has arrived, unless that is a retry
         self._refused = refused  # called with each change that is rejected individually
         self._clock = clock
         fails, works = "is not accepting writes", "is accepting writes again"
@@ -62,10 +75,6 @@ class Sender:
         self._busy = False
         self._stopped = False
         self._again: Any = None
-        # State of the batch in flight: missing responses, the reason to resend it, and individually rejected changes.
-        self._open = 0
-        self._failed = ""
-        self._alone: list[QueuedChange] = []
         self._refusal = ""
 
     @property
@@ -83,8 +92,10 @@ class Sender:
         link = self._link()
         if link is None or not link.usable:
             return
-        self._busy = True
-        self._read(self.position).addCallbacks(self._send, self._not_read, callbackArgs=(self._written(),))
+        reading = self._read(self.position)
+        if reading is not None:
+            self._busy = True
+            ensureDeferred(self._send(reading))
 
     def stop(self) -> None:
         """Stop sending."""
@@ -94,54 +105,63 @@ class Sender:
 
     # Internals
 
-    def _send(self, batch: Sequence[QueuedChange], written: int) -> None:
-        self._busy = bool(batch)
-        link = self._link()
-        if not batch and written > self.position:
-            # The changes with these numbers were superseded or dropped.
-            self.position = written
-            self._taken()
-        if not batch or self._stopped:
-            return
-        if link is None or not link.usable:
-            self._busy = False
-            return
-        self._open, self._failed, self._alone, last = len(batch), "", [], batch[-1].number
-        first = link.factory.numbers.take(len(batch))
-        payloads = [_payload(each, number) for number, each in enumerate(batch, first)]
-
-        def answered(number: int, answer: Message | RequestError) -> None:
-            if answer.__class__ is not ReplicateResponse or answer.status != Status.SUCCESS:
-                if answer == REJECTED_SINGLE:
-                    self._alone.append(batch[number - first])
-                else:
-                    self._failed = _reason(answer)
-            self._open -= 1
-            if not self._open:
-                self._over(last)
-
+    async def _send(self, reading: Deferred[tuple[list[QueuedChange], int]]) -> None:
+        """Send one unit, and continue with the next."""
         try:
-            link.request_batch(ReplicateData.TYPE, ReplicateResponse.TYPE, first, payloads, answered)
-        except RequestError as error:
-            self._failed, self._open = str(error), 0
-            self._over(last)
-
-    def _over(self, last: int) -> None:
-        self._busy = False
-        if self._failed:
-            self._put_off(self._failed)
+            changes, last = await reading
+            rejected = await self._deliver(changes) if changes else []
+        except Exception as error:  # noqa: BLE001 - the unit must be retried whatever the disk or the link raises
+            self._busy = False
+            self._put_off(str(error))
             return
-        self._outage.worked()
-        self.failures = 0
-        for queued in self._alone:
+        self._busy = False
+        if rejected is None:
+            return
+        if changes:
+            self._outage.worked()
+            self.failures = 0
+        for queued in rejected:
             self._refused(queued)
         self.position = last
         self._taken()
         self.go()
 
-    def _not_read(self, failure: Any) -> None:
-        self._busy = False
-        self._put_off(failure.getErrorMessage())
+    async def _deliver(self, changes: Sequence[QueuedChange]) -> list[QueuedChange] | None:
+        """Return the changes that were rejected individually, or None if nothing can be sent now. Raises RequestError."""
+        link = self._link()
+        if self._stopped or link is None or not link.usable:
+            return None
+        is_unit = len(changes) > 1 and link.greeting is not None and link.greeting.has_large_units
+        if is_unit and await self._send_unit(link, changes):
+            return []
+        return await self._send_each(link, changes, link.factory.numbers.take(len(changes)), 0)
+
+    async def _send_unit(self, link: PeerLink, changes: Sequence[QueuedChange]) -> bool:
+        """Send changes that are written together. Returns False if one of them is rejected. Raises RequestError."""
+        first = link.factory.numbers.take(len(changes))
+        commit = ReplicateData(UNIT, 0, "", UnitHead(first, 0, 0, len(changes)).encode(), b"")
+        size = sum(map(_size_of, changes))
+        timeout = ANSWER_SILENCE_SECONDS + len(changes) * STORAGE_UNIT_RECORD_SECONDS + transfer_seconds(size)
+        parts = ensureDeferred(self._send_each(link, changes, first, PART))
+        # The commit fails if a part has, and then makes the storage node drop the others.
+        parts.addErrback(lambda failure: failure.trap(RequestError))
+        # It must follow the last batch, and would overtake fragments.
+        if len(changes) > REPLICATION_WINDOW_COUNT or size >= min(STORAGE_BATCH_MAX_BYTES, link.longest[commit.TYPE] - _HEAD_BYTES):
+            await parts
+        response: Deferred[Message | RequestError] = Deferred()
+        link.ask(commit, lambda _, answer: response.callback(answer), timeout=timeout)
+        return _is_accepted(await response)
+
+    async def _send_each(self, link: PeerLink, changes: Sequence[QueuedChange], first: int, flags: int) -> list[QueuedChange]:
+        """Send one request per change, numbered from ``first``. Returns those that were rejected. Raises RequestError."""
+        rejected = []
+        for some in _batches(changes, REPLICATION_WINDOW_COUNT if flags else self._batch):
+            answers = await _request_all(link, first, [_payload(each, number, flags) for number, each in enumerate(some, first)])
+            rejected += [each for number, each in enumerate(some, first) if not _is_accepted(answers[number])]
+            first += len(some)
+            if len(some) < len(changes) and not self.failures:
+                self._progressed()
+        return rejected
 
     def _put_off(self, reason: str) -> None:
         """Retry the batch with back-off. Duplicates are harmless because the later stamp wins."""
@@ -153,13 +173,50 @@ class Sender:
         self.failures += 1
 
 
+def _size_of(queued: QueuedChange) -> int:
+    return len(queued.record.key) + len(queued.record.value or b"")
+
+
+def _batches(changes: Sequence[QueuedChange], count: int) -> Iterator[Sequence[QueuedChange]]:
+    """Split changes into batches of at most ``count``, which end when they have `STORAGE_BATCH_MAX_BYTES`."""
+    start = size = 0
+    for end, queued in enumerate(changes, 1):
+        size += _size_of(queued)
+        if end - start == count or size >= STORAGE_BATCH_MAX_BYTES or end == len(changes):
+            yield changes[start:end]
+            start, size = end, 0
+
+
+def _request_all(link: PeerLink, first: int, payloads: Sequence[Payload]) -> Deferred[dict[int, Message | RequestError]]:
+    """Send requests. The Deferred fires with all their responses by request number. Raises RequestError."""
+    answers: dict[int, Message | RequestError] = {}
+    done: Deferred[dict[int, Message | RequestError]] = Deferred()
+
+    def answered(number: int, answer: Message | RequestError) -> None:
+        answers[number] = answer
+        if len(answers) == len(payloads):
+            done.callback(answers)
+
+    link.request_batch(ReplicateData.TYPE, ReplicateResponse.TYPE, first, payloads, answered)
+    return done
+
+
+def _is_accepted(answer: Message | RequestError) -> bool:
+    """Return True for a success, and False if the request was rejected individually. Raises RequestError otherwise."""
+    if answer.__class__ is ReplicateResponse and answer.status == Status.SUCCESS:
+        return True
+    if answer == REJECTED_SINGLE:
+        return False
+    raise RequestError(_reason(answer))
+
+
 def _reason(answer: Message | RequestError) -> str:
     if isinstance(answer, ReplicateResponse):
         return "retry later" if answer.status == Status.RETRY_LATER else f"refused, with error {answer.error_code}"
     return str(answer)
 
 
-def _payload(queued: QueuedChange, number: int) -> Payload:
+def _payload(queued: QueuedChange, number: int, flags: int) -> Payload:
     record = queued.record
     if queued.is_floor:
         message = ReplicateData(_APPLY, 0, record.store, b"", FLUSH_COMMAND)
@@ -167,5 +224,7 @@ def _payload(queued: QueuedChange, number: int) -> Payload:
         message = ReplicateData(_DELETE, 0, record.store, record.key, b"")
     else:
         message = set_message(record.store, record.key, record.value, ttl_of(record.deadline, record.stamp))
+    if flags:
+        message = ReplicateData(message.operation | flags, message.ttl, message.store, message.key, message.value)
     head = stamped_head(number, record.stamp)
     return Pieces(head, *message.encode_pieces()) if len(message.value) > TRANSFER_PART_BYTES else head + message.encode_payload()

@@ -6,6 +6,9 @@ replayed into the stores, because the storage tier may not have those changes ye
 
 For a large value with small changes, the queue holds the value plus deltas, and storage nodes periodically get the full value
 (`hypercache.storage_tier.write_behind.deltas`).
+
+Storage nodes get only whole transactions: a commit has whole ones, and a sender's unit ends with a commit. If a commit holds back a
+large value and has other keys too, no unit may end until the full value is queued.
 """
 
 from __future__ import annotations
@@ -90,6 +93,10 @@ class WriteBehind(Sink):
         self._delivery_waiters: dict[int, list[tuple[int, Deferred[None]]]] = {}
         # The last number that is on disk.
         self._written = 0
+        # The held-back large values that no unit may end without, the timer that queues them, and whether the next commit must.
+        self._awaited: set[Name] = set()
+        self._awaited_timer: Any = None
+        self._awaited_due = False
         # Records being copied between storage nodes that are not in this node's memory.
         self._in_transit: set[Name] = set()
         # Records, deltas (written after the records) and waiters of the next commit; then the state of the running commit.
@@ -120,6 +127,7 @@ class WriteBehind(Sink):
             if kind > Kind.FLOOR:
                 self._large_values.send_soon(name, record.stamp)
         self._written = self._index.number
+        self._end_unit(self._large_values.lagging)
         self._thread = JournalThread(self._clock, "storage-queue")
         self._changes.add(self, received=False)
 
@@ -129,13 +137,20 @@ class WriteBehind(Sink):
             sender.stop()
         self.rejected.stop()
         self._large_values.stop()
+        if self._awaited_timer is not None:
+            self._awaited_timer.cancel()
+            self._awaited_timer = None
         self.room.close()
         done: Deferred[None] = Deferred()
         if self._thread is None:
             done.callback(None)
             return done
         self._changes.drain()
-        self._wait_for_commit(lambda _: self._close(done))
+        if self._changes.script_suspended():
+            # The script was abandoned. No buffered change has been acknowledged.
+            self._close(done)
+        else:
+            self._wait_for_commit(lambda _: self._close(done))
         return done
 
     def members(self, storage_nodes: Iterable[int]) -> None:
@@ -150,8 +165,9 @@ class WriteBehind(Sink):
                 node_id,
                 link=partial(self._link_to, node_id),
                 read=self._read,
-                written=lambda: self._written,
+                batch=self._settings.batch,
                 taken=self._on_acknowledged,
+                progressed=self.room.poll,
                 refused=self._index.refused,
                 clock=self._clock,
             )
@@ -214,8 +230,8 @@ class WriteBehind(Sink):
         self._changes.schedule_dispatch()
 
     def flush_large_values(self) -> None:
-        """Send the held-back large values now if nothing else is pending. Called while commands are blocked."""
-        if self._large_values.lagging and self.moving <= len(self._large_values.lagging):
+        """Send the held-back large values now if nothing else can be sent. Called while commands are blocked."""
+        if self._large_values.lagging and (self._awaited or self.moving <= len(self._large_values.lagging)):
             self._send_all_large()
 
     def later(self, done: Done, line: str | None) -> None:
@@ -325,18 +341,41 @@ class WriteBehind(Sink):
 
     def _commit(self) -> None:
         index = self._index
-        if (
-            self._committing
-            or self._thread is None
-            or not (self._buffered or self._deltas or index.dropped or self._commit_waiters)
-        ):
+        # The buffer may have a part of a suspended script: a flush, keys drained before it was suspended, or records of a backfill.
+        if self._committing or self._thread is None or self._changes.script_suspended():
+            return
+        if self._buffered or self._deltas:
+            self._changes.drain()
+        if self._awaited_due:
+            # Only now, or newer deltas would hold them back again.
+            for name in self._awaited.union(self._deltas, self._buffered).intersection(self._large_values.lagging):
+                self._send_large(name)
+        if not (self._buffered or self._deltas or index.dropped or self._commit_waiters):
             return
         buffered, self._buffered = self._buffered, {}
         deltas, self._deltas = self._deltas, {}
         added = index.add((*buffered.values(), *deltas.values()))
+        self._end_unit([queued.name for queued in added if queued.kind > Kind.FLOOR] if len(added) > 1 else ())
         dropped, index.dropped = index.dropped, []
         self._committing, self._running_commit_waiters, self._commit_waiters = True, self._commit_waiters, []
         self._run(partial(self._file.change, added, dropped)).addBoth(self._committed, buffered, deltas, dropped, index.number)
+
+    def _end_unit(self, held: Iterable[Name]) -> None:
+        """Let a unit end here, unless it would lack large values. ``held`` are those that transactions may just have changed."""
+        lagging = self._large_values.lagging
+        self._awaited = {name for name in (*self._awaited, *held) if name in lagging}
+        if not self._awaited:
+            self._index.end_unit()
+            self._awaited_due = False
+            if self._awaited_timer is not None:
+                self._awaited_timer.cancel()
+                self._awaited_timer = None
+        elif self._awaited_timer is None and not self._awaited_due:
+            self._awaited_timer = self._clock.callLater(self._large_values.last_due(self._awaited), self._on_awaited_due)
+
+    def _on_awaited_due(self) -> None:
+        self._awaited_timer, self._awaited_due = None, True
+        self._commit()
 
     def _committed(
         self, result: Any, buffered: dict[Name, QueuedChange], deltas: dict[Name, QueuedChange], dropped: list[int], number: int
@@ -364,8 +403,9 @@ class WriteBehind(Sink):
         self.go()
         self._commit()
 
-    def _read(self, after: int) -> Deferred[list[QueuedChange]]:
-        return self._run(partial(self._file.read, after, self._settings.batch, STORAGE_BATCH_MAX_BYTES))
+    def _read(self, after: int) -> Deferred[tuple[list[QueuedChange], int]] | None:
+        ends = self._index.unit_ends(after, self._settings.batch, self._written)
+        return self._run(partial(self._file.read, after, ends, STORAGE_BATCH_MAX_BYTES)) if ends else None
 
     def _on_acknowledged(self) -> None:
         """Release the changes that all storage nodes have. The next commit deletes them from disk."""
@@ -392,6 +432,7 @@ class WriteBehind(Sink):
         self._run(partial(self._file.find, numbers)).addCallbacks(found, lambda _: None)
 
     def _send_all_large(self) -> None:
+        self._awaited_due = bool(self._large_values.lagging)
         for name in list(self._large_values.lagging):
             self._send_large(name)
 

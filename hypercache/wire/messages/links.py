@@ -20,6 +20,7 @@ class KeepAlive(Message, frozen=True, gc=False):
     TYPE = 0x00
 
 
+_LARGE_UNITS_LEVEL: Final = 4
 _HELLO: Final = (
     u8("lowest_version"),
     u8("highest_version"),
@@ -55,6 +56,11 @@ class _Greeting(Message, frozen=True, gc=False):
     name: str
     client_address: str
     cluster_address: str
+
+    @property
+    def has_large_units(self) -> bool:
+        """Whether the node accepts replication units of any size, also as a storage node. ``clock`` carries its feature level."""
+        return self.clock >> 8 & 0xFF >= _LARGE_UNITS_LEVEL
 
 
 class Hello(_Greeting, frozen=True, gc=False):

@@ -389,22 +389,46 @@ def test_failed_sync_is_fatal_and_stops_all_writes(settings: tuple[str, ...]) ->
         assert door.take() == b""
 
 
-def test_large_iteration_is_split_into_batches_and_acknowledged_after_the_last() -> None:
-    disk = SimulatedDisk()
-    node = StoreNode(disk, "mode=log", "fsync=always", "segment=8mb")
+@pytest.mark.parametrize("fsync", ["always", "everysec"])
+def test_a_crash_leaves_all_of_a_large_transaction_or_none(fsync: str) -> None:
+    node = StoreNode(SimulatedDisk(), "mode=log", f"fsync={fsync}", "segment=2mb")
+    node.store.put(b"earlier", b"v")
+    node.settle()
     door = Door(node)
-    writes = disk.writes
-    words: list[bytes] = []
-    for number in range(6):
-        words += [b"key%d" % number, b"v" * 500_000]
-    door.send("mset", *words)
+    door.send("mset", *(word for number in range(6) for word in (b"key%d" % number, b"v" * 500_000)))
     node.turn()
-    done = 0
-    while door.out == b"":
-        assert node.journal.work()
-        done += 1
+    counts = set()
+    while node.journal.waiting:
+        counts.add(len(node.again("mode=log", disk=copied(node.disk)).held()))
+        assert fsync != "always" or door.out == b""
+        node.journal.work()
+    assert counts == {1}
     assert door.take() == b"+OK\r\n"
-    assert disk.writes - writes == done == 2
+    assert node.again("mode=log").held() == node.held()
+
+
+@pytest.mark.parametrize("first_half", ["queued key", "drained key", "flush"])
+def test_the_log_has_nothing_of_a_suspended_script(first_half: str) -> None:
+    node = StoreNode(SimulatedDisk(), *ALWAYS)
+    node.store.put(b"a", b"100")
+    node.store.put(b"b", b"100")
+    node.settle()
+    before = node.held()
+    if first_half == "queued key":
+        node.store.put(b"a", b"100")
+        node.changes.drain()
+    if first_half == "flush":
+        node.store.flush()
+    else:
+        node.store.put(b"a", b"90")
+    if first_half == "drained key":
+        node.changes.drain()
+    node.changes.script_suspended = lambda: True
+    node.settle()
+    assert node.again("mode=log", disk=copied(node.disk)).held() == before
+    node.store.put(b"b", b"110")
+    node.changes.script_suspended = lambda: False
+    node.settle()
     assert node.again("mode=log").held() == node.held()
 
 

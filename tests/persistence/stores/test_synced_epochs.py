@@ -107,8 +107,7 @@ def test_synced_epoch_is_never_durable_before_its_records() -> None:
         levels, held = found(again), defined(again)
         seen.append((len(held), bool(levels)))
         assert not levels or len(held) == len(keys)
-    assert len(seen) > 2
-    assert seen[-1] == (len(keys), True)
+    assert seen == [(len(keys), True)]
 
 
 def test_ack_waits_for_the_disk_or_fails_if_it_is_full() -> None:

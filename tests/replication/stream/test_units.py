@@ -6,11 +6,15 @@ import random
 from typing import TYPE_CHECKING, Any
 
 import pytest
+from twisted.internet.defer import ensureDeferred
 
 from hypercache.cluster.members import CAPABILITIES, NodeFacts
-from hypercache.limits import DELTA_VALUE_MIN_BYTES
+from hypercache.limits import DELTA_VALUE_MIN_BYTES, DRAIN_SECONDS, HANDOVER_MAX_SECONDS
 from hypercache.net.peers import fast_path
 from hypercache.raft_stores.command_replay import Replayer
+from hypercache.replication.stream.inbound import InboundStream, InboundStreams
+from hypercache.replication.wait import ReplicaAcks
+from hypercache.roles.process.step_down import deliver_bulk
 from hypercache.wire import Capability
 from tests.replication.test_ring import Cluster
 
@@ -181,10 +185,121 @@ def test_nothing_of_a_suspended_script_is_sent_even_for_keys_queued_before_it(ne
     pair.assert_atomic()
 
 
-@pytest.mark.parametrize("cause", ["size", "overflow"])
-def test_a_replica_is_not_in_sync_while_changes_arrive_singly(net: Network, cause: str, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.fixture
+def small_units(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("hypercache.replication.stream.unit_feed.UNIT_MAX_BYTES", 3 * len(LARGE))
+    monkeypatch.setattr("hypercache.replication.stream.unit_feed.UNIT_PARTS_MAX_COUNT", 5)
+
+
+@pytest.mark.usefixtures("small_units")
+@pytest.mark.parametrize("reset", [False, True])
+@pytest.mark.parametrize(("count", "value"), [(40, LARGE), (400, bytes(400))], ids=["large values", "many keys"])
+def test_transactions_beyond_all_limits_are_atomic(net: Network, count: int, value: bytes, reset: bool) -> None:
+    pair = Pair(net, outbox=32, replication={"window_bytes": len(LARGE)})
+    for prefix in (b"a", b"b", b"c"):
+        for number in range(count):
+            pair.store().put(b"%b%d" % (prefix, number), value)
+        pair.commit()
+        pair.store().put(b"small", prefix)
+        pair.commit()
+    if reset:
+        net.reset(pair.writer, pair.reader)
+        net.until(pair.writer.linked)
+    pair.assert_atomic()
+
+
+def test_the_outbox_of_a_replica_that_is_in_sync_is_still_limited(net: Network) -> None:
+    pair = Pair(net, outbox=32, replication={"window_bytes": 100})
+    pair.writer.membership.links()[0].transport.stuck = True
+    for prefix in range(20):
+        for number in range(100):
+            pair.store().put(b"%d:%d" % (prefix, number), b"v")
+        pair.commit()
+        # The first transaction is in transit, and each other one counts as 1/16 of the limit.
+        assert pair.feed.fallbacks == (prefix > 16)
+    assert pair.feed.fallbacks == 1
+
+
+def test_the_parts_of_an_abandoned_unit_are_dropped() -> None:
+    streams = InboundStreams()
+    stream = streams.by_node[1] = InboundStream(streams, 1)
+    part: Any = object()
+    # The part 11 is fragmented, and arrives late.
+    for number in (10, 12, 11):
+        stream.stage(number, part)
+    assert len(stream._parts) == 3
+    stream.stage(15, part)
+    assert list(stream._parts) == [15]
+    streams.link_lost(1)
+    assert not stream._parts
+
+
+def acks_of(pair: Pair, *, is_fenced: bool = False) -> ReplicaAcks:
+    replication = pair.writer.replication
+    return ReplicaAcks(
+        replication.changes, replication.anti_entropy, clock=pair.net.clock, voters=list, is_fenced=lambda _: is_fenced
+    )
+
+
+def test_a_durable_reply_waits_for_a_replica_only_while_large_changes_are_in_transit(net: Network) -> None:
+    pair = Pair(net, replication={"window_bytes": len(LARGE)})
+    transport = pair.writer.membership.links()[0].transport
+    transport.stuck = True
+    replies: list[str | None] = []
+    for value in (b"small", LARGE):
+        pair.store().put(b"k", value)
+        pair.commit()
+        acks_of(pair).after_bulk(pair.store(), replies.append)
+    net.run(1)
+    assert replies == [None]
+    transport.unstick()
+    net.until(lambda: len(replies) == 2, 1)
+    assert (replies, pair.reader.store().get(b"k")) == ([None, None], LARGE)
+
+
+@pytest.mark.parametrize("is_fenced", [False, True])
+def test_a_large_write_that_no_replica_gets_fails_if_the_node_may_be_replaced(net: Network, is_fenced: bool) -> None:
+    pair = Pair(net, replication={"window_bytes": len(LARGE)})
+    pair.writer.membership.links()[0].transport.stuck = True
+    replies: list[str | None] = []
+    pair.store().put(b"k", LARGE)
+    pair.commit()
+    acks_of(pair, is_fenced=is_fenced).after_bulk(pair.store(), replies.append)
+    pair.away(pair.reader)
+    assert [reply and reply.split()[0] for reply in replies] == ["UNKNOWN" if is_fenced else None]
+
+
+def trickle(pair: Pair, seconds: int) -> None:
+    """Start a unit that takes this long, because the link carries only a part of it each second."""
+    transport = pair.writer.membership.links()[0].transport
+    for number in range(seconds):
+        pair.store().put(b"%d" % number, LARGE)
+    transport.stuck = True
+    pair.commit()
+
+    def pass_some() -> None:
+        transport.unstick()
+        transport.stuck = len(pair.reader.contents()) < seconds
+        if transport.stuck:
+            pair.net.clock.callLater(1, pass_some)
+
+    pair.net.clock.callLater(1, pass_some)
+
+
+def test_a_stop_waits_for_large_changes_in_transit(net: Network) -> None:
+    pair = Pair(net, replication={"window_bytes": len(LARGE)})
+    count = int(DRAIN_SECONDS) + 2
+    trickle(pair, count)
+    delivered = ensureDeferred(deliver_bulk(pair.writer.replicator, net.clock.seconds() + 60, net.clock))
+    net.until(lambda: delivered.called, 30)
+    assert len(pair.reader.contents()) == count
+
+
+@pytest.mark.usefixtures("small_units")
+@pytest.mark.parametrize("cause", ["size", "overflow"])
+def test_a_replica_that_is_catching_up_is_not_in_sync_while_changes_arrive_singly(net: Network, cause: str) -> None:
     pair = Pair(net, outbox=1000 if cause == "size" else 4, replication={"window_bytes": len(LARGE)})
+    pair.ring.become(pair.nodes, syncing=[pair.reader], only=[pair.writer], again=True)
     for number in range(8):
         pair.store().put(b"%d" % number, LARGE)
     while len(pair.reader.contents()) < 8:
@@ -206,3 +321,14 @@ def test_an_older_release_gets_single_changes(net: Network, monkeypatch: pytest.
     assert pair.reader.contents() == pair.writer.contents()
     assert not pair.feed.window.last_sent
     assert not pair.is_torn
+
+
+def test_a_handover_waits_for_large_changes_in_transit(net: Network) -> None:
+    pair = Pair(net, replication={"window_bytes": len(LARGE)})
+    count = 2 * int(HANDOVER_MAX_SECONDS)
+    trickle(pair, count)
+    pair.ring.become(pair.nodes, syncing=[pair.writer])
+    handover = pair.reader.replication.handover
+    assert handover.waiting is not None
+    net.until(lambda: handover.waiting is None, 30)
+    assert (len(pair.reader.contents()), handover.given_up, pair.halves) == (count, 0, 0)
