@@ -1,0 +1,66 @@
+"""``hypercache import``."""
+
+from __future__ import annotations
+
+import signal
+from contextlib import closing, contextmanager
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from hypercache.cli.client_port import client_options, tls_options
+from hypercache.cli.paths import HomePath
+from hypercache.cli.transfer_progress import MERGE_OPTION, reported_transfer
+from hypercache.transfer.connection import Server
+from hypercache.transfer.files import import_files
+from hypercache.transfer.replica import Replica
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+
+@click.command("import")
+@click.argument("path", type=HomePath(), required=False)
+@click.option("--from", "source", metavar="URL", help="A running Redis or Valkey server: redis[s]://[USER:PASSWORD@]HOST:PORT.")
+@click.option("--follow", is_flag=True, help="Keep applying that server's changes. Ctrl-C or SIGTERM applies the rest and exits.")
+@client_options(MERGE_OPTION, *tls_options("from-", "the source"))
+def import_(path: str | None, source: str | None, follow: bool, merge: bool, as_json: bool, **options: Any) -> None:
+    """Import an RDB file, an AOF directory, or a running Redis or Valkey server.
+
+    All databases, TTLs and functions are imported. Exits with 3 if some data was left out, such as the types of modules.
+    """
+    if path is not None and source is None and "://" in path:
+        path, source = None, path
+    if (path is None) == (source is None):
+        raise click.UsageError("give either PATH or --from URL")
+    if follow and source is None:
+        raise click.UsageError("--follow requires --from URL")
+    files = [options.pop(f"from_{name}") for name in ("ca", "certificate", "key")]
+    with reported_transfer("imported", options, as_json=as_json) as (target, report, display):
+        if source is None:
+            import_files(Path(str(path)), target, report, merge=merge)
+            return
+        with closing(Replica(Server(source, *files), target, report)) as replica:
+            replica.copy(merge=merge, follows=follow)
+            if follow:
+                with _stop_signals() as received:
+                    replica.follow(lambda lag, stale: display.lag(lag, stale, replica.offset), lambda: bool(received))
+
+
+@contextmanager
+def _stop_signals() -> Iterator[list[int]]:
+    """Collect the first SIGINT or SIGTERM. A second one aborts."""
+    received: list[int] = []
+
+    def receive(number: int, _: object) -> None:
+        if received:
+            raise KeyboardInterrupt
+        received.append(number)
+
+    before = {number: signal.signal(number, receive) for number in (signal.SIGINT, signal.SIGTERM)}
+    try:
+        yield received
+    finally:
+        for number, handler in before.items():
+            signal.signal(number, handler)
