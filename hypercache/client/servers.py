@@ -38,7 +38,10 @@ def display_address(address: Address) -> str:
 
 def parse_servers(*texts: str) -> Servers:
     """Parse addresses separated by commas or spaces. Raises ConfigurationError if they are invalid or conflict."""
-    found = [_parse(each) for text in texts for each in text.replace(",", " ").split()]
+    words = [each for text in texts for each in text.replace(",", " ").split()]
+    for each in words:
+        _check_credentials(each)
+    found = [_parse(each) for each in words]
     if not found:
         raise ConfigurationError(f"no server address given; {_FORMS}")
     options: dict[str, set[object]] = {}
@@ -51,6 +54,23 @@ def parse_servers(*texts: str) -> Servers:
     return Servers(tuple(addresses), **{name: next(iter(values), None) for name, values in options.items()})  # type: ignore[arg-type]
 
 
+def _check_credentials(text: str) -> None:
+    """Refuse an address whose password has a delimiter, before parts of that password are taken for a host or an option."""
+    before, at, _ = text.rpartition("@")
+    _, colon, credentials = before.partition("://")
+    if at and not text.startswith("unix:") and (not colon or set(credentials) & set("/?#[]")):
+        raise ConfigurationError(
+            f"{_redacted(text)!r} is not a valid address; write redis://USER:PASSWORD@HOST:PORT, and percent-encode "
+            "/ ? # [ ] , and spaces in the password, such as %2F for /"
+        )
+
+
+def _redacted(text: str) -> str:
+    """Return an address without its credentials and options."""
+    _, at, rest = text.rpartition("@")
+    return ("…@" if at else "") + rest.partition("?")[0]
+
+
 def _parse(text: str) -> Servers:
     scheme, colon, rest = text.partition("://")
     if text.startswith("unix:"):
@@ -58,13 +78,14 @@ def _parse(text: str) -> Servers:
     if not colon:
         return Servers((_address(text, text),))
     if scheme.lower() not in _SCHEMES:
-        raise ConfigurationError(f"{text.partition('?')[0]!r} is not a cache address; {_FORMS}")
+        raise ConfigurationError(f"{_redacted(text)!r} is not a cache address; {_FORMS}")
     try:
         parts = urlsplit(f"redis://{rest}")
         host, port = parts.hostname or "localhost", parts.port or DEFAULT_PORT
-    except ValueError as error:
-        # Keep the password out of the message.
-        raise ConfigurationError(f"{scheme}://…{rest.rpartition('@')[2]} is not a valid address: {error}; {_FORMS}") from None
+    except ValueError:
+        # The error's text may quote the password. Without an @, what stands for the port may be one.
+        shown = _redacted(rest) if "@" in rest else rest.partition(":")[0] + ":…"
+        raise ConfigurationError(f"{scheme}://{shown} is not a valid address: bad host or port; {_FORMS}") from None
     options = dict(parse_qsl(parts.query))
     database = unquote(parts.path.strip("/")) or options.pop("db", "")
     if options:

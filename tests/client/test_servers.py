@@ -51,3 +51,19 @@ def test_invalid_address_is_refused_without_leaking_the_password(texts, cause):
     with pytest.raises(ConfigurationError, match=cause) as caught:
         parse_servers(*texts)
     assert "secret" not in str(caught.value)
+
+
+@pytest.mark.parametrize(
+    "url",
+    [
+        *(f"redis://ops:{head}{mark}tail@host" for head in ("hunter2", "2222", "hunter2@x") for mark in "/?#[, "),
+        "valkey://ops:hunter2@host",
+        "ops:hunter2@host:6379",
+        "redis://ops:hunter2",
+        "redis://ops:hunter2\N{ACCOUNT OF}@host",
+    ],
+)
+def test_malformed_url_is_refused_without_showing_its_password(url):
+    with pytest.raises(ConfigurationError) as caught:
+        parse_servers(url)
+    assert [part for part in ("hunter2", "2222", "tail") if part in str(caught.value)] == []
