@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import glob
 import json
+from hashlib import sha256
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
@@ -42,6 +43,9 @@ _COMBINED: Final = frozenset(
 )
 """Directives that determine settings together with others."""
 
+_NAMING: Final = ("user", "rename-command", "loadmodule", "client-output-buffer-limit")
+"""Directives that may be repeated, and whose first argument says what they apply to."""
+
 _IMPORT: Final = "load the data with hypercache import"
 _ADVICE: Final = {
     **dict.fromkeys(("replicaof", "masterauth", "masteruser", "cluster-enabled"), "nodes form a cluster with cluster.join"),
@@ -53,7 +57,7 @@ _ADVICE: Final = {
     "loadmodule": "Redis modules are not supported",
     "min-replicas-to-write": "use a store of level quorum",
     "rename-command": "THE COMMAND STAYS AVAILABLE; restrict it with an ACL",
-    "user": "THE USER IS NOT CREATED; put this line into the file resp.users_file",
+    "user": "THE USER IS NOT CREATED; convert again with --users FILE",
 }
 
 
@@ -85,24 +89,62 @@ class Conversion(NamedTuple):
         return "\n\n".join("\n".join(lines) for lines in (*sections.values(), comments) if lines) + "\n"
 
 
-def convert(path: Path) -> Conversion:
-    """Convert a file and those that it includes. Raises ConfigurationError, or OSError, if one cannot be read."""
+def convert(path: Path, users_file: Path | None = None) -> Conversion:
+    """Convert a file and those that it includes. Raises ConfigurationError, or OSError, if one cannot be read.
+
+    The ``user`` lines are written to ``users_file``, which must not exist.
+    """
     result = Conversion({}, [])
     directives = list(_directives(path, 0))
     last = {each.name: each for each in directives}
-    for name, each in last.items():
-        if name in _SETTINGS:
-            _convert_simple(each, result)
-        elif name not in _COMBINED:
-            # Values are left out, because they may be secrets.
-            result.remarks.append(f"{each.origin}: {name}: {_ADVICE.get(name, 'no counterpart')}")
     values = {name: each.value for name, each in last.items()}
+    users = [each.arguments for each in directives if each.name == "user"]
+    for each in directives:
+        if each.name in _SETTINGS:
+            if each is last[each.name]:
+                _convert_simple(each, result)
+        elif each.name not in _COMBINED and not (each.name == "user" and users_file):
+            # Values are left out, because they may be secrets.
+            subject = f" ({each.arguments[0]!a})" if each.name in _NAMING else ""
+            result.remarks.append(f"{each.origin}: {each.name}: {_ADVICE.get(each.name, 'no counterpart')}{subject}")
+    if users and users_file:
+        values["aclfile"] = result.settings["resp.users_file"] = str(users_file.absolute())
+    _convert_default_user(users, values, result, has_file=users_file is not None)
     _convert_port(values, result)
     _convert_persistence(values, [each.value for each in directives if each.name == "save"], result)
     faults = given_settings(result.settings).faults
     if faults:
         raise ConfigurationError(f"{path}: {faults[0]}")
+    if users and users_file:
+        _write_users(users, users_file)
     return result
+
+
+def _convert_default_user(users: list[list[str]], values: dict[str, str], result: Conversion, *, has_file: bool) -> None:
+    """Keep the default user from losing its password, and a port from being exposed without one."""
+    rules = next((rules for name, *rules in users if name == "default"), None)
+    if has_file:
+        if users and (rules is None or ("nopass" in rules and "on" in rules)):
+            del values["aclfile"]  # anyone can still connect, so protected mode applies
+        return
+    if rules is None or ("nopass" in rules and "on" in rules):
+        return
+    passwords = [rule[1:] for rule in rules if rule.startswith(">")]
+    if len(passwords) == 1 and "on" in rules:
+        result.settings["resp.password"] = passwords[0]
+    else:
+        result.remarks.append("THE DEFAULT USER IS NOT PROTECTED AS IT WAS; convert again with --users FILE")
+
+
+def _write_users(users: list[list[str]], path: Path) -> None:
+    """Write an ACL file. Passwords are hashed, because that format has no quoting."""
+    lines = []
+    for name, *rules in users:
+        marks = {">": "#", "<": "!"}
+        hashed = [marks[rule[0]] + sha256(rule[1:].encode()).hexdigest() if rule[:1] in marks else rule for rule in rules]
+        lines.append(" ".join(["user", name, *hashed]) + "\n")
+    path.touch(0o600, exist_ok=False)
+    path.write_text("".join(lines), encoding="utf-8")
 
 
 def _directives(path: Path, depth: int) -> Iterator[_Directive]:

@@ -89,7 +89,8 @@ def show(file: str | None, overrides: tuple[str, ...], as_json: bool) -> None:
 @config.command()
 @click.argument("file", type=HomePath(path_type=Path))
 @click.option("--json", "as_json", is_flag=True, help="JSON instead of TOML.")
-def convert(file: Path, as_json: bool) -> None:
+@click.option("--users", type=HomePath(), help="Write the user lines to this new file, and use it as resp.users_file.")
+def convert(file: Path, users: str | None, as_json: bool) -> None:
     """Print the settings that correspond to a redis.conf or valkey.conf.
 
     Directives without a counterpart are listed at the end, and counted on standard error.
@@ -98,7 +99,7 @@ def convert(file: Path, as_json: bool) -> None:
     from hypercache.cli import redis_conf
 
     try:
-        result = redis_conf.convert(file)
+        result = redis_conf.convert(file, Path(users) if users else None)
     except ConfigurationError as error:
         raise click.ClickException(str(error)) from None
     except OSError as error:

@@ -1,6 +1,7 @@
 """``hypercache config convert``."""
 
 import tomllib
+from hashlib import sha256
 
 import pytest
 from click.testing import CliRunner
@@ -96,3 +97,27 @@ def test_directives_without_a_counterpart_are_named_without_their_values(convert
 def test_bad_file_gets_one_line(convert, text, error):
     (line,) = convert(text, status=1).splitlines()
     assert error in line
+
+
+USERS = 'user default on >secret ~* +@all\nuser ada on ">two words" ~a:* +get\nuser bob off\n'
+
+
+def test_every_repeated_directive_is_listed_and_the_default_user_keeps_its_password(convert):
+    text = convert(USERS + 'rename-command KEYS ""\nrename-command DEBUG hidden')
+    assert [name for name in ("default", "ada", "bob", "KEYS", "DEBUG") if f"'{name}'" not in text] == []
+    assert tomllib.loads(text)["resp"]["password"] == "secret"
+    assert [secret for secret in ("two words", "hidden") if secret in text] == []
+
+
+def test_default_user_that_cannot_be_converted_is_pointed_out(convert):
+    assert "DEFAULT USER IS NOT PROTECTED" in convert("user default off")
+
+
+def test_users_are_written_to_a_private_file_that_is_never_overwritten(tmp_path):
+    (tmp_path / "redis.conf").write_text(USERS)
+    users = tmp_path / "users.acl"
+    arguments = ["config", "convert", str(tmp_path / "redis.conf"), "--users", str(users)]
+    assert tomllib.loads(CliRunner().invoke(main, arguments).stdout)["resp"]["users_file"] == str(users)
+    assert users.read_text().splitlines()[1:] == [f"user ada on #{sha256(b'two words').hexdigest()} ~a:* +get", "user bob off"]
+    assert users.stat().st_mode & 0o777 == 0o600
+    assert "File exists" in CliRunner().invoke(main, arguments).stderr
