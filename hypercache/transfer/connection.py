@@ -139,6 +139,12 @@ class Connection:
         """Return the fields of an INFO section."""
         return parse_info(self.call("INFO", section))
 
+    def shares(self, section: str, field: str, other: Connection) -> bool:
+        """Return whether both servers report the same identifier in a field of INFO. One of all zeros identifies nothing."""
+        replies = [each.attempt("INFO", section) for each in (self, other)]
+        ours, theirs = (parse_info(each).get(field, "") if isinstance(each, bytes) else "" for each in replies)
+        return ours == theirs and bool(ours.strip("0"))
+
     def _log_in(self, user: str | None, password: str | None) -> None:
         if password is not None:
             self.call("AUTH", *([user] if user else []), password)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 import shlex
+from contextlib import suppress
 from itertools import islice
 from typing import TYPE_CHECKING, Any, BinaryIO, Final
 
@@ -11,7 +12,7 @@ from hypercache.errors import TransferError
 from hypercache.limits import TRANSFER_BATCH_BYTES, VALUE_MAX_BYTES
 from hypercache.transfer.connection import ReplyError, pack
 from hypercache.transfer.loader import Loader, databases_of, now_ms
-from hypercache.transfer.rdb_file import BACKUP_HEADER, RdbReader, is_rdb, verify
+from hypercache.transfer.rdb_file import BACKUP_HEADER, Field, RdbReader, is_rdb, verify
 from hypercache.transfer.replay import WHOLE_DATABASES, Replayer, other_databases
 from hypercache.transfer.scan import scan_keys
 
@@ -35,6 +36,8 @@ _LENGTH: Final = re.compile(rb"\$(\d{1,10})\r\n")
 def import_files(path: Path, target: Connection, report: Report, *, merge: bool) -> None:
     """Load a file or a directory. Nothing is written unless all files are intact and the databases are empty, or ``merge``."""
     paths = _files_of(path)
+    if path.is_dir():
+        paths = _newest(path, paths, report)
     report.progress("verifying", 0, 0)
     has_commands = [_verify(each, report, is_last=each == paths[-1]) for each in paths]
     loader = Loader(target, report, _SHIFT_MS if any(has_commands) else 0)
@@ -74,6 +77,37 @@ def _files_of(path: Path) -> list[Path]:
     if not files:
         raise TransferError(f"{path} is not an AOF manifest")
     return files
+
+
+def _newest(directory: Path, log: list[Path], report: Report) -> list[Path]:
+    """Choose between a directory's AOF and its RDB file, and report the choice. Redis leaves the AOF behind if it is turned off."""
+    others = [each for each in sorted(directory.glob("*.rdb")) if each not in log]
+    snapshots = [each for each in others if not each.name.startswith("temp-") and not each.name.endswith(".base.rdb")]
+    if not snapshots:
+        return log
+    changed_at = max(each.stat().st_mtime for each in log)
+    newer = [each for each in snapshots if _taken_at(each) > changed_at]
+    names = ", ".join(each.name for each in newer or snapshots)
+    if len(newer) > 1:
+        raise TransferError(f"{directory} has several files that are newer than its AOF ({names}); name one")
+    if newer:
+        report.notes.append(f"{names} was imported, because the AOF is older; to import the AOF instead, give its path")
+    else:
+        report.notes.append(
+            f"the AOF was imported; if the server last ran with appendonly no, it is older than {names}: import that"
+        )
+    return newer or log
+
+
+def _taken_at(path: Path) -> float:
+    """Return the Unix time at which a snapshot began, rounded down; 0 if it does not say. Writes may precede the file's time."""
+    with path.open("rb") as file, suppress(TransferError, ValueError):
+        for entry in RdbReader(file.read, str(path)).entries():
+            if not isinstance(entry, Field):
+                break
+            if entry.name == b"ctime":
+                return int(entry.value)
+    return 0
 
 
 def _verify(path: Path, report: Report, *, is_last: bool) -> bool:

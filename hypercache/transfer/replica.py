@@ -60,6 +60,7 @@ class Replica:
         source, self._is_merging = self._source, merge
         if source.database is not None:
             raise TransferError("all databases are imported; remove the database number from the source's URL")
+        self._require_other_data_set()
         if source.info("cluster").get("cluster_enabled") == "1":
             self._report.notes.append("the source is one shard of a Redis Cluster; import the other primaries with --merge")
         if not merge:
@@ -101,6 +102,14 @@ class Replica:
                     raise
                 self._reconnect(error, is_stopping)
         self._report.notes.append(f"in sync with {self._source.name} at replication offset {self.offset}")
+
+    def _require_other_data_set(self) -> None:
+        """Refuse an import into its own source, which would apply each change again and again."""
+        source, target = self._source, self._loader.target
+        if source.shares("server", "run_id", target):
+            raise TransferError(f"{source.name} and {target.name} are the same server; give the new cluster as --url")
+        if source.shares("replication", "master_replid", target):
+            raise TransferError(f"{source.name} and {target.name} replicate the same data; give the new cluster as --url")
 
     def _request_sync(self) -> bytes:
         """Open the replication connection, and return the first line of the reply to PSYNC."""
