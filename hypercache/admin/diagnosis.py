@@ -5,8 +5,10 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.admin.health import NOTICE, WARNING, member_name
+from hypercache.cluster_state.sharding import is_numbered
 from hypercache.limits import (
     CLIENTS_MAX_COUNT,
+    DATABASES_COUNT,
     DOCTOR_DISK_FREE_SHARE,
     DOCTOR_EXPIRY_SECONDS,
     DOCTOR_MAXMEMORY_SHARE,
@@ -42,6 +44,7 @@ def diagnose(cluster: dict[str, Any]) -> Iterator[Reason]:
     """Yield the findings."""
     nodes = [each for each in cluster["members"] if each["type"] == "cache"]
     yield from _placement(cluster, nodes)
+    yield from _unsharded_by_backup(cluster)
     yield from _differing_settings([each for each in nodes if each["report"]])
     for member in cluster["members"]:
         if member["report"]:
@@ -68,6 +71,20 @@ def _placement(cluster: dict[str, Any], nodes: list[dict[str, Any]]) -> Iterator
                 f"store {store['name']} is unsharded, so it uses only {store['nodes']} of {len(holders)} nodes",
                 "keep data that needs no cross-slot commands in another store",
             )
+
+
+def _unsharded_by_backup(cluster: dict[str, Any]) -> Iterator[Reason]:
+    """Find the trace of a backup or an export by release 4654dcb1, which recorded a cross-slot use of the databases."""
+    recorded = [each["name"] for each in cluster.get("unsharded", ()) if each.get("sharding") == "auto" and each.get("cross_slot")]
+    counts = (each["report"]["settings"].get("resp.databases") for each in cluster["members"] if each["report"])
+    databases = min((int(count) for count in counts if count), default=DATABASES_COUNT)
+    # The cause is not recorded, but applications rarely use several slots at once in most databases.
+    if sum(map(is_numbered, recorded)) > max(1, databases // 2):
+        yield (
+            NOTICE,
+            f"a backup or an export by release 4654dcb1 has probably unsharded these stores: {', '.join(recorded)}",
+            "for each that needs no cross-slot commands, run HYPERCACHE.STORE SET <store> SHARDING on, and then SHARDING auto",
+        )
 
 
 def _differing_settings(nodes: list[dict[str, Any]]) -> Iterator[Reason]:

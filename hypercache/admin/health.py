@@ -19,6 +19,10 @@ WARNING: Final = "warning"
 NOTICE: Final = "notice"
 _VERDICTS: Final = {CRITICAL: "unavailable", WARNING: "degraded", NOTICE: "healthy"}
 _DAY_SECONDS: Final = 86_400
+_NO_MAJORITY_ADVICE: Final = (
+    "if hypercache recover has been run on another node, empty this node's data directory and join that node. Otherwise start "
+    "the missing voters, or restore the network between them; if they are lost for good, run hypercache recover on one survivor"
+)
 
 Reason = tuple[str, str, str]
 """The severity, what is wrong, and what to do."""
@@ -46,7 +50,7 @@ def _cluster_reasons(cluster: dict[str, Any]) -> Iterator[Reason]:
         yield (
             CRITICAL,
             f"{cluster['node']['name']} cannot reach a majority of the voters",
-            "start the missing voters, or restore the network between them",
+            _NO_MAJORITY_ADVICE,
         )
     elif not cluster["leader"] and cluster["node"]["role"] not in ("proxy", "storage"):
         yield CRITICAL, "the cluster has no leader", "check the network between the voters, and their logs"
