@@ -62,28 +62,37 @@ class Display:
 
 
 @contextmanager
-def reported_transfer(verb: str, options: dict[str, Any], *, as_json: bool) -> Iterator[tuple[Connection, Report, Display]]:
+def reported_transfer(
+    verb: str, options: dict[str, Any], *, as_json: bool, to_stderr: bool = False
+) -> Iterator[tuple[Connection, Report, Display]]:
     """Connect to the cluster, and print the result or the error of the block."""
+    with reported(verb, as_json=as_json, to_stderr=to_stderr) as (report, display), connect(options) as cluster:
+        if cluster.database is not None:
+            raise click.UsageError("all stores are transferred; remove the database from --url")
+        yield cluster, report, display
+
+
+@contextmanager
+def reported(verb: str, *, as_json: bool, to_stderr: bool = False) -> Iterator[tuple[Report, Display]]:
+    """Show the progress of the block, and print its result or its error."""
     display, started = Display(as_json=as_json), time.monotonic()
     report = Report(display.progress)
     try:
-        with display.bar, connect(options) as cluster:
-            if cluster.database is not None:
-                raise click.UsageError("all stores are transferred; remove the database from --url")
-            yield cluster, report, display
+        with display.bar:
+            yield report, display
     except (TransferError, ConfigurationError) as error:
         raise click.ClickException(str(error)) from None
     except OSError as error:
         raise click.ClickException(f"{error.filename or 'the file'}: {error.strerror}") from None
     result = {**report.as_json(), "seconds": round(time.monotonic() - started, 2)}
     if as_json:
-        click.echo(json.dumps(result))
+        click.echo(json.dumps(result), err=to_stderr)
     else:
         counts = [f"{name}: {count:,}" for name, count in report.counts.items() if count or name == "keys"]
-        click.echo(f"{verb} in {result['seconds']:.1f} s; {', '.join(counts)}")
+        click.echo(f"{verb} in {result['seconds']:.1f} s; {', '.join(counts)}", err=to_stderr)
         for note in report.notes:
-            click.echo(f"note: {note}")
+            click.echo(f"note: {note}", err=to_stderr)
         for each in result["omitted"]:
-            click.echo(f"left out ({each['count']:,}): {each['reason']}; for example {', '.join(each['examples'])}")
+            click.echo(f"left out ({each['count']:,}): {each['reason']}; for example {', '.join(each['examples'])}", err=to_stderr)
     if report.omitted:
         sys.exit(_EXIT_INCOMPLETE)

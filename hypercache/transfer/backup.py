@@ -2,11 +2,7 @@
 
 from __future__ import annotations
 
-import os
 import re
-import tempfile
-from contextlib import contextmanager
-from pathlib import Path
 from typing import TYPE_CHECKING, BinaryIO, Final
 
 from hypercache.errors import TransferError
@@ -15,31 +11,35 @@ from hypercache.resp.acl.rules import limits_databases
 from hypercache.store.keyspace import store_name as numbered_store
 from hypercache.transfer.connection import CommandParser, ReplyError, pack
 from hypercache.transfer.loader import Loader, databases_of, now_ms
+from hypercache.transfer.locations import reading, source_name, writing
 from hypercache.transfer.rdb_file import (
     BACKUP_HEADER,
     DATABASE_FIELD,
     RDB_HEADER,
     STORE_FIELD,
     USER_FIELD,
+    Database,
     Field,
     Key,
+    Library,
     RdbReader,
     RdbWriter,
     Strings,
     parse_entries,
     verify,
 )
+from hypercache.transfer.report import Report
 from hypercache.transfer.scan import pages, store_name
 from hypercache.values import rdb
 from hypercache.values.expiring_hashes import ExpiringHash
 from hypercache.values.hashes import Hash
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Iterator, Sequence
 
     from hypercache.transfer.connection import Connection
+    from hypercache.transfer.locations import Location
     from hypercache.transfer.rdb_file import Entry
-    from hypercache.transfer.report import Report
 
 _STORE_OPTIONS: Final = (b"level", b"replicas", b"maxmemory", b"eviction", b"ttl", b"conflict", b"resolver", b"sharding")
 _CLEAR_USER: Final = ("resetpass", "resetkeys", "resetchannels", "clearselectors", "-@all")
@@ -47,13 +47,13 @@ _NUMBERED: Final = re.compile(r"default|db\d+")
 _MODULE_TYPE, _EXPIRING_HASH_TYPE = 7, 24
 
 
-def backup(source: Connection, path: Path, report: Report) -> None:
+def backup(source: Connection, path: Location, report: Report) -> None:
     """Write all stores, their definitions, the users and the functions to a file."""
     named = _named_stores(source)
     mapped = _mapped_databases(source, named)
     counts = _key_counts(source, [*named, *_hidden_stores(source, mapped)])
     stores = {store: count for store, count in counts.items() if store not in mapped}
-    with _new_file(path) as file:
+    with writing(path) as file:
         writer = RdbWriter(file, BACKUP_HEADER)
         _write_libraries(source, writer, report)
         for number in databases_of(source):
@@ -80,7 +80,7 @@ def backup(source: Connection, path: Path, report: Report) -> None:
         writer.finish()
 
 
-def export(source: Connection, path: Path, report: Report) -> None:
+def export(source: Connection, path: Location, report: Report) -> None:
     """Write an RDB file that Redis 7.0 loads. Each named store gets the lowest unused database number."""
     named = _named_stores(source)
     named += _hidden_stores(source, _mapped_databases(source, named))
@@ -92,7 +92,7 @@ def export(source: Connection, path: Path, report: Report) -> None:
             numbers[name] = min(set(range(len(numbers) + 1)) - set(numbers.values()))
             advice = f"; set databases to at least {numbers[name] + 1}" if numbers[name] >= DATABASES_COUNT else ""
             report.notes.append(f"store {name} is database {numbers[name]}{advice}")
-    with _new_file(path) as file:
+    with writing(path) as file:
         writer = RdbWriter(file, RDB_HEADER)
         _write_libraries(source, writer, report)
         for store, number in numbers.items():
@@ -104,22 +104,33 @@ def export(source: Connection, path: Path, report: Report) -> None:
         writer.finish()
 
 
-def restore(path: Path, target: Connection, report: Report, *, merge: bool) -> None:
-    """Load a backup. Nothing is written unless the file is intact and, without ``merge``, the cluster has no keys."""
-    with path.open("rb") as file:
-        if file.read(len(BACKUP_HEADER) - 3) != BACKUP_HEADER[:-3]:
-            raise TransferError(f"{path} is not a HyperCache backup; for RDB and AOF files use hypercache import")
-        report.progress("verifying", 0, 0)
-        if not verify(file, str(path)):
-            raise TransferError(f"{path} is damaged: its checksum is wrong")
-        file.seek(0)
+def verify_backup(path: Location, report: Report) -> None:
+    """Check a backup's checksum and structure, and count its contents. Raises TransferError."""
+    with reading(path) as file:
+        _require_intact(file, source_name(path), report)
+        keys, _ = _catalog(file, source_name(path), report)
+    report.notes += [f"store {store}; keys: {count:,}" for store, count in keys.items()]
+
+
+def restore(path: Location, target: Connection, report: Report, *, merge: bool, stores: Sequence[str] = ()) -> None:
+    """Load a backup. Nothing is written unless the file is intact and, without ``merge``, the cluster has no keys.
+
+    With ``stores`` (names or database numbers), only those are loaded and must be empty. Users and functions are then left out.
+    """
+    with reading(path) as file:
+        name = source_name(path)
+        size = _require_intact(file, name, report)
+        chosen = _chosen_stores(file, name, stores, report) if stores else None
         loader, users, existing = Loader(target, report), [], _named_stores(target)
         if not merge:
             # By name, because `resp.stores` may map a number to a store that does not exist yet.
-            loader.require_empty([*map(numbered_store, databases_of(target)), *existing])
-        reader, size = RdbReader(file.read, str(path)), path.stat().st_size
+            present = [*map(numbered_store, databases_of(target)), *existing]
+            loader.require_empty([store for store in present if chosen is None or store in chosen])
+        file.seek(0)
+        reader = RdbReader(file.read, name)
+        entries = reader.entries(now_ms=now_ms())
         stores_with_ttl = set()
-        for entry in reader.entries(now_ms=now_ms()):
+        for entry in entries if chosen is None else _entries_of(chosen, entries):
             if not isinstance(entry, Field):
                 loader.load(entry)
                 for key in _keys_without_deadline(entry) if loader.selected in stores_with_ttl else ():
@@ -137,6 +148,77 @@ def restore(path: Path, target: Connection, report: Report, *, merge: bool) -> N
             report.progress("restoring", reader.position, size)
         loader.flush()
     _restore_users(users, target, report)
+
+
+def _require_intact(file: BinaryIO, name: str, report: Report) -> int:
+    """Raise TransferError unless a file is a backup with the right checksum. Return its size."""
+    if file.read(len(BACKUP_HEADER) - 3) != BACKUP_HEADER[:-3]:
+        raise TransferError(f"{name} is not a HyperCache backup; for RDB and AOF files use hypercache import")
+    report.progress("verifying", 0, 0)
+    if not verify(file, name):
+        raise TransferError(f"{name} is damaged: its checksum is wrong")
+    return file.seek(0, 2)
+
+
+def _started_store(entry: Entry) -> str:
+    """Return the name of the store whose keys follow an entry; empty if the entry starts no store."""
+    if isinstance(entry, Database):
+        return numbered_store(entry.number)
+    return entry.value.split()[0].decode() if isinstance(entry, Field) and entry.name == STORE_FIELD else ""
+
+
+def _catalog(file: BinaryIO, name: str, report: Report) -> tuple[dict[str, int], dict[int, str]]:
+    """Parse a backup. Return the number of keys of each store, and the store of each mapped database number."""
+    keys: dict[str, int] = {}
+    mapped, store = {}, ""
+    file.seek(0)
+    for entry in RdbReader(file.read, name).entries(now_ms=0):
+        if started := _started_store(entry):
+            store = started
+            keys.setdefault(store, 0)
+        elif isinstance(entry, Library):
+            report.counts["function libraries"] += 1
+        elif not isinstance(entry, Field):
+            keys[store] = keys.get(store, 0) + (entry.count if isinstance(entry, Strings) else 1)
+        elif entry.name == USER_FIELD:
+            report.counts["users"] += 1
+        elif entry.name == DATABASE_FIELD and entry.value.startswith(b"MAP "):
+            _, number, target = entry.value.decode().split()
+            mapped[int(number)] = target
+    report.counts["keys"] = sum(keys.values())
+    return keys, mapped
+
+
+def _chosen_stores(file: BinaryIO, name: str, stores: Sequence[str], report: Report) -> set[str]:
+    """Return the names of the given stores. A number stands for the store that it selected when the backup was made."""
+    keys, mapped = _catalog(file, name, Report())
+    chosen = {(mapped.get(int(each)) or numbered_store(int(each))) if each.isdecimal() else each for each in stores}
+    if missing := sorted(chosen - set(keys)):
+        raise TransferError(f"{name} has no store {', '.join(missing)}; it has {', '.join(keys) or 'none'}")
+    # A mapping would hide the keys of a database that was not chosen.
+    report.notes += [
+        f"database {number} selected {store}; to map it again, run HYPERCACHE.STORE MAP {number} {store}"
+        for number, store in mapped.items()
+        if store in chosen
+    ]
+    return chosen
+
+
+def _entries_of(stores: set[str], entries: Iterator[Entry]) -> Iterator[Entry]:
+    """Yield the definitions, the sharding modes and the keys of some stores."""
+    store = ""
+    for entry in entries:
+        if started := _started_store(entry):
+            store = started
+            if store in stores:
+                # By name, because the target may map the number to a store that was not chosen.
+                yield Field(STORE_FIELD, store.encode()) if isinstance(entry, Database) else entry
+        elif isinstance(entry, Field):
+            words = entry.value.split()
+            if entry.name == DATABASE_FIELD and words[0] == b"SET" and (name := numbered_store(int(words[1]))) in stores:
+                yield Field(DATABASE_FIELD, b" ".join([words[0], name.encode(), *words[2:]]))
+        elif store in stores and not isinstance(entry, Library):
+            yield entry
 
 
 def _named_stores(server: Connection) -> list[str]:
@@ -268,19 +350,3 @@ def _restore_users(users: list[list[bytes]], target: Connection, report: Report)
 
 def _is_open(rules: list[bytes]) -> bool:
     return b"on" in rules and b"nopass" in rules
-
-
-@contextmanager
-def _new_file(path: Path) -> Iterator[BinaryIO]:
-    """Write a file that only its owner can read. It replaces ``path`` once it is complete and on disk."""
-    if path.exists() and not path.is_file():
-        raise TransferError(f"{path} is not a regular file")
-    descriptor, temporary = tempfile.mkstemp(prefix=f".{path.name}.", dir=path.parent)
-    try:
-        with os.fdopen(descriptor, "wb") as file:
-            yield file
-            file.flush()
-            os.fsync(file.fileno())
-        Path(temporary).replace(path)
-    finally:
-        Path(temporary).unlink(missing_ok=True)

@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import contextlib
+import socket
 import stat
 
 import pytest
 import redis
+from click.testing import CliRunner
 
+from hypercache.cli import main
 from hypercache.errors import TransferError
 from hypercache.transfer.connection import Connection, Server, pack
 from hypercache.transfer.replica import Replica
@@ -269,6 +272,49 @@ def test_restore_never_removes_the_password_of_the_default_user(port, tmp_path, 
             connect(port)
     finally:
         admin.execute_command("ACL", "SETUSER", "default", "nopass")
+
+
+def test_backup_passes_through_standard_output_and_input(port):
+    fill(port)
+    before, url = contents(port), ("--url", f"redis://127.0.0.1:{port}")
+    saved = CliRunner().invoke(main, ["backup", "-", *url])
+    assert saved.stderr.startswith("saved in")
+    wipe(port)
+    truncated = CliRunner().invoke(main, ["restore", "-", *url], input=saved.stdout_bytes[:-20])
+    assert "standard input is truncated" in truncated.stderr
+    assert contents(port) == {}
+    assert CliRunner().invoke(main, ["restore", "-", *url], input=saved.stdout_bytes).exit_code == 0
+    assert contents(port) == before
+
+
+def test_backup_is_verified_without_a_cluster(port, tmp_path):
+    fill_cluster(port)
+    file = tmp_path / "backup"
+    saved = hypercache(port, "backup", file)
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        verified = hypercache(closed.getsockname()[1], "backup", "--verify", file)
+    assert [verified[each] for each in ("keys", "users", "function_libraries")] == [saved["keys"], 2, 1]
+    assert verified["notes"][1:] == ["store db3; keys: 300", "store accounts; keys: 1"]
+    file.write_bytes(file.read_bytes()[:-8] + bytes(8))
+    assert "damaged" in hypercache(port, "backup", "--verify", file, status=1)
+
+
+def test_restore_of_some_stores_leaves_the_rest_alone(port, tmp_path):
+    fill_cluster(port)
+    run, file = connect(port).execute_command, tmp_path / "backup"
+    run("HYPERCACHE.STORE", "MAP", 7, "accounts")
+    run("HYPERCACHE.STORE", "SET", 3, "SHARDING", "off")
+    before = contents(port, (3, "accounts"))
+    hypercache(port, "backup", file)
+    wipe(port)
+    run("SET", "mine", 1)
+    assert "has no store typo; it has default, db3, accounts" in hypercache(port, "restore", file, "--store", "typo", status=1)
+    assert "pass --merge" in hypercache(port, "restore", file, "--store", 0, status=1)
+    assert "MAP 7 accounts" in hypercache(port, "restore", file, "--store", 3, "--store", 7)["notes"][0]
+    assert contents(port, (3, 7, "accounts")) == before
+    assert b"off" in run("HYPERCACHE.STORE", "INFO", 3)
+    assert (run("KEYS", "*"), run("FUNCTION", "LIST"), run("ACL", "USERS")) == ([b"mine"], [], [b"default"])
 
 
 def test_user_with_a_key_pattern_cannot_dump_slots(port):
