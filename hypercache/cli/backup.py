@@ -6,7 +6,7 @@ from typing import Any
 
 import click
 
-from hypercache.cli.client_port import client_options
+from hypercache.cli.client_port import client_options, connect
 from hypercache.cli.paths import HomePath
 from hypercache.cli.transfer_progress import MERGE_OPTION, reported, reported_transfer
 from hypercache.transfer import backup as backups
@@ -21,6 +21,7 @@ def backup(file: str, verify: bool, as_json: bool, **options: Any) -> None:
     """Write all stores, users and functions of a running cluster to a file.
 
     Each key is saved as it was when it was read. The file is replaced only when the backup is complete.
+    If the cluster cannot serve every store, it saves that node's own copies, lists what may be missing, and exits with 3.
     FILE may be - for standard output, or s3://BUCKET/KEY.
     """
     if verify:
@@ -28,7 +29,7 @@ def backup(file: str, verify: bool, as_json: bool, **options: Any) -> None:
             backups.verify_backup(file, report)
         return
     with reported_transfer("saved", options, as_json=as_json, to_stderr=file == STANDARD_STREAM) as (source, report, _):
-        backups.backup(source, file, report)
+        backups.backup(source, file, report, reconnect=lambda: connect(options))
 
 
 @click.command()

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, BinaryIO, Final
 from hypercache.errors import TransferError
 from hypercache.limits import DATABASES_COUNT
 from hypercache.resp.acl.rules import limits_databases
+from hypercache.slots import SLOTS
 from hypercache.store.keyspace import store_name as numbered_store
 from hypercache.transfer.connection import CommandParser, ReplyError, pack
 from hypercache.transfer.loader import Loader, databases_of, now_ms
@@ -35,7 +36,7 @@ from hypercache.values.expiring_hashes import ExpiringHash
 from hypercache.values.hashes import Hash
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
+    from collections.abc import Callable, Iterator, Sequence
 
     from hypercache.transfer.connection import Connection
     from hypercache.transfer.locations import Location
@@ -47,13 +48,63 @@ _NUMBERED: Final = re.compile(r"default|db\d+")
 _MODULE_TYPE, _EXPIRING_HASH_TYPE = 7, 24
 
 
-def backup(source: Connection, path: Location, report: Report) -> None:
-    """Write all stores, their definitions, the users and the functions to a file."""
+def backup(source: Connection, path: Location, report: Report, *, reconnect: Callable[[], Connection] | None = None) -> None:
+    """Write all stores, their definitions, the users and the functions to a file.
+
+    If the cluster cannot serve every store, ``reconnect`` opens a connection through which the node's own copies are saved.
+    """
     named = _named_stores(source)
-    mapped = _mapped_databases(source, named)
-    counts = _key_counts(source, [*named, *_hidden_stores(source, mapped)])
+    try:
+        mapped = _mapped_databases(source, named)
+        counts = _key_counts(source, [*named, *_hidden_stores(source, mapped)])
+    except TransferError as error:
+        if reconnect is None:
+            raise
+        # A node closes the connections of clients whose store has no primary.
+        with reconnect() as survivor:
+            _backup_survivor(survivor, path, report, named, error)
+        return
+    _write_backup(source, path, report, named, mapped, counts, local=False)
+
+
+def _backup_survivor(node: Connection, path: Location, report: Report, named: list[str], cause: TransferError) -> None:
+    """Save a node's own copies, and list what may be missing. Raises ``cause`` if the node cannot provide them."""
+    if not store_name(node, local=True):
+        raise cause
+    mapped = {number: name for number in databases_of(node) if (name := store_name(_selected(node, number), local=True)) in named}
+    unnamed: list[int | str] = [numbered_store(number) if number in mapped else number for number in databases_of(node)]
+    filled = [store for store in unnamed if _has_local_keys(node, store)]
+    try:
+        _write_backup(node, path, report, named, mapped, dict.fromkeys([*filled, *named], 0), local=True)
+    except FileExistsError:
+        raise TransferError(f"{cause}; to save this node's own copies, give a new name instead of replacing {path}") from None
+    report.notes.append(f"saved only the copies on {node.name}, because the cluster cannot serve every store: {cause}")
+    report.omit("users, functions and store definitions may lack their latest changes", b"all")
+    report.omit("keys of which this node is not a replica are missing, if there are more nodes than replicas", b"any store")
+    for store in (*filled, *named):
+        name = numbered_store(store) if isinstance(store, int) else store
+        report.omit("a store may lack writes that this node had not received or applied, even acknowledged ones", name.encode())
+
+
+def _has_local_keys(node: Connection, store: int | str) -> bool:
+    # The page ends after the slot that fills it, so it is empty only if the store is.
+    _, _, (count, _) = _selected(node, store).call("HYPERCACHE.STORE", "DUMP", 0, SLOTS)
+    return bool(count)
+
+
+def _write_backup(
+    source: Connection,
+    path: Location,
+    report: Report,
+    named: list[str],
+    mapped: dict[int, str],
+    counts: dict[int | str, int],
+    *,
+    local: bool,
+) -> None:
     stores = {store: count for store, count in counts.items() if store not in mapped}
-    with writing(path) as file:
+    # A backup that may be incomplete must not replace a complete one.
+    with writing(path, replace=not local) as file:
         writer = RdbWriter(file, BACKUP_HEADER)
         _write_libraries(source, writer, report)
         for number in databases_of(source):
@@ -67,7 +118,7 @@ def backup(source: Connection, path: Location, report: Report) -> None:
             else:
                 writer.field(STORE_FIELD, b" ".join(_definition(source, store)))
                 report.counts["named stores"] += 1
-            for data in _read_store(source, store, sum(stores.values()), report):
+            for data in _read_store(source, store, sum(stores.values()), report, local=local):
                 writer.write(data)
         for number, name in mapped.items():
             writer.field(DATABASE_FIELD, f"MAP {number} {name}".encode())
@@ -266,8 +317,8 @@ def _definition(server: Connection, name: str) -> list[bytes]:
     return [name.encode(), *(each for option in given for each in (option.upper(), fields[option]))]
 
 
-def _read_store(source: Connection, store: int | str, total: int, report: Report) -> Iterator[bytes]:
-    for count, data in pages(_selected(source, store)):
+def _read_store(source: Connection, store: int | str, total: int, report: Report, *, local: bool = False) -> Iterator[bytes]:
+    for count, data in pages(_selected(source, store), local=local):
         report.counts["keys"] += count
         report.progress("reading", report.counts["keys"], total)
         yield data

@@ -27,8 +27,11 @@ def source_name(location: Location) -> str:
 
 
 @contextmanager
-def writing(location: Location) -> Iterator[BinaryIO]:
-    """Open a location for writing. A file or an object is replaced only if the block succeeds. Raises TransferError or OSError."""
+def writing(location: Location, *, replace: bool = True) -> Iterator[BinaryIO]:
+    """Open a location for writing. A file or an object is replaced only if the block succeeds.
+
+    Raises TransferError or OSError; FileExistsError if the location exists and ``replace`` is false.
+    """
     if location == STANDARD_STREAM:
         if sys.stdout.isatty():
             raise TransferError("standard output is a terminal; redirect it to a file or a pipe")
@@ -36,9 +39,14 @@ def writing(location: Location) -> Iterator[BinaryIO]:
         sys.stdout.buffer.flush()
     elif isinstance(location, str) and "://" in location:
         with _s3_object(location) as (client, bucket, key), tempfile.TemporaryFile() as file:
+            found = [] if replace else client.list_objects_v2(Bucket=bucket, Prefix=key, MaxKeys=1).get("Contents", [])
+            if any(each["Key"] == key for each in found):
+                raise FileExistsError(location)
             yield file
             file.seek(0)
             client.upload_fileobj(file, bucket, key)
+    elif not replace and Path(location).exists():
+        raise FileExistsError(location)
     else:
         with _new_file(Path(location)) as new:
             yield new

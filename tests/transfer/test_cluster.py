@@ -15,7 +15,7 @@ import pytest
 import redis
 
 from tests.conftest import NEWER_SERVERS, PATIENCE_SECONDS, newer_server, program, redis_server, wait_until
-from tests.transfer.data import FAR, connect, contents, fill, hypercache
+from tests.transfer.data import FAR, LIBRARY, connect, contents, fill, hypercache
 
 pytestmark = pytest.mark.trial
 
@@ -135,6 +135,35 @@ def test_backup_and_export_unshard_no_store(start_node, tmp_path):
         assert hypercache(port, command, tmp_path / command)["keys"] == 2
     for number in range(16):
         assert run("HYPERCACHE.STORE", "INFO", number)[4:10] == [b"sharding", b"auto", b"unsharded", 0, b"cross_slot", 0]
+
+
+def test_backup_saves_what_the_last_of_three_nodes_has(start_node, tmp_path):
+    nodes = start_cluster(start_node, 3)
+    port, stores, file = nodes[2].resp_port, (0, 3, 7, "durable", "majority"), tmp_path / "backup"
+    run = connect(port).execute_command
+    for name, level in (("durable", "raft"), ("majority", "quorum")):
+        run("HYPERCACHE.STORE", "CREATE", name, "LEVEL", level)
+    run("HYPERCACHE.STORE", "MAP", 7, "durable")
+    run("HYPERCACHE.STORE", "SET", 0, "SHARDING", "off")
+    run("FUNCTION", "LOAD", LIBRARY)
+    for store in (0, 3, "durable", "majority"):
+        local = connect(port, store).execute_command
+        for i in range(20):
+            local("SET", f"{store}:{i}", i)
+        wait_until(lambda local=local: local("HYPERCACHE.STORE", "DUMP", 0, 16384)[2][0] == 20)
+    expected = contents(port, stores)
+    for node in nodes[:2]:
+        node.kill()
+    assert hypercache(port, "backup", tmp_path / "early", status=3)["keys"] == 80
+    wait_until(lambda: "no contact with a majority" in nodes[2].log.read_text())
+    result = hypercache(port, "backup", file, status=3)
+    assert (result["keys"], result["function_libraries"]) == (80, 1)
+    assert sorted(result["omitted"][-1]["examples"]) == ["db3", "default", "durable", "majority"]
+    assert "give a new name" in hypercache(port, "backup", file, status=1)
+    nodes[2].kill()
+    port = start_node(name="new").resp_port
+    hypercache(port, "restore", file)
+    assert contents(port, stores) == expected
 
 
 def test_backup_of_four_nodes_restores_into_two(start_node, tmp_path):

@@ -114,27 +114,28 @@ def restore_(session: Session, args: list[bytes]) -> bytes:
     return OK
 
 
-def _slot_range(args: list[bytes]) -> tuple[int, int]:
+def slot_range(args: list[bytes]) -> tuple[int, int]:
+    """Parse the first slot and the count. Return the first slot and the end."""
     first, count = parse_int(args[1]), parse_int(args[2])
     if not 0 <= first < SLOTS or count < 1:
         raise CommandError("ERR invalid slot or count")
     return first, min(first + count, SLOTS)
 
 
-def _page(session: Session, replies: list[bytes]) -> bytes:
+def dump_page(session: Session, replies: list[bytes]) -> bytes:
     parts = [elements(reply) for reply in replies]
     next_slot = int(parts[0][0][1:-2]) % SLOTS
     return array([text(session.store.name), integer(next_slot), *(array(each[1:]) for each in parts)])
 
 
 def _dump_shares(session: Session, args: list[bytes]) -> Shares:
-    first, last = _slot_range(args)
+    first, last = slot_range(args)
 
     def query(end: int) -> Shares:
         def join(replies: list[bytes]) -> bytes | Shares:
             # Nodes stop at different slots if their pages fill up. Then ask again for the range that all of them completed.
             ends = {int(elements(reply)[0][1:-2]) for reply in replies}
-            return _page(session, replies) if len(ends) == 1 else query(min(ends))
+            return dump_page(session, replies) if len(ends) == 1 else query(min(ends))
 
         return Shares(share_dump, [b"%d" % first, b"%d" % end], join)
 
@@ -155,4 +156,4 @@ def _dump_shares(session: Session, args: list[bytes]) -> Shares:
 )
 def dumpslots(session: Session, args: list[bytes]) -> bytes:
     """Reply with the store's name, the next slot (0 at the end), and for each node the number of keys and their entries."""
-    return _page(session, [dump_slots(session.store, *_slot_range(args), None)])
+    return dump_page(session, [dump_slots(session.store, *slot_range(args), None)])
