@@ -27,11 +27,12 @@ from hypercache.cluster.state_push import StatePusher
 from hypercache.cluster_state.commands import AddMember, FoundCluster
 from hypercache.cluster_state.feature_level import level_refusal, recorded_capabilities
 from hypercache.cluster_state.leader_actions import Policy
+from hypercache.cluster_state.members import former_selves
 from hypercache.cluster_state.report import GroupStatus, status_report
 from hypercache.cluster_state.sharding import affects_sharding
 from hypercache.cluster_state.state import MemberState, Sharding, format_node
 from hypercache.errors import ConfigurationError, HyperCacheError, NotLeaderError, StorageError
-from hypercache.limits import RAFT_ANSWER_SECONDS, RAFT_RESIGN_SECONDS, STEP_DOWN_SECONDS
+from hypercache.limits import JOIN_TIMEOUT_SECONDS, RAFT_ANSWER_SECONDS, RAFT_RESIGN_SECONDS, STEP_DOWN_SECONDS
 from hypercache.net.peers.handlers import OneWayHandler
 from hypercache.persistence.raft.log import RaftStorage, Recovered, open_raft_storage
 from hypercache.raft import Configuration, HardState, Raft, SnapshotMeta
@@ -120,6 +121,7 @@ class ControlPlane:
         # Fires when this node has decided whether to found its cluster (`founding_wait`).
         self.founding_decided: Deferred[None] = Deferred()
         self._founding: Any = None
+        self._replacing: Any = None  # the timer of `_remove_former_selves`
         check_bootstrap(settings.cluster)
         if not founding_wait(settings, identity):
             self._found_or_recover()
@@ -210,6 +212,8 @@ class ControlPlane:
 
     def stop(self) -> None:
         """Stop the Raft group and close its storage."""
+        if self._replacing is not None and self._replacing.active():
+            self._replacing.cancel()
         self._end_founding_wait()
         self._state_pusher.stop()
         self.boot_barrier.stop()
@@ -470,6 +474,16 @@ class ControlPlane:
             self.end_membership()
         elif own in state.members and state.members[own].state is MemberState.LEAVING and not state.in_ring(own):
             self._drain()
+        elif self._settings.node.replace_former_self and self._replacing is None:
+            self._replacing = self._clock.callLater(0, self._remove_former_selves)
+
+    def _remove_former_selves(self) -> None:
+        """Request the removal of this node's former selves, and repeat that while any remain: a proposal may be lost."""
+        former = former_selves(self.state, self._identity.node_id)
+        self._replacing = self._clock.callLater(JOIN_TIMEOUT_SECONDS, self._remove_former_selves) if former else None
+        for node_id in former:
+            _log.info("removing node {node}, which this node replaces", node=self.state.format_nodes(node_id))
+            self.admission.leave(node_id)
 
     def report_fitness(self) -> None:
         """Report a change of `DataPlane.is_fit` without waiting for the next heartbeat."""

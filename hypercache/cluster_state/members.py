@@ -137,6 +137,15 @@ def remove(state: ControlState, command: RemoveMember) -> Effect:
     return Effect(msgspec.structs.replace(state, members=members, removed=removed), forget=(node_id,))
 
 
+def former_selves(state: ControlState, node_id: int) -> list[int]:
+    """Return the older members that are down and have a member's name and address. It is their successor with a new directory."""
+    own = state.members.get(node_id)
+    if own is None or own.state is not MemberState.UP:
+        return []
+    same = (each for each in state.members.values() if (each.name, each.address) == (own.name, own.address))
+    return [each.node_id for each in same if each.state is MemberState.DOWN and each.since_index < own.since_index]
+
+
 def _knows_ring(state: ControlState, command: AddMember) -> bool:
     """Return True if a node's release can compute the ring. A member's downgrade is recorded, so that a plan drops the zones."""
     if state.placement != Placement.SCATTERED and not command.capabilities & ORDERED_SLOTS:

@@ -30,6 +30,7 @@ class NodeSettings(_Section, frozen=True):
     data_dir: Annotated[str, Spec(path=True)] = "./hypercache-data"
     advertise: Annotated[str, Spec(advertised=True)] = ""
     zone: Annotated[str, Spec(advertised=True)] = ""
+    replace_former_self: bool = False
 
 
 class RespSettings(_Section, frozen=True):
