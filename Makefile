@@ -1,6 +1,6 @@
 # On a fresh Debian-like machine, `make run` and `make test` install everything that they need.
 .PHONY: run test build lint types pytest trial deterministic processes ecosystem watched sanitize sanitized-core fmt pages bench lock clean
-.PHONY: servers allocators newer-servers fuzzer prometheus frameworks browser suites suite-sources ecosystem-tools downloads arm64
+.PHONY: servers allocators newer-servers fuzzer prometheus kubernetes manifest frameworks browser suites suite-sources ecosystem-tools downloads arm64
 # Concurrent installations would corrupt the virtual environment. `test` enables parallelism where it is safe.
 ifndef TOGETHER
 .NOTPARALLEL:
@@ -69,7 +69,7 @@ trial: ecosystem-tools
 ecosystem-tools: $(VENV)/.installed-dev
 	@$(MAKE) --no-print-directory --jobs=2 TOGETHER=1 build downloads
 downloads:
-	@$(MAKE) --no-print-directory --jobs=1 servers newer-servers fuzzer prometheus frameworks browser suite-sources arm64
+	@$(MAKE) --no-print-directory --jobs=1 servers newer-servers fuzzer prometheus kubernetes frameworks browser suite-sources arm64
 
 # Runs tests with the core built under ASan and UBSan. Leak detection is off, because Python leaks by design.
 SANITIZED := $(CURDIR)/build/sanitized
@@ -181,6 +181,18 @@ fuzzer: $(VENV)/.installed-dev
 # For the tests of the alert rules and the Grafana dashboard.
 prometheus:
 	@command -v promtool >/dev/null 2>&1 || ./tools/apt-install prometheus || true
+
+# Helm and a Kubernetes API server for the tests of the chart, from conda-forge if micromamba is installed.
+KUBERNETES := $(CURDIR)/$(VENV)/servers/kubernetes
+KUBERNETES_PACKAGES := kubernetes-helm=4.2.0 kubernetes-server=1.34.3 kubernetes-client=1.34.3 etcd=3.4.16
+kubernetes: $(VENV)/bin/python
+	@command -v micromamba >/dev/null 2>&1 || exit 0; test "$$(cat $(KUBERNETES)/.installed 2>/dev/null)" = "$(KUBERNETES_PACKAGES)" || { \
+		micromamba create --yes --quiet --prefix $(KUBERNETES) --channel conda-forge $(KUBERNETES_PACKAGES) >/dev/null \
+		&& echo $(KUBERNETES_PACKAGES) >$(KUBERNETES)/.installed; } || true
+
+# Regenerates etc/kubernetes.yaml from the chart in etc/helm.
+manifest: kubernetes
+	$(BIN)/python tools/kubernetes_manifest.py
 
 # Frameworks that use Redis (tests/frameworks). They get their own environment, to keep their dependencies separate.
 FRAMEWORKS := $(VENV)/frameworks

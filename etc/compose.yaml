@@ -1,9 +1,10 @@
 # Three nodes on one Docker host (docs/guide/kubernetes.md). In a checkout:
 #   hypercache keygen secrets/keys && openssl rand -hex 24 > secrets/password
 #   sudo chown -R 10001 secrets
-#   docker compose -f etc/compose.yaml up
+#   docker compose -f etc/compose.yaml up --build
 
 x-environment: &environment
+  HYPERCACHE_NODE_REPLACE_FORMER_SELF: "true"
   HYPERCACHE_CLUSTER_BOOTSTRAP_EXPECT: "3"
   HYPERCACHE_CLUSTER_JOIN: node-1:7379,node-2:7379,node-3:7379
   HYPERCACHE_CLUSTER_LISTEN: 0.0.0.0:7379
@@ -16,7 +17,8 @@ x-environment: &environment
 
 x-node: &node
   image: hypercache:0.4.0
-  build: {context: .., dockerfile: etc/Dockerfile}
+  # Only node-1 builds the image, because parallel builds of one tag conflict. No registry has it.
+  pull_policy: never
   environment: *environment
   secrets: [keys, password]
   read_only: true
@@ -29,6 +31,7 @@ x-node: &node
 services:
   node-1:
     <<: *node
+    build: {context: .., dockerfile: etc/Dockerfile}
     command: [node, --name=node-1, --advertise=node-1]
     ports: ["127.0.0.1:6379:6379"]
     volumes: ["node-1:/data"]

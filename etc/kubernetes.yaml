@@ -1,28 +1,5 @@
 # A three-node cluster. docs/guide/kubernetes.md explains the image and the secret that it needs.
-
-# Clients connect here. Any ready node serves any key.
-apiVersion: v1
-kind: Service
-metadata:
-  name: hypercache
-spec:
-  selector: {app.kubernetes.io/name: hypercache}
-  ports:
-    - {name: resp, port: 6379}
----
-# Nodes find each other here, before they are ready.
-apiVersion: v1
-kind: Service
-metadata:
-  name: hypercache-nodes
-spec:
-  clusterIP: None
-  publishNotReadyAddresses: true
-  selector: {app.kubernetes.io/name: hypercache}
-  ports:
-    - {name: resp, port: 6379}
-    - {name: cluster, port: 7379}
-    - {name: admin, port: 8379}
+# Generated from the chart in etc/helm by `make manifest`.
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
@@ -31,7 +8,32 @@ metadata:
 spec:
   maxUnavailable: 1
   selector:
-    matchLabels: {app.kubernetes.io/name: hypercache}
+    matchLabels: {app.kubernetes.io/name: "hypercache"}
+---
+# Clients connect here. Any ready node serves any key.
+apiVersion: v1
+kind: Service
+metadata:
+  name: hypercache
+spec:
+  selector: {app.kubernetes.io/name: "hypercache"}
+  ports:
+    - {name: resp, port: 6379}
+---
+# Nodes find each other here, before they are ready.
+apiVersion: v1
+kind: Service
+metadata:
+  name: hypercache-nodes
+  labels: {app.kubernetes.io/name: "hypercache"}
+spec:
+  clusterIP: None
+  publishNotReadyAddresses: true
+  selector: {app.kubernetes.io/name: "hypercache"}
+  ports:
+    - {name: resp, port: 6379}
+    - {name: cluster, port: 7379}
+    - {name: admin, port: 8379}
 ---
 apiVersion: apps/v1
 kind: StatefulSet
@@ -43,33 +45,41 @@ spec:
   # No node is ready before a majority runs.
   podManagementPolicy: Parallel
   selector:
-    matchLabels: {app.kubernetes.io/name: hypercache}
+    matchLabels: {app.kubernetes.io/name: "hypercache"}
   template:
     metadata:
-      labels: {app.kubernetes.io/name: hypercache}
+      labels: {app.kubernetes.io/name: "hypercache"}
       annotations: {prometheus.io/scrape: "true", prometheus.io/port: "8379"}
     spec:
       enableServiceLinks: false
       automountServiceAccountToken: false
-      # A node with the last copy of a slot waits up to 60 s, and then up to 10 s for its clients.
-      terminationGracePeriodSeconds: 90
       securityContext:
         runAsNonRoot: true
         runAsUser: 10001
         fsGroup: 10001
         seccompProfile: {type: RuntimeDefault}
+      # A node with the last copy of a slot waits up to 60 s, and then up to 10 s for its clients.
+      terminationGracePeriodSeconds: 90
       topologySpreadConstraints:
         - maxSkew: 1
           topologyKey: kubernetes.io/hostname
           whenUnsatisfiable: DoNotSchedule
+          # Otherwise a tainted host, such as the control plane, counts as empty and keeps further pods pending.
+          nodeTaintsPolicy: Honor
           labelSelector:
-            matchLabels: {app.kubernetes.io/name: hypercache}
+            matchLabels: {app.kubernetes.io/name: "hypercache"}
       containers:
         - name: node
-          image: hypercache:0.4.0
+          image: "hypercache:0.4.0"
+          securityContext:
+            readOnlyRootFilesystem: true
+            allowPrivilegeEscalation: false
+            capabilities: {drop: [ALL]}
           args:
             - node
             - --name=$(POD)
+            # A pod that returns with an empty volume replaces its former self.
+            - --set=node.replace_former_self=true
             - --advertise=$(POD).hypercache-nodes.$(NAMESPACE).svc
             - --join=hypercache-nodes.$(NAMESPACE).svc:7379
             - --listen=0.0.0.0:7379
@@ -82,13 +92,13 @@ spec:
             - --set=security.key_file=/run/secrets/hypercache/keys
             # Allows the admin port without client certificates, which probes cannot present.
             - --set=security.insecure=true
-            - --set=memory.maxmemory=1gb
-            - --set=persistence.mode=log
-            - --set=log.format=json
+            - "--set=log.format=json"
+            - "--set=memory.maxmemory=1gb"
+            - "--set=persistence.mode=log"
           env:
             - {name: POD, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
             - {name: NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
-            - {name: HYPERCACHE_NODE_ZONE, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
+            - {name: HYPERCACHE_NODE_ZONE, valueFrom: {fieldRef: {fieldPath: "spec.nodeName"}}}
           ports:
             - {name: resp, containerPort: 6379}
             - {name: cluster, containerPort: 7379}
@@ -105,19 +115,17 @@ spec:
             httpGet: {path: /health/ready, port: admin}
             periodSeconds: 2
           resources:
-            # A node uses one core. A CPU limit would stall it and cause failovers.
-            requests: {cpu: "1", memory: 2Gi}
-            limits: {memory: 2Gi}
-          securityContext:
-            readOnlyRootFilesystem: true
-            allowPrivilegeEscalation: false
-            capabilities: {drop: [ALL]}
+            limits:
+              memory: 2Gi
+            requests:
+              cpu: "1"
+              memory: 2Gi
           volumeMounts:
             - {name: data, mountPath: /data}
             - {name: secrets, mountPath: /run/secrets/hypercache, readOnly: true}
       volumes:
         - name: secrets
-          secret: {secretName: hypercache, defaultMode: 0440}
+          secret: {secretName: "hypercache", defaultMode: 0440}
   volumeClaimTemplates:
     - metadata: {name: data}
       spec:

@@ -10,9 +10,19 @@ from typing import Final
 from hypercache.version import __version__
 
 ROOT: Final = Path(__file__).parents[1]
-FILES: Final = ("etc/Dockerfile", "etc/compose.yaml", "etc/kubernetes.yaml", "docs/guide/installing.md", "docs/guide/kubernetes.md")
-MENTION: Final = re.compile(r"(\bhypercache:|\bhypercache, version |\bimage\.version=)(\d+(?:\.\w+)+)")
-"""An image tag, the output of ``--version`` or the image's label. The second group is the version."""
+FILES: Final = (
+    "etc/Dockerfile",
+    "etc/compose.yaml",
+    "etc/helm/Chart.yaml",
+    "etc/helm/values.yaml",
+    "etc/kubernetes.yaml",
+    "docs/guide/installing.md",
+    "docs/guide/kubernetes.md",
+)
+MENTION: Final = re.compile(
+    r"(\bhypercache:|\bhypercache, version |\bimage\.version=|^version: |^appVersion: )(\d+(?:\.\w+)+)", re.MULTILINE
+)
+"""An image tag, the output of ``--version``, the image's label or the chart's version. The second group is the version."""
 
 
 def updated(text: str, version: str = __version__) -> str:

@@ -40,7 +40,7 @@ def test_copies_of_the_version_are_current(name: str) -> None:
 
 
 def test_no_other_page_or_deployment_file_repeats_the_version() -> None:
-    others = {*pages(), *(ROOT / "etc").iterdir()} - {ROOT / name for name in FILES}
+    others = {*pages(), *(path for path in (ROOT / "etc").rglob("*") if path.is_file())} - {ROOT / name for name in FILES}
     assert [file for file in others if MENTION.search(file.read_text())] == [], "add them to tools/copy_version.py"
 
 

@@ -1,0 +1,56 @@
+{{- if .Values.backup.enabled }}
+{{- $tls := .Values.tls.existingSecret }}
+{{- if lt (int .Values.backup.keep) 1 }}
+{{- fail "backup.keep must be at least 1" }}
+{{- end }}
+apiVersion: batch/v1
+kind: CronJob
+metadata:
+  name: {{ .Release.Name }}-backup
+spec:
+  schedule: {{ quote .Values.backup.schedule }}
+  concurrencyPolicy: Forbid
+  jobTemplate:
+    spec:
+      backoffLimit: 2
+      activeDeadlineSeconds: {{ int .Values.backup.timeoutSeconds }}
+      template:
+        metadata:
+          labels: {app.kubernetes.io/name: {{ .Release.Name }}-backup}
+        spec:
+          restartPolicy: Never
+          {{- include "hypercache.pod" . | nindent 10 }}
+          containers:
+            - name: backup
+              {{- include "hypercache.container" . | nindent 14 }}
+              workingDir: /backup
+              command:
+                - sh
+                - -ec
+                - |
+                  REDISCLI_AUTH=`cat /run/secrets/hypercache/password`
+                  export REDISCLI_AUTH
+                  hypercache backup "{{ .Release.Name }}-`date -u +%Y%m%dT%H%M%SZ`.backup" \
+                    {{- if $tls }}
+                    --ca=/run/secrets/tls/ca.crt \
+                    {{- end }}
+                    --url=redis{{ if $tls }}s{{ end }}://{{ .Release.Name }}.{{ .Release.Namespace }}.svc:6379
+                  ls -r {{ .Release.Name }}-????????T??????Z.backup | tail -n +{{ add1 .Values.backup.keep }} | xargs -r rm
+              resources: {{- toYaml .Values.backup.resources | nindent 16 }}
+              volumeMounts:
+                - {name: backup, mountPath: /backup}
+                - {name: secrets, mountPath: /run/secrets/hypercache, readOnly: true}
+                {{- if $tls }}
+                - {name: tls, mountPath: /run/secrets/tls, readOnly: true}
+                {{- end }}
+          volumes:
+            - name: backup
+              persistentVolumeClaim:
+                claimName: {{ required "backup.existingClaim must name the claim for the backups" .Values.backup.existingClaim | quote }}
+            - name: secrets
+              secret: {secretName: {{ include "hypercache.secret" . }}, items: [{key: password, path: password}]}
+            {{- if $tls }}
+            - name: tls
+              secret: {secretName: {{ quote $tls }}, items: [{key: ca.crt, path: ca.crt}]}
+            {{- end }}
+{{- end }}

@@ -1,0 +1,115 @@
+{{- $nodes := printf "%s-nodes.$(NAMESPACE).svc" .Release.Name }}
+{{- $tls := .Values.tls.existingSecret }}
+{{- if .Release.IsInstall }}
+{{- if or (gt (int .Values.bootstrapExpect) (int .Values.replicas)) (le (mul 2 .Values.bootstrapExpect) (int .Values.replicas)) }}
+{{- fail "bootstrapExpect must be more than half of replicas, and at most replicas" }}
+{{- end }}
+{{- end }}
+{{- if and .Values.zones.enabled (semverCompare "<1.35.0-0" .Capabilities.KubeVersion.Version) }}
+{{- fail "zones.enabled requires Kubernetes 1.35, which labels each pod with its zone" }}
+{{- end }}
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: {{ .Release.Name }}
+spec:
+  replicas: {{ .Values.replicas }}
+  serviceName: {{ .Release.Name }}-nodes
+  # No node is ready before a majority runs.
+  podManagementPolicy: Parallel
+  selector:
+    matchLabels: {{ include "hypercache.selector" . }}
+  template:
+    metadata:
+      labels: {{ include "hypercache.selector" . }}
+      annotations: {prometheus.io/scrape: "true", prometheus.io/port: "8379"}
+    spec:
+      {{- include "hypercache.pod" . | nindent 6 }}
+      # A node with the last copy of a slot waits up to 60 s, and then up to 10 s for its clients.
+      terminationGracePeriodSeconds: 90
+      topologySpreadConstraints:
+        {{- range compact (list "kubernetes.io/hostname" (ternary "topology.kubernetes.io/zone" "" .Values.zones.enabled)) }}
+        - maxSkew: 1
+          topologyKey: {{ . }}
+          whenUnsatisfiable: DoNotSchedule
+          # Otherwise a tainted host, such as the control plane, counts as empty and keeps further pods pending.
+          nodeTaintsPolicy: Honor
+          labelSelector:
+            matchLabels: {{ include "hypercache.selector" $ }}
+        {{- end }}
+      containers:
+        - name: node
+          {{- include "hypercache.container" . | nindent 10 }}
+          args:
+            - node
+            - --name=$(POD)
+            # A pod that returns with an empty volume replaces its former self.
+            - --set=node.replace_former_self=true
+            - --advertise=$(POD).{{ $nodes }}
+            - --join={{ $nodes }}:7379
+            - --listen=0.0.0.0:7379
+            - --resp=0.0.0.0:6379
+            - --admin=0.0.0.0:8379
+            - --set=resp.advertise=$(POD).{{ $nodes }}
+            - --set=cluster.bootstrap_expect={{ .Values.bootstrapExpect }}
+            - --set=resp.password_file=/run/secrets/hypercache/password
+            - --set=security.auth=hmac
+            - --set=security.key_file=/run/secrets/hypercache/keys
+            # Allows the admin port without client certificates, which probes cannot present.
+            - --set=security.insecure=true
+            {{- if $tls }}
+            {{- range list "resp_tls" "cluster_tls" }}
+            - --set={{ . }}.certificate=/run/secrets/tls/tls.crt
+            - --set={{ . }}.key=/run/secrets/tls/tls.key
+            - --set={{ . }}.ca=/run/secrets/tls/ca.crt
+            {{- end }}
+            {{- end }}
+            {{- range $name, $value := .Values.settings }}
+            {{- if kindIs "map" $value }}
+            {{- fail (printf "settings.%s must be one value: write the names of settings with a dot, as in memory.maxmemory" $name) }}
+            {{- end }}
+            - {{ printf "--set=%s=%s" $name (ternary (toString $value) (toJson $value) (kindIs "string" $value)) | quote }}
+            {{- end }}
+          env:
+            - {name: POD, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
+            - {name: NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
+            {{- $zone := ternary "metadata.labels['topology.kubernetes.io/zone']" "spec.nodeName" .Values.zones.enabled }}
+            - {name: HYPERCACHE_NODE_ZONE, valueFrom: {fieldRef: {fieldPath: {{ quote $zone }}}}}
+          ports:
+            - {name: resp, containerPort: 6379}
+            - {name: cluster, containerPort: 7379}
+            - {name: admin, containerPort: 8379}
+          startupProbe:
+            httpGet: {path: /health/live, port: admin}
+            periodSeconds: 2
+            failureThreshold: 60
+          livenessProbe:
+            httpGet: {path: /health/live, port: admin}
+            timeoutSeconds: 5
+            failureThreshold: 6
+          readinessProbe:
+            httpGet: {path: /health/ready, port: admin}
+            periodSeconds: 2
+          resources: {{- toYaml .Values.resources | nindent 12 }}
+          volumeMounts:
+            - {name: data, mountPath: /data}
+            - {name: secrets, mountPath: /run/secrets/hypercache, readOnly: true}
+            {{- if $tls }}
+            - {name: tls, mountPath: /run/secrets/tls, readOnly: true}
+            {{- end }}
+      volumes:
+        - name: secrets
+          secret: {secretName: {{ include "hypercache.secret" . }}, defaultMode: 0440}
+        {{- if $tls }}
+        - name: tls
+          secret: {secretName: {{ quote $tls }}, defaultMode: 0440}
+        {{- end }}
+  volumeClaimTemplates:
+    - metadata: {name: data}
+      spec:
+        accessModes: [ReadWriteOnce]
+        {{- with .Values.storage.className }}
+        storageClassName: {{ quote . }}
+        {{- end }}
+        resources:
+          requests: {storage: {{ .Values.storage.size }}}

@@ -1,0 +1,69 @@
+# All values with their defaults. docs/guide/kubernetes.md explains the image and the secrets.
+
+image: hypercache:0.4.0
+imagePullSecrets: []
+
+replicas: 3
+# The number of nodes that form a new cluster: more than half of the initial replicas. Leave it as it is when you scale.
+bootstrapExpect: 3
+
+# The secret with the entries `password` (for clients) and `keys` (from hypercache keygen). Empty: the name of the release.
+existingSecret: ""
+
+tls:
+  # A secret with tls.crt, tls.key and ca.crt, as cert-manager writes it. Enables TLS on the client port and the cluster port.
+  existingSecret: ""
+
+# Any settings of etc/node.toml. Quote large numbers.
+settings:
+  # At most 75 % of the memory limit.
+  memory.maxmemory: 1gb
+  persistence.mode: log
+  log.format: json
+
+# A node uses one core. A CPU limit would stall it and cause failovers.
+resources:
+  requests: {cpu: "1", memory: 2Gi}
+  limits: {memory: 2Gi}
+
+storage:
+  size: 5Gi
+  # Empty: the default storage class.
+  className: ""
+
+zones:
+  # Spreads pods, replicas and voters over availability zones, and not only over hosts. Requires Kubernetes 1.35.
+  enabled: false
+
+nodeSelector: {}
+tolerations: []
+
+disruptionBudget:
+  enabled: true
+  maxUnavailable: 1
+
+networkPolicy:
+  enabled: false
+  # The peers that may use the client port, as in a rule's `from`. The default is all pods of the namespace.
+  clients:
+    - podSelector: {}
+  # The peers that may use the admin port, such as Prometheus.
+  monitoring: []
+
+# Requires the Prometheus operator.
+serviceMonitor:
+  enabled: false
+  interval: 30s
+  labels: {}
+
+backup:
+  enabled: false
+  schedule: "0 3 * * *"
+  # The PersistentVolumeClaim that receives the files.
+  existingClaim: ""
+  # The number of files to keep. Older ones are deleted after a successful backup.
+  keep: 7
+  # A backup that takes longer is stopped, so that it cannot block the next ones.
+  timeoutSeconds: 21600
+  resources:
+    requests: {cpu: 500m, memory: 512Mi}

@@ -1,0 +1,164 @@
+"""The Helm chart, checked by Helm and by a real Kubernetes API server. No kubelet runs, so pods run as local processes."""
+
+import contextlib
+import json
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+import redis
+import yaml
+
+from tests.conftest import free_port, program, wait_until
+from tests.deployment.test_manifests import HOSTS, containers, localized, passes, pod_commands
+from tools.kubernetes_manifest import CHART, MANIFEST, find, generated
+
+pytestmark = pytest.mark.ecosystem
+
+ALL_OPTIONS = [
+    "--set=existingSecret=credentials,tls.existingSecret=certificate,storage.className=fast,imagePullSecrets[0].name=registry",
+    "--set=networkPolicy.enabled=true,networkPolicy.monitoring[0].namespaceSelector.matchLabels.team=monitoring",
+    "--set=serviceMonitor.enabled=true,backup.enabled=true,backup.existingClaim=backups,backup.keep=2",
+    "--set=nodeSelector.pool=cache,tolerations[0].operator=Exists",
+]
+ZONES = ["--set=zones.enabled=true", "--kube-version=1.35.0"]
+SERVICE_MONITORS = """
+apiVersion: apiextensions.k8s.io/v1
+kind: CustomResourceDefinition
+metadata: {name: servicemonitors.monitoring.coreos.com}
+spec:
+  group: monitoring.coreos.com
+  scope: Namespaced
+  names: {plural: servicemonitors, kind: ServiceMonitor}
+  versions:
+    - {name: v1, served: true, storage: true, schema: {openAPIV3Schema: {type: object, x-kubernetes-preserve-unknown-fields: true}}}
+"""
+
+
+def tool(name):
+    return find(name) or pytest.skip(f"{name} is not installed: make kubernetes")
+
+
+def run(name, *arguments, kubeconfig=os.devnull, given=None):
+    """Run helm or kubectl, which never see the user's own clusters."""
+    environment = {"PATH": os.environ["PATH"], "HOME": str(Path(kubeconfig).parent) if kubeconfig != os.devnull else "/nonexistent"}
+    command = [tool(name), f"--kubeconfig={kubeconfig}", *arguments]
+    return subprocess.run(command, input=given, env=environment, capture_output=True, text=True, check=False, timeout=120)
+
+
+def output(*arguments, **options):
+    done = run(*arguments, **options)
+    assert done.returncode == 0, done.stdout + done.stderr
+    return done.stdout
+
+
+def rendered(*options):
+    return {each["kind"]: each for each in yaml.safe_load_all(output("helm", "template", "cache", CHART, *options))}
+
+
+def make_certificate(folder, hosts):
+    """Write the files of a TLS secret. The certificate is its own CA."""
+    folder.mkdir(exist_ok=True)
+    command = [program("openssl", "openssl"), "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-subj", "/CN=test", "-days", "30"]
+    command += ["-addext", "subjectAltName=" + ",".join(f"IP:{host}" for host in hosts), "-keyout", "tls.key", "-out", "tls.crt"]
+    subprocess.run(command, cwd=folder, check=True, capture_output=True)
+    (folder / "ca.crt").write_bytes((folder / "tls.crt").read_bytes())
+
+
+@pytest.fixture
+def kubeconfig(tmp_path):
+    """Run etcd and kube-apiserver on localhost, and return a kubeconfig for them."""
+    store, peers, port = f"http://127.0.0.1:{free_port()}", f"http://127.0.0.1:{free_port()}", free_port()
+    make_certificate(tmp_path, ["127.0.0.1"])
+    token = os.urandom(16).hex()
+    (tmp_path / "tokens").write_text(f"{token},admin,1,system:masters\n")
+    etcd = [tool("etcd"), "--data-dir=etcd", f"--listen-client-urls={store}", f"--advertise-client-urls={store}"]
+    etcd += [f"--listen-peer-urls={peers}", f"--initial-advertise-peer-urls={peers}", f"--initial-cluster=default={peers}"]
+    server = [tool("kube-apiserver"), f"--etcd-servers={store}", "--bind-address=127.0.0.1", f"--secure-port={port}"]
+    server += ["--advertise-address=127.0.0.1", "--endpoint-reconciler-type=none", "--service-cluster-ip-range=10.0.0.0/24"]
+    server += ["--tls-cert-file=tls.crt", "--tls-private-key-file=tls.key", "--token-auth-file=tokens", "--authorization-mode=RBAC"]
+    server += ["--service-account-issuer=test", "--service-account-key-file=tls.key", "--service-account-signing-key-file=tls.key"]
+    config = {
+        "current-context": "test",
+        "contexts": [{"name": "test", "context": {"cluster": "test", "user": "admin"}}],
+        "clusters": [{"name": "test", "cluster": {"server": f"https://127.0.0.1:{port}", "certificate-authority": "ca.crt"}}],
+        "users": [{"name": "admin", "user": {"token": token}}],
+    }
+    file = tmp_path / "kubeconfig"
+    file.touch(0o600)
+    file.write_text(json.dumps(config))
+    with contextlib.ExitStack() as stack:
+        for command in (etcd, server):
+            stack.callback(stack.enter_context(subprocess.Popen(command, cwd=tmp_path)).kill)
+        wait_until(lambda: run("kubectl", "get", "--raw=/readyz", kubeconfig=file).returncode == 0, 180, "the API server's start")
+        yield file
+
+
+def test_the_manifest_is_generated_from_the_chart():
+    assert MANIFEST.read_text() == generated(tool("helm")), "run make manifest"
+
+
+@pytest.mark.parametrize("options", [[], ALL_OPTIONS + ZONES], ids=["defaults", "all options"])
+def test_the_chart_passes_helm_lint(options):
+    assert "0 chart(s) failed" in output("helm", "lint", "--strict", CHART, *options)
+
+
+@pytest.mark.parametrize(
+    ("value", "cause"),
+    [
+        ("backup.enabled=true", "backup.existingClaim must"),
+        ("backup.enabled=true,backup.existingClaim=backups,backup.keep=0", "backup.keep must"),
+        ("replicas=2", "bootstrapExpect must"),
+        ("replicas=6", "bootstrapExpect must"),
+        ("zones.enabled=true", "requires Kubernetes 1.35"),
+        ("settings.memory.maxmemory=1gb", "settings.memory must be one value"),
+    ],
+)
+def test_values_that_cannot_work_are_refused(value, cause):
+    done = run("helm", "template", "cache", CHART, "--kube-version=1.34.0", f"--set={value}")
+    assert done.returncode == 1
+    assert cause in done.stderr
+
+
+def test_an_empty_list_of_peers_admits_nobody():
+    policy = rendered("--set=networkPolicy.enabled=true", "--set-json=networkPolicy.clients=[]")["NetworkPolicy"]["spec"]
+    assert [rule["from"] for rule in policy["ingress"]] == [[{"podSelector": policy["podSelector"]}]]
+
+
+def test_an_api_server_accepts_the_manifest_and_the_chart(kubeconfig):
+    def kubectl(*arguments, given=None):
+        return output("kubectl", "--warnings-as-errors", *arguments, kubeconfig=kubeconfig, given=given)
+
+    kubectl("label", "namespace", "default", "pod-security.kubernetes.io/warn=restricted")
+    kubectl("apply", "-f", "-", given=SERVICE_MONITORS)
+    kubectl("apply", "-f", MANIFEST)
+    kubectl("wait", "--for=condition=Established", "crd/servicemonitors.monitoring.coreos.com")
+    kubectl("apply", "-f", "-", given=output("helm", "template", "zoned", CHART, *ALL_OPTIONS, *ZONES))
+    output("helm", "install", "cache", CHART, *ALL_OPTIONS, kubeconfig=kubeconfig)
+    output("helm", "upgrade", "cache", CHART, *ALL_OPTIONS, "--set=replicas=7", kubeconfig=kubeconfig)
+    sets = json.loads(kubectl("get", "statefulsets", "-o", "json"))["items"]
+    assert {each["metadata"]["name"]: each["spec"]["replicas"] for each in sets} == {"cache": 7, "hypercache": 3, "zoned": 3}
+    constraints = [constraint for each in sets for constraint in each["spec"]["template"]["spec"]["topologySpreadConstraints"]]
+    assert [each["nodeTaintsPolicy"] for each in constraints] == ["Honor"] * 4
+
+
+def test_pods_with_tls_form_a_cluster_and_the_cron_job_backs_it_up(tmp_path):
+    objects = rendered(*ALL_OPTIONS)
+    (node,) = objects["StatefulSet"]["spec"]["template"]["spec"]["containers"]
+    (job,) = objects["CronJob"]["spec"]["jobTemplate"]["spec"]["template"]["spec"]["containers"]
+    command = [localized(each.replace("cache.default.svc", HOSTS[0]), tmp_path) for each in job["command"]]
+    make_certificate(tmp_path / "secrets", HOSTS)
+    volume = tmp_path / "backup"
+    volume.mkdir()
+    for name in ("cache-20200101T000000Z.backup", "cache-20200102T000000Z.backup", "cache-2-20200101T000000Z.backup"):
+        (volume / name).touch()
+    with containers(tmp_path, pod_commands(node, "cache-nodes")):
+        wait_until(lambda: all(passes(host, "/health/ready") for host in HOSTS))
+        assert redis.Redis(HOSTS[1], password="sesame", ssl=True, ssl_ca_certs=str(tmp_path / "secrets" / "ca.crt")).set("k", "v")
+        environment = os.environ | {"PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}"}
+        subprocess.run(command, cwd=volume, env=environment, check=True, timeout=120)
+    *kept, new = sorted(volume.iterdir())
+    assert [each.name for each in kept] == ["cache-2-20200101T000000Z.backup", "cache-20200102T000000Z.backup"]
+    assert new.stat().st_size > 0
