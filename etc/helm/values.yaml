@@ -63,6 +63,11 @@ backup:
   existingClaim: ""
   # The number of files to keep. Older ones are deleted after a successful backup.
   keep: 7
+  s3:
+    # s3://BUCKET/PREFIX, in place of the claim. `keep` does not apply: give the bucket a lifecycle rule.
+    url: ""
+    # A secret with AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and, if needed, AWS_ENDPOINT_URL.
+    existingSecret: ""
   # A backup that takes longer is stopped, so that it cannot block the next ones.
   timeoutSeconds: 21600
   resources:

@@ -23,6 +23,7 @@ ALL_OPTIONS = [
     "--set=serviceMonitor.enabled=true,backup.enabled=true,backup.existingClaim=backups,backup.keep=2",
     "--set=nodeSelector.pool=cache,tolerations[0].operator=Exists",
 ]
+S3 = "--set=backup.enabled=true,backup.s3.url=s3://bucket/nightly/,backup.s3.existingSecret=aws"
 ZONES = ["--set=zones.enabled=true", "--kube-version=1.35.0"]
 SERVICE_MONITORS = """
 apiVersion: apiextensions.k8s.io/v1
@@ -127,6 +128,14 @@ def test_an_empty_list_of_peers_admits_nobody():
     assert [rule["from"] for rule in policy["ingress"]] == [[{"podSelector": policy["podSelector"]}]]
 
 
+def test_a_backup_to_s3_needs_no_claim():
+    pod = rendered(S3)["CronJob"]["spec"]["jobTemplate"]["spec"]["template"]["spec"]
+    (job,) = pod["containers"]
+    assert """hypercache backup 's3://bucket/nightly'/"cache-""" in job["command"][-1]
+    assert job["envFrom"] == [{"secretRef": {"name": "aws"}}]
+    assert pod["volumes"][0] == {"name": "backup", "emptyDir": {}}
+
+
 def test_an_api_server_accepts_the_manifest_and_the_chart(kubeconfig):
     def kubectl(*arguments, given=None):
         return output("kubectl", "--warnings-as-errors", *arguments, kubeconfig=kubeconfig, given=given)
@@ -135,7 +144,7 @@ def test_an_api_server_accepts_the_manifest_and_the_chart(kubeconfig):
     kubectl("apply", "-f", "-", given=SERVICE_MONITORS)
     kubectl("apply", "-f", MANIFEST)
     kubectl("wait", "--for=condition=Established", "crd/servicemonitors.monitoring.coreos.com")
-    kubectl("apply", "-f", "-", given=output("helm", "template", "zoned", CHART, *ALL_OPTIONS, *ZONES))
+    kubectl("apply", "-f", "-", given=output("helm", "template", "zoned", CHART, *ALL_OPTIONS, *ZONES, S3))
     output("helm", "install", "cache", CHART, *ALL_OPTIONS, kubeconfig=kubeconfig)
     output("helm", "upgrade", "cache", CHART, *ALL_OPTIONS, "--set=replicas=7", kubeconfig=kubeconfig)
     sets = json.loads(kubectl("get", "statefulsets", "-o", "json"))["items"]

@@ -172,7 +172,7 @@ def test_build_stage_of_the_dockerfile_installs_a_working_node(tmp_path):
     source, installed = copy_sources(tmp_path / "src"), tmp_path / "hypercache"
     for instruction, command in DOCKERFILE:
         if instruction == "RUN" and "/opt/hypercache" in command:
-            local = command.replace("/opt/hypercache", str(installed)).replace(" /src", f" {source}")
+            local = command.replace("/opt/hypercache", str(installed)).replace("'/src", f"'{source}")
             local = re.sub("^python", sys.executable, local)
             subprocess.run(shlex.split(local), cwd=tmp_path, env=os.environ | {"CFLAGS": "-O0"}, check=True, timeout=BUILD_SECONDS)
     assert (installed / "share" / "hypercache" / "kubernetes.yaml").exists()

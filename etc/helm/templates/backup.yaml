@@ -1,5 +1,9 @@
 {{- if .Values.backup.enabled }}
 {{- $tls := .Values.tls.existingSecret }}
+{{- $s3 := .Values.backup.s3.url | trimSuffix "/" }}
+{{- if and $s3 (not (hasPrefix "s3://" $s3)) }}
+{{- fail "backup.s3.url must start with s3://" }}
+{{- end }}
 {{- if lt (int .Values.backup.keep) 1 }}
 {{- fail "backup.keep must be at least 1" }}
 {{- end }}
@@ -30,12 +34,18 @@ spec:
                 - |
                   REDISCLI_AUTH=`cat /run/secrets/hypercache/password`
                   export REDISCLI_AUTH
-                  hypercache backup "{{ .Release.Name }}-`date -u +%Y%m%dT%H%M%SZ`.backup" \
+                  hypercache backup {{ with $s3 }}{{ squote . }}/{{ end }}"{{ .Release.Name }}-`date -u +%Y%m%dT%H%M%SZ`.backup" \
                     {{- if $tls }}
                     --ca=/run/secrets/tls/ca.crt \
                     {{- end }}
                     --url=redis{{ if $tls }}s{{ end }}://{{ .Release.Name }}.{{ .Release.Namespace }}.svc:6379
+                  {{- if not $s3 }}
                   ls -r {{ .Release.Name }}-????????T??????Z.backup | tail -n +{{ add1 .Values.backup.keep }} | xargs -r rm
+                  {{- end }}
+              {{- if $s3 }}
+              envFrom:
+                - secretRef: {name: {{ required "backup.s3.existingSecret must name the secret with the AWS variables" .Values.backup.s3.existingSecret | quote }}}
+              {{- end }}
               resources: {{- toYaml .Values.backup.resources | nindent 16 }}
               volumeMounts:
                 - {name: backup, mountPath: /backup}
@@ -45,8 +55,12 @@ spec:
                 {{- end }}
           volumes:
             - name: backup
+              {{- if $s3 }}
+              emptyDir: {}
+              {{- else }}
               persistentVolumeClaim:
-                claimName: {{ required "backup.existingClaim must name the claim for the backups" .Values.backup.existingClaim | quote }}
+                claimName: {{ required "backup.existingClaim must name the claim for the backups, unless backup.s3.url is set" .Values.backup.existingClaim | quote }}
+              {{- end }}
             - name: secrets
               secret: {secretName: {{ include "hypercache.secret" . }}, items: [{key: password, path: password}]}
             {{- if $tls }}
