@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections import deque
 from functools import partial
-from itertools import compress
 from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.backoff import Backoff
@@ -204,7 +203,12 @@ class SyncJob:
             return
         if isinstance(response, DigestResponse):
             if slots:
-                self._pulls.add(name, compress(slots, response.slots))
+                # Digests leave tombstones out. The member reports the slots of its own, and may lack those of this node.
+                store = self._anti_entropy.keyspace.stores.get(name)
+                buried = frozenset(() if store is None else store.tombstone_slots())
+                self._pulls.add(
+                    name, [slot for slot, differs in zip(slots, response.slots, strict=False) if differs or slot in buried]
+                )
             else:
                 self._compare_with(name, response.slots)
         elif isinstance(response, LinkLostError):
