@@ -90,7 +90,7 @@ class LargeValues:
     def last_due(self, names: Iterable[Name]) -> float:
         """Return the seconds until the last of some held-back values is due."""
         now = self._clock.seconds()
-        return max([0.0, *(self._tracked[name].due - now for name in names)])
+        return float(max([0.0, *(self._tracked[name].due - now for name in names)]))
 
     def postpone(self, name: Name) -> None:
         """Postpone a full write that is not possible now."""

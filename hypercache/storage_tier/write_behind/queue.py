@@ -103,7 +103,27 @@ class QueueFile:
                     raise BackendUnavailableError(f"{self._path} has reached its limit of {size} bytes") from None
                 self._env.set_mapsize(size * _GROWTH)
 
-    def read(self, after: int, ends: Sequence[int], size: int) -> tuple[list[QueuedChange], int]:
+    def read(self, after: int, count: int, size: int) -> list[QueuedChange]:
+        """Return up to ``count`` changes, without regard to units.
+
+        ``size`` limits their total bytes, but the first change is always returned.
+        """
+        found: list[QueuedChange] = []
+        # Use buffers to avoid copying large entries that are skipped.
+        with _translate_errors(), self._env.begin(buffers=True) as transaction:
+            cursor = transaction.cursor()
+            present = cursor.set_range(_NUMBER.pack(after + 1))
+            while present and len(found) < count:
+                data = cursor.value()
+                if data[0] <= Kind.FLOOR:
+                    size -= len(data)
+                    if found and size < 0:
+                        break
+                    found.append(_decode(bytes(cursor.key()), bytes(data)))
+                present = cursor.next()
+        return found
+
+    def read_units(self, after: int, ends: Sequence[int], size: int) -> tuple[list[QueuedChange], int]:
         """Return the next changes to send to a storage node, and the number up to which they are complete.
 
         That number is the first of ``ends`` (ascending) at which they have ``size`` bytes, or else the last.

@@ -405,7 +405,7 @@ class WriteBehind(Sink):
 
     def _read(self, after: int) -> Deferred[tuple[list[QueuedChange], int]] | None:
         ends = self._index.unit_ends(after, self._settings.batch, self._written)
-        return self._run(partial(self._file.read, after, ends, STORAGE_BATCH_MAX_BYTES)) if ends else None
+        return self._run(partial(self._file.read_units, after, ends, STORAGE_BATCH_MAX_BYTES)) if ends else None
 
     def _on_acknowledged(self) -> None:
         """Release the changes that all storage nodes have. The next commit deletes them from disk."""

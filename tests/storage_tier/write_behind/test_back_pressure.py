@@ -120,7 +120,7 @@ def test_writes_are_not_rejected_while_a_slow_tier_makes_progress(
 ) -> None:
     node = start(*MEMORY, "storage.timeout=5")
     storage.backend.held = []
-    told = [node.run(*sets(100, b"%d:" % client)) for client in range(80)]
+    told = [node.run(*sets(100, b"%d:" % client)) for client in range(160)]
 
     def release_one() -> bool:
         # A batch takes three iterations, which is more than half of the timeout.
@@ -132,7 +132,7 @@ def test_writes_are_not_rejected_while_a_slow_tier_makes_progress(
 
     began = reactor.seconds()
     node.until(release_one)
-    assert told == [[OK] * 100] * 80
+    assert told == [[OK] * 100] * 160
     assert reactor.seconds() - began > 20
     storage.backend.release()
 
