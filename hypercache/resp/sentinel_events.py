@@ -6,9 +6,8 @@ Clients need different ones. ioredis, Jedis and go-redis follow ``+switch-master
 
 from __future__ import annotations
 
+from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
-
-import msgspec
 
 from hypercache.resp.topology import format_node_id
 
@@ -30,7 +29,8 @@ EVENT_CHANNELS: Final = frozenset(
 RESERVED_CHANNEL: Final = "ERR this channel is reserved for Sentinel events"
 
 
-class MasterState(msgspec.Struct, frozen=True):
+@dataclass(frozen=True)
+class MasterState:
     """What a node knows about one store."""
 
     primary: Instance  # the last known one
