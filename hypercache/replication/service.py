@@ -100,7 +100,9 @@ class Replication:
         self.failover = Failover(keyspace, self.replicator, self.inbound, clock=clock, boot_of=boot_of)
         self.recorded_failovers = RecordedFailovers(own_id, self.failover, clock=clock)
         self.anti_entropy.holds_back = self.recorded_failovers.holds_back
-        self.groups = SyncGroups(self.replicator.ring, self.anti_entropy, self.failover, clock=clock)
+        self.groups = SyncGroups(
+            self.replicator.ring, self.anti_entropy, self.failover, clock=clock, has_failed=self.recorded_failovers.has_failed
+        )
         self.stale_writes = StaleWrites(
             keyspace,
             self.replicator,

@@ -5,6 +5,8 @@ from each slot's acting primary, through `hypercache.replication.sync.anti_entro
 whose primary it later becomes are handed over without another comparison (`hypercache.replication.sync.handover`).
 
 If no replica of a slot is in sync, the acting primary may be empty. The slot is then compared with every reachable replica.
+
+A node that has failed also compares the slots that it no longer holds. Once it is in sync, its stale writes would be merged.
 """
 
 from __future__ import annotations
@@ -37,12 +39,13 @@ class _Inputs(NamedTuple):
     agreed: View
     syncing: bool
     unsynced: frozenset[int]  # other nodes that are up but not in sync
+    former: int  # the slots that this node had before it failed, and no longer holds
 
     def is_as(self, other: _Inputs) -> bool:
         """Return True if nothing relevant to catch-up has changed."""
         view, before = self.view, other.view
         return (
-            (self.syncing, self.unsynced) == (other.syncing, other.unsynced)
+            (self.syncing, self.unsynced, self.former) == (other.syncing, other.unsynced, other.former)
             and self.agreed.live == other.agreed.live
             and (view.table, view.pending) == (before.table, before.pending)
             and view.primaries == before.primaries
@@ -55,16 +58,26 @@ class CatchUp:
 
     Args:
         stores: returns the stores that ``ring`` places.
+        has_failed: returns whether the cluster state has a failover record of this node.
 
     Attributes:
         on_in_sync: called when this node has caught up after its start.
         on_complete: called when a sync has left no slot missing.
     """
 
-    def __init__(self, ring: Ring, anti_entropy: AntiEntropy, *, clock: Any, stores: Callable[[], list[str]]) -> None:
+    def __init__(
+        self,
+        ring: Ring,
+        anti_entropy: AntiEntropy,
+        *,
+        clock: Any,
+        stores: Callable[[], list[str]],
+        has_failed: Callable[[], bool] = bool,
+    ) -> None:
         self.on_in_sync: Callable[[], None] = _noop
         self.on_complete: Callable[[], None] = _noop
         self._stores = stores
+        self._has_failed = has_failed
         self._ring = ring
         self._anti_entropy = anti_entropy
         self._clock = clock
@@ -118,7 +131,8 @@ class CatchUp:
     def progress(self) -> tuple[int, int, int, int]:
         """Return the progress on a plan's slots: (slots in sync, total slots, records so far, bytes so far)."""
         anti_entropy = self._anti_entropy
-        gained = self._gained
+        # The end of a plan marks a node that returns to the ring as in sync.
+        gained = self._gained | (self._inputs.former if self._inputs is not None else 0)
         return (
             gained.bit_count() - (self._all_missing() & gained).bit_count(),
             gained.bit_count(),
@@ -143,7 +157,7 @@ class CatchUp:
         # A node that is linked again counts before the cluster has marked it as up.
         others = (node for node in set(agreed.other_nodes()) - agreed.live if not self._anti_entropy.holds_back(node))
         unsynced = frozenset(node for node in others if node in agreed.syncing or link_to(node))
-        inputs = _Inputs(view, agreed, syncing, unsynced)
+        inputs = _Inputs(view, agreed, syncing, unsynced, self._former_slots(view))
         before, self._inputs = self._inputs, inputs
         if before is not None and inputs.is_as(before):
             self._request_missing()
@@ -151,7 +165,8 @@ class CatchUp:
         length = view.table.length
         held, kept = view.has(length), view.slots_of(length)
         gained = kept & ~held | view.slots_to_own(length)
-        lost, self._kept = self._kept & ~kept, kept
+        # A slot misses changes while this node does not keep it.
+        lost, self._kept = self._kept ^ kept, kept
         orphans = agreed.served_by(agreed.syncing | {NO_NODE})
         # A replica that got in sync meanwhile may have received more since this node compared with it.
         self._forget_moved(before, inputs, lost | self._orphans & ~orphans & self._all_missing())
@@ -165,7 +180,7 @@ class CatchUp:
             self._records_before, self._bytes_before = self._anti_entropy.records, self._anti_entropy.pace.spent_bytes
         self._gained = gained
         self._syncing = syncing
-        wanted = gained | held if syncing else gained
+        wanted = gained | held | inputs.former if syncing else gained
         missing = wanted & ~orphans
         for slots in in_sync.values():
             missing &= ~slots
@@ -176,6 +191,12 @@ class CatchUp:
             if slots := wanted & orphans & view.shared_with(node_id, length) & ~in_sync.get(node_id, 0):
                 self._missing[node_id] = self._missing.get(node_id, 0) | slots
         self._request_missing()
+
+    def _former_slots(self, view: View) -> int:
+        """Return the slots that may have stale writes, and that this node neither holds nor is about to hold."""
+        if not self._has_failed():
+            return 0
+        return reduce(or_, map(self._anti_entropy.slots_of, self._stores()), 0) & ~view.slots_of(view.table.length)
 
     def _forget_moved(self, before: _Inputs | None, now: _Inputs, lost: int) -> None:
         """Invalidate the sync of slots with a new primary, which may have more data, and of dropped slots, which missed changes."""

@@ -61,7 +61,7 @@ class Group(NamedTuple):
 
 
 class SyncGroups:
-    """All groups of a node.
+    """All groups of a node. ``has_failed`` is passed to `CatchUp`.
 
     Attributes:
         sharded: the group of all stores that have none of their own.
@@ -70,13 +70,16 @@ class SyncGroups:
         caught_up: called when a group has no more slots to sync.
     """
 
-    def __init__(self, ring: Ring, anti_entropy: AntiEntropy, failover: Failover, *, clock: Any) -> None:
+    def __init__(
+        self, ring: Ring, anti_entropy: AntiEntropy, failover: Failover, *, clock: Any, has_failed: Callable[[], bool] = bool
+    ) -> None:
         self.changed: list[Callable[[], None]] = []
         self.waiting = object()
         self.caught_up: Callable[[], None] = lambda: None
         self._ring = ring
         self._anti_entropy = anti_entropy
         self._failover = failover
+        self._has_failed = has_failed
         self._clock = clock
         self._started = False
         self._holding_unsharded = False
@@ -189,7 +192,7 @@ class SyncGroups:
 
     def _new_group(self, ring: Ring, name: str | None) -> Group:
         stores = partial(self._stores_of, name)
-        catch_up = CatchUp(ring, self._anti_entropy, clock=self._clock, stores=stores)
+        catch_up = CatchUp(ring, self._anti_entropy, clock=self._clock, stores=stores, has_failed=self._has_failed)
         catch_up.on_in_sync = self._on_in_sync
         catch_up.on_complete = lambda: self.caught_up()
         handover = Handover(ring, self._anti_entropy, catch_up, self._failover, clock=self._clock, stores=stores)

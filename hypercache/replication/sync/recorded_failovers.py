@@ -66,6 +66,10 @@ class RecordedFailovers:
         """The number of cache nodes in the cluster."""
         return sum(member.may_vote for member in self._state().members.values())
 
+    def has_failed(self) -> bool:
+        """Return True if there is a record of this node."""
+        return self._own_id in self.records
+
     def holds_back(self, node_id: int) -> bool:
         """Return True if this node must get in sync from its log before it exchanges data with a failed member.
 

@@ -430,3 +430,25 @@ def test_a_unit_that_anti_entropy_has_overtaken_leaves_the_replica_torn() -> Non
     assert stream[bank.first].position == position
     bank.until(lambda: not stream[bank.first].torn, step=0.0002)
     assert bank.balances(bank.second) == [70, 130, 100]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("fault", ["kill", "pause"])
+def test_a_stale_write_stays_discarded_in_a_slot_that_its_node_does_not_get_back(fault: str) -> None:
+    cluster = Cluster(3, "replication.replicas=2", "raft.out_after=2", "replication.repair_interval=30")
+    host, view = cluster.world.hosts[3], cluster.node(3).sharding.ring.view
+    keys = [key for number in range(200) if view.primaries[slot_of((key := f"{{{number}}}").encode())] == 3]
+    assert cluster.ask(3, "MSET", *[word for key in keys for word in (key, "replicated")]) == b"OK"
+    cluster.run(0.1)
+    cluster.world.wires.separate([3], [1, 2])
+    assert cluster.ask(3, "MSET", *[word for key in keys for word in (key, "stale")]) == b"OK"
+    host.sleep() if fault == "pause" else host.die(durable=True)
+    cluster.until(lambda: not cluster.state.in_ring(3), step=0.1)
+    for _ in range(2):
+        cluster.world.add(0.0)
+    cluster.until(lambda: len(cluster.state.ring) == 4, step=0.1)
+    cluster.world.wires.heal()
+    host.wake() if fault == "pause" else host.start()
+    cluster.until(lambda: cluster.state.in_ring(3) and sum(cluster.counts()) == 2 * len(keys), seconds=70, step=0.5)
+    assert len(cluster.node(3).keyspace.stores["default"]) < len(keys)
+    assert set(cluster.ask(1, "MGET", *keys)) == {b"replicated"}
