@@ -28,9 +28,9 @@ class DataPlane:
         """Return whether the node is eligible to be a primary."""
         return True
 
-    def log_since(self) -> int:
-        """Return the first boot whose changes the log of the stores includes; 0 without a log."""
-        return 0
+    def has_log(self) -> bool:
+        """Return whether the log of the stores has the history of each failover that this node has confirmed."""
+        return False
 
     def failover_report(self) -> ConfirmFailover | None:
         """Return a confirmation that the cluster state lacks from this node, which is in sync."""

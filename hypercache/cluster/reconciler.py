@@ -291,7 +291,7 @@ class Reconciler:
             others = any(each.may_be_primary for each in state.members.values() if each is not known)
             return MemberLevel(own.node_id, own.boot, level=False) if known.is_in_sync and others else None
         if known.is_alive and not known.is_in_sync and self.is_in_sync():
-            return MemberLevel(own.node_id, own.boot, log_since=self._data.log_since())
+            return MemberLevel(own.node_id, own.boot, has_log=self._data.has_log())
         return self._data.failover_report() if known.may_be_primary else None
 
     # Tasks of the leader

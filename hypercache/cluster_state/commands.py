@@ -7,7 +7,7 @@ from enum import StrEnum
 import msgspec
 
 from hypercache.cluster_state.entries import EntryKind, with_blank_header
-from hypercache.cluster_state.state import MemberState, NodeKind, Sharding, Use
+from hypercache.cluster_state.state import LogPosition, MemberState, NodeKind, Sharding, Use
 from hypercache.errors import MalformedMessageError
 from hypercache.limits import MAX_NODES_COUNT, REPLICAS_COUNT, VNODES_COUNT
 from hypercache.scripting.libraries import Library
@@ -90,7 +90,7 @@ class MemberLevel(_Command, frozen=True):
     boot: int
     # False hands its primary roles to other nodes: it is about to stop, or is cut off from too many of them (rule 4).
     level: bool = True
-    log_since: int = 0  # the first boot whose changes the log of its stores includes; 0 without a log
+    has_log: bool = False  # whether it has recovered its log up to each position that it has confirmed (`ConfirmFailover`)
 
 
 class ConfirmFailover(_Command, frozen=True):
@@ -100,7 +100,7 @@ class ConfirmFailover(_Command, frozen=True):
     version: int  # `hypercache.cluster_state.state.FailoverRecord.version`
     replica: int
     boot: int  # the replica's
-    logged: bool = False  # whether that history is durable in the replica's log
+    logged: LogPosition | None = None  # where that history ends in the replica's log; None unless it is durable there
 
 
 class SetWeight(_Command, frozen=True):

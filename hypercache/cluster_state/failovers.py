@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from hypercache.cluster_state.commands import Code, MemberLevel
 from hypercache.cluster_state.effects import Effect, refused
-from hypercache.cluster_state.state import FailoverRecord
+from hypercache.cluster_state.state import FailoverRecord, LogPosition
 from hypercache.releases import FIRST_COMMITTED_LEVEL
 
 if TYPE_CHECKING:
@@ -31,8 +31,8 @@ def confirm(state: ControlState, command: ConfirmFailover) -> Effect:
         return refused(state, Code.STALE, f"node {command.replica} is no longer in sync")
     if replica.node_id in record.awaited:
         record = replace(record, awaited=tuple(each for each in record.awaited if each != replica.node_id), confirmed=True)
-    if command.logged:
-        record = replace(record, logged=tuple(sorted({**dict(record.logged), replica.node_id: replica.boot}.items())))
+    if command.logged is not None:
+        record = replace(record, logged=tuple(sorted({**dict(record.logged), replica.node_id: command.logged}.items())))
     return Effect(replace(state, failovers={**state.failovers, record.node_id: record}))
 
 
@@ -52,12 +52,14 @@ def track(before: ControlState, after: ControlState, command: Command) -> Contro
         if member is None or member.may_be_primary:
             continue
         # The log of a node that was out of sync in a plan may lack slots.
-        logged = {node: boot for node, boot in record.logged if not has_moved or node in were & are}
+        logged = {node: position for node, position in record.logged if not has_moved or node in were & are}
         filled = are - were
         if isinstance(command, MemberLevel) and command.node_id in filled:
-            logged_in = logged.pop(command.node_id, 0)
-            if 0 < command.log_since <= logged_in:
-                logged[command.node_id], filled = command.boot, set()
+            position = logged.pop(command.node_id, None)
+            if position is not None and command.has_log:
+                # The files of a later boot all follow that position, and a snapshot may replace the earlier ones.
+                logged[command.node_id] = position if position.boot == command.boot else LogPosition(command.boot)
+                filled = set()
         # A failed member that is back serves the slots of which no replica is in sync, and those writes are not stale.
         needs_source = filled or has_moved or record.awaited or may_serve(after, node_id)
         absent = max(record.absent, len(ring - (were & are))) if needs_source else record.absent

@@ -179,6 +179,18 @@ class Plan(msgspec.Struct, frozen=True):
     data: bytes  # the encoded plan (`hypercache.cluster_state.plans`)
 
 
+class LogPosition(msgspec.Struct, frozen=True, array_like=True):
+    """A place in the log of a node's stores."""
+
+    boot: int  # the boot that wrote it
+    segment: int = 0
+    offset: int = 0
+
+    def includes(self, other: LogPosition) -> bool:
+        """Return True if a log that reaches this position has everything up to another one."""
+        return self.boot == other.boot and (self.segment, self.offset) >= (other.segment, other.offset)
+
+
 class FailoverRecord(msgspec.Struct, frozen=True):
     """A member that was in sync, and has not caught up since (`hypercache.cluster_state.failovers`)."""
 
@@ -187,7 +199,7 @@ class FailoverRecord(msgspec.Struct, frozen=True):
     version: int  # the ring version in which it did; identifies the failover
     awaited: tuple[int, ...]  # the ring members that have been in sync since then, and have not confirmed the failover
     confirmed: bool = False  # whether one of them has
-    logged: tuple[tuple[int, int], ...] = ()  # id and boot of the members that have the agreed history in their logs
+    logged: tuple[tuple[int, LogPosition], ...] = ()  # by id, the members whose logs have the agreed history, and where it ends
     absent: int = 0  # the most ring members that were out of sync while a copy needed a source
 
     @property

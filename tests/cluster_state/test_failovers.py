@@ -6,7 +6,7 @@ import pytest
 
 from hypercache.cluster_state.apply import apply
 from hypercache.cluster_state.commands import AddMember, Code, Command, ConfirmFailover, MemberLevel, RemoveMember, SetMemberState
-from hypercache.cluster_state.state import ControlState, Member, MemberState, RingMember, decode_state, encode_state
+from hypercache.cluster_state.state import ControlState, LogPosition, Member, MemberState, RingMember, decode_state, encode_state
 
 
 def after(state: ControlState, *commands: Command) -> ControlState:
@@ -25,7 +25,7 @@ def failed(feature_level: int = 4) -> ControlState:
 
 
 def confirmed(state: ControlState, *replicas: int) -> ControlState:
-    return after(state, *(ConfirmFailover(1, state.failovers[1].version, node, 1, logged=True) for node in replicas))
+    return after(state, *(ConfirmFailover(1, state.failovers[1].version, node, 1, LogPosition(1, 1, 100)) for node in replicas))
 
 
 def test_a_record_counts_once_all_replicas_have_confirmed_and_is_in_the_snapshot() -> None:
@@ -55,10 +55,10 @@ def test_a_confirmation_of_an_earlier_failover_or_from_an_earlier_boot_is_refuse
         assert apply(after(state, *commands), late, 9, 0).outcome.code is Code.STALE
 
 
-@pytest.mark.parametrize(("log_since", "is_kept"), [(0, False), (1, True), (2, False)], ids=["no log", "its log", "a new log"])
-def test_a_record_outlasts_the_restart_of_all_replicas_only_with_their_logs(log_since: int, is_kept: bool) -> None:
+@pytest.mark.parametrize("has_log", [False, True])
+def test_a_record_outlasts_the_restart_of_all_replicas_only_with_their_logs(has_log: bool) -> None:
     state = after(confirmed(failed(), 2, 3), AddMember(2, "", boot=2), AddMember(3, "", boot=2))
-    assert (1 in after(state, MemberLevel(2, 2, log_since=log_since)).failovers) is is_kept
+    assert (1 in after(state, MemberLevel(2, 2, has_log=has_log)).failovers) is has_log
 
 
 def test_a_record_is_dropped_when_its_member_may_serve_again() -> None:

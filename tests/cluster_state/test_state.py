@@ -33,6 +33,7 @@ from hypercache.cluster_state.state import (
     ControlState,
     FailoverRecord,
     Layout,
+    LogPosition,
     MemberState,
     RingMember,
     Sharding,
@@ -107,7 +108,7 @@ def test_a_snapshot_holds_all_of_the_state() -> None:
         default_sharding=Sharding.OFF,
         eager_sharding=True,
         databases={0: "bank"},
-        failovers={3: FailoverRecord(3, 1, 9, (2,), confirmed=True, logged=((1, 1),), absent=1)},
+        failovers={3: FailoverRecord(3, 1, 9, (2,), confirmed=True, logged=((1, LogPosition(1, 2, 3)),), absent=1)},
         feature_level=4,
     )
     # Every field is set, so that a lost one is detected.

@@ -130,7 +130,7 @@ class StoreRecovery:
         # The snapshot's size, and its start time in Unix milliseconds; 0 if there is none.
         self.snapshot_bytes = self.saved_ms = 0
         self.segments: list[tuple[int, int]] = []  # number and size of each live segment, ascending
-        self.first_boot = boot  # the boot that wrote the oldest file; this one if there is none
+        self.last_segments: dict[int, int] = {}  # by boot, the number of the last segment that it wrote
         self.next_number = 1
         self.complete = False  # set at the end: whether all previously acknowledged writes are certain to be here
         self.levels: dict[str, RecoveredEpochs] = {}  # synced epochs of quorum stores by name; valid only if `complete`
@@ -278,6 +278,7 @@ class StoreRecovery:
                 elif isinstance(found, StoreFile):
                     if head is None:
                         head = self._last = self._head(name, found, (SEGMENT,), number)
+                        self.last_segments[head.boot] = number
                         if before is not None and before.boot != head.boot and not _has_all_acknowledged(before, ended, head.boot):
                             self.levels.clear()
                     else:
@@ -329,7 +330,7 @@ class StoreRecovery:
             raise ConfigurationError(f"{self._disk.path}/{name} has format {head.format}, and this version reads {FORMAT}")
         if head.kind not in kinds or head.number != number:
             raise BadRecord(0, f"it does not begin as {name} does", checksum_ok=True)
-        self.stamp, self.first_boot = max(self.stamp, head.hlc << 64), min(self.first_boot, head.boot)
+        self.stamp = max(self.stamp, head.hlc << 64)
         return head
 
     def _require_torn(self, name: str, begin: int, bad_record: BadRecord) -> bytes:

@@ -82,6 +82,11 @@ class StoreSegments(SegmentedLog):
         """Whether all appended data is durable."""
         return self._durable == self.end
 
+    @property
+    def durable_end(self) -> tuple[int, int]:
+        """The number of the last segment, and the offset up to which it is durable."""
+        return self._next - 1, self._durable
+
     def begin(self, hlc: int) -> int:
         """Sync the current segment, start a new one at clock reading ``hlc``, and return its number.
 

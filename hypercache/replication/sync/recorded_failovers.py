@@ -6,7 +6,7 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING, Any, Literal, Protocol
 
 from hypercache.cluster_state.commands import ConfirmFailover
 from hypercache.cluster_state.failovers import may_serve
@@ -14,18 +14,20 @@ from hypercache.cluster_state.state import ControlState
 from hypercache.replication.sync.failover import Outcome
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
+    from collections.abc import Callable, Mapping, Sequence
 
-    from hypercache.cluster_state.state import FailoverRecord
+    from hypercache.cluster_state.state import FailoverRecord, LogPosition
     from hypercache.replication.sync.failover import Failover
+
+    # The position up to which the log is durable; False if it is not, and None until that is known.
+    _SyncResult = LogPosition | Literal[False] | None
 
 
 class LocalLog(Protocol):
     """The log of this node's stores."""
 
-    @property
-    def log_since(self) -> int:
-        """The first boot whose changes the log is known to include; 0 without a log."""
+    def log_ends(self) -> Sequence[LogPosition]:
+        """Return how far the log reaches for each boot that has files, with the current one last. It is empty without a log."""
 
     def sync(self, done: Callable[[bool], None]) -> None:
         """Make all changes so far durable. ``done`` gets whether that succeeded."""
@@ -42,8 +44,8 @@ class RecordedFailovers:
         self._state: Callable[[], ControlState] = ControlState
         self._log: LocalLog | None = None
         self._report: Callable[[], None] = lambda: None
-        # By failed member, the result of a sync of the log that began in the ring version `_synced_in`; None while it runs.
-        self._synced: dict[int, bool | None] = {}
+        # By failed member, the result of a sync of the log that began in the ring version `_synced_in`.
+        self._synced: dict[int, _SyncResult] = {}
         self._synced_in = 0
 
     def attach(self, boot: int, state: Callable[[], ControlState], log: LocalLog | None, report: Callable[[], None]) -> None:
@@ -57,11 +59,6 @@ class RecordedFailovers:
         return self._state().failovers
 
     @property
-    def log_since(self) -> int:
-        """`LocalLog.log_since`."""
-        return 0 if self._log is None else self._log.log_since
-
-    @property
     def cache_nodes(self) -> int:
         """The number of cache nodes in the cluster."""
         return sum(member.may_vote for member in self._state().members.values())
@@ -69,6 +66,12 @@ class RecordedFailovers:
     def has_failed(self) -> bool:
         """Return True if there is a record of this node."""
         return self._own_id in self.records
+
+    def has_log(self) -> bool:
+        """Return True if the log has all that this node has confirmed. A new log, or an older copy of it, does not."""
+        confirmed = [position for record in self.records.values() for node, position in record.logged if node == self._own_id]
+        ends = self._log_ends()
+        return bool(confirmed) and all(any(end.includes(position) for end in ends) for position in confirmed)
 
     def holds_back(self, node_id: int) -> bool:
         """Return True if this node must get in sync from its log before it exchanges data with a failed member.
@@ -81,8 +84,8 @@ class RecordedFailovers:
             return False
         if own.boot != self._boot:
             # The replayed log may end before the confirmations.
-            return 0 < self.log_since < self._boot
-        return not own.may_be_primary and record.is_agreed and 0 < self.log_since <= dict(record.logged).get(own.node_id, 0)
+            return len(self._log_ends()) > 1
+        return not own.may_be_primary and record.is_agreed and own.node_id in dict(record.logged) and self.has_log()
 
     def next_report(self) -> ConfirmFailover | None:
         """Return a confirmation that the records lack from this node, which must be in sync."""
@@ -94,12 +97,15 @@ class RecordedFailovers:
             if is_awaited or (record.is_agreed and own not in dict(record.logged)):
                 logged = self._sync_log(node_id)
                 if logged or (is_awaited and logged is not None):
-                    return ConfirmFailover(node_id, record.version, own, self._boot, logged)
+                    return ConfirmFailover(node_id, record.version, own, self._boot, logged or None)
         return None
 
-    def _sync_log(self, node_id: int) -> bool | None:
-        """Return whether a failed member's history is durable here; None until that is known."""
-        if self._log is None or not self._log.log_since:
+    def _log_ends(self) -> Sequence[LogPosition]:
+        return () if self._log is None else self._log.log_ends()
+
+    def _sync_log(self, node_id: int) -> _SyncResult:
+        """Make a failed member's history durable here, unless that has begun."""
+        if self._log is None or not self._log_ends():
             return False
         version = self._state().ring_version
         if version != self._synced_in:
@@ -109,8 +115,8 @@ class RecordedFailovers:
             self._log.sync(partial(self._on_synced, self._synced, node_id))
         return self._synced[node_id]
 
-    def _on_synced(self, results: dict[int, bool | None], node_id: int, is_durable: bool) -> None:
-        results[node_id] = is_durable
+    def _on_synced(self, results: dict[int, _SyncResult], node_id: int, is_durable: bool) -> None:
+        results[node_id] = is_durable and self._log_ends()[-1]
         self._report_soon()
 
     def _report_soon(self) -> None:

@@ -10,6 +10,7 @@ from twisted.internet.defer import Deferred, maybeDeferred
 from twisted.logger import Logger
 
 from hypercache.changes.stamps import ORIGIN_BITS
+from hypercache.cluster_state.state import LogPosition
 from hypercache.errors import StorageError
 from hypercache.limits import PERSIST_CHECK_SECONDS, PERSIST_LOAD_SLICE_SECONDS
 from hypercache.net.reactor.periodic import PeriodicTask
@@ -329,10 +330,13 @@ class LocalPersistence:
         assert self._saver is not None, "the stores are read first"
         self._saver.save(done, hurried=hurried)
 
-    @property
-    def log_since(self) -> int:
-        """The first boot whose changes the log is known to include; 0 without a log."""
-        return 0 if self._log is None or self._recovery is None else self._recovery.first_boot
+    def log_ends(self) -> list[LogPosition]:
+        """Return how far the log reaches for each boot that has files, with the current one last. It is empty without a log."""
+        if self._segments is None or self._recovery is None:
+            return []
+        sizes = dict(self._recovery.segments)
+        earlier = (LogPosition(boot, number, sizes[number]) for boot, number in self._recovery.last_segments.items())
+        return [*earlier, LogPosition(self._identity.boot, *self._segments.durable_end)]
 
     def sync(self, done: Callable[[bool], None]) -> None:
         """Make all changes so far durable. ``done`` gets False if there is no log, or the disk is full."""

@@ -245,9 +245,9 @@ class ShardingWiring(DataPlane):
         """Return whether this node may remain a primary."""
         return self.quorum.can_reach_majority() and not self.replication.failover.is_behind
 
-    def log_since(self) -> int:
-        """Return the first boot whose changes the log of the stores includes."""
-        return self.replication.recorded_failovers.log_since
+    def has_log(self) -> bool:
+        """Return whether the log of the stores has the history of each failover that this node has confirmed."""
+        return self.replication.recorded_failovers.has_log()
 
     def failover_report(self) -> ConfirmFailover | None:
         """Return a confirmation that the cluster state lacks from this node."""

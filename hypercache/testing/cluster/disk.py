@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
+from hypercache.cluster_state.state import LogPosition
 from hypercache.raft_stores.stores import RefusingLog
 
 if TYPE_CHECKING:
@@ -42,7 +43,7 @@ class HostDisk:
         self.images: dict[str, StoreImage] = {}  # the durable state
         self.sync_seconds = 0.0  # maximum duration of a sync; 0 makes every change durable at once
         self.is_stalled = False  # whether syncs cannot complete
-        self.log_since = 0  # the first boot whose records it has kept through all crashes
+        self.ends: list[LogPosition] = []  # for each boot whose records it has kept; the offset counts calls of `sync`
         self._random = rng
         self._syncing: dict[str, StoreImage] | None = None
         self._waiting: list[Callable[[bool], None]] = []
@@ -69,8 +70,13 @@ class HostDisk:
     def keep(self, store: str, synced: SlotViews) -> None:
         """Do nothing: an image always includes the synced epochs."""
 
+    def log_ends(self) -> list[LogPosition]:
+        """Return `ends`."""
+        return self.ends
+
     def sync(self, done: Callable[[bool], None]) -> None:
         """Call ``done`` once the current state is durable."""
+        self.ends[-1] = LogPosition(self.ends[-1].boot, offset=self.ends[-1].offset + 1)
         if not self.wait(done):
             done(True)
 
@@ -102,7 +108,7 @@ class HostDisk:
         """Lose a random part of the unsynced changes or, unless ``durable``, the synced epochs and some or all records."""
         rng, current = self._random, self.capture()
         if not durable:
-            self.log_since = 0
+            self.ends = []
             # Only a quorum store can tell that it has lost records.
             damaged = [name for name, image in current.items() if image.epochs and rng.random() < 0.5]
             self.images = {name: _damaged(current[name], rng) for name in damaged}

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
+from hypercache.cluster_state.state import LogPosition
 from hypercache.testing.cluster.disk import HostDisk
 from hypercache.testing.cluster.node import SimulatedNode
 from hypercache.testing.cluster.raft_log import CLUSTER_ID, EPOCH_SECONDS
@@ -91,7 +92,7 @@ class Host:
         assert self.node is None
         self.starts += 1
         self.identity.boot += 1
-        self.disk.log_since = self.disk.log_since or self.identity.boot
+        self.disk.ends.append(LogPosition(self.identity.boot))
         self._clock = NodeClock(self._world.clock, rate=self.rate, run=self._run_timer)
         self.node = SimulatedNode(self._world, self, self._clock)
         self.disk.load(self.node.keyspace, self.node.sharding.quorum, self._clock)

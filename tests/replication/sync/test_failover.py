@@ -389,6 +389,24 @@ def test_a_log_from_before_the_failover_does_not_discard_the_failed_nodes_writes
     await_balances(bank, [70, 130, 100])
 
 
+@pytest.mark.parametrize("restarts", [1, 2])
+def test_an_older_copy_of_a_log_does_not_discard_the_failed_nodes_writes(restarts: int) -> None:
+    bank = Bank("off")
+    hosts, disk = bank.world.hosts, bank.world.hosts[bank.second].disk
+    copy = disk.capture(), list(disk.ends)
+    bank.transfer(bank.first, 0, 1, 30)
+    bank.until(lambda: bank.balances(bank.second) == bank.balances(bank.third) == [70, 130, 100])
+    hosts[bank.first].die(durable=True)
+    bank.until(lambda: (record := bank.state.failovers.get(bank.first)) and len(record.logged) == 2, step=0.1)
+    hosts[bank.third].die()
+    hosts[bank.second].die(durable=True)
+    disk.images, disk.ends = copy
+    for _ in range(restarts):
+        restart(bank, bank.second, durable=True)
+    hosts[bank.first].start()
+    await_balances(bank, [70, 130, 100])
+
+
 def test_the_only_copy_of_a_store_with_one_replica_outlasts_a_restart_of_the_other_nodes() -> None:
     cluster = Cluster(3, "replication.replicas=1", "raft.out_after=2", "replication.repair_interval=2")
     cluster.fill()
