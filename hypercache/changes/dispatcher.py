@@ -50,6 +50,9 @@ class Sink:
     def flushed(self, store: Store, floor: int) -> None:
         """Handle a local or remote flush: records at or below the stamp ``floor`` no longer exist."""
 
+    def dropped(self, store: Store) -> None:
+        """Handle the removal of a slot that this node no longer holds. Its keys are not reported."""
+
     def correcting(self, store: Store, limit: int) -> None:
         """Called before a clock correction removes the stamps above ``limit``. Rewritten keys are reported by `changed`."""
 
@@ -210,6 +213,12 @@ class Changes:
         count = store.correct(limit, anew=anew)
         self.schedule_dispatch()
         return count
+
+    def drop_slot(self, store: Store, slot: int) -> None:
+        """Run `Store.drop_slot` and notify the sinks."""
+        store.drop_slot(slot)
+        for sink in self._sinks:
+            sink.dropped(store)
 
     def _dispatch(self) -> None:
         self._scheduled = False

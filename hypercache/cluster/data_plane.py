@@ -28,6 +28,10 @@ class DataPlane:
         """Return whether the node is eligible to be a primary."""
         return True
 
+    def unsaved_since(self) -> int:
+        """Return since when the disk may have keys that were deleted, in Unix milliseconds; 0 if it has none."""
+        return 0
+
     def has_log(self) -> bool:
         """Return whether the log of the stores has the history of each failover that this node has confirmed."""
         return False

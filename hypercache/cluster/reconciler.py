@@ -25,6 +25,7 @@ from hypercache.cluster_state.commands import (
     MemberLevel,
     RaiseFeatureLevel,
     RemoveMember,
+    ReportUnsaved,
     SetDefaultSharding,
     SetMemberState,
     SetWeight,
@@ -40,6 +41,7 @@ from hypercache.errors import HyperCacheError
 from hypercache.limits import HEARTBEAT_INTERVAL_SECONDS, LEAVE_DRAIN_SECONDS, SUSPICION_REPORT_SECONDS
 from hypercache.net.reactor.periodic import PeriodicTask
 from hypercache.raft import ProgressState, Raft, State
+from hypercache.releases import FIRST_COMMITTED_LEVEL
 from hypercache.wire import Capability
 from hypercache.wire.messages import SuspectedNode, Suspicion
 
@@ -269,7 +271,8 @@ class Reconciler:
         """Return the next update about this node that the cluster state lacks and that Hello does not carry.
 
         In order: its address for Redis Cluster clients and its zone, which must precede its slots; its configured weight and
-        sharding; that it has closed its clients, if it is leaving; whether it is in sync; and the failovers that it confirms.
+        sharding; that it has closed its clients, if it is leaving; whether it is in sync; the failovers that it confirms; and the
+        age of its snapshot.
         """
         own = self._own().founder
         known = state.members.get(own.node_id)
@@ -286,13 +289,17 @@ class Reconciler:
         if _is_draining(state, known) and self.is_drained():
             return SetMemberState(own.node_id, MemberState.LEAVING, "it has closed its clients", MemberState.LEAVING, gone=True)
         if not state.in_ring(own.node_id):
-            return None
+            return self._unsaved_report(state, known)
         if not self.is_fit():
             others = any(each.may_be_primary for each in state.members.values() if each is not known)
             return MemberLevel(own.node_id, own.boot, level=False) if known.is_in_sync and others else None
         if known.is_alive and not known.is_in_sync and self.is_in_sync():
             return MemberLevel(own.node_id, own.boot, has_log=self._data.has_log())
-        return self._data.failover_report() if known.may_be_primary else None
+        return self._data.failover_report() or self._unsaved_report(state, known) if known.may_be_primary else None
+
+    def _unsaved_report(self, state: ControlState, known: Member) -> ReportUnsaved | None:
+        since_ms = self._data.unsaved_since() if len(state.members) > 1 and state.feature_level >= FIRST_COMMITTED_LEVEL else 0
+        return None if since_ms == known.unsaved_since_ms else ReportUnsaved(known.node_id, since_ms)
 
     # Tasks of the leader
 
@@ -367,7 +374,8 @@ class Reconciler:
         outcome = decode_outcome(result)
         if outcome.ok:
             self._last_warning = ""
-            _log.info("cluster change: {what}", what=_describe(command, self._state()))
+            log = _log.debug if isinstance(command, ReportUnsaved) else _log.info
+            log("cluster change: {what}", what=_describe(command, self._state()))
         else:
             self._warn_once(f"cluster change failed ({_describe(command, self._state())}): {outcome.text}")
 
@@ -420,6 +428,8 @@ def _describe(command: Command, state: ControlState) -> str:
         return f"node {state.format_nodes(command.node_id)} {'is in sync' if command.level else 'steps down'} (boot {command.boot})"
     if isinstance(command, ConfirmFailover):
         return f"node {state.format_nodes(command.replica)} confirms the failover of node {state.format_nodes(command.node_id)}"
+    if isinstance(command, ReportUnsaved):
+        return f"node {state.format_nodes(command.node_id)} has {'some' if command.since_ms else 'no'} unsaved changes"
     if isinstance(command, UpdateMember):
         where = command.cluster_client_address or "its plain client port"
         zone = f"; its zone is {command.zone}" if command.zone else ""

@@ -103,6 +103,13 @@ class ConfirmFailover(_Command, frozen=True):
     logged: LogPosition | None = None  # where that history ends in the replica's log; None unless it is durable there
 
 
+class ReportUnsaved(_Command, frozen=True):
+    """Report since when a member's disk lacks deletions, so that all nodes keep their tombstones (consistency.md, rule 11)."""
+
+    node_id: int
+    since_ms: int  # Unix milliseconds; 0 if it lacks none
+
+
 class SetWeight(_Command, frozen=True):
     """Set a member's weight, which determines its share of the slots."""
 
@@ -245,6 +252,7 @@ Command = (
     | RemoveMember
     | MemberLevel
     | ConfirmFailover
+    | ReportUnsaved
     | SetWeight
     | CreateStore
     | SetSharding

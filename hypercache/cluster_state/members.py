@@ -23,7 +23,7 @@ from hypercache.limits import (
 from hypercache.slots import Placement
 
 if TYPE_CHECKING:
-    from hypercache.cluster_state.commands import AddMember, FoundCluster, RemoveMember, SetMemberState, UpdateMember
+    from hypercache.cluster_state.commands import AddMember, FoundCluster, RemoveMember, ReportUnsaved, SetMemberState, UpdateMember
     from hypercache.cluster_state.state import ControlState
 
 _KINDS: Final = (NodeKind.CACHE, NodeKind.PROXY, NodeKind.STORAGE)
@@ -101,6 +101,14 @@ def update(state: ControlState, command: UpdateMember) -> Effect:
     if any(_too_long(text) for text in texts.values()):
         return refused(state, Code.INVALID, f"addresses and names have at most {MEMBER_TEXT_MAX_BYTES} bytes")
     return Effect(_with(state, msgspec.structs.replace(known, **texts)))
+
+
+def report_unsaved(state: ControlState, command: ReportUnsaved) -> Effect:
+    """Record since when a member's disk lacks deletions."""
+    known = state.members.get(command.node_id)
+    if known is None:
+        return _unknown(state, command.node_id)
+    return Effect(_with(state, msgspec.structs.replace(known, unsaved_since_ms=command.since_ms)))
 
 
 def set_state(state: ControlState, command: SetMemberState, when_ms: int) -> Effect:

@@ -99,6 +99,7 @@ class Member(msgspec.Struct, frozen=True):
     cluster_client_address: str = ""  # address for Redis Cluster clients; empty to use `client_address`
     configured_sharding: Sharding = Sharding.AUTO  # the last `cluster.sharding` that it reported
     zone: str = ""  # its failure domain; empty until it has reported one
+    unsaved_since_ms: int = 0  # its disk may have keys that were deleted after this Unix time; 0 if it has none
 
     @property
     def may_vote(self) -> bool:

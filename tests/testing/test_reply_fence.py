@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 from typing import Any
+from unittest.mock import patch
 
 import pytest
+from twisted.internet.defer import Deferred
 
 from hypercache.limits import REPLY_ACKS_SECONDS
 from hypercache.net.resp_server.protocol import ClientFactory, ClientLimits
 from hypercache.resp import CommandTable, Session, built_in_commands
 from hypercache.resp.replies import OK
 from hypercache.resp.table import command
+from hypercache.routing.command_handler import CommandHandler
 from tests.net.resp_server.test_protocol import Wire
 from tests.resp.exchange import request
 from tests.testing.test_cluster_partitions import Cluster
@@ -133,3 +136,24 @@ def test_idle_and_blocked_clients_and_later_commands_outlast_the_failover() -> N
     cluster.run(10.0)
     assert late.outcome == (b":1\r\n", False)
     assert blocked.outcome == (request(key + b"jobs", "job"), False)
+
+
+def test_a_forwarded_reply_that_was_queued_before_a_failover_does_not_reach_the_client() -> None:
+    cluster = Cluster(3)
+    client, host, serve = Client(cluster, 1), cluster.world.hosts[3], CommandHandler.handle
+
+    def serve_and_block(*arguments: Any) -> Deferred[Any]:
+        reply, response = serve(*arguments), Deferred()
+        host.sleep()
+        host.call_soon(response.callback, reply)
+        return response
+
+    with patch.object(CommandHandler, "handle", serve_and_block), patch.object(CommandHandler, "runner_for", return_value=None):
+        client.send(("SET", own_key(cluster, 3), "v"))
+        cluster.run(0.1)
+    assert host.is_asleep
+    while 3 in cluster.node(1).sharding.ring.committed.live:
+        cluster.run(0.01)
+    host.wake()
+    cluster.run(10.0)
+    assert client.outcome == (b"", True)

@@ -94,10 +94,11 @@ class Saver(Sink):
         self._hurried = False
         self._file: SnapshotFile | None = None
         self._chunks: Iterator[bytes | None] = iter(())
-        self._changes_before = 0
+        self._changes_before = self._drops_before = 0
         self._began_at = self._ended_at = 0.0
         self._started_ms = 0
         self.changes = 0  # keys changed since the last snapshot or startup
+        self.drops = 0  # slots dropped since then, whose keys are still on disk
         self.running = self.scheduled = False  # `scheduled`: whether another snapshot follows the running one
         self.saves = 0
         self.saved_ms = 0  # start of the last snapshot, in Unix milliseconds
@@ -118,6 +119,11 @@ class Saver(Sink):
     def flushed(self, store: Store, floor: int) -> None:
         """Count a flush."""
         self.changes += 1
+
+    def dropped(self, store: Store) -> None:
+        """Count a dropped slot."""
+        self.changes += 1
+        self.drops += 1
 
     def on_iteration_end(self) -> None:
         """Begin a snapshot that has waited for a script to end."""
@@ -158,9 +164,13 @@ class Saver(Sink):
         return self._may_try and any(self.changes >= point.changes and since >= point.seconds for point in points)
 
     def has_outgrown(self, min_bytes: int, growth_percent: int) -> bool:
-        """Return whether the log needs compaction: it has reached both a minimum size and a percentage of the snapshot size."""
+        """Return whether the log needs compaction: it has reached both a minimum size and a percentage of the snapshot size.
+
+        So does a log with keys of dropped slots, because it will not get their deletions.
+        """
         log_bytes = self._segments.size if self._segments is not None else 0
-        return bool(self._may_try and min_bytes and log_bytes >= max(min_bytes, self.size * growth_percent // 100))
+        is_large = min_bytes and log_bytes >= max(min_bytes, self.size * growth_percent // 100)
+        return bool(self._may_try and (is_large or self.drops))
 
     @property
     def _may_try(self) -> bool:
@@ -197,7 +207,7 @@ class Saver(Sink):
         if self._waits_for_script:
             return
         self._started_ms = int(self._wall() * 1000)
-        self._changes_before = self.changes
+        self._changes_before, self._drops_before = self.changes, self.drops
         self._chunks = frozen_chunks(self._stores(), self._levels.all())
         followed = self._log is not None
         self._file = SnapshotFile(self._disk, self._node_id, self._boot, number, followed=followed, manifest=self._manifest)
@@ -232,6 +242,7 @@ class Saver(Sink):
         self.saved_ms = self._started_ms
         self.size = file.size
         self.changes -= self._changes_before
+        self.drops -= self._drops_before
         if self._log is not None:
             self._log.drop_before(self._number)
         self._end(None)

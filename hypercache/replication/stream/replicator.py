@@ -116,7 +116,7 @@ class RingReplicator(Sink):
         self.unlinked: list[Callable[[int], None]] = []
         self.is_resyncing: Callable[[int], bool] = lambda _: False
         self._keyspace = keyspace
-        self._changes = changes
+        self.changes = changes
         self._clock = clock
         self._wall = wall
         self._make_feed = make_feed
@@ -168,8 +168,8 @@ class RingReplicator(Sink):
         """
         if not self._active:
             self._active = True
-            self._changes.add(self, received=False)
-            self._changes.awaited = self._has_work
+            self.changes.add(self, received=False)
+            self.changes.awaited = self._has_work
             if self.tracer is not None:
                 self.tracer.replicates = True
 
@@ -252,7 +252,7 @@ class RingReplicator(Sink):
         """Schedule a send for the end of this reactor iteration."""
         self._forget_plans()
         if self._active:
-            self._changes.schedule_dispatch()
+            self.changes.schedule_dispatch()
 
     def is_backlogged(self) -> bool:
         """Return True if the outbox of a connected member is more than half full."""
@@ -260,7 +260,7 @@ class RingReplicator(Sink):
 
     def is_half_written(self, store: Store, keys: Iterable[bytes]) -> bool:
         """Return whether a script that has not ended may have written one of these keys: no member may get such a record yet."""
-        return self._changes.script_suspended() and bool(dirty := store.dirty) and any(key in dirty for key in keys)
+        return self.changes.script_suspended() and bool(dirty := store.dirty) and any(key in dirty for key in keys)
 
     def has_bulk(self) -> bool:
         """Return True if large changes are in transit to a member that may be promoted, or changes wait for its link."""
@@ -352,7 +352,7 @@ class RingReplicator(Sink):
 
     def queue_changes(self) -> None:
         """Put all changes so far into the feeds, and schedule a send."""
-        self._changes.drain()
+        self.changes.drain()
         self._queue_collected()
         self.poke()
 
@@ -387,7 +387,7 @@ class RingReplicator(Sink):
         drained.
         """
         store = next((each for each in self._keyspace.stores.values() if each.table is table), None)
-        if store is None or store.level == QUORUM or self._waiting or not self._changes.is_sole_reader(self, store):
+        if store is None or store.level == QUORUM or self._waiting or not self.changes.is_sole_reader(self, store):
             return None
         plan, is_complete = self._plan_of(store)
         return plan if is_complete else None
@@ -417,7 +417,7 @@ class RingReplicator(Sink):
 
     def _forget_plans(self) -> None:
         """Invalidate the plans, because a member may no longer be steady. Their senders see that the old dict is empty."""
-        self._changes.plans.clear()
+        self.changes.plans.clear()
         if self._plans:
             self._plans.clear()
             self._plans = {}
@@ -429,7 +429,7 @@ class RingReplicator(Sink):
         plan, is_complete = None, False
         if self._sender is not None and type(table) is _compiled.Table:
             table.change_sender = self._sender
-            if not self._changes.script_suspended() and all(each[0] is store for each in self._collected):
+            if not self.changes.script_suspended() and all(each[0] is store for each in self._collected):
                 plan, is_complete = self._plan_of(store)
         if plan is None or not self._sender.send(plan, *_joined(self._collected)):
             self._queue_collected()
@@ -486,11 +486,11 @@ class RingReplicator(Sink):
     def on_iteration_end(self) -> None:
         """Send to all members whose links can accept data (`Sink`)."""
         stores = self._keyspace.stores
-        is_suspended = self._changes.script_suspended()
+        is_suspended = self.changes.script_suspended()
         if not is_suspended and any(store.dirty for store in stores.values()):
             # Another sink has let commands run. A unit reads the current records, so it must include their keys.
-            self._changes.drain()
-            self._changes.schedule_dispatch()
+            self.changes.drain()
+            self.changes.schedule_dispatch()
         if self._collected:
             self._send_collected()
         if self.traced.traces:

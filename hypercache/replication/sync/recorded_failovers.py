@@ -24,7 +24,10 @@ if TYPE_CHECKING:
 
 
 class LocalLog(Protocol):
-    """The log of this node's stores."""
+    """The log and the snapshot of this node's stores."""
+
+    def unsaved_since(self) -> int:
+        """Return since when the disk may have keys that were deleted, in Unix milliseconds; 0 if it has none."""
 
     def log_ends(self) -> Sequence[LogPosition]:
         """Return how far the log reaches for each boot that has files, with the current one last. It is empty without a log."""

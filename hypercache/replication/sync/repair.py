@@ -70,6 +70,8 @@ class Repair:
         dropped: number of slots dropped because this node no longer holds them.
         deletions_seen_until: returns the time in Unix milliseconds up to which every member that may have a copy has received all
             deletions, or None if no member is offline. Later tombstones are kept.
+        deletions_saved_until: the same for the members' snapshots, with which they would restart. Later tombstones are kept until
+            they expire.
         stored_until: returns the stamp up to which the storage tier has all of a store, or None if the store does not use it. Later
             tombstones are kept (consistency.md, rule 11).
     """
@@ -78,7 +80,8 @@ class Repair:
         self.rounds = 0
         self.repaired = 0
         self.dropped = 0
-        self.deletions_seen_until: Callable[[], int | None] = _none_offline
+        self.deletions_seen_until: Callable[[], int | None] = _no_limit
+        self.deletions_saved_until: Callable[[], int | None] = _no_limit
         self.stored_until: Callable[[Store], int | None] = _not_stored
         self._anti_entropy = anti_entropy
         self._replicator = anti_entropy.replicator
@@ -195,9 +198,8 @@ class Repair:
         """Start a round: plan which slots to compare with which members, a few slots per step."""
         self.rounds += 1
         planned_by = self._planned_by = self._replicator.ring.view
-        seen_until = self.deletions_seen_until()
-        settled_ms = int(self._wall() * 1000) - _SETTLE_MS
-        stamp = make_stamp(max(0, settled_ms if seen_until is None else min(settled_ms, seen_until)), 0)
+        limits = (int(self._wall() * 1000) - _SETTLE_MS, self.deletions_seen_until(), self.deletions_saved_until())
+        stamp = make_stamp(max(0, min(each for each in limits if each is not None)), 0)
         for name, store in list(self._keyspace.stores.items()):
             if store.log is not None:
                 continue
@@ -413,15 +415,15 @@ class Repair:
             slot = slots.popleft()
             # Meanwhile the ring may have returned the slot to this node or given it another primary.
             if not view.holds(slot, count) and primaries[slot] == primary:
-                store.drop_slot(slot)
+                self._replicator.changes.drop_slot(store, slot)
                 self.dropped += 1
         if slots:
             self._anti_entropy.slices.add(partial(self._drop, store, primary, slots))
         return ANTI_ENTROPY_SLICE_COUNT
 
 
-def _none_offline() -> int | None:
-    """Default `Repair.deletions_seen_until` callback: no member is offline."""
+def _no_limit() -> int | None:
+    """Default `Repair.deletions_seen_until` callback: no member lacks a deletion."""
     return None
 
 

@@ -12,7 +12,7 @@ from twisted.logger import Logger
 from hypercache.changes.stamps import ORIGIN_BITS
 from hypercache.cluster_state.state import LogPosition
 from hypercache.errors import StorageError
-from hypercache.limits import PERSIST_CHECK_SECONDS, PERSIST_LOAD_SLICE_SECONDS
+from hypercache.limits import PERSIST_CHECK_SECONDS, PERSIST_LOAD_SLICE_SECONDS, TOMBSTONE_SETTLE_SECONDS
 from hypercache.net.reactor.periodic import PeriodicTask
 from hypercache.persistence.directory_probe import STORES_DIRECTORY
 from hypercache.persistence.disk import DirectoryDisk, Disk
@@ -329,6 +329,18 @@ class LocalPersistence:
         self._changes.drain()
         assert self._saver is not None, "the stores are read first"
         self._saver.save(done, hurried=hurried)
+
+    def unsaved_since(self) -> int:
+        """Return since when the disk may have keys that were deleted, in Unix milliseconds; 0 if it has none."""
+        saver, recovery = self._saver, self._recovery
+        if saver is None or recovery is None:
+            return 0
+        if self._log is not None:
+            return self.last_save_ms if saver.drops else 0
+        has_keys = recovery.records or saver.saves or saver.running
+        # A node that has just started has yet to learn what its snapshot lacks.
+        is_new = self._timer() < self._load_began + self._load_seconds + TOMBSTONE_SETTLE_SECONDS
+        return self.last_save_ms if has_keys and (saver.changes or is_new) else 0
 
     def log_ends(self) -> list[LogPosition]:
         """Return how far the log reaches for each boot that has files, with the current one last. It is empty without a log."""

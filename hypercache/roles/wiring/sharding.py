@@ -107,15 +107,18 @@ class ShardingWiring(DataPlane):
         self._link_to: Callable[[int], PeerLink | None] = lambda _: None
         self._state: Callable[[], ControlState] = ControlState
         self._leaderless_since: float | None = None
+        self._local_log: LocalLog | None = None
 
     def attach(self, control: ControlPlane, cluster_port: ClusterPort, log: LocalLog | None = None) -> None:
         """Connect to the control plane, the cluster port and the log of the stores, which are constructed from this object."""
         self._state = lambda: control.state
+        self._local_log = log
         self._link_to = link_to = cluster_port.link_to
         self.handover.caught_up = control.report_progress
         self.replication.failover.on_behind = control.report_fitness
         self.replication.recorded_failovers.attach(self._identity.boot, self._state, log, control.report_fitness)
         self.replication.repair.deletions_seen_until = self._deletions_seen_until
+        self.replication.repair.deletions_saved_until = self._deletions_saved_until
         # This node renews its lease, and grants leases while it is the Raft leader.
         seconds = self._settings.replication.lease
         service = LeaseService(control, seconds=seconds, clock=self._reactor)
@@ -148,6 +151,11 @@ class ShardingWiring(DataPlane):
                 missed = member.changed_ms - int(CLOCK_SKEW_MAX_SECONDS * 1000)
                 seen_until = missed if seen_until is None else min(seen_until, missed)
         return seen_until
+
+    def _deletions_saved_until(self) -> int | None:
+        """Return the time (Unix milliseconds) up to which every member's disk has all deletions; None if none lacks any."""
+        times = [member.unsaved_since_ms for member in self._state().members.values() if member.unsaved_since_ms]
+        return min(times) - int(CLOCK_SKEW_MAX_SECONDS * 1000) if times else None
 
     def is_alone(self, view: View) -> bool:
         """Return whether no other node has a replica. A node that was moved out of the ring may still have some."""
@@ -244,6 +252,10 @@ class ShardingWiring(DataPlane):
     def is_fit(self) -> bool:
         """Return whether this node may remain a primary."""
         return self.quorum.can_reach_majority() and not self.replication.failover.is_behind
+
+    def unsaved_since(self) -> int:
+        """Return since when the disk may have keys that were deleted, in Unix milliseconds; 0 if it has none."""
+        return 0 if self._local_log is None else self._local_log.unsaved_since()
 
     def has_log(self) -> bool:
         """Return whether the log of the stores has the history of each failover that this node has confirmed."""

@@ -70,6 +70,10 @@ class HostDisk:
     def keep(self, store: str, synced: SlotViews) -> None:
         """Do nothing: an image always includes the synced epochs."""
 
+    def unsaved_since(self) -> int:
+        """Return 0: an image has no deleted keys."""
+        return 0
+
     def log_ends(self) -> list[LogPosition]:
         """Return `ends`."""
         return self.ends
