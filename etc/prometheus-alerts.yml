@@ -91,3 +91,10 @@ groups:
         annotations:
           summary: "{{ $labels.credential }} of {{ $labels.instance }} expires within 14 days"
           description: "Renew it, or connections will be refused."
+      - alert: HyperCacheImportModeOn
+        expr: hypercache_import_mode == 1
+        for: 6h
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has not removed expired keys for 6 hours, because import mode is on"
+          description: "If the import has ended, run CONFIG SET import-mode no."

@@ -62,6 +62,15 @@ def _cluster_reasons(cluster: dict[str, Any]) -> Iterator[Reason]:
         yield WARNING, f"the link between {one} and {other} is dead; {relay} relays it", "repair the network between the two"
     if cluster["plan"] is not None:
         yield NOTICE, f"rebalancing: {cluster['plan']['reason']}", "wait for it: hypercache rebalance --watch"
+    importers = [report["importers"] for report in reports if report.get("importers") is not None]
+    if any(importers):
+        yield NOTICE, "import mode is on: an import is running", "stop the import before clients write here"
+    elif importers:
+        yield (
+            WARNING,
+            "import mode is on, but no importer is connected: expired keys are not removed",
+            "resume the import, or run CONFIG SET import-mode no",
+        )
     if len(versions := sorted({report["version"] for report in reports})) > 1:
         yield NOTICE, f"the members run different versions: {', '.join(versions)}", "finish the rolling upgrade"
 

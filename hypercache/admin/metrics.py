@@ -338,6 +338,7 @@ CLUSTER: Final = Section(
         MetricSpec("has_majority", "hypercache_has_majority", _GAUGE, "1 while this member reaches a majority of the voters."),
         MetricSpec("members_down", "hypercache_members_down", _GAUGE, "Members that are down, or unreachable from this one."),
         MetricSpec("rebalancing", "hypercache_rebalancing", _GAUGE, "1 while a rebalancing plan is in progress."),
+        MetricSpec("import_mode", "hypercache_import_mode", _GAUGE, "1 while import mode is on, and expired keys are not removed."),
     )
 )
 SLOTS: Final = Section(

@@ -51,8 +51,12 @@ class VersionedStore(Protocol):
 
     name: str
     floor: int
-    now_ms: int
     conflict_resolver: Any
+
+    @property
+    def removal_ms(self) -> int:
+        """The latest deadline of the records that count as deleted, in Unix milliseconds."""
+        ...
 
     def version(self, key: bytes) -> LocalVersion | None:
         """Return the local version of a key."""
@@ -179,7 +183,7 @@ def receive(store: VersionedStore, key: bytes, told: Version, *, relay: bool) ->
     """
     if told.stamp <= store.floor:
         return
-    if told.deadline and told.deadline <= store.now_ms:
+    if told.deadline and told.deadline <= store.removal_ms:
         told = Version(None, 0, told.stamp, told.vector)
     known = store.version(key)
     if known is None:

@@ -2,6 +2,7 @@
 
 ``time u64 ‖ seed u64 ‖ kind u8 ‖ payload``. The proposer leaves the time (Unix milliseconds) and the seed at 0. The leader sets
 both before it appends the entry, so that every member applies it with the same time and the same random numbers.
+If import mode is on at the leader, it also sets the highest bit of the kind, and the entry removes no expired keys.
 """
 
 from __future__ import annotations
@@ -15,6 +16,7 @@ from hypercache.errors import MalformedMessageError
 _PREFIX: Final = struct.Struct(">QQB")
 _DECIDED: Final = struct.Struct(">QQ")
 PREFIX_BYTES: Final = _PREFIX.size
+_IMPORT_MODE: Final = 0x80
 
 
 class EntryKind(IntEnum):
@@ -36,9 +38,22 @@ def with_time_and_seed(data: bytes, when_ms: int, seed: int) -> bytes:
     return _DECIDED.pack(when_ms, seed) + data[_DECIDED.size :]
 
 
+def with_import_mode(data: bytes) -> bytes:
+    """Return proposal data that is applied in import mode. Requires feature level 4."""
+    if len(data) < PREFIX_BYTES:
+        return data
+    when_ms, seed, kind, payload = split_entry(data)
+    return _PREFIX.pack(when_ms, seed, kind | _IMPORT_MODE) + payload
+
+
+def has_import_mode(data: bytes) -> bool:
+    """Return whether an entry with a complete header is applied in import mode."""
+    return bool(data[_DECIDED.size] & _IMPORT_MODE)
+
+
 def split_entry(data: bytes) -> tuple[int, int, int, bytes]:
     """Return the time, seed, kind and payload. Raises MalformedMessageError if the data is too short."""
     if len(data) < PREFIX_BYTES:
         raise MalformedMessageError(f"an entry of {len(data)} bytes holds no command")
     when, seed, kind = _PREFIX.unpack_from(data)
-    return when, seed, kind, data[PREFIX_BYTES:]
+    return when, seed, kind & ~_IMPORT_MODE, data[PREFIX_BYTES:]

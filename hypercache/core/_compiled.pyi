@@ -45,6 +45,7 @@ class Table:
     guarded: bool
     readable: bool
     backed: bool
+    importing: bool
     source_needs: int
     origin: contracts.OriginLike | None
     refresh_window_ms: int

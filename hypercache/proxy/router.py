@@ -132,7 +132,7 @@ class ProxyRouter(Router):
         self, session: Session, entries: Sequence[Command], requests: Sequence[list[bytes]], pending: PendingBatch
     ) -> bool:
         """Forward a batch of single-key commands. Return False, with no effect, if the batch does not qualify."""
-        if session.trace is not None or session.reply_mode != REPLY_ON or session.tracking is not None:
+        if session.trace is not None or session.reply_mode != REPLY_ON or session.tracking is not None or session.import_source:
             return False
         store: Any = session.store
         if self.batches is None:
@@ -160,8 +160,8 @@ class ProxyRouter(Router):
         view, count = self.view.of(store.name), self.count_of(store)
         is_async = store.level == ASYNC
         written = written_keys(tasks) if is_async else set()
-        # Tracking clients must read from the primary, which sends the invalidations.
-        served = is_async and self.batches is None and session.tracking is None
+        # Tracking clients must read from the primary, which sends the invalidations. Importers see other keys than the rest.
+        served = is_async and self.batches is None and session.tracking is None and not session.import_source
         if view.unsharded:
             if not primaries[0]:
                 refuse(tasks, NO_PRIMARY)

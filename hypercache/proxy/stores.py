@@ -41,6 +41,7 @@ class _InternalSession(msgspec.Struct, frozen=True):
     trace: None = None
     account: Account = NODE
     tracking: None = None
+    import_source: bool = False
 
 
 class ClusterClient:

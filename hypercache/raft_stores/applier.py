@@ -13,6 +13,7 @@ from hypercache.resp import CommandTable, ServerContext, built_in_commands
 from hypercache.resp.blobs import patch_
 from hypercache.resp.execution import run_at
 from hypercache.resp.execution.effects import effect
+from hypercache.resp.execution.import_source import IMPORTER_BIT, NOT_IMPORTING
 from hypercache.resp.execution.tag_invalidation import expire_tagged
 from hypercache.resp.placement import key_positions
 from hypercache.resp.replies import OK, error
@@ -72,7 +73,7 @@ class _Session:
     """The session of logged commands. It doubles as the keyspace, because a command sees only one store."""
 
     maxmemory = 0
-    no_touch = False
+    no_touch = import_source = False
     authenticated = True
     clustered = scripted = False
     tracking = None
@@ -128,6 +129,17 @@ class Applier:
 
     def run(self, store: Store, resp: int, requests: list[list[bytes]]) -> list[bytes]:
         """Run the commands of a unit and return their replies."""
+        is_importer = bool(resp & IMPORTER_BIT)
+        if is_importer and not store.importing:
+            return [error(NOT_IMPORTING)] * len(requests)
+        # An importer's script may be suspended on this member, which must not affect the entry.
+        before, store.shows_expired = store.shows_expired, is_importer
+        try:
+            return self._run_all(store, resp & ~IMPORTER_BIT, requests)
+        finally:
+            store.shows_expired = before
+
+    def _run_all(self, store: Store, resp: int, requests: list[list[bytes]]) -> list[bytes]:
         session = self._session
         session.store = store
         session.resp = resp

@@ -17,7 +17,10 @@ from hypercache.errors import MalformedMessageError
 from hypercache.resp.replies import OK
 
 Unit = tuple[int, int, list[list[bytes]]]
-"""The store's number (the index of the entry that created it), the RESP version of the replies, and the commands."""
+"""The store's number (the index of the entry that created it), the RESP version of the replies, and the commands.
+
+An importer's version includes `hypercache.resp.execution.import_source.IMPORTER_BIT`.
+"""
 
 CURRENT_RULES: Final[Unit] = (0, 2, [])
 """The first unit of a batch that was proposed when all members had this release. No store has the number 0.

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 import msgspec
 from twisted.logger import Logger
 
-from hypercache.cluster_state.entries import EntryKind, split_entry, with_time_and_seed
+from hypercache.cluster_state.entries import EntryKind, has_import_mode, split_entry, with_import_mode, with_time_and_seed
 from hypercache.cluster_state.machine import ControlMachine
 from hypercache.cluster_state.state import ControlState
 from hypercache.errors import MalformedMessageError
@@ -34,7 +34,14 @@ class LoadedMachine(msgspec.Struct):
 class ClusterMachine:
     """A node's state machine (`hypercache.raft_driver.contracts.StateMachine`)."""
 
-    def __init__(self, control: ControlMachine, stores: RaftStores, wall: Callable[[], float], rng: random.Random) -> None:
+    def __init__(
+        self,
+        control: ControlMachine,
+        stores: RaftStores,
+        wall: Callable[[], float],
+        rng: random.Random,
+        is_importing: Callable[[], bool] = bool,
+    ) -> None:
         self.control = control
         self.stores = stores
         # `applying_index`: the control plane entry being applied; 0 for none. `control_index`: the last applied control plane
@@ -45,13 +52,14 @@ class ClusterMachine:
         self.read_sets = ReadSetCheck(lambda *_: None)  # replaced by one that has access to the log
         self._wall = wall
         self._rng = rng
+        self._is_importing = is_importing
         control.changed = self._changed
         stores.define(control.state.stores)
 
     def prepare(self, data: bytes) -> bytes:
-        """Fill in a proposal's timestamp and random seed, and resolve its log marks. Only the leader calls this."""
+        """Fill in a proposal's timestamp, random seed and import mode, and resolve its log marks. Only the leader calls this."""
         data = with_time_and_seed(data, max(int(self._wall() * 1000), self.stores.now_ms), self._rng.getrandbits(64))
-        return self.read_sets.resolved(data)
+        return self.read_sets.resolved(with_import_mode(data) if self._is_importing() else data)
 
     def apply(self, index: int, client_id: int, data: bytes) -> bytes:
         """Apply a committed proposal and return its result, which is empty if the entry is malformed."""
@@ -61,6 +69,7 @@ class ClusterMachine:
         except MalformedMessageError as exc:
             _log.error("entry {index}: {fault}", index=index, fault=exc)
             return b""
+        self.stores.set_importing(importing=has_import_mode(data))
         if kind == EntryKind.STORES:
             return self.stores.apply(when_ms, seed, payload, client_id)
         self.stores.advance(when_ms)

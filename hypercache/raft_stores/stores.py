@@ -23,6 +23,7 @@ from hypercache.raft_stores.batches import CURRENT_RULES, decode_batch, encode_a
 from hypercache.raft_stores.snapshot_chunks import END, frame, frames
 from hypercache.resp.execution.batch import batch_keys
 from hypercache.resp.execution.effects import logged_value
+from hypercache.resp.execution.import_source import IMPORTER_BIT
 from hypercache.resp.execution.refusing_log import RefusingLog as RefusingLog
 from hypercache.resp.replies import error, null_array
 from hypercache.store import EvictionPolicy, Store, built_in_policies, policy_named
@@ -83,6 +84,7 @@ class RaftStores:
         self.batch_applied: Callable[[int, list[bytes], int, bool], None] = lambda *_: None
         self.reservation_applied: Callable[[list[bytes]], None] = lambda _: None  # called with each command for store 0
         self._by_number: dict[int, Store] = {}
+        self._importing = False
         self._policies = built_in_policies() if policies is None else policies
         self._applier = Applier(report_failure)
         self._events: Events | None = None
@@ -120,6 +122,7 @@ class RaftStores:
 
     def _add(self, number: int, store: Store) -> None:
         store.log = _NO_GATEWAY if self._open is None else self._open(number)
+        store.importing = self._importing
         self._by_number[number] = self.stores[store.name] = store
 
     def _drop(self, number: int) -> None:
@@ -132,6 +135,15 @@ class RaftStores:
             del self.stores[store.name]
 
     # Entries
+
+    def set_importing(self, *, importing: bool) -> None:
+        """Turn import mode on or off, as the next entry says. At its end, the keys that have expired meanwhile are removed."""
+        if importing != self._importing:
+            self._importing = importing
+            for store in self._by_number.values():
+                store.importing = importing
+                store.expire_due()
+            self.touched()
 
     def advance(self, when_ms: int) -> None:
         """Advance the log time to ``when_ms`` (Unix milliseconds), never backwards, and expire the keys that are due."""
@@ -171,7 +183,7 @@ class RaftStores:
                 store.advance(now)
             replies.append(applier.run(store, resp, requests))
             if len(requests) == 1 and (keys := batch_keys(requests[0])):
-                self.batch_applied(number, keys, proposer, replies[-1][0] != null_array(resp))
+                self.batch_applied(number, keys, proposer, replies[-1][0] != null_array(resp & ~IMPORTER_BIT))
             if store.soonest <= now:
                 # A command set a deadline in the past.
                 store.expire_due()
@@ -237,6 +249,9 @@ class RaftStores:
                 existing.become(store)
                 existing.advance(loaded.now_ms)
                 existing.invalidated = None
+        if self.due(self.now_ms):
+            # Only import mode leaves expired keys in a snapshot. No read may remove them before the next entry.
+            self.set_importing(importing=True)
 
     def digest(self) -> int:
         """Return an order-independent checksum of the log time and all records."""

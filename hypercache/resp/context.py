@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, Final, TypedDict, Unpack
 
 from hypercache.limits import OUTPUT_BUFFER_MAX_BYTES, VALUE_MAX_BYTES
+from hypercache.releases import FEATURE_LEVEL
 from hypercache.resp.acl.users import Users
 from hypercache.resp.databases import DatabaseMap
 from hypercache.resp.execution.long_running import ScriptScheduler
@@ -129,6 +130,7 @@ class ServerContext:
         self.members = services.get("members")  # None without a cluster
         self.libraries = services.get("libraries")
         self.overrides: Overrides | None = None  # if None, all parameters are local
+        self.feature_level: Callable[[], int] = lambda: FEATURE_LEVEL  # the cluster's, as far as this member knows
         self.barrier = services.get("barrier")  # None without a cluster
         self.reply_fence = services.get("reply_fence")  # None without a cluster, and on a proxy
         self.users = Users(self, password)

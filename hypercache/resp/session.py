@@ -47,6 +47,7 @@ class Session:
         "forwarded",
         "hold_output",
         "holds",
+        "import_source",
         "is_disconnected",
         "keyspace",
         "last_command",
@@ -131,7 +132,7 @@ class Session:
     @property
     def is_plain(self) -> bool:
         """Whether the session has no mode, apart from MULTI, that changes how commands run or reply."""
-        plain = self.reply_mode == REPLY_ON and self.trace is None and not self.holds
+        plain = self.reply_mode == REPLY_ON and self.trace is None and not self.holds and not self.import_source
         return plain and not self.no_touch and not self.in_subscriber_mode and (self.tracking is None or self.tracking.is_plain)
 
     @property
@@ -156,6 +157,7 @@ class Session:
         self.reply_mode = REPLY_ON
         self.no_evict = False
         self.no_touch = False
+        self.import_source = False  # set by CLIENT IMPORT-SOURCE: it sees expired keys
         self.readonly = False  # set by READONLY: a replica may serve its reads
         self.asking = False  # the next command was redirected by -ASK
         self.trace: object | None = None  # the trace for the next command (`hypercache.resp.stats.tracing`)

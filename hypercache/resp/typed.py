@@ -38,7 +38,7 @@ def own(session: Session, key: bytes, kind: type[_Value]) -> _Value | None:
     if session.server.unsupported:
         _require_types(session)
     value: Any = session.store.own(key)
-    return value if value is None or type(value) is kind else _current(session, key, value, kind)
+    return value if value is None or type(value) is kind else _current(session, key, value, kind, modifies=True)
 
 
 def _require_types(session: Session) -> None:
@@ -47,14 +47,14 @@ def _require_types(session: Session) -> None:
         raise CommandError(line)
 
 
-def _current(session: Session, key: bytes, value: Any, kind: type[_Value]) -> _Value | None:
+def _current(session: Session, key: bytes, value: Any, kind: type[_Value], *, modifies: bool = False) -> _Value | None:
     """Check a value's type and return it without its expired parts, such as hash fields."""
     if type(value) is Opaque:
         value = _decoded(value, kind)
     value_type = type_of(value)
     if not issubclass(value_type.values, kind):
         raise CommandError(WRONG_TYPE)
-    current: _Value | None = value if value_type.parts is None else session.store.current(key, value)
+    current: _Value | None = value if value_type.parts is None else session.store.current(key, value, modifies=modifies)
     return current
 
 

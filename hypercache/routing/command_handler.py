@@ -44,6 +44,7 @@ _READ_REPLICA: Final = int(CommandFlag.READ_REPLICA)
 _TRACKED: Final = int(CommandFlag.TRACKED)
 _TELLS_OWN: Final = int(CommandFlag.TELLS_OWN)
 _KEPT: Final = int(CommandFlag.KEPT)
+_IMPORT_SOURCE: Final = int(CommandFlag.IMPORT_SOURCE)
 
 
 @implementer(IMessageHandler)
@@ -92,6 +93,7 @@ class CommandHandler(CommandFastPath):
         session = runner.session
         session.trace = context.trace
         session.readonly = bool(message.flags & _READ_REPLICA)
+        session.import_source = bool(message.flags & _IMPORT_SOURCE)
         near = self._server.near
         if near is not None and message.flags & (_TRACKED | _TELLS_OWN):
             session.tracking = near.reader(context.link, skips_own_writes=bool(message.flags & _TELLS_OWN))
@@ -117,7 +119,7 @@ class CommandHandler(CommandFastPath):
         session.store = store
         session.resp = 3 if resp == 3 else 2
         session.trace = session.tracking = None
-        session.readonly = False
+        session.readonly = session.import_source = False
         session.origin_link = link
         return runner
 

@@ -62,7 +62,7 @@ class OwnSlotsFlush:
                 # Checked for each slot, because the ring may have changed.
                 owned = self._router.owned(store)
                 if owned is None or owned[slot]:
-                    keys += store.keys_in_slot(slot, store.count_in_slot(slot))
+                    keys += store.table.keys(slot, store.removal_ms)
                 while len(keys) >= EMPTYING_SLICE_COUNT:
                     yield store, keys[:EMPTYING_SLICE_COUNT]
                     keys = keys[EMPTYING_SLICE_COUNT:]

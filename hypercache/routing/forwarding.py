@@ -207,6 +207,8 @@ class Forwarding:
             if own:
                 # A proxy's near cache invalidates the keys written through that proxy itself.
                 flags |= CommandFlag.TELLS_OWN
+        if session.import_source:
+            flags |= CommandFlag.IMPORT_SOURCE
         message = wire.Command(session.resp, flags, session.store.name, commands)
         try:
             retain = self.retains_values(session, count, size) and any("write" in each.entry.flags for each in tasks)

@@ -298,7 +298,7 @@ class Router:
         store: Any = session.store
         if store.level != ASYNC or store.guard is not None:
             return ()
-        if self._redirects(session) or self.waiting_of(store) is not None:
+        if self._redirects(session) or session.import_source or self.waiting_of(store) is not None:
             return ()
         if session.forwarded or session.readonly or session.trace is not None or session.reply_mode != REPLY_ON:
             return ()

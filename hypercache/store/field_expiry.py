@@ -31,12 +31,15 @@ _STALE_CHECKS_COUNT: Final = 2
 """Expiry index entries checked for each new entry. This keeps at most half of the entries stale."""
 
 
-def current(store: Store, key: bytes, value: Any) -> Any:
-    """Return a stored value without its expired fields, or None if no field remains."""
+def current(store: Store, key: bytes, value: Any, *, modifies: bool = False) -> Any:
+    """Return a stored value without its expired fields, or None if no field remains.
+
+    In import mode the result is a read-only view, unless the caller ``modifies`` the value.
+    """
     parts = type_of(value).parts
-    if parts is None or parts.soonest(value) > store.now_ms:
+    if parts is None or parts.soonest(value) > store.expiry_ms:
         return value
-    if store.owned is not None and not store.owned[slot_of(key)]:
+    if (store.importing and not modifies) or (store.owned is not None and not store.owned[slot_of(key)]):
         return parts.left(value, store.now_ms) or None
     return _expire_parts(store, key, copy_on_write(store, key, value), parts)
 
@@ -44,7 +47,7 @@ def current(store: Store, key: bytes, value: Any) -> Any:
 def expire_fields(store: Store, limit: int = STEP_COUNT) -> int:
     """Remove expired fields from some values in this node's primary slots. Returns the number of values checked."""
     due = store._due
-    if due is None or due.soonest > store.now_ms:
+    if due is None or due.soonest > store.now_ms or store.importing:
         return 0
     due.now_ms = store.now_ms
     keys = due.due(limit, store.owned)

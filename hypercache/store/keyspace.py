@@ -88,7 +88,7 @@ class Keyspace:
         self._before_flush: Callable[[Store], None] | None = None
         self._journals_received = self._journals_invalidated = False
         self._owned_of: Callable[[Store], bytes | bytearray | None] | None = None
-        self._alone = False
+        self._alone = self._importing = False
         # Stores with their own eviction policy, which changes of the default do not affect.
         self._own_policy: set[str] = set()
         # Stamp of the latest flush of all stores while some were still undefined.
@@ -122,7 +122,7 @@ class Keyspace:
             tombstone_ttl_ms=self._tombstone_ttl_ms,
             memory=self.memory,
         )
-        store.alone = self._alone
+        store.alone, store.importing = self._alone, self._importing
         if self._owned_of is not None:
             store.owned = self._owned_of(store)
         store.log = self._loading
@@ -344,6 +344,17 @@ class Keyspace:
         self._alone = alone
         for store in self.kept():
             store.alone = alone
+
+    @property
+    def importing(self) -> bool:
+        """Whether import mode is on (`Store.importing`). Raft stores follow the leader's setting, through the log."""
+        return self._importing
+
+    @importing.setter
+    def importing(self, importing: bool) -> None:
+        self._importing = importing
+        for store in self.kept():
+            store.importing = importing
 
     def advance(self, now_ms: int) -> None:
         """Set the current time, in Unix milliseconds."""

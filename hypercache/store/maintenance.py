@@ -164,7 +164,7 @@ def due_keys(store: Store, limit: int) -> list[bytes]:
     For stores whose keys expire only by a write (see `expires_alone`). The primary calls `delete_expired` with each key.
     """
     # Records that survive a lazy flush are checked once they are restored.
-    return [] if store.table.settles else store.table.due(limit, store.owned)
+    return [] if store.table.settles or store.importing else store.table.due(limit, store.owned)
 
 
 def delete_expired(store: Store, key: bytes) -> bool:
@@ -199,7 +199,9 @@ def maintain(store: Store, out_of_time: Callable[[], bool], *, expires: bool = T
 
 
 def drop_expired(store: Store, key: bytes) -> bool:
-    """Remove an expired key. Returns False if only its primary may do that."""
+    """Remove an expired key. Returns False if it counts as live: only its primary may remove it, or an importer asks."""
+    if store.table.importing:
+        return not store.shows_expired
     if store.keeps_expired:
         return True
     stamp = store.table.stamp_of(key)
@@ -251,6 +253,8 @@ def _evict(store: Store, key: bytes) -> None:
 
 def _expire_some(store: Store) -> tuple[int, int]:
     """Remove some expired fields, or else some expired keys. Returns the numbers of records checked and removed."""
+    if store.importing:
+        return 0, 0
     if checked := store.expire_fields():
         return checked, checked
     has_listener = store._events is not None or store.table.invalidated is not None
@@ -299,7 +303,7 @@ def _evict_best(store: Store, sample: list[bytes]) -> bool:
         if (pinned and key in pinned) or (backing is not None and _is_unpersisted(store, backing, key)):
             continue
         candidate = _candidate(store, key)
-        if candidate.deadline and candidate.deadline <= store.now_ms:
+        if candidate.deadline and candidate.deadline <= store.now_ms and not store.importing:
             drop_expired(store, key)
             return True
         ranked.append((policy.score(candidate), key))

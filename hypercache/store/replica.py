@@ -120,7 +120,7 @@ def apply_reload(store: Store, key: bytes, value: Any, deadline: int, stamp: int
     It never replaces a record, a deletion or a floor (consistency.md, rule 11), but an eviction does not count as a deletion.
     An expired record is ignored, and one with a tag that was invalidated after it was written is deleted.
     """
-    if deadline and deadline <= store.now_ms and store._expires_alone:
+    if deadline and deadline <= store.removal_ms:
         return False
     tombstones = store._tombstones
     if tombstones.evicted and key in tombstones.evicted and stamp > store.floor:
@@ -174,7 +174,7 @@ def apply_deadline(store: Store, key: bytes, deadline: int, stamp: int, follows:
     if not current or (follows and current != follows):
         return None
     store.observe(stamp)
-    if deadline and deadline <= store.now_ms and store._expires_alone:
+    if deadline and deadline <= store.removal_ms:
         _bury_expired(store, key, stamp)
     else:
         store.table.retime(key, deadline, stamp)
@@ -244,7 +244,7 @@ def put_received(store: Store, key: bytes, value: Any, deadline: int, stamp: int
             field_expiry.watch_fields(store, key, value)
         value = with_tags(value, tag_list)
     store.table.observe(stamp)
-    if deadline and deadline <= store.now_ms and store._expires_alone:
+    if deadline and deadline <= store.removal_ms:
         _bury_expired(store, key, stamp)
         return
     store.table.put(key, value, deadline, stamp)

@@ -96,7 +96,7 @@ def slot_digest(store: Store, slot: int) -> int:
         store._digests.pop(slot, None)
         return 0
     cached = store._digests.get(slot)
-    now = store.now_ms if store._expires_alone else 0
+    now = store.removal_ms
     if cached is not None and cached.version == version and cached.since <= now < cached.until:
         return cached.digest
     digest, since, until = store.table.digest(slot, now)
@@ -108,7 +108,7 @@ def joint_digest(store: Store, slots: Sequence[int], rehash_max: int) -> int | N
     """Return the sum of the slots' digests modulo 2^64, or None if more than ``rehash_max`` records would need hashing."""
     # Cached, because an idle store gets the same query repeatedly. The version is the table's change and record counts.
     name, version = numbered(slots), store.table.changes << 64 | store.count
-    now = store.now_ms if store._expires_alone else 0
+    now = store.removal_ms
     joint = store._joint_digests.get(name)
     if joint is not None and joint.version == version and joint.since <= now < joint.until:
         return joint.digest
@@ -174,5 +174,10 @@ def slot_keys(store: Store, slot: int) -> list[bytes]:
 
 
 def live_keys(store: Store, slot: int) -> list[bytes]:
-    """Return the live keys of a slot. If keys expire only by a write, they count as live until that write."""
-    return store.table.keys(slot, store.now_ms if store._expires_alone else 0)
+    """Return the live keys of a slot."""
+    return store.table.keys(slot, listing_ms(store))
+
+
+def listing_ms(store: Store) -> int:
+    """Return the latest deadline that lists of keys omit. A key that its primary is about to delete is listed until then."""
+    return store.expiry_ms if store._expires_alone or store.importing else 0

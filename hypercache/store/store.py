@@ -138,6 +138,7 @@ class Store:
             `delete_expired`.
         forgets: whether old tombstones are collected. False while a node that may lack them is offline.
         keeps_expired: set while clients are paused. Expired keys are then reported as missing, but not removed.
+        shows_expired: set while a command of an importer runs. Expired keys and fields then count as live.
         received: the journal of keys changed by other nodes, like `dirty`; None if it has no consumer.
         invalidated: the journal of keys that expired or were changed by a Raft log, for client-side caching. None if it has no
             consumer, or if the whole content has changed.
@@ -201,6 +202,7 @@ class Store:
         "name",
         "operation_log",
         "replicas",
+        "shows_expired",
         "table",
     )
 
@@ -259,7 +261,7 @@ class Store:
         self.policy = policy
         self.floor = 0
         self.forgets = True
-        self.keeps_expired = False
+        self.keeps_expired = self.shows_expired = False
         self._conflict_resolver: Any = None
         self._ttl_ms = 0
         self._log = self._guard = self._source = self._pressure = None
@@ -304,6 +306,17 @@ class Store:
         self._digests.clear()
         self._joint_digests.clear()
         self.update_fast_path()
+
+    @property
+    def importing(self) -> bool:
+        """Whether import mode is on. Expired keys and fields are then hidden, but kept, replicated and persisted."""
+        return self.table.importing
+
+    @importing.setter
+    def importing(self, importing: bool) -> None:
+        self.table.importing = importing
+        self._digests.clear()
+        self._joint_digests.clear()
 
     @property
     def backing(self) -> Backing | None:
@@ -396,6 +409,16 @@ class Store:
         self.table.advance(now_ms)
 
     @property
+    def expiry_ms(self) -> int:
+        """The latest deadline that has passed for the current command, in Unix milliseconds; 0 for an importer."""
+        return 0 if self.shows_expired else self.table.now_ms
+
+    @property
+    def removal_ms(self) -> int:
+        """The latest deadline of the records that replicas drop on their own, in Unix milliseconds; 0 if they wait for a write."""
+        return self.table.now_ms if self._expires_alone and not self.table.importing else 0
+
+    @property
     def soonest(self) -> int:
         """Lower bound of all key and field deadlines, in Unix milliseconds."""
         return self.table.soonest if self._due is None else min(self.table.soonest, self._due.soonest)
@@ -440,9 +463,9 @@ class Store:
     def record(self, key: bytes) -> Record | None:
         """Return the live record of a key, or None.
 
-        If keys expire only by a write (see `expires_alone`), an expired record is returned unchanged until that write.
+        If keys expire only by a write (see `expires_alone` and `importing`), an expired record is returned until that write.
         """
-        if self._expires_alone and self._expires_now(key):
+        if self._expires_alone and self._expires_now(key) and not self.importing:
             return None
         found = self.table.record(key)
         if found is None:
@@ -487,6 +510,8 @@ class Store:
 
     def mark(self, key: bytes) -> bytes:
         """Return a string that changes with every write of the key, for WATCH. `is_unchanged` checks it."""
+        if self._is_kept_for_importer(key):
+            return b"expired %d %d" % (self.exchanges, self.table.stamp_of(key))
         if self._expires_now(key) or self.table.deadline(key) is None:
             if self._missing is None:
                 self._missing = MissingKeys()
@@ -524,8 +549,9 @@ class Store:
 
     def content_mark(self, key: bytes) -> bytes:
         """Return a digest of the key's value and deadline, empty if it is not live. It is the same on every member."""
-        found = None if self._expires_now(key) else self.table.record(key)
-        return b"" if found is None else b"%d %d" % (found[1], xxh3_128_intdigest(encoded_for_digest(found[0])))
+        prefix = b"expired " if self._is_kept_for_importer(key) else b""
+        found = self.table.record(key) if prefix or not self._expires_now(key) else None
+        return b"" if found is None else b"%b%d %d" % (prefix, found[1], xxh3_128_intdigest(encoded_for_digest(found[0])))
 
     def idle_seconds(self, key: bytes) -> int | None:
         """Return the seconds since the key was last accessed, or None if it is not live."""
@@ -577,7 +603,7 @@ class Store:
             return 0, found
         table: Any = self.table
         if COMPILED and not table.settles and (pattern is None or len(pattern.text) <= _PATTERN_MAX_BYTES):
-            now_ms = self.now_ms if self._expires_alone else 0
+            now_ms = slot_ops.listing_ms(self)
             cursor, found = table.scan(cursor, count, now_ms, b"*" if pattern is None else pattern.text)
             return cursor, found
         seen = 0
@@ -695,6 +721,8 @@ class Store:
         """Delete a live key. Returns False if there is none. Its fill lease ends in either case."""
         self.leases.discard(key)
         if self._expires_now(key) or self.table.deadline(key) is None:
+            if self._is_kept_for_importer(key):
+                self._delete(key)
             return False
         self._delete(key)
         if self.awaited is not None:
@@ -709,7 +737,7 @@ class Store:
         """
         if self.peek(key) is None:
             return False
-        if deadline and deadline <= self.now_ms:
+        if deadline and deadline <= self.expiry_ms:
             return self.delete(key)
         if self._conflict_resolver is not None:
             self._advance_vector(key)
@@ -729,7 +757,7 @@ class Store:
     def supersede(self, key: bytes, stamp: int) -> None:
         """Write a key's current state, a record or its absence, again with a stamp later than ``stamp``."""
         self.observe(stamp)
-        deadline = self.deadline(key)
+        deadline = self.table.deadline(key) if self.importing else self.deadline(key)
         if deadline is None:
             replica.bury(self, key, self.next_stamp())
         else:
@@ -790,6 +818,7 @@ class Store:
         """
         store = _ScratchStore(self.name, origin=0, rng=self._rng, ttl_ms=self._ttl_ms)
         store.level = self.level if self._log is None else RAFT
+        store.importing, store.shows_expired = self.importing, self.shows_expired
         store.advance(max(self.now_ms, min(now_ms, self.soonest - 1)))
         return store
 
@@ -903,6 +932,10 @@ class Store:
             return False
         deadline = table.deadline(key)
         return deadline is not None and deadline != 0 and deadline <= table.now_ms and maintenance.drop_expired(self, key)
+
+    def _is_kept_for_importer(self, key: bytes) -> bool:
+        """Return True if only importers see the key. Its marks do not depend on who asks, because the log checks them too."""
+        return self.table.importing and 0 < (self.table.deadline(key) or 0) <= self.now_ms
 
     def _delete(self, key: bytes) -> None:
         """Delete an existing key with a new stamp, and journal the deletion."""

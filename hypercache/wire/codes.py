@@ -146,3 +146,5 @@ class CommandFlag(IntFlag):
     """The sender itself notifies its clients of these writes, because one of them uses NOLOOP."""
     KEPT = 1 << 3
     """The sender briefly retains the commands, so a ReplicateData to it may refer to a value in them."""
+    IMPORT_SOURCE = 1 << 4
+    """The commands are an importer's, and see expired keys. Requires feature level 4."""

@@ -203,6 +203,8 @@ cdef bint list_keys(
                 continue
             record = record_in(entries[index])
             if table.has_expired(record):
+                if table.importing:
+                    return False
                 continue
             if found == LISTED_MAX_COUNT:
                 return False

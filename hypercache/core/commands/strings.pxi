@@ -157,8 +157,8 @@ cdef bint run_expiry_command(Engine engine, Request* request, Argument* a, Outpu
     cdef int op = request.op, count = request.count
     cdef int64_t number = 0, deadline = 0
     cdef Record* record
-    # A journaled deadline change must name the version that it follows, which Python does.
-    if table.dirty is not None:
+    # A journaled deadline change must name the version that it follows, which Python does. It also knows who is an importer.
+    if table.dirty is not None or table.importing:
         return False
     if op in (EXPIRE, PEXPIRE, EXPIREAT, PEXPIREAT):
         if not 3 <= count <= 4 or not to_int64(a[2].ptr, a[2].size, &number) or not -MAX_SECONDS < number < MAX_SECONDS:

@@ -879,6 +879,8 @@ cdef class Engine:
         if table.leased_slots is not None and self.core.writes[request.op] and table.is_leased(key, request.slot):
             return False
         if record != NULL and record.key_size & EXPIRES and deadline_of(record) <= table.now:
+            if table.importing:
+                return False
             if table.invalidated is not None or table.guarded or table.readable or (table.dirty is not None and not table.alone):
                 return False
             table.remove(key.ptr, key.size, request.slot, request.hashed)

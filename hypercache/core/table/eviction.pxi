@@ -159,7 +159,7 @@ cdef inline bint evict_unless_pinned(Table table, Victim* found) except -1:
 cdef int evict_victim(Table table, Victim* found) except -1:
     """Remove an expired or evicted record, and record the deletion for replication and client invalidation."""
     cdef Record* record = record_in(found.entry)
-    cdef bint expired = table.has_expired(record)
+    cdef bint expired = table.has_expired(record) and not table.importing
     cdef Py_ssize_t before
     table.expired += expired
     table.evicted += not expired

@@ -30,7 +30,6 @@ _LEVELS_COUNT: Final = 2
 _OVERSIZE_FACTOR: Final = 16
 """A filter with more than this many entries per key is rebuilt to release memory."""
 _OVERSIZE_MIN_BYTES: Final = 64 * 1024
-_ALL: Final = 1 << 62
 
 
 class Filters:
@@ -185,7 +184,8 @@ class StoreFilters(Filters, Sink):
         self.begin(name, int(len(store) * _CAPACITY_FACTOR))
         done = 0
         for slot in range(SLOTS):
-            keys = store.keys_in_slot(slot, _ALL) if store.count_in_slot(slot) else ()
+            # In import mode this includes the expired keys, because a new deadline can make them visible again.
+            keys = store.table.keys(slot, store.removal_ms) if store.count_in_slot(slot) else ()
             done += 1
             for start in range(0, len(keys), FILTER_BUILD_SLICE_COUNT):
                 key_slice = keys[start : start + FILTER_BUILD_SLICE_COUNT]

@@ -6,6 +6,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from hypercache.errors import CommandError
+from hypercache.resp.execution.import_source import call_as_importer
 from hypercache.resp.replies import NIL2, NIL3, Pieces, error, null_array
 
 if TYPE_CHECKING:
@@ -54,7 +55,7 @@ def call(session: Session, entry: Command, request: list[bytes], *, followed: bo
     observed = session.server.monitor
     began = observed.timer()
     try:
-        reply = entry.function(session, request)
+        reply = call_as_importer(session, entry, request) if session.import_source else entry.function(session, request)
     except Exception as failure:  # noqa: BLE001 - a bug in one command must not crash the connection or the node
         reply = explain(session, entry, failure)
     took = observed.took_ns = observed.timer() - began

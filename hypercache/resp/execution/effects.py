@@ -29,7 +29,7 @@ _KEY_READS: Final = frozenset(
 )
 """The methods of a store that take a key and change nothing that the log replicates."""
 
-_STORE_FACTS: Final = frozenset(("level", "log", "maxmemory", "name", "policy", "ttl_ms", "used_bytes"))
+_STORE_FACTS: Final = frozenset(("importing", "level", "log", "maxmemory", "name", "policy", "ttl_ms", "used_bytes"))
 _UNAVAILABLE: Final = "ERR a plug-in command cannot use store.{} while it writes to a store of level raft"
 
 
@@ -53,7 +53,7 @@ class EffectRecorder:
         self._retimed: dict[bytes, None] = {}
         self._events: list[list[bytes]] = []
         self.events = self if notifies else None
-        self.now_ms = scratch.now_ms
+        self.now_ms, self.expiry_ms = scratch.now_ms, scratch.expiry_ms
 
     def __getattr__(self, name: str) -> Any:
         if name in _STORE_FACTS:
@@ -107,7 +107,7 @@ class EffectRecorder:
 
     def set_deadline(self, key: bytes, deadline: int) -> bool:
         """Record `Store.set_deadline`."""
-        if deadline and deadline <= self.now_ms:
+        if deadline and deadline <= self.expiry_ms:
             return self.delete(key)
         self._prepare(key)
         exists = self._scratch.set_deadline(key, deadline)

@@ -11,6 +11,7 @@ from hypercache.resp.execution.call import note_if_large, note_suspended
 from hypercache.resp.execution.deferred_reply import PendingBatch, together
 from hypercache.resp.execution.executor import Executor
 from hypercache.resp.execution.failover import closes_connection
+from hypercache.resp.execution.import_source import logged_protocol
 from hypercache.resp.execution.local_run import run_here
 from hypercache.resp.execution.plugin_writes import needs_draft
 from hypercache.resp.parser import RequestError, RequestParser
@@ -358,7 +359,7 @@ class Engine(Executor):
             if is_drafted:
                 session.server.plugin_writes.submit(session, entries, requests, done)
             else:
-                log.write(session.resp, requests, done)
+                log.write(logged_protocol(session), requests, done)
         else:
             log.read(partial(self._on_replies, run))
         return False
@@ -457,7 +458,7 @@ class Engine(Executor):
                 return False
             self.stalled_requests = requests
             run = self._awaited = self._new_batch([entry] * count, log, writes=True)
-            log.write(session.resp, requests, partial(self._on_replies, run))
+            log.write(logged_protocol(session), requests, partial(self._on_replies, run))
         entry.calls += count
         return True
 

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 from hypercache.errors import CommandError
 from hypercache.limits import STEP_PAUSE_SECONDS, STEP_SECONDS
 from hypercache.resp.execution.call import INTERNAL_ERROR, note_if_large
+from hypercache.resp.execution.import_source import visibility_of
 from hypercache.resp.execution.internal_request import submit
 from hypercache.resp.replies import Pieces, error
 
@@ -115,10 +116,11 @@ class StepScheduler:
         reply: bytes | Pieces | None = None
         work: Callable[[], Any] | None = None
         try:
-            while not session.closing and work is None:
-                work, result = walk.send(result), None
-                if self._timer() > end:
-                    break
+            with visibility_of(session):
+                while not session.closing and work is None:
+                    work, result = walk.send(result), None
+                    if self._timer() > end:
+                        break
         except StopIteration as over:
             reply = over.value
         except CommandError as refusal:

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 from hypercache.levels import QUORUM
 from hypercache.resp.execution.call import OUT_OF_MEMORY, DeferredReplyError, call
+from hypercache.resp.execution.import_source import logged_protocol
 from hypercache.resp.execution.local_run import run_here
 from hypercache.resp.execution.plugin_writes import needs_draft
 from hypercache.resp.replies import error
@@ -90,7 +91,11 @@ def submit(session: Session, request: list[bytes], done: Callable[[bytes], None]
             session.server.plugin_writes.submit(session, [entry], [request], lambda replies: done(replies[0]))
         elif "write" in entry.flags:
             write = log.write if reservation is None else reservation.write
-            write(session.resp, [request], lambda outcome: done(error(outcome) if isinstance(outcome, str) else outcome[0]))
+            write(
+                logged_protocol(session),
+                [request],
+                lambda outcome: done(error(outcome) if isinstance(outcome, str) else outcome[0]),
+            )
         else:
             log.read(lambda failure: _call_and_reply(session, entry, request, done) if failure is None else done(error(failure)))
         return

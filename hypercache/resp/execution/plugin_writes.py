@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from hypercache.resp.contracts import StoreLike
     from hypercache.resp.table import Command
 
-    _GroupId = tuple[StoreLike, frozenset[bytes]]
+    _GroupId = tuple[StoreLike, frozenset[bytes], bool]  # the store, the keys, and whether the clients are importers
 
 
 def needs_draft(session: Session, entry: Command, request: list[bytes]) -> bool:
@@ -55,7 +55,8 @@ class PluginWrites:
     ) -> None:
         """Run commands in order on the session's store. ``done`` gets their replies."""
         job = _Job(session, list(zip(entries, requests, strict=True)), done)
-        group = session.store, frozenset(request[i] for entry, request in job.commands for i in key_positions(entry, request))
+        keys = frozenset(request[i] for entry, request in job.commands for i in key_positions(entry, request))
+        group = session.store, keys, session.import_source
         if group in self._groups:
             self._groups[group].append(job)
         else:
@@ -63,7 +64,7 @@ class PluginWrites:
             self._start(group)
 
     def _start(self, group: _GroupId) -> None:
-        jobs, (store, keys) = self._groups[group], group
+        jobs, (store, keys, import_source) = self._groups[group], group
         first = jobs[0].session
         drafted: list[bytes] = []
 
@@ -88,6 +89,7 @@ class PluginWrites:
 
         # The run has its own session, because a client may disconnect meanwhile.
         session = internal_session(first.server, store, first.last_ms)
+        session.import_source = import_source
         assert store.log is not None, "only Raft stores have drafts"
         store.log.wait_for_retries(keys, lambda: session.server.scripting.attempt(session, {}, keys, work, on_outcome))
 

@@ -13,6 +13,7 @@ import msgspec
 
 from hypercache.limits import INVALIDATION_ENTRY_COUNT, INVALIDATION_STEP_COUNT, RAFT_APPEND_MAX_BYTES, STEP_SECONDS
 from hypercache.resp.arguments import parse_int
+from hypercache.resp.execution.import_source import logged_protocol
 from hypercache.resp.pubsub.keyspace_events import notify
 from hypercache.resp.replies import error, integer
 from hypercache.resp.table import command
@@ -184,4 +185,4 @@ class _LoggedInvalidation:
         if refusal := self._log.refuses(expire_tagged, request):
             self._done(error(refusal))
         else:
-            self._log.write(session.resp, [request], on_applied)
+            self._log.write(logged_protocol(session), [request], on_applied)

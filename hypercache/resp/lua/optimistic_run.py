@@ -21,6 +21,7 @@ from hypercache.resp.commands.streams.entries import xadd_options
 from hypercache.resp.execution.batch import have_changed, marks, propose_if_unchanged, small_digest
 from hypercache.resp.execution.call import call
 from hypercache.resp.execution.effects import EffectRecorder
+from hypercache.resp.execution.import_source import visibility_of
 from hypercache.resp.execution.plugin_writes import needs_draft
 from hypercache.resp.execution.run_at import with_fixed_time
 from hypercache.resp.placement import key_positions
@@ -349,13 +350,19 @@ class OptimisticRun:
         if have_changed(self._store, self._watched):
             self._done(null_array(session.resp))
             return
-        draft = Draft(self._store, self._watched, session.keyspace.now_ms)
+        with visibility_of(session):
+            draft = Draft(self._store, self._watched, session.keyspace.now_ms)
         internal = Session(0, session.keyspace, session.server, session.last_ms)
         internal.store, internal.resp, internal.draft, internal.last_ms = self._store, session.resp, draft, session.last_ms
         internal.account, internal.authenticated, internal.address = session.account, True, session.address
         internal.tracking = session.tracking
         on_result = partial(self._on_result, draft, session.server.scripting.seconds())
-        session.server.scheduler.answer(internal, lambda: self._work(internal), on_result)
+
+        def work() -> bytes:
+            with visibility_of(session):
+                return self._work(internal)
+
+        session.server.scheduler.answer(internal, work, on_result)
 
     def _on_result(self, draft: Draft, began: float, reply: bytes) -> None:
         self._is_slow = self._session.server.scripting.seconds() - began >= RAFT_RESERVE_AFTER_SECONDS

@@ -6,6 +6,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from hypercache.errors import ConfigurationError
+from hypercache.resp.execution.import_source import IMPORT_MODE
 from hypercache.resp.parameters import Parameter, Parameters, parse_integer, parse_memory
 from hypercache.roles.process.fd_limits import clients_that_fit
 from hypercache.roles.settings.fixed_parameters import fixed_parameters
@@ -40,6 +41,7 @@ def node_parameters(
     return Parameters(
         [
             *_of_memory(keyspace, policies),
+            _switch(IMPORT_MODE, keyspace, "importing"),
             *_of_clients(server, limits, settings),
             *_of_scripts(server.scripting),
             *_of_users(server),
@@ -62,6 +64,17 @@ def _number(name: str, owner: object, field: str, lowest: int = 0, highest: int 
         setattr(owner, field, parse_integer(value, lowest, highest))
 
     return Parameter(name, lambda: str(int(getattr(owner, field))), write)
+
+
+def _switch(name: str, owner: object, field: str) -> Parameter:
+    """Return a yes-or-no parameter that is stored in an attribute of ``owner``."""
+
+    def write(value: str) -> None:
+        if value.lower() not in ("yes", "no"):
+            raise ValueError("argument must be 'yes' or 'no'")
+        setattr(owner, field, value.lower() == "yes")
+
+    return Parameter(name, lambda: "yes" if getattr(owner, field) else "no", write)
 
 
 def _alias(parameter: Parameter, name: str) -> Parameter:
@@ -153,11 +166,6 @@ def _of_command_logs(monitor: CommandMonitor) -> list[Parameter]:
 
 
 def _of_latencies(monitor: CommandMonitor) -> list[Parameter]:
-    def choose(value: str) -> None:
-        if value.lower() not in ("yes", "no"):
-            raise ValueError("argument must be 'yes' or 'no'")
-        monitor.reports_latencies = value.lower() == "yes"
-
     def set_percentiles(value: str) -> None:
         try:
             chosen = tuple(map(float, value.split()))
@@ -171,7 +179,7 @@ def _of_latencies(monitor: CommandMonitor) -> list[Parameter]:
         return " ".join([f"{each:.10g}" for each in monitor.percentiles])
 
     return [
-        Parameter("latency-tracking", lambda: "yes" if monitor.reports_latencies else "no", choose),
+        _switch("latency-tracking", monitor, "reports_latencies"),
         Parameter("latency-tracking-info-percentiles", percentiles, set_percentiles),
     ]
 

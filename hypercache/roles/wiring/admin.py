@@ -21,6 +21,7 @@ from hypercache.admin.inspection import Inspector
 from hypercache.admin.prometheus import Exposition
 from hypercache.admin.traffic import Traffic, TrafficHistory, summarize
 from hypercache.core import COMPILED
+from hypercache.resp.execution.import_source import importer_count
 from hypercache.roles.process.resources import cgroup_memory_limit, disk_space, open_files_limit, system_memory
 from hypercache.roles.settings.exposure import unprotected_ports
 from hypercache.roles.wiring.dashboard import access_policy, data_queries
@@ -101,6 +102,7 @@ class AdminWiring:
             "has_majority": int(status["majority"]),
             "members_down": sum(member["state"] in ("down", "unknown") for member in status["members"]),
             "rebalancing": int(status["plan"] is not None),
+            "import_mode": int(self._server is not None and self._server.keyspace.importing),
         }
 
     def _memory_stats(self) -> dict[str, Any]:
@@ -129,6 +131,7 @@ class AdminWiring:
             "limits": {"open_files": open_files_limit(), "max_clients": clients.limits.max_clients if server else 0},
             "settings": {name: attrgetter(name)(settings) for name in SHARED_SETTINGS},
             "unprotected_ports": unprotected_ports(settings, server),
+            "importers": importer_count(server) if server and server.keyspace.importing else None,
             "disk": disk_space(settings.node.data_dir),
             "keys": sum(store["keys"] for store in stats.get("stores", {}).values()),
             "traffic": summarize(self.history.latest(1)),

@@ -21,10 +21,12 @@ from hypercache.net.resp_server.migrate_pool import TargetConnections
 from hypercache.net.resp_server.protocol import ClientFactory, ClientLimits
 from hypercache.persistence.overrides import OverridesFile
 from hypercache.plugin_loader.commands import checked_command
+from hypercache.releases import FEATURE_LEVEL
 from hypercache.resp import ServerContext, built_in_commands
 from hypercache.resp.commands.server.debug import debug_command
 from hypercache.resp.execution.blocking import WaitQueues
 from hypercache.resp.execution.fill_lease_issuer import FillLeaseIssuer
+from hypercache.resp.execution.import_source import IMPORT_MODE
 from hypercache.resp.execution.incremental import StepScheduler
 from hypercache.resp.pubsub.keyspace_events import parse_event_classes
 from hypercache.resp.sentinel import MASTER_NAME
@@ -128,11 +130,14 @@ def connect_scripts(server: ServerContext, changes: Changes, reactor: Any) -> No
 def share_parameters(context: RoleContext, server: ServerContext, cluster_port: ClusterPort) -> None:
     """Apply the saved cluster-wide values from CONFIG SET, and exchange them with the other members."""
     settings = context.settings
+    # A founder serves clients shortly before it has committed its level.
+    identity, founding_level = context.identity, 0 if settings.cluster.join else settings.cluster.max_feature_level or FEATURE_LEVEL
+    server.feature_level = lambda: max(identity.feature_level, 0 if identity.clustered else founding_level)
     server.overrides = overrides = ClusterOverrides(
         server.parameters,
-        {parameter: configured_text(settings, name) for name, parameter in CLUSTER_WIDE.items()},
+        {parameter: configured_text(settings, name) for name, parameter in CLUSTER_WIDE.items()} | {IMPORT_MODE: None},
         OverridesFile(Path(settings.node.data_dir)),
-        own_id=context.identity.node_id,
+        own_id=identity.node_id,
         wall=time.time,
     )
     cluster_port.watch_links(overrides)

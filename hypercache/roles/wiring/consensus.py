@@ -77,7 +77,7 @@ class ConsensusWiring:
         self._observed = observed
         self._database_map: DatabaseMap | None = None
         raft_stores = RaftStores(policies, report_failure, touched=sharding.replication.changes.check_logged)
-        machine = ClusterMachine(ControlMachine(), raft_stores, time.time, rng)
+        machine = ClusterMachine(ControlMachine(), raft_stores, time.time, rng, lambda: keyspace.importing)
         disk, manifest = _open_log_directory(Path(settings.node.data_dir), identity)
         self.control = control = ControlPlane(
             settings,

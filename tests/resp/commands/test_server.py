@@ -173,6 +173,8 @@ def test_info_includes_registered_sections_and_filters_by_name(client: EngineCli
     assert info(client)["role"] == "master"
     assert info(client, "nosuch") == {}
     assert set(info(client, "REPLICATION", "clients")) == {
+        "import_mode",
+        "import_source_clients",
         "role",
         "connected_clients",
         "maxclients",

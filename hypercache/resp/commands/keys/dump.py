@@ -104,7 +104,7 @@ def restore_(session: Session, args: list[bytes]) -> bytes:
     except MalformedMessageError:
         raise CommandError("ERR Bad data format") from None
     deadline = ttl_ms if absolute or not ttl_ms else ttl_ms + store.now_ms
-    if deadline and deadline <= store.now_ms:
+    if deadline and deadline <= store.now_ms and not store.importing:
         if store.delete(args[1]):
             notify(session, "g", "del", args[1])
         return OK

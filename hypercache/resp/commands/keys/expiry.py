@@ -64,7 +64,7 @@ def _set_expiry(session: Session, args: list[bytes], name: str, *, seconds: bool
     if refused:
         return ZERO
     session.store.set_deadline(args[1], deadline)
-    notify(session, "g", "expire" if deadline > session.store.now_ms else "del", args[1])
+    notify(session, "g", "expire" if deadline > session.store.expiry_ms else "del", args[1])
     return ONE
 
 

@@ -8,6 +8,7 @@ from hypercache.errors import CommandError
 from hypercache.resp import session as modes
 from hypercache.resp.arguments import parse_int
 from hypercache.resp.commands.server.client_filters import FILTER_SYNTAX, flags_of, matching_clients
+from hypercache.resp.execution.import_source import NOT_IMPORTING
 from hypercache.resp.pubsub.channels import CHANNEL, PATTERN, SHARD
 from hypercache.resp.pubsub.tracking_commands import (
     client_caching,
@@ -53,6 +54,8 @@ _HELP: Final = (
     "    Return information about the connections that match the filters of KILL.",
     "NO-EVICT (ON|OFF)",
     "    Accepted, but clients are never evicted.",
+    "IMPORT-SOURCE (ON|OFF)",
+    "    Let this client see expired keys while import-mode is on.",
     "NO-TOUCH (ON|OFF)",
     "    Stop this client's commands from updating LRU/LFU state.",
     "PAUSE <timeout> [WRITE|ALL]",
@@ -290,6 +293,21 @@ def client_no_touch(session: Session, args: list[bytes]) -> bytes:
 
 
 @client_command(
+    "import-source",
+    3,
+    "Marks the client as an importer, which sees expired keys in import mode.",
+    "8.1.0",
+    syntax="enabled=(ON|OFF)",
+    complexity="O(1)",
+)
+def client_import_source(session: Session, args: list[bytes]) -> bytes:
+    if not session.keyspace.importing and args[2].upper() != b"OFF":
+        raise CommandError(NOT_IMPORTING)
+    session.import_source = _switch(args[2])
+    return OK
+
+
+@client_command(
     "unblock",
     -3,
     "Unblocks a client blocked by a blocking command from a different connection.",
@@ -329,6 +347,7 @@ client = container(
         client_reply,
         client_no_evict,
         client_no_touch,
+        client_import_source,
         client_caching,
         client_getredir,
         client_trackinginfo,

@@ -48,6 +48,7 @@ def flags_of(session: Session) -> str:
         + ("" if tracking is None else "t" + "R" * tracking.broken + "B" * (tracking.mode == "bcast"))
         + "e" * session.no_evict
         + "T" * session.no_touch
+        + "I" * session.import_source
     ) or "N"
 
 

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Final
 from hypercache.core import COMPILED
 from hypercache.resp.acl import permissions
 from hypercache.resp.commands.server.role import is_standalone, role_fields
+from hypercache.resp.execution.import_source import importer_count
 from hypercache.resp.pubsub.channels import CHANNEL, PATTERN, SHARD
 from hypercache.slots import SLOTS
 
@@ -68,6 +69,8 @@ def _clients(server: ServerContext) -> Mapping[str, str | int | float]:
         "paused_reason": "client_pause" if paused_ms else "none",
         "paused_actions": ("write" if server.pause_writes_only else "all") if paused_ms else "none",
         "paused_timeout_milliseconds": paused_ms,
+        "import_mode": int(server.keyspace.importing),
+        "import_source_clients": importer_count(server),
     }
 
 

@@ -9,6 +9,7 @@ from hypercache.errors import CommandError
 from hypercache.resp.commands.server.command import COMMAND_SUBCOMMANDS, command_info_command
 from hypercache.resp.commands.server.info import info_text
 from hypercache.resp.execution.confirmation import confirmed
+from hypercache.resp.execution.import_source import IMPORT_MODE, require_import_level
 from hypercache.resp.glob import Glob
 from hypercache.resp.replies import OK, bulk, bulks, mapping, text, verbatim
 from hypercache.resp.table import command, container
@@ -97,7 +98,10 @@ def config_set(session: Session, args: list[bytes]) -> bytes | None:
     if len(args) % 2:
         raise CommandError("ERR syntax error")
     words = [arg.decode("utf-8", "surrogateescape") for arg in args[2:]]
-    session.server.parameters.set_all(list(zip(words[::2], words[1::2], strict=True)))
+    pairs = list(zip(words[::2], words[1::2], strict=True))
+    if any((name.lower(), value.lower()) == (IMPORT_MODE, "yes") for name, value in pairs):
+        require_import_level(session.server)
+    session.server.parameters.set_all(pairs)
     overrides = session.server.overrides
     return confirmed(session, OK) if overrides is not None and overrides.share(words[::2]) else OK
 

@@ -210,7 +210,7 @@ def _remove(session: Session, key: bytes, value: Hash, fields: Sequence[bytes]) 
 
 def _expire_fields(session: Session, key: bytes, value: Hash, fields: Sequence[bytes], moment: int) -> None:
     """Set the deadline of existing fields, or delete them if it has passed."""
-    if moment <= session.store.now_ms:
+    if moment <= session.store.expiry_ms:
         _remove(session, key, value, fields)
         return
     value = expiring(value)
@@ -237,7 +237,7 @@ def _condition_holds(condition: bytes, before: int, moment: int) -> bool:
 def _setter(name: str, summary: str, *, seconds: bool, relative: bool, **more: Any) -> Command:
     def expire(session: Session, args: list[bytes]) -> bytes:
         value = own(session, args[1], Hash)
-        now_ms = session.store.now_ms
+        now_ms, expiry_ms = session.store.now_ms, session.store.expiry_ms
         moment = _parse_deadline(args[2], now_ms, name, seconds=seconds, relative=relative)
         condition, fields = _expire_options(args)
         if value is None:
@@ -245,11 +245,11 @@ def _setter(name: str, summary: str, *, seconds: bool, relative: bool, **more: A
         chosen: dict[bytes, None] = {}
         replies = []
         for field in fields:
-            if field not in value or (field in chosen and moment <= now_ms):
+            if field not in value or (field in chosen and moment <= expiry_ms):
                 replies.append(_ABSENT)
             elif _condition_holds(condition, moment if field in chosen else deadline_of(value, field), moment):
                 chosen[field] = None
-                replies.append(_DELETED if moment <= now_ms else _DONE)
+                replies.append(_DELETED if moment <= expiry_ms else _DONE)
             else:
                 replies.append(_REFUSED)
         if chosen:
@@ -416,7 +416,7 @@ def hgetex(session: Session, args: list[bytes]) -> bytes:
     elif value is not None and expiry == b"PERSIST":
         _persist(session, args[1], value, found)
     # A field that expires immediately is missing if it is named again.
-    take = found.pop if 0 < moment <= session.store.now_ms else found.get
+    take = found.pop if 0 < moment <= session.store.expiry_ms else found.get
     return array([bulk_or_nil(session.resp, take(field, None)) for field in fields])
 
 
@@ -445,7 +445,7 @@ def hsetex(session: Session, args: list[bytes]) -> bytes:
     exists = [field in value for field in fields]
     if (b"FNX" in conditions and any(exists)) or (b"FXX" in conditions and not all(exists)):
         return ZERO
-    if moment and moment <= session.store.now_ms:
+    if moment and moment <= session.store.expiry_ms:
         notify(session, "h", "hset", args[1])
         _remove(session, args[1], value, fields)
         return ONE

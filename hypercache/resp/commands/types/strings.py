@@ -278,7 +278,7 @@ def getex(session: Session, args: list[bytes]) -> bytes:
         return nil(session.resp)
     if deadline := options.deadline(store.now_ms, "getex"):
         store.set_deadline(args[1], deadline)
-        notify(session, "g", "expire" if deadline > store.now_ms else "del", args[1])
+        notify(session, "g", "expire" if deadline > store.expiry_ms else "del", args[1])
     elif options.expiry and store.deadline(args[1]):
         store.set_deadline(args[1], 0)
         notify(session, "g", "persist", args[1])

@@ -1,0 +1,64 @@
+"""Runs the commands of an importer, a connection with CLIENT IMPORT-SOURCE ON (docs/internals/import-mode.md)."""
+
+from __future__ import annotations
+
+from contextlib import contextmanager
+from typing import TYPE_CHECKING, Final
+
+from hypercache.errors import CommandError
+from hypercache.releases import describe_level
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from hypercache.resp.context import ServerContext
+    from hypercache.resp.session import Session
+    from hypercache.resp.table import Command
+
+IMPORT_MODE: Final = "import-mode"
+NOT_IMPORTING: Final = "ERR Server is not in import mode"
+IMPORTER_BIT: Final = 0x40
+"""Added to the protocol version of an importer's commands in the Raft log."""
+
+_FEATURE_LEVEL: Final = 4
+
+
+def require_import_level(server: ServerContext) -> None:
+    """Raise CommandError if the cluster may have members that do not know import mode."""
+    if server.feature_level() < _FEATURE_LEVEL:
+        required = describe_level(_FEATURE_LEVEL)
+        raise CommandError(f"ERR {IMPORT_MODE} requires {required}; hypercache status shows what holds the cluster back")
+
+
+@contextmanager
+def visibility_of(session: Session) -> Iterator[None]:
+    """Make expired keys and fields visible within the block, if the session is an importer's."""
+    stores = session.keyspace.all_stores() if session.import_source else ()
+    revealed = [store for store in stores if not store.shows_expired]
+    for store in revealed:
+        store.shows_expired = True
+    try:
+        yield
+    finally:
+        for store in revealed:
+            store.shows_expired = False
+
+
+def call_as_importer(session: Session, entry: Command, request: list[bytes]) -> bytes | None:
+    """Run a command. Raises CommandError for a write after import mode has ended, because keys may have been removed since."""
+    if not session.keyspace.importing:
+        if "write" in entry.flags or entry.runs_script:
+            raise CommandError(NOT_IMPORTING)
+        return entry.function(session, request)
+    with visibility_of(session):
+        return entry.function(session, request)
+
+
+def logged_protocol(session: Session) -> int:
+    """Return the ``resp`` argument of `hypercache.resp.contracts.StoreLog.write` for a session's commands."""
+    return session.resp | IMPORTER_BIT if session.import_source else session.resp
+
+
+def importer_count(server: ServerContext) -> int:
+    """Return the number of importers that are connected to this member; 0 outside import mode."""
+    return sum(client.session.import_source for client in server.clients) if server.keyspace.importing else 0

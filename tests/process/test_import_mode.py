@@ -1,0 +1,78 @@
+"""Import mode in a cluster of real processes."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import Any
+
+import pytest
+import redis
+
+from tests.conftest import wait_until
+from tests.process.test_planned_events import LEVELS, Cluster, Node, cluster
+from tests.transfer.data import connect
+
+__all__ = ["cluster"]
+pytestmark = [pytest.mark.process, pytest.mark.trial]
+KEYS = [f"{{{number}}}" for number in range(12)]
+
+
+def importer(node: Node, store: int) -> Any:
+    run = connect(node.ports[0], store).execute_command
+    run("CLIENT", "IMPORT-SOURCE", "ON")
+    return run
+
+
+def serves(node: Node) -> bool:
+    with suppress(redis.RedisError):
+        return all(node.client(store).exists(*KEYS) == 0 for store in range(3))
+    return False
+
+
+def increment(node: Node, expected: int) -> None:
+    wait_until(lambda: serves(node), what="all stores")
+    for store in range(3):
+        run, other = importer(node, store), node.client(store)
+        for key in KEYS:
+            assert (other.get(key), other.hget(f"{key}h", "f")) == (None, None)
+            assert (int(run("GET", key)), run("INCR", key)) == (expected - 1, expected)
+            run("MULTI")
+            run("HINCRBY", f"{key}h", "f", 1)
+            assert run("EXEC") == [expected]
+        assert len(run("KEYS", "*}")) == len(KEYS)
+        assert other.keys("*}") == []
+        run("WAIT", 2, 200)
+
+
+def test_expired_keys_outlast_forwarding_a_failover_and_a_restart(cluster: Cluster) -> None:
+    nodes = cluster.three("--set=persistence.mode=log")
+    proxy = cluster.add("--set=proxy.near_cache=1mb", "--set=proxy.filters=true", role="proxy")
+    for level in LEVELS[1:]:
+        proxy.client().execute_command("HYPERCACHE.STORE", "CREATE", level, "LEVEL", level)
+    proxy.client().config_set("import-mode", "yes")
+    assert "no importer is connected" in str(nodes[0].page("/cluster")["health"])
+    for store in range(3):
+        run = importer(proxy, store)
+        for key in KEYS:
+            run("SET", key, 0, "PX", 1)
+            run("HSETEX", f"{key}h", "PXAT", 9, "FIELDS", 1, "f", 0)
+    assert "an import is running" in str(nodes[0].page("/cluster")["health"])
+    increment(proxy, 1)
+    increment(nodes[1], 2)
+    nodes[0].kill()
+    increment(nodes[2], 3)
+    for node in nodes[1:]:
+        node.terminate()
+    for node in nodes:
+        node.start()
+    wait_until(lambda: all(node.is_ready() for node in nodes), what="the restart")
+    increment(nodes[0], 4)
+    importer(nodes[0], 1)("FLUSHDB")
+    assert nodes[0].client(1).dbsize() == 0
+    nodes[1].client().config_set("import-mode", "no")
+    wait_until(lambda: not any(nodes[0].client(store).dbsize() for store in range(3)), what="expiry")
+    assert "import mode" not in str(nodes[0].page("/cluster")["health"])
+
+
+def test_a_new_node_accepts_the_mode_at_once(cluster: Cluster) -> None:
+    assert cluster.add().client().config_set("import-mode", "yes")
