@@ -14,6 +14,8 @@ _ZIPLIST_HEAD_BYTES: Final = 10
 _COUNT_MAX: Final = 0xFFFF
 _ZIPMAP_COUNT_MAX: Final = 254
 _END: Final = 0xFF
+_PADDED_SIZES: Final = frozenset((1 << bits) - 1 for bits in (14, 21, 28))
+"""For entries of these sizes, Redis 7.0 writes a backlen with a leading zero. Redis 8.8 and Valkey 9.1 do not."""
 
 
 class PackedError(ValueError):
@@ -115,7 +117,8 @@ def read_listpack(data: bytes) -> list[bytes]:
             pos += size
         else:
             raise PackedError(f"{code:#x} begins no element of a listpack")
-        pos += len(_backlen(pos - begin))
+        size = pos - begin
+        pos += len(_backlen(size)) + (size in _PADDED_SIZES and data[pos : pos + 1] == b"\0")
         if pos >= len(data):
             raise PackedError("a listpack has no end")
     return _counted(found, _LISTPACK_HEAD.unpack_from(data)[1])
