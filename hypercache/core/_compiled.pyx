@@ -27,7 +27,7 @@ from sys import intern
 
 from hypercache.core.handlers import CommandFastPath, QuorumFastPath, RaftFastPath, ReplicationFastPath
 from hypercache.limits import DELTA_VALUE_MIN_BYTES, KEY_TAGS_MAX_COUNT as _KEY_TAGS_MAX_COUNT, TAG_MAX_BYTES as _TAG_MAX_BYTES
-from hypercache.values.rdb import VERSION as _DUMP_VERSION, VERSION_MAX as _DUMP_VERSION_MAX
+from hypercache.values.rdb import VALKEY_VERSION as _DUMP_VALKEY_VERSION, VERSION as _DUMP_VERSION, VERSION_MAX as _DUMP_VERSION_MAX
 from hypercache.values.registry import COMPACT_MAX_BYTES as _MOST_BYTES, COMPACT_MAX_COUNT as _MOST_COUNT, stand_in
 from hypercache.values.hashes import Hash
 from hypercache.values.lists import List
@@ -82,7 +82,6 @@ include "commands/bitmaps.pxi"
 include "commands/glob.pxi"
 include "commands/sort.pxi"
 include "commands/keys.pxi"
-include "commands/rdb_file.pxi"
 include "commands/zset_algebra.pxi"
 include "commands/geo.pxi"
 include "commands/large/hashes.pxi"
@@ -91,6 +90,11 @@ include "commands/large/sorted_sets.pxi"
 include "commands/large/lists.pxi"
 include "commands/large/dispatch.pxi"
 include "commands/large/decoding.pxi"
+include "encodings/listpack.pxi"
+include "encodings/rdb_encoder.pxi"
+include "encodings/rdb_decoder.pxi"
+include "commands/dump.pxi"
+include "commands/rdb_file.pxi"
 include "engine/scripts.pxi"
 include "engine/lua_json.pxi"
 include "engine/lua_library.pxi"

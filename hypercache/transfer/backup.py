@@ -372,7 +372,8 @@ def _restore_store(definition: list[bytes], loader: Loader, existing: list[str])
 
 def _keys_without_deadline(entry: Entry) -> list[bytes]:
     if isinstance(entry, Strings):
-        return [key for _, key, _value, *expiry in CommandParser().parse(entry.commands) if not expiry]
+        commands = CommandParser().parse(entry.commands)
+        return [command[1] for command in commands if b"PXAT" not in command[3:] and b"ABSTTL" not in command[3:]]
     return [entry.name] if isinstance(entry, Key) and not entry.deadline else []
 
 

@@ -1,7 +1,7 @@
 """Streaming reader and writer of RDB files, and of backups.
 
 A backup is an RDB file with another header and with auxiliary fields for what Redis lacks (docs/internals/durability.md).
-The reader keeps one value in memory at a time. Values do not nest, and none may exceed `VALUE_MAX_BYTES`.
+The reader keeps one value in memory at a time. Values do not nest, and no string in them may exceed 4 GiB.
 """
 
 from __future__ import annotations
@@ -14,16 +14,15 @@ from typing import TYPE_CHECKING, BinaryIO, Final
 import msgspec
 
 from hypercache.core import COMPILED
+from hypercache.core.dumps import crc64
 from hypercache.errors import MalformedMessageError, TransferError
-from hypercache.limits import KIB, TRANSFER_BATCH_BYTES, VALUE_MAX_BYTES
+from hypercache.limits import TRANSFER_BATCH_BYTES
 from hypercache.values import rdb
 from hypercache.values.listpack import PackedError
 from hypercache.values.tags import unpack_tags
 
 if COMPILED:
-    from hypercache.core._compiled import crc64, rdb_string_commands
-else:
-    from hypercache.values.crc64 import crc64
+    from hypercache.core._compiled import rdb_commands, rdb_skip_elements
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -40,7 +39,7 @@ USER_FIELD: Final = b"hypercache-user"
 _HEADER: Final = re.compile(rb"REDIS(\d{4})|VALKEY(\d{3})|HCBACK(\d{3})")
 _CHECKSUM_BYTES: Final = 8
 _FIRST_CHECKSUMMED_VERSION: Final = 5
-_ENTRY_MAX_BYTES: Final = VALUE_MAX_BYTES + 64 * KIB
+_STRING_MAX_BYTES: Final = 1 << 32
 
 _SLOT_INFO, _MODULE_DATA, _IDLE, _FREQUENCY, _AUXILIARY, _SIZES, _EXPIRY_SECONDS, _DATABASE, _END = (
     244,
@@ -49,9 +48,9 @@ _SLOT_INFO, _MODULE_DATA, _IDLE, _FREQUENCY, _AUXILIARY, _SIZES, _EXPIRY_SECONDS
     254,
     255,
 )
-_MODULE, _FIRST_RECENT_TYPE, _ARRAY = 7, 22, 28
+_HASH, _SORTED_SET, _MODULE, _QUICKLIST_2, _FIRST_RECENT_TYPE, _ARRAY = 4, 5, 7, 18, 22, 28
 _SINGLE_STRING_TYPES: Final = frozenset((0, 9, 10, 11, 12, 13, 16, 17, 20))
-_STRINGS_PER_ELEMENT: Final = {1: 1, 2: 1, 4: 2, 14: 1}
+_COUNTED_TYPES: Final = frozenset((1, 2, _HASH, _SORTED_SET, 14, _QUICKLIST_2))
 _UNSUPPORTED: Final = {
     6: "a module value of Redis 4.0 RC",
     243: "module metadata of a key, or a slot migration that was in progress",
@@ -74,7 +73,7 @@ class Key(msgspec.Struct, frozen=True, gc=False):
 
 
 class Strings(msgspec.Struct, frozen=True, gc=False):
-    """Consecutive string keys that the compiled core has converted to SET commands."""
+    """Consecutive keys that the compiled core has converted to commands: SET for strings, and RESTORE for small collections."""
 
     commands: bytes
     count: int
@@ -128,7 +127,6 @@ class RdbReader(rdb.Reader):
         self._name = name
         self._dropped = 0  # bytes before the buffer
         self._checksum = 0  # of the dropped bytes
-        self._entry_at = 0
         self.version = rdb.VERSION
 
     @property
@@ -142,17 +140,19 @@ class RdbReader(rdb.Reader):
 
     def take(self, size: int) -> bytes:
         """Read raw bytes."""
-        buffer, end = self._buffer, self.at + size
-        if end > len(buffer):
-            if end - self._entry_at > _ENTRY_MAX_BYTES:
-                raise PackedError(f"a value is larger than {VALUE_MAX_BYTES} bytes")
-            while end > len(buffer):
-                data = self._read(TRANSFER_BATCH_BYTES)
-                if not data:
-                    raise TransferError(f"{self._name} is truncated after {self._dropped + len(buffer)} bytes")
-                buffer += data
-        taken, self.at = bytes(buffer[self.at : end]), end
-        return taken
+        self.skip(size)
+        return bytes(self._buffer[self.at - size : self.at])
+
+    def skip(self, size: int) -> None:
+        """Pass over raw bytes, which stay in the buffer."""
+        if size > _STRING_MAX_BYTES:
+            raise PackedError(f"a value is larger than {_STRING_MAX_BYTES} bytes")
+        while self.at + size > len(self._buffer):
+            data = self._read(TRANSFER_BATCH_BYTES)
+            if not data:
+                raise TransferError(f"{self._name} is truncated after {self._dropped + len(self._buffer)} bytes")
+            self._buffer += data
+        self.at += size
 
     def strings(self, count: int) -> list[bytes]:
         """Read several strings."""
@@ -161,21 +161,22 @@ class RdbReader(rdb.Reader):
     def entries(self, *, now_ms: int | None = None, shift_ms: int = 0) -> Iterator[Entry]:
         """Yield the entries of a whole file, and verify its checksum at the end.
 
-        With ``now_ms``, strings may come as `Strings`, with ``shift_ms`` added to their deadlines.
+        With ``now_ms``, keys may come as `Strings`, with ``shift_ms`` added to their deadlines.
         """
         self._read_header()
         try:
             while True:
-                self._begin_entry()
                 if COMPILED and now_ms is not None:
-                    commands, self.at, count, expired = rdb_string_commands(self._buffer, self.at, now_ms, shift_ms)
+                    commands, self.at, count, expired = rdb_commands(self._buffer, self.at, now_ms, shift_ms)
                     if count or expired:
+                        self._drop_parsed()
                         yield Strings(commands, count, expired)
                         continue
                 code = self.take(1)[0]
                 if code == _END:
                     break
                 entry = self._entry(code)
+                self._drop_parsed()
                 if entry is not None:
                     yield entry
         except (ValueError, LookupError, struct.error) as error:
@@ -195,13 +196,13 @@ class RdbReader(rdb.Reader):
             raise TransferError(f"{self._name} has the format {header[0].decode()}, which is newer than this release; upgrade")
         self.version = redis or valkey or rdb.VERSION
 
-    def _begin_entry(self) -> None:
-        if self.at >= TRANSFER_BATCH_BYTES:
-            self._checksum = crc64(bytes(self._buffer[: self.at]), self._checksum)
-            del self._buffer[: self.at]
-            self._dropped += self.at
-            self.at = 0
-        self._entry_at = self.at
+    def _drop_parsed(self) -> None:
+        """Free the buffer before the next entry, in pieces, so that a large value is not copied again."""
+        while self.at >= TRANSFER_BATCH_BYTES:
+            self._checksum = crc64(bytes(self._buffer[:TRANSFER_BATCH_BYTES]), self._checksum)
+            del self._buffer[:TRANSFER_BATCH_BYTES]
+            self._dropped += TRANSFER_BATCH_BYTES
+            self.at -= TRANSFER_BATCH_BYTES
 
     def _entry(self, code: int) -> Entry | None:
         if code == _DATABASE:
@@ -232,7 +233,7 @@ class RdbReader(rdb.Reader):
         return (
             Unsupported(name, reason)
             if reason
-            else Key(name, deadline, bytes((code,)) + self._buffer[begin : self.at], self.version)
+            else Key(name, deadline, bytes((code,)) + memoryview(self._buffer)[begin : self.at], self.version)
         )
 
     def _tagged_key(self, tag_list: bytes) -> Entry:
@@ -250,9 +251,8 @@ class RdbReader(rdb.Reader):
         """Pass over a value. Return the reason if HyperCache cannot hold it."""
         if code in _SINGLE_STRING_TYPES:
             self.skip_string()
-        elif code in _STRINGS_PER_ELEMENT:
-            for _ in range(self.length() * _STRINGS_PER_ELEMENT[code]):
-                self.skip_string()
+        elif code in _COUNTED_TYPES:
+            self._skip_elements(code, self.length())
         elif code == _MODULE:
             name = rdb.module_name(self.length())
             self._skip_module_value()
@@ -265,6 +265,21 @@ class RdbReader(rdb.Reader):
         else:
             raise PackedError(f"unknown value type {code}")
         return ""
+
+    def _skip_elements(self, code: int, count: int) -> None:
+        while count:
+            if code == _QUICKLIST_2:
+                self.length()
+            self.skip_string()
+            if code == _HASH:
+                self.skip_string()
+            elif code == _SORTED_SET:
+                self.skip(8)
+            count -= 1
+            if COMPILED:
+                # The core passes over the elements that are in the buffer.
+                self.at, skipped = rdb_skip_elements(self._buffer, self.at, code, count)
+                count -= skipped
 
     def _skip_module_value(self) -> None:
         """Pass over tagged items up to the end tag: two kinds of integer, float, double and string."""

@@ -178,7 +178,7 @@ def dump_libraries(texts: Iterable[bytes], checksum: Callable[[bytes], int]) -> 
 
 def with_footer(pieces: Iterable[bytes], checksum: Callable[[bytes], int], version: int = VERSION) -> bytes:
     """Return a dump of the pieces of an encoded value."""
-    data = b"".join(pieces) + version.to_bytes(2, "little")
+    data = b"".join((*pieces, version.to_bytes(2, "little")))
     return data + checksum(data).to_bytes(8, "little")
 
 
@@ -199,6 +199,10 @@ class Reader:
             raise PackedError("a value is cut short")
         taken, self.at = self._data[self.at : end], end
         return taken
+
+    def skip(self, size: int) -> None:
+        """Pass over raw bytes."""
+        self.take(size)
 
     def length(self) -> int:
         """Read a length or another unsigned number."""
@@ -238,7 +242,7 @@ class Reader:
             self.length()
         elif special:
             number = 1 << number
-        self.take(number)
+        self.skip(number)
 
     def strings(self, count: int) -> list[bytes]:
         """Read several strings."""

@@ -179,12 +179,14 @@ def tls() -> Callable[[bytes], None]:
 
 
 def rdb_files() -> Callable[[bytes], None]:
-    """Read the input as the body of an RDB file, and decode its values. Byte 0 selects the format."""
+    """Read the input as the body of an RDB file, and as a dump. Byte 0 selects the format of the file."""
+    from hypercache.core.dumps import restore
     from hypercache.errors import MalformedMessageError, TransferError
     from hypercache.transfer.rdb_file import Key, RdbReader
-    from hypercache.values.rdb import restore
 
     def run(data: bytes) -> None:
+        with contextlib.suppress(MalformedMessageError):
+            restore(data + bytes(10))
         pieces = [b"", (b"VALKEY080" if data[:1] == b"\1" else b"REDIS0014") + data[1:]]
         with contextlib.suppress(TransferError, MalformedMessageError):
             for entry in RdbReader(lambda _: pieces.pop(), "input").entries(now_ms=1):

@@ -48,7 +48,7 @@ def strings_in(found, shift=0):
         if isinstance(entry, Strings):
             commands = CommandParser().parse(entry.commands)
             assert len(commands) == entry.count
-            strings += [(key, value, int(rest[1]) if rest else 0) for _, key, value, *rest in commands]
+            strings += [(key, value, int(rest[1]) if rest else 0) for name, key, value, *rest in commands if name == b"SET"]
         elif isinstance(entry, Key) and not entry.value[0]:
             strings.append((entry.name, rdb.restore(entry.dump()), entry.deadline and entry.deadline + shift))
     return strings

@@ -2,20 +2,13 @@
 
 cdef enum:
     LISTED_MAX_COUNT = 1024
-    DUMP_VERSION = 10
-    CHECKSUM_BYTES = 8
-    DUMP_FOOTER_BYTES = 10
     EMBEDDED_MAX_BYTES = 44
-
-assert DUMP_VERSION == _DUMP_VERSION
-cdef int DUMP_VERSION_MAX = _DUMP_VERSION_MAX
 
 
 # TYPE replies by type code. Higher codes belong to plug-ins.
 cdef tuple _NAMES = (b"string", *[type_coded(code).name.encode() for code in range(LIST_CODE, EXPIRING_CODE + 1)])
 
 
-cdef const char* DUMP_CODES = b"\0\1\2\5\4"
 cdef Argument[LISTED_MAX_COUNT] listed
 
 
@@ -27,7 +20,7 @@ cdef bint run_on_keys(Engine engine, Request* request, Argument* a, OutputBuffer
     if op == DUMP:
         return dump_value(engine, a, out)
     if op == RESTORE:
-        return restore_string(engine, a, count, out)
+        return restore_value(engine, a, count, out)
     if op in (COPY, RENAME, RENAMENX):
         return run_copy_or_rename(engine, op, a, count, out)
     if engine.owns != NULL or engine.clustered or engine.table.flushed:
@@ -227,111 +220,3 @@ cdef inline int reply_number_string(int64_t number, OutputBuffer* out) except -1
     """Reply with a number as a bulk string."""
     cdef char[NUMBER_MAX_BYTES] digits
     return add_bulk(out, digits, format_int64(number, digits))
-
-
-# DUMP and RESTORE
-
-cdef inline int add_length(OutputBuffer* out, size_t size) except -1:
-    """Append an RDB-encoded length below 2 ** 32."""
-    cdef uint8_t[5] text
-    if size < 1 << 6:
-        text[0] = <uint8_t>size
-        return add(out, <char*>text, 1)
-    if size < 1 << 14:
-        text[0], text[1] = <uint8_t>(0x40 | size >> 8), <uint8_t>size
-        return add(out, <char*>text, 2)
-    text[0], text[1], text[2], text[3], text[4] = 0x80, <uint8_t>(size >> 24), <uint8_t>(size >> 16), <uint8_t>(size >> 8), <uint8_t>size
-    return add(out, <char*>text, 5)
-
-
-cdef bint add_rdb_value(Record* record, bint with_key, OutputBuffer* out) except -1:
-    """Append the RDB type, the key if wanted, and the value. Return False unless it is a string or a packed collection."""
-    cdef PackedReader value
-    cdef Argument string
-    cdef double score
-    cdef int code = 0
-    if record.value_size == OBJECT:
-        return False
-    if record.value_size & PACKED:
-        code = value_ptr(record)[0]
-        if not LIST_CODE <= code <= HASH_CODE or not open_record(record, code, &value):
-            return False
-    # The RDB type codes equal ours, except for sorted sets.
-    add(out, &DUMP_CODES[code], 1)
-    if with_key:
-        add_length(out, key_size(record))
-        add(out, key_ptr(record), key_size(record))
-    if not code:
-        add_length(out, record.value_size)
-        add(out, value_ptr(record), record.value_size)
-        return True
-    add_length(out, value.count // (2 if code >= ZSET_CODE else 1))
-    while value.count:
-        next_string(&value, &string)
-        add_length(out, string.size)
-        add(out, string.ptr, string.size)
-        if code == ZSET_CODE:
-            score = next_score(&value)
-            add(out, <char*>&score, 8)
-    return True
-
-
-cdef bint dump_value(Engine engine, Argument* a, OutputBuffer* out) except -1:
-    """Run ``DUMP key`` on a string or a packed collection."""
-    cdef KeyLookup found
-    cdef OutputBuffer dumped
-    cdef uint64_t checksum
-    if not lookup_key(engine, &a[1], &found) or found.record == NULL:
-        return False
-    if not found.record.value_size & PACKED and found.record.value_size > SCRATCH_BYTES // 2:
-        return False
-    dumped.ptr, dumped.size, dumped.capacity = engine.core.scratch, 0, SCRATCH_BYTES
-    if not add_rdb_value(found.record, False, &dumped):
-        return False
-    add(&dumped, b"\x0a\0", 2)
-    checksum = hc_crc64(0, <const uint8_t*>dumped.ptr, dumped.size)
-    add(&dumped, <char*>&checksum, CHECKSUM_BYTES)
-    engine.table.hits += 1
-    add_bulk(out, dumped.ptr, dumped.size)
-    return True
-
-
-cdef bint restore_string(Engine engine, Argument* a, int count, OutputBuffer* out) except -1:
-    """Run ``RESTORE key milliseconds dump [REPLACE]`` on a string that is not compressed."""
-    cdef const uint8_t* ptr = <const uint8_t*>a[3].ptr
-    cdef const uint8_t* end = ptr + a[3].size - DUMP_FOOTER_BYTES
-    cdef KeyLookup found
-    cdef Argument text
-    cdef uint64_t checksum
-    cdef int64_t lifetime = 0
-    cdef int head
-    cdef char[NUMBER_MAX_BYTES] digits
-    if count > 5 or (count == 5 and not is_word(&a[4], b"REPLACE", 7)) or not to_int64(a[2].ptr, a[2].size, &lifetime):
-        return False
-    if a[3].size < DUMP_FOOTER_BYTES + 2 or ptr[0] or not 0 <= lifetime < MAX_SECONDS:
-        return False
-    memcpy(&checksum, end + 2, CHECKSUM_BYTES)
-    if (end[0] | end[1] << 8) > DUMP_VERSION_MAX or hc_crc64(0, ptr, a[3].size - CHECKSUM_BYTES) != checksum:
-        return False
-    # A length as `add_length` writes it, or an integer-encoded string of 1, 2 or 4 bytes.
-    head = 2 if ptr[1] < 0x40 or ptr[1] >= 0xC0 else 3 if ptr[1] < 0x80 else 6
-    if ptr[1] > 0xC2 or 0x80 < ptr[1] < 0xC0 or end - ptr < head:
-        return False
-    text.ptr = <const char*>ptr + head
-    if ptr[1] >= 0xC0:
-        text.size = 1 << (ptr[1] & 3)
-    elif head == 6:
-        text.size = <size_t>ptr[2] << 24 | ptr[3] << 16 | ptr[4] << 8 | ptr[5]
-    else:
-        text.size = ptr[1] if head == 2 else (ptr[1] & 63) << 8 | ptr[2]
-    if text.size != <size_t>(end - ptr - head) or text.size > INLINE_MAX_BYTES:
-        return False
-    if ptr[1] >= 0xC0:
-        head = ptr[2] if text.size == 1 else ptr[2] | ptr[3] << 8 if text.size == 2 else <int>(ptr[2] | ptr[3] << 8 | ptr[4] << 16 | <uint32_t>ptr[5] << 24)
-        text.size = format_int64(<int8_t>head if text.size == 1 else <int16_t>head if text.size == 2 else head, digits)
-        text.ptr = digits
-    if not lookup_key(engine, &a[1], &found) or (found.record != NULL and count == 4):
-        return False
-    engine.set(&a[1], &text, lifetime + engine.table.now if lifetime else 0, found.slot, found.hashed)
-    add(out, b"+OK\r\n", 5)
-    return True

@@ -4,8 +4,7 @@ cdef enum:
     RDB_IDLE = 248
     RDB_FREQUENCY = 249
     RDB_EXPIRY_MS = 252
-    RDB_LZF = 3
-    RDB_STRING_MAX_BYTES = 1 << 26  # longer strings are left to Python
+    RDB_COLLECTION_MAX_BYTES = 1 << 16  # larger collections are left to Python
     RDB_BATCH_BYTES = 1 << 18
 
 
@@ -40,90 +39,83 @@ def rdb_entries(Table table not None, uint32_t slot, int64_t now_ms):
         free(out.ptr)
 
 
-cdef bint read_rdb_length(const uint8_t** cursor, const uint8_t* end, size_t* length) noexcept nogil:
-    """Read a length of up to 32 bits. Return False if the data is incomplete or has another encoding."""
+cdef bint skip_rdb_string(const uint8_t** cursor, const uint8_t* end) noexcept nogil:
+    """Pass over a string. Return False if it is incomplete or unusual."""
+    cdef RdbString string
+    return locate_rdb_string(cursor, end, &string)
+
+
+cdef size_t skip_elements(const uint8_t** cursor, const uint8_t* end, int kind, size_t count) noexcept nogil:
+    """Pass over up to `count` elements of a value of an RDB type. Return how many were complete."""
     cdef const uint8_t* ptr = cursor[0]
-    cdef int size
-    if ptr >= end or ptr[0] > 0x80:
-        return False
-    size = 1 if ptr[0] < 0x40 else 2 if ptr[0] < 0x80 else 5
-    if end - ptr < size:
-        return False
-    if size == 5:
-        length[0] = <size_t>ptr[1] << 24 | ptr[2] << 16 | ptr[3] << 8 | ptr[4]
-    else:
-        length[0] = ptr[0] if size == 1 else (ptr[0] & 63) << 8 | ptr[1]
-    cursor[0] = ptr + size
+    cdef size_t done, container = 0
+    for done in range(count):
+        if kind == RDB_LIST_QUICKLIST_2 and not read_rdb_length(&ptr, end, &container):
+            return done
+        if not skip_rdb_string(&ptr, end) or (kind == RDB_HASH and not skip_rdb_string(&ptr, end)):
+            return done
+        if kind == RDB_ZSET_2:
+            if end - ptr < 8:
+                return done
+            ptr += 8
+        cursor[0] = ptr
+    return count
+
+
+def rdb_skip_elements(bytearray data not None, Py_ssize_t pos, int kind, size_t count):
+    """Pass over up to `count` elements of a value of an RDB type. Return the position after the complete ones, and their number."""
+    cdef const uint8_t* base = <const uint8_t*><char*>data
+    if not 0 <= pos <= len(data):
+        raise ValueError("the position is out of range")
+    cdef const uint8_t* ptr = base + pos
+    count = skip_elements(&ptr, base + len(data), kind, count)
+    return ptr - base, count
+
+
+cdef bint add_set_command(RdbDecoder decoder, int64_t deadline, OutputBuffer* out) except -1:
+    """Convert the next key and string to SET. Return False if they are incomplete or unusual."""
+    cdef Argument string
+    cdef int _
+    add_number(out, c"*", 5 if deadline else 3)
+    add_bulk(out, b"SET", 3)
+    for _ in range(2):
+        if not decoder.read_string(&string):
+            return False
+        add_bulk(out, string.ptr, string.size)
+    if deadline:
+        add_bulk(out, b"PXAT", 4)
+        reply_number_string(deadline, out)
     return True
 
 
-cdef bint lzf_decompress(const uint8_t* ptr, const uint8_t* end, char* out, size_t size) noexcept nogil:
-    """Decompress LZF data to exactly `size` bytes. Return False if it is damaged."""
-    cdef size_t done = 0, count, back, i
-    cdef uint8_t control
-    while ptr < end:
-        control = ptr[0]
-        ptr += 1
-        if control < 32:
-            count = control + 1
-            if count > <size_t>(end - ptr) or count > size - done:
-                return False
-            memcpy(out + done, ptr, count)
-            ptr += count
-        else:
-            count = control >> 5
-            if end - ptr < (2 if count == 7 else 1):
-                return False
-            if count == 7:
-                count += ptr[0]
-                ptr += 1
-            count += 2
-            back = ((control & 31) << 8 | ptr[0]) + 1
-            ptr += 1
-            if back > done or count > size - done:
-                return False
-            for i in range(done, done + count):
-                out[i] = out[i - back]
-        done += count
-    return done == size
-
-
-cdef bint copy_rdb_string(const uint8_t** cursor, const uint8_t* end, OutputBuffer* out) except -1:
-    """Append an RDB string as a bulk string. Return False if it is incomplete, long or damaged."""
-    cdef const uint8_t* ptr = cursor[0]
-    cdef size_t size = 0, raw_size = 0
-    cdef int32_t number = 0
-    cdef char[NUMBER_MAX_BYTES] digits
-    if ptr >= end:
+cdef bint add_restore_command(RdbDecoder decoder, uint8_t kind, int64_t deadline, OutputBuffer* out) except -1:
+    """Convert the next key and collection to RESTORE. Return False if they are incomplete, large or unusual."""
+    cdef Argument key
+    cdef size_t count = 0, begin
+    if not collection_code(kind) or not decoder.read_string(&key):
         return False
-    if 0xC0 <= ptr[0] < 0xC0 + RDB_LZF:
-        size = 1 << (ptr[0] & 3)
-        ptr += 1
-        if size > <size_t>(end - ptr):
-            return False
-        memcpy(&number, ptr, size)
-        add_bulk(out, digits, format_int64(<int8_t>number if size == 1 else <int16_t>number if size == 2 else number, digits))
-    elif ptr[0] == 0xC0 + RDB_LZF:
-        ptr += 1
-        if not read_rdb_length(&ptr, end, &size) or not read_rdb_length(&ptr, end, &raw_size):
-            return False
-        if size > <size_t>(end - ptr) or raw_size > RDB_STRING_MAX_BYTES:
-            return False
-        add_number(out, c"$", raw_size)
-        if not lzf_decompress(ptr, ptr + size, reserve(out, raw_size), raw_size):
-            return False
-        out.size += raw_size
-        add(out, b"\r\n", 2)
-    else:
-        if not read_rdb_length(&ptr, end, &size) or size > <size_t>(end - ptr) or size > RDB_STRING_MAX_BYTES:
-            return False
-        add_bulk(out, <const char*>ptr, size)
-    cursor[0] = ptr + size
+    cdef const uint8_t* value = decoder.ptr
+    cdef const uint8_t* end = value + min(<size_t>(decoder.end - value), <size_t>RDB_COLLECTION_MAX_BYTES)
+    if not read_element_count(&decoder.ptr, end, kind, &count) or skip_elements(&decoder.ptr, end, kind, count) != count:
+        return False
+    add_number(out, c"*", 6 if deadline else 5)
+    add_bulk(out, b"RESTORE", 7)
+    add_bulk(out, key.ptr, key.size)
+    reply_number_string(deadline, out)
+    add_number(out, c"$", 1 + (decoder.ptr - value) + DUMP_FOOTER_BYTES)
+    begin = out.size
+    add(out, <char*>&kind, 1)
+    add(out, <const char*>value, decoder.ptr - value)
+    add_dump_footer(out, begin)
+    add(out, b"\r\n", 2)
+    add_bulk(out, b"REPLACE", 7)
+    if deadline:
+        add_bulk(out, b"ABSTTL", 6)
     return True
 
 
-def rdb_string_commands(bytearray data not None, Py_ssize_t pos, int64_t now_ms, int64_t shift_ms):
-    """Convert consecutive string entries of an RDB file to SET commands, up to the first entry that Python must read.
+def rdb_commands(bytearray data not None, Py_ssize_t pos, int64_t now_ms, int64_t shift_ms):
+    """Convert consecutive keys of an RDB file to SET and RESTORE commands, up to the first entry that Python must read.
 
     `shift_ms` is added to each deadline, and keys that have expired by `now_ms` are dropped. Returns the commands, the position
     after the last converted entry, the number of commands, and the number of expired keys.
@@ -135,7 +127,7 @@ def rdb_string_commands(bytearray data not None, Py_ssize_t pos, int64_t now_ms,
     cdef int64_t deadline
     cdef size_t begin, idle = 0
     cdef Py_ssize_t count = 0, expired = 0
-    cdef char[NUMBER_MAX_BYTES] digits
+    cdef RdbDecoder decoder = RdbDecoder.__new__(RdbDecoder)
     if not 0 <= pos <= len(data) or not 0 <= shift_ms < NEVER // 2:
         raise ValueError("the position or the shift is out of range")
     out.ptr, out.size, out.capacity = NULL, 0, 0
@@ -154,22 +146,17 @@ def rdb_string_commands(bytearray data not None, Py_ssize_t pos, int64_t now_ms,
                 ptr += 1
                 if not read_rdb_length(&ptr, end, &idle):
                     break
-            if ptr >= end or ptr[0]:
+            if ptr >= end:
                 break
-            ptr += 1
-            add_number(&out, c"*", 5 if deadline else 3)
-            add_bulk(&out, b"SET", 3)
-            if not copy_rdb_string(&ptr, end, &out) or not copy_rdb_string(&ptr, end, &out):
+            decoder.ptr, decoder.end = ptr + 1, end
+            if not (add_restore_command(decoder, ptr[0], deadline, &out) if ptr[0] else add_set_command(decoder, deadline, &out)):
                 out.size = begin
                 break
-            pos = ptr - base
+            pos = decoder.ptr - base
             if deadline and deadline <= now_ms:
                 out.size = begin
                 expired += 1
                 continue
-            if deadline:
-                add_bulk(&out, b"PXAT", 4)
-                add_bulk(&out, digits, format_int64(deadline, digits))
             count += 1
         return PyBytes_FromStringAndSize(out.ptr, out.size), pos, count, expired
     finally:

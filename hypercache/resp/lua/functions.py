@@ -9,8 +9,8 @@ import re
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
+from hypercache.core.dumps import crc64
 from hypercache.errors import CommandError, MalformedMessageError
-from hypercache.resp.commands.keys.dump import crc64
 from hypercache.resp.glob import Glob
 from hypercache.resp.lua.eval import forward_from_proxy, kill_anywhere, parse_script_numkeys, runs_script
 from hypercache.resp.lua.shebang import read_header

@@ -8,11 +8,11 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from hypercache.core import COMPILED
+from hypercache.core import COMPILED, dumps
 from hypercache.store.eviction import LeastFrequentlyUsed
 from hypercache.values.crc64 import crc64
 from hypercache.values.listpack import listpack
-from hypercache.values.rdb import is_valid_dump, restore
+from hypercache.values.rdb import encode_string, is_valid_dump, restore, with_footer
 from tests.resp.commands.types.test_strings_against_redis import Pair
 
 if TYPE_CHECKING:
@@ -246,3 +246,11 @@ def test_legacy_encodings_are_restored(name: str) -> None:
     assert (dict(value) if name == "zipmap" else list(value)) == (
         {b"name": b"bob", b"a": b"1"} if name == "zipmap" else [b"a", b"12345"]
     )
+
+
+@pytest.mark.parametrize("backlen", [b"\x7f\xff", b"\0\xff\xff"])
+def test_listpack_entry_of_16383_bytes_is_restored_with_either_backlen(backlen: bytes) -> None:
+    elements = [b"x" * 16378, b"y"]
+    rest = listpack(elements)[4:].replace(b"x\x7f\xff", b"x" + backlen)
+    value = b"\x12\1\2" + encode_string((len(rest) + 4).to_bytes(4, "little") + rest)
+    assert list(dumps.restore(with_footer([value], crc64))) == elements

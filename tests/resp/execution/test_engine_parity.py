@@ -119,6 +119,7 @@ KEY_FORMS: Final = _forms(
     "sort l get G alpha store l2|sort l5 store l5|sort_ro l by G|sort_ro l store l2|set a f|set b v|hset a1 a f b v|set 1 n|"
     "sort l by nosort|sort l get # alpha|sort l alpha store l2|sort_ro l alpha|sort_ro s3|sort_ro l5 desc|dump k|dump l|dump s|"
     "restore k 0 D replace|restore k n D REPLACE|restore k n D|restore l 0 D replace|restore k 0 D absttl|restore k 0 v replace|"
+    "restore k n D absttl replace|restore z n D replace ABSTTL|restore h 0 D replace replace|restore k 0 D replace o|"
     "dump z|dump h|dump k0|dump|dbsize|dbsize 1|type l|type s|type h|type x|type k0|zadd z f m|xadd x * m v|del l2|del h2|del l|"
     "del h"
 )
@@ -229,7 +230,7 @@ DUMPS: Final = [
         _signed(b"\0" + bytes.fromhex(text))
         for text in ("c0ff", "c17fff", "c2ffffff80", "c30403a0612062", "c0", "c1ff", "05", "80000000", "")
     ),
-    *(dump(value, crc64) for value in (Hash([(b"a", b"1")]), Set([b"a", b"1"]))),
+    *(dump(value, crc64) for value in (Hash([(b"a", b"1")]), Set([b"a", b"1"]), Set([b"%d" % n for n in range(129)]))),
     *(_signed(b"\0\1a", version) for version in (6, 12, 13)),
     dump(b"damaged", crc64)[:-1] + b"?",
 ]

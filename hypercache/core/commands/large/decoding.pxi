@@ -39,22 +39,29 @@ cdef object decode_large(const uint8_t* data, size_t size):
 
     Returns None for any other input, damaged input included: `hypercache.values.decoded` decodes it or raises the error.
     """
-    cdef const uint8_t* end = data + size
-    cdef Argument member, value
-    cdef double score
-    cdef uint32_t count, _
+    cdef uint32_t count
     cdef int code
     if size < 6 or data[1] != ARRAY_32:
         return None
     code, count = data[0], hc_u32(data + 2)
     if count <= 0xFFFF or not SET_CODE <= code <= HASH_CODE or (code != SET_CODE and count & 1):
         return None
-    data += 6
+    return large_from_items(code, data + 6, data + size, count if code == SET_CODE else count // 2)
+
+
+cdef object large_from_items(int code, const uint8_t* data, const uint8_t* end, size_t length):
+    """Build a collection of `length` elements from its encoded items. Return None if they are damaged or a member is repeated."""
+    cdef Argument member, value
+    cdef double score
+    cdef size_t _
     collection = _LARGE_CLASSES[code]()
-    for _ in range(count if code == SET_CODE else count // 2):
+    for _ in range(length):
         if not unpack_binary(&data, end, &member):
             return None
-        if code == SET_CODE:
+        if code == LIST_CODE:
+            if not push_element(&(<LargeList>collection).chunks, &member, False):
+                raise MemoryError
+        elif code == SET_CODE:
             if not put_in_set(<LargeSet>collection, &member):
                 return None
         elif code == HASH_CODE:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING
 
-from hypercache.core import COMPILED
+from hypercache.core.dumps import crc64, dump, restore
 from hypercache.errors import CommandError, MalformedMessageError
 from hypercache.resp.arguments import SYNTAX_ERROR, parse_int, tags_option
 from hypercache.resp.commands.cluster.shard_queries import dump_slots, reads_all_keys, share_dump
@@ -16,12 +16,7 @@ from hypercache.resp.reply_scanner import elements
 from hypercache.resp.table import Needs, Shares, command
 from hypercache.slots import SLOTS
 from hypercache.values import BLOB
-from hypercache.values.rdb import dump, has_deadlines, is_recent, is_string, is_valid_dump, module_code, restore
-
-if COMPILED:
-    from hypercache.core._compiled import crc64 as crc64
-else:
-    from hypercache.values.crc64 import crc64 as crc64
+from hypercache.values.rdb import has_deadlines, is_recent, is_string, is_valid_dump, module_code
 from hypercache.values.tags import pack_tags, with_tags
 
 if TYPE_CHECKING:
@@ -44,7 +39,7 @@ _command = partial(command, group="generic", keys=(1, 1, 1), since="2.6.0")
 )
 def dump_(session: Session, args: list[bytes]) -> bytes:
     value = None if look_up(session, args[1]) is None else session.store.stored(args[1])
-    return nil(session.resp) if value is None else bulk(dump(value, crc64))
+    return nil(session.resp) if value is None else bulk(dump(value))
 
 
 def _required_feature(request: Sequence[bytes]) -> str:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from hypercache.core import COMPILED
+from hypercache.core.dumps import encode_value
 from hypercache.errors import CommandError
 from hypercache.resp.arguments import parse_int
 from hypercache.resp.execution.internal_request import runs_locally
@@ -15,13 +15,7 @@ from hypercache.resp.replies import verbatim as verbatim_text
 from hypercache.resp.table import Command, command
 from hypercache.values import decoded_or_opaque, encoded, type_of
 from hypercache.values.digest import digest_of, followed, joined
-from hypercache.values.rdb import dump
 from hypercache.values.registry import Encoded
-
-if COMPILED:
-    from hypercache.core._compiled import crc64
-else:
-    from hypercache.values.crc64 import crc64
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -31,8 +25,6 @@ if TYPE_CHECKING:
     Answerer = Callable[[Session, list[bytes]], bytes]
 
 _ZERO_DIGEST: Final = bytes(20)
-_FOOTER_BYTES: Final = 11
-"""Overhead of a DUMP payload: type, version and checksum."""
 
 _LOCAL: Final = ("127.", "[::1]", "unix:", "/")
 """Address prefixes of local clients."""
@@ -93,7 +85,7 @@ def _object(session: Session, args: list[bytes]) -> bytes:
     if details is None:
         raise CommandError("ERR no such key")
     value, address, idle = details
-    length = len(dump(value, crc64)) - _FOOTER_BYTES
+    length = sum(map(len, encode_value(value)[1:]))
     encoding = type_of(value).encoding(value, session.server.packing)
     shown = f"refcount:1 encoding:{encoding} serializedlength:{length} lru:{idle} lru_seconds_idle:{idle}"
     return simple(f"Value at:{address:#x} {shown}".encode())

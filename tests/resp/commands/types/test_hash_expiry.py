@@ -199,7 +199,7 @@ def test_dump_includes_field_ttls_in_redis_format() -> None:
     assert client.run("restore", "g", 0, payload) == b"+OK\r\n"
     assert run(client, "hpexpiretime g fields 2 a b") == "1800000100000 -1"
     # RDB_TYPE_HASH_LISTPACK_EX, as Redis 7.4 dumps a small one: `hset h a 1 b 2`, `hpexpireat h 1800000100000 fields 1 a`.
-    from hypercache.resp.commands.keys.dump import crc64
+    from hypercache.core.dumps import crc64
     from hypercache.values.listpack import listpack
 
     packed = listpack([b"a", 1, 1800000100000, b"b", 2, 0])
