@@ -1,77 +1,115 @@
-"""HTTP client for a node's admin port."""
+"""Reads the report of a cluster from an admin port, or through a client port."""
 
 from __future__ import annotations
 
 import json
-import ssl
-from http.client import HTTPException
+import os
+from contextlib import closing
+from http import HTTPStatus
+from http.client import HTTPConnection, HTTPException
 from typing import TYPE_CHECKING, Any, Final
-from urllib.error import HTTPError, URLError
-from urllib.request import HTTPSHandler, ProxyHandler, build_opener
 
 import click
 
-from hypercache.cli.paths import HomePath
-from hypercache.errors import ConfigurationError
+from hypercache.cli.client_port import is_admin_url, tls_options
+from hypercache.errors import ConfigurationError, TransferError
 from hypercache.limits import MIB
 from hypercache.net.addresses import format_address, parse_address
+from hypercache.transfer.connection import Connection, ReplyError, Server
+from hypercache.transfer.port_probe import ADMIN_PORT, explain_failure
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from hypercache.cli.client_port import Decorator
+
 _TIMEOUT_SECONDS: Final = 5.0
 _RESPONSE_MAX_BYTES: Final = 16 * MIB
-_OPTIONS: Final = (
-    click.option("--admin", default="127.0.0.1:8379", show_default=True, metavar="HOST:PORT", help="Admin port of a node."),
-    click.option("--tls", is_flag=True, help="Connect with TLS."),
-    click.option("--ca", type=HomePath(), help="PEM file with the authorities to trust; implies --tls. [default: the system's]"),
-    click.option("--certificate", type=HomePath(), help="PEM file with a client certificate; implies --tls."),
-    click.option("--key", type=HomePath(), help="PEM file with its key. [default: the certificate's file]"),
+_DEFAULT_PORT: Final = 8379
+_DEFAULT_ADMIN: Final = f"127.0.0.1:{_DEFAULT_PORT}"
+_OPTIONS: Final[tuple[Decorator, ...]] = (
+    click.option("--url", help="Client port of a node or proxy: redis[s]://[USER:PASSWORD@]HOST:PORT. [default: $HYPERCACHE_URL]"),
+    click.option("--admin", metavar="HOST:PORT", help=f"Admin port of any member, instead of --url. [default: {_DEFAULT_ADMIN}]"),
+    *tls_options("", "the cluster"),
 )
 
 
 class AdminPort:
-    """Admin port of a node. Any PEM file turns TLS on. Raises ConfigurationError for a bad address or file."""
+    """The member that the options of `admin_options` name. Raises ConfigurationError for a bad address or file."""
 
-    def __init__(self, admin: str, tls: bool, ca: str | None, certificate: str | None, key: str | None) -> None:
-        self._address = format_address(*parse_address(admin))
-        self._context = _tls_context(ca, certificate, key) if tls or ca or certificate else None
+    def __init__(
+        self,
+        admin: str | None,
+        tls: bool,
+        ca: str | None,
+        certificate: str | None,
+        key: str | None,
+        url: str | None = None,
+        server_name: str | None = None,
+    ) -> None:
+        if admin and url:
+            raise ConfigurationError("give either --url or --admin")
+        self._is_implicit = not (admin or url)
+        url = os.environ.get("HYPERCACHE_URL") if self._is_implicit else url
+        if url and is_admin_url(url):
+            admin, url = url, None
+        self._server = server = Server(url or "", ca, certificate, key, os.environ.get("REDISCLI_AUTH"), server_name, tls)
+        self._address, is_secure = _parse_admin(admin or _DEFAULT_ADMIN)
+        self._context = server.tls_context() if is_secure or server.has_tls_options else None
 
     def status(self) -> dict[str, Any]:
         """Return the node's `cluster_state.report.status_report`. Raises ConfigurationError if the request fails."""
-        return self._get("/status")
+        return self._from_client_port() or self._get("/status")
 
     def cluster(self) -> dict[str, Any]:
         """Return the status with ``health`` and each member's ``report``, or from an earlier release the status alone."""
-        return self._get("/cluster", fallback="/status")
+        return self._from_client_port() or self._get("/cluster", fallback="/status")
+
+    def _from_client_port(self) -> dict[str, Any] | None:
+        """Return the report; None if the admin port is to be asked."""
+        if not self._server.url:
+            return None
+        try:
+            with Connection(self._server) as member:
+                reply = member.attempt("HYPERCACHE.REPORT")
+        except TransferError as error:
+            raise ConfigurationError(str(error)) from None
+        if not isinstance(reply, ReplyError):
+            return _report_in(reply, member.name)
+        is_unknown = str(reply).startswith("ERR unknown command")
+        if self._is_implicit and (is_unknown or str(reply).startswith("NOPERM")):
+            # Earlier releases ignored $HYPERCACHE_URL here.
+            return None
+        reason = "is not HyperCache 0.4.0 or later" if is_unknown else f"answers {reply}"
+        raise ConfigurationError(f"{member.name} {reason}; give an admin port with --admin HOST:PORT")
 
     def _get(self, path: str, fallback: str = "") -> dict[str, Any]:
-        address, context = self._address, self._context
-        scheme = "http" if context is None else "https"
-        # Ignore any HTTP proxy in the environment.
-        opener = build_opener(ProxyHandler({}), HTTPSHandler(context=context))
+        name, context, is_connected = format_address(*self._address), self._context, False
         try:
-            with opener.open(f"{scheme}://{address}{path}", timeout=_TIMEOUT_SECONDS) as response:
-                body = response.read(_RESPONSE_MAX_BYTES)
-        except HTTPError as error:
-            with error:
-                if fallback and error.code == 404:
-                    return self._get(fallback)
-                raise ConfigurationError(f"{address} answers {_reason(error)}") from None
-        except (URLError, HTTPException, OSError) as error:
-            reason = error.reason if isinstance(error, URLError) else error
+            with closing(HTTPConnection(*self._address, timeout=_TIMEOUT_SECONDS)) as http:
+                http.connect()
+                is_connected = True
+                if context is not None:
+                    http.sock = context.wrap_socket(http.sock, server_hostname=self._server.server_name or http.host)
+                http.request("GET", path)
+                with http.getresponse() as response:
+                    body = response.read(_RESPONSE_MAX_BYTES)
+        except (HTTPException, OSError, ValueError) as error:
+            cause = is_connected and explain_failure(self._address, ADMIN_PORT, error, used_tls=context is not None)
             hint = "" if context is not None else ", or --tls if it uses TLS"
             raise ConfigurationError(
-                f"no node answers at {address}: {reason}; give the admin port with --admin HOST:PORT{hint}"
+                cause or f"no node answers at {name}: {str(error).strip()}; give the admin port with --admin HOST:PORT{hint}"
             ) from None
-        report = _decoded(body)
-        if "members" not in report:
-            raise ConfigurationError(f"{address} is not the admin port of a HyperCache node")
-        return report
+        if fallback and response.status == HTTPStatus.NOT_FOUND:
+            return self._get(fallback)
+        if response.status != HTTPStatus.OK:
+            message = _decoded(body).get("error")
+            raise ConfigurationError(f"{name} answers {response.status}{f': {message}' if message else f' {response.reason}'}")
+        return _report_in(body, name)
 
 
 def admin_options(function: Callable[..., None]) -> Callable[..., None]:
-    """Add the options that select the admin port and its TLS files."""
+    """Add the options that select a member, and the TLS options."""
     for option in reversed(_OPTIONS):
         function = option(function)
     return function
@@ -82,14 +120,22 @@ def names_of(report: dict[str, Any]) -> dict[int, str]:
     return {member["id"]: member["name"] or str(member["id"]) for member in report["members"]}
 
 
-def _tls_context(ca: str | None, certificate: str | None, key: str | None) -> ssl.SSLContext:
-    try:
-        context = ssl.create_default_context(cafile=ca)
-        if certificate is not None:
-            context.load_cert_chain(certificate, key)
-    except (OSError, ssl.SSLError) as error:
-        raise ConfigurationError(f"the certificates cannot be used: {error}") from None
-    return context
+def _parse_admin(text: str) -> tuple[tuple[str, int], bool]:
+    """Return the address in HOST:PORT or an HTTP URL, and whether it asks for TLS."""
+    scheme, is_url, rest = text.strip().partition("://")
+    if "@" in text or (is_url and not is_admin_url(text)):
+        raise ConfigurationError("write an admin port as HOST:PORT or http[s]://HOST:PORT, and a client port as --url redis://…")
+    if not is_url:
+        return parse_address(text), False
+    address = rest.partition("/")[0]
+    return parse_address(address if ":" in address.rpartition("]")[2] else f"{address}:{_DEFAULT_PORT}"), scheme.lower() == "https"
+
+
+def _report_in(body: bytes, name: str) -> dict[str, Any]:
+    report = _decoded(body)
+    if "members" not in report:
+        raise ConfigurationError(f"{name} is not the admin port of a HyperCache node")
+    return report
 
 
 def _decoded(body: bytes) -> dict[str, Any]:
@@ -98,8 +144,3 @@ def _decoded(body: bytes) -> dict[str, Any]:
     except ValueError:
         return {}
     return data if isinstance(data, dict) else {}
-
-
-def _reason(error: HTTPError) -> str:
-    message = _decoded(error.read(_RESPONSE_MAX_BYTES)).get("error")
-    return f"{error.code}: {message}" if message else f"{error.code} {error.reason}"

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from hypercache.cli.paths import HomePath
+from hypercache.errors import ConfigurationError
 from hypercache.transfer.connection import Connection, Server
 
 if TYPE_CHECKING:
@@ -18,15 +19,34 @@ if TYPE_CHECKING:
 
 def connect(options: dict[str, Any]) -> Connection:
     """Connect to the port that the options of `client_options` name."""
-    return Connection(Server(**options, password=os.environ.get("REDISCLI_AUTH")))
+    return Connection(cluster_server(options))
+
+
+def cluster_server(options: dict[str, Any]) -> Server:
+    """Return the server that ``--url`` and the TLS options name."""
+    if is_admin_url(options["url"]):
+        raise ConfigurationError("this command needs a client port, not an admin port; write --url redis://HOST:PORT")
+    return Server(**options, password=os.environ.get("REDISCLI_AUTH"))
+
+
+def source_server(url: str, options: dict[str, Any]) -> Server:
+    """Return the server that ``--from`` names, and remove its TLS options from ``options``."""
+    return Server(url, **{name.removeprefix("from_"): options.pop(name) for name in list(options) if name.startswith("from_")})
+
+
+def is_admin_url(url: str) -> bool:
+    """Return whether a URL names an admin port."""
+    return url.strip().lower().startswith(("http://", "https://"))
 
 
 def tls_options(prefix: str, server: str) -> list[Decorator]:
-    """Return the options for the PEM files of a server."""
+    """Return the TLS options for a server."""
     return [
+        click.option(f"--{prefix}tls", is_flag=True, help=f"Connect to {server} with TLS."),
         click.option(f"--{prefix}ca", type=HomePath(), help=f"PEM file with the CAs of {server}; implies TLS."),
         click.option(f"--{prefix}certificate", type=HomePath(), help="PEM file with a client certificate for it; implies TLS."),
         click.option(f"--{prefix}key", type=HomePath(), help="PEM file with its key. [default: the certificate's file]"),
+        click.option(f"--{prefix}server-name", metavar="NAME", help="Name in its certificate; implies TLS. [default: the host]"),
     ]
 
 

@@ -9,10 +9,9 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from hypercache.cli.client_port import client_options, tls_options
+from hypercache.cli.client_port import client_options, source_server, tls_options
 from hypercache.cli.paths import HomePath
 from hypercache.cli.transfer_progress import MERGE_OPTION, reported_transfer
-from hypercache.transfer.connection import Server
 from hypercache.transfer.files import import_files
 from hypercache.transfer.replica import Replica
 
@@ -36,12 +35,12 @@ def import_(path: str | None, source: str | None, follow: bool, merge: bool, as_
         raise click.UsageError("give either PATH or --from URL")
     if follow and source is None:
         raise click.UsageError("--follow requires --from URL")
-    files = [options.pop(f"from_{name}") for name in ("ca", "certificate", "key")]
+    server = source_server(source or "", options)
     with reported_transfer("imported", options, as_json=as_json) as (target, report, display):
         if source is None:
             import_files(Path(str(path)), target, report, merge=merge)
             return
-        with closing(Replica(Server(source, *files), target, report)) as replica:
+        with closing(Replica(server, target, report)) as replica:
             replica.copy(merge=merge, follows=follow)
             if follow:
                 with _stop_signals() as received:

@@ -60,6 +60,7 @@ _COMMAND_MODULES: Final = (
     "commands.cluster.stores",
     "commands.cluster.nodes",
     "commands.cluster.config",
+    "commands.cluster.report",
     "commands.cluster.cluster",
     "commands.cluster.sentinel",
     "commands.cluster.wait",

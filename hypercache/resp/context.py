@@ -130,6 +130,8 @@ class ServerContext:
         self.members = services.get("members")  # None without a cluster
         self.libraries = services.get("libraries")
         self.overrides: Overrides | None = None  # if None, all parameters are local
+        # Calls back with the data of `/cluster`, or with None if there is none.
+        self.collect_report: Callable[[Callable[[dict[str, Any] | None], None]], None] | None = None
         self.feature_level: Callable[[], int] = lambda: FEATURE_LEVEL  # the cluster's, as far as this member knows
         self.barrier = services.get("barrier")  # None without a cluster
         self.reply_fence = services.get("reply_fence")  # None without a cluster, and on a proxy

@@ -5,6 +5,7 @@ from __future__ import annotations
 import socket
 import ssl
 from contextlib import contextmanager
+from multiprocessing.connection import wait
 from typing import TYPE_CHECKING, Any, Final, Self
 
 import hiredis
@@ -14,6 +15,7 @@ from hiredis import ReplyError as ReplyError
 from hypercache.client.servers import display_address, parse_servers
 from hypercache.errors import ConfigurationError, TransferError
 from hypercache.limits import TRANSFER_BATCH_BYTES, TRANSFER_TIMEOUT_SECONDS
+from hypercache.transfer.port_probe import CLIENT_PORT, explain_failure
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -21,6 +23,9 @@ if TYPE_CHECKING:
 Argument = bytes | str | int
 
 _INCOMPLETE: Final = object()
+_SILENCE_SECONDS: Final = 2.0
+_HANDSHAKE_SECONDS: Final = 10.0
+"""Limit for the TLS handshake, which a Redis server without TLS never answers."""
 
 
 class ConnectionLostError(TransferError):
@@ -31,21 +36,35 @@ class ConnectionLostError(TransferError):
         self.connection = connection
 
 
+class _NotRespError(TransferError):
+    """The server speaks another protocol."""
+
+
 class Server(msgspec.Struct, frozen=True):
-    """A server's URL and the PEM files for TLS. Any file turns TLS on."""
+    """A server's URL and its TLS options. Any of them turns TLS on."""
 
     url: str
     ca: str | None = None
     certificate: str | None = None
     key: str | None = None
     password: str | None = None  # used if the URL has none
+    server_name: str | None = None  # the name that the server's certificate must have; by default the host
+    tls: bool = False
+
+    @property
+    def has_tls_options(self) -> bool:
+        """Whether TLS is used whatever the URL says."""
+        return bool(self.tls or self.ca or self.certificate or self.server_name)
 
     def tls_context(self) -> ssl.SSLContext:
-        """Return the TLS settings. Raises ConfigurationError if a file is unusable."""
+        """Return the TLS settings. Raises ConfigurationError if a file or the server name is unusable."""
         try:
             context = ssl.create_default_context(cafile=self.ca)
             if self.certificate is not None:
                 context.load_cert_chain(self.certificate, self.key)
+            (self.server_name or "").encode("idna")
+        except UnicodeError:
+            raise ConfigurationError(f"{self.server_name!r} is not a valid server name") from None
         except OSError as error:
             raise ConfigurationError(f"the certificates cannot be used: {error}") from None
         return context
@@ -72,23 +91,29 @@ def pack(*arguments: Argument) -> bytes:
 class Connection:
     """An authenticated connection. Raises TransferError or ConfigurationError if it cannot be opened."""
 
-    def __init__(self, server: Server) -> None:
+    def __init__(self, server: Server, address: tuple[str, int] | None = None) -> None:
         parsed = parse_servers(server.url)
-        host, port = parsed.addresses[0]
+        self.server = server
+        self.address = host, port = address or parsed.addresses[0]  # `address` names another node with the same credentials
         self.name = display_address((host, port))
         self.user = parsed.user or "default"
         self.database = parsed.database  # as given in the URL; it is not selected
         self._parser = CommandParser()
         self._replies: list[Any] = []
-        context = server.tls_context() if parsed.is_secure or server.ca or server.certificate else None
+        context = server.tls_context() if parsed.is_secure or server.has_tls_options else None
         with self._errors():
             self.socket = socket.create_connection((host, port), TRANSFER_TIMEOUT_SECONDS) if port else _unix_socket(host)
             if port:
                 self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            if context is not None:
-                self.socket = context.wrap_socket(self.socket, server_hostname=host)
         try:
+            if context is not None:
+                self._start_tls(context)
             self._log_in(parsed.user, parsed.password or server.password)
+        except (ConnectionLostError, _NotRespError) as error:
+            self.socket.close()
+            if port and (cause := explain_failure(self.address, CLIENT_PORT, error.__cause__, used_tls=context is not None)):
+                raise ConnectionLostError(cause, self) from None
+            raise
         except TransferError:
             self.socket.close()
             raise
@@ -123,7 +148,7 @@ class Connection:
             try:
                 self._replies += self._parser.parse(self.receive(TRANSFER_BATCH_BYTES))
             except hiredis.ProtocolError:
-                raise TransferError(f"{self.name} does not speak RESP; give its client port, with rediss:// for TLS") from None
+                raise _NotRespError(f"{self.name} does not speak RESP; give its client port, with rediss:// for TLS") from None
         found, self._replies = self._replies[:count], self._replies[count:]
         return found
 
@@ -145,10 +170,27 @@ class Connection:
         ours, theirs = (parse_info(each).get(field, "") if isinstance(each, bytes) else "" for each in replies)
         return ours == theirs and bool(ours.strip("0"))
 
+    def _start_tls(self, context: ssl.SSLContext) -> None:
+        self.socket.settimeout(_HANDSHAKE_SECONDS)
+        with self._errors():
+            self.socket = context.wrap_socket(self.socket, server_hostname=self.server.server_name or self.address[0])
+        self.socket.settimeout(TRANSFER_TIMEOUT_SECONDS)
+
+    def _ping(self) -> Any:
+        """Return the reply to a first PING, so that no password is sent to the wrong kind of port."""
+        self.send(pack("PING"))
+        # A port for nodes ignores it without closing the connection, but a busy server is silent too.
+        is_plain_tcp = self.address[1] and not isinstance(self.socket, ssl.SSLSocket)
+        is_silent = is_plain_tcp and not wait([self.socket], _SILENCE_SECONDS)
+        if is_silent and (cause := explain_failure(self.address, CLIENT_PORT, None, used_tls=False)):
+            raise TransferError(cause)
+        return self.replies(1)[0]
+
     def _log_in(self, user: str | None, password: str | None) -> None:
+        greeting = self._ping()
         if password is not None:
             self.call("AUTH", *([user] if user else []), password)
-        elif str(self.attempt("PING")).startswith("NOAUTH"):
+        elif str(greeting).startswith("NOAUTH"):
             raise TransferError(f"{self.name} requires a password; write redis://USER:PASSWORD@{self.name}")
 
     @contextmanager
@@ -156,7 +198,7 @@ class Connection:
         try:
             yield
         except OSError as error:
-            raise ConnectionLostError(f"the connection to {self.name} failed: {error}", self) from None
+            raise ConnectionLostError(f"the connection to {self.name} failed: {error}", self) from error
 
 
 def parse_info(reply: bytes) -> dict[str, str]:

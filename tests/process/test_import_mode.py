@@ -10,7 +10,7 @@ import redis
 
 from tests.conftest import wait_until
 from tests.process.test_planned_events import LEVELS, Cluster, Node, cluster
-from tests.transfer.data import connect
+from tests.transfer.data import connect, hypercache
 
 __all__ = ["cluster"]
 pytestmark = [pytest.mark.process, pytest.mark.trial]
@@ -56,7 +56,7 @@ def test_expired_keys_outlast_forwarding_a_failover_and_a_restart(cluster: Clust
         for key in KEYS:
             run("SET", key, 0, "PX", 1)
             run("HSETEX", f"{key}h", "PXAT", 9, "FIELDS", 1, "f", 0)
-    assert "an import is running" in str(nodes[0].page("/cluster")["health"])
+    assert "an import is running" in str(hypercache(proxy.ports[0], "status")["health"])
     increment(proxy, 1)
     increment(nodes[1], 2)
     nodes[0].kill()

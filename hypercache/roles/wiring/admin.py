@@ -23,6 +23,7 @@ from hypercache.admin.traffic import Traffic, TrafficHistory, summarize
 from hypercache.core import COMPILED
 from hypercache.resp.execution.import_source import importer_count
 from hypercache.roles.process.resources import cgroup_memory_limit, disk_space, open_files_limit, system_memory
+from hypercache.roles.process.tuning import report_failure
 from hypercache.roles.settings.exposure import unprotected_ports
 from hypercache.roles.wiring.dashboard import access_policy, data_queries
 from hypercache.roles.wiring.stats import resident_bytes, traffic_counters
@@ -78,6 +79,8 @@ class AdminWiring:
         self.inspector = Inspector(context.identity.node_id, cluster_port.link_to, topics)
         cluster_port.add_handler(self.inspector.handler())
         self.cluster = ClusterReport(self.inspector, status, time.time)
+        if server is not None:
+            server.collect_report = self._collect_report
         self.resource = AdminResource(
             Exposition(cluster_port.metrics, self._stats),
             status,
@@ -85,6 +88,13 @@ class AdminWiring:
             dashboard=partial(serve_dashboard, Api(policy, self.inspector, self.cluster, data)),
             not_ready_reason=not_ready_reason,
         )
+
+    def _collect_report(self, done: Callable[[dict[str, Any] | None], None]) -> None:
+        def failed(failure: Any) -> None:
+            report_failure("hypercache.report", failure.value)
+            done(None)
+
+        self.cluster.collect().addCallbacks(done, failed)
 
     def _stats(self) -> dict[str, Any]:
         """Return all statistics except those per message type."""
