@@ -7,6 +7,7 @@ from typing import Final
 import click
 
 from hypercache.cli.certificates import certs
+from hypercache.cli.compare import compare
 from hypercache.cli.dev import dev
 from hypercache.cli.doctor import doctor
 from hypercache.cli.frames import encode, inspect, schema
@@ -25,7 +26,7 @@ _TASKS: Final = {
     "Try HyperCache": (dev,),
     "Monitor a cluster": (status, top, rebalance, doctor),
     "Change its members": (node, recover),
-    "Move data in and out": (import_, backup, restore, export),
+    "Move data in and out": (import_, compare, backup, restore, export),
     "Configure a node": (config, plugins_command),
     "Secure a cluster": (certs, keygen),
     "Debug the node-to-node protocol": (inspect, encode, schema),

@@ -1,0 +1,160 @@
+"""Read access to the keys of a server, or of all primaries of a Redis Cluster."""
+
+from __future__ import annotations
+
+import math
+from contextlib import ExitStack, contextmanager
+from typing import TYPE_CHECKING, Any, Final
+
+from hypercache.cluster_state.sharding import is_numbered
+from hypercache.errors import TransferError
+from hypercache.limits import KIB
+from hypercache.slots import SLOTS, slot_of
+from hypercache.transfer.connection import Connection, ReplyError, pack
+from hypercache.transfer.fingerprints import Fingerprint, UnknownCommandError, read_fingerprint
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Mapping, Sequence
+
+    from hypercache.transfer.connection import Argument, Server
+
+BATCH_COUNT: Final = 200
+"""The number of keys that are read together."""
+
+_PIPELINE_BYTES: Final = 32 * KIB
+"""Commands of this size fit into the socket buffers, even if the server stops reading until its replies are received."""
+
+_CHANGED: Final = ("WRONGTYPE", "NOGROUP", "ERR no such key")
+_NO_STORE: Final = ("out of range", "not allowed in cluster mode")
+
+
+@contextmanager
+def open_dataset(server: Server) -> Iterator[Dataset]:
+    """Connect to a server and, if it is in a Redis Cluster, to all primaries. Raises TransferError or ConfigurationError."""
+    with ExitStack() as stack:
+        first = stack.enter_context(Connection(server))
+        if first.info("cluster").get("cluster_enabled") != "1":
+            yield Dataset(first, [first] * SLOTS)
+            return
+        primaries = {first.address: first}
+        by_slot: dict[int, Connection] = {}
+        for low, high, (host, port, *_), *_ in first.call("CLUSTER", "SLOTS"):
+            address = host.decode() if host else first.address[0], port
+            if address not in primaries:
+                primaries[address] = stack.enter_context(Connection(server, address))
+            by_slot |= dict.fromkeys(range(low, high + 1), primaries[address])
+        if len(by_slot) < SLOTS:
+            raise TransferError(f"{SLOTS - len(by_slot):,} slots of the cluster of {first.name} have no primary")
+        yield Dataset(first, [by_slot[slot] for slot in range(SLOTS)])
+
+
+class Dataset:
+    """The keys of the selected store. ``first`` is the server that the user named. All methods raise TransferError."""
+
+    def __init__(self, first: Connection, by_slot: Sequence[Connection]) -> None:
+        self.first = first
+        self._by_slot = by_slot
+        self._primaries = list(dict.fromkeys(by_slot))
+        self._has_store = True
+        self._unknown: set[Argument] = set()  # the commands that the server lacks
+
+    def named_stores(self) -> set[str] | None:
+        """Return the names of HyperCache's named stores; None for another server, or if the user may not list them."""
+        names = self.first.attempt("HYPERCACHE.STORE", "LIST")
+        return None if isinstance(names, ReplyError) else {name for name in map(bytes.decode, names) if not is_numbered(name)}
+
+    def select(self, store: int | str | None) -> bool:
+        """Select a store. Returns False for None or a database number that the server lacks, which then counts as empty."""
+        if store is None:
+            self._has_store = False
+            return False
+        for server in self._primaries:
+            reply = server.attempt("SELECT", store)
+            self._has_store = not isinstance(reply, ReplyError)
+            if not self._has_store and not (isinstance(store, int) and any(each in str(reply) for each in _NO_STORE)):
+                raise TransferError(f"{server.name} refused SELECT {store}: {reply}")
+        return self._has_store
+
+    def keys(self, pattern: bytes, sample: int) -> Iterator[list[bytes]]:
+        """Yield the keys that match a pattern in batches, or about ``sample`` random keys unless that is 0."""
+        sizes = {server: server.call("DBSIZE") for server in self._primaries if self._has_store}
+        total = sum(sizes.values())
+        for server, size in sizes.items():
+            if 0 < sample < total:
+                yield from _random_keys(server, math.ceil(sample * size / total))
+            elif size:
+                yield from _scan(server, pattern)
+
+    def missing(self, keys: Sequence[bytes]) -> list[bytes]:
+        """Return those of the keys that do not exist."""
+        if not self._has_store:
+            return list(keys)
+        return [key for key, exists in self._run({key: ("EXISTS", key) for key in keys}) if exists != 1]
+
+    def fingerprints(self, keys: Sequence[bytes]) -> dict[bytes, Fingerprint]:
+        """Read keys. One that is deleted or changes its type meanwhile counts as missing."""
+        found = dict.fromkeys(keys, Fingerprint())
+        readers = {key: read_fingerprint(key) for key in keys if self._has_store}
+        commands = {key: next(reader) for key, reader in readers.items()}
+        while commands:
+            sent, commands = commands, {}
+            for key, reply in self._run(sent):
+                try:
+                    if isinstance(reply, UnknownCommandError):
+                        commands[key] = readers[key].throw(reply)
+                    elif not isinstance(reply, ReplyError):
+                        commands[key] = readers[key].send(reply)
+                except StopIteration as end:
+                    found[key] = end.value
+                except UnknownCommandError as error:
+                    raise TransferError(f"{self.first.name} lacks the command {error}") from None
+        return found
+
+    def _run(self, commands: Mapping[bytes, tuple[Argument, ...]]) -> Iterator[tuple[bytes, Any]]:
+        """Run one command for each key on its primary, and yield the keys with the replies."""
+        by_server: dict[Connection, list[bytes]] = {}
+        for key, command in commands.items():
+            if command[0] in self._unknown:
+                yield key, UnknownCommandError(command[0])
+            else:
+                by_server.setdefault(self._by_slot[slot_of(key)], []).append(key)
+        for server, keys in by_server.items():
+            for key, reply in zip(keys, _pipeline(server, [pack(*commands[key]) for key in keys]), strict=True):
+                yield key, self._expected_error(server, commands[key][0], reply) if isinstance(reply, ReplyError) else reply
+
+    def _expected_error(self, server: Connection, name: Argument, reply: ReplyError) -> Exception:
+        line = str(reply)
+        if line.startswith(_CHANGED):
+            return reply
+        if line.startswith("ERR unknown command"):
+            self._unknown.add(name)
+            return UnknownCommandError(name)
+        if line.startswith(("MOVED", "ASK")):
+            raise TransferError(f"slots of {server.name} are moving, so keys could be missed; compare again afterwards")
+        raise TransferError(f"{server.name} refused {name!s}: {line}")
+
+
+def _pipeline(server: Connection, commands: Sequence[bytes]) -> Iterator[Any]:
+    start = size = 0
+    for end, command in enumerate(commands, 1):
+        size += len(command)
+        if end == len(commands) or size + len(commands[end]) > _PIPELINE_BYTES:
+            server.send(b"".join(commands[start:end]))
+            yield from server.replies(end - start)
+            start, size = end, 0
+
+
+def _scan(server: Connection, pattern: bytes) -> Iterator[list[bytes]]:
+    cursor = None
+    while cursor != b"0":
+        cursor, keys = server.call("SCAN", cursor or 0, "MATCH", pattern, "COUNT", BATCH_COUNT)
+        for start in range(0, len(keys), BATCH_COUNT):
+            yield keys[start : start + BATCH_COUNT]
+
+
+def _random_keys(server: Connection, count: int) -> Iterator[list[bytes]]:
+    for left in range(count, 0, -BATCH_COUNT):
+        keys = set(_pipeline(server, [pack("RANDOMKEY")] * min(left, BATCH_COUNT))) - {None}
+        if refusal := next((each for each in keys if isinstance(each, ReplyError)), None):
+            raise TransferError(f"{server.name} refused RANDOMKEY: {refusal}")
+        yield list(keys)
