@@ -8,9 +8,17 @@ from libc.stdlib cimport strtod
 cdef enum:
     # These functions cannot be interrupted, so they leave longer texts to Lua.
     JSON_MAX_BYTES = 16 << 20
+    # An object is in the buffer twice while its members are ordered.
+    JSON_BUFFER_MAX_BYTES = 2 * JSON_MAX_BYTES
+    # The `key_size` of a number.
+    JSON_NUMBER_KEY = JSON_BUFFER_MAX_BYTES + 1
     # They recurse on the C stack.
     JSON_DEPTH_MAX = 128
     JSON_FIRST_BUFFER_BYTES = 4096
+    # The factor by which buffers grow. Each step costs page faults, but room that stays unused does not.
+    JSON_GROWTH = 4
+    # Room for more members only doubles, because all of it counts towards the memory limit.
+    JSON_MANY_MEMBERS_COUNT = 1 << 16
     # The members of a larger object are ordered in Lua's memory instead of the C stack.
     JSON_STACK_MEMBERS_COUNT = 64
     # The members of an object or array that are read before its table is created, to give it the right size.
@@ -40,14 +48,13 @@ cdef struct JsonCodec:
     int precision
     double sparse_ratio, sparse_safe, integers_below
 
+# An encoded member of an object. It points to nothing of Lua's, which the collector could free if the table is weak.
 cdef struct JsonMember:
-    # The key, or NULL if it is the number.
+    # The key in the buffer, unescaped or as a double. It is an offset for as long as the buffer may move.
     const char* key
-    size_t key_size
-    double number
-    # The value if it is a string, or NULL. This saves looking it up.
-    const char* text
-    size_t text_size
+    uint32_t key_size, hashed
+    # Its text in the buffer, with the comma after it.
+    uint32_t at, size
 
 
 cdef void begin_json(JsonCodec* codec, lua_State* state, char* buffer) noexcept nogil:
@@ -58,9 +65,9 @@ cdef void begin_json(JsonCodec* codec, lua_State* state, char* buffer) noexcept 
 
 cdef bint grow_json(JsonCodec* codec, size_t more) noexcept nogil:
     cdef char* larger
-    if codec.size + more > JSON_MAX_BYTES:
+    if codec.size + more > JSON_BUFFER_MAX_BYTES:
         return False
-    codec.capacity = min(2 * (codec.size + more), <size_t>JSON_MAX_BYTES)
+    codec.capacity = min(JSON_GROWTH * (codec.size + more), <size_t>JSON_BUFFER_MAX_BYTES)
     larger = <char*>lua.newuserdata(codec.lua, codec.capacity)
     memcpy(larger, codec.buffer, codec.size)
     lua.replace(codec.lua, JSON_BUFFER_AT)
@@ -183,57 +190,79 @@ cdef bint write_json_table(JsonCodec* codec, int table) noexcept nogil:
 
 
 cdef bint write_json_object(JsonCodec* codec, int table) noexcept nogil:
+    """Encode the members in the order of ``next``, and then reorder their texts. A second visit would miss the CPU cache."""
     cdef lua_State* state = codec.lua
     cdef JsonMember[JSON_STACK_MEMBERS_COUNT] few_members
     cdef JsonMember* few_places[3 * JSON_STACK_MEMBERS_COUNT]
     cdef JsonMember* members = few_members
     cdef JsonMember** places = few_places
-    cdef JsonMember* member
-    cdef int index, kind, count = 0, capacity = JSON_STACK_MEMBERS_COUNT
-    cdef const char* separator = b"{"
+    cdef void* larger
+    cdef int count = 0, capacity = JSON_STACK_MEMBERS_COUNT
+    cdef size_t start = codec.size + 1
+    if not put_json(codec, b"{", 1):
+        return False
     # The place for the userdata of `members`, and the first key.
     lua.settop(state, table + 2)
     while lua.next(state, table):
         if count == capacity:
-            capacity *= 2
-            member = <JsonMember*>lua.newuserdata(state, capacity * sizeof(JsonMember))
-            members = <JsonMember*>memcpy(member, members, count * sizeof(JsonMember))
+            capacity *= JSON_GROWTH if capacity < JSON_MANY_MEMBERS_COUNT else 2
+            larger = lua.newuserdata(state, capacity * (sizeof(JsonMember) + 3 * sizeof(JsonMember*)))
+            members = <JsonMember*>memcpy(larger, members, count * sizeof(JsonMember))
+            places = <JsonMember**>(members + capacity)
             lua.replace(state, table + 1)
-        member, kind = &members[count], lua.type(state, -2)
-        count += 1
-        if kind == IS_STRING:
-            member.key = lua.tolstring(state, -2, &member.key_size)
-        elif kind == IS_NUMBER:
-            member.key, member.number = NULL, lua.tonumber(state, -2)
-        else:
+        if not write_json_member(codec, &members[count]):
             return False
-        member.text = lua.tolstring(state, -1, &member.text_size) if lua.type(state, -1) == IS_STRING else NULL
-        lua.settop(state, -2)
-    if count > JSON_STACK_MEMBERS_COUNT:
-        places = <JsonMember**>lua.newuserdata(state, 3 * sizeof(JsonMember*) * count)
+        count += 1
+    if not count or not reorder_json(codec, start, members, count, places):
+        return False
+    codec.buffer[codec.size - 1] = c"}"
+    lua.settop(state, table)
+    return True
+
+
+cdef inline bint write_json_member(JsonCodec* codec, JsonMember* member) noexcept nogil:
+    """Encode the key and the value on top of the stack, and pop the value."""
+    cdef int kind = lua.type(codec.lua, -2)
+    cdef double number
+    cdef const char* key = <const char*>&number
+    cdef size_t size = sizeof(number)
+    cdef bint done = False, is_verbatim = False
+    member.at = <uint32_t>codec.size
+    if kind == IS_STRING:
+        key = lua.tolstring(codec.lua, -2, &size)
+        member.key_size, member.hashed = <uint32_t>size, lua51_hash(key, size)
+        done = write_json_string(codec, key, size)
+        is_verbatim = codec.size == member.at + size + 2
+    elif kind == IS_NUMBER:
+        number, member.key_size = lua.tonumber(codec.lua, -2), JSON_NUMBER_KEY
+        done = put_json(codec, b'"', 1) and write_json_number(codec, number) and put_json(codec, b'"', 1)
+    if not (done and put_json(codec, b":", 1) and write_json(codec) and put_json(codec, b",", 1)):
+        return False
+    member.size = <uint32_t>codec.size - member.at
+    member.key = <const char*>(<size_t>member.at + 1 if is_verbatim else codec.size)
+    return is_verbatim or put_json(codec, key, size)
+
+
+cdef bint reorder_json(JsonCodec* codec, size_t start, JsonMember* members, int count, JsonMember** places) noexcept nogil:
+    """Replace the buffer from ``start`` on with the texts of the members in their order."""
+    cdef size_t size = 0
+    cdef int index
+    cdef char* ordered
+    if count == 1:
+        codec.size = start + members.size
+        return True
+    if not reserve_json(codec, codec.size - start):
+        return False
+    ordered = codec.buffer + codec.size
+    for index in range(count):
+        members[index].key = codec.buffer + <size_t>members[index].key
     for index in range(order_json_members(members, count, places)):
         if places[index] != NULL:
-            if not put_json(codec, separator, 1) or not write_json_member(codec, table, places[index]):
-                return False
-            separator = b","
-    lua.settop(state, table)
-    return put_json(codec, b"}", 1)
-
-
-cdef inline bint write_json_member(JsonCodec* codec, int table, JsonMember* member) noexcept nogil:
-    if member.key == NULL:
-        if not (put_json(codec, b'"', 1) and write_json_number(codec, member.number) and put_json(codec, b'":', 2)):
-            return False
-    elif not (write_json_string(codec, member.key, member.key_size) and put_json(codec, b":", 1)):
-        return False
-    if member.text != NULL:
-        return write_json_string(codec, member.text, member.text_size)
-    if member.key == NULL:
-        lua.pushnumber(codec.lua, member.number)
-    else:
-        lua.pushlstring(codec.lua, member.key, member.key_size)
-    lua.rawget(codec.lua, table)
-    return write_json(codec)
+            memcpy(ordered + size, codec.buffer + places[index].at, places[index].size)
+            size += places[index].size
+    memcpy(codec.buffer + start, ordered, size)
+    codec.size = start + size
+    return True
 
 
 cdef int order_json_members(JsonMember* members, int count, JsonMember** places) noexcept nogil:
@@ -247,7 +276,7 @@ cdef int order_json_members(JsonMember* members, int count, JsonMember** places)
     cdef JsonMember** bucket
     cdef JsonMember* member
     for index in range(count):
-        if members[index].key == NULL:
+        if members[index].key_size == JSON_NUMBER_KEY:
             places[numbers] = &members[index]
             numbers += 1
     qsort(places, numbers, sizeof(JsonMember*), compare_json_keys)
@@ -258,8 +287,8 @@ cdef int order_json_members(JsonMember* members, int count, JsonMember** places)
     # The smallest key keeps a bucket. Only the others need sorting.
     for index in range(count):
         member = &members[index]
-        if member.key != NULL:
-            bucket = buckets + (lua51_hash(member.key, member.key_size) & (size - 1))
+        if member.key_size != JSON_NUMBER_KEY:
+            bucket = buckets + (member.hashed & (size - 1))
             if bucket[0] == NULL or compare_json_keys(&member, bucket) < 0:
                 bucket[0], member = member, bucket[0]
             if member != NULL:
@@ -278,8 +307,11 @@ cdef int compare_json_keys(const void* first, const void* second) noexcept nogil
     cdef JsonMember* one = (<JsonMember**>first)[0]
     cdef JsonMember* other = (<JsonMember**>second)[0]
     cdef int order
-    if one.key == NULL:
-        return -1 if one.number < other.number else 1
+    cdef double[2] numbers
+    if one.key_size == JSON_NUMBER_KEY:
+        memcpy(&numbers[0], one.key, sizeof(double))
+        memcpy(&numbers[1], other.key, sizeof(double))
+        return -1 if numbers[0] < numbers[1] else 1
     order = memcmp(one.key, other.key, min(one.key_size, other.key_size))
     return order if order else -1 if one.key_size < other.key_size else 1
 
