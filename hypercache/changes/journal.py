@@ -38,8 +38,11 @@ def drain_journal(store: JournalingStore) -> tuple[dict[bytes, Change], dict[byt
     else:
         changed = {}
         for key, follows in dirty.items():
-            record = store.record(key) if follows else None
-            if record is None:
+            record = store.record(key) if follows > 0 else None
+            if follows < 0:
+                # A revision is no write. Even without its tombstone, it must not delete a write that the peer has made since.
+                changed[key] = Change(0, -follows, floor)
+            elif record is None:
                 changed[key] = full
             else:
                 deadlines[key] = Change(follows, record.stamp, floor)

@@ -15,7 +15,6 @@ from typing import TYPE_CHECKING, Final
 
 from hypercache.limits import EXPIRY_EVENTS_AT_ONCE_COUNT, EXPIRY_EVENTS_MAX_COUNT, EXPIRY_EVENTS_MAX_SECONDS
 from hypercache.slots import slot_of
-from hypercache.store.replica import MS_SHIFT, ORIGIN_MASK
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -32,13 +31,11 @@ class ExpiryEvents:
     ``is_enabled`` returns whether these events are on, and all members replicate them.
     """
 
-    __slots__ = ("_due", "_unconfirmed", "is_enabled")
+    __slots__ = ("_due", "is_enabled")
 
     def __init__(self) -> None:
         self.is_enabled: Callable[[], bool] = bool
-        # The key and stamp of each record, and when to forget it (Unix milliseconds). At the limit, the first entry is dropped.
-        self._unconfirmed: deque[tuple[bytes, int, int]] = deque(maxlen=EXPIRY_EVENTS_MAX_COUNT)
-        self._due: deque[tuple[bytes, int]] = deque()  # those that this node has taken over
+        self._due: deque[tuple[bytes, int]] = deque()  # the keys and stamps that this node has taken over
 
     def is_shared(self, store: Store) -> bool:
         """Return True if the events of a store are handed over between its replicas."""
@@ -56,24 +53,25 @@ class ExpiryEvents:
         """Remember an expired record of another primary. A slot that is served here already has had all such records."""
         if store.owned is not None and not store.owned[slot_of(key)]:
             self._sweep(store, 2)
-            self._unconfirmed.append((key, stamp, store.now_ms + int(EXPIRY_EVENTS_MAX_SECONDS * 1000)))
+            entries = store._tombstones.unpublished
+            entries[key] = stamp, store.now_ms + int(EXPIRY_EVENTS_MAX_SECONDS * 1000)
+            if len(entries) > EXPIRY_EVENTS_MAX_COUNT:
+                entries.popitem(last=False)
 
     def take_over(self, store: Store) -> None:
         """Publish the remaining events of the slots that this node now serves. Call it before commands run on them."""
-        if not self._unconfirmed:
+        owned, entries = store.owned, store._tombstones.unpublished
+        if not entries:
             return
-        owned, entries = store.owned, list(self._unconfirmed)
-        self._unconfirmed.clear()
-        for key, stamp, until in entries:
-            if owned is not None and not owned[slot_of(key)]:
-                self._unconfirmed.append((key, stamp, until))
-            elif until > store.now_ms and store.is_later(key, stamp + 1):
+        for key in [key for key in entries if owned is None or owned[slot_of(key)]]:
+            stamp, until = entries.pop(key)
+            if until > store.now_ms and store.is_later(key, stamp + 1):
                 self._due.append((key, stamp))
         for _ in range(min(len(self._due), EXPIRY_EVENTS_AT_ONCE_COUNT)):
             _publish(store, *self._due.popleft())
 
     def maintain(self, store: Store, out_of_time: Callable[[], bool]) -> None:
-        """Publish the events that are due, and forget those that the primary has published, until ``out_of_time()``."""
+        """Publish the events that are due, and forget those that are too old or were written again, until ``out_of_time()``."""
         while self._due:
             _publish(store, *self._due.popleft())
             if out_of_time():
@@ -81,18 +79,16 @@ class ExpiryEvents:
         self._sweep(store, _SWEEP_COUNT)
 
     def _sweep(self, store: Store, count: int) -> None:
-        entries = self._unconfirmed
+        entries = store._tombstones.unpublished
         for _ in range(min(count, len(entries))):
-            key, stamp, until = entry = entries.popleft()
+            key, (stamp, until) = entries.popitem(last=False)
             if until > store.now_ms and store.is_later(key, stamp + 1):
-                entries.append(entry)
+                entries[key] = stamp, until
 
 
 def _publish(store: Store, key: bytes, stamp: int) -> None:
     if store._events is not None:
         store._events.happened(store, "x", "expired", key)
     if store.dirty is not None and store.is_later(key, stamp + 1):
-        # Tombstones are dropped by the age of their stamp, and this one must last until every replica has it.
-        oldest = (store.now_ms - store._tombstones.ttl_ms // 2) << MS_SHIFT | stamp & ORIGIN_MASK
-        store._tombstones.bury(slot_of(key), key, max(stamp + 1, oldest))
-        store.dirty[key] = 0
+        store._tombstones.bury(slot_of(key), key, stamp + 1)
+        store.dirty[key] = -(stamp + 1)

@@ -143,7 +143,8 @@ def _revise(store: Store, key: bytes, value: Any, by: Sequence[bytes]) -> None:
     follows = table.stamp_of(key)
     if store._histories is not None:
         store._advance_vector(key)
-    stamp = follows + 1 if store._expires_alone and store._histories is None and dirty is not None else table.next_stamp()
+    is_revision = store._expires_alone and store._histories is None and dirty is not None
+    stamp = follows + 1 if is_revision else table.next_stamp()
     if value:
         linger(store, key, value)
         value = store._stored_form(key, value)
@@ -158,6 +159,6 @@ def _revise(store: Store, key: bytes, value: Any, by: Sequence[bytes]) -> None:
         if dirty is not None and not store.alone:
             store._tombstones.bury(slot_of(key), key, stamp)
     if dirty is not None:
-        dirty[key] = 0
+        dirty[key] = -stamp if is_revision else 0
     elif store.invalidated is not None:
         store.invalidated[key] = 0

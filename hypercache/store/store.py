@@ -125,7 +125,8 @@ class Store:
         table: the records, and the store state that compiled commands need.
         now_ms: the time of the current batch in Unix milliseconds, set by `advance`.
         dirty: the journal of keys to replicate; None if journaling is off. A key maps to 0 if the full record or its deletion must
-            be sent, or to the record's previous stamp if only the deadline changed.
+            be sent, or to the record's previous stamp if only the deadline changed. After a revision (`replica.REVISIONS_COUNT`)
+            by expiry it maps to the negated new stamp, which is sent like 0.
         leases: the fill leases on its keys.
         operation_log: recent commands that changed large values.
         floor: the stamp of the last flush. Records at or below it do not exist. 0 for none.

@@ -11,7 +11,7 @@ A tombstone is removed when all replicas of its slot have it (`collect_slot`), o
 
 from __future__ import annotations
 
-from collections import deque
+from collections import OrderedDict, deque
 from itertools import count
 from sys import getsizeof
 from typing import TYPE_CHECKING, Final
@@ -56,6 +56,7 @@ class Tombstones:
         "lost",
         "raises_floors",
         "ttl_ms",
+        "unpublished",
         "used_bytes",
     )
 
@@ -70,6 +71,9 @@ class Tombstones:
         # a key that is missing from memory may still exist.
         self.raises_floors = True
         self.evicted: set[bytes] = set()  # keys that were evicted rather than deleted; the storage tier has them
+        # Expired keys whose event the primary may not have published (`hypercache.store.expiry_events`): the record's stamp, and
+        # when to forget it in Unix milliseconds. A later deletion removes the entry at once, because its tombstone may not last.
+        self.unpublished: OrderedDict[bytes, tuple[int, int]] = OrderedDict()
         self._near = limit - limit // _NEAR_SHARE
         # By slot, the stamp up to which all its replicas are in sync.
         self._synced: dict[int, int] = {}
@@ -94,6 +98,8 @@ class Tombstones:
 
     def bury(self, slot: int, key: bytes, stamp: int, *, evicted: bool = False) -> None:
         """Add a tombstone for a deleted or evicted key, replacing any older one."""
+        if key in self.unpublished and stamp > self.unpublished[key][0]:
+            del self.unpublished[key]
         if evicted:
             if key not in self.evicted:
                 self.evicted.add(key)

@@ -87,16 +87,38 @@ def test_a_planned_change_loses_no_event_that_the_old_primary_is_behind_with(
     assert sorted(expiring.events) == sorted(KEYS)
 
 
-def test_a_published_expiry_does_not_delete_a_key_that_was_renewed_across_a_partition(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("of_field", [False, True])
+@pytest.mark.parametrize("tombstones", ["kept", "dropped", "short-lived"])
+def test_an_expiry_does_not_delete_a_key_that_was_renewed_across_a_partition(
+    tombstones: str, of_field: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
     expiring = Expiring(monkeypatch, 3, "cluster.sharding=on")
     cluster = expiring.cluster
-    assert cluster.ask(1, "SET", "session", "old", "EX", 6) == b"OK"
+    write = ("HSETEX", "session", "EX", 6, "FIELDS", 1, "f", "old") if of_field else ("SET", "session", "old", "EX", 6)
+    assert cluster.ask(1, *write) in (1, b"OK")
     expiring.run(0.1)
     cluster.world.wires.separate([3], [1, 2], one_way=False)
     expiring.run(4.0)
     assert cluster.ask(1, "SET", "session", "new") == b"OK"
+    isolated = cluster.node(3).keyspace.stores["default"]
+    if tombstones == "dropped":
+        isolated._tombstones.limit = 0
+    elif tombstones == "short-lived":
+        isolated._tombstones.ttl_ms = 1000
     expiring.run(2.5)
-    assert expiring.events == [b"session"]
+    assert (len(isolated), expiring.events) == (0, [] if of_field else [b"session"])
     cluster.world.wires.heal()
     cluster.until(lambda: cluster.state.members[3].may_be_primary, step=0.1)
     assert [cluster.ask(number, "GET", "session") for number in (1, 2, 3)] == [b"new"] * 3
+
+
+def test_a_successor_does_not_repeat_events_whose_tombstones_are_gone(monkeypatch: pytest.MonkeyPatch) -> None:
+    expiring = Expiring(monkeypatch, 3, "cluster.sharding=off")
+    cluster = expiring.cluster
+    for number in cluster.running():
+        cluster.node(number).keyspace.stores["default"]._tombstones.limit = 0
+    expiring.fill(5)
+    expiring.run(1.0)
+    cluster.node(cluster.primary()).control.step_back()
+    expiring.run(2.0)
+    assert sorted(expiring.events) == sorted(KEYS)

@@ -39,7 +39,7 @@ def test_primary_replicates_field_expiry_as_a_revision() -> None:
     stamp = stamp_of(store, b"k")
     store.advance(NOW + 10)
     assert seen(store) == {b"b": b"2", b"c": b"3"}
-    assert store.dirty == {b"k": 0}
+    assert store.dirty == {b"k": -store.table.stamp_of(b"k")}
     # A concurrent write on another node with any later stamp wins.
     assert stamp_of(store, b"k") == stamp + 1
     assert is_same_write(stamp, stamp + 1)
@@ -76,7 +76,7 @@ def test_key_expires_with_its_last_field_and_is_not_resurrected() -> None:
     assert record is not None
     store.advance(NOW + 20)
     store.maintain(never)
-    assert (len(store), store.tombstone(b"k"), store.dirty) == (0, record.stamp + 1, {b"k": 0})
+    assert (len(store), store.tombstone(b"k"), store.dirty) == (0, record.stamp + 1, {b"k": -(record.stamp + 1)})
     assert not store.apply_put(b"k", record.value, 0, record.stamp)
 
 

@@ -115,7 +115,9 @@ cdef class ChangeSender:
             if plan is None:
                 return
             self.plans[table] = plan
-        if self.send(plan, list(dirty), [key for key, follows in dirty.items() if follows]):
+        retimed = [key for key, follows in dirty.items() if follows]
+        # A revision needs a change with its own stamp (`hypercache.changes.journal`).
+        if (not retimed or min(dirty.values()) >= 0) and self.send(plan, list(dirty), retimed):
             dirty.clear()
 
     cpdef bint has_left(self, Table table) except -1:
