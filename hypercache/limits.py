@@ -251,7 +251,7 @@ OPERATION_LOG_KEY_MAX_BYTES: Final = 2 * MIB
 OPERATION_LOG_KEY_MAX_COUNT: Final = 8192
 ACKNOWLEDGED_MAX_COUNT: Final = 16384
 ACKNOWLEDGED_KEY_MAX_BYTES: Final = 1024
-# The arguments of all commands between MULTI and EXEC.
+# The arguments of all commands between MULTI and EXEC, except for the largest command.
 TRANSACTION_MAX_BYTES: Final = 256 * MIB
 WATCHED_MISSING_MAX_BYTES: Final = 32 * MIB
 """Memory per store for watched keys that do not exist, about 120,000 keys. Beyond it, EXEC aborts for the oldest watches."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from hypercache.limits import ARGUMENT_MIN_BYTES, OPERATION_LOG_KEY_MAX_BYTES
+from hypercache.limits import ARGUMENT_MIN_BYTES, MIB, OPERATION_LOG_KEY_MAX_BYTES, TRANSACTION_MAX_BYTES
 from hypercache.resp.commands.server import transactions
 from hypercache.store.operation_log import OperationLog
 from tests.cluster.simulated import Cluster
@@ -31,6 +31,7 @@ def test_empty_arguments_count_towards_the_query_buffer() -> None:
 def test_empty_arguments_count_towards_the_size_of_a_transaction(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(transactions, "TRANSACTION_MAX_BYTES", 1000 * ARGUMENT_MIN_BYTES)
     entry, transaction = EngineClient().server.table.resolve([b"DEL"]), transactions.Transaction()
+    assert transaction.queue(entry, [b"DEL", *[b""] * 5000]) == b"+QUEUED\r\n"  # the largest command does not count
     assert transaction.queue(entry, [b"DEL", *[b""] * 990]) == b"+QUEUED\r\n"
     assert transaction.queue(entry, [b"DEL", *[b""] * 20]).startswith(b"-ERR a transaction has at most")
 
@@ -63,3 +64,13 @@ def test_such_a_command_is_forwarded_and_replicated(queued: bool) -> None:
         assert client.ask(*command) == COUNT
     assert client.ask("WAIT", 2, 5000) == 2
     assert [len(cluster.node(number).keyspace.stores["default"].peek(b"list")) for number in cluster.running()] == [COUNT] * 3
+
+
+@pytest.mark.trial
+def test_a_transaction_accepts_one_value_above_its_limit() -> None:
+    client, megabytes = EngineClient(), TRANSACTION_MAX_BYTES // MIB + 1
+    client.raw(request("MULTI") + request("DEL", "k") + b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$%d\r\n" % (megabytes * MIB))
+    for _ in range(megabytes):
+        client.raw(bytes(MIB))
+    assert client.raw(b"\r\n" + request("STRLEN", "k")) == b"+QUEUED\r\n" * 2
+    assert client.run("EXEC") == b"*3\r\n:0\r\n+OK\r\n:%d\r\n" % (megabytes * MIB)

@@ -46,13 +46,15 @@ class Transaction(msgspec.Struct, eq=False):
     size: int = 0
     broken: bool = False  # a command was rejected, so EXEC aborts
     selected: str | None = None  # the store that the last queued SELECT chooses (`name_after_select`)
+    largest: int = 0  # the size of the largest command, which only the limit of a request applies to
 
     def queue(self, entry: Command, request: list[bytes]) -> bytes:
         """Queue a command and return the reply."""
         if self.broken:
             return QUEUED
-        self.size += request_size(request)
-        if self.size > TRANSACTION_MAX_BYTES:
+        size = request_size(request)
+        self.size, self.largest = self.size + size, max(self.largest, size)
+        if self.size - self.largest > TRANSACTION_MAX_BYTES:
             self.broken = True
             self.queued = []
             return error(f"ERR a transaction has at most {TRANSACTION_MAX_BYTES} bytes")
