@@ -105,7 +105,12 @@ def watch_fields(store: Store, key: bytes, value: Any) -> None:
         return
     if due is None:
         due = store._due = new_table(0, store._rng)
-    if due.put(key, b"", value.until if parts is None else parts.soonest(value), 0):
+    try:
+        soonest = value.until if parts is None else parts.soonest(value)
+    except CommandError:
+        # A plug-in's error must not fail replication or recovery. The next command that reads the value gets it.
+        return
+    if due.put(key, b"", soonest, 0):
         for other in due.sample(_STALE_CHECKS_COUNT):
             if store.table.deadline(other) is None and other != key:
                 due.delete(other)

@@ -912,9 +912,8 @@ class Store:
             return Tagged(self._stored_form(key, value.value), value.tags)
         if is_built_in(value):
             return value
-        is_local = self.dirty is None and self.level == ASYNC and self._log is None
         try:
-            return stored_form(value, self.table.get(key) if is_local else None)
+            return stored_form(value)
         except CommandError:
             self.revert(key)
             raise

@@ -12,7 +12,6 @@ from collections.abc import Callable
 from typing import Any, Final
 
 import msgspec
-from twisted.logger import Logger
 
 from hypercache.errors import CommandError, MalformedMessageError
 from hypercache.values.encoding_limits import Packing
@@ -24,12 +23,8 @@ _MEASURED_MAX_BYTES: Final = 64 * 1024
 BUILT_IN_CODE_MAX: Final = 8
 """The highest code of a built-in type."""
 _PLUGIN_CODE_MIN: Final = 128
-_DEFERRED_MIN_BYTES: Final = 64 * 1024
-"""From this size on, a plug-in's value that is neither replicated nor persisted is serialized only on demand."""
 _SIZE_MAX_BYTES: Final = 1 << 48
 _REASON_MAX_LENGTH: Final = 200
-
-_log = Logger()
 
 
 class Parts(msgspec.Struct, frozen=True):
@@ -125,7 +120,8 @@ def guarded(kind: ValueType) -> ValueType:
 
     parts = kind.parts and msgspec.structs.replace(
         kind.parts,
-        soonest=guard(kind.parts, "soonest", lambda result: isinstance(result, int)),
+        soonest=guard(kind.parts, "soonest", lambda result: isinstance(result, int) and 0 <= result < 1 << 63),
+        left=guard(kind.parts, "left", lambda result: True),
         expire=guard(kind.parts, "expire", lambda result: isinstance(result, list)),
     )
     return msgspec.structs.replace(
@@ -177,52 +173,37 @@ class Opaque:
         data: the serialized form.
         size: the approximate memory use of both forms, in bytes.
         value: the decoded form, if it is known.
-        is_deferred: ``data`` is that of an earlier write, and ``value`` is serialized on demand.
     """
 
-    __slots__ = ("_data", "_is_deferred", "_value", "size")
+    __slots__ = ("_value", "data", "size")
 
-    def __init__(self, data: Encoded, size: int = 0, value: Any = None, *, is_deferred: bool = False) -> None:
-        self._data = data
-        self._value = value
-        self._is_deferred = is_deferred
+    def __init__(self, data: Encoded, size: int = 0, value: Any = None) -> None:
+        self.data: Final = data
         self.size: Final = size or len(data)
-
-    @property
-    def data(self) -> Encoded:
-        """The serialized form. If a deferred value cannot be serialized, it reverts to the last one that could."""
-        if self._is_deferred:
-            self._is_deferred = False
-            try:
-                self._data = _checked_encoding(self._value)
-            except CommandError as error:
-                self._value = None
-                _log.error("a value has lost its latest changes: {reason}", reason=error.line.removeprefix("ERR "))
-        return self._data
+        self._value = value
 
     def opened(self) -> Any:
         """Return the plug-in's object, or this object if the node lacks the plug-in or cannot decode the value."""
         if self._value is None:
             try:
-                self._value = decoded(self._data)
+                self._value = decoded(self.data)
             except MalformedMessageError:
                 return self
         return self._value
 
     def revert(self) -> None:
         """Discard the changes that were made to the plug-in's object since it was serialized."""
-        if not self._is_deferred:
-            self._value = None
+        self._value = None
 
     @property
     def kind(self) -> ValueType | None:
         """Its type, or None if this node lacks the plug-in."""
-        return _by_code.get(self._data[0])
+        return _by_code.get(self.data[0])
 
     @property
     def type_name(self) -> str:
         """The name of its type, or a substitute with the code."""
-        return f"plugin-{self._data[0]}" if self.kind is None else self.kind.name
+        return f"plugin-{self.data[0]}" if self.kind is None else self.kind.name
 
 
 _by_class[Opaque] = ValueType(
@@ -296,20 +277,10 @@ def is_built_in(value: object) -> bool:
     return kind is not None and kind.code <= BUILT_IN_CODE_MAX
 
 
-def stored_form(value: Any, replaces: object = None) -> Opaque:
-    """Serialize a plug-in's value for a table.
-
-    Args:
-        value: a value without tags.
-        replaces: the previous value of the key if the new one need not be serialized yet, otherwise None.
-
-    Raises:
-        CommandError: the value has no registered type, or its plug-in cannot serialize it.
-    """
+def stored_form(value: Any) -> Opaque:
+    """Serialize a plug-in's value, without tags, for a table. Raises CommandError if it has no registered type, or that fails."""
     if type(value) not in _by_class:
         raise CommandError(f"ERR a plug-in wrote a value of the class {type(value).__name__}, which is no registered type")
-    if type(replaces) is Opaque and replaces._value is value and len(replaces._data) >= _DEFERRED_MIN_BYTES:
-        return Opaque(replaces._data, len(replaces._data) + _checked_size(value), value, is_deferred=True)
     data = _checked_encoding(value)
     return Opaque(data, len(data) + _checked_size(value), value)
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 import pytest
+from msgspec.structs import replace
 
 from hypercache.errors import MalformedMessageError
 from hypercache.plugin_loader.commands import checked_command
@@ -132,20 +133,21 @@ def test_command_that_fails_after_modifying_a_value_leaves_it_as_the_replicas_ha
     assert client.run("NOTE.GET", "n") == bulk(b"good")
 
 
-def test_large_value_without_replicas_and_persistence_is_serialized_on_demand(broken: set[str], log_lines: list[str]) -> None:
-    client = EngineClient(table=TABLE)
-    store: Any = client.session.store
-    first, second = b"1" * 70_000, b"2" * 70_000
-    client.run("NOTE.SET", "n", first)
-    broken.add("encode")
-    assert client.run("NOTE.SET", "n", second) == OK
-    broken.clear()
-    assert encoded(store.stored(b"n"))[1:] == second
-    assert client.run("NOTE.SET", "n", "encode") == OK
-    assert encoded(store.stored(b"n"))[1:] == store.get(b"n").text == second
-    assert any("encode of the plug-in type 'note' failed" in line for line in log_lines)
-    store.dirty = {}
+def test_large_value_that_cannot_be_encoded_is_refused_without_replicas_and_persistence() -> None:
+    client, text = EngineClient(table=TABLE), b"1" * 70_000
+    client.run("NOTE.SET", "n", text)
     assert client.run("NOTE.SET", "n", "encode").startswith(b"-ERR encode")
+    assert client.run("NOTE.GET", "n") == bulk(text)
+
+
+@pytest.mark.parametrize("soonest", [lambda _: 1 // 0, lambda _: 1 << 70])
+def test_received_value_is_kept_although_the_deadline_of_its_parts_fails(soonest: Any) -> None:
+    parts = registry.Parts(soonest, lambda *_: [], lambda value, _: value, b"", ("", ""))
+    del registry._by_class[Note]
+    register(replace(registry._by_code.pop(CODE), parts=parts))
+    store: Any = EngineClient().session.store
+    assert store.apply_put(b"n", encoded(Note(b"text")), 0, store.next_stamp())
+    assert store.get(b"n").text == b"text"
 
 
 def stores(cluster: SimulatedCluster) -> list[Any]:
