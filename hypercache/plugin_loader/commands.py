@@ -18,13 +18,14 @@ from hypercache.resp.execution.call import INTERNAL_ERROR_LINE
 from hypercache.resp.execution.effects import EffectRecorder
 from hypercache.resp.placement import key_positions
 from hypercache.resp.replies import Pieces, error
+from hypercache.resp.table import Shares
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
     from typing import Any
 
     from hypercache.resp.session import Session
-    from hypercache.resp.table import Command, Part
+    from hypercache.resp.table import Command
 
 _log = Logger()
 _TYPE_BYTES: Final = b"+-:$*_#,(!=%|~>"
@@ -45,12 +46,17 @@ _FALLBACKS: Final[Mapping[str, object]] = {
 def checked_command(command: Command) -> Command:
     """Return a command that answers with an error if one of its functions raises or returns something invalid."""
     subcommands = {name: checked_command(each) for name, each in command.subcommands.items()}
-    inspectors = {name: function for name in _FALLBACKS if (function := getattr(command, name)) is not None}
+    inspectors = {name: _typed(name, function) for name in _FALLBACKS if (function := getattr(command, name)) is not None}
     if "find_keys" in inspectors or _may_lack_keys(command):
         inspectors["find_keys"] = partial(_valid_positions, command)
     changes: dict[str, Any] = {name: _falling_back(function, _FALLBACKS[name]) for name, function in inspectors.items()}
     if command.joiner is not None:
-        changes["joiner"] = partial(_join, command)
+        changes["joiner"] = partial(_merge, command, "joiner", command.joiner)
+    if command.shares is not None:
+        changes["shares"] = partial(_first_shares, command, command.shares)
+    if (blocks := command.blocks) is not None:
+        settle = blocks.settle and _falling_back(blocks.settle, None)
+        changes["blocks"] = msgspec.structs.replace(blocks, seconds=_falling_back(blocks.seconds, None), settle=settle)
     # The function calls `wants` itself.
     inspectors.pop("wants", None)
     return msgspec.structs.replace(
@@ -73,7 +79,20 @@ def _valid_positions(command: Command, request: Sequence[bytes]) -> list[int]:
     return positions
 
 
-def _falling_back(function: Callable[[Sequence[bytes]], Any], fallback: object) -> Callable[[Sequence[bytes]], Any]:
+def _typed(name: str, function: Callable[[Sequence[bytes]], Any]) -> Callable[[Sequence[bytes]], Any]:
+    """Return a function whose result has the type of its fallback. It raises if the plug-in's result cannot stand for one."""
+    kind: Any = type(_FALLBACKS[name])
+
+    def call(request: Sequence[bytes]) -> Any:
+        result = function(request) or kind()
+        if kind is str and not isinstance(result, str):
+            raise TypeError(f"{name} returned {_describe(result)} instead of a string")
+        return kind(result)
+
+    return call
+
+
+def _falling_back(function: Callable[..., Any], fallback: object) -> Callable[[Sequence[bytes]], Any]:
     def call(request: Sequence[bytes]) -> Any:
         try:
             return function(request)
@@ -83,12 +102,31 @@ def _falling_back(function: Callable[[Sequence[bytes]], Any], fallback: object) 
     return call
 
 
-def _join(command: Command, parts: Sequence[Part], replies: Sequence[bytes]) -> bytes:
-    assert command.joiner is not None
-    reply = command.joiner(parts, replies)
-    if isinstance(reply, list) or (isinstance(reply, bytes) and reply.endswith(b"\r\n") and reply[0] in _TYPE_BYTES):
+def _merge(command: Command, name: str, function: Callable[..., Any], *arguments: Any) -> Any:
+    """Call a function that combines the replies of several nodes. Return its reply or next step, or else an error reply."""
+    try:
+        reply = function(*arguments)
+    except CommandError as refusal:
+        return error(refusal.line)
+    except SystemExit as failure:
+        # The callers log any other exception with the command's name.
+        raise RuntimeError(repr(failure)) from failure
+    if name == "shares" and isinstance(reply, Shares):
+        return msgspec.structs.replace(reply, join=partial(_merge, command, name, reply.join))
+    if isinstance(reply, list) and reply and all(isinstance(each, bytes | bytearray | memoryview) for each in reply):
+        return Pieces(reply)
+    if isinstance(reply, bytes) and reply.endswith(b"\r\n") and reply[0] in _TYPE_BYTES:
         return reply
-    return error(f"ERR the joiner of plug-in command '{command.name}' returned {_describe(reply)} instead of an encoded reply")
+    return error(f"ERR the {name} of plug-in command '{command.name}' returned {_describe(reply)} instead of an encoded reply")
+
+
+def _first_shares(command: Command, function: Callable[..., Any], session: Session, args: list[bytes]) -> Shares:
+    shares = _merge(command, "shares", function, session, args)
+    if isinstance(shares, Shares):
+        return shares
+    if shares[:1] == b"-":
+        raise CommandError(shares[1:-2].decode(errors="replace"))
+    raise CommandError(f"ERR the shares of plug-in command '{command.name}' returned a reply instead of a query")
 
 
 def _restricted(command: Command, store: Any, args: list[bytes]) -> Any:

@@ -69,6 +69,15 @@ class _Guard:
 
         return call
 
+    def refusing_link(self, plugin: Any, method: str, argument: object) -> Any:
+        """Call a method during a handshake. Any exception becomes an AuthenticationError."""
+        try:
+            return getattr(plugin, method)(argument)
+        except AuthenticationError:
+            raise
+        except _FAILURES:
+            raise AuthenticationError(self.report(method)) from None
+
 
 class _Overridden:
     """An object of a plug-in with some of its methods replaced."""
@@ -99,12 +108,7 @@ def _policy(policy: Any, guard: _Guard) -> _Overridden:
 
 def _layer_factory(factory: Any, guard: _Guard) -> _Overridden:
     def layer(link: LinkView) -> _Overridden | None:
-        try:
-            created = factory.layer(link)
-        except AuthenticationError:
-            raise
-        except _FAILURES:
-            raise AuthenticationError(guard.report("layer")) from None
+        created = guard.refusing_link(factory, "layer", link)
         return None if created is None else _layer(created, link, guard)
 
     return _Overridden(factory, layer=layer)
@@ -133,12 +137,7 @@ def _layer(layer: Any, link: LinkView, guard: _Guard) -> _Overridden:
 
 def _provider_factory(factory: Any, guard: _Guard) -> _Overridden:
     def authenticate(created: Any, handshake: Any) -> _Overridden:
-        try:
-            authentication = created.authenticate(handshake)
-        except AuthenticationError:
-            raise
-        except _FAILURES:
-            raise AuthenticationError(guard.report("authenticate")) from None
+        authentication = guard.refusing_link(created, "authenticate", handshake)
         return _Overridden(authentication, verify=guard.falling_back(authentication, "verify", False))
 
     def provider(*arguments: Any) -> _Overridden:

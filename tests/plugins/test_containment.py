@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import random
+import sys
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 
 import pytest
+from msgspec.structs import replace
 from twisted.internet.task import Clock
 
 from hypercache.errors import AuthenticationError
@@ -14,14 +16,17 @@ from hypercache.net.layers.stack import FrameLayer, Stack
 from hypercache.plugin_loader import Plugins
 from hypercache.plugin_loader.commands import checked_command
 from hypercache.plugin_loader.containment import contained
+from hypercache.resp import built_in_commands
 from hypercache.resp.replies import OK
-from hypercache.resp.table import command
+from hypercache.resp.table import Blocks, command
 from hypercache.store import Store
 from tests.resp.exchange import EngineClient, request
 from tests.routing.routes import Net
 
 if TYPE_CHECKING:
     from collections.abc import Callable
+
+DBSIZE_SHARES: Any = built_in_commands().named(b"dbsize").shares  # type: ignore[union-attr]
 
 
 def bug(*_: object) -> Any:
@@ -102,6 +107,9 @@ def test_loader_and_backend_do_not_prevent_a_shutdown(log_lines: list[str]) -> N
         {"keys": (1, 1, 1), "reaches": bug},
         {"keys": (1, 1, 1), "wants": bug, "find_access": bug},
         {"keys": (5, 5, 1)},
+        {"keys": (1, -1, 1), "joiner": lambda *_: [7]},
+        {"shares": lambda *_: None},
+        {"shares": lambda *args: replace(DBSIZE_SHARES(*args), join=lambda _: 7)},
     ],
 )
 def test_command_with_a_faulty_declaration_fails_alone(facts: Any) -> None:
@@ -122,3 +130,23 @@ def test_value_without_a_type_is_refused(value: object) -> None:
     client.server.table = client.server.table.extended([checked_command(command("plug.put", 2, "write", group="plug")(put))])
     client.connect()
     assert client.raw(request("plug.put", "k") + request("EXISTS", "k")).endswith(b"which is no registered type\r\n:0\r\n")
+
+
+def test_joiner_that_exits_fails_only_its_command(log_lines: list[str]) -> None:
+    faulty = command("plug.faulty", -2, "readonly", keys=(1, -1, 1), group="plug", joiner=lambda *_: sys.exit())(lambda *_: OK)
+    net = Net(2, commands=[checked_command(faulty)])
+    assert net.nodes[1].client().run("plug.faulty", net.key_of(1), net.key_of(2)).startswith(b"-ERR internal error")
+
+
+@pytest.mark.parametrize("name", ["find_access", "reaches", "databases"])
+def test_command_does_not_run_if_its_declaration_returns_the_wrong_type(name: str) -> None:
+    facts: Any = {name: lambda _: 7}
+    faulty = command("plug.faulty", 2, "write", keys=(1, 1, 1), group="plug", **facts)(lambda *_: OK)
+    client = EngineClient(table=built_in_commands().extended([checked_command(faulty)]))
+    assert b"plug-in command 'plug.faulty'" in client.run("plug.faulty", "k")
+
+
+def test_command_whose_timeout_function_fails_does_not_block() -> None:
+    faulty = command("plug.pop", 2, "write", keys=(1, 1, 1), group="plug", blocks=Blocks(kind="list", seconds=bug))(bug)
+    blocks: Any = checked_command(faulty).blocks
+    assert blocks.seconds([b"plug.pop", b"k"]) is None
