@@ -148,9 +148,11 @@ def test_the_compiled_cjson_gives_the_same_results(monkeypatch: pytest.MonkeyPat
     calls += ["cjson.encode, cjson.decode(('['):rep(200) .. '\"' .. ('\\\\n.'):rep(9000) .. '\"' .. (']'):rep(200))"]
     calls += ["cjson.encode, cjson.decode('[\"' .. ('\\\\n.'):rep(9000) .. '\", {\"a\": 1, \"a\": 2}]')"]
     calls += [f"cjson.encode, {random_calls.literal({key: str(key) for n in range(300) for key in (n, f'k{n}')})}"]
+    escaped = {key: {-n: n, n + 0.5: {f"/{n}": n}} for n in range(100) for key in (f'"{n}', f"/{n}", f"A{n}", f"\t{n}")}
+    calls += [f"cjson.encode, {random_calls.literal(escaped)}"]
     script = random_calls.script(calls)
     expected = compiled.run("EVAL", script, 0)
-    assert expected.startswith(b"*123\r\n")
+    assert expected.startswith(b"*124\r\n")
     monkeypatch.setattr("hypercache.core._compiled.stage_for", lambda *_: None)
     assert interpreted.run("EVAL", script, 0) == expected
 
