@@ -68,3 +68,12 @@ def test_a_frozen_subscriber_node_delays_a_reply_only_up_to_the_limit() -> None:
     triangle = Triangle()
     triangle.cluster.world.hosts[triangle.third].sleep()
     assert PUBLISH_ORDER_MAX_SECONDS <= triangle.run([SCRIPT]) < PUBLISH_ORDER_MAX_SECONDS + 0.5
+
+
+def test_a_delayed_script_keeps_its_place_among_the_commands_of_its_client() -> None:
+    triangle = Triangle()
+    triangle.delay_messages_of(triangle.origin, 0.2)
+    for command in (*AT_CLIENT, ("EVAL", "return redis.call('INCR', KEYS[1])", 1, "key"), ("INCR", "key"), SCRIPT, *AT_CLIENT):
+        triangle.client.send(*command)
+    triangle.cluster.run(1.0)
+    assert (triangle.client.replies[1:3], triangle.received) == ([1, 2], b"CPC")

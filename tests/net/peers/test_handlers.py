@@ -72,12 +72,15 @@ def test_raft_is_for_members_only() -> None:
 
 
 @pytest.mark.parametrize("late", [False, True])
-def test_handler_exception_becomes_an_internal_error_without_details(late: bool, logged: list[dict[str, Any]]) -> None:
+@pytest.mark.parametrize("kind", [RuntimeError, SystemExit])
+def test_handler_exception_becomes_an_internal_error_without_details(
+    late: bool, kind: type[BaseException], logged: list[dict[str, Any]]
+) -> None:
     waits: list[Deferred[Any]] = []
 
     def handle(context: PeerContext, message: Heartbeat) -> Any:
         if not late:
-            raise RuntimeError("the secret cause")
+            raise kind("the secret cause")
         waits.append(Deferred())
         return waits[-1]
 
@@ -86,7 +89,7 @@ def test_handler_exception_becomes_an_internal_error_without_details(late: bool,
     link, wire = linked(factory)
     link.dataReceived(beat(1) + write(b"v"))
     for each in waits:
-        each.errback(RuntimeError("the secret cause"))
+        each.errback(kind("the secret cause"))
     clock.advance(0)
     error, done = wire.events()
     assert isinstance(error, GenericError)
