@@ -3,7 +3,7 @@
 -- LuaJIT's own conversion of floats is wrong for some numbers, such as 1e-153 with `%.2f` and 25e9 with `%.0e`. Its `%s` and `%q`
 -- differ too. So those arguments are converted first, and LuaJIT gets a layout that has `%s` in their place.
 
-local tools = ...
+local tools, cache = ...
 
 local select, type, unpack = select, type, unpack
 local find, format, gsub, match, sub = string.find, string.format, string.gsub, string.match, string.sub
@@ -57,8 +57,6 @@ local CONVERTERS = {
   e = float, E = float, f = float, g = float, G = float, c = character, q = quoted, s = text,
 }
 
-local plans, cached = {}, 0
-
 -- Return the layout for LuaJIT, the function that converts each argument, and its conversion specification.
 local function plan_of(layout)
   local converters, conversions = {}, {}
@@ -76,18 +74,13 @@ local function plan_of(layout)
     converters[#converters + 1], conversions[#conversions + 1] = converter, conversion
     return converter ~= number_of and converter ~= text and '%s' or nil
   end)
-  local plan = {layout = own, converters = converters, conversions = conversions}
-  if #own <= CACHED_LAYOUT_BYTES_MAX and type(layout) == 'string' then
-    if cached == CACHED_LAYOUTS_MAX then
-      plans, cached = {}, 0
-    end
-    plans[layout], cached = plan, cached + 1
-  end
-  return plan
+  return {layout = own, converters = converters, conversions = conversions}
 end
 
+local plans = cache(plan_of, CACHED_LAYOUTS_MAX, CACHED_LAYOUT_BYTES_MAX)
+
 return function(layout, ...)
-  local plan = plans[layout] or plan_of(layout)
+  local plan = plans[layout]
   local converters, conversions, arguments = plan.converters, plan.conversions, {...}
   local count = #converters
   if select('#', ...) < count then

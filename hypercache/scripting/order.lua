@@ -4,6 +4,8 @@
 -- order, for example to remove `cjson.encode(job)` from a set again. The order here depends on the keys alone: numbers ascending,
 -- then strings by their bucket in a table of Lua 5.1. That is Redis's order unless two keys share a bucket.
 
+local cache = ...
+
 local next, rawget, type = next, rawget, type
 local band, bxor, lshift, rshift = bit.band, bit.bxor, bit.lshift, bit.rshift
 local byte, sort, huge = string.byte, table.sort, math.huge
@@ -11,22 +13,16 @@ local byte, sort, huge = string.byte, table.sort, math.huge
 local CACHED_KEYS_MAX = 1024
 local CACHED_KEY_BYTES_MAX = 64
 
-local hashes, cached = {}, 0
-
 local function hash_of(key)
   local hash = #key
   local step = rshift(hash, 5) + 1
   for position = #key, step, -step do
     hash = bxor(hash, lshift(hash, 5) + rshift(hash, 2) + byte(key, position))
   end
-  if #key <= CACHED_KEY_BYTES_MAX then
-    if cached == CACHED_KEYS_MAX then
-      hashes, cached = {}, 0
-    end
-    hashes[key], cached = hash, cached + 1
-  end
   return hash
 end
+
+local hashes = cache(hash_of, CACHED_KEYS_MAX, CACHED_KEY_BYTES_MAX)
 
 -- Append strings to `keys` in bucket order. A string whose bucket is taken gets the last free one.
 local function append_by_bucket(keys, strings)
@@ -38,7 +34,7 @@ local function append_by_bucket(keys, strings)
   local buckets, free = {}, size
   for index = 1, #strings do
     local key = strings[index]
-    local bucket = band(hashes[key] or hash_of(key), size - 1) + 1
+    local bucket = band(hashes[key], size - 1) + 1
     if not buckets[bucket] then
       buckets[bucket], strings[index] = key, false
     end

@@ -24,7 +24,7 @@ from hypercache.scripting.translation import translate
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-_LUA_MODULES: Final = ("order", "lua51", "format", "recursion", "replies", "registering", "cjson", "cmsgpack", "struct")
+_LUA_MODULES: Final = ("cache", "order", "lua51", "format", "recursion", "replies", "registering", "cjson", "cmsgpack", "struct")
 _ARGUMENTS_MAX_COUNT: Final = 200
 """More arguments than this are passed in tables, because Lua's stack is limited."""
 

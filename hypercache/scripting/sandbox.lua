@@ -177,11 +177,12 @@ end
 
 -- Replaced Lua functions
 
-local ordered = parts.order()
+local cache = parts.cache()
+local ordered = parts.order(cache)
 local tools = {fail = fail, expected = expected, ordered = ordered, tick = tick, format_float = core.format_float or host.format_float}
 local standard, nesting = parts.lua51(tools)
 tools.to_number, tools.whole = standard.tonumber, standard.whole
-standard.string.format = parts.format(tools)
+standard.string.format = parts.format(tools, cache)
 standard.coroutine.running, standard.coroutine.status = recursion.running, recursion.status
 
 local globals = {
