@@ -5,6 +5,7 @@ Some are the defaults of settings (``hypercache.config``).
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Final
 
 KIB: Final = 1024
@@ -760,3 +761,8 @@ TRANSFER_RETRY_SECONDS: Final = 60.0
 # Keys that `import --follow` must copy again: how many are read at once, and how many may wait.
 RECOPY_BATCH_COUNT: Final = 1000
 RECOPY_MAX_COUNT: Final = 5_000_000
+
+
+def request_size(request: Sequence[bytes]) -> int:
+    """Return the bytes that a request counts for in a size limit."""
+    return max(sum(map(len, request)), ARGUMENT_MIN_BYTES * len(request))

@@ -19,13 +19,13 @@ from hypercache.limits import (
     RAFT_GATHER_AGAIN_SECONDS,
     RAFT_GATHER_BYTES,
     RAFT_GATHER_SECONDS,
+    request_size,
 )
 from hypercache.raft_stores.batches import CURRENT_RULES, batch_entry, decode_answer, encode_unit
 from hypercache.raft_stores.contention import Contention
 from hypercache.raft_stores.evictions import eviction
 from hypercache.raft_stores.read_sets import log_mark, written_by
 from hypercache.raft_stores.reservations import Reservation, Reservations
-from hypercache.resp.parser import request_size
 from hypercache.values import BLOB
 from hypercache.values.rdb import module_code
 

@@ -5,7 +5,7 @@ The compiled core parses ordinary requests itself and passes unusual ones to `Re
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from typing import Final
 
 from hypercache.errors import HyperCacheError
@@ -235,11 +235,6 @@ class RequestParser:
         if arguments is None:
             raise RequestError("Protocol error: unbalanced quotes in request")
         return arguments
-
-
-def request_size(request: Sequence[bytes]) -> int:
-    """Return the bytes that a request counts for in a size limit."""
-    return max(sum(map(len, request)), ARGUMENT_MIN_BYTES * len(request))
 
 
 def split_quoted(line: bytes) -> list[bytes] | None:

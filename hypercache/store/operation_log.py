@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from hypercache.limits import ARGUMENT_MIN_BYTES, OPERATION_LOG_KEY_MAX_BYTES, OPERATION_LOG_KEY_MAX_COUNT, OPERATION_LOG_MAX_BYTES
+from hypercache.limits import OPERATION_LOG_KEY_MAX_BYTES, OPERATION_LOG_KEY_MAX_COUNT, OPERATION_LOG_MAX_BYTES, request_size
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -52,8 +52,7 @@ class OperationLog:
         self._used_bytes -= size
         if chain is None or chain[-1].stamp != follows:
             chain, size = deque(), 0
-        command_bytes = max(sum(map(len, command)), ARGUMENT_MIN_BYTES * len(command))
-        added = LoggedOperation(follows, stamp, tuple(command), command_bytes + _ENTRY_BYTES)
+        added = LoggedOperation(follows, stamp, tuple(command), request_size(command) + _ENTRY_BYTES)
         chain.append(added)
         size += added.size
         while size > OPERATION_LOG_KEY_MAX_BYTES or len(chain) > OPERATION_LOG_KEY_MAX_COUNT:

@@ -10,9 +10,9 @@ from itertools import chain
 from operator import attrgetter
 from typing import TYPE_CHECKING, Final
 
+from hypercache.limits import request_size
 from hypercache.net.streams.fragments import transfer_seconds
 from hypercache.resp.execution.failover import NO_LEASE
-from hypercache.resp.parser import request_size
 from hypercache.resp.placement import key_positions
 from hypercache.resp.replies import error
 

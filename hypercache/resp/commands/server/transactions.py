@@ -13,13 +13,12 @@ import msgspec
 
 from hypercache.errors import CommandError
 from hypercache.levels import ASYNC
-from hypercache.limits import TRANSACTION_MAX_BYTES
+from hypercache.limits import TRANSACTION_MAX_BYTES, request_size
 from hypercache.resp.arguments import is_integer
 from hypercache.resp.execution.batch import has_one_primary, is_batchable, is_primary_of, marks_request, run_batch
 from hypercache.resp.execution.call import OUT_OF_MEMORY, perform
 from hypercache.resp.execution.internal_request import finish_call, runs_locally, submit
 from hypercache.resp.execution.local_run import run_here
-from hypercache.resp.parser import request_size
 from hypercache.resp.placement import spread_error
 from hypercache.resp.replies import OK, QUEUED, array, error, null_array
 from hypercache.resp.reply_limit import transaction_replies
