@@ -111,7 +111,7 @@ class BusyConnections:
             thread.join()
             self._sender = None
 
-    def patience(self, stalled_at: float = -inf) -> float:
+    def grace_period(self, stalled_at: float = -inf) -> float:
         """Return how much longer than usual to wait for the cluster, in seconds, because a member has just been busy.
 
         With ``stalled_at``, the time of this node's last stall, that counts too.

@@ -151,7 +151,7 @@ class ReplyFence:
     async def _read(self) -> bool:
         """Read the Raft log. Return False if that is not possible, because there is no leader."""
         began = self._clock.seconds()
-        while not self._has_waited(began, STALL_CONFIRM_SECONDS + self._busy.patience()):
+        while not self._has_waited(began, STALL_CONFIRM_SECONDS + self._busy.grace_period()):
             try:
                 await self._log.read()
             except HyperCacheError:

@@ -50,7 +50,7 @@ class StallFence:
     """Detects stalls of this node, and holds its slots until its view is confirmed.
 
     A node that finds no leader within `STALL_CONFIRM_SECONDS` counts as cut off. It then serves if ``serves_alone``
-    (``on_partition = "serve"``), and refuses otherwise. Unsharded stores are left to ``majority``. ``patience`` returns by how
+    (``on_partition = "serve"``), and refuses otherwise. Unsharded stores are left to ``majority``. ``grace_period`` returns by how
     many seconds busy members extend that wait.
     """
 
@@ -63,7 +63,7 @@ class StallFence:
         *,
         clock: Any,
         serves_alone: bool,
-        patience: Callable[[], float] = float,
+        grace_period: Callable[[], float] = float,
     ) -> None:
         self.stalls = 0  # stalls after which the view had to be confirmed
         self._log = log
@@ -72,7 +72,7 @@ class StallFence:
         self._majority = majority
         self._clock = clock
         self._serves_alone = serves_alone
-        self._patience = patience
+        self._grace_period = grace_period
         self._ticked_at: float = clock.seconds()
         self._stalled_at = -inf
         # The term at the last check, and at the last one before the stall.
@@ -135,7 +135,7 @@ class StallFence:
         self.tick()
         if number != self._round:
             return
-        if not self._log.leader and self._clock.seconds() >= self._give_up_at + self._patience():
+        if not self._log.leader and self._clock.seconds() >= self._give_up_at + self._grace_period():
             _log.warn("no leader has confirmed the view of this node; it counts as cut off from the majority")
             if not self._serves_alone:
                 self._ring.refuse(refusing=True)

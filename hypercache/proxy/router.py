@@ -56,7 +56,7 @@ class ProxyRouter(Router):
         get: Command,
         timeout: float = FORWARD_TIMEOUT_SECONDS,
         tracer: Tracer | None = None,
-        patience: Callable[[], float] = float,
+        grace_period: Callable[[], float] = float,
     ) -> None:
         super().__init__(
             ring,
@@ -66,7 +66,7 @@ class ProxyRouter(Router):
             client_address=lambda _: None,
             timeout=timeout,
             tracer=tracer,
-            patience=patience,
+            grace_period=grace_period,
         )
         self.forwarding: ProxyForwarding = ProxyForwarding(
             link_to,

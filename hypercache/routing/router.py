@@ -89,7 +89,7 @@ class Router:
         timeout: the timeout of a forwarded command, in seconds.
         handover: tracks this node's slots that still await handover from their previous primary; None if there are never any.
         quorum: this node's manager of quorum stores; None if there are never any.
-        patience: returns for how many seconds beyond their deadline commands are retried, because a node has been busy.
+        grace_period: returns for how many seconds beyond their deadline commands are retried, because a node has been busy.
 
     Attributes:
         relays: this node holds no keys, so data commands never run locally.
@@ -116,10 +116,10 @@ class Router:
         flush: FlushOptions | None = None,
         may_be_outdated: Callable[[], bool] = bool,
         is_consistent_with: Callable[[int], bool] = lambda _: True,
-        patience: Callable[[], float] = float,
+        grace_period: Callable[[], float] = float,
     ) -> None:
         self._ring = ring
-        self.patience = patience
+        self.grace_period = grace_period
         self._link_to = link_to
         self.halted = ""
         # Returns whether the ring is from before this node's restart, and a current one is likely to arrive.
@@ -616,7 +616,7 @@ class Router:
         After a ring change they get a second timeout: detecting a failure may have used up the first, and a handover follows.
         """
         extension = self._timeout if self._ring_age() < self._timeout else 0.0
-        wait = next_attempt(tasks, self._clock.seconds() - extension - self.patience())
+        wait = next_attempt(tasks, self._clock.seconds() - extension - self.grace_period())
         if wait is None:
             refuse(tasks, NO_PRIMARY if self._uses_one_primary(session) else _UNREACHABLE)
         else:

@@ -196,7 +196,7 @@ class ScatterGather:
     # All nodes
 
     def _may_retry(self, task: CommandTask) -> bool:
-        return bool(self._clock.seconds() < task.sink.deadline + self._router.patience())
+        return bool(self._clock.seconds() < task.sink.deadline + self._router.grace_period())
 
     def _reachable(self) -> list[int]:
         """Return the reachable nodes that hold data. An unreachable node learns of a flush when it returns."""

@@ -205,10 +205,10 @@ class Handover:
             self._schedule_retry(source)
             return
         is_followed = source == self._followed and self._failover.has_complete_units(source)
-        told = response.told and not self._failover.has_restarted(source)
-        if told and (is_followed or self._failover.has_stepped_back(source)):
+        has_sent_all = response.told and not self._failover.has_restarted(source)
+        if has_sent_all and (is_followed or self._failover.has_stepped_back(source)):
             self.taken += self._settle(source, slots)
-        elif told:
+        elif has_sent_all:
             self._settle(source, slots & self._reclaimed)
             self.taken += self._settle(source, slots & self._catching_up.slots_synced_with(source))
         self._compare(source)

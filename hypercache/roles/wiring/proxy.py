@@ -86,7 +86,7 @@ class ProxyWiring:
             get=table.commands["get"],
             timeout=timeout,
             tracer=tracer,
-            patience=cluster_port.busy.patience,
+            grace_period=cluster_port.busy.grace_period,
         )
         self._client = client = ClusterClient(self._any_node, table, keyspace, observer, clock=reactor, timeout=timeout)
         self._barrier = ClusterBarrier(reactor, settings.cluster.heartbeat, self._catch_up)

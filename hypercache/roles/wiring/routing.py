@@ -105,12 +105,12 @@ class RoutingWiring:
             ),
             may_be_outdated=self._may_be_outdated,
             is_consistent_with=replication.is_consistent_with,
-            patience=lambda: busy.patience(self.fence.stalled_at),
+            grace_period=lambda: busy.grace_period(self.fence.stalled_at),
         )
         majority = MajorityFence(control, ring, sharding.handover, clock=reactor, silence=self._silence)
         serves_alone = cluster.on_partition == "serve"
         self.fence: StallFence = StallFence(
-            control, ring, sharding.handover, majority, clock=reactor, serves_alone=serves_alone, patience=busy.patience
+            control, ring, sharding.handover, majority, clock=reactor, serves_alone=serves_alone, grace_period=busy.grace_period
         )
         self.reply_fence = ReplyFence(
             control, ring, self.fence, busy, watch_acks=lambda: self.replica_acks.watch(), clock=reactor, wall=wall

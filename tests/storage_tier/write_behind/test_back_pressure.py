@@ -120,7 +120,7 @@ def test_writes_are_not_rejected_while_a_slow_tier_makes_progress(
 ) -> None:
     node = start(*MEMORY, "storage.timeout=5")
     storage.backend.held = []
-    told = [node.run(*sets(100, b"%d:" % client)) for client in range(160)]
+    replies = [node.run(*sets(100, b"%d:" % client)) for client in range(160)]
 
     def release_one() -> bool:
         # A batch takes three iterations, which is more than half of the timeout.
@@ -128,11 +128,11 @@ def test_writes_are_not_rejected_while_a_slow_tier_makes_progress(
         held = storage.backend.held
         if held:
             held.pop(0)()
-        return all(told)
+        return all(replies)
 
     began = reactor.seconds()
     node.until(release_one)
-    assert told == [[OK] * 100] * 160
+    assert replies == [[OK] * 100] * 160
     assert reactor.seconds() - began > 20
     storage.backend.release()
 
