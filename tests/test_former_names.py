@@ -2,18 +2,30 @@
 
 from __future__ import annotations
 
+import dis
+import errno
+import inspect
+import random
+import re
 import subprocess
 import sys
 from importlib import import_module
+from itertools import pairwise
 from pathlib import Path
 from pkgutil import resolve_name
 
 import pytest
 
 import hypercache
+from hypercache.errors import ConfigurationError
+from hypercache.former_names.aliases import AttributeAlias
+from hypercache.former_names.attributes import ATTRIBUTES
 from hypercache.former_names.members import RENAMED
 from hypercache.former_names.modules import MOVED
+from hypercache.former_names.parameters import PARAMETERS
 from hypercache.resp import placement
+from hypercache.wire import tracing
+from tests.resp.exchange import EngineClient
 
 SAME_OBJECT = """
 from {former} import {name} as former
@@ -45,6 +57,7 @@ def run(program, stdin=""):
     ("former", "present", "name"),
     [
         ("hypercache.auth.handshake", "hypercache.net.auth.handshake", "Handshake"),
+        ("hypercache.handlers.heartbeat", "hypercache.net.heartbeat_handler", "HeartbeatHandler"),
         ("hypercache.layers.stack", "hypercache.net.layers.stack", "FrameLayer"),
         ("hypercache.loading.read_through", "hypercache.storage_tier.loading.read_through", "Loaded"),
         ("hypercache.tracing", "hypercache.net.tracing", "Tracer"),
@@ -102,3 +115,74 @@ def test_every_renamed_member_resolves_and_hides_no_current_one():
 )
 def test_former_member_gives_the_same_object(former, present):
     assert resolve_name(f"hypercache.{former}") is resolve_name(f"hypercache.{present}")
+
+
+def assigned_names(owner):
+    """Return the instance attributes that the methods of a class assign."""
+    functions = [inspect.unwrap(each) for each in vars(owner).values() if inspect.isfunction(each)]
+    code = [each for function in functions for each in dis.get_instructions(function)]
+    return {each.argval for before, each in pairwise(code) if each.opname == "STORE_ATTR" and before.argval == "self"}
+
+
+def test_every_renamed_attribute_exists_and_hides_no_current_one():
+    for module, classes in ATTRIBUTES.items():
+        for name, attributes in classes.items():
+            owner = resolve_name(f"hypercache.{module}:{name}")
+            source = Path(inspect.getfile(owner)).read_text()
+            body = re.split(r"\n(?=[a-z@])", re.split(rf"\nclass {name}\b", source)[1])[0]
+            assigned = assigned_names(owner)
+            for former, current in attributes.items():
+                assert hasattr(owner, current) or current in {*assigned, *owner.__annotations__}, (name, current)
+                assert former not in assigned, (name, former)
+                assert not re.search(rf"^    (def )?{former}(\(|:| =)", body, re.MULTILINE), (name, former)
+                if type(vars(owner)[former]) is AttributeAlias:
+                    assert not any(former in assigned_names(each) for each in owner.__subclasses__()), (name, former)
+
+
+def test_every_renamed_parameter_exists_and_hides_no_current_one():
+    for module, functions in PARAMETERS.items():
+        for name, keywords in functions.items():
+            function = resolve_name(f"hypercache.{module}:{name}")
+            parameters = inspect.signature(function.__wrapped__).parameters.keys()
+            assert parameters >= set(keywords.values()), name
+            assert parameters.isdisjoint(keywords), name
+
+
+def test_objects_that_a_plugin_gets_have_their_former_members():
+    session = EngineClient().session
+    keyspace = session.keyspace
+    assert session.server.aside is session.server.scheduler
+    assert session.store.judge == session.store.update_fast_path
+    assert session.store.blank().now_ms == session.store.now_ms
+    keyspace.expires_unasked = False
+    assert keyspace.expires_actively is False
+    keyspace.start_journals(lambda store: None, lapsed=True)
+    assert session.store.lapsed == {}
+    with pytest.raises(TypeError, match="multiple values"):
+        keyspace.start_journals(lambda store: None, lapsed=True, invalidated=True)
+
+
+def test_former_tables_follow_the_current_declarations():
+    bounds = import_module("hypercache.config.bounds")
+    assert (bounds.LOWEST["resp.databases"], bounds.HIGHEST["tracing.sample"]) == (1, 1)
+    assert bounds.CHOICES["log.format"] == ("text", "json")
+    examples = {
+        "SIZES": "resp.value_max",
+        "SHARES": "loading.beta",
+        "SECRETS": "storage.url",
+        "PATHS": "storage.path",
+        "TOLD": "node.name",
+    }
+    for table, setting in examples.items():
+        assert set(getattr(bounds, table)) & set(examples.values()) == {setting}
+    assert "key" in resolve_name("hypercache.resp.syntax:SYNTAX")["get"]
+    assert b"request_policy:all_shards" in resolve_name("hypercache.resp.tips:TIPS")["dbsize"]
+
+
+def test_former_helpers_work(tmp_path):
+    trace = tracing.root(random.Random(1), 1)
+    assert tracing.parse_traceparent(tracing.format_traceparent(trace)).trace_id == tracing.trace_id(trace)
+    assert resolve_name("hypercache.persist.segments:is_full")(OSError(errno.ENOSPC, ""))
+    assert not resolve_name("hypercache.persist.traces:holds_stores")(tmp_path)
+    with pytest.raises(ConfigurationError, match="cannot be read"):
+        resolve_name("hypercache.tap:read_config")(str(tmp_path))

@@ -201,7 +201,7 @@ def _assigned_by_constructor(cls: type) -> set[str]:
     constructor = vars(cls).get("__init__")
     if not inspect.isfunction(constructor):
         return set()
-    return {each.argval for each in dis.get_instructions(constructor) if each.opname == "STORE_ATTR"}
+    return {each.argval for each in dis.get_instructions(inspect.unwrap(constructor)) if each.opname == "STORE_ATTR"}
 
 
 def _argument_count(annotation: str) -> int | None:

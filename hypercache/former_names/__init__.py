@@ -10,7 +10,7 @@ from importlib.util import find_spec, spec_from_loader
 from types import ModuleType
 from typing import TYPE_CHECKING, Any, Final
 
-from hypercache.former_names.members import RENAMED
+from hypercache.former_names.aliases import WITH_ALIASES, add_aliases
 from hypercache.former_names.modules import MOVED
 
 if TYPE_CHECKING:
@@ -30,7 +30,7 @@ class FormerNames(MetaPathFinder, Loader):
 
     def find_spec(self, fullname: str, path: Sequence[str] | None = None, target: object = None) -> ModuleSpec | None:
         """Return a spec if the name is a former name of an existing module, or if the module has renamed members."""
-        if fullname.startswith(_PREFIX) and fullname.removeprefix(_PREFIX) in RENAMED:
+        if fullname in WITH_ALIASES:
             spec = PathFinder.find_spec(fullname, path)
             if spec is not None and type(spec.loader) is SourceFileLoader:
                 spec.loader = _MemberLoader(fullname, spec.loader.path)
@@ -53,21 +53,11 @@ class FormerNames(MetaPathFinder, Loader):
 
 
 class _MemberLoader(SourceFileLoader):
-    """Loads a module, and adds a ``__getattr__`` for the former names of its members."""
+    """Loads a module, and adds the former names of its members."""
 
     def exec_module(self, module: ModuleType) -> None:
         super().exec_module(module)
-        renamed, own_lookup = RENAMED[self.name.removeprefix(_PREFIX)], vars(module).get("__getattr__")
-
-        def lookup(name: str) -> Any:
-            if name in renamed:
-                other, _, current = renamed[name].rpartition(":")
-                return getattr(import_module(_PREFIX + other) if other else module, current)
-            if own_lookup is None:
-                raise AttributeError(f"module {self.name!r} has no attribute {name!r}")
-            return own_lookup(name)
-
-        vars(module)["__getattr__"] = lookup
+        add_aliases(module)
 
 
 def install() -> None:

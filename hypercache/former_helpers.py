@@ -1,0 +1,89 @@
+"""Functions and tables of earlier releases that the package no longer uses. `hypercache.former_names` has their import paths."""
+
+from __future__ import annotations
+
+import time
+from operator import attrgetter
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from hypercache.changes.stamps import joined
+from hypercache.config.sections import Settings, secret_names, setting_specs
+from hypercache.errors import ConfigurationError
+from hypercache.net.tls.context import ServerContext
+from hypercache.persistence.directory_probe import _stored
+from hypercache.persistence.disk import _FULL
+from hypercache.persistence.stores.records import StoreReader
+from hypercache.resp import built_in_commands
+from hypercache.resp.metadata.tips import tips_of
+from hypercache.roles.process.fd_limits import clients_that_fit
+from hypercache.wire.tracing import span_id, trace_id
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from OpenSSL import SSL
+
+    from hypercache.config.sections import TLSSettings
+    from hypercache.net.tls.context import Certificates
+    from hypercache.persistence.disk import Disk
+    from hypercache.wire.extension import Trace
+    from hypercache.wire.messages import QuorumRecord
+
+_SPECS: Final = setting_specs().items()
+SIZES: Final = frozenset(name for name, spec in _SPECS if spec.unit == "bytes")
+LOWEST: Final = {name: spec.min for name, spec in _SPECS if spec.min}
+HIGHEST: Final = {name: spec.max for name, spec in _SPECS if spec.max is not None}
+CHOICES: Final = {name: spec.choices for name, spec in _SPECS if spec.choices}
+SHARES: Final = frozenset(name for name, spec in _SPECS if not spec.unit and isinstance(attrgetter(name)(Settings()), float))
+SECRETS: Final = tuple(secret_names())
+PATHS: Final = frozenset(name for name, spec in _SPECS if spec.path)
+TOLD: Final = frozenset(name for name, spec in _SPECS if spec.advertised)
+
+_COMMANDS: Final = [each for entry in built_in_commands().commands.values() for each in (entry, *entry.subcommands.values())]
+SYNTAX: Final = {entry.name: entry.syntax for entry in _COMMANDS if entry.syntax}
+TIPS: Final = {entry.name: tuple(tips_of(entry)) for entry in _COMMANDS if entry.tips}
+TOO_NEW: Final = "ERR '{name}' runs when all nodes of the cluster have this version"
+
+
+def format_traceparent(trace: Trace) -> str:
+    """Return the W3C ``traceparent`` header for the calls that a traced request makes."""
+    return f"00-{trace_id(trace).hex()}-{span_id(trace).hex()}-01"
+
+
+def holds_stores(data_dir: Path) -> bool:
+    """Return whether a data directory has persisted records. Raises OSError if it cannot be read."""
+    return any(isinstance(found, list) for found in _stored(data_dir))
+
+
+def is_full(error: OSError) -> bool:
+    """Return whether an error means that the disk or the quota is full."""
+    return error.errno in _FULL
+
+
+def raise_file_limit(max_clients: int) -> None:
+    """Raise the open-file limit for that many clients, as far as the hard limit allows."""
+    clients_that_fit(max_clients, 0)
+
+
+def read_config(path: str | None) -> str:
+    """Return the text of a configuration file; empty for None. Raises ConfigurationError if it cannot be read."""
+    try:
+        return "" if path is None else Path(path).read_text(encoding="utf-8")
+    except (OSError, UnicodeDecodeError) as error:
+        raise ConfigurationError(f"the configuration file {path} cannot be read: {error}") from None
+
+
+def read_file(disk: Disk, name: str) -> Iterator[tuple[int, object]]:
+    """Iterate over a store file as `StoreReader` does."""
+    return iter(StoreReader(disk, name))
+
+
+def server_context(certificates: Certificates, settings: TLSSettings, section: str) -> SSL.Context:
+    """Return a context for incoming connections. Raises ConfigurationError if OpenSSL rejects the certificates."""
+    return ServerContext(certificates, settings, section).current(time.time())
+
+
+def stamp_of(record: QuorumRecord) -> int:
+    """Return a record's stamp."""
+    return joined(record.hlc, record.origin)

@@ -1,0 +1,82 @@
+"""Gives the members of a module that has just been loaded their former names."""
+
+from __future__ import annotations
+
+from functools import wraps
+from importlib import import_module
+from typing import TYPE_CHECKING, Any, Final
+
+from hypercache.former_names.attributes import ATTRIBUTES
+from hypercache.former_names.members import RENAMED
+from hypercache.former_names.parameters import PARAMETERS
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+    from types import ModuleType
+
+WITH_ALIASES: Final = frozenset(f"hypercache.{name}" for name in (*RENAMED, *ATTRIBUTES, *PARAMETERS))
+"""The modules that need `add_aliases`."""
+
+
+class MethodAlias:
+    """The former name of a method. Like a method, it gives way to an instance attribute of that name."""
+
+    def __init__(self, current: str, keywords: Mapping[str, str] | None) -> None:
+        self._current = current
+        self._keywords = keywords
+
+    def __get__(self, instance: object, owner: type) -> Any:
+        found = getattr(owner, self._current, self) if instance is None else getattr(instance, self._current)
+        return _accepting(found, self._keywords)
+
+
+class AttributeAlias(MethodAlias):
+    """The former name of an attribute."""
+
+    def __set__(self, instance: object, value: object) -> None:
+        setattr(instance, self._current, value)
+
+
+def add_aliases(module: ModuleType) -> None:
+    """Add the former names of a module's members, of the attributes of its classes, and of parameters."""
+    name = module.__name__.removeprefix("hypercache.")
+    renamed, parameters = RENAMED.get(name, {}), PARAMETERS.get(name, {})
+    for path, keywords in parameters.items():
+        class_name, _, function = path.rpartition(".")
+        owner = getattr(module, class_name) if class_name else module
+        if function in vars(owner):
+            setattr(owner, function, _accepting(vars(owner)[function], keywords))
+    for class_name, attributes in ATTRIBUTES.get(name, {}).items():
+        owner = getattr(module, class_name)
+        for former, current in attributes.items():
+            alias = MethodAlias if callable(getattr(owner, current, None)) else AttributeAlias
+            setattr(owner, former, alias(current, parameters.get(f"{class_name}.{former}")))
+    if renamed:
+        _add_lookup(module, renamed, parameters)
+
+
+def _add_lookup(module: ModuleType, renamed: Mapping[str, str], parameters: Mapping[str, Mapping[str, str]]) -> None:
+    own_lookup = vars(module).get("__getattr__")
+
+    def lookup(name: str) -> Any:
+        if name in renamed:
+            other, _, current = renamed[name].rpartition(":")
+            return _accepting(getattr(import_module(f"hypercache.{other}") if other else module, current), parameters.get(name))
+        if own_lookup is None:
+            raise AttributeError(f"module {module.__name__!r} has no attribute {name!r}")
+        return own_lookup(name)
+
+    vars(module)["__getattr__"] = lookup
+
+
+def _accepting(function: Any, keywords: Mapping[str, str] | None) -> Any:
+    """Return a function that also accepts former keywords."""
+    if not keywords:
+        return function
+
+    @wraps(function)
+    def call(*arguments: Any, **named: Any) -> Any:
+        translated = {keywords[name]: named.pop(name) for name in keywords if name in named}
+        return function(*arguments, **named, **translated)
+
+    return call
