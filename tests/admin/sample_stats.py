@@ -95,7 +95,7 @@ SAMPLE_STATS: dict[str, Any] = {
         "quorum_takeovers": 75,
         "quorum_lease_ms": 76,
     },
-    "cluster": {"ready": 1, "has_majority": 1, "members_down": 0, "rebalancing": 0},
+    "cluster": {"ready": 1, "has_majority": 1, "members_down": 0, "rebalancing": 0, "import_mode": 0},
     "slots": {"primary": 5461, "unserved": 0},
     "lag": {"7": {"member": "seven", "seconds": 1.5}},
     "memory": {"used": 91, "maxmemory": 92, "cgroup_limit": 93},
