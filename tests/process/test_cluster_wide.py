@@ -146,6 +146,8 @@ def test_changed_user_applies_at_every_member(cluster: Cluster, library_bytes: i
 
 
 def test_stores_and_scripts_change_at_every_member(cluster: Cluster) -> None:
+    # Other tests share the cluster.
+    cluster.clients[0].script_flush()
     for number, one, other in cluster.rounds():
         one.execute_command("HYPERCACHE.STORE", "CREATE", "books")
         assert b"books" in other.execute_command("HYPERCACHE.STORE", "LIST")

@@ -88,7 +88,8 @@ def test_the_last_node_of_an_unsharded_store_and_its_proxy_pass_no_probe(cluster
 
 @pytest.mark.parametrize("restarted", ["the new primary", "both successors"])
 def test_a_discarded_write_stays_discarded_after_a_restart(cluster: Cluster, restarted: str) -> None:
-    nodes = start_three(cluster, "--set=persistence.mode=log", "--set=persistence.fsync=always", "--set=replication.window=1")
+    # With `always`, a write behind a full send window would not be acknowledged.
+    nodes = start_three(cluster, "--set=persistence.mode=log", "--set=persistence.fsync=no", "--set=replication.window=1")
 
     def primary_at(node: Node) -> Node:
         with node.client() as client:
@@ -108,7 +109,9 @@ def test_a_discarded_write_stays_discarded_after_a_restart(cluster: Cluster, res
         for key in KEYS[:3]:
             client.set(key, "w")
             assert client.wait(1, 30) == 0
+        size = client.info("persistence")["aof_current_size"]
         assert client.decrby("counter", 30) == 270
+        wait_until(lambda: client.info("persistence")["aof_current_size"] > size, what="the write in the log")
     logged = {node: len(node.log.read_text()) for node in others}
     old.kill()
     for node in others:
