@@ -758,6 +758,11 @@ TRANSFER_BATCH_BYTES: Final = 256 * KIB
 TRANSFER_TIMEOUT_SECONDS: Final = 60.0
 # How long temporary errors of the target, or a lost connection to the source, are retried.
 TRANSFER_RETRY_SECONDS: Final = 60.0
+# An import confirms its writes after this time or this many bytes, and keeps them in memory until then.
+IMPORT_CONFIRM_SECONDS: Final = 0.5
+IMPORT_CONFIRM_BYTES: Final = 16 * MIB
+# How often one run of an import empties the target and starts again, before it fails.
+IMPORT_RESTARTS_MAX_COUNT: Final = 5
 # Keys that `import --follow` must copy again: how many are read at once, and how many may wait.
 RECOPY_BATCH_COUNT: Final = 1000
 RECOPY_MAX_COUNT: Final = 5_000_000

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 @click.option("--follow", is_flag=True, help="Keep applying that server's changes. Ctrl-C or SIGTERM applies the rest and exits.")
 @client_options(MERGE_OPTION, *tls_options("from-", "the source"))
 def import_(path: str | None, source: str | None, follow: bool, merge: bool, as_json: bool, **options: Any) -> None:
-    """Import an RDB file, an AOF directory, or a running Redis or Valkey server.
+    """Import an RDB file, an AOF directory, or a running Redis or Valkey server or cluster.
 
     All databases, TTLs and functions are imported. Exits with 3 if some data was left out, such as the types of modules.
     """

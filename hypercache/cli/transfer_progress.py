@@ -6,6 +6,7 @@ import json
 import sys
 import time
 from contextlib import contextmanager
+from datetime import timedelta
 from typing import TYPE_CHECKING, Any, Final
 
 import click
@@ -22,14 +23,14 @@ if TYPE_CHECKING:
 
 _EXIT_INCOMPLETE: Final = 3
 _REFRESH_SECONDS: Final = 0.1
-_LAG_LINE_SECONDS: Final = 5.0
+_LINE_SECONDS: Final = 5.0
 MERGE_OPTION: Final = click.option(
     "--merge", is_flag=True, help="Allow a cluster that has keys. Keys of the same name are overwritten."
 )
 
 
 class Display:
-    """Shows progress on standard error if it is a terminal. Otherwise it prints only the replication lag."""
+    """Shows progress on standard error if it is a terminal. Otherwise it prints a line every few seconds."""
 
     def __init__(self, *, as_json: bool) -> None:
         console = Console(stderr=True)
@@ -38,20 +39,42 @@ class Display:
         self._task = self.bar.add_task("connecting", total=None)
         self._as_json = as_json
         self._last: tuple[object, float] = (None, 0.0)  # the last phase or lag that was shown, and when
+        self._phase = "", 0.0, 0, 0  # its name, and the time, the work done and the count when it was first shown
+        self._last_lag = 0.0, 0, 0  # the time, the lag and the offset
+        self.report = Report(self.progress)
 
     def progress(self, phase: str, done: int, total: int) -> None:
-        """Show a phase and its share of the work."""
-        if self._is_due(phase, _REFRESH_SECONDS):
-            self.bar.tasks[0].total = total or None
-            self.bar.update(self._task, description=phase, completed=done)
+        """Show a phase, its share of the work, the rate and the time left."""
+        if not self._is_due(phase, _LINE_SECONDS if self.bar.disable else _REFRESH_SECONDS):
+            return
+        now, count = time.monotonic(), self.report.counts["keys"] + self.report.counts["commands"]
+        name, began, first_done, first_count = self._phase
+        if phase != name or done < first_done:
+            self._phase = phase, now, done, count
+            self._draw(phase, done, total)
+            return
+        unit = "commands" if self.report.counts["commands"] else "keys"
+        line = f"{phase}: {(count - first_count) / (now - began):,.0f} {unit}/s"
+        line += _time_left(total - done, (done - first_done) / (now - began))
+        self._draw(line, done, total)
+        if self.bar.disable and not self._as_json:
+            click.echo(line + (f", {100 * done // total} % done" if total else ""), err=True)
 
     def lag(self, lag: int, stale: int, offset: int) -> None:
-        """Show the replication lag."""
-        line = f"following: lag {lag:,} bytes" + (f", {stale:,} keys to copy again" if stale else "")
+        """Show the replication lag, the rate, and the time left until the lag is 0."""
+        line, now = f"following: lag {lag:,} bytes", time.monotonic()
+        (then, last_lag, last_offset), self._last_lag = self._last_lag, (now, lag, offset)
+        if then and offset > last_offset:
+            line += f", {(offset - last_offset) / (now - then):,.0f} bytes/s" + _time_left(lag, (last_lag - lag) / (now - then))
+        line += f", {stale:,} keys to copy again" if stale else ""
         if not self.bar.disable and not self._as_json:
-            self.progress(f"{line}. To cut over, stop the writers and press Ctrl-C", 0, 0)
-        elif self._is_due(not lag and not stale, _LAG_LINE_SECONDS):
+            self._draw(f"{line}. To cut over, stop the writers and press Ctrl-C", 0, 0)
+        elif self._is_due(not lag and not stale, _LINE_SECONDS):
             click.echo(json.dumps({"lag_bytes": lag, "stale_keys": stale, "offset": offset}) if self._as_json else line)
+
+    def _draw(self, text: str, done: int, total: int) -> None:
+        self.bar.tasks[0].total = total or None
+        self.bar.update(self._task, description=text, completed=done)
 
     def _is_due(self, state: object, seconds: float) -> bool:
         now = time.monotonic()
@@ -59,6 +82,10 @@ class Display:
             return False
         self._last = state, now
         return True
+
+
+def _time_left(work: int, rate: float) -> str:
+    return f", {timedelta(seconds=round(work / rate))} left" if work > 0 and rate > 0 else ""
 
 
 @contextmanager
@@ -76,12 +103,12 @@ def reported_transfer(
 def reported(verb: str, *, as_json: bool, to_stderr: bool = False) -> Iterator[tuple[Report, Display]]:
     """Show the progress of the block, and print its result or its error."""
     display, started = Display(as_json=as_json), time.monotonic()
-    report = Report(display.progress)
+    report = display.report
     try:
         with display.bar:
             yield report, display
     except (TransferError, ConfigurationError) as error:
-        raise click.ClickException(str(error)) from None
+        raise click.ClickException("; ".join(filter(None, (str(error), report.advice)))) from None
     except OSError as error:
         raise click.ClickException(f"{error.filename or 'the file'}: {error.strerror}") from None
     result = {**report.as_json(), "seconds": round(time.monotonic() - started, 2)}

@@ -59,6 +59,7 @@ _COMMAND_MODULES: Final = (
     "stats.tracing",
     "commands.cluster.stores",
     "commands.cluster.nodes",
+    "commands.cluster.continuity",
     "commands.cluster.config",
     "commands.cluster.report",
     "commands.cluster.cluster",

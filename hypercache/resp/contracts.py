@@ -378,6 +378,8 @@ class StoreLike(Protocol):
     exchanges: int
     importing: bool
     shows_expired: bool
+    floor: int
+    local_flushes: int
 
     @property
     def expiry_ms(self) -> int: ...

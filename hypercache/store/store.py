@@ -150,6 +150,7 @@ class Store:
         replicas: number of nodes that hold each key; 0 for the node's setting.
         created: index of the control plane entry that created the store, which distinguishes stores of the same name. 0 for a
             built-in store.
+        local_flushes: number of flushes that did not raise `floor`, because journaling was off.
         exchanges: number of times the whole content was swapped or replaced.
         instance: distinguishes the marks of this copy of a Raft store from those of other members and processes.
         guard: if set, replies wait for it.
@@ -200,6 +201,7 @@ class Store:
         "keeps_expired",
         "leases",
         "level",
+        "local_flushes",
         "name",
         "operation_log",
         "replicas",
@@ -275,7 +277,7 @@ class Store:
         self.level = ASYNC
         self.expired_fields = 0
         self.replicas = 0
-        self.created = self.exchanges = 0
+        self.created = self.exchanges = self.local_flushes = 0
         self.awaited: Awaited | None = None
 
     def update_fast_path(self) -> None:
@@ -773,6 +775,8 @@ class Store:
         self._empty()
         if self.dirty is not None:
             self.floor = self.next_stamp()
+        else:
+            self.local_flushes += 1
 
     def discard_all(self) -> None:
         """Reset the store to empty without journaling or raising the floor, so that records from peers are accepted again."""

@@ -4,28 +4,27 @@ from __future__ import annotations
 
 import re
 import shlex
-from contextlib import suppress
+from contextlib import closing, suppress
 from itertools import islice
 from typing import TYPE_CHECKING, Any, BinaryIO, Final
 
 from hypercache.errors import TransferError
 from hypercache.limits import TRANSFER_BATCH_BYTES, VALUE_MAX_BYTES
+from hypercache.transfer.checkpoint import StartOverError
 from hypercache.transfer.connection import ReplyError, pack
 from hypercache.transfer.loader import Loader, databases_of, now_ms
 from hypercache.transfer.rdb_file import BACKUP_HEADER, Field, RdbReader, is_rdb, verify
 from hypercache.transfer.replay import WHOLE_DATABASES, Replayer, other_databases
 from hypercache.transfer.scan import scan_keys
+from hypercache.transfer.target import Target
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Callable, Iterator
     from pathlib import Path
 
     from hypercache.transfer.connection import Connection
     from hypercache.transfer.replay import Command
     from hypercache.transfer.report import Report
-
-_SHIFT_MS: Final = 1 << 45
-"""Added to deadlines while an AOF is replayed, so that no key expires before a later command extends its TTL. About 1,100 years."""
 
 _LINE_MAX_BYTES: Final = 1024
 _CHECK_BATCH_COUNT: Final = 100
@@ -38,22 +37,24 @@ def import_files(path: Path, target: Connection, report: Report, *, merge: bool)
     paths = _files_of(path)
     if path.is_dir():
         paths = _newest(path, paths, report)
-    report.progress("verifying", 0, 0)
-    has_commands = [_verify(each, report, is_last=each == paths[-1]) for each in paths]
-    loader = Loader(target, report, _SHIFT_MS if any(has_commands) else 0)
-    if not merge:
-        loader.require_empty([*databases_of(target)])
-    elif any(has_commands):
-        _require_mergeable(paths, Loader(target, report))
-    total, done = sum(each.stat().st_size for each in paths), 0
-    for each in paths:
-        with each.open("rb") as file:
-            for position in _load(file, str(each), loader):
-                report.progress("importing", done + position, total)
-        done += each.stat().st_size
-    loader.flush()
-    if loader.shift_ms:
-        _restore_deadlines(loader)
+    with closing(Target(target, report)) as cluster:
+        report.progress("verifying", 0, 0)
+        has_commands = [_verify(each, report, is_last=each == paths[-1]) for each in paths]
+        if merge and any(has_commands):
+            cluster.retry(lambda: _require_mergeable(paths, cluster.loader))
+        earlier = cluster.begin([str(path.resolve())], merge=merge, replays=any(has_commands))
+        cause = None if earlier is None else StartOverError("an earlier import of this file was interrupted")
+        while True:
+            try:
+                if cause is not None:
+                    cluster.start_over(cause)
+                _load_all(paths, cluster, report)
+                break
+            except StartOverError as error:
+                cause = error
+        if any(has_commands):
+            cluster.retry(lambda: _count_keys(cluster.loader))
+        cluster.finish()
 
 
 def _files_of(path: Path) -> list[Path]:
@@ -173,33 +174,49 @@ def _overwrites(command: Command) -> bool:
     return command[0] == b"SET" and not {b"NX", b"XX", b"KEEPTTL"}.intersection(map(bytes.upper, command[3:]))
 
 
-def _load(file: BinaryIO, name: str, loader: Loader) -> Iterator[int]:
-    """Load one file, yielding the position from time to time."""
-    has_rdb = is_rdb(file.read(len(BACKUP_HEADER)))
-    file.seek(0)
-    if has_rdb:
-        reader = RdbReader(file.read, name)
-        loader.select(0)
-        for entry in reader.entries(now_ms=now_ms(), shift_ms=loader.shift_ms):
-            loader.load(entry)
-            yield reader.position
-        file.seek(reader.position)
+def _load_all(paths: list[Path], target: Target, report: Report) -> None:
+    total, done = sum(each.stat().st_size for each in paths), 0
+
+    def on_progress() -> None:
+        report.progress("importing", done + file.tell(), total)
+
+    for path in paths:
+        with path.open("rb") as file:
+            has_rdb = is_rdb(file.read(len(BACKUP_HEADER)))
+            file.seek(0)
+            if has_rdb:
+                reader = RdbReader(file.read, str(path))
+                target.load(reader.entries(now_ms=0 if target.loader.keeps_expired else now_ms()), file.tell, on_progress)
+                file.seek(reader.position)
+            if file.peek(1):
+                _replay(file, str(path), target, on_progress)
+        done += path.stat().st_size
+
+
+def _replay(file: BinaryIO, name: str, target: Target, on_progress: Callable[[], None]) -> None:
+    """Run the commands of an AOF. A fault raises StartOverError, because there is no server from which to copy keys again."""
+    report = target.loader.report
 
     def on_reply(database: int, command: Command, reply: Any) -> None:
         if isinstance(reply, ReplyError):
             reason = str(reply).partition(", with args")[0]
-            loader.report.omit(f"{command[0].decode(errors='replace')} was refused: {reason}", command[min(1, len(command) - 1)])
+            report.omit(f"{command[0].decode(errors='replace')} was refused: {reason}", command[min(1, len(command) - 1)])
 
-    replayer, batch, sent_at = Replayer(loader, on_reply), [], file.tell()
-    for command, position in _commands(file, name):
-        batch.append(_shifted(command))
-        if position - sent_at >= TRANSFER_BATCH_BYTES:
-            replayer.run(batch)
-            batch, sent_at = [], position
-            yield position
-    replayer.run(batch)
-    if replayer.transaction is not None:
-        loader.report.notes.append(f"{name} ends with an incomplete transaction, which was ignored")
+    replayer, batch, sent_at = Replayer(target.loader, on_reply), [], file.tell()
+    with target.surviving():
+        for command, position in _commands(file, name):
+            batch.append(command)
+            target.will_write(flushes=command[0].upper() in WHOLE_DATABASES)
+            if position - sent_at >= TRANSFER_BATCH_BYTES:
+                replayer.run(batch)
+                batch, sent_at = [], position
+                on_progress()
+        replayer.run(batch)
+        target.confirm()
+        if replayer.transaction is not None:
+            report.notes.append(f"{name} ends with an incomplete transaction, which was ignored")
+        return
+    raise StartOverError("the target failed while the AOF was replayed")
 
 
 def _commands(file: BinaryIO, name: str) -> Iterator[tuple[Command, int]]:
@@ -231,31 +248,13 @@ def _commands(file: BinaryIO, name: str) -> Iterator[tuple[Command, int]]:
         return
 
 
-def _shifted(command: Command) -> Command:
-    """Add `_SHIFT_MS` to a command's deadline. Redis logs all key deadlines in these three forms."""
-    name, index = command[0].upper(), 0
-    if name == b"PEXPIREAT" or (name == b"RESTORE" and b"ABSTTL" in map(bytes.upper, command[4:])):
-        index = 2
-    elif name == b"SET":
-        index = next((i + 1 for i in range(3, len(command) - 1) if command[i].upper() == b"PXAT"), 0)
-    if 0 < index < len(command) and command[index].isdigit() and int(command[index]):
-        command[index] = b"%d" % (int(command[index]) + _SHIFT_MS)
-    return command
-
-
-def _restore_deadlines(loader: Loader) -> None:
-    """Subtract `_SHIFT_MS` again, which deletes the keys that have expired, and count the remaining keys."""
+def _count_keys(loader: Loader) -> None:
+    """Count the keys that the commands have left, and those of them that have expired."""
     target, counts = loader.target, loader.report.counts
-    counts["keys"] = 0
+    counts["keys"] = counts["expired keys"] = 0
+    loader.report.progress("counting keys", 0, 0)
+    target.attempt("CLIENT", "IMPORT-SOURCE", "OFF")
     for number in sorted(loader.databases):
         loader.select(number)
-        for keys in scan_keys(target):
-            target.send(b"".join([pack(b"PEXPIRETIME", key) for key in keys]))
-            for key, deadline in zip(keys, target.replies(len(keys)), strict=True):
-                if isinstance(deadline, ReplyError):
-                    raise TransferError(f"{target.name} refused PEXPIRETIME: {deadline}; flush it and import again")
-                if deadline > _SHIFT_MS:
-                    loader.add(pack(b"PEXPIREAT", key, deadline - _SHIFT_MS))
-                counts["expired keys" if _SHIFT_MS < deadline <= _SHIFT_MS + now_ms() else "keys"] += 1
-            loader.flush()
-            loader.report.progress("setting TTLs", counts["keys"], 0)
+        stored, visible = target.call("DBSIZE"), sum(map(len, scan_keys(target)))
+        counts.update({"keys": visible, "expired keys": max(0, stored - visible)})

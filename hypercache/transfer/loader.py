@@ -61,6 +61,7 @@ class Loader:
         self.target = target
         self.report = report
         self.shift_ms = shift_ms
+        self.keeps_expired = False  # whether `restore` writes expired keys too, for import mode
         self.selected: int | str | None = None
         self.databases: set[int] = set()  # those that have been selected
         self._batch: list[bytes] = []
@@ -117,7 +118,7 @@ class Loader:
 
     def restore(self, key: bytes, deadline: int, dump: bytes, tags: Sequence[bytes] = ()) -> None:
         """Write a key from its DUMP payload, unless it has expired."""
-        if deadline and deadline <= now_ms():
+        if deadline and deadline <= now_ms() and not self.keeps_expired:
             self.report.counts["expired keys"] += 1
             return
         self.report.counts["keys"] += 1

@@ -1,80 +1,154 @@
-"""Copies keys again whose changes the target could not reproduce while following a server.
+"""Copies keys again whose changes the target may not have, while following a server.
 
-That happens if the target lacks a command, refuses it, or has expired a key before the command that extends its TTL arrived. Such
-a key is *stale*, and so is every key that a later command names together with it. Stale keys are read from the source in one
-transaction with its replication offset, and written to the target when the stream has reached exactly that offset.
+That happens if the target lacks a command, refuses it, or fails before it has confirmed it. Such a key is *stale*, and so is every
+key that a later command names together with it. Stale keys are read from the source in one transaction with its replication offset,
+and written to the target when the stream has reached exactly that offset.
 """
 
 from __future__ import annotations
 
-from itertools import islice
-from typing import TYPE_CHECKING, Any, Final
+from collections import deque
+from itertools import islice, takewhile
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from hypercache.errors import TransferError
 from hypercache.limits import RECOPY_BATCH_COUNT, RECOPY_MAX_COUNT
-from hypercache.transfer.connection import ReplyError, pack, parse_info
-from hypercache.transfer.replay import other_databases
+from hypercache.slots import slot_of
+from hypercache.transfer.checkpoint import StartOverError
+from hypercache.transfer.connection import ConnectionLostError, ReplyError, pack, parse_info
+from hypercache.transfer.replay import WITHOUT_KEYS, other_databases
+from hypercache.transfer.retry import check_available
 from hypercache.transfer.scan import DeadlineReader
 
 if TYPE_CHECKING:
+    from collections.abc import Iterable
+
     from hypercache.transfer.connection import Connection
     from hypercache.transfer.loader import Loader
-    from hypercache.transfer.replay import Command
+    from hypercache.transfer.replay import Change, Command
 
-_KEY_TTL: Final = frozenset((b"PEXPIREAT", b"PERSIST"))
-_FIELD_TTL: Final = frozenset((b"HPEXPIREAT", b"HPERSIST"))
-_NEEDS_KEY: Final = frozenset((b"SET", b"LMOVE", b"RPOPLPUSH", b"SMOVE", b"COPY", b"MOVE"))
-"""Commands that reply with nil or 0, and write nothing, if a key is missing. The source sends them only if they did write."""
+_SCRIPTS: Final = frozenset((b"EVAL", b"EVALSHA"))
+"""Before version 5, Redis replicates scripts instead of their effects. They may use keys that they do not name."""
+
+
+class _Copy(NamedTuple):
+    offset: int  # the source's replication offset when the key was read
+    database: int
+    key: bytes
+    deadline: int
+    dump: bytes | None  # None if the key did not exist
 
 
 class Recopier:
-    """Tracks stale keys. `step` must be called whenever the stream has advanced."""
+    """Tracks stale keys. Call `read` and `write` whenever the stream has advanced, and never let it pass `due_offset`."""
 
-    def __init__(self, loader: Loader) -> None:
+    def __init__(self, loader: Loader, *, in_cluster: bool = False) -> None:
         self._loader = loader
-        self._suspects: list[tuple[int, Command]] = []  # commands whose keys are stale, until the source has named those keys
+        self._in_cluster = in_cluster
+        self._suspects: list[Change] = []  # commands whose keys are stale, until the source has named those keys
         self._names: set[bytes] = set()  # a superset of the stale keys' names
         self._stale: dict[tuple[int, bytes], None] = {}
-        self._copies: list[tuple[int, bytes, int, bytes | None]] = []  # database, key, deadline, dump
-        self._backlog_end: int | None = None  # the source's offset when the snapshot had been loaded
-        self._is_in_backlog = True
-        self.due_offset: int | None = None  # the offset at which the copies were read
+        self._copies: deque[_Copy] = deque()  # ordered by offset
+        self._unconfirmed: list[tuple[int, bytes]] = []  # keys whose copies have been written
 
     @property
     def count(self) -> int:
         """About how many keys are stale."""
         return len(self._suspects) + len(self._stale)
 
-    def source_is_at(self, offset: int) -> None:
-        """Record the source's current offset."""
-        if self._backlog_end is None:
-            self._backlog_end = offset
+    @property
+    def due_offset(self) -> int | None:
+        """The offset at which the next copy must be written."""
+        return self._copies[0].offset if self._copies else None
 
     def observe(self, database: int, command: Command, reply: Any) -> None:
         """Check the target's reply to a command that succeeded at the source."""
-        name = command[0]
-        if (
-            isinstance(reply, ReplyError)
-            # In the backlog, a key may have expired here and been partly recreated before its TTL is extended.
-            or (name in _KEY_TTL and (reply == 0 or self._is_in_backlog))
-            or (name in _NEEDS_KEY and not reply)
-            or (name in _FIELD_TTL and -2 in reply)
-            or (self._names and not self._names.isdisjoint(command[1:]))
-        ):
+        if isinstance(reply, ReplyError) or (self._names and self._may_read_stale_key(command)):
+            self.distrust([(database, command)])
+
+    def distrust(self, changes: Iterable[Change]) -> None:
+        """Mark the keys of commands as stale. Raises StartOverError for a command that does not name what it changes."""
+        for database, command in changes:
+            if command[0] in WITHOUT_KEYS or command[0] in _SCRIPTS:
+                raise StartOverError(f"the result of the source's {command[0].decode()} at the target is unknown")
             self._suspects.append((database, command))
             self._names.update(command[1:])
-        elif name == b"SWAPDB" and self.count:
-            raise TransferError("the source ran SWAPDB while keys were being copied again; flush the target and import again")
+
+    def on_fault(self, loader: Loader) -> None:
+        """Treat the unconfirmed copies as lost, and continue with a new loader."""
+        self._loader = loader
+        self._stale.update(dict.fromkeys(self._unconfirmed))
+        self._names.update(key for _, key in self._unconfirmed)
+        self._unconfirmed = []
+
+    def on_confirmed(self) -> None:
+        """Record that the target has all copies that were written."""
+        self._unconfirmed = []
+
+    def drop_copies(self) -> None:
+        """Forget the copies that are not written yet, because the source's history has changed."""
+        self._copies.clear()
 
     def step(self, source: Connection, offset: int) -> None:
-        """Write the copies if they are due at ``offset``, and read the next ones."""
-        self._is_in_backlog = self._backlog_end is None or offset < self._backlog_end
+        """Read and write copies until none is due at ``offset``."""
+        self.read(source)
+        while self.due_offset == offset:
+            self.write(offset)
+            self.read(source)
+
+    def read(self, source: Connection, replication_id: str | None = None) -> None:
+        """Read the next stale keys, unless copies are waiting. Copies from another history than the given one are dropped."""
         self._find_keys(source)
-        while self.due_offset == offset or (self.due_offset is None and self._stale):
-            if self.due_offset is None:
-                self._read(source)
-            else:
-                self._write()
+        if self._copies or not self._stale:
+            return
+        # A transaction of a Redis Cluster is limited to one slot and one database.
+        groups: dict[tuple[int, int], list[bytes]] = {}
+        for database, key in islice(self._stale, RECOPY_BATCH_COUNT):
+            groups.setdefault((database, slot_of(key) if self._in_cluster else 0), []).append(key)
+        deadlines, requests = DeadlineReader(source), []
+        for (database, _), keys in groups.items():
+            reads = [pack(b"DUMP", key) + deadlines.request(key) for key in keys]
+            requests += [pack(b"SELECT", database), pack(b"MULTI"), pack(b"INFO", b"replication"), *reads, pack(b"EXEC")]
+        source.send(b"".join(requests))
+        for (database, _), keys in groups.items():
+            results = _checked(source, _checked(source, source.replies(2 * len(keys) + 4))[-1])
+            info = parse_info(results[0])
+            if replication_id in (None, info.get("master_replid", replication_id)):
+                for key, dump, ttl in zip(keys, results[1::2], results[2::2], strict=True):
+                    self._copies.append(_Copy(int(info["master_repl_offset"]), database, key, deadlines.deadline(ttl), dump))
+
+    def write(self, offset: int) -> None:
+        """Write the copies that are due at ``offset``. It is safe to repeat after a fault."""
+        due = list(takewhile(lambda copy: copy.offset == offset, self._copies))
+        loader, counts = self._loader, self._loader.report.counts
+        keys_before = counts["keys"]
+        try:
+            for copy in due:
+                loader.select(copy.database)
+                if copy.dump is None:
+                    # Only an existing key leaves a tombstone, without which a failed node could bring its version back.
+                    loader.add(pack(b"SET", copy.key, b"", b"PXAT", 1))
+                else:
+                    loader.restore(copy.key, copy.deadline, copy.dump)
+            loader.flush()
+            for copy in due:
+                if copy.dump is None:
+                    loader.select(copy.database)
+                    loader.add(pack(b"DEL", copy.key))
+            loader.flush()
+        finally:
+            counts["keys"] = keys_before
+        for copy in due:
+            self._copies.popleft()
+            del self._stale[copy.database, copy.key]
+            self._unconfirmed.append((copy.database, copy.key))
+        counts["keys copied again"] += len(due)
+        self._trim_names()
+
+    def _may_read_stale_key(self, command: Command) -> bool:
+        return command[0] in (b"SORT", b"SWAPDB", *_SCRIPTS) or (
+            command[0] not in WITHOUT_KEYS and not self._names.isdisjoint(command[1:])
+        )
 
     def _find_keys(self, source: Connection) -> None:
         suspects = self._suspects
@@ -82,41 +156,26 @@ class Recopier:
             return
         source.send(b"".join([pack(b"COMMAND", b"GETKEYS", *command) for _, command in suspects]))
         for (database, command), keys in zip(suspects, source.replies(len(suspects)), strict=True):
-            if isinstance(keys, ReplyError):
-                self._loader.report.omit("a command without keys was refused", command[0])
+            if isinstance(keys, ReplyError) and str(keys).startswith("ERR"):
+                self._loader.report.omit("a command with unknown keys may not have been applied", command[0])
                 continue
+            _checked(source, [keys])
             self._stale.update(((number, key), None) for number in (database, *other_databases(command)) for key in keys)
         self._suspects = []
-        if len(self._names) > 2 * len(self._stale):
-            self._names = {key for _, key in self._stale}
+        self._trim_names()
         if len(self._stale) > RECOPY_MAX_COUNT:
-            raise TransferError(f"over {RECOPY_MAX_COUNT:,} keys must be copied again; import when the source is less busy")
+            raise StartOverError(f"over {RECOPY_MAX_COUNT:,} keys must be copied again")
 
-    def _read(self, source: Connection) -> None:
-        keys, deadlines = list(islice(self._stale, RECOPY_BATCH_COUNT)), DeadlineReader(source)
-        reads = [pack(b"SELECT", database) + pack(b"DUMP", key) + deadlines.request(key) for database, key in keys]
-        source.send(b"".join([pack(b"MULTI"), pack(b"INFO", b"replication"), *reads, pack(b"EXEC")]))
-        replies = source.replies(3 * len(keys) + 3)
-        results = replies[-1]
-        refusal = next(
-            (each for each in (*replies, *(results if isinstance(results, list) else ())) if isinstance(each, ReplyError)), None
-        )
-        if refusal is not None:
-            raise TransferError(f"{source.name} refused to read a key that must be copied again: {refusal}")
-        self.due_offset = int(parse_info(results[0])["master_repl_offset"])
-        for (database, key), dump, ttl in zip(keys, results[2::3], results[3::3], strict=True):
-            self._copies.append((database, key, deadlines.deadline(ttl), dump))
+    def _trim_names(self) -> None:
+        if not self._suspects and len(self._names) > 2 * len(self._stale):
+            self._names = {key for _, key in self._stale}
 
-    def _write(self) -> None:
-        loader, counts = self._loader, self._loader.report.counts
-        keys_before = counts["keys"]
-        for database, key, deadline, dump in sorted(self._copies, key=lambda copy: copy[0]):
-            loader.select(database)
-            loader.add(pack(b"DEL", key) if dump is None else pack(b"RESTORE", key, deadline, dump, b"REPLACE", b"ABSTTL"))
-            del self._stale[database, key]
-        loader.flush()
-        counts["keys"] = keys_before
-        counts["keys copied again"] += len(self._copies)
-        self._copies, self.due_offset = [], None
-        if not self._stale:
-            self._names.clear()
+
+def _checked(source: Connection, replies: list[Any]) -> list[Any]:
+    """Return the replies, unless one is an error."""
+    for reply in replies:
+        if isinstance(reply, ReplyError):
+            check_available(source, reply)
+            text = f"{source.name} refused to read a key that must be copied again: {reply}"
+            raise ConnectionLostError(text, source) if str(reply).startswith(("MOVED", "ASK")) else TransferError(text)
+    return replies

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from itertools import groupby
 from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.errors import TransferError
 from hypercache.transfer.connection import ReplyError, pack
 from hypercache.transfer.loader import check_fatal
+from hypercache.transfer.retry import check_available
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -14,11 +16,13 @@ if TYPE_CHECKING:
     from hypercache.transfer.loader import Loader
 
 Command = list[bytes]
+Change = tuple[int, Command]
+"""A command and the database in which it runs."""
 
 _IGNORED: Final = frozenset((b"PING", b"REPLCONF", b"PUBLISH", b"SPUBLISH"))
 WHOLE_DATABASES: Final = frozenset((b"FLUSHALL", b"FLUSHDB", b"SWAPDB"))
 """Commands that would also affect the keys that the target had before a merge."""
-_WITHOUT_KEYS: Final = frozenset((b"FLUSHDB", b"SWAPDB", b"FUNCTION", b"SCRIPT"))
+WITHOUT_KEYS: Final = WHOLE_DATABASES | {b"FUNCTION", b"SCRIPT"}
 
 
 class Replayer:
@@ -28,59 +32,66 @@ class Replayer:
     """
 
     def __init__(self, loader: Loader, on_reply: Callable[[int, Command, Any], None]) -> None:
-        self._loader = loader
+        self.loader = loader
         self._on_reply = on_reply
-        self._batch: list[Command] = []
         self.transaction: list[Command] | None = None  # the commands after an open MULTI
         self.database = 0
 
     def run(self, commands: Iterable[Command]) -> None:
         """Run commands and wait for their replies."""
-        for command in commands:
-            name = command[0] = command[0].upper()
-            if name == b"MULTI":
-                self.transaction = []
-            elif name == b"EXEC":
-                queued, self.transaction = self.transaction or [], None
-                for each in queued:
-                    self._add(each)
-            elif self.transaction is not None:
-                self.transaction.append(command)
-            else:
-                self._add(command)
-        self._send()
+        self.send([change for command in commands for change in self.resolve(command)])
 
-    def _add(self, command: Command) -> None:
-        name = command[0]
-        if name == b"SELECT":
-            self._send()
+    def resolve(self, command: Command) -> list[Change]:
+        """Take the next command, and return the changes that it completes."""
+        name = command[0] = command[0].upper()
+        if name == b"MULTI":
+            self.transaction = []
+        elif name == b"EXEC":
+            queued, self.transaction = self.transaction or [], None
+            return [change for each in queued for change in self.resolve(each)]
+        elif self.transaction is not None:
+            self.transaction.append(command)
+        elif name == b"SELECT":
             self.database = int(command[1])
-        elif name == b"FLUSHALL":
-            # FLUSHALL would also empty the target's named stores.
-            self._send()
-            for number in sorted(self._loader.databases):
-                self._loader.select(number)
-                self._loader.target.call("FLUSHDB")
         elif name not in _IGNORED:
-            if name in (b"MOVE", b"COPY", b"SWAPDB"):
-                self._loader.databases.update(other_databases(command))
-            self._batch.append(command)
+            return [(self.database, _replacing(command) if name == b"FUNCTION" else command)]
+        return []
 
-    def _send(self) -> None:
-        batch, self._batch = self._batch, []
-        if not batch:
-            return
-        loader, target = self._loader, self._loader.target
-        loader.select(self.database)
+    def send(self, changes: Iterable[Change]) -> None:
+        """Run changes and wait for their replies. Raises ConnectionLostError if the target is not available."""
+        for (database, flushes_all), group in groupby(changes, lambda change: (change[0], change[1][0] == b"FLUSHALL")):
+            if flushes_all:
+                # FLUSHALL would also empty the target's named stores.
+                for number in sorted(self.loader.databases):
+                    self._send(number, [[b"FLUSHDB"]])
+            else:
+                self._send(database, [command for _, command in group])
+
+    def _send(self, database: int, batch: list[Command]) -> None:
+        loader, target = self.loader, self.loader.target
+        loader.select(database)
         loader.flush()
         target.send(b"".join([pack(*command) for command in batch]))
         for command, reply in zip(batch, target.replies(len(batch)), strict=True):
             if isinstance(reply, ReplyError):
+                check_available(target, reply)
                 check_fatal(target, reply)
-                if command[0] in _WITHOUT_KEYS:
+                if command[0] == b"FUNCTION" and "not found" in str(reply):
+                    continue
+                if command[0] in WITHOUT_KEYS:
                     raise TransferError(f"{target.name} refused the source's {command[0].decode()}: {reply}")
-            self._on_reply(self.database, command, reply)
+            elif command[0] in (b"MOVE", b"COPY", b"SWAPDB"):
+                loader.databases.update(other_databases(command))
+            self._on_reply(database, command, reply)
         loader.report.counts["commands"] += len(batch)
+
+
+def _replacing(command: Command) -> Command:
+    """Let a FUNCTION command replace libraries, because every primary of a Redis Cluster sends it."""
+    options = [each.upper() for each in command[1:]]
+    if options[:1] == [b"LOAD"]:
+        return [*command[:2], b"REPLACE", command[-1]]
+    return [*command[:3], b"REPLACE"] if options[:1] == [b"RESTORE"] and b"FLUSH" not in options else command
 
 
 def other_databases(command: Command) -> list[int]:

@@ -1,36 +1,34 @@
-"""Import from a running Redis or Valkey server, by acting as its replica (PSYNC)."""
+"""Import from a running Redis or Valkey server, or from all primaries of a Redis Cluster, by acting as a replica (PSYNC)."""
 
 from __future__ import annotations
 
 import select
-import ssl
 import time
 from typing import TYPE_CHECKING, Final
 
-from hypercache.backoff import Backoff
+from hypercache.client.servers import display_address
 from hypercache.errors import TransferError
-from hypercache.limits import TRANSFER_BATCH_BYTES, TRANSFER_RETRY_SECONDS, TRANSFER_TIMEOUT_SECONDS
-from hypercache.transfer.connection import CommandParser, Connection, ConnectionLostError, ReplyError, pack
-from hypercache.transfer.loader import Loader, databases_of, now_ms
-from hypercache.transfer.rdb_file import Field, Library, RdbReader
-from hypercache.transfer.recopy import Recopier
-from hypercache.transfer.replay import WHOLE_DATABASES, Replayer
+from hypercache.limits import IMPORT_CONFIRM_BYTES, IMPORT_CONFIRM_SECONDS
+from hypercache.transfer.checkpoint import StartOverError
+from hypercache.transfer.connection import Connection, ConnectionLostError, ReplyError
+from hypercache.transfer.follower import Follower
+from hypercache.transfer.loader import databases_of, now_ms
+from hypercache.transfer.rdb_file import Database, Field, Key, Library, RdbReader
+from hypercache.transfer.retry import attempts
 from hypercache.transfer.scan import scan_dumps
+from hypercache.transfer.source import Source, cluster_nodes
+from hypercache.transfer.target import Target
 from hypercache.values.rdb import restore_libraries
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterator
 
+    from hypercache.transfer.checkpoint import Position
     from hypercache.transfer.connection import Server
+    from hypercache.transfer.rdb_file import Entry
     from hypercache.transfer.report import Report
 
-_VALKEY_RELEASE: Final = "9.1.0"
-"""Valkey sends its current RDB format only to replicas that announce a release that reads it."""
-
-_LINE_MAX_BYTES: Final = 1024
-_TICK_SECONDS: Final = 0.5
 _POLL_SECONDS: Final = 0.1
-_BACKOFF: Final = Backoff(0.1, 2.0)
 
 
 class Replica:
@@ -39,119 +37,247 @@ class Replica:
     def __init__(self, server: Server, target: Connection, report: Report) -> None:
         self._server = server
         self._report = report
-        self._loader = Loader(target, report)
-        self._source = Connection(server)  # for ordinary commands
-        self._stream = self._source  # the replication connection, once there is one
-        self._recopier = Recopier(self._loader)
-        self._replayer = Replayer(self._loader, self._recopier.observe)
-        self._parser = CommandParser()
-        self._replication_id = b"?"
-        self._received_at = 0.0
-        self._is_merging = False
-        self.offset = -1  # the replication offset up to which the stream has been received
+        self._target = Target(target, report, self._on_fault)
+        self._first = Connection(server)
+        self._addresses = [self._first.address]  # of all known nodes of the source
+        self._sources: list[Source] = []
+        self._followers: list[Follower] = []
+        self._follows = False
+
+    @property
+    def offset(self) -> int:
+        """The replication offset up to which the stream has been received; for a cluster, the sum over its primaries."""
+        return sum(each.offset for each in self._sources) if self._sources else -1
 
     def close(self) -> None:
-        """Close the connections to the source."""
-        self._source.socket.close()
-        self._stream.socket.close()
+        """Close the connections that this object has opened."""
+        self._first.socket.close()
+        self._close_sources()
+        self._target.close()
 
     def copy(self, *, merge: bool, follows: bool) -> None:
-        """Load a snapshot. If the server refuses replicas and ``follows`` is false, read its keys one by one instead."""
-        source, self._is_merging = self._source, merge
-        if source.database is not None:
-            raise TransferError("all databases are imported; remove the database number from the source's URL")
-        self._require_other_data_set()
-        if source.info("cluster").get("cluster_enabled") == "1":
-            self._report.notes.append("the source is one shard of a Redis Cluster; import the other primaries with --merge")
-        if not merge:
-            self._loader.require_empty([*databases_of(self._loader.target)])
-        self._report.progress("waiting for a snapshot", 0, 0)
-        answer = self._request_sync()
-        if answer.startswith(b"+FULLRESYNC "):
-            _, self._replication_id, offset = answer.split()
-            self.offset = int(offset)
-            self._load_snapshot(follows=follows)
-            return
-        refusal = f"{source.name} refused PSYNC ({answer[1:].decode(errors='replace').partition(', with args')[0]})"
-        if follows:
-            raise TransferError(f"{refusal}; use a user with +psync and +replconf, or stop the writers and import without --follow")
-        self._report.notes.append(f"{refusal}, so each key was copied as it was when it was read")
-        self._copy_keys()
+        """Load a snapshot, or resume an earlier run. Without ``follows``, a server that refuses replicas is read key by key."""
+        self._follows = follows
+        with self._first as first:
+            if first.database is not None:
+                raise TransferError("all databases are imported; remove the database number from the source's URL")
+            self._require_other_data_set(first)
+            self._find_sources(first)
+        histories = [each.connection.info("replication").get("master_replid", "") for each in self._sources]
+        names = [*map(display_address, self._addresses), *(each for each in histories if each.strip("0"))]
+        positions = self._target.begin(names, merge=merge, replays=follows)
+        try:
+            if positions is None:
+                self._copy_all()
+            else:
+                self._resume(positions)
+        except StartOverError as cause:
+            self._start_over(cause)
+        if not follows:
+            self._target.finish()
 
     def follow(self, on_lag: Callable[[int, int], None], is_stopping: Callable[[], bool]) -> None:
         """Apply the source's changes until ``is_stopping``, and then all that it has made so far.
 
         ``on_lag`` is called twice per second with the lag in bytes and the number of keys that must still be copied again.
         """
-        final_offset, next_tick = None, 0.0
-        self._received_at = time.monotonic()
-        while final_offset is None or self.offset < final_offset or self._recopier.count:
+        while True:
             try:
-                if time.monotonic() >= next_tick:
-                    next_tick = time.monotonic() + _TICK_SECONDS
-                    self._acknowledge()
-                    source_offset = self._source_offset()
-                    self._recopier.source_is_at(source_offset)
-                    on_lag(max(0, source_offset - self.offset), self._recopier.count)
-                if final_offset is None and is_stopping():
-                    final_offset = self._source_offset()
-                self._recopier.step(self._source, self.offset)
-                self._apply(self._receive())
-            except ConnectionLostError as error:
-                if error.connection is self._loader.target:
-                    raise
-                self._reconnect(error, is_stopping)
-        self._report.notes.append(f"in sync with {self._source.name} at replication offset {self.offset}")
+                self._follow(on_lag, is_stopping)
+                break
+            except StartOverError as cause:
+                self._start_over(cause)
+        verb = "in sync with" if self._target.finish() else "stopped following"
+        self._report.notes += [f"{verb} {each.name} at replication offset {each.offset}" for each in self._sources]
 
-    def _require_other_data_set(self) -> None:
+    def _require_other_data_set(self, source: Connection) -> None:
         """Refuse an import into its own source, which would apply each change again and again."""
-        source, target = self._source, self._loader.target
+        target = self._target.connection
         if source.shares("server", "run_id", target):
             raise TransferError(f"{source.name} and {target.name} are the same server; give the new cluster as --url")
         if source.shares("replication", "master_replid", target):
             raise TransferError(f"{source.name} and {target.name} replicate the same data; give the new cluster as --url")
 
-    def _request_sync(self) -> bytes:
-        """Open the replication connection, and return the first line of the reply to PSYNC."""
-        self._stream = stream = Connection(self._server)
-        # Older servers refuse some of these.
-        for option in (("capa", "eof"), ("capa", "psync2"), ("version", _VALKEY_RELEASE)):
-            stream.attempt("REPLCONF", *option)
-        stream.send(pack("PSYNC", self._replication_id, self.offset + 1 if self.offset >= 0 else -1))
-        return self._read_line()
+    def _find_sources(self, node: Connection) -> None:
+        self._close_sources()
+        if node.info("cluster").get("cluster_enabled") != "1":
+            self._sources.append(Source(self._server, [node.address], ""))
+            return
+        nodes = cluster_nodes(node)
+        self._addresses = [each.address for each in nodes]
+        for primary in sorted(each for each in nodes if each.slots):
+            source = Source(self._server, list(dict.fromkeys([primary.address, *self._addresses])), primary.slots)
+            self._sources.append(source)
+            if any(
+                each.is_self and (each.slots != primary.slots or "[" in each.slots) for each in cluster_nodes(source.connection)
+            ):
+                raise TransferError(f"slots are moving to or from {source.name}; finish the resharding first")
+        if not self._sources:
+            raise TransferError(f"no node in the cluster of {node.name} has slots")
 
-    def _read_line(self) -> bytes:
-        """Read a line without reading beyond it. Empty lines are keep-alives."""
-        line = b""
-        while not line.endswith(b"\n") and len(line) < _LINE_MAX_BYTES:
-            line = (line + self._stream.receive(1)).lstrip(b"\n")
-        return line.rstrip()
+    def _close_sources(self) -> None:
+        for each in self._sources:
+            each.close()
+        self._sources, self._followers = [], []
 
-    def _load_snapshot(self, *, follows: bool) -> None:
-        head, loader = self._read_line(), self._loader
+    def _resume(self, positions: dict[str, Position]) -> None:
+        if not self._follows or positions.keys() != {each.slots for each in self._sources}:
+            raise StartOverError("an earlier import of this source cannot be resumed")
+        for source in self._sources:
+            position = positions[source.slots]
+            source.replication_id, source.offset = position.replication_id, position.offset
+            source.continue_stream()
+            sent_until = source.latest_offset()
+            # The earlier run may have applied changes that the new primary never got.
+            if source.replication_id != position.replication_id:
+                raise StartOverError("the source has had a failover since the earlier import")
+            self._add_follower(source, position.database, sent_until)
+        self._report.notes.append(f"resumed at replication offset {self.offset}")
+
+    def _start_over(self, cause: StartOverError) -> None:
+        while True:
+            try:
+                # The target keeps its keys for as long as the source is unreachable.
+                self._find_sources_again()
+                self._target.start_over(cause)
+                self._copy_all()
+                return
+            except StartOverError as error:
+                cause = error
+
+    def _find_sources_again(self) -> None:
+        for number, is_last in enumerate(attempts()):
+            try:
+                with Connection(self._server, self._addresses[number % len(self._addresses)]) as node:
+                    self._find_sources(node)
+                return
+            except TransferError:
+                if is_last:
+                    raise
+
+    def _copy_all(self) -> None:
+        for source in self._sources:
+            try:
+                self._copy(source)
+            except ConnectionLostError as error:
+                raise StartOverError(str(error)) from None
+        for source in self._sources:
+            source.check_slots()
+
+    def _copy(self, source: Source) -> None:
+        self._report.progress(f"waiting for a snapshot of {source.name}", 0, 0)
+        answer = source.query(lambda _: source.request_sync(self._keep_up))
+        if answer.startswith("+FULLRESYNC "):
+            _, source.replication_id, offset = answer.split()
+            source.offset = int(offset)
+            self._load_snapshot(source)
+            return
+        refusal = f"{source.name} refused PSYNC ({answer[1:].partition(', with args')[0]})"
+        if self._follows:
+            raise TransferError(f"{refusal}; use a user with +psync and +replconf, or stop the writers and import without --follow")
+        self._report.notes.append(f"{refusal}, so each key was copied as it was when it was read")
+        scan = _KeyScan(source.stream, self._report)
+        self._target.load(scan.entries(), lambda: scan.size, lambda: self._report.progress(f"copying {source.name}", scan.size, 0))
+
+    def _load_snapshot(self, source: Source) -> None:
+        head, database = source.read_line(self._keep_up), 0
         if not head.startswith(b"$"):
-            raise TransferError(f"{self._source.name} sent no snapshot: {head.decode(errors='replace')}")
+            raise TransferError(f"{source.name} sent no snapshot: {head.decode(errors='replace')}")
         # A diskless transfer has no length, and ends with a random mark.
-        mark, size = (head[5:], 0) if head.startswith(b"$EOF:") else (b"", int(head[1:]))
-        reader = RdbReader(self._stream.receive, f"the snapshot of {self._source.name}")
-        loader.select(0)
-        for entry in reader.entries(now_ms=now_ms()):
-            if isinstance(entry, Field) and entry.name == b"repl-stream-db":
-                self._replayer.database = max(0, int(entry.value))
-            loader.load(entry)
-            self._report.progress("copying", reader.position, size)
-        reader.take(len(mark))
-        loader.flush()
-        if follows:
-            self._apply(reader.unparsed())
+        mark = head[5:] if head.startswith(b"$EOF:") else b""
+        reader = RdbReader(source.read, f"the snapshot of {source.name}")
+        keyspace = source.query(lambda connection: connection.info("keyspace")).values()
+        key_count = sum(int(each.partition(",")[0].removeprefix("keys=")) for each in keyspace if each.startswith("keys="))
+        keys_before = self._report.counts["keys"]
 
-    def _copy_keys(self) -> None:
-        source, loader = self._source, self._loader
+        def entries() -> Iterator[Entry]:
+            nonlocal database
+            for entry in reader.entries(now_ms=0 if self._follows else now_ms()):
+                if isinstance(entry, Field) and entry.name == b"repl-stream-db":
+                    database = max(0, int(entry.value))
+                yield entry
+
+        def on_confirmed() -> None:
+            keys = max(1, self._report.counts["keys"] - keys_before)
+            size = reader.position * max(keys, key_count) // keys if mark else int(head[1:])
+            self._report.progress(f"copying {source.name}", reader.position, size)
+            self._keep_up()
+
+        self._target.load(entries(), lambda: reader.position, on_confirmed)
+        reader.take(len(mark))
+        if self._follows:
+            self._add_follower(source, database).apply(reader.unparsed())
+        else:
+            source.stream.socket.close()
+
+    def _add_follower(self, source: Source, database: int, sent_until: int = -1) -> Follower:
+        shares = self._target.merges or len(self._sources) > 1
+        self._followers.append(Follower(source, self._target, database, shares=shares, sent_until=sent_until))
+        return self._followers[-1]
+
+    def _keep_up(self) -> None:
+        """Follow the primaries that have been copied, so that their buffers do not overflow during the other snapshots."""
+        if self._followers:
+            self._apply(until=lambda: True)
+            self._confirm()
+
+    def _follow(self, on_lag: Callable[[int, int], None], is_stopping: Callable[[], bool]) -> None:
+        followers = self._followers
+        final: list[int] = []  # each primary's offset when the stop was requested
+
+        def is_done() -> bool:
+            return all(each.source.offset >= end and not each.stale_count for each, end in zip(followers, final, strict=True))
+
+        while True:
+            self._confirm()
+            stops = is_stopping()
+            latest = [each.latest_offset() for each in self._sources]
+            on_lag(max(0, sum(latest) - self.offset), sum(each.stale_count for each in followers))
+            if stops:
+                # A failover can lower an offset.
+                final = list(map(min, final or latest, latest))
+                if is_done():
+                    return
+            self._apply(until=is_done if stops else is_stopping)
+
+    def _apply(self, until: Callable[[], bool]) -> None:
+        """Apply changes until a confirmation is due, or until the streams are idle and ``until`` returns true."""
+        due, size = time.monotonic() + IMPORT_CONFIRM_SECONDS, 0
+        while time.monotonic() < due and size < IMPORT_CONFIRM_BYTES:
+            stale = sum(each.stale_count for each in self._followers)
+            received = sum(each.step() for each in self._followers)
+            size += received
+            if not received and stale == sum(each.stale_count for each in self._followers):
+                if until():
+                    return
+                select.select([each.source.stream.socket for each in self._followers], [], [], _POLL_SECONDS)
+
+    def _confirm(self) -> None:
+        self._target.retry(self._target.confirm)
+        for each in self._followers:
+            each.on_confirmed()
+            each.source.acknowledge()
+        self._target.record({each.source.slots: each.position for each in self._followers})
+
+    def _on_fault(self) -> None:
+        for each in self._followers:
+            each.on_fault()
+
+
+class _KeyScan:
+    """Reads a server with SCAN and DUMP."""
+
+    def __init__(self, source: Connection, report: Report) -> None:
+        self._source = source
+        self._report = report
+        self.size = 0  # bytes read so far
+
+    def entries(self) -> Iterator[Entry]:
+        source = self._source
         libraries = source.attempt("FUNCTION", "DUMP")
         if isinstance(libraries, ReplyError) and "unknown" not in str(libraries):
             self._report.omit(f"the functions could not be read: {libraries}", b"FUNCTION DUMP")
-        for code in [] if isinstance(libraries, ReplyError) else restore_libraries(libraries):
-            loader.load(Library(code))
+        yield from map(Library, [] if isinstance(libraries, ReplyError) else restore_libraries(libraries))
         in_use = source.info("keyspace")
         for number in databases_of(source):
             # A source with only database 0 may refuse SELECT.
@@ -159,58 +285,9 @@ class Replica:
                 if f"db{number}" in in_use:
                     raise TransferError(f"{source.name} refused SELECT {number}: {refusal}")
                 continue
-            for key, deadline, dump in scan_dumps(source):
-                loader.select(number)
-                loader.restore(key, deadline, dump)
-                self._report.progress("copying", self._report.counts["keys"], 0)
-        loader.flush()
-
-    def _receive(self) -> bytes:
-        """Return the next bytes of the stream, but none beyond the offset at which copied keys are due; empty if it is idle."""
-        connection = self._stream.socket
-        is_buffered = isinstance(connection, ssl.SSLSocket) and connection.pending()
-        if not is_buffered and not select.select([connection], [], [], _POLL_SECONDS)[0]:
-            if time.monotonic() > self._received_at + TRANSFER_TIMEOUT_SECONDS:
-                raise ConnectionLostError(f"{self._stream.name} sent nothing for {TRANSFER_TIMEOUT_SECONDS:g} s", self._stream)
-            return b""
-        self._received_at = time.monotonic()
-        due = self._recopier.due_offset
-        return self._stream.receive(TRANSFER_BATCH_BYTES if due is None else min(TRANSFER_BATCH_BYTES, due - self.offset))
-
-    def _apply(self, data: bytes) -> None:
-        commands = self._parser.parse(data)
-        if self._is_merging and (names := WHOLE_DATABASES.intersection(command[0].upper() for command in commands)):
-            raise TransferError(f"the source ran {min(names).decode()}, which --merge cannot apply to its keys alone; import again")
-        self._replayer.run(commands)
-        self.offset += len(data)
-        # WAIT at the source asks for an acknowledgement.
-        if any(command[0] == b"REPLCONF" for command in commands):
-            self._acknowledge()
-
-    def _acknowledge(self) -> None:
-        self._stream.send(pack("REPLCONF", "ACK", self.offset))
-
-    def _source_offset(self) -> int:
-        return int(self._source.info("replication")["master_repl_offset"])
-
-    def _reconnect(self, cause: ConnectionLostError, is_stopping: Callable[[], bool]) -> None:
-        """Continue the stream on new connections. The parser keeps any partial command."""
-        give_up_at, retries = time.monotonic() + TRANSFER_RETRY_SECONDS, 0
-        while True:
-            self.close()
-            try:
-                self._source = Connection(self._server)
-                answer = self._request_sync()
-                break
-            except ConnectionLostError:
-                if time.monotonic() > give_up_at or is_stopping():
-                    raise TransferError(f"{cause}; changes after replication offset {self.offset} were not copied") from None
-                time.sleep(_BACKOFF.delay(retries))
-                retries += 1
-        if not answer.startswith(b"+CONTINUE"):
-            raise TransferError(
-                f"{cause}, and the changes after offset {self.offset} are no longer available; raise repl-backlog-size and "
-                "client-output-buffer-limit replica at the source, flush the target, and import again"
-            )
-        self._replication_id = answer[len(b"+CONTINUE ") :] or self._replication_id
-        self._received_at = time.monotonic()
+            for index, (key, deadline, dump) in enumerate(scan_dumps(source)):
+                if not index:
+                    yield Database(number)
+                self.size += len(dump)
+                # A dump ends with its version (2 bytes) and a checksum (8).
+                yield Key(key, deadline, dump[:-10], int.from_bytes(dump[-10:-8], "little"))

@@ -20,17 +20,29 @@ class Report:
         self.progress = progress
         self.counts: Counter[str] = Counter(keys=0)  # by plural noun: keys, expired keys, functions, users, ...
         self.notes: list[str] = []
+        self.advice = ""  # what to do next if the transfer fails
         self.omitted: Counter[str] = Counter()  # data that was not transferred, by reason
         self._examples: dict[str, list[str]] = {}
 
-    def omit(self, reason: str, key: bytes) -> None:
-        """Record data that was not transferred."""
+    def omit(self, reason: str, key: bytes | None = None, count: int = 1) -> None:
+        """Record data that was not transferred, with an example if there is one."""
         if reason not in self.omitted and len(self.omitted) >= _REASONS_MAX_COUNT:
             reason = "other reasons"
-        self.omitted[reason] += 1
-        examples, name = self._examples.setdefault(reason, []), repr(key[:_KEY_MAX_CHARACTERS])[2:-1]
+        self.omitted[reason] += count
+        examples = self._examples.setdefault(reason, [])
+        if key is None:
+            return
+        name = repr(key[:_KEY_MAX_CHARACTERS])[2:-1]
         if len(examples) < _EXAMPLES_COUNT and name not in examples:
             examples.append(name)
+
+    def start_over(self, cause: str) -> None:
+        """Reset the counters, because the transfer starts again."""
+        self.counts.clear()
+        self.counts["keys"] = 0
+        self.omitted.clear()
+        self._examples.clear()
+        self.notes.append(f"started again, because {cause}")
 
     def as_json(self) -> dict[str, Any]:
         """Return the result for ``--json``."""

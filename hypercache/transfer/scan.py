@@ -32,7 +32,8 @@ class DeadlineReader:
     """Reads deadlines with PEXPIRETIME. Before Redis 7 it uses PTTL, which is off by the latency and the clock skew."""
 
     def __init__(self, server: Connection) -> None:
-        self._is_absolute = not isinstance(server.attempt("PEXPIRETIME", ""), ReplyError)
+        # A node of a Redis Cluster may reply with MOVED.
+        self._is_absolute = not str(server.attempt("PEXPIRETIME", "")).startswith(("ERR", "NOPERM"))
 
     def request(self, key: bytes) -> bytes:
         """Return the command that reads a key's deadline."""

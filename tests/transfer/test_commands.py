@@ -15,19 +15,10 @@ from hypercache.errors import TransferError
 from hypercache.transfer.connection import Connection, Server, pack
 from hypercache.transfer.replica import Replica
 from hypercache.transfer.report import Report
-from tests.conftest import NodeProcess, free_port, program, redis_server, wait_until
+from tests.conftest import free_port, program, redis_server, wait_until
 from tests.transfer.data import FAR, connect, contents, fill, hypercache
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
-
-
-@pytest.fixture(scope="module")
-def node(tmp_path_factory):
-    process = NodeProcess(tmp_path_factory.mktemp("node"), "--resp", "0", "--listen", "0", "--admin", "off")
-    try:
-        yield process.wait_ready()
-    finally:
-        process.kill()
 
 
 @pytest.fixture
@@ -160,23 +151,6 @@ def test_flush_at_a_followed_server_spares_the_keys_of_a_merge(port, source):
             with pytest.raises(TransferError, match="the source ran FLUSHALL"):
                 replica.follow(lambda *_: None, lambda: True)
     assert connect(port).execute_command("GET", "mine") == b"1"
-
-
-@pytest.mark.parametrize(
-    "command", ["SET string 2 XX", "COPY string new", "MOVE string 3", "RPOPLPUSH list new", "SMOVE set new a"]
-)
-def test_write_that_depends_on_a_key_that_expired_early_is_followed(port, source, command):
-    run = connect(source).execute_command
-    for each in ("FLUSHALL", "SET string 1", "RPUSH list a", "SADD set a"):
-        run(*each.split())
-    with Connection(Server(f"127.0.0.1:{port}")) as target:
-        replica = Replica(Server(f"127.0.0.1:{source}"), target, Report())
-        with contextlib.closing(replica):
-            replica.copy(merge=False, follows=True)
-            connect(port).execute_command("DEL", command.split()[1])
-            run(*command.split())
-            replica.follow(lambda *_: None, lambda: True)
-    assert contents(port) == contents(source)
 
 
 def test_data_that_the_source_user_may_not_read_is_not_skipped_silently(port, source):

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Final
 from hypercache.errors import CommandError
 from hypercache.limits import VNODES_MAX_COUNT
 from hypercache.resp.arguments import parse_int
+from hypercache.resp.commands.cluster.continuity import continuity
 from hypercache.resp.replies import array, described
 from hypercache.resp.table import command, container
 
@@ -119,7 +120,7 @@ def raise_feature_level(session: Session, args: list[bytes]) -> None:
 node = container(
     "hypercache.node",
     "A container for commands about the members.",
-    (list_, remove, leave, transfer, weight, drain, raise_feature_level),
+    (list_, remove, leave, transfer, weight, drain, raise_feature_level, continuity),
     flags=_ADMIN,
     group=_GROUP,
     since="7.0.0",
@@ -127,6 +128,8 @@ node = container(
     usage=(
         "LIST",
         "    Return the members: id, name, state, role, addresses, weight, slots, and whether they are in sync.",
+        "CONTINUITY",
+        "    Return each node's restarts, failovers, flushes and evictions, as JSON.",
         "REMOVE <id>",
         "    Permanently remove a member, dead or alive.",
         "LEAVE",

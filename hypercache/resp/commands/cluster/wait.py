@@ -38,6 +38,10 @@ _RETRY_SECONDS: Final = 0.05
 class ReplicationProgress(Protocol):
     """Replication progress of a node's own writes (`hypercache.replication.wait`)."""
 
+    @property
+    def lost_ms(self) -> int:
+        """When a member last failed or restarted, in Unix milliseconds; 0 for never."""
+
     def may_have_lost(self, store: Any, since_ms: int) -> bool:
         """Return whether a node and its unreplicated writes to a store were lost after a time, in Unix milliseconds."""
 

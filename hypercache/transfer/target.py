@@ -1,0 +1,447 @@
+"""The cluster that an import writes to: import mode, confirmation of writes, reconnection and the checkpoint.
+
+docs/internals/import.md has the design.
+"""
+
+from __future__ import annotations
+
+import secrets
+import select
+import time
+from contextlib import contextmanager, suppress
+from typing import TYPE_CHECKING, Final, TypeVar
+
+import msgspec
+
+from hypercache.client.servers import parse_servers
+from hypercache.errors import ConfigurationError, TransferError
+from hypercache.limits import IMPORT_CONFIRM_BYTES, IMPORT_CONFIRM_SECONDS, IMPORT_RESTARTS_MAX_COUNT
+from hypercache.net.addresses import ANYWHERE, parse_address
+from hypercache.resp.commands.cluster.continuity import IMPORTER_PREFIX, Continuity
+from hypercache.transfer.checkpoint import Checkpoint, ClusterReport, StartOverError
+from hypercache.transfer.connection import Connection, ConnectionLostError, ReplyError
+from hypercache.transfer.loader import Loader, databases_of
+from hypercache.transfer.rdb_file import Database
+from hypercache.transfer.retry import attempts, call
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Iterator
+
+    from hypercache.transfer.checkpoint import Position
+    from hypercache.transfer.rdb_file import Entry
+    from hypercache.transfer.report import Report
+
+_T = TypeVar("_T")
+
+_STORE: Final = "hypercache-import"
+"""A store of level raft that exists while an import is unfinished."""
+_KEY: Final = "checkpoints"
+"""A hash in that store, with a `Checkpoint` for each importer's client name."""
+_REPLICAS_SECONDS: Final = 10.0
+_PREDECESSOR_SECONDS: Final = 3.0
+"""How long a node may take to run the last commands of a killed importer and close its connection."""
+
+
+class Target:
+    """Writes to a cluster through any of its nodes. Call `begin` first, `finish` after a success, and `close` in any case.
+
+    A write is *confirmed* by the first `confirm` after it, unless a fault comes in between. Each fault replaces `loader` and calls
+    `on_fault`. Methods raise StartOverError if confirmed writes may have been lost.
+    """
+
+    def __init__(self, connection: Connection, report: Report, on_fault: Callable[[], None] = lambda: None) -> None:
+        self.loader = Loader(connection, report)
+        self._given = connection  # the caller closes it
+        self._report = report
+        self._on_fault = on_fault
+        self._name = IMPORTER_PREFIX + secrets.token_hex(8)
+        self._addresses = list(parse_servers(connection.server.url).addresses)
+        self._checkpoint = Checkpoint([], merges=True)
+        self._saved = b""  # the checkpoint as the cluster has it; empty if it has none
+        self._is_tracked = False  # whether the server reports its continuity
+        self._has_mode = False  # whether this import has turned on import mode
+        self._replays = False
+        self._has_written = False
+        self._has_flushed = False  # whether this import may have moved a floor since the last confirmation
+        self._silent: list[Connection] = []  # connections that timed out; their commands may still run
+        self._presence: Connection | None = None
+        self._restarts = 0
+        self._learn_addresses()
+
+    @property
+    def connection(self) -> Connection:
+        """The current connection."""
+        return self.loader.target
+
+    @property
+    def merges(self) -> bool:
+        """Whether the databases may have keys of their own."""
+        return self._checkpoint.merges
+
+    def begin(self, sources: list[str], *, merge: bool, replays: bool) -> dict[str, Position] | None:
+        """Register the import. If an earlier run is unfinished, return its positions; resume from them or call `start_over`.
+
+        Args:
+            sources: names that identify the source.
+            merge: whether the databases may have keys.
+            replays: whether commands will follow the snapshot, so that expired keys must be written too.
+        """
+        self._replays = replays
+        cluster = self.retry(self._first_report)
+        self._is_tracked = bool(cluster.nodes)
+        self._checkpoint = Checkpoint(sources, merge, cluster)
+        found = self.retry(self._checkpoints)
+        earlier = {name: each for name, each in found.items() if not set(sources).isdisjoint(each.sources)}
+        self.retry(lambda: self._require_ended(earlier if merge else found))
+        # An operator who has turned the mode off or flushed a database has given up that import, and the keys may be in use.
+        is_unfinished = bool(found) and self.retry(self._is_mode_on)
+        previous = next((each for each in earlier.values() if is_unfinished and not cluster.was_flushed_since(each.cluster)), None)
+        if previous is None and not merge:
+            self.retry(lambda: self.loader.require_empty([*databases_of(self.connection)]))
+        if previous is not None and (replays or not merge):
+            self._has_written = True
+            self.loader.databases.update(previous.databases)
+            self._checkpoint.merges |= previous.merges
+            self._checkpoint.positions = previous.positions if cluster.has_data_of(previous.cluster) else {}
+            self._count_evictions(cluster.evicted_since(previous.cluster))
+            for reason, count in previous.omitted.items():
+                self._report.omit(reason, count=count)
+        self.retry(lambda: self._register(earlier if is_unfinished and self.merges else found))
+        return self._checkpoint.positions if self._has_written else None
+
+    def start_over(self, cause: StartOverError) -> None:
+        """Delete what has been imported. Raises TransferError if the target may have other keys, or after too many restarts."""
+        self._restarts += 1
+        self._checkpoint.positions = {}
+        if self._checkpoint.merges:
+            raise TransferError(f"{cause}, and a merge cannot start again by itself; delete the imported keys and import again")
+        if self._restarts > IMPORT_RESTARTS_MAX_COUNT:
+            raise TransferError(f"{cause}; the import has already started again {IMPORT_RESTARTS_MAX_COUNT} times")
+        self._report.start_over(str(cause))
+        self._checkpoint.cluster = ClusterReport()
+        self._reconnect(cause)
+        self.retry(self._empty)
+
+    def load(self, entries: Iterable[Entry], position: Callable[[], int], on_confirmed: Callable[[], None]) -> None:
+        """Write and confirm the entries of a snapshot. ``position`` returns the number of bytes that have been read."""
+        remaining, database = iter(entries), Database(0)
+        self._has_written = True
+        while True:
+            written: list[Entry] = [database]
+            is_last = self._load_part(remaining, written, position)
+            on_confirmed()
+            if is_last:
+                self._end_presence()
+                return
+            database = next(each for each in reversed(written) if isinstance(each, Database))
+
+    def will_write(self, *, flushes: bool) -> None:
+        """Announce commands. ``flushes`` says whether one of them flushes or swaps databases."""
+        self._has_written = True
+        self._has_flushed |= flushes
+
+    def confirm(self) -> None:
+        """Wait until the replicas have all writes so far. Raises ConnectionLostError if some may have been lost."""
+        before = self._checkpoint.cluster
+        self.loader.flush()
+        self._check_silent()
+        for is_last in attempts(_REPLICAS_SECONDS):
+            cluster = self._cluster_report()
+            if cluster.had_failover_since(before):
+                raise ConnectionLostError(f"a node in the cluster of {self.connection.name} has failed", self.connection)
+            if cluster.is_replicated:
+                break
+            if is_last:
+                raise ConnectionLostError(f"the replicas of {self.connection.name} do not confirm writes", self.connection)
+        self._require_mode()
+        self._accept(cluster)
+        self._has_flushed = False
+
+    def record(self, positions: dict[str, Position]) -> None:
+        """Store the positions from which the next run can resume."""
+        self._checkpoint.positions = positions
+        self._checkpoint.sources = sorted({*self._checkpoint.sources, *(each.replication_id for each in positions.values())})
+        self.retry(self._save)
+
+    def retry(self, action: Callable[[], _T]) -> _T:
+        """Call a function that is safe to repeat, until no fault of the target interrupts it."""
+        for is_last in attempts():
+            with self.surviving(gives_up=is_last):
+                return action()
+        raise AssertionError("the last attempt returns or raises")
+
+    @contextmanager
+    def surviving(self, *, gives_up: bool = False) -> Iterator[None]:
+        """End the block at a fault of the target, and reconnect."""
+        try:
+            yield
+        except ConnectionLostError as error:
+            if error.connection is not self.connection:
+                raise
+            if gives_up:
+                raise TransferError(f"{error}; see hypercache status") from None
+            self._reconnect(error)
+            self._on_fault()
+
+    def finish(self) -> bool:
+        """Remove the checkpoint and end import mode. Return whether the target is known to have exactly what was written."""
+        is_exact = self._has_mode and self._is_tracked
+        if self._replays and not is_exact:
+            lacked = "HYPERCACHE.NODE CONTINUITY" if self._has_mode else "import mode"
+            self._report.notes.append(f"{self._given.name} refused {lacked}, so keys may differ; run hypercache compare")
+        for each in self._silent:
+            self._report.omit(f"{each.name} stopped responding and may still run old commands; kill it, and run hypercache compare")
+        self.retry(self._unregister)
+        return is_exact and not self._report.omitted
+
+    def close(self) -> None:
+        """Close the connections. The checkpoint and import mode remain if the next run can use them."""
+        if self._saved and self._has_written and (self._checkpoint.positions or not self._checkpoint.merges):
+            self._report.advice = "run the import again to continue, or give it up with CONFIG SET import-mode no"
+        elif self._saved or self._has_mode:
+            with suppress(TransferError):
+                # The current connection may have unread replies.
+                self._use(Connection(self._given.server, self.connection.address))
+                self._unregister()
+        self._end_presence()
+        for each in {self.connection, *self._silent} - {self._given}:
+            each.socket.close()
+
+    def _load_part(self, entries: Iterator[Entry], written: list[Entry], position: Callable[[], int]) -> bool:
+        """Load entries until a confirmation is due, and append them to ``written``. Return whether none remain."""
+        counts, end = self._report.counts.copy(), position() + IMPORT_CONFIRM_BYTES
+        due = time.monotonic() + IMPORT_CONFIRM_SECONDS
+
+        def write() -> bool:
+            self._report.counts.clear()
+            self._report.counts.update(counts)
+            # A snapshot reads no keys, and other clients are served by the compiled core.
+            self._show_presence()
+            self._set_source("OFF")
+            for entry in written:
+                self.loader.load(entry)
+            is_last = True
+            for entry in entries:
+                written.append(entry)
+                self.loader.load(entry)
+                if position() >= end or time.monotonic() >= due:
+                    is_last = False
+                    break
+            self.confirm()
+            self._set_source("ON")
+            return is_last
+
+        return self.retry(write)
+
+    def _empty(self) -> None:
+        # Both raise an error if the keys may no longer be this import's own.
+        self._require_mode()
+        self._save()
+        for number in databases_of(self.connection):
+            self.loader.select(number)
+            self._has_flushed = True
+            call(self.connection, "FLUSHDB")
+        self.loader.databases = {0}
+        self.loader.select(0)
+        self._accept(self._cluster_report())
+        self._save()
+
+    # Connections
+
+    def _reconnect(self, cause: TransferError) -> None:
+        if isinstance(cause.__context__, TimeoutError) and not isinstance(cause, StartOverError):
+            self._silent.append(self.connection)
+        for is_last in attempts():
+            silent = {each.address for each in self._silent}
+            for address in [each for each in self._addresses if each not in silent] or self._addresses:
+                try:
+                    self._use(Connection(self._given.server, address))
+                    self._introduce()
+                    cluster = self._cluster_report()
+                    self._learn_addresses()
+                except TransferError as error:
+                    failure = error
+                    continue
+                if self._has_written and not self._is_tracked and not isinstance(cause, StartOverError):
+                    raise StartOverError(str(cause))
+                self._accept(cluster)
+                return
+            if is_last:
+                raise TransferError(f"no node of the cluster is available: {failure}")
+
+    def _use(self, connection: Connection) -> None:
+        self._end_presence()
+        databases = self.loader.databases
+        if self.connection not in self._silent:
+            self.connection.socket.close()
+        self.loader = Loader(connection, self._report)
+        self.loader.databases = databases
+
+    def _introduce(self) -> None:
+        self.loader.keeps_expired = self._replays
+        if self._saved:
+            call(self.connection, "CLIENT", "SETNAME", self._name)
+            self.loader.selected = None
+            call(self.connection, "SELECT", _STORE)
+            # A node that is cut off or outdated cannot read a raft store.
+            call(self.connection, "EXISTS", _KEY)
+            self.loader.select(0)
+        self._set_source("ON")
+
+    def _set_source(self, state: str) -> None:
+        if self._has_mode and self._is_mode_on():
+            call(self.connection, "CLIENT", "IMPORT-SOURCE", state)
+
+    def _show_presence(self) -> None:
+        """Keep an idle import source connected, so that `hypercache status` does not take the import for dead."""
+        try:
+            self._presence = self._presence or Connection(self._given.server, self.connection.address)
+            self._presence.attempt("CLIENT", "IMPORT-SOURCE", "ON")
+        except TransferError:
+            self._end_presence()
+
+    def _end_presence(self) -> None:
+        if self._presence is not None:
+            self._presence.socket.close()
+            self._presence = None
+
+    def _learn_addresses(self) -> None:
+        members = self.connection.attempt("HYPERCACHE.NODE", "LIST")
+        for flat in members if isinstance(members, list) else ():
+            member = dict(zip(flat[::2], flat[1::2], strict=True))
+            with suppress(ConfigurationError):
+                host, port = parse_address(member[b"client-address"].decode())
+                address = parse_address(member[b"address"].decode())[0] if host in ANYWHERE else host, port
+                if address not in self._addresses:
+                    self._addresses.append(address)
+
+    def _check_silent(self) -> None:
+        for each in self._silent:
+            if select.select([each.socket], [], [], 0)[0]:
+                self._silent.remove(each)
+                each.socket.close()
+                raise StartOverError(f"{each.name} may have run old commands after a stall")
+
+    # Continuity
+
+    def _first_report(self) -> ClusterReport:
+        """Return an empty report if the server is Redis or an earlier release, or if the user lacks the permission."""
+        try:
+            return self._read_report()
+        except ConnectionLostError:
+            raise
+        except TransferError:
+            return ClusterReport()
+
+    def _cluster_report(self) -> ClusterReport:
+        return self._read_report() if self._is_tracked else ClusterReport()
+
+    def _read_report(self) -> ClusterReport:
+        replies = call(self.connection, "HYPERCACHE.NODE", "CONTINUITY")
+        if not replies:
+            raise ConnectionLostError(f"{self.connection.name} reaches no node", self.connection)
+        for each in replies:
+            if isinstance(each, ReplyError):
+                text = f"a node in the cluster of {self.connection.name} gave no report: {each}"
+                raise TransferError(text) if str(each).startswith("ERR") else ConnectionLostError(text, self.connection)
+        return ClusterReport(tuple(msgspec.json.decode(each, type=Continuity) for each in replies))
+
+    def _accept(self, cluster: ClusterReport) -> None:
+        before, self._checkpoint.cluster = self._checkpoint.cluster, cluster
+        if not before.nodes or not self._has_written:
+            return
+        if not cluster.has_data_of(before):
+            raise StartOverError("the target may have lost all copies of some keys")
+        if cluster.was_flushed_since(before) and not self._has_flushed:
+            self._has_written = False
+            raise TransferError("a database of the target was flushed during the import; flush the others and import again")
+        self._count_evictions(cluster.evicted_since(before))
+
+    def _count_evictions(self, count: int) -> None:
+        if count:
+            self._report.omit("the target evicted keys; raise memory.maxmemory", count=count)
+
+    # Import mode and the checkpoint
+
+    def _is_mode_on(self) -> bool:
+        return bool(self.connection.attempt("CONFIG", "GET", "import-mode") == [b"import-mode", b"yes"])
+
+    def _require_mode(self) -> None:
+        if self._has_mode and not self._is_mode_on():
+            self._has_written = False
+            raise TransferError("import mode was turned off at the target, so keys may have expired; flush it and import again")
+
+    def _checkpoints(self) -> dict[str, Checkpoint]:
+        if not self._is_tracked or not self._has_store():
+            return {}
+        self.loader.select(_STORE)
+        flat = call(self.connection, "HGETALL", _KEY)
+        self.loader.select(0)
+        return {name.decode(): msgspec.json.decode(each, type=Checkpoint) for name, each in zip(flat[::2], flat[1::2], strict=True)}
+
+    def _has_store(self) -> bool:
+        return _STORE.encode() in call(self.connection, "HYPERCACHE.STORE", "LIST")
+
+    def _require_ended(self, importers: Iterable[str]) -> None:
+        for name in importers:
+            for is_last in attempts(_PREDECESSOR_SECONDS):
+                # The nodes' reports do not cover the clients of a proxy.
+                is_here = name.encode() in call(self.connection, "CLIENT", "LIST")
+                if not is_here and not any(name in each.importers for each in self._cluster_report().nodes):
+                    break
+                if is_last:
+                    raise TransferError(f"another import is running; stop it, or kill the target's client named {name}")
+
+    def _register(self, replaced: Iterable[str]) -> None:
+        if self._replays or (self._is_tracked and not self._checkpoint.merges):
+            try:
+                call(self.connection, "CONFIG", "SET", "import-mode", "yes")
+                self._has_mode = True
+            except ConnectionLostError:
+                raise
+            except TransferError:
+                pass  # `finish` reports it
+        if self._is_tracked and self._has_mode:
+            if not self._has_store():
+                call(self.connection, "HYPERCACHE.STORE", "CREATE", _STORE, "LEVEL", "raft")
+            self.loader.select(_STORE)
+            self._write_checkpoint(self._encode())
+            for name in replaced:
+                call(self.connection, "HDEL", _KEY, name)
+        self._introduce()
+
+    def _encode(self) -> bytes:
+        self._checkpoint.databases = sorted(self.loader.databases)
+        self._checkpoint.omitted = dict(self._report.omitted)
+        return msgspec.json.encode(self._checkpoint)
+
+    def _save(self) -> None:
+        if not self._saved:
+            return
+        self.loader.select(_STORE)
+        if not call(self.connection, "HEXISTS", _KEY, self._name):
+            self._has_written = False
+            raise TransferError("the checkpoint was deleted, or another import has replaced this one")
+        if (encoded := self._encode()) != self._saved:
+            self._write_checkpoint(encoded)
+        self.loader.select(0)
+
+    def _write_checkpoint(self, encoded: bytes) -> None:
+        call(self.connection, "HSET", _KEY, self._name, encoded)
+        self._saved = encoded
+
+    def _unregister(self) -> None:
+        self._saved = b""
+        if not self._has_mode:
+            return
+        self.connection.attempt("CLIENT", "IMPORT-SOURCE", "OFF")
+        if self._checkpoints().keys() - {self._name}:
+            self.loader.select(_STORE)
+            call(self.connection, "HDEL", _KEY, self._name)
+            self.loader.select(0)
+            self._report.notes.append("import mode stays on for another import; CONFIG SET import-mode no ends it")
+        else:
+            call(self.connection, "CONFIG", "SET", "import-mode", "no")
+            if self._is_tracked and self._has_store():
+                call(self.connection, "HYPERCACHE.STORE", "DROP", _STORE)
+        self._has_mode = False
