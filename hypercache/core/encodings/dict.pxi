@@ -169,6 +169,26 @@ cdef bint shard_index(Dict* entries) noexcept nogil:
     return False
 
 
+cdef bint dict_reserve(Dict* entries, size_t count) noexcept nogil:
+    """Give the index of an empty dict the size that it would reach with `count` entries. Return False if out of memory."""
+    cdef uint32_t size = SHARD_MIN_SIZE, part
+    if count > SHARDED_COUNT and not shard_index(entries):
+        return False
+    while 4 * (count // (entries.shard_mask + 1)) > 3 * <size_t>size:
+        size *= 2
+    for part in range(entries.shard_mask + 1):
+        if not resize_shard(entries, &entries.shards[part], size):
+            return False
+    return True
+
+
+cdef inline void dict_prefetch(Dict* entries, Argument* string) noexcept nogil:
+    """Prefetch a member's bucket."""
+    cdef uint64_t hashed = hash_of(string.ptr, string.size)
+    cdef DictShard* shard = shard_for(entries, hashed)
+    prefetch(&shard.ptr[home_bucket(hashed, shard.mask + 1)])
+
+
 cdef DictEntry* dict_add(Dict* rows, uint64_t hashed, Argument* string, size_t suffix_size) noexcept nogil:
     """Add a member that is not yet present, with space for its payload. Return NULL if out of memory."""
     cdef uint32_t capacity

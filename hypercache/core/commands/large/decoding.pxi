@@ -3,6 +3,9 @@
 # A replica is blocked while it decodes a value. By way of Python objects that takes about a second per million elements, which is
 # long enough for its peers to suspect it.
 
+cdef enum:
+    DECODED_BATCH_COUNT = 32  # members whose buckets are prefetched together
+
 
 cdef inline bint unpack_binary(const uint8_t** cursor, const uint8_t* end, Argument* string) noexcept nogil:
     """Read one MessagePack binary; return False if the input has none there, or is cut short."""
@@ -51,22 +54,43 @@ cdef object decode_large(const uint8_t* data, size_t size):
 
 cdef object large_from_items(int code, const uint8_t* data, const uint8_t* end, size_t length):
     """Build a collection of `length` elements from its encoded items. Return None if they are damaged or a member is repeated."""
-    cdef Argument member, value
-    cdef double score
-    cdef size_t _
+    cdef Argument[DECODED_BATCH_COUNT] members, values
+    cdef double[DECODED_BATCH_COUNT] scores
+    cdef Dict* entries = NULL
+    cdef size_t count, i
+    if length > <size_t>(end - data) // 2:
+        return None
     collection = _LARGE_CLASSES[code]()
-    for _ in range(length):
-        if not unpack_binary(&data, end, &member):
-            return None
-        if code == LIST_CODE:
-            if not push_element(&(<LargeList>collection).chunks, &member, False):
-                raise MemoryError
-        elif code == SET_CODE:
-            if not put_in_set(<LargeSet>collection, &member):
+    if code == SET_CODE:
+        entries = &(<LargeSet>collection).entries
+    elif code != LIST_CODE:
+        entries = &(<LargeHash>collection).entries if code == HASH_CODE else &(<LargeSortedSet>collection).entries
+    if entries != NULL and not dict_reserve(entries, length):
+        raise MemoryError
+    while length:
+        count = min(length, <size_t>DECODED_BATCH_COUNT)
+        length -= count
+        for i in range(count):
+            if not unpack_binary(&data, end, &members[i]) or (code == HASH_CODE and not unpack_binary(&data, end, &values[i])):
                 return None
-        elif code == HASH_CODE:
-            if not unpack_binary(&data, end, &value) or not hash_set(&(<LargeHash>collection).entries, &member, &value):
+            if code == ZSET_CODE and not unpack_score(&data, end, &scores[i]):
                 return None
-        elif not unpack_score(&data, end, &score) or not put_score(<LargeSortedSet>collection, &member, score):
-            return None
+            if entries != NULL:
+                dict_prefetch(entries, &members[i])
+        for i in range(count):
+            if not add_new_element(collection, code, &members[i], &values[i], &scores[i]):
+                return None
     return collection if data == end else None
+
+
+cdef inline bint add_new_element(object collection, int code, Argument* member, Argument* value, double* score) except -1:
+    """Add an element to a large collection. Return False if it repeats a member."""
+    if code == SET_CODE:
+        return put_in_set(<LargeSet>collection, member)
+    if code == HASH_CODE:
+        return hash_set(&(<LargeHash>collection).entries, member, value)
+    if code == ZSET_CODE:
+        return put_score(<LargeSortedSet>collection, member, score[0])
+    if not push_element(&(<LargeList>collection).chunks, member, False):
+        raise MemoryError
+    return True
