@@ -40,7 +40,9 @@ NAMES = (
 @click.command()
 @click.argument("names", nargs=-1, metavar=f"[{'|'.join(NAMES)}]…")
 @click.option(
-    "--rounds", type=click.IntRange(1), help="Rounds whose median counts.  [default: 5; deployments 3; eviction 15; --quick 1]"
+    "--rounds",
+    type=click.IntRange(1),
+    help="Rounds per median.  [default: 5; deployments, transfer 3; eviction 15; --quick 1]",
 )
 @click.option("--quick", is_flag=True, help="Do much less work, to see that it runs.")
 @click.option("--json", "file", type=click.Path(), help="Write the figures to a file as well.")
@@ -55,6 +57,7 @@ NAMES = (
     "--traces", type=click.Path(exists=True, file_okay=False, path_type=Path), help="The folder of the traces (eviction)."
 )
 @click.option("--capacity", type=click.FloatRange(0, 1, min_open=True), default=0.1, help="The share of keys that fit (eviction).")
+@click.option("--scale", type=click.FloatRange(0, min_open=True), default=1, help="A factor for the amount of data (transfer).")
 def main(
     names: tuple[str, ...],
     rounds: int | None,
@@ -67,6 +70,7 @@ def main(
     seconds: float | None,
     traces: Path | None,
     capacity: float,
+    scale: float,
 ) -> None:
     """Measure HyperCache, as ratios against a peer in the same run on this machine."""
     chosen = [name for name in names if name in NAMES]
@@ -80,6 +84,7 @@ def main(
         "deployments": selection | {"seconds": seconds},
         "eviction": {"only": selection["only"], "folder": traces, "capacity": capacity},
         "peers": selection,
+        "transfer": {"only": selection["only"], "scale": scale},
     }
     # Exit normally on SIGTERM, so that the servers are stopped too.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit("ended"))
