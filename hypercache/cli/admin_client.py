@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import os
-from contextlib import closing
+from contextlib import closing, suppress
 from http import HTTPStatus
 from http.client import HTTPConnection, HTTPException
 from typing import TYPE_CHECKING, Any, Final
@@ -59,16 +59,25 @@ class AdminPort:
 
     def status(self) -> dict[str, Any]:
         """Return the node's `cluster_state.report.status_report`. Raises ConfigurationError if the request fails."""
-        return self._from_client_port() or self._get("/status")
+        return self._read("/status")
 
     def cluster(self) -> dict[str, Any]:
         """Return the status with ``health`` and each member's ``report``, or from an earlier release the status alone."""
-        return self._from_client_port() or self._get("/cluster", fallback="/status")
+        return self._read("/cluster", fallback="/status")
 
-    def _from_client_port(self) -> dict[str, Any] | None:
-        """Return the report; None if the admin port is to be asked."""
+    def _read(self, path: str, fallback: str = "") -> dict[str, Any]:
         if not self._server.url:
-            return None
+            return self._get(path, fallback)
+        try:
+            return self._from_client_port()
+        except ConfigurationError:
+            if self._is_implicit:
+                # Earlier releases ignored $HYPERCACHE_URL here.
+                with suppress(ConfigurationError):
+                    return self._get(path, fallback)
+            raise
+
+    def _from_client_port(self) -> dict[str, Any]:
         try:
             with Connection(self._server) as member:
                 reply = member.attempt("HYPERCACHE.REPORT")
@@ -77,9 +86,6 @@ class AdminPort:
         if not isinstance(reply, ReplyError):
             return _report_in(reply, member.name)
         is_unknown = str(reply).startswith("ERR unknown command")
-        if self._is_implicit and (is_unknown or str(reply).startswith("NOPERM")):
-            # Earlier releases ignored $HYPERCACHE_URL here.
-            return None
         reason = "is not HyperCache 0.4.0 or later" if is_unknown else f"answers {reply}"
         raise ConfigurationError(f"{member.name} {reason}; give an admin port with --admin HOST:PORT")
 

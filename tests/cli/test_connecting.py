@@ -2,6 +2,7 @@
 
 import json
 import time
+from unittest.mock import patch
 
 import pytest
 from click.testing import CliRunner
@@ -28,7 +29,8 @@ def run(tmp_path_factory):
 
     def run(line, url=None):
         environment = {"HYPERCACHE_URL": url and url.format(**names)}
-        return CliRunner().invoke(main, line.format(**names).split(), env=environment, catch_exceptions=False)
+        with patch("hypercache.cli.admin_client._DEFAULT_ADMIN", names["admin"]):
+            return CliRunner().invoke(main, line.format(**names).split(), env=environment, catch_exceptions=False)
 
     try:
         for node in nodes:
@@ -54,7 +56,8 @@ def test_every_command_that_connects_has_the_same_options():
     ("options", "url"),
     [
         ("--url {resp}", None),
-        ("", "redis://{resp}"),
+        ("", "redis://{tls_resp}"),
+        ("--ca {ca} --server-name cache.test", "rediss://{tls_resp}"),
         ("--admin {admin}", "redis://{tls_resp}"),
         ("--url http://{admin}/", None),
         ("--url rediss://{tls_resp} --ca {ca} --server-name cache.test", None),
