@@ -7,7 +7,6 @@ from collections.abc import Iterable, Iterator
 from typing import Final
 
 from hypercache.errors import MalformedMessageError
-from hypercache.limits import MAX_FRAME_BYTES
 
 _LENGTH: Final = struct.Struct(">I")
 END: Final = _LENGTH.pack(0)
@@ -20,7 +19,10 @@ def frame(payload: bytes) -> bytes:
 
 
 def frames(stream: Iterable[bytes]) -> Iterator[bytes]:
-    """Yield the payloads of frames, including `END`. Raises MalformedMessageError if one is truncated or too long."""
+    """Yield the payloads of frames, including `END`. Raises MalformedMessageError if one is truncated.
+
+    A frame may have any length, because it holds a whole collection.
+    """
     buffer = bytearray()
     needed = _LENGTH.size
     for chunk in stream:
@@ -32,8 +34,6 @@ def frames(stream: Iterable[bytes]) -> Iterator[bytes]:
             needed = _LENGTH.size
             if len(buffer) - offset >= needed:
                 (length,) = _LENGTH.unpack_from(buffer, offset)
-                if length > MAX_FRAME_BYTES:
-                    raise MalformedMessageError(f"a snapshot has a frame of {length} bytes")
                 needed += length
             if len(buffer) - offset < needed:
                 break
