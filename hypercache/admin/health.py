@@ -33,6 +33,11 @@ def assess(cluster: dict[str, Any]) -> dict[str, Any]:
     # A member that is not up often explains the state of the others.
     members = sorted(cluster["members"], key=lambda member: (member["state"] == "up", member_name(member)))
     reasons = [*_cluster_reasons(cluster), *(reason for member in members for reason in _member_reasons(member))]
+    recovered = [member_name(member) for member in members if member["id"] in cluster.get("recovered", ())]
+    if recovered and not cluster["majority"]:
+        # Starting the other former members would revive the old cluster beside the new one.
+        text = f"{recovered[0]} continues as a new cluster after hypercache recover, and refuses {cluster['node']['name']}"
+        reasons = [(CRITICAL, text, f"stop this node, move its data directory away, and join {recovered[0]}")]
     ordered = reasons_as_json(reasons)
     return {"verdict": _VERDICTS[ordered[0]["severity"] if ordered else NOTICE], "reasons": ordered}
 

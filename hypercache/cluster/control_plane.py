@@ -551,7 +551,8 @@ class ControlPlane:
         name = self._membership.facts.name if self._membership is not None else ""
         own, state = self._identity.node_id, self.state
         unreachable = {each for each in state.members if not self.reaches(each)}
-        return group_status(own, name, state, self.consensus, self._reconciler, slots, unreachable)
+        status = group_status(own, name, state, self.consensus, self._reconciler, slots, unreachable)
+        return status if self._membership is None else replace(status, recovered=self._membership.recovered)
 
     def _log_leadership(self) -> None:
         if self.consensus is None or self.consensus.stopped:

@@ -97,6 +97,7 @@ class Membership:
         self._clock = clock
         self._rng = rng
         self._max_nodes = max_nodes  # member limit, including this node
+        self.recovered: set[int] = set()  # the members whose last handshake showed the new history of a recovery
         self._too_old: deque[int] = deque(maxlen=max_nodes)  # the refused nodes that were logged; they retry indefinitely
         if not identity.cluster_id and not self._connector.seeds and facts.node_type != NodeType.CACHE:
             raise ConfigurationError("only a cache node can found a cluster; pass --join HOST:PORT of a member")
@@ -454,6 +455,11 @@ class Membership:
                 self.found_member()
         # Every member of a cluster was admitted by it, so a founder that has admitted nobody shares its log with no cache node.
         is_alone = self.authority is not None and not own.clustered and self.facts.node_type == NodeType.CACHE
+        is_member = self.authority is not None and link.node_id in self.authority.state.members
+        if is_member and is_cache and theirs.clustered and own.differs_from(theirs):
+            self.recovered.add(link.node_id)
+        else:
+            self.recovered.discard(link.node_id)
         if not (own.differs_from(theirs) or (is_alone and is_cache)):
             return None
         if is_alone and is_cache and theirs.clustered:

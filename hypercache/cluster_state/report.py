@@ -45,6 +45,7 @@ class GroupStatus(msgspec.Struct, frozen=True):
     slots: Mapping[int, int] = {}  # slot count per node in the active ring; empty if unknown
     unreachable: Collection[int] = ()  # the members to which the node has no link, or that it suspects
     announced: Mapping[int, Announcement] = {}  # from the node itself and from its linked members
+    recovered: Collection[int] = ()  # the members that have left with ``hypercache recover``
 
     @property
     def has_majority(self) -> bool:
@@ -68,6 +69,7 @@ def status_report(state: ControlState, status: GroupStatus) -> dict[str, Any]:
         },
         "leader": status.leader,
         "majority": status.has_majority,
+        **({"recovered": sorted(status.recovered)} if status.recovered else {}),
         "version": state.version,
         "ring_version": state.ring_version,
         "feature_level": cluster_level(state),

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 import pytest
 from click.testing import CliRunner, Result
 
+from hypercache.admin.health import assess
 from hypercache.cli import main
 from hypercache.cluster.history import History
 from hypercache.cluster_state.commands import CreateStore
@@ -52,6 +53,20 @@ def test_survivor_leads_and_the_former_majority_stays_out(net: Network, monkeypa
     assert not survivor.left
     assert new.propose(CreateStore("orders", "raft")).ok
     assert (set(new.cluster_state.members), set(new.cluster_state.stores)) == ({1, 4}, {"accounts", "orders"})
+
+
+def test_former_member_is_told_to_join_the_survivor(net: Network) -> None:
+    def advice() -> list[str]:
+        status = former.control.status()
+        members = [{**each, "report": None, "report_error": "", "lag_seconds": 0} for each in status["members"]]
+        return [reason["advice"] for reason in assess({**status, "members": members})["reasons"]]
+
+    stopped_cluster(net)
+    former = start(net, 2)
+    net.until(lambda: "run hypercache recover" in str(advice()))
+    recover(net.directory / "node1", "--yes")
+    start(net, 1)
+    net.until(lambda: advice() == ["stop this node, move its data directory away, and join n1"])
 
 
 def test_nothing_changes_without_confirmation(net: Network) -> None:
