@@ -754,6 +754,18 @@ DOCTOR_EXPIRY_SECONDS: Final = 60 * 86_400.0
 
 # A node ends a page of HYPERCACHE.DUMPSLOTS after the slot that reaches this size.
 DUMP_PAGE_BYTES: Final = 4 * MIB
+# A node holds snapshots for this many backups, and refuses more.
+BACKUPS_MAX_COUNT: Final = 8
+# The client's node renews the snapshots until the client disconnects or is idle. Without renewal, a node releases them.
+BACKUP_RENEW_SECONDS: Final = 1.0
+BACKUP_LEASE_SECONDS: Final = 30.0
+BACKUP_IDLE_SECONDS: Final = 600.0
+# How long a backup waits for an unreachable node before it starts again, and how often it starts.
+BACKUP_RETRY_SECONDS: Final = 10.0
+BACKUP_ATTEMPTS_COUNT: Final = 3
+# A larger value is restored in parts, which expire if the tool dies.
+RESTORE_PART_BYTES: Final = 4 * MIB
+RESTORE_PART_TTL_SECONDS: Final = 3600
 TRANSFER_BATCH_BYTES: Final = 256 * KIB
 TRANSFER_TIMEOUT_SECONDS: Final = 60.0
 # How long temporary errors of the target, or a lost connection to the source, are retried.

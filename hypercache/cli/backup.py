@@ -20,7 +20,7 @@ from hypercache.transfer.locations import STANDARD_STREAM
 def backup(file: str, verify: bool, as_json: bool, **options: Any) -> None:
     """Write all stores, users and functions of a running cluster to a file.
 
-    Each key is saved as it was when it was read. The file is replaced only when the backup is complete.
+    Each store is saved as it was at one instant per primary. The file is replaced only when the backup is complete.
     If the cluster cannot serve every store, it saves that node's own copies, lists what may be missing, and exits with 3.
     FILE may be - for standard output, or s3://BUCKET/KEY.
     """

@@ -50,6 +50,7 @@ FEATURES: Final[Mapping[str, Feature]] = {
     ),
     "STREAM_REFERENCES": Feature("XDELEX, XACKDEL and their trimming options", Capability.STREAM_REFERENCES, _DATA_ROLES, level=3),
     "TAGS": Feature("tags", Capability.TAGS, _DATA_ROLES, level=3),
+    "BACKUPS": Feature("point-in-time backups and restores in parts", level=4),
     "FUNCTIONS": Feature("function libraries", Capability.TYPES, (NodeType.CACHE,), level=2),
     "RAFT_COMMANDS": Feature("newer commands in raft stores", Capability.TYPES, (NodeType.CACHE,), level=2),
     "UNSHARDED": Feature("unsharded stores", Capability.UNSHARDED, (NodeType.CACHE, NodeType.PROXY), level=3),
@@ -105,6 +106,7 @@ class FeatureGate:
         for name, feature in FEATURES.items():
             if name in after and name not in before:
                 _log.warn("feature disabled: {reason}", reason=after[name].removeprefix("ERR "))
-            elif name in before and name not in after:
+            elif name in before and name not in after and feature.capability:
+                # The others come with a new feature level, which is logged.
                 _log.info("feature enabled: all members support {feature}", feature=feature.description)
         self.changed(after)

@@ -26,6 +26,7 @@ if TYPE_CHECKING:
 
 _DEFAULT_STORE: Final = "default"
 _PARTITIONS_LEVEL: Final = 4
+_RESTORED_USE_LEVEL: Final = 4
 _NUMBERED: Final = re.compile(r"default|db([1-9][0-9]{0,2})")
 
 
@@ -169,7 +170,9 @@ def record_use(state: ControlState, command: RecordUse) -> Effect:
     known = sharding_of(state, name)
     if known.use >= command.use:
         return Effect(state)
-    if not may_record_use(state, name):
+    # A restore records the use in mode `off`, so that the store stays unsharded when it returns to `auto`.
+    is_restored = mode_of(state, name) is Sharding.OFF and state.feature_level >= _RESTORED_USE_LEVEL
+    if not (is_restored or may_record_use(state, name)):
         return refused(state, Code.UNSUPPORTED, f"store '{name}' cannot be unsharded automatically")
     return _with(state, msgspec.structs.replace(known, use=command.use))
 

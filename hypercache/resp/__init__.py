@@ -57,6 +57,7 @@ _COMMAND_MODULES: Final = (
     "execution.remote_blocking",
     "pubsub.commands",
     "stats.tracing",
+    "commands.cluster.snapshot",
     "commands.cluster.stores",
     "commands.cluster.nodes",
     "commands.cluster.continuity",

@@ -45,6 +45,7 @@ if TYPE_CHECKING:
     from hypercache.resp.execution.fill_lease_issuer import FillLeaseIssuer
     from hypercache.resp.execution.incremental import StepScheduler
     from hypercache.resp.parameters import Parameters
+    from hypercache.resp.snapshots import Snapshots
     from hypercache.resp.stats.tracing import CommandTracer
     from hypercache.resp.table import Command, CommandTable
     from hypercache.resp.topology import Topology
@@ -52,6 +53,9 @@ if TYPE_CHECKING:
 _KINDS_MAX_COUNT: Final = 128
 _KIND_MAX_BYTES: Final = 64
 """Limits on the error prefixes that are counted separately, because scripts can produce arbitrary ones."""
+
+_PYTHON_FEATURES: Final = frozenset(("BACKUPS",))
+"""The features that no compiled command needs."""
 
 
 class Services(TypedDict, total=False):
@@ -93,6 +97,7 @@ class ServerContext:
         tracer: CommandTracer | None = None,
         targets: MigrationPool | None = None,
         steps: StepScheduler | None = None,
+        snapshots: Snapshots | None = None,
         fill_leases: FillLeaseIssuer | None = None,
         output_max: Callable[[], int] = lambda: OUTPUT_BUFFER_MAX_BYTES,
         **services: Unpack[Services],
@@ -154,6 +159,7 @@ class ServerContext:
         self.trackers = Trackers()  # CLIENT TRACKING state
         self.rates = Rates("commands", "input", "output")  # recent per-second rates
         self.events = KeyspaceEvents(self.channels, keyspace)
+        self.snapshots = snapshots  # serves backups, if wired
         self.steps = steps  # runs long commands incrementally; if None, they run in one step
         self.packing = Packing()  # size thresholds of Redis' compact encodings
         self.output_max = output_max  # returns the output limit of a client, in bytes
@@ -204,7 +210,7 @@ class ServerContext:
         self.halts = bool(self._pause_until_ms) or self.scheduler.suspended or bool(self.busy_primaries.errors)
         if self.core is not None:
             self.core.paused = self.halts or self.scheduler.closed or bool(self._write_refusal) or self.monitor.observes_all
-            self.core.lacks_features = bool(self.unsupported)
+            self.core.lacks_features = not self.unsupported.keys() <= _PYTHON_FEATURES
             self.core.slow_ns = self.monitor.slow_ns
             self.core.request_bytes, self.core.reply_bytes = self.monitor.request_bytes, self.monitor.reply_bytes
 

@@ -26,7 +26,7 @@ from hypercache.limits import (
     WATCH_HANDOVER_SECONDS,
 )
 from hypercache.slots import SLOTS, slot_of
-from hypercache.store import clock_correction, field_expiry, maintenance, replica, slot_ops, tagging, versioned
+from hypercache.store import clock_correction, field_expiry, maintenance, rdb_snapshot, replica, slot_ops, tagging, versioned
 from hypercache.store.eviction import NO_EVICTION, EvictionPolicy, code_of
 from hypercache.store.expiry_events import ExpiryEvents
 from hypercache.store.fill_leases import FillLeases
@@ -183,6 +183,7 @@ class Store:
         "_pinned",
         "_policy",
         "_pressure",
+        "_rdb_snapshots",
         "_renewed",
         "_rng",
         "_runners_up",
@@ -254,6 +255,7 @@ class Store:
         self._missing: MissingKeys | None = None  # None until a missing key is watched
         self._invalidated_tags: InvalidatedTags | None = None
         self._due: Table | None = None  # field expiry index: each key with its earliest field deadline; created on first use
+        self._rdb_snapshots: tuple[Callable[[], rdb_snapshot.RdbSnapshot | None], ...] = ()  # weak references
         self._renewed: dict[bytes, Any] = {}  # values copied since the last snapshot, which are safe to modify in place
         self._digests: dict[int, slot_ops.CachedDigest] = {}  # by slot
         self._joint_digests: dict[bytes, slot_ops.CachedDigest] = {}  # by slot set
@@ -668,6 +670,8 @@ class Store:
         """
         return field_expiry.copy_on_write(self, key, self.get(key))
 
+    unshared = field_expiry.copy_on_write
+
     def replace(self, key: bytes, value: Any, by: Sequence[bytes] | None = None) -> None:
         """Set a value and keep the key's deadline and tags.
 
@@ -794,6 +798,8 @@ class Store:
         for store in both:
             if store.before_flush is not None:
                 store.before_flush(store)
+        for snapshot in (*self.open_snapshots(), *other.open_snapshots()):
+            snapshot.copy_values()
         self.table.exchange(other.table)
         self._due, other._due = other._due, self._due
         self._renewed, other._renewed = other._renewed, self._renewed
@@ -829,8 +835,14 @@ class Store:
 
     def freeze(self) -> Frozen:
         """Return a point-in-time snapshot of the records."""
+        for snapshot in self.open_snapshots():
+            snapshot.detach()
         self._renewed.clear()
         return self.table.freeze()
+
+    open_snapshot = rdb_snapshot.open_snapshot
+    open_snapshots = rdb_snapshot.open_snapshots
+    is_being_saved = rdb_snapshot.is_being_saved
 
     def become(self, other: Store) -> None:
         """Take over the records of another store, which must not be used afterwards."""

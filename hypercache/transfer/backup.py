@@ -3,16 +3,18 @@
 from __future__ import annotations
 
 import re
-from typing import TYPE_CHECKING, BinaryIO, Final
+from collections import Counter
+from functools import partial
+from itertools import chain
+from typing import TYPE_CHECKING, Any, BinaryIO, Final
 
 from hypercache.errors import TransferError
-from hypercache.limits import DATABASES_COUNT
+from hypercache.limits import BACKUP_ATTEMPTS_COUNT, DATABASES_COUNT
 from hypercache.resp.acl.rules import limits_databases
-from hypercache.slots import SLOTS
 from hypercache.store.keyspace import store_name as numbered_store
 from hypercache.transfer.connection import CommandParser, ReplyError, pack
 from hypercache.transfer.loader import Loader, databases_of, now_ms
-from hypercache.transfer.locations import reading, source_name, writing
+from hypercache.transfer.locations import STANDARD_STREAM, reading, source_name, writing
 from hypercache.transfer.rdb_file import (
     BACKUP_HEADER,
     DATABASE_FIELD,
@@ -30,7 +32,7 @@ from hypercache.transfer.rdb_file import (
     verify,
 )
 from hypercache.transfer.report import Report
-from hypercache.transfer.scan import pages, store_name
+from hypercache.transfer.snapshot import ClusterSnapshot, SnapshotLostError, has_local_copies, store_name
 from hypercache.values import rdb
 from hypercache.values.expiring_hashes import ExpiringHash
 from hypercache.values.hashes import Hash
@@ -53,10 +55,24 @@ def backup(source: Connection, path: Location, report: Report, *, reconnect: Cal
 
     If the cluster cannot serve every store, ``reconnect`` opens a connection through which the node's own copies are saved.
     """
+    _with_restarts(partial(_backup, source, path, report, reconnect), path, report)
+
+
+def _with_restarts(write: Callable[[], None], path: Location, report: Report) -> None:
+    """Start again if a node fails while it is read. What went to standard output cannot be taken back."""
+    for _ in range(0 if path == STANDARD_STREAM else BACKUP_ATTEMPTS_COUNT - 1):
+        try:
+            return write()
+        except SnapshotLostError as error:
+            report.counts, report.omitted, report.notes = Counter(keys=0), Counter(), [f"started again, because {error}"]
+    return write()
+
+
+def _backup(source: Connection, path: Location, report: Report, reconnect: Callable[[], Connection] | None) -> None:
     named = _named_stores(source)
     try:
         mapped = _mapped_databases(source, named)
-        counts = _key_counts(source, [*named, *_hidden_stores(source, mapped)])
+        total = sum(_selected(source, store).call("DBSIZE") for store in _all_stores(source, named, mapped))
     except TransferError as error:
         if reconnect is None:
             raise
@@ -64,62 +80,55 @@ def backup(source: Connection, path: Location, report: Report, *, reconnect: Cal
         with reconnect() as survivor:
             _backup_survivor(survivor, path, report, named, error)
         return
-    _write_backup(source, path, report, named, mapped, counts, local=False)
+    _write_backup(source, path, report, named, mapped, total, local=False)
 
 
 def _backup_survivor(node: Connection, path: Location, report: Report, named: list[str], cause: TransferError) -> None:
     """Save a node's own copies, and list what may be missing. Raises ``cause`` if the node cannot provide them."""
-    if not store_name(node, local=True):
+    if not has_local_copies(node):
         raise cause
-    mapped = {number: name for number in databases_of(node) if (name := store_name(_selected(node, number), local=True)) in named}
-    unnamed: list[int | str] = [numbered_store(number) if number in mapped else number for number in databases_of(node)]
-    filled = [store for store in unnamed if _has_local_keys(node, store)]
     try:
-        _write_backup(node, path, report, named, mapped, dict.fromkeys([*filled, *named], 0), local=True)
+        saved = _write_backup(node, path, report, named, _mapped_databases(node, named), 0, local=True)
     except FileExistsError:
         raise TransferError(f"{cause}; to save this node's own copies, give a new name instead of replacing {path}") from None
     report.notes.append(f"saved only the copies on {node.name}, because the cluster cannot serve every store: {cause}")
     report.omit("users, functions and store definitions may lack their latest changes", b"all")
     report.omit("keys of which this node is not a replica are missing, if there are more nodes than replicas", b"any store")
-    for store in (*filled, *named):
-        name = numbered_store(store) if isinstance(store, int) else store
+    for name in saved:
         report.omit("a store may lack writes that this node had not received or applied, even acknowledged ones", name.encode())
 
 
-def _has_local_keys(node: Connection, store: int | str) -> bool:
-    # The page ends after the slot that fills it, so it is empty only if the store is.
-    _, _, (count, _) = _selected(node, store).call("HYPERCACHE.STORE", "DUMP", 0, SLOTS)
-    return bool(count)
-
-
 def _write_backup(
-    source: Connection,
-    path: Location,
-    report: Report,
-    named: list[str],
-    mapped: dict[int, str],
-    counts: dict[int | str, int],
-    *,
-    local: bool,
-) -> None:
-    stores = {store: count for store, count in counts.items() if store not in mapped}
+    source: Connection, path: Location, report: Report, named: list[str], mapped: dict[int, str], total: int, *, local: bool
+) -> list[str]:
+    """Write a backup, and return the names of its stores."""
+    stores, saved = _all_stores(source, named, mapped), []
     # A backup that may be incomplete must not replace a complete one.
     with writing(path, replace=not local) as file:
+        snapshot = ClusterSnapshot(source, stores, report, total, local=local)
         writer = RdbWriter(file, BACKUP_HEADER)
         _write_libraries(source, writer, report)
-        for number in databases_of(source):
-            if number not in mapped and (sharding := _sharding(source, number)) != b"auto":
-                writer.field(DATABASE_FIELD, b"SET %d SHARDING %b" % (number, sharding))
         for store in stores:
-            if isinstance(store, int):
-                writer.database(store)
-            elif store not in named:
-                writer.field(STORE_FIELD, store.encode())
-            else:
-                writer.field(STORE_FIELD, b" ".join(_definition(source, store)))
+            name, pieces = numbered_store(store) if isinstance(store, int) else store, snapshot.read(store)
+            info, definition = _store_info(source, name), _definition(source, name) if name in named else []
+            # From here to the last piece, a request may be in flight.
+            first = next(pieces, b"")
+            if name in named:
+                writer.field(STORE_FIELD, b" ".join(definition))
                 report.counts["named stores"] += 1
-            for data in _read_store(source, store, sum(stores.values()), report, local=local):
+            elif first and isinstance(store, int):
+                writer.database(store)
+            elif first:
+                writer.field(STORE_FIELD, name.encode())
+            if isinstance(store, int) and info.get(b"sharding", b"auto") != b"auto":
+                writer.field(DATABASE_FIELD, b"SET %d SHARDING %b" % (store, info[b"sharding"]))
+            if info.get(b"sharding") == b"auto" and info.get(b"cross_slot"):
+                writer.field(DATABASE_FIELD, b"USED %b CROSS-SLOT" % name.encode())
+            for data in chain([first], pieces):
                 writer.write(data)
+            if first or name in named:
+                saved.append(name)
+        snapshot.close()
         for number, name in mapped.items():
             writer.field(DATABASE_FIELD, f"MAP {number} {name}".encode())
         users = source.attempt("ACL", "LIST")
@@ -129,29 +138,41 @@ def _write_backup(
             writer.field(USER_FIELD, line)
             report.counts["users"] += 1
         writer.finish()
+    return saved
 
 
 def export(source: Connection, path: Location, report: Report) -> None:
     """Write an RDB file that Redis 7.0 loads. Each named store gets the lowest unused database number."""
+    _with_restarts(partial(_export, source, path, report), path, report)
+
+
+def _export(source: Connection, path: Location, report: Report) -> None:
     named = _named_stores(source)
-    named += _hidden_stores(source, _mapped_databases(source, named))
-    counts = _key_counts(source, named)
-    numbers: dict[int | str, int] = {store: store for store in counts if isinstance(store, int)}
-    aliased = {store_name(_selected(source, number)) for number in numbers}
-    for name in named:
-        if counts[name] and name not in aliased:
-            numbers[name] = min(set(range(len(numbers) + 1)) - set(numbers.values()))
-            advice = f"; set databases to at least {numbers[name] + 1}" if numbers[name] >= DATABASES_COUNT else ""
-            report.notes.append(f"store {name} is database {numbers[name]}{advice}")
+    mapped = _mapped_databases(source, named)
+    others = [*(name for name in named if name not in mapped.values()), *map(numbered_store, mapped)]
+    stores: list[int | str] = [*databases_of(source), *others]
+    total, used = sum(_selected(source, store).call("DBSIZE") for store in stores), set[int]()
     with writing(path) as file:
+        snapshot = ClusterSnapshot(source, stores, report, total)
         writer = RdbWriter(file, RDB_HEADER)
         _write_libraries(source, writer, report)
-        for store, number in numbers.items():
+        for store in stores:
+            if isinstance(store, int) and store in mapped and mapped[store] in map(mapped.get, used):
+                # Several numbers select this store, and its snapshot has been read.
+                snapshot.open(store)
+            pieces = snapshot.read(store)
+            if not (first := next(pieces, b"")):
+                continue
+            number = store if isinstance(store, int) else min(set(range(len(used) + 1)) - used)
+            if number != store:
+                advice = f"; set databases to at least {number + 1}" if number >= DATABASES_COUNT else ""
+                report.notes.append(f"store {store} is database {number}{advice}")
+            used.add(number)
             writer.database(number)
-            for data in _read_store(source, store, sum(counts[each] for each in numbers), report):
-                for entry in parse_entries(data):
-                    assert isinstance(entry, Key), "pages have only keys"
-                    writer.write(_for_redis(entry, report))
+            for entry in parse_entries(first, pieces):
+                assert isinstance(entry, Key), "pages have only keys"
+                writer.write(_for_redis(entry, report))
+        snapshot.close()
         writer.finish()
 
 
@@ -268,6 +289,8 @@ def _entries_of(stores: set[str], entries: Iterator[Entry]) -> Iterator[Entry]:
             words = entry.value.split()
             if entry.name == DATABASE_FIELD and words[0] == b"SET" and (name := numbered_store(int(words[1]))) in stores:
                 yield Field(DATABASE_FIELD, b" ".join([words[0], name.encode(), *words[2:]]))
+            elif entry.name == DATABASE_FIELD and words[0] == b"USED" and words[1].decode() in stores:
+                yield entry
         elif store in stores and not isinstance(entry, Library):
             yield entry
 
@@ -282,9 +305,9 @@ def _mapped_databases(server: Connection, named: list[str]) -> dict[int, str]:
     return {number: name for number in databases_of(server) if (name := store_name(_selected(server, number))) in named}
 
 
-def _hidden_stores(server: Connection, mapped: dict[int, str]) -> list[str]:
-    """Return the numbered stores that have keys although their numbers select other stores."""
-    return [name for name in map(numbered_store, mapped) if _selected(server, name).call("DBSIZE")]
+def _all_stores(server: Connection, named: list[str], mapped: dict[int, str]) -> list[int | str]:
+    """Return an argument of SELECT for each store. A numbered store may have keys although its number selects another store."""
+    return [*(number for number in databases_of(server) if number not in mapped), *named, *map(numbered_store, mapped)]
 
 
 def _selected(server: Connection, store: int | str) -> Connection:
@@ -292,17 +315,10 @@ def _selected(server: Connection, store: int | str) -> Connection:
     return server
 
 
-def _key_counts(server: Connection, named: list[str]) -> dict[int | str, int]:
-    """Return the number of keys of each database that has some, and of each named store."""
-    stores: list[int | str] = [*databases_of(server), *named]
-    counts = {store: _selected(server, store).call("DBSIZE") for store in stores}
-    return {store: count for store, count in counts.items() if count or isinstance(store, str)}
-
-
-def _sharding(server: Connection, number: int) -> bytes:
-    """Return the sharding mode of a numbered store. Earlier releases have none."""
-    reply = server.attempt("HYPERCACHE.STORE", "INFO", number)
-    return b"auto" if isinstance(reply, ReplyError) else dict(zip(reply[::2], reply[1::2], strict=True)).get(b"sharding", b"auto")
+def _store_info(server: Connection, name: str) -> dict[bytes, Any]:
+    """Return the fields of HYPERCACHE.STORE INFO. Earlier releases have none for a numbered store."""
+    reply = server.attempt("HYPERCACHE.STORE", "INFO", name)
+    return {} if isinstance(reply, ReplyError) else dict(zip(reply[::2], reply[1::2], strict=True))
 
 
 def _definition(server: Connection, name: str) -> list[bytes]:
@@ -315,13 +331,6 @@ def _definition(server: Connection, name: str) -> list[bytes]:
         fields.pop(b"sharding", None)
     given = [option for option in _STORE_OPTIONS if fields.get(option) not in (None, b"", b"0")]
     return [name.encode(), *(each for option in given for each in (option.upper(), fields[option]))]
-
-
-def _read_store(source: Connection, store: int | str, total: int, report: Report, *, local: bool = False) -> Iterator[bytes]:
-    for count, data in pages(_selected(source, store), local=local):
-        report.counts["keys"] += count
-        report.progress("reading", report.counts["keys"], total)
-        yield data
 
 
 def _write_libraries(source: Connection, writer: RdbWriter, report: Report) -> None:
@@ -379,9 +388,21 @@ def _keys_without_deadline(entry: Entry) -> list[bytes]:
 
 def _restore_database(arguments: list[bytes], loader: Loader) -> None:
     loader.flush()
-    reply = loader.target.attempt("HYPERCACHE.STORE", *arguments)
-    if isinstance(reply, ReplyError):
+    if arguments[0] == b"USED":
+        _restore_cross_slot_use(arguments[1].decode(), loader.target, loader.report)
+    elif isinstance(reply := loader.target.attempt("HYPERCACHE.STORE", *arguments), ReplyError):
         loader.report.omit(f"a setting of a database was refused: {reply}", b" ".join(arguments))
+
+
+def _restore_cross_slot_use(name: str, target: Connection, report: Report) -> None:
+    """Unshard a store whose clients need that. With more nodes than replicas, their commands would not."""
+    info, run = _store_info(target, name), partial(target.attempt, "HYPERCACHE.STORE")
+    if info.get(b"sharding") == b"off" or info.get(b"cross_slot") or info.get(b"level") == b"raft":
+        return
+    if info.get(b"sharding") != b"auto" or isinstance(run("SET", name, "SHARDING", "off"), ReplyError):
+        report.notes.append(f"store {name} stays sharded, although its clients used cross-slot commands")
+    elif not isinstance(run("USED", name, "CROSS-SLOT"), ReplyError):
+        run("SET", name, "SHARDING", "auto")
 
 
 def _restore_users(users: list[list[bytes]], target: Connection, report: Report) -> None:

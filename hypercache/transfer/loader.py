@@ -2,14 +2,25 @@
 
 from __future__ import annotations
 
+import hashlib
+import itertools
 import time
+from functools import cache
 from typing import TYPE_CHECKING, Any, Final
 
 from hypercache.backoff import Backoff
 from hypercache.errors import TransferError
-from hypercache.limits import TRANSFER_BATCH_BYTES, TRANSFER_RETRY_SECONDS
+from hypercache.limits import (
+    RESTORE_PART_BYTES,
+    RESTORE_PART_TTL_SECONDS,
+    TRANSFER_BATCH_BYTES,
+    TRANSFER_RETRY_SECONDS,
+    VALUE_MAX_BYTES,
+)
+from hypercache.slots import SLOTS, slot_of
 from hypercache.transfer.connection import CommandParser, ReplyError, pack
 from hypercache.transfer.rdb_file import Database, Key, Library, Strings, Unsupported
+from hypercache.values import rdb
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -18,7 +29,7 @@ if TYPE_CHECKING:
     from hypercache.transfer.rdb_file import Entry
     from hypercache.transfer.report import Report
 
-_TEMPORARY: Final = ("TRYAGAIN", "CLUSTERDOWN", "BUSY ", "LOADING", "UNKNOWN ")
+TEMPORARY_ERRORS: Final = ("TRYAGAIN", "CLUSTERDOWN", "BUSY ", "LOADING", "UNKNOWN ")
 _FATAL: Final = {
     "OOM": "raise memory.maxmemory",
     "NOPERM": "use a user with all permissions",
@@ -27,6 +38,9 @@ _FATAL: Final = {
     "READONLY": "see that node's log",
 }
 _BACKOFF: Final = Backoff(0.05, 2.0)
+_RESTORE_PARTS: Final = b"HYPERCACHE.RESTOREPARTS"
+_HEAD_BYTES: Final = 64
+_UPLOADS_MAX_COUNT: Final = 3
 
 
 def now_ms() -> int:
@@ -50,6 +64,52 @@ def check_fatal(target: Connection, error: ReplyError) -> None:
         raise TransferError(f"{target.name} refused a write: {error}; {advice}, then flush the cluster and run the command again")
 
 
+def is_unsupported(reply: Any) -> bool:
+    """Return whether a reply says that the server's release, or the cluster's feature level, lacks a command."""
+    return isinstance(reply, ReplyError) and (str(reply).startswith("ERR unknown") or "require feature level" in str(reply))
+
+
+def _argument_max(server: Connection) -> int:
+    """Return the size of the largest argument that a server accepts. For a larger one it closes the connection."""
+    limits = []
+    for parameter, divisor in (("proto-max-bulk-len", 1), ("client-query-buffer-limit", 2)):
+        reply = server.attempt("CONFIG", "GET", parameter)
+        limits.append(int(reply[1]) // divisor if isinstance(reply, list) and reply else VALUE_MAX_BYTES)
+    return min(limits)
+
+
+@cache
+def _hash_tags() -> dict[int, bytes]:
+    """Return a hash tag for each slot. A key with braces could not serve as its own."""
+    tags: dict[int, bytes] = {}
+    numbers = itertools.count()
+    while len(tags) < SLOTS:
+        tag = b"{%d}" % next(numbers)
+        tags.setdefault(slot_of(tag), tag)
+    return tags
+
+
+def _part_names(key: bytes, count: int) -> list[bytes]:
+    """Return temporary keys in a key's slot. A second run uses the same ones, and so removes those that the first has left."""
+    digest = hashlib.blake2b(key, digest_size=8).hexdigest().encode()
+    return [b"hypercache-part:%b:%b:%d" % (_hash_tags()[slot_of(key)], digest, i) for i in range(count)]
+
+
+class _Retries:
+    """Paces the retries of a write."""
+
+    def __init__(self, target: Connection) -> None:
+        self._target = target
+        self._give_up_at = time.monotonic() + TRANSFER_RETRY_SECONDS
+        self._count = 0
+
+    def wait(self, error: ReplyError) -> None:
+        if time.monotonic() > self._give_up_at:
+            raise TransferError(f"{self._target.name} keeps refusing writes: {error}; see hypercache status")
+        time.sleep(_BACKOFF.delay(self._count))
+        self._count += 1
+
+
 class Loader:
     """Loads entries. One batch is in flight while the next is encoded. Call `flush` before using the connection directly.
 
@@ -67,6 +127,8 @@ class Loader:
         self._batch: list[bytes] = []
         self._batch_count = self._batch_bytes = 0
         self._sent = b"", 0
+        self._argument_max = _argument_max(target)
+        self._part_bytes = min(self._argument_max, RESTORE_PART_BYTES)
 
     def require_empty(self, stores: list[int | str]) -> None:
         """Raise TransferError if one of the stores has keys."""
@@ -103,7 +165,11 @@ class Loader:
             self.restore(entry.name, entry.deadline and entry.deadline + self.shift_ms, entry.dump(), entry.tags)
         elif isinstance(entry, Strings):
             self.report.counts.update({"keys": entry.count, "expired keys": entry.expired})
-            self.add(entry.commands, entry.count)
+            if len(entry.commands) <= self._part_bytes:
+                self.add(entry.commands, entry.count)
+            else:
+                for command in CommandParser().parse(entry.commands):
+                    self._write(*command)
         elif isinstance(entry, Database):
             self.select(entry.number)
         elif isinstance(entry, Unsupported):
@@ -123,7 +189,7 @@ class Loader:
             return
         self.report.counts["keys"] += 1
         options = [*([b"ABSTTL"] if deadline else []), *([b"TAGS", b"%d" % len(tags), *tags] if tags else [])]
-        self.add(pack(b"RESTORE", key, deadline, dump, b"REPLACE", *options))
+        self._write(b"RESTORE", key, b"%d" % deadline, dump, b"REPLACE", *options)
 
     def add(self, commands: bytes, count: int = 1) -> None:
         """Queue encoded commands. Each must be safe to repeat, and have its key as the first argument."""
@@ -137,6 +203,58 @@ class Loader:
         """Wait until all queued commands have run."""
         self._send()
         self._send()
+
+    def _write(self, name: bytes, key: bytes, *arguments: bytes) -> None:
+        """Write a key with RESTORE or ``SET key value [PXAT deadline]``, in parts if it is large."""
+        if len(key) > self._argument_max:
+            self._omit("the key is longer than resp.value_max", key)
+        elif (size := max(map(len, arguments))) > self._part_bytes and self._accepts_parts(key):
+            if name == b"SET":
+                value, *expiry = arguments
+                dump = Key(key, 0, b"".join(rdb.encode_value(value)), rdb.VERSION).dump()
+                arguments = expiry[1] if expiry else b"0", dump, b"REPLACE", b"ABSTTL"
+            self._restore_in_parts(key, *arguments)
+        elif size > self._argument_max:
+            self._omit("the value is larger than resp.value_max, and the cluster is below feature level 4", key)
+        else:
+            self.add(pack(name, key, *arguments))
+
+    def _accepts_parts(self, key: bytes) -> bool:
+        self.flush()
+        # Every server refuses this, because the part is the key itself.
+        return not is_unsupported(self.target.attempt(_RESTORE_PARTS, key, 0, b"", 1, key))
+
+    def _restore_in_parts(self, key: bytes, deadline: bytes, dump: bytes, *options: bytes) -> None:
+        """Store a payload in temporary keys, and replace them by the key in one command."""
+        offsets = range(_HEAD_BYTES, len(dump), self._part_bytes)
+        names = _part_names(key, len(offsets))
+
+        def upload() -> Any:
+            for name, offset in zip(names, offsets, strict=True):
+                reply = self._run(b"SET", name, dump[offset : offset + self._part_bytes], b"EX", RESTORE_PART_TTL_SECONDS)
+                if isinstance(reply, ReplyError):
+                    return reply
+            return self._run(_RESTORE_PARTS, key, deadline, dump[:_HEAD_BYTES], len(names), *names, *options)
+
+        # Parts may be evicted, lost in a failover, or consumed by an attempt whose outcome was unknown.
+        for _ in range(_UPLOADS_MAX_COUNT):
+            if not str(reply := upload()).startswith("NOPART"):
+                break
+        if isinstance(reply, ReplyError):
+            self._run(b"DEL", *names)
+            check_fatal(self.target, reply)
+            self._omit(f"refused: {reply}", key)
+
+    def _run(self, *command: bytes | int) -> Any:
+        """Run a command until its reply is not a temporary error."""
+        retries = _Retries(self.target)
+        while isinstance(reply := self.target.attempt(*command), ReplyError) and str(reply).startswith(TEMPORARY_ERRORS):
+            retries.wait(reply)
+        return reply
+
+    def _omit(self, reason: str, key: bytes) -> None:
+        self.report.counts["keys"] -= 1
+        self.report.omit(reason, key)
 
     def _send(self) -> None:
         """Send the queued commands, then check the replies to the previous batch."""
@@ -157,20 +275,16 @@ class Loader:
         for command, reply in zip(CommandParser().parse(commands), replies, strict=True):
             if isinstance(reply, ReplyError):
                 check_fatal(self.target, reply)
-                if str(reply).startswith(_TEMPORARY):
+                if str(reply).startswith(TEMPORARY_ERRORS):
                     temporary.append((command, reply))
                 else:
-                    self.report.counts["keys"] -= 1
-                    self.report.omit(f"refused: {reply}", command[1])
+                    self._omit(f"refused: {reply}", command[1])
         return temporary
 
     def _retry(self, failed: list[tuple[list[bytes], ReplyError]]) -> None:
-        give_up_at, retries = time.monotonic() + TRANSFER_RETRY_SECONDS, 0
+        retries = _Retries(self.target)
         while failed:
-            if time.monotonic() > give_up_at:
-                raise TransferError(f"{self.target.name} keeps refusing writes: {failed[0][1]}; see hypercache status")
-            time.sleep(_BACKOFF.delay(retries))
-            retries += 1
+            retries.wait(failed[0][1])
             commands = b"".join([pack(*command) for command, _ in failed])
             self.target.send(commands)
             failed = self._failures(commands, self.target.replies(len(failed)))

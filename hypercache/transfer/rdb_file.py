@@ -9,6 +9,7 @@ from __future__ import annotations
 import re
 import struct
 from collections.abc import Sequence
+from itertools import chain
 from typing import TYPE_CHECKING, BinaryIO, Final
 
 import msgspec
@@ -25,7 +26,7 @@ if COMPILED:
     from hypercache.core._compiled import rdb_commands, rdb_skip_elements
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Callable, Iterable, Iterator
 
 RDB_HEADER: Final = b"REDIS%04d" % rdb.VERSION
 BACKUP_HEADER: Final = b"HCBACK001"
@@ -320,10 +321,10 @@ def verify(file: BinaryIO, name: str) -> bool:
     return False
 
 
-def parse_entries(data: bytes) -> Iterator[Entry]:
-    """Yield the entries of a page of HYPERCACHE.DUMPSLOTS."""
-    pieces = [b"", RDB_HEADER + data + bytes((_END,)) + bytes(_CHECKSUM_BYTES)]
-    return RdbReader(lambda _: pieces.pop(), "a page of keys").entries()
+def parse_entries(data: bytes, rest: Iterable[bytes] = ()) -> Iterator[Entry]:
+    """Yield the entries of a page of keys, which may continue in further pieces that are not empty."""
+    pieces = chain([RDB_HEADER + data], rest, [bytes((_END,)) + bytes(_CHECKSUM_BYTES)])
+    return RdbReader(lambda _: next(pieces, b""), "a page of keys").entries()
 
 
 class RdbWriter:

@@ -57,23 +57,16 @@ def scan_dumps(server: Connection) -> Iterator[tuple[bytes, int, bytes]]:
                 yield key, deadlines.deadline(ttl), dump
 
 
-def _dump_command(*, local: bool) -> tuple[str, ...]:
-    return ("HYPERCACHE.STORE", "DUMP") if local else ("HYPERCACHE.DUMPSLOTS",)
-
-
-def store_name(server: Connection, *, local: bool = False) -> str:
+def store_name(server: Connection) -> str:
     """Return the name of the selected store; empty if the server does not say."""
-    reply = server.attempt(*_dump_command(local=local), 0, 1)
+    reply = server.attempt("HYPERCACHE.DUMPSLOTS", 0, 1)
     return "" if isinstance(reply, ReplyError) else reply[0].decode()
 
 
-def pages(server: Connection, *, local: bool = False) -> Iterator[tuple[int, bytes]]:
-    """Yield the keys of a HyperCache store as entries of an RDB file, in pages, each with its number of keys.
-
-    With ``local``, read only the copies that this node has.
-    """
+def pages(server: Connection) -> Iterator[tuple[int, bytes]]:
+    """Yield the keys of a HyperCache store as entries of an RDB file, in pages, each with its number of keys."""
     first, width = 0, 1
-    reply = server.attempt(*_dump_command(local=local), first, width)
+    reply = server.attempt("HYPERCACHE.DUMPSLOTS", first, width)
     if isinstance(reply, ReplyError) and "unknown" in str(reply):
         # Some node runs release c86b21b or earlier.
         for key, deadline, dump in scan_dumps(server):
@@ -86,7 +79,7 @@ def pages(server: Connection, *, local: bool = False) -> Iterator[tuple[int, byt
             size = max(len(data) for _, data in parts)
             width = max(1, min(4 * width, SLOTS, (end - first) * DUMP_PAGE_BYTES // (4 * size + 1)))
             first = end
-            server.send(pack(*_dump_command(local=local), first, width))
+            server.send(pack("HYPERCACHE.DUMPSLOTS", first, width))
         yield from parts
         if not end:
             return

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
+
 import pytest
 
 from hypercache.cluster.features import FEATURES, FeatureGate, unsupported_features
@@ -17,6 +19,7 @@ from hypercache.wire import Capability
 from tests.resp.exchange import EngineClient
 
 FIRST_RELEASE = int(Capability.STAMPS | Capability.MULTIPLEXING | Capability.TRACING | Capability.SIGNING)
+BY_LEVEL = {"BACKUPS"}  # these clusters have committed no level
 REFUSED = b"-ERR data types other than strings are not supported by cluster member old (2); finish the upgrade first\r\n"
 
 
@@ -50,7 +53,15 @@ def in_mixed_cluster(client: EngineClient) -> EngineClient:
     ids=["current", "old", "old and down", "old storage node", "old proxy", "base peer", "own previous run"],
 )
 def test_old_members_disable_the_features_of_their_node_type(member: Member, expected: set[str]) -> None:
-    assert set(unsupported_features(cluster(member), 1)) == expected
+    assert set(unsupported_features(cluster(member), 1)) == expected | BY_LEVEL
+
+
+def test_a_missing_backup_feature_keeps_commands_compiled() -> None:
+    server = EngineClient().server
+    server.core = SimpleNamespace()
+    for feature in ("BACKUPS", "TYPES"):
+        server.set_unsupported({feature: "ERR too new"})
+        assert server.core.lacks_features is (feature == "TYPES")
 
 
 def test_the_gate_reports_and_logs_each_change_once(log_lines: list[str]) -> None:
@@ -58,7 +69,7 @@ def test_the_gate_reports_and_logs_each_change_once(log_lines: list[str]) -> Non
     gate.changed = lambda unsupported: changes.append(set(unsupported))
     for state in (cluster(), cluster(old(NodeKind.PROXY)), cluster(old(NodeKind.PROXY)), cluster()):
         gate.update(state)
-    assert changes == [{"DATABASE_MAP", "UNSHARDED", "DATABASE_RULES", "USERS"}, set()]
+    assert changes == [{"DATABASE_MAP", "UNSHARDED", "DATABASE_RULES", "USERS", *BY_LEVEL}, BY_LEVEL]
     assert log_lines == [
         "feature disabled: unsharded stores are not supported by cluster member old (2); finish the upgrade first",
         "feature disabled: database mappings are not supported by cluster member old (2); finish the upgrade first",

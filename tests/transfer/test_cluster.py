@@ -150,7 +150,10 @@ def test_backup_saves_what_the_last_of_three_nodes_has(start_node, tmp_path):
         local = connect(port, store).execute_command
         for i in range(20):
             local("SET", f"{store}:{i}", i)
-        wait_until(lambda local=local: local("HYPERCACHE.STORE", "DUMP", 0, 16384)[2][0] == 20)
+        wait_until(
+            lambda local=local: local("HYPERCACHE.SNAPSHOT", "OPEN", "LOCAL") and local("HYPERCACHE.SNAPSHOT", "READ")[0] == 20
+        )
+        local("HYPERCACHE.SNAPSHOT", "CLOSE")
     expected = contents(port, stores)
     for node in nodes[:2]:
         node.kill()

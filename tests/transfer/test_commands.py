@@ -296,7 +296,7 @@ def test_user_with_a_key_pattern_cannot_dump_slots(port):
     with pytest.raises(redis.exceptions.NoPermissionError):
         connect(port, username="reader", password="secret").execute_command("HYPERCACHE.DUMPSLOTS", 0, 16384)
     with pytest.raises(redis.exceptions.NoPermissionError):
-        connect(port, username="reader", password="secret").execute_command("HYPERCACHE.STORE", "DUMP", 0, 16384)
+        connect(port, username="reader", password="secret").execute_command("HYPERCACHE.SNAPSHOT", "OPEN")
 
 
 def test_redis_loads_an_export(port, tmp_path):

@@ -8,35 +8,63 @@ cdef enum:
     RDB_BATCH_BYTES = 1 << 18
 
 
+@cython.final
+@cython.internal
+cdef class RdbPage:
+    """RDB file entries of the records that are live at `now_ms`."""
+
+    cdef OutputBuffer out
+    cdef bytes owned  # 1 for each wanted slot; None for all
+    cdef int64_t now_ms
+    cdef Py_ssize_t count, seen
+
+    def __dealloc__(self):
+        free(self.out.ptr)
+
+    cdef bint add_record(self, Record* record) except -1:
+        """Append or skip a record. Return False if Python must encode it."""
+        cdef int64_t deadline = deadline_of(record)
+        cdef size_t begin = self.out.size
+        self.seen += 1
+        if 0 < deadline <= self.now_ms:
+            return True
+        if self.owned is not None and not (<const char*>self.owned)[slot_of(key_ptr(record), key_size(record))]:
+            return True
+        if deadline:
+            add(&self.out, b"\xfc", 1)
+            add(&self.out, <char*>&deadline, 8)
+        if tags_of(record).size or not add_rdb_value(record, True, &self.out):
+            self.out.size = begin
+            return False
+        self.count += 1
+        return True
+
+
 def rdb_entries(Table table not None, uint32_t slot, int64_t now_ms):
     """Encode the live keys of a slot. Return the entries, their number, and the keys that Python must encode."""
     cdef RecordArray found = RecordArray()
-    cdef OutputBuffer out
-    cdef Record* record
-    cdef int64_t deadline
-    cdef size_t begin
+    cdef RdbPage page = RdbPage()
     cdef uint32_t i
-    cdef Py_ssize_t count = 0
     cdef list others = []
-    out.ptr, out.size, out.capacity = NULL, 0, 0
+    page.now_ms = now_ms
     found.gather(table.slot_node(slot))
-    try:
-        for i in range(found.count):
-            record, begin = found.ptr[i], out.size
-            deadline = deadline_of(record)
-            if deadline:
-                if deadline <= now_ms:
-                    continue
-                add(&out, b"\xfc", 1)
-                add(&out, <char*>&deadline, 8)
-            if not tags_of(record).size and add_rdb_value(record, True, &out):
-                count += 1
-            else:
-                out.size = begin
-                others.append(key_of(record))
-        return PyBytes_FromStringAndSize(out.ptr, out.size), count, others
-    finally:
-        free(out.ptr)
+    for i in range(found.count):
+        if not page.add_record(found.ptr[i]):
+            others.append(key_of(found.ptr[i]))
+    return PyBytes_FromStringAndSize(page.out.ptr, page.out.size), page.count, others
+
+
+def rdb_snapshot_entries(Snapshot snapshot not None, bytes owned not None, int64_t now_ms, int limit):
+    """Scan about `limit` more records of a snapshot, and encode the live ones in the `owned` slots.
+
+    Returns the entries, their number, the rows that Python must encode, and whether there was any record.
+    """
+    cdef RdbPage page = RdbPage()
+    if len(owned) != SLOT_MASK + 1:
+        raise ValueError("the slot map has the wrong size")
+    page.owned, page.now_ms = owned, now_ms
+    rows = snapshot.read(limit, NULL, page)
+    return PyBytes_FromStringAndSize(page.out.ptr, page.out.size), page.count, rows, page.seen > 0
 
 
 cdef bint skip_rdb_string(const uint8_t** cursor, const uint8_t* end) noexcept nogil:

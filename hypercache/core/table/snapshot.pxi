@@ -54,8 +54,8 @@ cdef class Snapshot:
         """Return (key, value, deadline, stamp) of about `limit` more records; an empty list at the end."""
         return self.read(limit, NULL)
 
-    cdef list read(self, int limit, FrameWriter* frames):
-        """Return the next records. With `frames`, encode them there and return only those that Python must encode."""
+    cdef list read(self, int limit, FrameWriter* frames, RdbPage page=None):
+        """Return the next records. With `frames` or `page`, encode them there and return those that Python must encode."""
         cdef list rows = []
         cdef Node* root
         cdef Node* leaf
@@ -69,7 +69,7 @@ cdef class Snapshot:
             self.saved_count -= 1
             record = self.saved[self.saved_count]
             try:
-                self.emit(record, frames, rows)
+                self.emit(record, frames, page, rows)
             finally:
                 free_record(record, None)
         while not self.ended and limit > 0 and not (frames != NULL and is_full(frames)):
@@ -89,7 +89,7 @@ cdef class Snapshot:
                         record.key_size &= ~<uint32_t>AFTER_SNAPSHOT
                     else:
                         limit -= 1
-                        self.emit(record, frames, rows)
+                        self.emit(record, frames, page, rows)
             if not advance_cursor(&self.position):
                 self.detach(True)
         if self.out_of_memory:
@@ -104,7 +104,9 @@ cdef class Snapshot:
                 yield key, value, deadline
             rows = self.take()
 
-    cdef inline int emit(self, Record* record, FrameWriter* frames, list rows) except -1:
+    cdef inline int emit(self, Record* record, FrameWriter* frames, RdbPage page, list rows) except -1:
+        if page is not None and page.add_record(record):
+            return 0
         if frames == NULL or not add_frame(frames, record, self.table.own):
             rows.append(self.tuple_of(record))
         return 0

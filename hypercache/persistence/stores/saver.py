@@ -174,6 +174,9 @@ class Saver(Sink):
 
     @property
     def _may_try(self) -> bool:
+        if any(store.open_snapshots() for store in self._stores()):
+            # Saving now would move the rest of a backup into memory.
+            return False
         return not self.running and (self.last_error is None or self._timer() >= self._ended_at + _RETRY_SECONDS)
 
     # Writing

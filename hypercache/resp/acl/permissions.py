@@ -32,7 +32,9 @@ _REASONS: Final = (DATABASE, COMMAND, KEY, CHANNEL)
 
 _DATABASE, _COMMAND, _KEY, _CHANNEL = range(len(_REASONS))
 _DATA_CATEGORIES: Final = frozenset(("keyspace", "read", "write"))
-_SLOT_QUERIES: Final = frozenset(("cluster|countkeysinslot", "cluster|getkeysinslot", "hypercache.store|dump"))
+_SLOT_QUERIES: Final = frozenset(
+    ("cluster|countkeysinslot", "cluster|getkeysinslot", "hypercache.snapshot|open", "hypercache.snapshot|read")
+)
 
 _DETAILED: Final = {
     DATABASE: "User {user} has no permissions to access database {name}",

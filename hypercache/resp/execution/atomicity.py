@@ -48,7 +48,7 @@ def unit_of(session: Session, entry: Command, request: list[bytes]) -> Unit:
 
 def spans_slots(session: Session, entry: Command, unit: Unit) -> bool:
     """Return True if a request's unit accesses several slots. The watched keys of a transaction count."""
-    if entry.name != "exec" and (entry.shares is not None or may_split(*unit[0])):
+    if entry.name != "exec" and (entry.shares is not None or "admin" in entry.flags or may_split(*unit[0])):
         return False
     slots = {atomic_slot(*each) for each in unit}
     if entry.name == "exec" and unit:

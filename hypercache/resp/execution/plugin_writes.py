@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 
 def needs_draft(session: Session, entry: Command, request: list[bytes]) -> bool:
     """Return True if a data command runs a plug-in's code, and so must stay out of a Raft log."""
-    if entry.name != "restore":
+    if entry.name not in ("restore", "hypercache.restoreparts"):
         return not entry.built_in
     return module_code(request[3]) > BUILT_IN_CODE_MAX and "PLUGIN_WRITES" not in session.server.unsupported
 

@@ -30,6 +30,7 @@ from hypercache.resp.execution.import_source import IMPORT_MODE
 from hypercache.resp.execution.incremental import StepScheduler
 from hypercache.resp.pubsub.keyspace_events import parse_event_classes
 from hypercache.resp.sentinel import MASTER_NAME
+from hypercache.resp.snapshots import Snapshots
 from hypercache.roles.process.tuning import log_script_message, log_shutdown_timeout, report_failure
 from hypercache.roles.settings.parameters import node_parameters
 from hypercache.roles.settings.reload import CLUSTER_WIDE, configured_text
@@ -80,6 +81,7 @@ def make_server(
         report_failure=report_failure,
         tracer=context.tracer,
         targets=TargetConnections(reactor),
+        snapshots=Snapshots(reactor),
         steps=StepScheduler(reactor, time.perf_counter),
         fill_leases=FillLeaseIssuer(reactor, context.rng),
         output_max=lambda: clients.limits.output_max,

@@ -12,20 +12,21 @@ from typing import TYPE_CHECKING, Final, TypeVar
 import msgspec
 
 from hypercache.errors import CommandError
-from hypercache.levels import QUORUM
+from hypercache.levels import ASYNC, QUORUM
 from hypercache.limits import DUMP_PAGE_BYTES, FLUSH_AHEAD_MAX_SECONDS
 from hypercache.resp.arguments import parse_int
 from hypercache.resp.array_reply import ArrayBuilder
 from hypercache.resp.execution.incremental import run_to_completion
 from hypercache.resp.execution.tag_invalidation import Invalidation, Progress, invalidate_logged, invalidate_slice
 from hypercache.resp.glob import Glob
-from hypercache.resp.replies import OK, array, bulk, bulk_or_nil, integer
+from hypercache.resp.replies import OK, array, bulk, bulk_or_nil, integer, simple
+from hypercache.resp.snapshots import NO_SNAPSHOT, Pages, own_id, snapshots_of
 from hypercache.resp.table import Command, Walk, command, container
 from hypercache.slots import SLOTS
 from hypercache.values import type_name_of
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
+    from collections.abc import Callable, Iterable, Sequence
 
     from hypercache.resp.contracts import StoreLike
     from hypercache.resp.session import Session
@@ -131,6 +132,64 @@ def share_dump(session: Session, args: list[bytes]) -> bytes:
     return reply
 
 
+def _freeze(session: Session, token: bytes, slots_of: Callable[[StoreLike], Sequence[int] | None]) -> bytes:
+    """Take a snapshot of the selected store, and reply with this node's id.
+
+    A transaction may span `async` stores. So a backup's first snapshot of such a store covers all of them, and each is kept unless
+    its slots have moved since.
+    """
+    if session.server.scheduler.suspended:
+        raise CommandError("TRYAGAIN a script is running")
+    held, store = snapshots_of(session).lease(token).stores, session.store
+    together = [each for each in session.keyspace.all_stores() if each.log is None and each.level == ASYNC]
+    if store not in together or store.name not in held or not held[store.name].covers(slots_of(store)):
+        held.pop(store.name, None)
+        stores = [each for each in together if each.name not in held] if store in together else [store]
+        if any(each.is_being_saved() for each in stores):
+            raise CommandError("SAVING a node is writing a snapshot to its disk; try again")
+        for each in stores:
+            slots = slots_of(each)
+            if each is store or slots is None or 1 in slots:
+                held[each.name] = Pages(each, slots, session.keyspace.now_ms)
+    return simple(b"%d" % own_id(session))
+
+
+@_command(f"{SHARE}|freeze", 4, "readonly admin", "Takes a snapshot of the node's primary slots.")
+def share_freeze(session: Session, args: list[bytes]) -> bytes:
+    """The arguments are ``version token``."""
+    router = session.server.router
+    _owned(session, args[2])
+    reply = _freeze(session, args[3], lambda store: None if router is None else router.owned(store))
+    _owned(session, args[2])
+    return reply
+
+
+@_command(f"{SHARE}|freezecopy", 3, "readonly admin", "Takes a snapshot of the node's whole copy of a store.")
+def share_freeze_copy(session: Session, args: list[bytes]) -> bytes:
+    return _freeze(session, args[2], lambda _: None)
+
+
+@_command(f"{SHARE}|page", 5, "admin allow_busy idempotent", "Returns a page of a snapshot.")
+def share_page(session: Session, args: list[bytes]) -> bytes:
+    """The arguments are ``token number size``. The node need not serve the slots any more."""
+    lease = snapshots_of(session).leases.get(args[2])
+    if lease is None or session.store.name not in lease.stores:
+        raise CommandError(NO_SNAPSHOT)
+    return lease.stores[session.store.name].reply(parse_int(args[3]), max(1, parse_int(args[4])))
+
+
+@_command(f"{SHARE}|renew", 3, "admin allow_busy idempotent", "Keeps the snapshots of a backup.")
+def share_renew(session: Session, args: list[bytes]) -> bytes:
+    snapshots_of(session).renew(args[2])
+    return OK
+
+
+@_command(f"{SHARE}|release", 3, "admin allow_busy idempotent", "Releases the snapshots of a backup.")
+def share_release(session: Session, args: list[bytes]) -> bytes:
+    snapshots_of(session).release(args[2])
+    return OK
+
+
 @_command(f"{SHARE}|random", 3, "readonly", "Returns a random key from the node's primary slots.")
 def share_random(session: Session, args: list[bytes]) -> bytes:
     """Reply with a random key, or nil if there is none."""
@@ -196,7 +255,10 @@ def stores_to_flush(session: Session, which: bytes) -> Iterable[StoreLike]:
 share = container(
     SHARE,
     "Internal commands that query a node's share of a store.",
-    (share_count, share_keys, share_dump, share_random, share_clock, share_flush, share_invalidate, share_invalidate_logged),
+    (
+        *(share_count, share_keys, share_dump, share_random, share_clock, share_flush, share_invalidate, share_invalidate_logged),
+        *(share_freeze, share_freeze_copy, share_page, share_renew, share_release),
+    ),
     arity=-3,
     group=_GROUP,
 )

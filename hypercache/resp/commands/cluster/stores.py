@@ -10,8 +10,6 @@ from hypercache.errors import CommandError
 from hypercache.levels import ASYNC, QUORUM, RAFT, SHARDING_LEVEL_ERROR
 from hypercache.limits import STORE_NAME_MAX_BYTES
 from hypercache.resp.arguments import INT64_MAX, SYNTAX_ERROR, parse_int
-from hypercache.resp.commands.cluster.shard_queries import dump_slots, reads_all_keys
-from hypercache.resp.commands.keys.dump import dump_page, slot_range
 from hypercache.resp.definitions import LATER_STAMP, SHARDING_MODES, VERSION_VECTOR, ShardingFacts, StoreFacts, StoreRequest
 from hypercache.resp.parameters import parse_memory
 from hypercache.resp.replies import OK, array, described, text
@@ -252,23 +250,6 @@ def info(session: Session, args: list[bytes]) -> bytes:
     return described(session.resp, {"name": name, "level": ASYNC, **_sharding_fields(sharding)})
 
 
-@_command(
-    "hypercache.store|dump",
-    4,
-    "admin noscript stale",
-    "Returns this node's copy of a range of slots of the selected store, even if it is outdated.",
-    reaches=reads_all_keys,
-    syntax="#first-slot #count",
-    complexity="O(N) for N keys in the returned slots",
-)
-def dump_local(session: Session, args: list[bytes]) -> bytes:
-    """Reply as HYPERCACHE.DUMPSLOTS does, without asking any other node."""
-    router = session.server.router
-    if router is not None and router.relays:
-        raise CommandError("ERR a proxy holds no keys; connect to a node")
-    return dump_page(session, [dump_slots(session.store, *slot_range(args[1:]), None)])
-
-
 def _sharding_fields(sharding: ShardingFacts) -> dict[str, int | str | bytes]:
     return {"sharding": sharding.mode, "unsharded": sharding.unsharded, "cross_slot": sharding.cross_slot}
 
@@ -306,7 +287,7 @@ def _conflict_fields(facts: StoreFacts) -> dict[str, int | str | bytes]:
 store = container(
     "hypercache.store",
     "A container for commands about named stores.",
-    (create, set_, used, drop, map_, unmap, dump_local, recover, list_, info),
+    (create, set_, used, drop, map_, unmap, recover, list_, info),
     flags=_ADMIN,
     group=_GROUP,
     since="7.0.0",
@@ -329,7 +310,5 @@ store = container(
         "    Return the names of the stores.",
         "INFO <name>",
         "    Return a store's definition and its statistics on this node.",
-        "DUMP <first-slot> <count>",
-        "    Return this node's copy of a range of slots of the selected store, even if it is outdated.",
     ),
 )

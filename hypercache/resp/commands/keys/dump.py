@@ -1,4 +1,4 @@
-"""DUMP, RESTORE and HYPERCACHE.DUMPSLOTS, using Redis' RDB format."""
+"""DUMP, RESTORE, HYPERCACHE.RESTOREPARTS and HYPERCACHE.DUMPSLOTS, using Redis' RDB format."""
 
 from __future__ import annotations
 
@@ -7,7 +7,9 @@ from typing import TYPE_CHECKING
 
 from hypercache.core.dumps import crc64, dump, restore
 from hypercache.errors import CommandError, MalformedMessageError
-from hypercache.resp.arguments import SYNTAX_ERROR, parse_int, tags_option
+from hypercache.levels import QUORUM
+from hypercache.limits import QUORUM_FRAME_SPARE_BYTES, TRANSFER_MAX_BYTES
+from hypercache.resp.arguments import SYNTAX_ERROR, is_integer, parse_int, tags_option
 from hypercache.resp.commands.cluster.shard_queries import dump_slots, reads_all_keys, share_dump
 from hypercache.resp.commands.keys.keys import look_up
 from hypercache.resp.pubsub.keyspace_events import notify
@@ -107,6 +109,52 @@ def restore_(session: Session, args: list[bytes]) -> bytes:
     store.set_use(args[1], idle_seconds=given.get(b"IDLETIME"), frequency=given.get(b"FREQ"))
     notify(session, "g", "restore", args[1])
     return OK
+
+
+def _key_and_parts(request: Sequence[bytes]) -> Sequence[int]:
+    count = int(request[4]) if len(request) > 4 and is_integer(request[4]) else 0
+    return (1, *range(5, 5 + count)) if 0 < count <= len(request) - 5 else ()
+
+
+@command(
+    "hypercache.restoreparts",
+    -6,
+    "write noscript",
+    "Creates a key from a serialized value that was stored in parts, and deletes the parts.",
+    group="generic",
+    since="7.0.0",
+    belongs="keyspace dangerous",
+    find_keys=_key_and_parts,
+    access="OW update,RW access delete",
+    key_specs="OW update @1, RW access delete @4 keynum",
+    wants=lambda _: "BACKUPS",
+    syntax="&key #ttl head #numkeys &part... [REPLACE] [ABSTTL] [TAGS:tags={#numtags tag...}]",
+    complexity="O(N) for N bytes in the values",
+)
+def restore_parts(session: Session, args: list[bytes]) -> bytes | None:
+    """Run RESTORE with a payload that is too large for one command: ``head``, then the strings in the keys ``part``.
+
+    It lacks the flag ``denyoom``, because the value replaces parts that have been admitted.
+    """
+    store, keys = session.store, [args[i] for i in _key_and_parts(args)]
+    if not keys or len(set(keys)) < len(keys):
+        raise CommandError("ERR numkeys must be the number of parts, and all keys must differ")
+    parts = [part for key in keys[1:] if type(part := store.get(key)) is bytes]
+    if len(parts) < len(keys) - 1:
+        raise CommandError("NOPART a part of the value is missing; it may have been evicted")
+    request = [b"RESTORE", args[1], args[2], b"".join((args[3], *parts)), *args[5 + len(parts) :]]
+    if module_code(request[3]) != module_code(args[3]):
+        # The head decides whether the command may enter a Raft log (`needs_draft`).
+        raise CommandError("ERR the head must contain the type of the value")
+    if store.level == QUORUM and len(request[3]) > (maximum := TRANSFER_MAX_BYTES - QUORUM_FRAME_SPARE_BYTES):
+        raise CommandError(f"ERR a value of a store of level quorum has at most {maximum} bytes")
+    if refusal := restore_.unsupported_error(request, session.server.unsupported):
+        raise CommandError(refusal)
+    reply = restore_.function(session, request)
+    for key in keys[1:]:
+        store.delete(key)
+        notify(session, "g", "del", key)
+    return reply
 
 
 def slot_range(args: list[bytes]) -> tuple[int, int]:

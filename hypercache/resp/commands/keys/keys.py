@@ -157,6 +157,9 @@ def _move(store: StoreLike, source: bytes, target_store: StoreLike, target: byte
     """Move a value, its deadline and its tags to another key. ``name`` is the prefix of the keyspace events."""
     value = store.stored(source)
     assert value is not None
+    if target_store is not store:
+        # The other store does not know of this one's snapshots.
+        value = store.unshared(source, value)
     target_store.put(target, with_tags(value, store.tags(source)), store.deadline(source) or 0)
     if target_store is store:
         store.hand_over_tags(source, target)

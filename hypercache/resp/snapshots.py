@@ -1,0 +1,108 @@
+"""The state of HYPERCACHE.SNAPSHOT (docs/internals/durability.md#backups).
+
+The client's node or proxy has a `Backup`, and each primary has a `Lease` with the snapshots of its own slots.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, Final
+
+import msgspec
+
+from hypercache.errors import CommandError
+from hypercache.limits import BACKUP_LEASE_SECONDS, BACKUPS_MAX_COUNT
+from hypercache.resp.replies import array, bulk, integer
+from hypercache.slots import SLOTS
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from hypercache.resp.contracts import StoreLike
+    from hypercache.resp.session import Session
+
+NO_SNAPSHOT: Final = "NOSNAPSHOT the snapshot is not open, has expired, or was on a node that has restarted"
+_ALL_SLOTS: Final = b"\1" * SLOTS
+
+
+class Pages:
+    """The numbered pages of a snapshot of the ``owned`` slots; None for all. The latest page may be read again."""
+
+    def __init__(self, store: StoreLike, owned: Sequence[int] | None, now_ms: int) -> None:
+        self._owned = bytes(owned or _ALL_SLOTS)
+        self._snapshot = store.open_snapshot(self._owned, now_ms)
+        self._number = -1
+        self._reply = b""
+
+    def covers(self, owned: Sequence[int] | None) -> bool:
+        """Return whether the snapshot is unread and has exactly these slots."""
+        return self._number < 0 and self._owned == bytes(owned or _ALL_SLOTS)
+
+    def reply(self, number: int, size: int) -> bytes:
+        """Reply with whether more pages follow, a number of keys, and up to ``size`` bytes of entries."""
+        if number == self._number + 1:
+            count, data = self._snapshot.read(size)
+            self._number, self._reply = number, array([integer(not self._snapshot.is_finished), integer(count), bulk(data)])
+        elif number != self._number or number < 0:
+            raise CommandError(NO_SNAPSHOT)
+        return self._reply
+
+
+class Lease(msgspec.Struct):
+    """A node's snapshots for one backup, by store name, and the timer that releases them."""
+
+    timer: Any
+    stores: dict[str, Pages] = {}
+
+
+class Cursor(msgspec.Struct):
+    """The nodes whose snapshots of a store remain to be read, and the next page of the first."""
+
+    nodes: list[int]
+    page: int = 0
+
+
+class Backup(msgspec.Struct):
+    """One connection's open snapshots."""
+
+    token: bytes  # identifies its leases
+    timer: Any = None  # renews them
+    cursors: dict[str, Cursor] = {}  # by store name
+
+
+class Snapshots:
+    """The backups of a node's clients, and the snapshots that the node holds for the clients of any member."""
+
+    def __init__(self, clock: Any) -> None:
+        self.clock = clock
+        self.backups: dict[Session, Backup] = {}
+        self.leases: dict[bytes, Lease] = {}
+
+    def lease(self, token: bytes) -> Lease:
+        """Return a backup's lease, which is created if necessary. Raises CommandError if there are too many."""
+        if token not in self.leases:
+            if len(self.leases) >= BACKUPS_MAX_COUNT:
+                raise CommandError(f"ERR {BACKUPS_MAX_COUNT} backups are already running")
+            self.leases[token] = Lease(self.clock.callLater(BACKUP_LEASE_SECONDS, self.leases.pop, token))
+        return self.leases[token]
+
+    def renew(self, token: bytes) -> None:
+        """Extend a lease, if it exists."""
+        if token in self.leases:
+            self.leases[token].timer.reset(BACKUP_LEASE_SECONDS)
+
+    def release(self, token: bytes) -> None:
+        """End a lease, if it exists."""
+        if token in self.leases:
+            self.leases.pop(token).timer.cancel()
+
+
+def snapshots_of(session: Session) -> Snapshots:
+    """Return the node's snapshots. Raises CommandError if they are not wired."""
+    if session.server.snapshots is None:
+        raise CommandError("ERR this server takes no snapshots")
+    return session.server.snapshots
+
+
+def own_id(session: Session) -> int:
+    """Return this node's id; 0 on a proxy or without a cluster."""
+    return 0 if session.server.topology is None else session.server.topology.own_id

@@ -1,0 +1,102 @@
+"""Reads the stores of a cluster with HYPERCACHE.SNAPSHOT."""
+
+from __future__ import annotations
+
+import time
+from typing import TYPE_CHECKING, Any, Final
+
+from hypercache.backoff import Backoff
+from hypercache.errors import TransferError
+from hypercache.limits import BACKUP_IDLE_SECONDS, BACKUP_RETRY_SECONDS
+from hypercache.transfer import scan
+from hypercache.transfer.connection import ReplyError
+from hypercache.transfer.loader import TEMPORARY_ERRORS, is_unsupported
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator
+
+    from hypercache.transfer.connection import Connection
+    from hypercache.transfer.report import Report
+
+_COMMAND: Final = "HYPERCACHE.SNAPSHOT"
+_BACKOFF: Final = Backoff(0.02, 0.5)
+
+
+class SnapshotLostError(TransferError):
+    """A node has failed before its snapshot was read. New snapshots may succeed."""
+
+
+class ClusterSnapshot:
+    """Snapshots of some stores. With ``local``, of the copies on the connected node. ``total`` is the expected number of keys.
+
+    A cluster below feature level 4 is read slot by slot instead, which the report notes.
+    """
+
+    def __init__(self, source: Connection, stores: Iterable[int | str], report: Report, total: int, *, local: bool = False) -> None:
+        self._source = source
+        self._report = report
+        self._total = total
+        self._is_supported = True
+        self.close()
+        for store in stores:
+            self.open(store, local=local)
+
+    def open(self, store: int | str, *, local: bool = False) -> None:
+        """Take a snapshot of a store. It can be read once."""
+        if not self._is_supported:
+            return
+        self._source.call("SELECT", store)
+        reply = self._attempt("OPEN", *(["LOCAL"] if local else []))
+        if is_unsupported(reply):
+            self._report.notes.append("this is not a point in time, because the cluster is below feature level 4")
+            self._is_supported = False
+        else:
+            self._check(reply)
+
+    def read(self, store: int | str) -> Iterator[bytes]:
+        """Yield a store's keys as entries of an RDB file. A piece is not empty, and may end within an entry."""
+        self._source.call("SELECT", store)
+        for count, data in self._pages() if self._is_supported else scan.pages(self._source):
+            self._report.counts["keys"] += count
+            self._report.progress("reading", self._report.counts["keys"], self._total)
+            if data:
+                yield data
+
+    def close(self) -> None:
+        """Release the connection's snapshots. Closing the connection does so too."""
+        self._source.attempt(_COMMAND, "CLOSE")
+
+    def _pages(self) -> Iterator[tuple[int, bytes]]:
+        while (page := self._attempt("READ")) is not None:
+            self._check(page)
+            yield page
+
+    def _attempt(self, *arguments: str) -> Any:
+        """Run a subcommand, and repeat it for a while after temporary errors."""
+        began, retries = time.monotonic(), 0
+        while isinstance(reply := self._source.attempt(_COMMAND, *arguments), ReplyError):
+            is_saving = str(reply).startswith("SAVING")
+            patience = BACKUP_IDLE_SECONDS if is_saving else BACKUP_RETRY_SECONDS if str(reply).startswith(TEMPORARY_ERRORS) else 0
+            if time.monotonic() - began >= patience:
+                break
+            self._report.progress("waiting for a save to end" if is_saving else "waiting for a node", 0, 0)
+            time.sleep(_BACKOFF.delay(retries))
+            retries += 1
+        return reply
+
+    def _check(self, reply: Any) -> None:
+        if isinstance(reply, ReplyError):
+            kind = SnapshotLostError if str(reply).startswith(("NOSNAPSHOT", *TEMPORARY_ERRORS)) else TransferError
+            raise kind(f"{self._source.name} cannot read the store: {reply}")
+
+
+def store_name(server: Connection) -> str:
+    """Return the name of the selected store; empty if the server does not say."""
+    reply = server.attempt(_COMMAND, "STORE")
+    return scan.store_name(server) if isinstance(reply, ReplyError) else str(reply.decode())
+
+
+def has_local_copies(server: Connection) -> bool:
+    """Return whether a server can provide its own copies. Proxies and earlier releases cannot."""
+    reply = server.attempt(_COMMAND, "OPEN", "LOCAL")
+    return not isinstance(reply, ReplyError) or str(reply).startswith("SAVING")

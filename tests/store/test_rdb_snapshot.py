@@ -1,0 +1,101 @@
+"""A backup's snapshot keeps its instant, whatever happens to the store while it is read."""
+
+from __future__ import annotations
+
+import pytest
+from twisted.internet.task import Clock
+
+from hypercache.core import COMPILED
+from hypercache.errors import CommandError
+from hypercache.limits import BACKUP_LEASE_SECONDS, BACKUPS_MAX_COUNT
+from hypercache.resp.snapshots import Pages, Snapshots
+from hypercache.slots import SLOTS, slot_of
+from hypercache.transfer.rdb_file import parse_entries
+from hypercache.values import rdb
+from hypercache.values.sets import Set
+from hypercache.values.tags import Tagged, pack_tags
+from tests.store.stores import NOW, make
+
+ALL = b"\1" * SLOTS
+MEMBERS = [b"%d" % i for i in range(200)]
+
+
+def filled():
+    store = make()
+    for i in range(600):
+        store.put(b"%d" % i, b"v" if i % 50 else Set(MEMBERS), NOW + 1 + i % 2)
+    store.put(b"tagged", Tagged(b"v", pack_tags([b"tag"])))
+    return store
+
+
+def saved(snapshot, *pages):
+    while not snapshot.is_finished:
+        pages += (snapshot.read(100),)
+    keys = list(parse_entries(b"", [data for _, data in pages if data]))
+    assert max(len(data) for _, data in pages) <= 100
+    assert sum(count for count, _ in pages) == len(keys)
+    return sorted((key.name, key.deadline, sorted(rdb.restore(key.dump())), list(key.tags)) for key in keys)
+
+
+@pytest.mark.parametrize("events", ["", "flush", "save", "swap", "save swap"])
+def test_snapshot_does_not_see_later_changes(events):
+    store, other = filled(), make()
+    expected = saved(store.open_snapshot(ALL, NOW))
+    assert (len(expected), expected[-1][3]) == (601, [b"tag"])
+    snapshot = store.open_snapshot(ALL, NOW)
+    first = snapshot.read(100)
+    if "save" in events:
+        assert type(store.freeze()).__name__ != "EagerSnapshot"
+    if "swap" in events:
+        store.exchange(other)
+        store = other
+    for i in range(900):
+        value = store.own(b"%d" % i)
+        if value is None or value == b"v":
+            store.put(b"%d" % i, b"new")
+        else:
+            value.put(b"new")
+            store.replace(b"%d" % i, value)
+    if "flush" in events:
+        store.flush()
+    assert saved(snapshot, first) == expected
+
+
+def test_snapshot_has_only_live_keys_of_its_slots():
+    owned = bytes(slot % 2 for slot in range(SLOTS))
+    live = [b"tagged", *(b"%d" % i for i in range(1, 600, 2))]
+    assert {key for key, *_ in saved(filled().open_snapshot(owned, NOW + 1))} == {key for key in live if slot_of(key) % 2}
+
+
+def test_only_other_snapshots_count_as_a_save():
+    store = filled()
+    held = [store.open_snapshot(ALL, NOW), store.open_snapshot(ALL, NOW)]
+    assert not store.is_being_saved()
+    held.append(store.freeze())
+    assert store.is_being_saved() is COMPILED
+
+
+def test_only_the_latest_page_can_be_read_again():
+    pages = Pages(filled(), None, NOW)
+    assert pages.covers(ALL)
+    assert not pages.covers(b"\0" + ALL[1:])
+    assert pages.reply(0, 50) == pages.reply(0, 50) != pages.reply(1, 50)
+    assert not pages.covers(ALL)
+    for number in (0, 3):
+        with pytest.raises(CommandError, match="NOSNAPSHOT"):
+            pages.reply(number, 50)
+
+
+def test_snapshots_are_limited_and_expire_unless_renewed():
+    store, clock = filled(), Clock()
+    snapshots = Snapshots(clock)
+    for i in range(BACKUPS_MAX_COUNT):
+        snapshots.lease(b"%d" % i).stores["default"] = Pages(store, None, NOW)
+    with pytest.raises(CommandError, match="already running"):
+        snapshots.lease(b"another")
+    clock.advance(BACKUP_LEASE_SECONDS - 1)
+    snapshots.renew(b"0")
+    clock.advance(1)
+    assert len(store.open_snapshots()) == 1
+    snapshots.release(b"0")
+    assert (store.table.copies, clock.getDelayedCalls()) == (0, [])
