@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-from collections import Counter
 from functools import partial
 from itertools import chain
 from typing import TYPE_CHECKING, Any, BinaryIO, Final
@@ -64,7 +63,8 @@ def _with_restarts(write: Callable[[], None], path: Location, report: Report) ->
         try:
             return write()
         except SnapshotLostError as error:
-            report.counts, report.omitted, report.notes = Counter(keys=0), Counter(), [f"started again, because {error}"]
+            report.notes.clear()
+            report.start_over(str(error))
     return write()
 
 

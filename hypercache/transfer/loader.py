@@ -8,18 +8,17 @@ import time
 from functools import cache
 from typing import TYPE_CHECKING, Any, Final
 
-from hypercache.backoff import Backoff
 from hypercache.errors import TransferError
 from hypercache.limits import (
     RESTORE_PART_BYTES,
     RESTORE_PART_TTL_SECONDS,
     TRANSFER_BATCH_BYTES,
-    TRANSFER_RETRY_SECONDS,
     VALUE_MAX_BYTES,
 )
 from hypercache.slots import SLOTS, slot_of
 from hypercache.transfer.connection import CommandParser, ReplyError, pack
 from hypercache.transfer.rdb_file import Database, Key, Library, Strings, Unsupported
+from hypercache.transfer.retry import TEMPORARY, attempts
 from hypercache.values import rdb
 
 if TYPE_CHECKING:
@@ -29,7 +28,6 @@ if TYPE_CHECKING:
     from hypercache.transfer.rdb_file import Entry
     from hypercache.transfer.report import Report
 
-TEMPORARY_ERRORS: Final = ("TRYAGAIN", "CLUSTERDOWN", "BUSY ", "LOADING", "UNKNOWN ")
 _FATAL: Final = {
     "OOM": "raise memory.maxmemory",
     "NOPERM": "use a user with all permissions",
@@ -37,7 +35,6 @@ _FATAL: Final = {
     "MOVED": "use the plain client port of a node with cluster.routing = forward, or a proxy",
     "READONLY": "see that node's log",
 }
-_BACKOFF: Final = Backoff(0.05, 2.0)
 _RESTORE_PARTS: Final = b"HYPERCACHE.RESTOREPARTS"
 _HEAD_BYTES: Final = 64
 _UPLOADS_MAX_COUNT: Final = 3
@@ -93,21 +90,6 @@ def _part_names(key: bytes, count: int) -> list[bytes]:
     """Return temporary keys in a key's slot. A second run uses the same ones, and so removes those that the first has left."""
     digest = hashlib.blake2b(key, digest_size=8).hexdigest().encode()
     return [b"hypercache-part:%b:%b:%d" % (_hash_tags()[slot_of(key)], digest, i) for i in range(count)]
-
-
-class _Retries:
-    """Paces the retries of a write."""
-
-    def __init__(self, target: Connection) -> None:
-        self._target = target
-        self._give_up_at = time.monotonic() + TRANSFER_RETRY_SECONDS
-        self._count = 0
-
-    def wait(self, error: ReplyError) -> None:
-        if time.monotonic() > self._give_up_at:
-            raise TransferError(f"{self._target.name} keeps refusing writes: {error}; see hypercache status")
-        time.sleep(_BACKOFF.delay(self._count))
-        self._count += 1
 
 
 class Loader:
@@ -247,10 +229,14 @@ class Loader:
 
     def _run(self, *command: bytes | int) -> Any:
         """Run a command until its reply is not a temporary error."""
-        retries = _Retries(self.target)
-        while isinstance(reply := self.target.attempt(*command), ReplyError) and str(reply).startswith(TEMPORARY_ERRORS):
-            retries.wait(reply)
-        return reply
+        for _ in attempts():
+            reply = self.target.attempt(*command)
+            if not (isinstance(reply, ReplyError) and str(reply).startswith(TEMPORARY)):
+                return reply
+        raise self._still_refused(reply)
+
+    def _still_refused(self, error: ReplyError) -> TransferError:
+        return TransferError(f"{self.target.name} keeps refusing writes: {error}; see hypercache status")
 
     def _omit(self, reason: str, key: bytes) -> None:
         self.report.counts["keys"] -= 1
@@ -275,16 +261,17 @@ class Loader:
         for command, reply in zip(CommandParser().parse(commands), replies, strict=True):
             if isinstance(reply, ReplyError):
                 check_fatal(self.target, reply)
-                if str(reply).startswith(TEMPORARY_ERRORS):
+                if str(reply).startswith(TEMPORARY):
                     temporary.append((command, reply))
                 else:
                     self._omit(f"refused: {reply}", command[1])
         return temporary
 
     def _retry(self, failed: list[tuple[list[bytes], ReplyError]]) -> None:
-        retries = _Retries(self.target)
-        while failed:
-            retries.wait(failed[0][1])
+        for _ in attempts():
             commands = b"".join([pack(*command) for command, _ in failed])
             self.target.send(commands)
             failed = self._failures(commands, self.target.replies(len(failed)))
+            if not failed:
+                return
+        raise self._still_refused(failed[0][1])

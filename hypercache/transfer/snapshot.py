@@ -10,7 +10,8 @@ from hypercache.errors import TransferError
 from hypercache.limits import BACKUP_IDLE_SECONDS, BACKUP_RETRY_SECONDS
 from hypercache.transfer import scan
 from hypercache.transfer.connection import ReplyError
-from hypercache.transfer.loader import TEMPORARY_ERRORS, is_unsupported
+from hypercache.transfer.loader import is_unsupported
+from hypercache.transfer.retry import TEMPORARY
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
@@ -76,7 +77,7 @@ class ClusterSnapshot:
         began, retries = time.monotonic(), 0
         while isinstance(reply := self._source.attempt(_COMMAND, *arguments), ReplyError):
             is_saving = str(reply).startswith("SAVING")
-            patience = BACKUP_IDLE_SECONDS if is_saving else BACKUP_RETRY_SECONDS if str(reply).startswith(TEMPORARY_ERRORS) else 0
+            patience = BACKUP_IDLE_SECONDS if is_saving else BACKUP_RETRY_SECONDS if str(reply).startswith(TEMPORARY) else 0
             if time.monotonic() - began >= patience:
                 break
             self._report.progress("waiting for a save to end" if is_saving else "waiting for a node", 0, 0)
@@ -86,7 +87,7 @@ class ClusterSnapshot:
 
     def _check(self, reply: Any) -> None:
         if isinstance(reply, ReplyError):
-            kind = SnapshotLostError if str(reply).startswith(("NOSNAPSHOT", *TEMPORARY_ERRORS)) else TransferError
+            kind = SnapshotLostError if str(reply).startswith(("NOSNAPSHOT", *TEMPORARY)) else TransferError
             raise kind(f"{self._source.name} cannot read the store: {reply}")
 
 
