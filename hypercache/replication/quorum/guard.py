@@ -6,11 +6,12 @@ slow, also wait for a new lease, and their outcome is unknown if the node's slot
 
 from __future__ import annotations
 
+from functools import partial
 from itertools import chain
 from operator import attrgetter
 from typing import TYPE_CHECKING, Final
 
-from hypercache.limits import request_size
+from hypercache.limits import MIB, request_size
 from hypercache.net.streams.fragments import transfer_seconds
 from hypercache.resp.execution.failover import NO_LEASE
 from hypercache.resp.placement import key_positions
@@ -36,7 +37,7 @@ class QuorumGuard:
     """Holds the replies of one store (`hypercache.resp.contracts.Guard`).
 
     Args:
-        timeout: how long a reply may wait, in seconds. One second is added per MiB of the commands.
+        timeout: how long a reply may wait, in seconds. One second is added per MiB of the commands or their values.
     """
 
     def __init__(self, node: QuorumNode, primary: QuorumPrimary, timeout: float) -> None:
@@ -84,13 +85,24 @@ class QuorumGuard:
             # A data command without keys can reveal any key.
             return primary.hold(None, done, node.seconds() + self._timeout, wrote=wrote)
         # A large value takes longer to reach the replicas.
-        timeout = self._timeout + transfer_seconds(sum(map(len, chain.from_iterable(requests))))
+        size = sum(map(len, chain.from_iterable(requests)))
         indexes = list(map(_ONLY_KEY, entries))
         if all(indexes):
             keys = [request[i] for request, i in zip(requests, indexes, strict=True)]
         else:
             keys = [request[i] for entry, request in zip(entries, requests, strict=True) for i in key_positions(entry, request)]
-        return primary.hold(keys, done, node.seconds() + timeout, wrote=wrote)
+            # A short command with several keys, such as COPY, can write a large value.
+            size = max(size, sum(map(primary.store.table.size_of, set(keys))) if wrote else 0)
+        deadline = node.seconds() + self._timeout + transfer_seconds(size)
+        if size < MIB:
+            return primary.hold(keys, done, deadline, wrote=wrote)
+        is_held = primary.hold(keys, partial(self._release_large, done), deadline, wrote=wrote)
+        primary.large_writes += is_held
+        return is_held
+
+    def _release_large(self, done: Callable[[str | None], None], failure: str | None) -> None:
+        self._primary.large_writes -= 1
+        done(failure)
 
 
 def _names_no_key(entry: Command, request: list[bytes]) -> bool:

@@ -70,6 +70,7 @@ class QuorumPrimary:
         self.store = store
         self.epoch_groups = Epochs()
         self.epochs = self.epoch_groups.by_slot
+        self.large_writes = 0  # held replies that may outlast the timeout of a node that has forwarded their commands
         self.pending = PendingWrites(node.own_id)
         self.owned = bytearray(SLOTS)
         self.unserved = bytearray(SLOTS)

@@ -162,6 +162,8 @@ class RoutingWiring:
 
     def _has_long_work(self) -> bool:
         steps = self._server.steps
+        if any(store.primary.large_writes for store in self._sharding.quorum.stores.values()):
+            return True
         return self._server.scheduler.suspended or self.reply_fence.is_confirming or (steps is not None and steps.is_running)
 
     def _make_replica_acks(self) -> ReplicaAcks:

@@ -22,5 +22,5 @@ from hypercache.resp import built_in_commands
 def test_without_a_lease_only_commands_with_no_valid_key_are_answered(lines, held):
     requests = [line.encode().split() for line in lines]
     entries = [built_in_commands().resolve(request) for request in requests]
-    guard = QuorumGuard(Mock(holds_lease=lambda: False, seconds=float), Mock(), timeout=1.0)
+    guard = QuorumGuard(Mock(holds_lease=lambda: False, seconds=float), Mock(store=Mock(table=Mock(size_of=len))), timeout=1.0)
     assert guard.hold(entries, requests, Mock()) is held

@@ -115,21 +115,26 @@ def test_a_new_deadline_does_not_resend_a_large_value(cluster: Cluster) -> None:
     assert sum(transport.written for transport in cluster.net.transports) - before < LENGTH
 
 
-def test_large_value_gets_a_longer_quorum_timeout(cluster: Cluster) -> None:
+@pytest.mark.parametrize("command", ["set", "rename"])
+def test_large_value_gets_a_longer_quorum_timeout(cluster: Cluster, command: str) -> None:
     primary = cluster.primary_of(b"k")
+    assert primary.client().run("set", "l{k}", bytes(3 * MIB)) == OK
     clients = [primary.client() for _ in range(2)]
     for node in cluster.others(primary):
         # Block both replication and background sync to the replicas.
         for message_type in (QuorumWrite.TYPE, QuorumCompare.TYPE):
             handler: Any = node.peers.router.handler_for(message_type)
             handler.handle = handler.write_packed = lambda *_: None
+    clients[1].send(command, "l{k}", bytes(3 * MIB) if command == "set" else "m{k}")
+    cluster.net.run(0.01)
     clients[0].send("set", "k", "short")
-    clients[1].send("set", "l{k}", bytes(3 * MIB))
     cluster.net.until(lambda: not clients[0].waits, TIMEOUT_SECONDS)
     assert clients[0].session.withheld_error.startswith("UNKNOWN ")
     cluster.net.run(2)
     assert clients[1].waits
+    assert primary.part.primary.large_writes == 1
     cluster.net.until(lambda: not clients[1].waits, 2)
+    assert primary.part.primary.large_writes == 0
     assert clients[1].session.withheld_error.startswith("UNKNOWN ")
 
 

@@ -124,7 +124,7 @@ class PendingWrites:
         self._waiters_max = waiters_max
         self._slots: dict[int, dict[bytes, _Entry]] = {}
         self._quorums: dict[int, SlotQuorum] = {}
-        # Keyed by sequence number, which is also the order of their deadlines.
+        # Keyed by sequence number.
         self._waiters: OrderedDict[int, _Waiter] = OrderedDict()
         self._sequence = 0
         self.groups: dict[WriteGroup, None] = {}  # the groups that have not reached their majorities
@@ -277,7 +277,7 @@ class PendingWrites:
         Args:
             keys: (slot, key) of each key that was read or written.
             token: identifies the waiter.
-            deadline: the timeout, in seconds. It must not decrease from call to call.
+            deadline: the timeout, in seconds.
             names: the same keys without their slots, for the groups. ``keys`` is not read if all changes are in groups.
             wrote: whether the command changed anything.
         """
@@ -295,11 +295,7 @@ class PendingWrites:
 
     def overdue(self, now: float) -> list[Overdue]:
         """Remove and return the waiters whose deadline has passed. Their writes stay pending."""
-        sequences = []
-        for sequence, waiter in self._waiters.items():
-            if waiter.deadline > now:
-                break
-            sequences.append(sequence)
+        sequences = [sequence for sequence, waiter in self._waiters.items() if waiter.deadline <= now]
         return [self._time_out(sequence) for sequence in sequences]
 
     # Internals
