@@ -21,7 +21,7 @@ from benchmarks.processes import node, redis_server, wait_until_idle
 from benchmarks.report import Row
 from benchmarks.setups import installed_peers
 from hypercache.transfer.connection import pack
-from hypercache.transfer.rdb_file import Key, RdbReader, Strings
+from hypercache.transfer.rdb_file import Key, KeyCommands, RdbReader
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
@@ -153,7 +153,7 @@ def _many_keys(ours: Server, peer: Server, part: str, count: int, rounds: int, d
 def _commands(path: Path) -> Iterator[bytes]:
     with path.open("rb") as file:
         for entry in RdbReader(file.read, str(path)).entries(now_ms=0):
-            if isinstance(entry, Strings):
+            if isinstance(entry, KeyCommands):
                 yield entry.commands
             elif isinstance(entry, Key):
                 yield pack(b"RESTORE", entry.name, 0, entry.dump(), b"REPLACE")

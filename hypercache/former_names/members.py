@@ -362,6 +362,7 @@ RENAMED: Final = {
     "testing.sim.network": {"Carried": "Addressed"},
     "testing.sim.partitions": {"Ways": "Partitions"},
     "testing.sim.seeds": {"be_quiet": "discard_logs"},
+    "transfer.rdb_file": {"Strings": "KeyCommands"},
     "values": {"dwindles": "values.lazy_free:free_step"},
     "values.lazy_free": {"dwindles": "free_step"},
     "values.members": {"DRAWN_MAX_COUNT": "RANDOM_SAMPLE_MAX_COUNT"},

@@ -23,10 +23,10 @@ from hypercache.transfer.rdb_file import (
     Database,
     Field,
     Key,
+    KeyCommands,
     Library,
     RdbReader,
     RdbWriter,
-    Strings,
     parse_entries,
     verify,
 )
@@ -251,7 +251,7 @@ def _catalog(file: BinaryIO, name: str, report: Report) -> tuple[dict[str, int],
         elif isinstance(entry, Library):
             report.counts["function libraries"] += 1
         elif not isinstance(entry, Field):
-            keys[store] = keys.get(store, 0) + (entry.count if isinstance(entry, Strings) else 1)
+            keys[store] = keys.get(store, 0) + (entry.count if isinstance(entry, KeyCommands) else 1)
         elif entry.name == USER_FIELD:
             report.counts["users"] += 1
         elif entry.name == DATABASE_FIELD and entry.value.startswith(b"MAP "):
@@ -380,7 +380,7 @@ def _restore_store(definition: list[bytes], loader: Loader, existing: list[str])
 
 
 def _keys_without_deadline(entry: Entry) -> list[bytes]:
-    if isinstance(entry, Strings):
+    if isinstance(entry, KeyCommands):
         commands = CommandParser().parse(entry.commands)
         return [command[1] for command in commands if b"PXAT" not in command[3:] and b"ABSTTL" not in command[3:]]
     return [entry.name] if isinstance(entry, Key) and not entry.deadline else []

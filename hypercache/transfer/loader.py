@@ -17,7 +17,7 @@ from hypercache.limits import (
 )
 from hypercache.slots import SLOTS, slot_of
 from hypercache.transfer.connection import CommandParser, ReplyError, pack
-from hypercache.transfer.rdb_file import Database, Key, Library, Strings, Unsupported
+from hypercache.transfer.rdb_file import Database, Key, KeyCommands, Library, Unsupported
 from hypercache.transfer.retry import TEMPORARY, attempts
 from hypercache.values import rdb
 
@@ -145,7 +145,7 @@ class Loader:
         """Write an entry of an RDB file. Auxiliary fields are ignored."""
         if isinstance(entry, Key):
             self.restore(entry.name, entry.deadline and entry.deadline + self.shift_ms, entry.dump(), entry.tags)
-        elif isinstance(entry, Strings):
+        elif isinstance(entry, KeyCommands):
             self.report.counts.update({"keys": entry.count, "expired keys": entry.expired})
             if len(entry.commands) <= self._part_bytes:
                 self.add(entry.commands, entry.count)

@@ -73,7 +73,7 @@ class Key(msgspec.Struct, frozen=True, gc=False):
         return rdb.with_footer([self.value], crc64, self.version if self.value[0] >= _FIRST_RECENT_TYPE else rdb.VERSION)
 
 
-class Strings(msgspec.Struct, frozen=True, gc=False):
+class KeyCommands(msgspec.Struct, frozen=True, gc=False):
     """Consecutive keys that the compiled core has converted to commands: SET for strings, and RESTORE for small collections."""
 
     commands: bytes
@@ -107,7 +107,7 @@ class Field(msgspec.Struct, frozen=True, gc=False):
     value: bytes
 
 
-Entry = Key | Strings | Unsupported | Database | Library | Field
+Entry = Key | KeyCommands | Unsupported | Database | Library | Field
 
 
 def is_rdb(head: bytes) -> bool:
@@ -162,7 +162,7 @@ class RdbReader(rdb.Reader):
     def entries(self, *, now_ms: int | None = None, shift_ms: int = 0) -> Iterator[Entry]:
         """Yield the entries of a whole file, and verify its checksum at the end.
 
-        With ``now_ms``, keys may come as `Strings`, with ``shift_ms`` added to their deadlines.
+        With ``now_ms``, keys may come as `KeyCommands`, with ``shift_ms`` added to their deadlines.
         """
         self._read_header()
         try:
@@ -171,7 +171,7 @@ class RdbReader(rdb.Reader):
                     commands, self.at, count, expired = rdb_commands(self._buffer, self.at, now_ms, shift_ms)
                     if count or expired:
                         self._drop_parsed()
-                        yield Strings(commands, count, expired)
+                        yield KeyCommands(commands, count, expired)
                         continue
                 code = self.take(1)[0]
                 if code == _END:

@@ -202,7 +202,7 @@ def keys_in(body: bytes, step: int = 1 << 20) -> list[tuple[bytes, int, bytes]] 
     for entry in entries:
         if isinstance(entry, rdb_file.Key) and entry.value[0]:
             keys.append((entry.name, entry.deadline, entry.dump()))
-        elif isinstance(entry, rdb_file.Strings):
+        elif isinstance(entry, rdb_file.KeyCommands):
             for name, key, deadline, *rest in CommandParser().parse(entry.commands):
                 if name == b"RESTORE":
                     assert rest[1:] == ([b"REPLACE", b"ABSTTL"] if int(deadline) else [b"REPLACE"])
@@ -216,7 +216,7 @@ def body_of(values: dict[str, bytes]) -> bytes:
 
 def test_core_converts_all_small_collections_of_a_file() -> None:
     (batch,) = file_entries(body_of(SMALL), 1 << 20)
-    assert isinstance(batch, rdb_file.Strings)
+    assert isinstance(batch, rdb_file.KeyCommands)
     assert batch.count == len(SMALL)
 
 

@@ -10,7 +10,7 @@ import pytest
 from hypercache.core import COMPILED
 from hypercache.errors import TransferError
 from hypercache.transfer.connection import CommandParser
-from hypercache.transfer.rdb_file import RDB_HEADER, Key, RdbReader, RdbWriter, Strings, Unsupported, verify
+from hypercache.transfer.rdb_file import RDB_HEADER, Key, KeyCommands, RdbReader, RdbWriter, Unsupported, verify
 from hypercache.values import rdb
 from tests.conftest import program, redis_server
 from tests.transfer.data import connect, fill
@@ -45,7 +45,7 @@ def strings_in(found, shift=0):
     """Return the key, value and deadline of each string, whichever way it was read."""
     strings = []
     for entry in found:
-        if isinstance(entry, Strings):
+        if isinstance(entry, KeyCommands):
             commands = CommandParser().parse(entry.commands)
             assert len(commands) == entry.count
             strings += [(key, value, int(rest[1]) if rest else 0) for name, key, value, *rest in commands if name == b"SET"]
