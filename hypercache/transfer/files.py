@@ -26,6 +26,9 @@ if TYPE_CHECKING:
     from hypercache.transfer.replay import Command
     from hypercache.transfer.report import Report
 
+_SHIFT_MS: Final = 1 << 45
+"""Added to an AOF's deadlines without import mode, so that no key expires before a command extends its TTL. About 1,100 years."""
+
 _LINE_MAX_BYTES: Final = 1024
 _CHECK_BATCH_COUNT: Final = 100
 _COUNT: Final = re.compile(rb"\*([1-9]\d{0,9})\r\n")
@@ -43,6 +46,8 @@ def import_files(path: Path, target: Connection, report: Report, *, merge: bool)
         if merge and any(has_commands):
             cluster.retry(lambda: _require_mergeable(paths, cluster.loader))
         earlier = cluster.begin([str(path.resolve())], merge=merge, replays=any(has_commands))
+        if any(has_commands) and not cluster.has_mode:
+            cluster.loader.shift_ms = _SHIFT_MS
         cause = None if earlier is None else StartOverError("an earlier import of this file was interrupted")
         while True:
             try:
@@ -52,7 +57,9 @@ def import_files(path: Path, target: Connection, report: Report, *, merge: bool)
                 break
             except StartOverError as error:
                 cause = error
-        if any(has_commands):
+        if cluster.loader.shift_ms:
+            cluster.retry(lambda: _restore_deadlines(cluster.loader))
+        elif any(has_commands):
             cluster.retry(lambda: _count_keys(cluster.loader))
         cluster.finish()
 
@@ -186,7 +193,8 @@ def _load_all(paths: list[Path], target: Target, report: Report) -> None:
             file.seek(0)
             if has_rdb:
                 reader = RdbReader(file.read, str(path))
-                target.load(reader.entries(now_ms=0 if target.loader.keeps_expired else now_ms()), file.tell, on_progress)
+                entries = reader.entries(now_ms=0 if target.loader.keeps_expired else now_ms(), shift_ms=target.loader.shift_ms)
+                target.load(entries, file.tell, on_progress)
                 file.seek(reader.position)
             if file.peek(1):
                 _replay(file, str(path), target, on_progress)
@@ -205,7 +213,7 @@ def _replay(file: BinaryIO, name: str, target: Target, on_progress: Callable[[],
     replayer, batch, sent_at = Replayer(target.loader, on_reply), [], file.tell()
     with target.surviving():
         for command, position in _commands(file, name):
-            batch.append(command)
+            batch.append(_shifted(command) if target.loader.shift_ms else command)
             target.will_write(flushes=command[0].upper() in WHOLE_DATABASES)
             if position - sent_at >= TRANSFER_BATCH_BYTES:
                 replayer.run(batch)
@@ -258,3 +266,33 @@ def _count_keys(loader: Loader) -> None:
         loader.select(number)
         stored, visible = target.call("DBSIZE"), sum(map(len, scan_keys(target)))
         counts.update({"keys": visible, "expired keys": max(0, stored - visible)})
+
+
+def _shifted(command: Command) -> Command:
+    """Add `_SHIFT_MS` to a command's deadline. Redis logs all key deadlines in these three forms."""
+    name, index = command[0].upper(), 0
+    if name == b"PEXPIREAT" or (name == b"RESTORE" and b"ABSTTL" in map(bytes.upper, command[4:])):
+        index = 2
+    elif name == b"SET":
+        index = next((i + 1 for i in range(3, len(command) - 1) if command[i].upper() == b"PXAT"), 0)
+    if 0 < index < len(command) and command[index].isdigit() and int(command[index]):
+        command[index] = b"%d" % (int(command[index]) + _SHIFT_MS)
+    return command
+
+
+def _restore_deadlines(loader: Loader) -> None:
+    """Subtract `_SHIFT_MS` again, which deletes the keys that have expired, and count the remaining keys."""
+    target, counts = loader.target, loader.report.counts
+    counts["keys"] = counts["expired keys"] = 0
+    for number in sorted(loader.databases):
+        loader.select(number)
+        for keys in scan_keys(target):
+            target.send(b"".join([pack(b"PEXPIRETIME", key) for key in keys]))
+            for key, deadline in zip(keys, target.replies(len(keys)), strict=True):
+                if isinstance(deadline, ReplyError):
+                    raise TransferError(f"{target.name} refused PEXPIRETIME: {deadline}; flush it and import again")
+                if deadline > _SHIFT_MS:
+                    loader.add(pack(b"PEXPIREAT", key, deadline - _SHIFT_MS))
+                counts["expired keys" if _SHIFT_MS < deadline <= _SHIFT_MS + now_ms() else "keys"] += 1
+            loader.flush()
+            loader.report.progress("setting TTLs", counts["keys"], 0)

@@ -59,7 +59,7 @@ class Target:
         self._checkpoint = Checkpoint([], merges=True)
         self._saved = b""  # the checkpoint as the cluster has it; empty if it has none
         self._is_tracked = False  # whether the server reports its continuity
-        self._has_mode = False  # whether this import has turned on import mode
+        self.has_mode = False  # whether this import has turned on import mode
         self._replays = False
         self._has_written = False
         self._has_flushed = False  # whether this import may have moved a floor since the last confirmation
@@ -185,9 +185,9 @@ class Target:
 
     def finish(self) -> bool:
         """Remove the checkpoint and end import mode. Return whether the target is known to have exactly what was written."""
-        is_exact = self._has_mode and self._is_tracked
-        if self._replays and not is_exact:
-            lacked = "HYPERCACHE.NODE CONTINUITY" if self._has_mode else "import mode"
+        is_exact = self.has_mode and self._is_tracked
+        if self._replays and not is_exact and not self.loader.shift_ms:
+            lacked = "HYPERCACHE.NODE CONTINUITY" if self.has_mode else "import mode"
             self._report.notes.append(f"{self._given.name} refused {lacked}, so keys may differ; run hypercache compare")
         for each in self._silent:
             self._report.omit(f"{each.name} stopped responding and may still run old commands; kill it, and run hypercache compare")
@@ -198,7 +198,7 @@ class Target:
         """Close the connections. The checkpoint and import mode remain if the next run can use them."""
         if self._saved and self._has_written and (self._checkpoint.positions or not self._checkpoint.merges):
             self._report.advice = "run the import again to continue, or give it up with CONFIG SET import-mode no"
-        elif self._saved or self._has_mode:
+        elif self._saved or self.has_mode:
             with suppress(TransferError):
                 # The current connection may have unread replies.
                 self._use(Connection(self._given.server, self.connection.address))
@@ -274,7 +274,7 @@ class Target:
         databases = self.loader.databases
         if self.connection not in self._silent:
             self.connection.socket.close()
-        self.loader = Loader(connection, self._report)
+        self.loader = Loader(connection, self._report, self.loader.shift_ms)
         self.loader.databases = databases
 
     def _introduce(self) -> None:
@@ -289,7 +289,7 @@ class Target:
         self._set_source("ON")
 
     def _set_source(self, state: str) -> None:
-        if self._has_mode and self._is_mode_on():
+        if self.has_mode and self._is_mode_on():
             call(self.connection, "CLIENT", "IMPORT-SOURCE", state)
 
     def _show_presence(self) -> None:
@@ -367,7 +367,7 @@ class Target:
         return bool(self.connection.attempt("CONFIG", "GET", "import-mode") == [b"import-mode", b"yes"])
 
     def _require_mode(self) -> None:
-        if self._has_mode and not self._is_mode_on():
+        if self.has_mode and not self._is_mode_on():
             self._has_written = False
             raise TransferError("import mode was turned off at the target, so keys may have expired; flush it and import again")
 
@@ -396,12 +396,12 @@ class Target:
         if self._replays or (self._is_tracked and not self._checkpoint.merges):
             try:
                 call(self.connection, "CONFIG", "SET", "import-mode", "yes")
-                self._has_mode = True
+                self.has_mode = True
             except ConnectionLostError:
                 raise
             except TransferError:
                 pass  # `finish` reports it
-        if self._is_tracked and self._has_mode:
+        if self._is_tracked and self.has_mode:
             if not self._has_store():
                 call(self.connection, "HYPERCACHE.STORE", "CREATE", _STORE, "LEVEL", "raft")
             self.loader.select(_STORE)
@@ -432,7 +432,7 @@ class Target:
 
     def _unregister(self) -> None:
         self._saved = b""
-        if not self._has_mode:
+        if not self.has_mode:
             return
         self.connection.attempt("CLIENT", "IMPORT-SOURCE", "OFF")
         if self._checkpoints().keys() - {self._name}:
@@ -444,4 +444,4 @@ class Target:
             call(self.connection, "CONFIG", "SET", "import-mode", "no")
             if self._is_tracked and self._has_store():
                 call(self.connection, "HYPERCACHE.STORE", "DROP", _STORE)
-        self._has_mode = False
+        self.has_mode = False

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from hypercache.errors import TransferError
-from hypercache.transfer.connection import Connection, ConnectionLostError, Server
+from hypercache.transfer.connection import Connection, ConnectionLostError, Server, pack
 from hypercache.transfer.replica import Replica
 from hypercache.transfer.report import Report
 from tests.conftest import free_port, program, redis_server, wait_until
@@ -139,6 +139,14 @@ def test_aof_is_replayed_from_its_start_after_a_fault(port, monkeypatch, tmp_pat
     break_connection(monkeypatch, port, b"INCR", is_applied=True)
     hypercache(port, "import", tmp_path / "a.aof")
     assert run(port, "GET a") == b"1"
+
+
+def test_aof_extends_ttls_in_a_target_without_import_mode(tmp_path):
+    commands = ("SET a 1 PXAT 5", "INCR a", f"PEXPIREAT a {FAR}", "SET gone 1 PXAT 5", "INCR gone")
+    (tmp_path / "a.aof").write_bytes(b"".join(pack(*each.split()) for each in commands))
+    with source_server(tmp_path / "target") as target:
+        hypercache(target, "import", tmp_path / "a.aof")
+        assert [run(target, each) for each in ("MGET a gone", "PEXPIRETIME a")] == [[b"2", None], FAR]
 
 
 def test_closed_connections_are_reopened(source, port):
