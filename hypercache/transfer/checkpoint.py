@@ -79,3 +79,4 @@ class Checkpoint(msgspec.Struct):
     positions: dict[str, Position] = {}  # by the slots of each followed primary; all earlier changes are confirmed
     omitted: dict[str, int] = {}  # as in `Report`
     databases: list[int] = []  # those that have been written
+    histories: dict[str, set[str]] = {}  # by slots: the ids of the copied data, as in `Source.history`

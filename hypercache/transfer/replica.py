@@ -68,6 +68,8 @@ class Replica:
         positions = self._target.begin(names, merge=merge, replays=follows)
         try:
             if positions is None:
+                self._target.adopt({each.slots: each.history() for each in self._sources})
+                self._target.record({})
                 self._copy_all()
             else:
                 self._resume(positions)
@@ -139,6 +141,7 @@ class Replica:
             try:
                 # The target keeps its keys for as long as the source is unreachable.
                 self._find_sources_again()
+                self._target.adopt({each.slots: each.history() for each in self._sources})
                 self._target.start_over(cause)
                 self._copy_all()
                 return

@@ -147,6 +147,13 @@ class Source:
             self.continue_stream()
         return int(info["master_repl_offset"])
 
+    def history(self) -> set[str]:
+        """Return the ids of the server's data. As long as one of them remains, the data has changed only through commands."""
+        info = parse_info(self.query(lambda connection: call(connection, "INFO")))
+        # A primary changes its replication id when it creates or frees its backlog. A replica's data can be replaced while it runs.
+        fields = ("master_replid", "run_id") if info.get("role") == "master" else ("master_replid",)
+        return {info[each] for each in fields if info.get(each, "").strip("0")}
+
     def check_slots(self) -> None:
         """Switch to the new primary after a failover. Raises StartOverError if slots have moved."""
         self.query(self._require_primary)

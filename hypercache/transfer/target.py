@@ -102,12 +102,24 @@ class Target:
             self._has_written = True
             self.loader.databases.update(previous.databases)
             self._checkpoint.merges |= previous.merges
+            self._checkpoint.histories = previous.histories
             self._checkpoint.positions = previous.positions if cluster.has_data_of(previous.cluster) else {}
             self._count_evictions(cluster.evicted_since(previous.cluster))
             for reason, count in previous.omitted.items():
                 self._report.omit(reason, count=count)
         self.retry(lambda: self._register(earlier if is_unfinished and self.merges else found))
         return self._checkpoint.positions if self._has_written else None
+
+    def adopt(self, histories: dict[str, set[str]]) -> None:
+        """Record what is about to be copied. If the data that was copied before is not part of it, give up the import."""
+        current = set().union(*histories.values())
+        if self._has_written and any(map(current.isdisjoint, self._checkpoint.histories.values())):
+            self._has_written = False
+            raise TransferError(
+                "the source has restarted or was replaced, so the target may have the only copy; "
+                "its keys were kept: use them, or flush it and import again"
+            )
+        self._checkpoint.histories = histories
 
     def start_over(self, cause: StartOverError) -> None:
         """Delete what has been imported. Raises TransferError if the target may have other keys, or after too many restarts."""
@@ -160,6 +172,8 @@ class Target:
     def record(self, positions: dict[str, Position]) -> None:
         """Store the positions from which the next run can resume."""
         self._checkpoint.positions = positions
+        for slots, position in positions.items():
+            self._checkpoint.histories.setdefault(slots, set()).add(position.replication_id)
         self._checkpoint.sources = sorted({*self._checkpoint.sources, *(each.replication_id for each in positions.values())})
         self.retry(self._save)
 

@@ -198,6 +198,32 @@ def test_keys_of_a_merge_or_of_an_abandoned_import_are_never_flushed(source, por
     assert run(port, "GET mine") == b"1"
 
 
+@pytest.mark.parametrize("is_running", [True, False])
+def test_keys_are_kept_if_the_source_restarts(port, tmp_path, monkeypatch, is_running):
+    with contextlib.ExitStack() as stack:
+        with source_server(tmp_path / "first") as source:
+            run(source, "SET only copy")
+            follow = stack.enter_context(importing(source, port))
+            follow(dies=True)
+        monkeypatch.setattr("tests.conftest.free_port", lambda: source)
+        with source_server(tmp_path / "second"):
+            if is_running:
+                with pytest.raises(TransferError, match="has restarted"):
+                    follow()
+            stack.close()
+            error = hypercache(port, "import", "--from", url(source), "--follow", status=1)
+    assert ("pass --merge" if is_running else "has restarted") in error
+    assert run(port, "GET only") == b"copy"
+
+
+def test_new_replication_id_of_a_running_primary_is_no_restart(port, tmp_path):
+    with source_server(tmp_path / "source", "--enable-debug-command", "yes") as source:
+        interrupted(source, port)
+        run(source, "DEBUG CHANGE-REPL-ID")
+        with importing(source, port) as follow:
+            assert follow().startswith("started again")
+
+
 def test_second_import_of_a_source_is_refused(source, port, monkeypatch):
     monkeypatch.setattr("hypercache.transfer.target._PREDECESSOR_SECONDS", 0)
     with importing(source, port) as follow:
