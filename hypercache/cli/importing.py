@@ -44,6 +44,8 @@ def import_(path: str | None, source: str | None, follow: bool, merge: bool, as_
             replica.copy(merge=merge, follows=follow)
             if follow:
                 with _stop_signals() as received:
+                    if replica.is_standby and not as_json:
+                        click.echo("another import follows all primaries; this one takes over if it ends", err=True)
                     replica.follow(lambda lag, stale: display.lag(lag, stale, replica.offset), lambda: bool(received))
 
 

@@ -12,6 +12,10 @@ class StartOverError(TransferError):
     """The import cannot continue from what the target has. The message is the cause."""
 
 
+class ImportRunningError(TransferError):
+    """Another process is importing."""
+
+
 class Position(msgspec.Struct, frozen=True):
     """A point between two commands or transactions of a replication stream."""
 
@@ -80,3 +84,4 @@ class Checkpoint(msgspec.Struct):
     omitted: dict[str, int] = {}  # as in `Report`
     databases: list[int] = []  # those that have been written
     histories: dict[str, set[str]] = {}  # by slots: the ids of the copied data, as in `Source.history`
+    has_silent_node: bool = False  # whether a node that stopped responding may still run old commands

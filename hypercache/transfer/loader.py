@@ -86,9 +86,9 @@ def _hash_tags() -> dict[int, bytes]:
     return tags
 
 
-def _part_names(key: bytes, count: int) -> list[bytes]:
+def _part_names(key: bytes, count: int, salt: bytes = b"") -> list[bytes]:
     """Return temporary keys in a key's slot. A second run uses the same ones, and so removes those that the first has left."""
-    digest = hashlib.blake2b(key, digest_size=8).hexdigest().encode()
+    digest = hashlib.blake2b(key, digest_size=8, salt=salt).hexdigest().encode()
     return [b"hypercache-part:%b:%b:%d" % (_hash_tags()[slot_of(key)], digest, i) for i in range(count)]
 
 
@@ -103,6 +103,7 @@ class Loader:
         self.target = target
         self.report = report
         self.shift_ms = shift_ms
+        self.part_salt = b""  # separates the temporary keys of loaders that write the same key in parallel
         self.keeps_expired = False  # whether `restore` writes expired keys too, for import mode
         self.selected: int | str | None = None
         self.databases: set[int] = set()  # those that have been selected
@@ -217,7 +218,7 @@ class Loader:
     def _restore_in_parts(self, key: bytes, deadline: bytes, dump: bytes, *options: bytes) -> None:
         """Store a payload in temporary keys, and replace them by the key in one command."""
         offsets = range(_HEAD_BYTES, len(dump), self._part_bytes)
-        names = _part_names(key, len(offsets))
+        names = _part_names(key, len(offsets), self.part_salt)
 
         def upload() -> Any:
             for name, offset in zip(names, offsets, strict=True):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 import select
 import time
 from typing import TYPE_CHECKING, Final
@@ -9,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 from hypercache.client.servers import display_address
 from hypercache.errors import TransferError
 from hypercache.limits import IMPORT_CONFIRM_BYTES, IMPORT_CONFIRM_SECONDS
-from hypercache.transfer.checkpoint import StartOverError
+from hypercache.transfer.checkpoint import ImportRunningError, StartOverError
 from hypercache.transfer.connection import Connection, ConnectionLostError, ReplyError
 from hypercache.transfer.follower import Follower
 from hypercache.transfer.loader import databases_of, now_ms
@@ -29,6 +30,8 @@ if TYPE_CHECKING:
     from hypercache.transfer.report import Report
 
 _POLL_SECONDS: Final = 0.1
+_TAKEOVER_SECONDS: Final = 3.0
+"""How long a standby lets the working import reconnect."""
 
 
 class Replica:
@@ -43,6 +46,7 @@ class Replica:
         self._sources: list[Source] = []
         self._followers: list[Follower] = []
         self._follows = False
+        self.is_standby = False  # whether another process follows the same Redis Cluster
 
     @property
     def offset(self) -> int:
@@ -63,9 +67,32 @@ class Replica:
                 raise TransferError("all databases are imported; remove the database number from the source's URL")
             self._require_other_data_set(first)
             self._find_sources(first)
+        may_stand_by = merge and follows and bool(self._sources[0].slots)
+        if may_stand_by:
+            run_ids = sorted(each.connection.info("server").get("run_id", "") for each in self._sources)
+            self._target.join(hashlib.blake2b("".join(run_ids).encode(), digest_size=8).hexdigest())
+        self._begin(merge=merge, may_stand_by=may_stand_by)
+        if not follows:
+            self._target.finish()
+
+    def _begin(self, *, merge: bool, may_stand_by: bool) -> None:
         histories = [each.connection.info("replication").get("master_replid", "") for each in self._sources]
         names = [*map(display_address, self._addresses), *(each for each in histories if each.strip("0"))]
-        positions = self._target.begin(names, merge=merge, replays=follows)
+        try:
+            positions = self._target.begin(names, merge=merge, replays=self._follows)
+        except ImportRunningError:
+            if not may_stand_by or self._target.is_registered:
+                raise
+            self.is_standby = True
+            return
+        self.is_standby = False
+        if may_stand_by and not self._target.is_registered:
+            # Nothing would keep parallel imports from applying the same commands.
+            address = self._first.address
+            slots = next((each.slots for each in self._sources if each.connection.address == address), "")
+            self._close_sources()
+            self._sources.append(Source(self._server, [address, *self._addresses] if slots else [address], slots))
+            self._report.notes.append(f"without import mode, --merge follows only {self._first.name}; run one import per primary")
         try:
             if positions is None:
                 self._target.adopt({each.slots: each.history() for each in self._sources})
@@ -75,8 +102,6 @@ class Replica:
                 self._resume(positions)
         except StartOverError as cause:
             self._start_over(cause)
-        if not follows:
-            self._target.finish()
 
     def follow(self, on_lag: Callable[[int, int], None], is_stopping: Callable[[], bool]) -> None:
         """Apply the source's changes until ``is_stopping``, and then all that it has made so far.
@@ -85,7 +110,9 @@ class Replica:
         """
         while True:
             try:
-                self._follow(on_lag, is_stopping)
+                self._stand_by(on_lag, is_stopping)
+                if not self.is_standby:
+                    self._follow(on_lag, is_stopping)
                 break
             except StartOverError as cause:
                 self._start_over(cause)
@@ -223,6 +250,32 @@ class Replica:
         if self._followers:
             self._apply(until=lambda: True)
             self._confirm()
+
+    def _stand_by(self, on_lag: Callable[[int, int], None], is_stopping: Callable[[], bool]) -> None:
+        """Wait until the other import has applied all changes before the stop, or resume its work if it ends first."""
+        final: dict[str, int] = {}  # by replication id: the offset when the stop was requested
+        seen_at = time.monotonic()
+        while self.is_standby:
+            stops = is_stopping()
+            other, is_connected = self._target.other_import()
+            lag, is_done = 0, stops and not other.has_silent_node
+            for source in self._sources:
+                replication_id, latest = source.latest()
+                position = other.positions.get(source.slots)
+                source.offset = position.offset if position and position.replication_id == replication_id else -1
+                lag += max(0, latest - source.offset)
+                if stops:
+                    is_done &= source.offset >= final.setdefault(replication_id, latest)
+            on_lag(lag, 0)
+            if is_done:
+                self._target.inherit(other)
+                return
+            if is_connected:
+                seen_at = time.monotonic()
+            if time.monotonic() > seen_at + _TAKEOVER_SECONDS:
+                self._begin(merge=True, may_stand_by=True)
+            else:
+                time.sleep(IMPORT_CONFIRM_SECONDS)
 
     def _follow(self, on_lag: Callable[[int, int], None], is_stopping: Callable[[], bool]) -> None:
         followers = self._followers

@@ -141,11 +141,16 @@ class Source:
 
     def latest_offset(self) -> int:
         """Return the server's own offset, in the history that the stream follows."""
+        replication_id, offset = self.latest()
+        if replication_id != self.replication_id:
+            self.continue_stream()
+        return offset
+
+    def latest(self) -> tuple[str, int]:
+        """Return the server's own replication id and offset."""
         self.check_slots()
         info = parse_info(self.query(lambda connection: call(connection, "INFO", "replication")))
-        if info.get("master_replid", self.replication_id) != self.replication_id:
-            self.continue_stream()
-        return int(info["master_repl_offset"])
+        return info.get("master_replid", self.replication_id), int(info["master_repl_offset"])
 
     def history(self) -> set[str]:
         """Return the ids of the server's data. As long as one of them remains, the data has changed only through commands."""

@@ -5,6 +5,7 @@ docs/internals/import.md has the design.
 
 from __future__ import annotations
 
+import re
 import secrets
 import select
 import time
@@ -18,7 +19,7 @@ from hypercache.errors import ConfigurationError, TransferError
 from hypercache.limits import IMPORT_CONFIRM_BYTES, IMPORT_CONFIRM_SECONDS, IMPORT_RESTARTS_MAX_COUNT
 from hypercache.net.addresses import ANYWHERE, parse_address
 from hypercache.resp.commands.cluster.continuity import IMPORTER_PREFIX, Continuity
-from hypercache.transfer.checkpoint import Checkpoint, ClusterReport, StartOverError
+from hypercache.transfer.checkpoint import Checkpoint, ClusterReport, ImportRunningError, StartOverError
 from hypercache.transfer.connection import Connection, ConnectionLostError, ReplyError
 from hypercache.transfer.loader import Loader, databases_of
 from hypercache.transfer.rdb_file import Database
@@ -66,6 +67,7 @@ class Target:
         self._silent: list[Connection] = []  # connections that timed out; their commands may still run
         self._presence: Connection | None = None
         self._restarts = 0
+        self._group = ""  # the common prefix of the client names of imports that stand by for each other
         self._learn_addresses()
 
     @property
@@ -77,6 +79,31 @@ class Target:
     def merges(self) -> bool:
         """Whether the databases may have keys of their own."""
         return self._checkpoint.merges
+
+    @property
+    def is_registered(self) -> bool:
+        """Whether the cluster has a checkpoint, which excludes other imports of the source."""
+        return bool(self._saved)
+
+    def join(self, group: str) -> None:
+        """Before `begin`, join the imports that stand by for each other. Only the last to `finish` ends import mode."""
+        self._group = f"{IMPORTER_PREFIX}{group}-"
+        self._name = self._group + secrets.token_hex(8)
+        self.retry(self._introduce)
+
+    def other_import(self) -> tuple[Checkpoint, bool]:
+        """After an ImportRunningError, return the other import's checkpoint, and whether it is connected."""
+        for name, each in self._of_source(self.retry(self._checkpoints)).items():
+            cluster = self.retry(self._cluster_report)
+            if cluster.has_data_of(each.cluster) and not cluster.was_flushed_since(each.cluster) and self.retry(self._is_mode_on):
+                return each, name in self.retry(self._importers)
+        raise TransferError("the other import of this source has ended or failed; see its output")
+
+    def inherit(self, other: Checkpoint) -> None:
+        """Take over the result of another import, which has turned on import mode."""
+        self.has_mode = True
+        for reason, count in other.omitted.items():
+            self._report.omit(reason, count=count)
 
     def begin(self, sources: list[str], *, merge: bool, replays: bool) -> dict[str, Position] | None:
         """Register the import. If an earlier run is unfinished, return its positions; resume from them or call `start_over`.
@@ -91,23 +118,33 @@ class Target:
         self._is_tracked = bool(cluster.nodes)
         self._checkpoint = Checkpoint(sources, merge, cluster)
         found = self.retry(self._checkpoints)
-        earlier = {name: each for name, each in found.items() if not set(sources).isdisjoint(each.sources)}
-        self.retry(lambda: self._require_ended(earlier if merge else found))
+        earlier = self._of_source(found)
+        self.retry(lambda: self._require_ended(earlier if merge else found, waits=not self._group))
         # An operator who has turned the mode off or flushed a database has given up that import, and the keys may be in use.
         is_unfinished = bool(found) and self.retry(self._is_mode_on)
         previous = next((each for each in earlier.values() if is_unfinished and not cluster.was_flushed_since(each.cluster)), None)
         if previous is None and not merge:
             self.retry(lambda: self.loader.require_empty([*databases_of(self.connection)]))
-        if previous is not None and (replays or not merge):
-            self._has_written = True
+        if merge and not replays:
+            previous = None
+            # Such imports may run in parallel.
+            self.loader.part_salt = secrets.token_bytes(8)
+        if previous is not None:
             self.loader.databases.update(previous.databases)
             self._checkpoint.merges |= previous.merges
             self._checkpoint.histories = previous.histories
+            self._checkpoint.omitted = previous.omitted
             self._checkpoint.positions = previous.positions if cluster.has_data_of(previous.cluster) else {}
+        self._checkpoint.databases = sorted(self.loader.databases)
+        if not self.retry(lambda: self._register(found, earlier if is_unfinished and self.merges else found)):
+            self.has_mode = False
+            return self.begin(sources, merge=merge, replays=replays)
+        if previous is not None:
+            self._has_written = True
             self._count_evictions(cluster.evicted_since(previous.cluster))
-            for reason, count in previous.omitted.items():
-                self._report.omit(reason, count=count)
-        self.retry(lambda: self._register(earlier if is_unfinished and self.merges else found))
+            self.inherit(previous)
+            # It may have reconnected just before it was replaced.
+            self.retry(lambda: self._require_ended(earlier))
         return self._checkpoint.positions if self._has_written else None
 
     def adopt(self, histories: dict[str, set[str]]) -> None:
@@ -205,7 +242,7 @@ class Target:
             self._report.notes.append(f"{self._given.name} refused {lacked}, so keys may differ; run hypercache compare")
         for each in self._silent:
             self._report.omit(f"{each.name} stopped responding and may still run old commands; kill it, and run hypercache compare")
-        self.retry(self._unregister)
+        self.retry(self._leave if self._group and is_exact else self._unregister)
         return is_exact and not self._report.omitted
 
     def close(self) -> None:
@@ -270,12 +307,14 @@ class Target:
             for address in [each for each in self._addresses if each not in silent] or self._addresses:
                 try:
                     self._use(Connection(self._given.server, address))
-                    self._introduce()
+                    is_replaced = not self._introduce()
                     cluster = self._cluster_report()
                     self._learn_addresses()
                 except TransferError as error:
                     failure = error
                     continue
+                if is_replaced:
+                    raise self._replaced()
                 if self._has_written and not self._is_tracked and not isinstance(cause, StartOverError):
                     raise StartOverError(str(cause))
                 self._accept(cluster)
@@ -285,22 +324,26 @@ class Target:
 
     def _use(self, connection: Connection) -> None:
         self._end_presence()
-        databases = self.loader.databases
+        databases, salt = self.loader.databases, self.loader.part_salt
         if self.connection not in self._silent:
             self.connection.socket.close()
         self.loader = Loader(connection, self._report, self.loader.shift_ms)
-        self.loader.databases = databases
+        self.loader.databases, self.loader.part_salt = databases, salt
 
-    def _introduce(self) -> None:
+    def _introduce(self) -> bool:
+        """Prepare a connection. Return False if the checkpoint is gone."""
         self.loader.keeps_expired = self._replays
-        if self._saved:
+        if self._saved or self._group:
             call(self.connection, "CLIENT", "SETNAME", self._name)
+        if self._saved:
             self.loader.selected = None
             call(self.connection, "SELECT", _STORE)
             # A node that is cut off or outdated cannot read a raft store.
-            call(self.connection, "EXISTS", _KEY)
+            if not call(self.connection, "HEXISTS", _KEY, self._name):
+                return False
             self.loader.select(0)
         self._set_source("ON")
+        return True
 
     def _set_source(self, state: str) -> None:
         if self.has_mode and self._is_mode_on():
@@ -396,17 +439,24 @@ class Target:
     def _has_store(self) -> bool:
         return _STORE.encode() in call(self.connection, "HYPERCACHE.STORE", "LIST")
 
-    def _require_ended(self, importers: Iterable[str]) -> None:
+    def _of_source(self, found: dict[str, Checkpoint]) -> dict[str, Checkpoint]:
+        return {name: each for name, each in found.items() if not set(self._checkpoint.sources).isdisjoint(each.sources)}
+
+    def _importers(self) -> set[str]:
+        # The nodes' reports do not cover the clients of a proxy.
+        here = re.findall(rf" name=({IMPORTER_PREFIX}\S+)", call(self.connection, "CLIENT", "LIST").decode(errors="replace"))
+        return set(here).union(*(each.importers for each in self._cluster_report().nodes)) - {self._name}
+
+    def _require_ended(self, importers: Iterable[str], *, waits: bool = True) -> None:
         for name in importers:
             for is_last in attempts(_PREDECESSOR_SECONDS):
-                # The nodes' reports do not cover the clients of a proxy.
-                is_here = name.encode() in call(self.connection, "CLIENT", "LIST")
-                if not is_here and not any(name in each.importers for each in self._cluster_report().nodes):
+                if name not in self._importers():
                     break
-                if is_last:
-                    raise TransferError(f"another import is running; stop it, or kill the target's client named {name}")
+                if is_last or not waits:
+                    raise ImportRunningError(f"another import is running; stop it, or kill the target's client named {name}")
 
-    def _register(self, replaced: Iterable[str]) -> None:
+    def _register(self, found: Iterable[str], replaced: Iterable[str]) -> bool:
+        """Turn on import mode and store the checkpoint. Return False if an import that was not ``found`` came first."""
         if self._replays or (self._is_tracked and not self._checkpoint.merges):
             try:
                 call(self.connection, "CONFIG", "SET", "import-mode", "yes")
@@ -416,17 +466,38 @@ class Target:
             except TransferError:
                 pass  # `finish` reports it
         if self._is_tracked and self.has_mode:
-            if not self._has_store():
-                call(self.connection, "HYPERCACHE.STORE", "CREATE", _STORE, "LEVEL", "raft")
+            self._create_store()
+            call(self.connection, "CLIENT", "SETNAME", self._name)
             self.loader.select(_STORE)
-            self._write_checkpoint(self._encode())
+            call(self.connection, "WATCH", _KEY)
+            if {each.decode() for each in call(self.connection, "HKEYS", _KEY)} - {self._name, *found}:
+                call(self.connection, "UNWATCH")
+                return False
+            encoded = msgspec.json.encode(self._checkpoint)
+            call(self.connection, "MULTI")
             for name in replaced:
                 call(self.connection, "HDEL", _KEY, name)
-        self._introduce()
+            call(self.connection, "HSET", _KEY, self._name, encoded)
+            if call(self.connection, "EXEC") is None:
+                return False
+            self._saved = encoded
+        if not self._introduce():
+            raise self._replaced()
+        return True
+
+    def _create_store(self) -> None:
+        try:
+            call(self.connection, "HYPERCACHE.STORE", "CREATE", _STORE, "LEVEL", "raft")
+        except ConnectionLostError:
+            raise
+        except TransferError:
+            if not any(self._has_store() for _ in attempts(_PREDECESSOR_SECONDS)):
+                raise
 
     def _encode(self) -> bytes:
         self._checkpoint.databases = sorted(self.loader.databases)
         self._checkpoint.omitted = dict(self._report.omitted)
+        self._checkpoint.has_silent_node = bool(self._silent)
         return msgspec.json.encode(self._checkpoint)
 
     def _save(self) -> None:
@@ -434,15 +505,36 @@ class Target:
             return
         self.loader.select(_STORE)
         if not call(self.connection, "HEXISTS", _KEY, self._name):
-            self._has_written = False
-            raise TransferError("the checkpoint was deleted, or another import has replaced this one")
+            raise self._replaced()
         if (encoded := self._encode()) != self._saved:
-            self._write_checkpoint(encoded)
+            call(self.connection, "HSET", _KEY, self._name, encoded)
+            self._saved = encoded
         self.loader.select(0)
 
-    def _write_checkpoint(self, encoded: bytes) -> None:
-        call(self.connection, "HSET", _KEY, self._name, encoded)
-        self._saved = encoded
+    def _replaced(self) -> TransferError:
+        self._has_written = False
+        return TransferError("the checkpoint was deleted, or another import has replaced this one")
+
+    def _leave(self) -> None:
+        """Leave the checkpoint to the rest of the group. The name is removed first, so that the last one sees no other."""
+        self._save()
+        self._saved = b""
+        call(self.connection, "CLIENT", "SETNAME", "")
+        try:
+            running = self._importers()
+            owner = next(iter(self._of_source(self._checkpoints())), self._name)
+            if owner in running or any(each.startswith(self._group) for each in running):
+                self._report.notes.append("another import of this cluster continues")
+            else:
+                self._name = owner
+                self._unregister()
+        except ConnectionLostError:
+            raise
+        except TransferError:
+            # Two that leave together may both drop the store.
+            if self._is_mode_on():
+                raise
+        self.has_mode = False
 
     def _unregister(self) -> None:
         self._saved = b""

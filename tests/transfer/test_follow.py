@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import contextlib
 import re
+import subprocess
+import sys
 import time
 from pathlib import Path
 
@@ -224,6 +226,21 @@ def test_new_replication_id_of_a_running_primary_is_no_restart(port, tmp_path):
             assert follow().startswith("started again")
 
 
+def test_import_that_loses_the_race_to_register_is_refused(source, port, monkeypatch):
+    monkeypatch.setattr("hypercache.transfer.target._PREDECESSOR_SECONDS", 0)
+    send = Connection.send
+
+    def overtaken(self, data):
+        if b"MULTI" in data:
+            monkeypatch.setattr(Connection, "send", send)
+            stack.enter_context(importing(source, port, merge=True))
+        send(self, data)
+
+    monkeypatch.setattr(Connection, "send", overtaken)
+    with contextlib.ExitStack() as stack, pytest.raises(TransferError, match="another import is running"):
+        stack.enter_context(importing(source, port, merge=True))
+
+
 def test_second_import_of_a_source_is_refused(source, port, monkeypatch):
     monkeypatch.setattr("hypercache.transfer.target._PREDECESSOR_SECONDS", 0)
     with importing(source, port) as follow:
@@ -291,3 +308,42 @@ def test_all_primaries_of_a_redis_cluster_are_followed(port, tmp_path, monkeypat
             assert re.fullmatch("started again, because slots .*(\nin sync .*){2}", follow())
         assert contents(port) == contents(low, (0,)) | contents(spare, (0,))
         hypercache(port, "compare", "--from", url(low))
+
+
+@pytest.mark.trial
+@pytest.mark.parametrize("case", ["stopped together", "worker stopped first", "no import mode"])
+def test_one_merge_per_primary_applies_each_command_once(port, tmp_path, case):
+    with contextlib.ExitStack() as stack:
+        buses = [free_port(), free_port()]
+        low, high = nodes = [
+            stack.enter_context(source_server(tmp_path / str(bus), "--cluster-enabled", "yes", "--cluster-port", str(bus)))
+            for bus in buses
+        ]
+        run(low, "CLUSTER ADDSLOTSRANGE 0 8191")
+        run(high, "CLUSTER ADDSLOTSRANGE 8192 16383", f"CLUSTER MEET 127.0.0.1 {low} {buses[0]}")
+        wait_until(lambda: all(b"state:ok" in run(each, "CLUSTER INFO") for each in nodes))
+        if case == "no import mode":
+            port = stack.enter_context(source_server(tmp_path / "target"))
+        command = [
+            Path(sys.executable).with_name("hypercache"),
+            "import",
+            "--merge",
+            "--follow",
+            "--url",
+            f"redis://127.0.0.1:{port}",
+        ]
+        imports = []
+        for each in nodes:
+            process = subprocess.Popen([*command, "--from", url(each)], stdout=subprocess.PIPE, stderr=subprocess.STDOUT)
+            imports.append(stack.enter_context(process))
+            stack.callback(process.kill)
+        imports.sort(key=lambda each: b"takes over" in next(line for line in each.stdout if b"follow" in line))
+        for stopped in [imports[:1], imports[1:]] if case == "worker stopped first" else [imports]:
+            run(low, "INCR b")
+            run(high, "INCR a")
+            for each in stopped:
+                each.terminate()
+            for each in stopped:
+                assert each.wait(30) == 0, each.stdout.read()
+        assert run(port, "MGET a b") == [run(high, "GET a"), run(low, "GET b")]
+        assert b"yes" not in run(port, "CONFIG GET import-mode")
