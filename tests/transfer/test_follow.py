@@ -128,6 +128,26 @@ def test_write_whose_reply_is_lost_takes_effect_once(source, port, monkeypatch, 
     assert contents(port) == contents(source)
 
 
+@pytest.mark.parametrize("word", [b"hypercache-part", b"ABSTTL"])
+def test_expired_value_in_parts_survives_a_fault(source, port, monkeypatch, word):
+    monkeypatch.setattr("hypercache.transfer.loader.RESTORE_PART_BYTES", 100)
+    break_connection(monkeypatch, port, word, is_applied=True)
+    deadline, send = int(time.time() * 1000) + 1000, Connection.send
+
+    def late(self, data):
+        if b"RESTOREPARTS" in data:
+            monkeypatch.setattr(Connection, "send", send)
+            run(source, "PERSIST large")
+            wait_until(lambda: time.time() * 1000 > deadline + 1)
+        send(self, data)
+
+    monkeypatch.setattr(Connection, "send", late)
+    run(source, f"SET large {bytes(range(256)).hex()} PXAT {deadline}")
+    with importing(source, port) as follow:
+        assert follow().startswith("in sync")
+    assert contents(port) == contents(source)
+
+
 def test_swap_whose_reply_is_lost_starts_the_import_again(source, port, monkeypatch):
     break_connection(monkeypatch, port, b"SWAPDB", is_applied=False)
     with importing(source, port) as follow:
