@@ -30,6 +30,13 @@ groups:
         annotations:
           summary: "{{ $value }} slots have no primary"
           description: "Start the nodes that are down."
+      - alert: HyperCacheQuorumSlotsLost
+        expr: hypercache_quorum_slots_lost > 0
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $value }} slots of quorum stores may have lost writes, and are not served"
+          description: "Run HYPERCACHE.STORE RECOVER name ACCEPT-LOSS."
       - alert: HyperCacheMemberDown
         expr: max by (job) (hypercache_members_down) > 0
         for: 2m

@@ -317,6 +317,9 @@ QUORUM: Final = Section(
         MetricSpec("quorum_slots", "hypercache_quorum_slots", _GAUGE, "Slots of quorum stores whose primary this node is."),
         MetricSpec("quorum_serving", "hypercache_quorum_slots_served", _GAUGE, "Primary quorum slots that this node is serving."),
         MetricSpec(
+            "quorum_lost", "hypercache_quorum_slots_lost", _GAUGE, "Primary quorum slots that need HYPERCACHE.STORE RECOVER."
+        ),
+        MetricSpec(
             "quorum_pending",
             "hypercache_quorum_pending_keys",
             _GAUGE,

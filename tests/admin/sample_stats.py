@@ -90,6 +90,7 @@ SAMPLE_STATS: dict[str, Any] = {
     "quorum": {
         "quorum_slots": 71,
         "quorum_serving": 72,
+        "quorum_lost": 7201,
         "quorum_pending": 73,
         "quorum_waiting": 74,
         "quorum_takeovers": 75,

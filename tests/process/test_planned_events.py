@@ -186,6 +186,8 @@ def test_a_cluster_stops_at_once_and_starts_one_node_at_a_time(cluster: Cluster)
         assert node is not nodes[0] or not node.is_ready()
     # The quorum store has lost its data and needs ACCEPT-LOSS; that keeps no node from serving the other stores.
     wait_until(lambda: all(node.is_ready() for node in nodes), what="readiness")
+    wait_until(lambda: "ACCEPT-LOSS" in str(nodes[0].page("/cluster")["health"]), what="a report of the lost slots")
+    assert nodes[0].page("/cluster")["health"]["verdict"] == "unavailable"
 
 
 def test_a_rolling_restart_returns_no_errors(cluster: Cluster) -> None:

@@ -236,6 +236,7 @@ class QuorumStore:
         return {
             "slots": len(primary.epochs),
             "serving": sum(primary.owned),
+            "lost": sum(len(slots) for epoch, slots in primary.epoch_groups.items() if epoch.forgotten),
             "pending": primary.pending.count,
             "waiting": primary.pending.waiting,
             "takeovers": primary.takeovers,

@@ -236,6 +236,7 @@ def test_slot_lost_by_a_majority_is_served_only_by_its_surviving_primary(cluster
     cluster.net.run(20)
     assert cluster.serving() == served
     assert cluster.nodes[1].client().run("get", mine) == b"$1\r\nv\r\n"
+    assert sum(node.quorum.stats()["quorum_lost"] for node in cluster.nodes) == SLOTS - served
     for node in cluster.nodes:
         # Every node's error names the recovery command.
         refused = node.client().run("get", remote)
