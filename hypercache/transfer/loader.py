@@ -191,7 +191,7 @@ class Loader:
         """Write a key with RESTORE or ``SET key value [PXAT deadline]``, in parts if it is large."""
         if len(key) > self._argument_max:
             self._omit("the key is longer than resp.value_max", key)
-        elif (size := max(map(len, arguments))) > self._part_bytes and self._uses_parts(key, size):
+        elif (size := max(map(len, arguments))) > self._part_bytes and self._accepts_parts(key):
             if name == b"SET":
                 value, *expiry = arguments
                 dump = Key(key, 0, b"".join(rdb.encode_value(value)), rdb.VERSION).dump()
@@ -202,16 +202,8 @@ class Loader:
         else:
             self.add(pack(name, key, *arguments))
 
-    def _is_quorum_store(self) -> bool:
-        name = self.target.attempt("HYPERCACHE.SNAPSHOT", "STORE")
-        info = self.target.attempt("HYPERCACHE.STORE", "INFO", name) if isinstance(name, bytes) else None
-        return isinstance(info, list) and (b"level", b"quorum") in itertools.pairwise(info)
-
-    def _uses_parts(self, key: bytes, size: int) -> bool:
+    def _accepts_parts(self, key: bytes) -> bool:
         self.flush()
-        if size <= self._argument_max and self._is_quorum_store():
-            # The time that a write gets to reach a majority grows with the size of its command.
-            return False
         # Every server refuses this, because the part is the key itself.
         return not is_unsupported(self.target.attempt(_RESTORE_PARTS, key, 0, b"", 1, key))
 

@@ -57,13 +57,3 @@ def test_key_keeps_its_value_until_all_parts_are_intact(start_node):
         assert run("GET", "k") == b"old"
     run("HYPERCACHE.RESTOREPARTS", "k", 0, dump[:64], 2, "{k}1", "{k}2", "REPLACE")
     assert (run("GET", "k"), run("DBSIZE")) == (b"new" * 50, 1)
-
-
-def test_quorum_store_gets_a_value_whole_if_it_fits(start_node, tmp_path):
-    port = start_node().resp_port
-    connect(port).execute_command("HYPERCACHE.STORE", "CREATE", "large", "LEVEL", "quorum")
-    run = connect(port, "large").execute_command
-    run("SET", "k", bytes(5 << 20))
-    hypercache(port, "backup", tmp_path / "backup")
-    assert hypercache(port, "restore", "--merge", tmp_path / "backup")["keys"] == 1
-    assert b"restoreparts" not in run("INFO", "commandstats")
