@@ -102,7 +102,10 @@ class Connection:
         self._replies: list[Any] = []
         context = server.tls_context() if parsed.is_secure or server.has_tls_options else None
         with self._errors():
-            self.socket = socket.create_connection((host, port), TRANSFER_TIMEOUT_SECONDS) if port else _unix_socket(host)
+            try:
+                self.socket = socket.create_connection((host, port), TRANSFER_TIMEOUT_SECONDS) if port else _unix_socket(host)
+            except UnicodeError:
+                raise TransferError(f"{host} is not a valid host name") from None
             if port:
                 self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         try:

@@ -77,6 +77,7 @@ def test_the_report_is_read_from_either_port(run, options, url):
         ("export - --url {admin}", "is an admin port"),
         ("export - --url {tls_admin}", "is an admin port"),
         ("export - --url http://{admin}", "needs a client port"),
+        ("export - --url cache..test:6379", "not a valid host name"),
         ("export - --url {listen}", "is a port for other nodes"),
         ("export - --url {tls_resp}", "requires TLS"),
         ("node drain x --url rediss://{resp}", "does not use TLS"),
