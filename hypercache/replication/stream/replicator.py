@@ -267,6 +267,16 @@ class RingReplicator(Sink):
         feeds = self._promotable_feeds().items()
         return any(feed.has_bulk or (feed.outbox.count and not self._peers[node_id].usable) for node_id, feed in feeds)
 
+    def lags(self, node_id: int) -> bool:
+        """Return True if changes will take long to reach a member: they are large, or a script holds them back."""
+        feed = self.unit_feed(node_id)
+        return self.changes.script_suspended() or (feed is not None and feed.has_bulk)
+
+    def unit_feed(self, node_id: int) -> UnitFeed | None:
+        """Return the feed of a member that may be promoted and gets whole units, otherwise None."""
+        feed = self._promotable_feeds().get(node_id)
+        return feed if feed is not None and feed.sends_units and feed.needs_whole_units() else None
+
     def queued_positions(self) -> dict[int, int]:
         """Return, by member that may be promoted, the position that covers all changes so far (`UnitFeed.queued_position`)."""
         self.queue_changes()

@@ -25,7 +25,7 @@ from hypercache.limits import UNIT_DEADLINE_ONLY_MIN_BYTES, UNIT_MAX_BYTES, UNIT
 from hypercache.replication.stream.feed import Batch, Feed, Sent, is_full, is_retryable, is_success
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
+    from collections.abc import Callable, Collection, Mapping
 
     from hypercache.store import Store
     from hypercache.wire import Message
@@ -158,6 +158,12 @@ class UnitFeed(Feed):
         discount = discount and self.sends_units and self._retries < UNIT_REFUSALS_MAX_COUNT
         if not self.outbox.add(store, whole, deadlines, discount=discount):
             self._overflow()
+
+    def resend(self, store: str, keys: Collection[bytes]) -> None:
+        """Queue the full records of keys, whatever the member has acknowledged."""
+        for key in keys:
+            self._acknowledged.forget(store, key)
+        self.outbox.add_copies(store, keys)
 
     def want_unit(self) -> None:
         """Send a unit even if nothing changes, so that the member knows its position and that it is in sync."""

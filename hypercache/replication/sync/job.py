@@ -22,7 +22,7 @@ from hypercache.limits import (
 )
 from hypercache.replication.sync.diff import KNOWN_RECORD_BYTES, known_records
 from hypercache.replication.sync.pulls import Pulls, batch
-from hypercache.replication.sync.transfer import RecordTransfer
+from hypercache.replication.sync.transfer import RecordTransfer, send_in_unit
 from hypercache.slots import flags_of, slots_in
 from hypercache.wire import ErrorCode, Extension, More, Status
 from hypercache.wire.messages import DigestRequest, DigestResponse, GenericError, PulledSlot, SlotDigest, SlotPull, SlotPullResponse
@@ -66,6 +66,7 @@ class SyncJob:
         self._anti_entropy = anti_entropy
         self._done = done
         self._urgent = urgent
+        self._is_repair = False
         # (store, slots) to compare. Empty slots mean: first query which slots the member has.
         self._chunks: deque[tuple[str, tuple[int, ...]]] = deque()
         # `slots` as a bit set (`hypercache.slots.slots_in`).
@@ -93,7 +94,8 @@ class SyncJob:
         self._begin()
 
     def pull(self, pairs: Iterable[tuple[str, int]]) -> None:
-        """Pull these (store, slot) pairs."""
+        """Repair these (store, slot) pairs."""
+        self._is_repair = True
         for name, slot in pairs:
             self._pulls.add(name, (slot,))
         self._begin()
@@ -276,10 +278,10 @@ class SyncJob:
             self._moved += count
             self._slots_done(name, slots, in_sync=complete)
 
-        if keys:
-            RecordTransfer(anti_entropy, self.node_id, name, keys, sent, urgent=self._urgent)
-        else:
+        if not keys:
             self._slots_done(name, slots, in_sync=True)
+        elif not (self._is_repair and send_in_unit(anti_entropy, self.node_id, name, keys, sent)):
+            RecordTransfer(anti_entropy, self.node_id, name, keys, sent, urgent=self._urgent)
         return len(keys) // READS_PER_WRITE
 
     def _slots_done(self, name: str, slots: tuple[int, ...], *, in_sync: bool) -> None:

@@ -2,7 +2,7 @@
 
 Each primary compares its slots with their other replicas once per `replication.repair_interval`: first many slots with one joint
 digest, then individually if that differs. Writes in flight make slots differ briefly, so a slot is repaired only if it differs
-twice without a write in between, or differs repeatedly.
+twice without a write in between, or differs repeatedly, and not while large changes are in transit.
 """
 
 from __future__ import annotations
@@ -328,6 +328,8 @@ class Repair:
         """Return True if a slot's difference is not explained by writes in flight."""
         entry = node_id, name, slot
         since, before, strikes = self._mismatches.pop(entry, (now, -1, 0))
+        if self._replicator.lags(node_id):
+            return False
         if strikes >= REPAIR_STRIKES_COUNT or (before == digest and now - since >= REPAIR_DOUBT_SECONDS):
             return True
         if len(self._mismatches) < REPAIR_SUSPECTS_MAX_COUNT:

@@ -1,4 +1,4 @@
-"""Sends missing records to a member in batches, with one message in flight at a time."""
+"""Sends missing records to a member in batches, with one message in flight at a time, or as a part of its next unit."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from itertools import islice
 from typing import TYPE_CHECKING, Final
 
 from hypercache.errors import HyperCacheError
-from hypercache.limits import ANTI_ENTROPY_MESSAGE_BYTES, ANTI_ENTROPY_SLICE_COUNT
+from hypercache.limits import ANTI_ENTROPY_MESSAGE_BYTES, ANTI_ENTROPY_SLICE_COUNT, BULK_POLL_SECONDS
 from hypercache.replication.stream.backfill import Backfill
 from hypercache.replication.stream.feed import is_full
 from hypercache.replication.sync.record_packer import pack
@@ -24,6 +24,29 @@ if TYPE_CHECKING:
 
 _FIXED_BYTES: Final = 512
 """Maximum size of a message, excluding its records."""
+
+
+def send_in_unit(
+    anti_entropy: AntiEntropy, node_id: int, name: str, keys: Sequence[bytes], done: Callable[[int, bool], None]
+) -> bool:
+    """Like `RecordTransfer`, but the member stays in sync. Returns False, with nothing done, if it gets no whole units."""
+    replicator, store = anti_entropy.replicator, anti_entropy.keyspace.stores.get(name)
+    feed = replicator.unit_feed(node_id)
+    if feed is None or store is None or replicator.ring.view.own_id not in replicator.ring.committed.live:
+        return False
+    feed.resend(name, keys)
+    anti_entropy.pace.spend(sum(map(store.table.size_of, keys)))
+    position = replicator.queued_positions()[node_id]
+
+    def poll() -> None:
+        if replicator.unit_feed(node_id) is feed and feed.is_delivering(position):
+            anti_entropy.clock.callLater(BULK_POLL_SECONDS, poll)
+        else:
+            is_complete = feed.window.last_confirmed >= position
+            done(len(keys) if is_complete else 0, is_complete)
+
+    poll()
+    return True
 
 
 class RecordTransfer:

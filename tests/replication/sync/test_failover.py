@@ -9,6 +9,7 @@ import pytest
 from twisted.internet.defer import Deferred, maybeDeferred
 
 from hypercache.cluster.reconciler import Reconciler
+from hypercache.replication.sync.failover import Outcome
 from hypercache.replication.sync.transfer import RecordTransfer
 from hypercache.slots import slot_of
 from tests.cluster.simulated import Cluster
@@ -470,3 +471,30 @@ def test_a_stale_write_stays_discarded_in_a_slot_that_its_node_does_not_get_back
     cluster.until(lambda: cluster.state.in_ring(3) and sum(cluster.counts()) == 2 * len(keys), seconds=70, step=0.5)
     assert len(cluster.node(3).keyspace.stores["default"]) < len(keys)
     assert set(cluster.ask(1, "MGET", *keys)) == {b"replicated"}
+
+
+@both
+def test_repair_does_not_overtake_a_transaction_that_is_long_in_transit(sharding: str) -> None:
+    bank = Bank(sharding)
+    bank.stall(bank.second, bank.third)
+    bank.transfer(bank.first, 0, 1, 30)
+    bank.run(6.0)
+    bank.world.hosts[bank.first].die(durable=True)
+    successor = bank.successor()
+    assert bank.node(successor).sharding.replication.failover.failed[bank.first].outcome is Outcome.IN_SYNC
+    assert bank.balances(successor) == [100, 100, 100]
+
+
+@pytest.mark.parametrize("size", [10, 300_000])
+def test_a_replica_stays_in_sync_while_it_is_repaired(size: int) -> None:
+    bank = Bank("on")
+    replica, primary = (bank.node(number).sharding.replication for number in (bank.second, bank.first))
+    store = bank.node(bank.second).keyspace.stores["default"]
+    assert bank.ask(bank.first, "SET", "{bank}history", "x" * size) == b"OK"
+    assert bank.ask(bank.first, "DEL", "{bank}c") == 1
+    bank.run(0.1)
+    store.drop_slot(slot_of(b"bank"))
+    store.apply_put(b"{bank}c", b"100", 0, 1)
+    bank.until(lambda: primary.repair.repaired or replica.inbound.is_torn(bank.first), step=0.0002)
+    assert not replica.inbound.is_torn(bank.first)
+    assert (bank.balances(bank.second), store.peek(b"{bank}history")) == ([100, 100, 0], b"x" * size)
